@@ -1,5 +1,6 @@
-//! Networking that the server and `instarctl` share: TLS, DNS lookups and cluster discovery.
+//! Networking that the server and `instarctl` share: sockets, TLS, DNS and cluster discovery.
 
 pub mod discovery;
 pub mod dns;
+pub mod socket;
 pub mod tls;

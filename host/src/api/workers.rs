@@ -12,8 +12,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use instar_config::limits;
-use socket2::{SockRef, TcpKeepalive};
-use tokio::net::{TcpListener, TcpStream, UnixListener};
+use instar_net::socket::Accepting;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::sleep;
@@ -25,7 +24,7 @@ use super::connection;
 use super::context::Service;
 use super::grpc::descriptors;
 use super::grpc::otel::{Export, ExportError};
-use super::net::listener::{Listeners, Listening, Port, SocketFile};
+use super::net::listener::{Listeners, Port};
 use super::net::socket::Detached;
 use super::settings::Settings;
 use crate::metrics::Calls;
@@ -169,40 +168,8 @@ impl Server {
 /// A connection, with its permit under the connection limit.
 type Accepted = (Detached, Port, OwnedSemaphorePermit);
 
-/// A listening socket registered with the acceptor's runtime.
-enum Accepting {
-    Tcp(TcpListener),
-    Unix {
-        socket: UnixListener,
-        /// Removes the file on drop.
-        _file: SocketFile,
-    },
-}
-
-impl Accepting {
-    fn new(socket: Listening) -> std::io::Result<Accepting> {
-        Ok(match socket {
-            Listening::Tcp(socket) => Accepting::Tcp(TcpListener::from_std(socket)?),
-            Listening::Unix(socket, file) => {
-                Accepting::Unix { socket: UnixListener::from_std(socket)?, _file: file }
-            }
-        })
-    }
-
-    /// Accepts a connection, configures it and detaches it from this runtime. Returns `None` if it
-    /// failed immediately.
-    async fn accept(&self) -> std::io::Result<Option<Detached>> {
-        Ok(match self {
-            Accepting::Tcp(socket) => prepare(socket.accept().await?.0).ok().map(Detached::Tcp),
-            Accepting::Unix { socket, .. } => {
-                socket.accept().await?.0.into_std().ok().map(Detached::Unix)
-            }
-        })
-    }
-}
-
 /// Accepts on all sockets until the server stops. They are closed with the runtime.
-async fn accept_all(
+pub(super) async fn accept_all(
     sockets: Vec<(Port, Accepting)>,
     queues: Vec<mpsc::Sender<Accepted>>,
     mut stopping: watch::Receiver<bool>,
@@ -227,10 +194,8 @@ async fn accept(
         let stream = match socket.accept().await {
             Ok(stream) => stream,
             Err(error) => {
-                if is_persistent(&error) {
-                    tracing::warn!(%error, "failed to accept a client connection; retrying");
-                    sleep(limits::ACCEPT_BACKOFF).await;
-                }
+                tracing::warn!(%error, "failed to accept a client connection; retrying");
+                sleep(limits::ACCEPT_BACKOFF).await;
                 continue;
             }
         };
@@ -241,29 +206,13 @@ async fn accept(
             );
             continue;
         };
-        let Some(stream) = stream else { continue };
+        // This fails if the client is already gone.
+        let Ok(stream) = Detached::new(stream) else { continue };
         let queue = &queues[next_worker.fetch_add(1, Ordering::Relaxed) % queues.len()];
         if queue.send((stream, port, permit)).await.is_err() {
             return;
         }
     }
-}
-
-/// Whether the error is likely to recur, such as running out of file descriptors. The others mean
-/// that one client disconnected before it was accepted.
-fn is_persistent(error: &std::io::Error) -> bool {
-    use std::io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
-    !matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted)
-}
-
-/// Sets the TCP options and detaches the connection from this runtime.
-fn prepare(stream: TcpStream) -> std::io::Result<std::net::TcpStream> {
-    stream.set_nodelay(true)?;
-    let keepalive =
-        TcpKeepalive::new().with_time(limits::TCP_KEEPALIVE).with_interval(limits::TCP_KEEPALIVE);
-    SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
-    SockRef::from(&stream).set_tcp_notsent_lowat(limits::UNSENT_SOCKET_BYTES)?;
-    stream.into_std()
 }
 
 /// A worker thread: serves its connections until the server stops.
@@ -301,7 +250,8 @@ async fn serve_connections<C: Backend>(
 mod tests {
     use std::io::Write;
 
-    use tokio::net::TcpSocket;
+    use tokio::net::{TcpListener, TcpSocket};
+    use tokio_util::either::Either;
 
     use super::*;
 
@@ -312,7 +262,8 @@ mod tests {
         let client = TcpSocket::new_v4().unwrap();
         client.set_recv_buffer_size(16 << 10).unwrap();
         let _client = client.connect(listener.local_addr().unwrap()).await.unwrap();
-        let mut socket = prepare(listener.accept().await.unwrap().0).unwrap();
+        let accepted = Either::Left(listener.accept().await.unwrap().0);
+        let Ok(Detached::Tcp(mut socket)) = Detached::new(accepted) else { panic!("not TCP") };
         let queued: usize = std::iter::from_fn(|| socket.write(&[0; 16 << 10]).ok()).sum();
         let limit = limits::UNSENT_SOCKET_BYTES as usize;
         assert!((1..=3 * limit).contains(&queued), "{queued} bytes are queued");

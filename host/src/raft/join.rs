@@ -15,6 +15,7 @@ use proto::instar::peer::peer_client::PeerClient;
 use thiserror::Error;
 
 use super::transport::connector::PeerConnector;
+use super::transport::error::PeerError;
 
 /// The timeout for fetching the member list of a running cluster. Matches etcd.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -157,28 +158,17 @@ async fn query_peers(
 
 /// Why a peer did not return its member list.
 #[derive(Debug, Error)]
-pub(super) enum FetchError {
-    #[error("{0}: {1}")]
-    Connect(Url, tonic::transport::Error),
-    #[error("{0}: {1}")]
-    Request(Url, Box<tonic::Status>),
-}
+#[error("{0}: {1}")]
+pub(super) struct FetchError(Url, PeerError);
 
 pub(super) async fn fetch_members(
     url: &Url,
     connector: &Arc<PeerConnector>,
 ) -> Result<pb::MembersResponse, FetchError> {
-    let connect_error = |error| FetchError::Connect(url.clone(), error);
-    let endpoint = connector.endpoint(url.as_str()).map_err(connect_error)?;
-    let channel = match url.is_secure() {
-        true => connector.secured(&endpoint),
-        false => endpoint.connect().await.map_err(connect_error)?,
-    };
+    let channel = connector.channel(vec![url.clone()], |endpoint| endpoint);
     let mut client = PeerClient::new(channel).max_decoding_message_size(limits::PEER_MESSAGE_BYTES);
     let response = client.members(pb::MembersRequest {}).await;
-    response
-        .map(tonic::Response::into_inner)
-        .map_err(|error| FetchError::Request(url.clone(), Box::new(error)))
+    response.map(tonic::Response::into_inner).map_err(|error| FetchError(url.clone(), error.into()))
 }
 
 fn has_data(member: &proto::instar::log::Member) -> bool {
@@ -205,8 +195,11 @@ fn find(
     instar_config::check_support(&running.environment, &running.architecture)?;
     let mut own = None;
     for member in &running.members {
-        let flag = flags.members.iter().find(|flag| has_urls(&flag.peer_urls, &member.peer_urls));
-        match flag {
+        let flag = |same| {
+            flags.members.iter().find(|flag| has_urls(&flag.peer_urls, &member.peer_urls, same))
+        };
+        // As in etcd, host names are resolved, but only if no URL is equal as text.
+        match flag(Url::same_place).or_else(|| flag(Url::same_address)) {
             Some(flag) if flag.name == name => own = Some(member),
             Some(_) => {}
             None => {
@@ -230,10 +223,10 @@ fn find(
     }
 }
 
-fn has_urls(flags: &[Url], urls: &[String]) -> bool {
+fn has_urls(flags: &[Url], urls: &[String], same: fn(&Url, &Url) -> bool) -> bool {
     let parsed: Vec<Url> = urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
     let covers = |some: &[Url], others: &[Url]| {
-        some.iter().all(|url| others.iter().any(|other| url.same_place(other)))
+        some.iter().all(|url| others.iter().any(|other| same(url, other)))
     };
     parsed.len() == urls.len() && covers(flags, &parsed) && covers(&parsed, flags)
 }
@@ -262,7 +255,15 @@ mod tests {
         let first_machine = Bytes::from_static(b"a component");
         let (environment, architecture) =
             (Environment::NEWEST.to_string(), ARCHITECTURE.to_owned());
-        pb::MembersResponse { cluster_id: 77, members, first_machine, environment, architecture }
+        let (cluster_id, is_taken_over) = (77, false);
+        pb::MembersResponse {
+            cluster_id,
+            members,
+            first_machine,
+            environment,
+            architecture,
+            is_taken_over,
+        }
     }
 
     #[test]

@@ -6,8 +6,11 @@ use std::time::Duration;
 pub const CLIENT_CONNECTIONS: usize = 50_000;
 /// Accepted connections that wait for a worker thread. At the limit, accepting pauses.
 pub const ACCEPTED_CONNECTIONS: usize = 1_024;
-/// The kernel's queue of connections that are not yet accepted.
-pub const LISTEN_BACKLOG: i32 = 4_096;
+/// The kernel's queue of connections that are not yet accepted. The kernel lowers it to
+/// `net.core.somaxconn`, so that setting decides, as in Go.
+pub const LISTEN_BACKLOG: i32 = 65_535;
+/// How long a connection attempt runs before the next address is tried too. Matches Go.
+pub const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(300);
 /// The backoff after `accept` fails, for example for lack of file descriptors.
 pub const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// The timeout for a connection's first bytes, and for the headers of an HTTP/1.1 request. Matches

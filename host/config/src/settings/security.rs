@@ -21,6 +21,26 @@ pub const CIPHER_SUITES: [&str; 9] = [
     "TLS_CHACHA20_POLY1305_SHA256",
 ];
 
+/// Go's other suites, which lack AEAD or forward secrecy. Hardening guides list some of them.
+const SKIPPED_CIPHER_SUITES: [&str; 16] = [
+    "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA",
+    "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256",
+    "TLS_ECDHE_ECDSA_WITH_AES_256_CBC_SHA",
+    "TLS_ECDHE_ECDSA_WITH_RC4_128_SHA",
+    "TLS_ECDHE_RSA_WITH_3DES_EDE_CBC_SHA",
+    "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA",
+    "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
+    "TLS_ECDHE_RSA_WITH_AES_256_CBC_SHA",
+    "TLS_ECDHE_RSA_WITH_RC4_128_SHA",
+    "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
+    "TLS_RSA_WITH_AES_128_CBC_SHA",
+    "TLS_RSA_WITH_AES_128_CBC_SHA256",
+    "TLS_RSA_WITH_AES_128_GCM_SHA256",
+    "TLS_RSA_WITH_AES_256_CBC_SHA",
+    "TLS_RSA_WITH_AES_256_GCM_SHA384",
+    "TLS_RSA_WITH_RC4_128_SHA",
+];
+
 /// The TLS settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Security {
@@ -86,6 +106,8 @@ pub struct TlsProtocol {
     pub newest: TlsVersion,
     /// A subset of `CIPHER_SUITES`. Empty allows all.
     pub cipher_suites: Vec<&'static str>,
+    /// The configured suites that are not supported.
+    pub skipped_suites: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -100,6 +122,7 @@ impl Default for TlsProtocol {
             oldest: TlsVersion::Tls12,
             newest: TlsVersion::Tls13,
             cipher_suites: Vec::new(),
+            skipped_suites: Vec::new(),
         }
     }
 }
@@ -173,7 +196,8 @@ impl Security {
         }
     }
 
-    /// Warns about plaintext URLs on a side that has a certificate, as etcd does.
+    /// Warns about plaintext URLs on a side that has a certificate, as etcd does, and about skipped
+    /// cipher suites.
     pub(super) fn notices(&self, listen_urls: &ListenUrls<'_>) -> Vec<Notice> {
         let sides = [
             ("client", &self.clients, &listen_urls.clients),
@@ -181,10 +205,12 @@ impl Security {
         ];
         let has_certificate = |side: &TransportSecurity| side.certificate != OwnCertificate::None;
         let sides = sides.into_iter().filter(|(_, security, _)| has_certificate(security));
+        let suites = self.clients.protocol.skipped_suites.join(",");
         sides
             .flat_map(|(side, _, urls)| urls.iter().map(move |url| (side, url)))
             .filter(|(_, url)| !url.is_secure())
             .map(|(side, url)| Notice::Insecure { side, url: url.to_string() })
+            .chain((!suites.is_empty()).then_some(Notice::SkippedCipherSuites { suites }))
             .collect()
     }
 }
@@ -279,8 +305,13 @@ impl TlsProtocol {
         if oldest == TlsVersion::Tls13 && !suites.is_empty() {
             return Err(ConfigError::FixedCipherSuites);
         }
+        let (skipped_suites, suites): (Vec<_>, Vec<_>) =
+            suites.into_iter().partition(|name| SKIPPED_CIPHER_SUITES.contains(&name.as_str()));
+        if suites.is_empty() && !skipped_suites.is_empty() {
+            return Err(ConfigError::NoCipherSuite);
+        }
         let cipher_suites = suites.into_iter().map(cipher_suite).collect::<Result<_, _>>()?;
-        Ok(TlsProtocol { oldest, newest, cipher_suites })
+        Ok(TlsProtocol { oldest, newest, cipher_suites, skipped_suites })
     }
 }
 

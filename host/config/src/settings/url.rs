@@ -80,7 +80,7 @@ impl Url {
         let port = if digits_only { port.parse().ok() } else { None };
         let port = port.ok_or_else(|| UrlError::Port(owned()))?;
         let text = format!("{scheme}://{address}");
-        Ok(Url { text, host: host.to_owned(), port, is_socket, is_secure })
+        Ok(Url { text, host: host.replacen("%25", "%", 1), port, is_socket, is_secure })
     }
 
     /// Whether the scheme uses TLS.
@@ -148,13 +148,15 @@ impl fmt::Display for Url {
 
 /// Host and port of `host:port`, `[address]:port` or `:port`.
 fn split_address(address: &str) -> Option<(&str, &str)> {
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
     if let Some(rest) = address.strip_prefix('[') {
         let (host, port) = rest.split_once("]:")?;
-        let valid = host.parse::<std::net::Ipv6Addr>().is_ok();
+        // A link-local address has a zone, as in `[fe80::1%25eth0]`.
+        let (ip, zone) = host.split_once("%25").unwrap_or((host, ""));
+        let valid = ip.parse::<std::net::Ipv6Addr>().is_ok() && zone.bytes().all(plain);
         return valid.then_some((host, port));
     }
     let (host, port) = address.rsplit_once(':')?;
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
     host.bytes().all(plain).then_some((host, port))
 }
 
@@ -199,6 +201,7 @@ mod tests {
             "127.0.0.1:1".parse().ok()
         );
         assert_eq!(Url::parse("http://etcd-0:1").unwrap().bind_address(), None);
+        assert_eq!(Url::parse("http://[fe80::1%25eth0]:1").unwrap().host(), "fe80::1%eth0");
         assert_eq!(Url::parse("http://:2380").unwrap().host(), "");
         let socket = Url::parse("unix://localhost:1").unwrap();
         assert_eq!(socket.socket_path(), Some(Path::new("localhost:1")));

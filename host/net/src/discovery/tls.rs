@@ -4,14 +4,12 @@ use std::io;
 use std::sync::Arc;
 
 use instar_config::ClientTls;
-use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto;
-use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use thiserror::Error;
 use tonic::transport::{ClientTlsConfig, Endpoint, Identity};
 
-use crate::tls::{Authorities, ServerVerifier};
+use crate::tls::{Authorities, PairError, ServerVerifier, check_pair, install_default_provider};
 
 /// Why the client TLS flags are invalid.
 #[derive(Debug, Error)]
@@ -20,14 +18,15 @@ pub enum TlsError {
     IncompleteKeyPair { key: String, cert: String },
     #[error("open {path}: {error}")]
     File { path: String, error: io::Error },
+    #[error(transparent)]
+    Pair(#[from] PairError),
 }
 
 /// A client's TLS configuration.
 #[derive(Clone, Debug)]
 pub struct Tls {
     config: ClientTlsConfig,
-    /// The server certificate verifier. `None` if there are no usable CAs.
-    servers: Option<Arc<dyn ServerCertVerifier>>,
+    servers: Arc<ServerVerifier>,
 }
 
 impl Tls {
@@ -47,6 +46,7 @@ impl Tls {
     }
 
     fn from_flags(flags: &ClientTls) -> Result<Self, TlsError> {
+        install_default_provider();
         let mut config = ClientTlsConfig::new();
         match (flags.cert.as_str(), flags.key.as_str()) {
             ("", "") => {}
@@ -54,7 +54,7 @@ impl Tls {
                 let (key, cert) = (flags.key.clone(), flags.cert.clone());
                 return Err(TlsError::IncompleteKeyPair { key, cert });
             }
-            (cert, key) => config = config.identity(Identity::from_pem(file(cert)?, file(key)?)),
+            (cert, key) => config = config.identity(identity(cert, key)?),
         }
         if !flags.server_name.is_empty() {
             config = config.domain_name(&flags.server_name);
@@ -63,29 +63,27 @@ impl Tls {
             "" => None,
             path => Some(file(path)?),
         };
-        let provider = crypto::ring::default_provider();
-        let servers = match flags.skip_verify {
-            true => Some(ServerVerifier::all(&provider)),
-            false => {
-                let trusted = match authorities {
-                    None => Authorities::from_system(),
-                    // Skip certificates that cannot be parsed.
-                    Some(file) => CertificateDer::pem_slice_iter(&file).flatten().collect(),
-                };
-                ServerVerifier::trusting(trusted, provider.into()).ok()
+        let servers = match (flags.skip_verify, authorities) {
+            (true, _) => ServerVerifier::all(),
+            (false, None) => ServerVerifier::trusting(Authorities::from_system()),
+            // Skip certificates that cannot be parsed.
+            (false, Some(file)) => {
+                ServerVerifier::trusting(CertificateDer::pem_slice_iter(&file).flatten().collect())
             }
         };
-        let servers = servers.map(|servers| Arc::new(servers) as _);
-        Ok(Self { config, servers })
+        Ok(Self { config, servers: Arc::new(servers) })
     }
 
     pub fn secure(&self, endpoint: Endpoint) -> Result<Endpoint, tonic::transport::Error> {
-        let config = self.config.clone();
-        match &self.servers {
-            Some(servers) => endpoint.tls_config_with_verifier(config, servers.clone()),
-            None => endpoint.tls_config(config),
-        }
+        endpoint.tls_config_with_verifier(self.config.clone(), self.servers.clone())
     }
+}
+
+fn identity(cert: &str, key: &str) -> Result<Identity, TlsError> {
+    let (cert, key) = (file(cert)?, file(key)?);
+    let certificate = CertificateDer::from_pem_slice(&cert).map_err(|_| PairError::Certificate)?;
+    check_pair(&certificate, &PrivateKeyDer::from_pem_slice(&key).map_err(|_| PairError::Key)?)?;
+    Ok(Identity::from_pem(cert, key))
 }
 
 fn file(path: &str) -> Result<Vec<u8>, TlsError> {

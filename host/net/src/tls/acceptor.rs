@@ -5,25 +5,23 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use instar_config::{CertificateFiles, OwnCertificate, TransportSecurity, limits, logging};
-use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{self, WebPkiSupportedAlgorithms};
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::{
-    CertificateError as Rejection, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
-    SignatureScheme,
+use instar_config::{
+    CertificateFiles, OwnCertificate, TlsVersion, TransportSecurity, limits, logging,
 };
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::NoServerSessionStorage;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use super::algorithms::SUPPORTED;
 use super::names::{Rules, check_address};
 use super::reload::Watched;
 use super::trusted::{self, Purpose};
-use super::x509_v1::Version1;
 use super::{Authorities, CertificateError, ServerStream, files, protocol, self_signed};
 
 /// Accepts TLS connections from clients or from peers.
@@ -103,34 +101,28 @@ fn server_config(
     own: &CertificateFiles,
 ) -> Result<ServerConfig, CertificateError> {
     let provider = protocol::provider(&security.protocol);
-    let builder = ServerConfig::builder_with_provider(provider.clone())
+    let identity = files::identity(own)?;
+    let fits = |suite: &rustls::SupportedCipherSuite| match suite.tls13() {
+        Some(_) => security.protocol.newest == TlsVersion::Tls13,
+        None => suite.usable_for_signature_algorithm(identity.algorithm),
+    };
+    if !provider.cipher_suites.iter().any(fits) {
+        return Err(CertificateError::CipherSuites(identity.algorithm));
+    }
+    let builder = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&protocol::versions(&security.protocol))?;
     let builder = match security.authenticates_clients {
         false => builder.with_no_client_auth(),
         true => {
-            let file = security.trusted_ca_file.as_deref();
-            let algorithms = provider.signature_verification_algorithms;
-            let authorities = files::authorities(file)?;
-            let signatures = authorities.signers().map(|signers| {
-                WebPkiClientVerifier::builder_with_provider(signers, provider)
-                    .build()
-                    .map_err(|error| CertificateError::Authorities(error.to_string()))
-            });
+            let authorities = files::authorities(security.trusted_ca_file.as_deref())?;
             builder.with_client_cert_verifier(Arc::new(ClientVerifier {
-                subjects: authorities.trusted.subjects(),
+                subjects: authorities.subjects(),
                 authorities,
-                signatures: signatures.transpose()?,
-                version1: Version1::new(file, algorithms)?,
                 rules: Rules::read(security)?,
-                algorithms,
             }))
         }
     };
-    let (certificates, key) = (files::certificates(&own.cert)?, files::key(&own.key)?);
-    let mut config = builder.with_single_cert(certificates, key).map_err(|error| {
-        let (cert, key) = (own.cert.clone(), own.key.clone());
-        CertificateError::Pair { cert, key, reason: error.to_string() }
-    })?;
+    let mut config = builder.with_single_cert(identity.chain, identity.key)?;
     config.alpn_protocols = protocol::HTTP.map(<[u8]>::to_vec).to_vec();
     // Disable session resumption, so that every connection is checked for revocation. Go's clients
     // do not resume anyway.
@@ -145,11 +137,7 @@ fn server_config(
 struct ClientVerifier {
     authorities: Authorities,
     subjects: Vec<DistinguishedName>,
-    /// `None` if no trusted certificate is a CA.
-    signatures: Option<Arc<dyn ClientCertVerifier>>,
-    version1: Version1,
     rules: Rules,
-    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ClientCertVerifier for ClientVerifier {
@@ -163,18 +151,9 @@ impl ClientCertVerifier for ClientVerifier {
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        // Check version 1 first: such a certificate must be signed even if it is directly trusted.
-        let checked = self
-            .version1
-            .check(certificate, now)
-            .or_else(|| trusted::check(&self.authorities, certificate, Purpose::Client, now));
-        let verified = match (checked, &self.signatures) {
-            (Some(checked), _) => checked.map(|()| ClientCertVerified::assertion())?,
-            (None, Some(signatures)) => signatures.verify_client_cert(certificate, chain, now)?,
-            (None, None) => return Err(Rejection::UnknownIssuer.into()),
-        };
+        self.authorities.verify(certificate, chain, Purpose::Client, now)?;
         self.rules.check(certificate, chain)?;
-        Ok(verified)
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -183,9 +162,7 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.version1.verify_tls12_signature(message, certificate, signed).unwrap_or_else(|| {
-            crypto::verify_tls12_signature(message, certificate, signed, &self.algorithms)
-        })
+        trusted::verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -194,12 +171,10 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.version1.verify_tls13_signature(message, certificate, signed).unwrap_or_else(|| {
-            crypto::verify_tls13_signature(message, certificate, signed, &self.algorithms)
-        })
+        trusted::verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        SUPPORTED.supported_schemes()
     }
 }

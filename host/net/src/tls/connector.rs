@@ -1,16 +1,18 @@
 //! The client side of TLS, for connections to peers.
 
 use std::io;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use instar_config::{CertificateFiles, OwnCertificate, TransportSecurity};
+use instar_config::{CertificateFiles, OwnCertificate, TransportSecurity, Url};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tokio_util::either::Either;
 
 use super::names::Rules;
 use super::reload::Watched;
@@ -45,6 +47,22 @@ impl Connector {
         Ok(Connector { config })
     }
 
+    /// Connects to a URL from the address `source`, with TLS if its scheme says so.
+    ///
+    /// # Errors
+    /// The peer cannot be reached, or the TLS handshake fails.
+    pub async fn dial(
+        &self,
+        url: &Url,
+        source: Option<IpAddr>,
+    ) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>> {
+        let stream = crate::socket::connect(url, source).await?;
+        Ok(match url.is_secure() {
+            true => Either::Left(self.connect(server_name(url), stream).await?),
+            false => Either::Right(stream),
+        })
+    }
+
     /// Performs the handshake with a peer, whose certificate must be valid for `host`.
     ///
     /// # Errors
@@ -60,6 +78,14 @@ impl Connector {
     }
 }
 
+/// The name that the peer's certificate must have: the host without an IPv6 zone. For a Unix socket
+/// it is the file name without a port, so `localhost` for `unixs://localhost:2380`.
+fn server_name(url: &Url) -> &str {
+    let file = url.socket_path().and_then(|path| path.file_name()?.to_str());
+    let (name, end) = file.map_or((url.host(), '%'), |file| (file, ':'));
+    name.split(end).next().filter(|name| !name.is_empty()).unwrap_or("localhost")
+}
+
 fn client_config(
     security: &TransportSecurity,
     own: Option<&CertificateFiles>,
@@ -68,12 +94,11 @@ fn client_config(
     let peers = match security.certificate {
         // As in etcd, assume that the peers' certificates are self-signed too.
         OwnCertificate::SelfSigned(_) => {
-            PeerVerifier { servers: ServerVerifier::all(&provider), rules: None }
+            PeerVerifier { servers: ServerVerifier::all(), rules: None }
         }
         _ => {
             let authorities = files::authorities(security.trusted_ca_file.as_deref())?;
-            let servers = ServerVerifier::trusting(authorities, provider.clone())
-                .map_err(|error| CertificateError::Authorities(error.to_string()))?;
+            let servers = ServerVerifier::trusting(authorities);
             PeerVerifier { servers, rules: Some(Rules::names_only(security)) }
         }
     };
@@ -84,11 +109,8 @@ fn client_config(
     let mut config = match own {
         None => builder.with_no_client_auth(),
         Some(own) => {
-            let (certificates, key) = (files::certificates(&own.cert)?, files::key(&own.key)?);
-            builder.with_client_auth_cert(certificates, key).map_err(|error| {
-                let (cert, key) = (own.cert.clone(), own.key.clone());
-                CertificateError::Pair { cert, key, reason: error.to_string() }
-            })?
+            let identity = files::identity(own)?;
+            builder.with_client_auth_cert(identity.chain, identity.key)?
         }
     };
     config.alpn_protocols = vec![protocol::HTTP2.to_vec()];
@@ -139,5 +161,23 @@ impl ServerCertVerifier for PeerVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.servers.supported_verify_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn server_name_is_the_host_or_the_socket_file() {
+        for (url, name) in [
+            ("https://etcd-0.etcd:2380", "etcd-0.etcd"),
+            ("https://[fe80::1%25eth0]:2380", "fe80::1"),
+            ("https://:2380", "localhost"),
+            ("unixs://localhost:2380", "localhost"),
+            ("unixs:///run/etcd/m1.example", "m1.example"),
+        ] {
+            assert_eq!(server_name(&Url::parse(url).expect("a URL")), name);
+        }
     }
 }

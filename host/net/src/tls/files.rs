@@ -3,10 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use instar_config::CertificateFiles;
+use rustls::SignatureAlgorithm;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
-use super::{Authorities, CertificateError};
+use super::names::parse;
+use super::{Authorities, CertificateError, check_pair, unsupported};
 
 fn read(path: &Path) -> Result<Vec<u8>, CertificateError> {
     std::fs::read(path).map_err(|error| CertificateError::File { path: path.to_owned(), error })
@@ -25,20 +28,54 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     }
 }
 
-pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, CertificateError> {
+fn key(path: &Path) -> Result<PrivateKeyDer<'static>, CertificateError> {
     PrivateKeyDer::from_pem_slice(&read(path)?)
         .map_err(|error| CertificateError::Key { path: path.to_owned(), reason: error.to_string() })
 }
 
-/// Reads the trusted certificates from the file, or from the system if there is no file.
+/// A certificate, its chain and its key.
+pub(super) struct Identity {
+    pub(super) chain: Vec<CertificateDer<'static>>,
+    pub(super) key: PrivateKeyDer<'static>,
+    pub(super) algorithm: SignatureAlgorithm,
+}
+
+/// Reads a certificate and a key, and checks that they belong together.
+pub(super) fn identity(own: &CertificateFiles) -> Result<Identity, CertificateError> {
+    let (chain, key) = (certificates(&own.cert)?, key(&own.key)?);
+    let algorithm = check_pair(&chain[0], &key).map_err(|reason| {
+        let (cert, key) = (own.cert.clone(), own.key.clone());
+        CertificateError::Pair { cert, key, reason }
+    })?;
+    Ok(Identity { chain, key, algorithm })
+}
+
+/// Reads the trusted certificates from the file, or from the system if there is no file. At least
+/// one must be usable.
 pub(super) fn authorities(path: Option<&Path>) -> Result<Authorities, CertificateError> {
-    let Some(path) = path else { return Ok(Authorities::from_system()) };
-    let mut authorities = Authorities::default();
+    let Some(path) = path else {
+        let system = Some(Authorities::from_system()).filter(|all| !all.trusted.is_empty());
+        return system.ok_or(CertificateError::Authorities);
+    };
+    let invalid = |error: rustls::Error| CertificateError::Certificate {
+        path: path.to_owned(),
+        reason: error.to_string(),
+    };
+    let (mut authorities, mut unusable) = (Authorities::default(), Vec::new());
     for certificate in certificates(path)? {
-        authorities.add(certificate).map_err(|error| CertificateError::Certificate {
-            path: path.to_owned(),
-            reason: error.to_string(),
-        })?;
+        if let Ok(parsed) = parse(&certificate)
+            && let Err(reason) = unsupported::check_trusted(&parsed)
+        {
+            let (path, subject) = (path.to_owned(), parsed.subject().to_string());
+            unusable.push(CertificateError::Unsupported { path, subject, reason });
+        }
+        authorities.add(certificate).map_err(invalid)?;
+    }
+    if unusable.len() == authorities.trusted.len() {
+        return Err(unusable.swap_remove(0));
+    }
+    for error in unusable {
+        tracing::warn!(%error, "certificates that this CA has signed will be rejected");
     }
     Ok(authorities)
 }

@@ -6,18 +6,23 @@
 //! - Each handshake has a timeout, and does not block other connections.
 
 mod acceptor;
+mod adapted;
+mod algorithms;
 mod connector;
+mod der;
 mod files;
+mod keys;
 mod names;
 mod protocol;
 mod public_key;
 mod reload;
+mod self_check;
 mod self_signed;
 mod stream;
 #[cfg(test)]
 mod tests;
 mod trusted;
-mod x509_v1;
+mod unsupported;
 
 use std::io;
 use std::path::PathBuf;
@@ -26,9 +31,14 @@ use thiserror::Error;
 
 pub use acceptor::Acceptor;
 pub use connector::Connector;
+pub use keys::PairError;
+pub(crate) use keys::check_pair;
+pub(crate) use protocol::install_default_provider;
 pub use public_key::PublicKey;
+pub use self_check::check_peer_certificates;
 pub use stream::ServerStream;
 pub use trusted::{Authorities, ServerVerifier};
+pub use unsupported::Unsupported;
 
 /// Why TLS cannot be set up. The messages start like Go's.
 #[derive(Debug, Error)]
@@ -44,9 +54,19 @@ pub enum CertificateError {
     #[error(
         "the certificate {cert} and the key {key} cannot be used together ({reason}); renew them both"
     )]
-    Pair { cert: PathBuf, key: PathBuf, reason: String },
-    #[error("no usable CA certificates ({0}); set --trusted-ca-file or --peer-trusted-ca-file")]
-    Authorities(String),
+    Pair { cert: PathBuf, key: PathBuf, reason: PairError },
+    #[error("{path} cannot be used: the certificate {subject:?} has {reason}; replace it")]
+    Unsupported { path: PathBuf, subject: String, reason: Unsupported },
+    #[error(
+        "no supported suite in --cipher-suites works with the {0:?} key of this member; add one, \
+         or allow TLS1.3"
+    )]
+    CipherSuites(rustls::SignatureAlgorithm),
+    #[error(
+        "no usable CA certificates (the system has none); set --trusted-ca-file or \
+         --peer-trusted-ca-file"
+    )]
+    Authorities,
     #[error("cannot generate a certificate for this member in {directory}: {reason}")]
     SelfSigned { directory: PathBuf, reason: String },
     #[error("invalid TLS settings: {0}")]

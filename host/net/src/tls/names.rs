@@ -6,9 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use instar_config::{AllowedNames, TransportSecurity};
-use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::server::ParsedCertificate;
 use rustls::{CertificateError as Rejection, Error, OtherError};
 use thiserror::Error;
 use x509_parser::certificate::X509Certificate;
@@ -23,12 +21,16 @@ pub(super) struct Rules {
     revoked: BTreeSet<Vec<u8>>,
 }
 
+/// A reason to reject a certificate, for which rustls has no readable text.
 #[derive(Error)]
-#[error("client certificate authentication failed: it has none of the allowed names")]
-struct NotAllowed;
+#[error("{0}")]
+pub(super) struct Reason(pub(super) &'static str);
+
+const NOT_ALLOWED: Reason =
+    Reason("client certificate authentication failed: it has none of the allowed names");
 
 /// rustls formats this error with `Debug` in its own message.
-impl fmt::Debug for NotAllowed {
+impl fmt::Debug for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
@@ -63,7 +65,7 @@ impl Rules {
         }
         match is_allowed(&self.allowed, certificate)? {
             true => Ok(()),
-            false => Err(Rejection::Other(OtherError(Arc::new(NotAllowed))).into()),
+            false => Err(Rejection::Other(OtherError(Arc::new(NOT_ALLOWED))).into()),
         }
     }
 }
@@ -93,16 +95,23 @@ fn is_allowed(allowed: &AllowedNames, certificate: &CertificateDer<'_>) -> Resul
         }
         AllowedNames::Hostnames(hosts) => {
             let names = Names::of(&parse(certificate)?);
-            let parsed = ParsedCertificate::try_from(certificate)?;
-            Ok(hosts.iter().any(|host| {
-                match ServerName::try_from(host.trim_matches(['[', ']'])) {
-                    Ok(host) => verify_server_name(&parsed, &host).is_ok(),
-                    // As in Go, an allowed wildcard name matches only the identical name.
-                    Err(_) => names.hosts.iter().any(|name| name.eq_ignore_ascii_case(host)),
-                }
-            }))
+            Ok(hosts.iter().any(|host| names.include(host)))
         }
     }
+}
+
+/// Checks that a server's certificate is for the name or address that was dialled.
+pub(super) fn check_server_name(
+    certificate: &CertificateDer<'_>,
+    name: &ServerName<'_>,
+) -> Result<(), Error> {
+    let names = Names::of(&parse(certificate)?);
+    if names.include(&name.to_str()) {
+        return Ok(());
+    }
+    let addresses = names.addresses.iter().map(IpAddr::to_string);
+    let presented = names.hosts.into_iter().chain(addresses).collect();
+    Err(Rejection::NotValidForNameContext { expected: name.to_owned(), presented }.into())
 }
 
 /// A certificate's subject alternative names.
@@ -125,12 +134,25 @@ impl Names {
         }
         names
     }
+
+    /// Whether a host name or address matches, by Go's rules. A wildcard stands for exactly one
+    /// label. Unlike in webpki, a single label may follow it, as in `*.etcd` for the pods of a
+    /// Kubernetes service.
+    fn include(&self, host: &str) -> bool {
+        if let Ok(address) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
+            return self.addresses.contains(&address.to_canonical());
+        }
+        let host = host.strip_suffix('.').unwrap_or(host);
+        let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
+        let forms = || [Some(host), wildcard.as_deref()].into_iter().flatten();
+        self.hosts.iter().any(|name| forms().any(|form| name.eq_ignore_ascii_case(form)))
+    }
 }
 
 fn address(bytes: &[u8]) -> Option<IpAddr> {
     match bytes.len() {
         4 => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
-        16 => <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from),
+        16 => <[u8; 16]>::try_from(bytes).ok().map(|bytes| IpAddr::from(bytes).to_canonical()),
         _ => None,
     }
 }

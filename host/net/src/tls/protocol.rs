@@ -6,6 +6,9 @@ use instar_config::{TlsProtocol, TlsVersion};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion, version};
 
+use super::algorithms::SUPPORTED;
+use super::keys::Keys;
+
 /// The ALPN protocols, in order of preference.
 pub(super) const HTTP: [&[u8]; 2] = [HTTP2, b"http/1.1"];
 pub(super) const HTTP2: &[u8] = b"h2";
@@ -16,10 +19,20 @@ pub(super) fn versions(protocol: &TlsProtocol) -> Vec<&'static SupportedProtocol
     all.into_iter().filter(|(each, _)| wanted.contains(each)).map(|(_, version)| version).collect()
 }
 
-/// The ring provider, limited to the configured cipher suites. As in etcd, the TLS 1.3 suites are
-/// always enabled.
+/// Makes tonic, which takes no provider as an argument, use the keys and algorithms of `provider`.
+pub(crate) fn install_default_provider() {
+    // This fails only if an earlier call has installed it.
+    drop(Arc::unwrap_or_clone(provider(&TlsProtocol::default())).install_default());
+}
+
+/// The ring provider with more keys and algorithms, limited to the configured cipher suites. As in
+/// etcd, the TLS 1.3 suites are always enabled.
 pub(super) fn provider(protocol: &TlsProtocol) -> Arc<CryptoProvider> {
-    let mut provider = ring::default_provider();
+    let mut provider = CryptoProvider {
+        signature_verification_algorithms: SUPPORTED,
+        key_provider: &Keys,
+        ..ring::default_provider()
+    };
     if !protocol.cipher_suites.is_empty() {
         provider.cipher_suites.retain(|suite| {
             suite.tls13().is_some() || protocol.cipher_suites.contains(&name(suite).as_str())

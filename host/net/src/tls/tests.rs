@@ -1,5 +1,6 @@
 //! In-memory TLS handshakes with generated certificates.
 
+mod forms;
 mod x509_v1;
 
 use std::net::IpAddr;
@@ -8,19 +9,20 @@ use std::sync::Arc;
 
 use instar_config::{
     AllowedNames, CIPHER_SUITES, CertificateFiles, OwnCertificate, SelfSigned, TlsProtocol,
-    TransportSecurity,
+    TlsVersion, TransportSecurity,
 };
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
-    RevokedCertParams, SanType, SerialNumber, date_time_ymd,
+    RevokedCertParams, SanType, SerialNumber, SigningKey, date_time_ymd,
 };
-use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
 use super::names::check_address;
+use super::trusted::Purpose;
 use super::*;
 
 /// A test CA that signs certificates for localhost.
@@ -59,6 +61,26 @@ impl Authority {
         };
         std::fs::write(&files.cert, certificate.pem()).expect("a file");
         std::fs::write(&files.key, key.serialize_pem()).expect("a file");
+        files
+    }
+
+    /// An intermediate CA with this key, signed by this CA.
+    fn below(&self, key: &KeyPair, change: impl FnOnce(&mut CertificateParams)) -> Authority {
+        let mut params = CertificateParams::new(Vec::new()).expect("no names");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.distinguished_name.push(DnType::CommonName, "below");
+        change(&mut params);
+        let own = params.signed_by(key, &self.issuer).expect("a certificate");
+        let directory = tempfile::tempdir().expect("a directory");
+        std::fs::write(directory.path().join("ca"), own.pem()).expect("a file");
+        let key = KeyPair::from_pem(&key.serialize_pem()).expect("a key");
+        Authority { directory, issuer: Issuer::new(params, key) }
+    }
+
+    /// Signs a certificate whose file also has this CA's.
+    fn sign_with_chain(&self, name: &str, change: fn(&mut CertificateParams)) -> CertificateFiles {
+        let files = self.sign(name, change);
+        append(&files.cert, &self.path("ca"));
         files
     }
 
@@ -122,6 +144,17 @@ fn acceptor(security: &TransportSecurity) -> Arc<Acceptor> {
 
 fn certificate(path: &Path) -> CertificateDer<'static> {
     CertificateDer::from_pem_file(path).expect("a certificate")
+}
+
+fn write_pem(path: &Path, label: &str, der: &[u8]) {
+    let text = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, der);
+    let text = format!("-----BEGIN {label}-----\n{text}\n-----END {label}-----\n");
+    std::fs::write(path, text).expect("a file");
+}
+
+fn append(path: &Path, other: &Path) {
+    let both = [path, other].map(|each| std::fs::read_to_string(each).expect("a file"));
+    std::fs::write(path, both.concat()).expect("a file");
 }
 
 #[tokio::test]

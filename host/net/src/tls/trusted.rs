@@ -1,36 +1,46 @@
-//! Trusted certificates: CAs, and end-entity certificates that are trusted directly.
+//! Verifies certificates by Go's rules, against CAs and directly trusted certificates.
 //!
-//! `openssl req -x509` produces a self-signed certificate with the CA flag. webpki rejects that as
-//! an end-entity certificate, but etcd accepts it, and many servers use one.
+//! webpki checks the chain (see `adapted`). This module adds what Go checks and webpki does not:
+//! every signer must be allowed to sign, and the trusted CA's own validity, purpose and path length
+//! count too.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::{ParsedCertificate, VerifierBuilderError};
+use rustls::crypto;
+use rustls::pki_types::{
+    CertificateDer, ServerName, SignatureVerificationAlgorithm, TrustAnchor, UnixTime,
+};
 use rustls::{
-    CertificateError as Rejection, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    CertificateError as Rejection, DigitallySignedStruct, DistinguishedName, Error, OtherError,
+    SignatureScheme,
+};
+use webpki::{
+    EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, KeyUsage,
+    RequiredEkuNotFoundContext, VerifiedPath,
 };
 use x509_parser::certificate::X509Certificate;
+use x509_parser::time::ASN1Time;
 use x509_parser::x509::X509Version;
 
-use super::names::parse;
+use super::adapted::{Adapted, OverOriginals};
+use super::algorithms::SUPPORTED;
+use super::names::{Reason, check_server_name, parse};
 
 /// The trusted certificates from a CA file or from the system.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Authorities {
-    pub(super) trusted: RootCertStore,
-    /// The subset that may sign other certificates. webpki would let any trusted certificate sign,
-    /// so a directly trusted user could impersonate others.
-    signers: RootCertStore,
+    pub(super) trusted: Vec<CertificateDer<'static>>,
+    /// One for each trusted certificate, in the same order.
+    anchors: Vec<TrustAnchor<'static>>,
 }
 
-impl Default for Authorities {
-    fn default() -> Self {
-        Self { trusted: RootCertStore::empty(), signers: RootCertStore::empty() }
-    }
+/// The role in which a certificate is presented.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Purpose {
+    Client,
+    Server,
 }
 
 impl Authorities {
@@ -42,16 +52,65 @@ impl Authorities {
     /// # Errors
     /// The certificate is not a valid trust anchor.
     pub fn add(&mut self, certificate: CertificateDer<'static>) -> Result<(), Error> {
-        if parse(&certificate).is_ok_and(|parsed| may_sign(&parsed)) {
-            self.signers.add(certificate.clone())?;
-        }
-        self.trusted.add(certificate)
+        let anchor = webpki::anchor_from_trusted_cert(&certificate).map_err(rejection)?;
+        self.anchors.push(anchor.to_owned());
+        self.trusted.push(certificate);
+        Ok(())
     }
 
-    /// The CAs. Returns `None` if there are trusted certificates, but none of them may sign.
-    pub(super) fn signers(&self) -> Option<Arc<RootCertStore>> {
-        let has_no_signer = self.signers.is_empty() && !self.trusted.is_empty();
-        (!has_no_signer).then(|| Arc::new(self.signers.clone()))
+    /// The names from which a client chooses its certificate.
+    pub(super) fn subjects(&self) -> Vec<DistinguishedName> {
+        self.anchors.iter().map(|anchor| DistinguishedName::in_sequence(&anchor.subject)).collect()
+    }
+
+    /// Checks that a certificate is directly trusted or has a chain to a CA, and that it is valid
+    /// now for this purpose. Its names are not checked.
+    pub(super) fn verify(
+        &self,
+        certificate: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        if self.trusted.iter().any(|trusted| trusted.as_ref() == certificate.as_ref()) {
+            return check_use(&parse(certificate)?, purpose, now).map_err(rejection);
+        }
+        let mut adapted = vec![Adapted::end_entity(certificate).ok_or(Rejection::BadEncoding)?];
+        adapted.extend(chain.iter().filter_map(|each| Adapted::intermediate(each)));
+        let over_originals = |algorithm: &&'static _| OverOriginals {
+            algorithm: *algorithm,
+            certificates: &adapted,
+        };
+        let algorithms: Vec<_> = SUPPORTED.all.iter().map(over_originals).collect();
+        let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
+            algorithms.iter().map(|algorithm| algorithm as _).collect();
+        let chain: Vec<_> = adapted[1..].iter().map(|each| each.certificate.clone()).collect();
+        let check = |path: &VerifiedPath<'_>| self.check_path(path, purpose, now);
+        let end = EndEntityCert::try_from(&adapted[0].certificate).map_err(rejection)?;
+        end.verify_for_usage(&algorithms, &self.anchors, &chain, now, AnyUse, None, Some(&check))
+            .map(drop)
+            .map_err(rejection)
+    }
+
+    /// Checks a path whose signatures and name constraints webpki has verified.
+    fn check_path(
+        &self,
+        path: &VerifiedPath<'_>,
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Result<(), webpki::Error> {
+        // By address, because a renewed CA has the same anchor as the expired one.
+        let index = self.anchors.iter().position(|anchor| std::ptr::eq(anchor, path.anchor()));
+        let root = &self.trusted[index.ok_or(webpki::Error::UnknownIssuer)?];
+        let end = path.end_entity().der();
+        check_use(&parse(&end).map_err(|_| webpki::Error::BadDer)?, purpose, now)?;
+        let signers = path.intermediate_certificates().map(|each| each.der()).chain([root.clone()]);
+        for (below, signer) in signers.enumerate() {
+            let signer = parse(&signer).map_err(|_| webpki::Error::BadDer)?;
+            check_signer(&signer, below)?;
+            check_use(&signer, purpose, now)?;
+        }
+        Ok(())
     }
 }
 
@@ -66,104 +125,116 @@ impl FromIterator<CertificateDer<'static>> for Authorities {
     }
 }
 
-/// Whether a certificate may sign, by Go's rules. Version 1 has no CA flag.
-pub(super) fn may_sign(authority: &X509Certificate<'_>) -> bool {
-    let usage = authority.key_usage();
-    (authority.version() == X509Version::V1 || authority.is_ca())
-        && usage.is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()))
+/// Leaves the extended key usage to `check_use`. webpki's check ignores `anyExtendedKeyUsage`.
+struct AnyUse;
+
+impl ExtendedKeyUsageValidator for AnyUse {
+    fn validate(&self, _: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
+        Ok(())
+    }
 }
 
-/// The role in which a certificate is presented.
-#[derive(Clone, Copy)]
-pub(super) enum Purpose<'a> {
-    Client,
-    Server(&'a ServerName<'a>),
+/// Checks that a certificate may sign, with this many intermediate CAs below it. Otherwise a
+/// directly trusted user could impersonate others. A trusted CA of version 1 has no CA flag.
+fn check_signer(signer: &X509Certificate<'_>, below: usize) -> Result<(), webpki::Error> {
+    let usage = signer.key_usage();
+    let may_sign = (signer.version() == X509Version::V1 || signer.is_ca())
+        && usage.is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()));
+    let constraints = signer.basic_constraints().ok().flatten();
+    match constraints.and_then(|constraints| constraints.value.path_len_constraint) {
+        _ if !may_sign => Err(webpki::Error::EndEntityUsedAsCa),
+        Some(max) if below > max as usize => Err(webpki::Error::PathLenConstraintViolated),
+        _ => Ok(()),
+    }
 }
 
-/// Validates a directly trusted certificate. Returns `None` if it is not directly trusted.
-pub(super) fn check(
-    authorities: &Authorities,
-    certificate: &CertificateDer<'_>,
-    purpose: Purpose<'_>,
-    now: UnixTime,
-) -> Option<Result<(), Error>> {
-    let mut presented = RootCertStore::empty();
-    presented.add(certificate.clone().into_owned()).ok()?;
-    let is_trusted =
-        presented.roots.iter().all(|presented| authorities.trusted.roots.contains(presented));
-    is_trusted.then(|| check_validity(certificate, purpose, now))
+/// Checks a certificate's validity period and extended key usage.
+fn check_use(
+    certificate: &X509Certificate<'_>,
+    purpose: Purpose,
+    time: UnixTime,
+) -> Result<(), webpki::Error> {
+    let unix = |time: ASN1Time| {
+        UnixTime::since_unix_epoch(Duration::from_secs(time.timestamp().try_into().unwrap_or(0)))
+    };
+    let validity = certificate.validity();
+    let (not_before, not_after) = (unix(validity.not_before), unix(validity.not_after));
+    if time < not_before {
+        return Err(webpki::Error::CertNotValidYet { time, not_before });
+    }
+    if time > not_after {
+        return Err(webpki::Error::CertExpired { time, not_after });
+    }
+    let usage = certificate.extended_key_usage().map_err(|_| webpki::Error::BadDer)?;
+    let Some(usage) = usage.map(|usage| usage.value) else { return Ok(()) };
+    let (is_listed, required) = match purpose {
+        Purpose::Client => (usage.client_auth, KeyUsage::client_auth()),
+        Purpose::Server => (usage.server_auth, KeyUsage::server_auth()),
+    };
+    let missing = RequiredEkuNotFoundContext { required, present: Vec::new() };
+    match is_listed || usage.any {
+        true => Ok(()),
+        false => Err(webpki::Error::RequiredEkuNotFoundContext(missing)),
+    }
 }
 
-/// Checks a certificate's validity period, purpose and server name, but not its signature.
-pub(super) fn check_validity(
-    certificate: &CertificateDer<'_>,
-    purpose: Purpose<'_>,
-    now: UnixTime,
-) -> Result<(), Error> {
-    let parsed = parse(certificate)?;
-    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-    let validity = parsed.validity();
-    if now < validity.not_before.timestamp() {
-        return Err(Rejection::NotValidYet.into());
-    }
-    if now > validity.not_after.timestamp() {
-        return Err(Rejection::Expired.into());
-    }
-    let usage = parsed.extended_key_usage().map_err(|_| Rejection::BadEncoding)?;
-    let has_purpose = usage.is_none_or(|usage| {
-        usage.value.any
-            || match purpose {
-                Purpose::Client => usage.value.client_auth,
-                Purpose::Server(_) => usage.value.server_auth,
-            }
-    });
-    if !has_purpose {
-        return Err(Rejection::InvalidPurpose.into());
-    }
-    match purpose {
-        Purpose::Client => Ok(()),
-        Purpose::Server(name) => {
-            verify_server_name(&ParsedCertificate::try_from(certificate)?, name)
+/// Converts an error, so that the other side receives the matching alert.
+fn rejection(error: webpki::Error) -> Error {
+    use webpki::Error as Cause;
+    Error::from(match error {
+        Cause::BadDer | Cause::BadDerTime | Cause::TrailingData(_) => Rejection::BadEncoding,
+        Cause::CertNotValidYet { time, not_before } => {
+            Rejection::NotValidYetContext { time, not_before }
         }
-    }
+        Cause::CertExpired { time, not_after } => Rejection::ExpiredContext { time, not_after },
+        Cause::UnknownIssuer => Rejection::UnknownIssuer,
+        Cause::InvalidSignatureForPublicKey => Rejection::BadSignature,
+        Cause::RequiredEkuNotFoundContext(_) => Rejection::InvalidPurpose,
+        Cause::UnsupportedSignatureAlgorithmContext(_) => {
+            let reason = Reason("it is signed with an unsupported algorithm, such as SHA-1");
+            Rejection::Other(OtherError(Arc::new(reason)))
+        }
+        other => Rejection::Other(OtherError(Arc::new(other))),
+    })
+}
+
+/// Verifies that the holder of the certificate signed a TLS 1.2 handshake.
+pub(super) fn verify_tls12_signature(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, Error> {
+    let adapted = Adapted::end_entity(certificate).ok_or(Rejection::BadEncoding)?;
+    crypto::verify_tls12_signature(message, &adapted.certificate, signed, &SUPPORTED)
+}
+
+/// Verifies that the holder of the certificate signed a TLS 1.3 handshake.
+pub(super) fn verify_tls13_signature(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, Error> {
+    let adapted = Adapted::end_entity(certificate).ok_or(Rejection::BadEncoding)?;
+    crypto::verify_tls13_signature(message, &adapted.certificate, signed, &SUPPORTED)
 }
 
 /// Verifies server certificates.
 #[derive(Debug)]
 pub struct ServerVerifier {
     /// `None` accepts any certificate.
-    trusted: Option<Trusted>,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-#[derive(Debug)]
-struct Trusted {
-    authorities: Authorities,
-    /// `None` if no trusted certificate is a CA.
-    signatures: Option<Arc<WebPkiServerVerifier>>,
+    authorities: Option<Authorities>,
 }
 
 impl ServerVerifier {
     /// Accepts a certificate that matches the server name, and is signed by a CA or directly
     /// trusted.
-    ///
-    /// # Errors
-    /// There are no trusted certificates.
-    pub fn trusting(
-        authorities: Authorities,
-        provider: Arc<CryptoProvider>,
-    ) -> Result<ServerVerifier, VerifierBuilderError> {
-        let algorithms = provider.signature_verification_algorithms;
-        let signatures = authorities
-            .signers()
-            .map(|signers| WebPkiServerVerifier::builder_with_provider(signers, provider).build());
-        let trusted = Trusted { signatures: signatures.transpose()?, authorities };
-        Ok(ServerVerifier { trusted: Some(trusted), algorithms })
+    pub fn trusting(authorities: Authorities) -> ServerVerifier {
+        ServerVerifier { authorities: Some(authorities) }
     }
 
     /// Accepts any certificate for any name.
-    pub fn all(provider: &CryptoProvider) -> ServerVerifier {
-        ServerVerifier { trusted: None, algorithms: provider.signature_verification_algorithms }
+    pub fn all() -> ServerVerifier {
+        ServerVerifier { authorities: None }
     }
 }
 
@@ -173,19 +244,14 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp: &[u8],
+        _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(Trusted { authorities, signatures }) = &self.trusted else {
-            return Ok(ServerCertVerified::assertion());
-        };
-        match (check(authorities, certificate, Purpose::Server(name), now), signatures) {
-            (Some(checked), _) => checked.map(|()| ServerCertVerified::assertion()),
-            (None, Some(signatures)) => {
-                signatures.verify_server_cert(certificate, chain, name, ocsp, now)
-            }
-            (None, None) => Err(Rejection::UnknownIssuer.into()),
+        if let Some(authorities) = &self.authorities {
+            authorities.verify(certificate, chain, Purpose::Server, now)?;
+            check_server_name(certificate, name)?;
         }
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -194,7 +260,7 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls12_signature(message, certificate, signed, &self.algorithms)
+        verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -203,10 +269,10 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls13_signature(message, certificate, signed, &self.algorithms)
+        verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        SUPPORTED.supported_schemes()
     }
 }

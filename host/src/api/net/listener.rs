@@ -2,15 +2,12 @@
 //! exits without changing anything.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener};
-use std::os::unix::fs::FileTypeExt;
-use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::{Path, PathBuf};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-use instar_config::{TransportSecurity, Url, limits};
+use instar_config::{TransportSecurity, Url};
+use instar_net::socket::Listening;
 use instar_net::tls::{Acceptor, CertificateError};
-use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::raft::PeerListener;
 
@@ -49,24 +46,6 @@ impl Transport {
 pub(crate) struct Port {
     pub(crate) protocols: Protocols,
     pub(crate) transport: Transport,
-}
-
-/// A listening socket.
-#[derive(Debug)]
-pub(crate) enum Listening {
-    Tcp(TcpListener),
-    Unix(UnixListener, SocketFile),
-}
-
-/// The file of a Unix socket, removed on drop.
-#[derive(Debug)]
-pub(crate) struct SocketFile(PathBuf);
-
-impl Drop for SocketFile {
-    fn drop(&mut self) {
-        // The file may already have been removed.
-        drop(std::fs::remove_file(&self.0));
-    }
 }
 
 /// Sockets that are bound but not served yet.
@@ -133,7 +112,7 @@ impl Listeners {
             let port = Port { protocols, transport: Transport::of(url) };
             let invalid = || io::Error::from(io::ErrorKind::InvalidInput);
             let bound = match (url.socket_path(), url.bind_address()) {
-                (Some(path), _) => bind_unix(path).map(Some),
+                (Some(path), _) => Listening::unix(path).map(Some),
                 (_, Some(address)) => match self.find(first, address) {
                     // The URLs may name both localhost and 127.0.0.1, or one port with and without
                     // TLS.
@@ -141,9 +120,7 @@ impl Listeners {
                         known.transport = known.transport.and(port.transport);
                         Ok(None)
                     }
-                    None => {
-                        bind(address, self.reuse_port).map(|socket| Some(Listening::Tcp(socket)))
-                    }
+                    None => bind(address, urls, self.reuse_port).map(Some),
                 },
                 (None, None) => Err(invalid()),
             };
@@ -158,9 +135,11 @@ impl Listeners {
 
     /// The port already bound to `address`, among the sockets from index `first`.
     fn find(&mut self, first: usize, address: SocketAddr) -> Option<&mut Port> {
-        let is_bound = |socket: &Listening| match socket {
-            Listening::Tcp(socket) => socket.local_addr().is_ok_and(|bound| bound == address),
-            Listening::Unix(..) => false,
+        let is_bound = |socket: &Listening| {
+            socket.address().is_some_and(|bound| match address.ip().is_unspecified() {
+                true => bound.ip().is_unspecified() && bound.port() == address.port(),
+                false => bound == address,
+            })
         };
         let found = self.sockets[first..].iter_mut().find(|(_, socket)| is_bound(socket));
         found.map(|(port, _)| port)
@@ -168,11 +147,18 @@ impl Listeners {
 
     /// The bound TCP addresses, with port 0 resolved to the assigned port.
     pub fn addresses(&self) -> Vec<SocketAddr> {
-        let address = |(_, socket): &(Port, Listening)| match socket {
-            Listening::Tcp(socket) => socket.local_addr().ok(),
-            Listening::Unix(..) => None,
-        };
-        self.sockets.iter().filter_map(address).collect()
+        self.sockets.iter().filter_map(|(_, socket)| socket.address()).collect()
+    }
+
+    /// The same sockets, for a server that runs before the one that gets `self`. Connections that
+    /// arrive between the two wait, instead of being refused.
+    ///
+    /// # Errors
+    /// There is no free file descriptor.
+    pub fn try_clone(&self) -> io::Result<Listeners> {
+        let sockets = self.sockets.iter().map(|(port, socket)| Ok((*port, socket.try_clone()?)));
+        let sockets = sockets.collect::<io::Result<_>>()?;
+        Ok(Listeners { sockets, reuse_port: self.reuse_port, acceptor: self.acceptor() })
     }
 
     pub(crate) fn acceptor(&self) -> Option<Arc<Acceptor>> {
@@ -183,53 +169,53 @@ impl Listeners {
         self.sockets
     }
 
-    /// The TCP sockets, as peer listeners. A port configured with and without TLS accepts only TLS.
+    /// The sockets, as peer listeners. A port configured with and without TLS accepts only TLS.
     pub fn into_peer_listeners(self) -> Vec<PeerListener> {
-        let acceptor = self.acceptor;
-        let tcp = |(port, socket): (Port, Listening)| match socket {
-            Listening::Tcp(socket) => Some(PeerListener {
-                socket,
-                acceptor: acceptor.clone().filter(|_| port.transport != Transport::Plain),
-            }),
-            Listening::Unix(..) => None,
+        let listener = |(port, socket): (Port, Listening)| PeerListener {
+            socket,
+            acceptor: self.acceptor.clone().filter(|_| port.transport != Transport::Plain),
         };
-        self.sockets.into_iter().filter_map(tcp).collect()
+        self.sockets.into_iter().map(listener).collect()
     }
 }
 
-fn bind(address: SocketAddr, shares_port: bool) -> io::Result<TcpListener> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    // Allows a restart while old connections linger. It does not let two servers share a port.
-    socket.set_reuse_address(true)?;
-    socket.set_reuse_port(shares_port)?;
-    socket.bind(&address.into())?;
-    socket.listen(limits::LISTEN_BACKLOG)?;
-    socket.set_nonblocking(true)?;
-    Ok(socket.into())
-}
-
-/// Binds a Unix socket. Replaces a stale socket file, but not one that is in use.
-fn bind_unix(path: &Path) -> io::Result<Listening> {
-    match UnixStream::connect(path) {
-        Ok(_) => return Err(io::ErrorKind::AddrInUse.into()),
-        // A file that is not a socket also refuses connections.
-        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-            if std::fs::symlink_metadata(path)?.file_type().is_socket() {
-                std::fs::remove_file(path)?;
-            }
-        }
-        // Usually the file does not exist. `bind` reports any other problem.
-        Err(_) => {}
+/// Binds one address of `urls`. As in Go, `0.0.0.0` and `::` both mean IPv4 and IPv6. The exception
+/// is `0.0.0.0` next to a particular IPv6 address on the same port, which it would conflict with.
+fn bind(address: SocketAddr, urls: &[Url], shares_port: bool) -> io::Result<Listening> {
+    let conflicts = |other: SocketAddr| {
+        other.port() == address.port()
+            && matches!(other.ip(), IpAddr::V6(ip) if ip != Ipv6Addr::UNSPECIFIED)
+    };
+    let mut others = urls.iter().filter_map(Url::bind_address);
+    match address.ip().is_unspecified() && !others.any(conflicts) {
+        true => Listening::wildcard(address.port(), shares_port),
+        false => Listening::tcp(address, shares_port),
     }
-    let socket = UnixListener::bind(path)?;
-    let file = SocketFile(path.to_owned());
-    socket.set_nonblocking(true)?;
-    Ok(Listening::Unix(socket, file))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::net::UnixListener;
+
     use super::*;
+
+    #[test]
+    fn wildcards_share_a_socket_and_leave_room_for_a_listed_ipv6_address() {
+        // Keeps the port from other tests.
+        let first = Listening::wildcard(0, true).unwrap();
+        let wildcard = first.address().unwrap();
+        let bound = |hosts: [&str; 2]| {
+            let url = |host| Url::parse(&format!("http://{host}:{}", wildcard.port())).unwrap();
+            let listeners = Listeners::none(true);
+            listeners.and(&hosts.map(url), "listen-peer-urls", Protocols::Everything).unwrap()
+        };
+        assert_eq!(bound(["0.0.0.0", "[::]"]).addresses(), [wildcard]);
+        if std::net::TcpListener::bind("[::1]:0").is_ok() {
+            let addresses = bound(["0.0.0.0", "[::1]"]).addresses();
+            let hosts: Vec<_> = addresses.iter().map(|each| each.ip().to_string()).collect();
+            assert_eq!(hosts, ["0.0.0.0", "::1"]);
+        }
+    }
 
     #[test]
     fn port_in_use_is_rejected() {

@@ -1,9 +1,12 @@
 //! A client's TCP or Unix socket.
 
 use std::io;
-use std::net::{SocketAddr, TcpStream as StdTcpStream};
+use std::net::TcpStream as StdTcpStream;
 use std::os::unix::net::UnixStream as StdUnixStream;
 
+use instar_config::limits;
+pub(crate) use instar_net::socket::{Stream as ClientStream, remote};
+use socket2::SockRef;
 use tokio::net::{TcpStream, UnixStream};
 use tokio_util::either::Either;
 
@@ -14,10 +17,18 @@ pub(crate) enum Detached {
     Unix(StdUnixStream),
 }
 
-/// A connection registered with this thread's runtime.
-pub(crate) type ClientStream = Either<TcpStream, UnixStream>;
-
 impl Detached {
+    /// Takes an accepted connection out of this thread's runtime.
+    pub(crate) fn new(stream: ClientStream) -> io::Result<Detached> {
+        Ok(match stream {
+            Either::Left(tcp) => {
+                SockRef::from(&tcp).set_tcp_notsent_lowat(limits::UNSENT_SOCKET_BYTES)?;
+                Detached::Tcp(tcp.into_std()?)
+            }
+            Either::Right(unix) => Detached::Unix(unix.into_std()?),
+        })
+    }
+
     /// Registers the connection. Call it on the thread that will serve it.
     pub(crate) fn attach(self) -> io::Result<ClientStream> {
         Ok(match self {
@@ -29,14 +40,6 @@ impl Detached {
 
 /// The first byte of a TLS handshake. Neither HTTP/1.1 nor HTTP/2 starts with it.
 const HANDSHAKE: u8 = 22;
-
-/// The client's address. `None` for a Unix socket.
-pub(crate) fn remote(stream: &ClientStream) -> Option<SocketAddr> {
-    match stream {
-        Either::Left(tcp) => tcp.peer_addr().ok(),
-        Either::Right(_) => None,
-    }
-}
 
 /// Peeks at the first byte to detect TLS. A Unix socket is bound once, so it never needs detection.
 pub(crate) async fn begins_handshake(stream: &ClientStream) -> io::Result<bool> {

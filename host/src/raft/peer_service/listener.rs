@@ -8,25 +8,23 @@ use std::task::{Context, Poll};
 
 use futures_util::{Stream, StreamExt};
 use instar_config::limits;
+use instar_net::socket::{self, Accepting};
 use instar_net::tls::{Acceptor, ServerStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Sleep, sleep};
-use tonic::transport::server::{Connected, TcpIncoming};
+use tonic::transport::server::Connected;
 
 /// Accepts connections while slots are free, and closes any others immediately. TLS handshakes run
 /// concurrently, so a slow one delays no other.
 pub fn accept(
-    listener: TcpListener,
+    listener: Accepting,
     acceptor: Option<Arc<Acceptor>>,
     slots: Arc<Semaphore>,
 ) -> impl Stream<Item = io::Result<PeerStream>> + Send {
-    // TCP keepalive frees the slot of a connection whose other end is gone.
-    let incoming = TcpIncoming::from(listener)
-        .with_nodelay(Some(true))
-        .with_keepalive(Some(limits::TCP_KEEPALIVE))
-        .with_keepalive_interval(Some(limits::TCP_KEEPALIVE));
+    let incoming = futures_util::stream::unfold(listener, |listener| async move {
+        Some((listener.accept().await, listener))
+    });
     let accepted = incoming.filter_map(move |accepted| {
         let slot = slots.clone().try_acquire_owned();
         async move {
@@ -54,11 +52,11 @@ pub fn accept(
 
 /// Performs the TLS handshake, if any. Returns `None` if it fails.
 async fn handshake(
-    stream: TcpStream,
+    stream: socket::Stream,
     slot: OwnedSemaphorePermit,
     acceptor: Option<Arc<Acceptor>>,
 ) -> Option<io::Result<PeerStream>> {
-    let remote = stream.peer_addr().ok();
+    let remote = socket::remote(&stream);
     let stream = match acceptor {
         None => ServerStream::Plain(stream),
         Some(acceptor) => acceptor.accept(stream, remote).await?,
@@ -69,7 +67,7 @@ async fn handshake(
 
 /// A connection that holds a slot.
 pub struct PeerStream {
-    stream: ServerStream<TcpStream>,
+    stream: ServerStream<socket::Stream>,
     /// The timeout for the first read. After that, HTTP/2 keepalive takes over.
     first_read_timeout: Option<Pin<Box<Sleep>>>,
     _slot: OwnedSemaphorePermit,
@@ -132,14 +130,17 @@ impl AsyncWrite for PeerStream {
 
 #[cfg(test)]
 mod tests {
+    use instar_net::socket::Listening;
     use tokio::io::AsyncReadExt;
+    use tokio::net::TcpStream;
 
     use super::*;
 
     #[tokio::test]
     async fn excess_connection_is_closed_and_slots_are_reused() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let address = listener.local_addr().expect("an address");
+        let listener = Listening::tcp(([127, 0, 0, 1], 0).into(), false).expect("a port");
+        let address = listener.address().expect("an address");
+        let listener = Accepting::new(listener).expect("it can be registered");
         let connect =
             || async { TcpStream::connect(address).await.expect("the connection succeeds") };
         let mut accepted = accept(listener, None, Arc::new(Semaphore::new(1))).boxed();

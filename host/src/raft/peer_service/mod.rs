@@ -13,7 +13,6 @@ mod listener;
 mod response;
 
 use std::io;
-use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -24,6 +23,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use http::header::{CONTENT_TYPE, ORIGIN};
 use http::{Method, StatusCode};
 use instar_config::{limits, versions};
+use instar_net::socket::{Accepting, Listening};
 use instar_net::tls::Acceptor;
 use instar_storage::Views;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -83,7 +83,7 @@ pub struct PeerService {
 /// A socket that peers connect to.
 #[derive(Debug)]
 pub struct PeerListener {
-    pub socket: TcpListener,
+    pub socket: Listening,
     /// `None` without TLS.
     pub acceptor: Option<Arc<Acceptor>>,
 }
@@ -98,11 +98,24 @@ pub fn serve(service: PeerService, listeners: Vec<PeerListener>) -> io::Result<(
         .max_decoding_message_size(limits::PEER_MESSAGE_BYTES)
         .max_encoding_message_size(limits::PEER_MESSAGE_BYTES);
     let routes = routes(server, status.clone());
+    serve_routes(routes, listeners, move |reason| status.fail(reason))
+}
+
+/// Serves these routes, and no browser, on the peer ports. Calls `failed` if a listener stops.
+///
+/// # Errors
+/// See [`serve`].
+pub(super) fn serve_routes(
+    routes: Routes,
+    listeners: Vec<PeerListener>,
+    failed: impl Fn(String) + Clone + Send + 'static,
+) -> io::Result<()> {
+    let not_found = || async { (StatusCode::NOT_FOUND, "404 page not found\n") };
+    let routes = routes.into_axum_router().fallback(not_found).layer(from_fn(reject_browsers));
+    let routes = Routes::from(routes);
     let slots = Arc::new(Semaphore::new(limits::PEER_CONNECTIONS));
     for PeerListener { socket, acceptor } in listeners {
-        socket.set_nonblocking(true)?;
-        let socket = tokio::net::TcpListener::from_std(socket)?;
-        let incoming = listener::accept(socket, acceptor, slots.clone());
+        let incoming = listener::accept(Accepting::new(socket)?, acceptor, slots.clone());
         let router = Server::builder()
             .max_concurrent_streams(limits::PEER_STREAMS)
             .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
@@ -111,11 +124,11 @@ pub fn serve(service: PeerService, listeners: Vec<PeerListener>) -> io::Result<(
             .http2_keepalive_timeout(Some(limits::PEER_PING_TIMEOUT))
             .accept_http1(true)
             .add_routes(routes.clone());
-        let status = status.clone();
+        let failed = failed.clone();
         tokio::spawn(async move {
             let ended = router.serve_with_incoming(incoming).await;
             let reason = ended.err().map(|error| format!(": {error}")).unwrap_or_default();
-            status.fail(format!("the peer listener stopped{reason}"));
+            failed(format!("the peer listener stopped{reason}"));
         });
     }
     Ok(())
@@ -127,9 +140,7 @@ fn routes(server: PeerServer<PeerService>, status: Arc<MemberStatus>) -> Routes 
         let body = versions(status.applied_index());
         async move { ([(CONTENT_TYPE, "application/json")], body) }
     };
-    let not_found = || async { (StatusCode::NOT_FOUND, "404 page not found\n") };
-    let peers = Routes::new(server).into_axum_router();
-    peers.route("/version", get(version)).fallback(not_found).layer(from_fn(reject_browsers)).into()
+    Routes::new(server).into_axum_router().route("/version", get(version)).into()
 }
 
 /// A web page can POST to any address without a preflight, and tonic would treat that as a call.

@@ -1,25 +1,23 @@
-//! Creates connections to peers, with or without TLS.
+//! Creates connections to peers, over TCP or a Unix socket, with or without TLS.
+//!
+//! tonic's own connector is not used: it knows only one URL, and cannot reload certificates.
 
+use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use http::Uri;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
-use instar_config::TransportSecurity;
-use instar_net::tls::{CertificateError, Connector};
-use tonic::transport::{Channel, Endpoint, Error};
-use tower::{BoxError, Service, service_fn};
-
-const HTTPS_PREFIX: &str = "https://";
-
-pub fn is_secure(url: &str) -> bool {
-    url.starts_with(HTTPS_PREFIX)
-}
+use instar_config::{TransportSecurity, Url};
+use instar_net::socket::first_to_connect;
+use instar_net::tls::{CertificateError, Connector, check_peer_certificates};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tonic::transport::{Channel, Endpoint};
+use tower::service_fn;
 
 /// The TLS settings and source address for peer connections.
 pub struct PeerConnector {
-    /// For peers with `https` URLs.
+    /// For peers with `https` or `unixs` URLs.
     connector: Connector,
     /// The source address, or `None` to let the OS choose.
     local_address: Option<IpAddr>,
@@ -32,36 +30,52 @@ impl PeerConnector {
         security: &TransportSecurity,
         local_address: Option<IpAddr>,
     ) -> Result<Self, CertificateError> {
-        Ok(Self { connector: Connector::new(security)?, local_address })
+        let connector = Connector::new(security)?;
+        check_peer_certificates(security)?;
+        Ok(Self { connector, local_address })
     }
 
-    /// The endpoint of a peer URL. It never enables tonic's TLS, which cannot reload certificates.
-    pub fn endpoint(&self, url: &str) -> Result<Endpoint, Error> {
-        let endpoint = match url.strip_prefix(HTTPS_PREFIX) {
-            Some(address) => Endpoint::from_shared(format!("http://{address}")),
-            None => Endpoint::from_shared(url.to_owned()),
-        };
-        Ok(endpoint?.local_address(self.local_address))
+    /// Connects to one URL, with TLS if its scheme says so.
+    ///
+    /// # Errors
+    /// The peer cannot be reached, or the TLS handshake fails.
+    pub async fn connect(
+        &self,
+        url: &Url,
+    ) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>> {
+        self.connector.dial(url, self.local_address).await
     }
 
-    /// Creates a TLS channel that connects on first use. Each reconnect uses the current
-    /// certificates.
-    pub fn secured(self: &Arc<Self>, endpoint: &Endpoint) -> Channel {
+    /// Creates a channel to a member that connects on first use. `configure` sets its HTTP/2
+    /// options and timeouts.
+    ///
+    /// Any of the member's URLs will do. As in etcd, each reconnect starts with the next one, in
+    /// case a proxy accepts connections that it cannot forward.
+    pub fn channel(
+        self: &Arc<Self>,
+        mut urls: Vec<Url>,
+        configure: impl FnOnce(Endpoint) -> Endpoint,
+    ) -> Channel {
+        let endpoint = configure(endpoint(urls.first()));
         let connector = self.clone();
-        let mut tcp = HttpConnector::new();
-        tcp.set_nodelay(true);
-        tcp.set_keepalive(endpoint.get_tcp_keepalive());
-        tcp.set_local_address(self.local_address);
-        endpoint.connect_with_connector_lazy(service_fn(move |address: Uri| {
-            let (connector, connecting) = (connector.clone(), tcp.call(address.clone()));
-            async move {
-                // An IPv6 address is enclosed in brackets.
-                let host = address.host().unwrap_or_default().trim_matches(['[', ']']);
-                let stream = connecting.await?.into_inner();
-                Ok::<_, BoxError>(TokioIo::new(connector.connector.connect(host, stream).await?))
-            }
+        endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| {
+            let connect = |url: &Url| {
+                let (connector, url) = (connector.clone(), url.clone());
+                async move { connector.connect(&url).await.map(TokioIo::new) }
+            };
+            let attempts: Vec<_> = urls.iter().map(connect).collect();
+            urls.rotate_left(attempts.len().min(1));
+            first_to_connect(attempts)
         }))
     }
+}
+
+/// The URI of an endpoint only becomes the `:authority` of requests, by which a proxy may route.
+fn endpoint(url: Option<&Url>) -> Endpoint {
+    let address = url.filter(|url| !url.host().is_empty());
+    let address = address.and_then(|url| url.as_str().split_once("://"));
+    let named = address.and_then(|(_, rest)| Endpoint::from_shared(format!("http://{rest}")).ok());
+    named.unwrap_or_else(|| Endpoint::from_static("http://localhost"))
 }
 
 #[cfg(all(test, target_os = "linux"))]
@@ -82,12 +96,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let address = listener.local_addr().expect("the listener is bound");
         for scheme in ["http", "https"] {
-            let url = format!("{scheme}://{address}");
-            let endpoint = connector.endpoint(&url).expect("a URL");
-            let channel = match is_secure(&url) {
-                true => connector.secured(&endpoint),
-                false => endpoint.connect_lazy(),
-            };
+            let url = Url::parse(&format!("{scheme}://{address}")).expect("a URL");
+            let channel = connector.channel(vec![url.clone()], |endpoint| endpoint);
             let mut client = PeerClient::new(channel);
             let request = tokio::spawn(async move { client.members(MembersRequest {}).await });
             let (_, from) = listener.accept().await.expect("the client connects");

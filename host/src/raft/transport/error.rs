@@ -66,7 +66,8 @@ impl PeerError {
         let mut source = std::error::Error::source(status.as_ref());
         while let Some(error) = source {
             let refused = error.downcast_ref::<io::Error>().map(io::Error::kind);
-            if refused == Some(io::ErrorKind::ConnectionRefused) {
+            // A Unix socket's file is removed when its server stops.
+            if matches!(refused, Some(io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound)) {
                 return true;
             }
             source = error.source();

@@ -141,7 +141,8 @@ pub(super) static FLAGS: &[Flag] = &[
         Text,
         "",
         "Comma-separated cipher suites for TLS1.2. Empty enables all supported suites. The \
-         TLS1.3 suites are always enabled.",
+         TLS1.3 suites are always enabled. Suites without AEAD or forward secrecy are skipped \
+         with a warning.",
     ),
     security("tls-min-version", Text, "TLS1.2", "Minimum TLS version: TLS1.2 or TLS1.3."),
     security(

@@ -1,14 +1,13 @@
 //! Version 1 client certificates. rcgen cannot produce them, so the tests strip the newer fields
 //! from its output.
 
-use rcgen::{GeneralSubtree, NameConstraints, SigningKey};
 use rustls::crypto::ring;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, DistinguishedName, SupportedProtocolVersion, version};
 use tokio_rustls::TlsConnector;
-use x509_parser::asn1_rs::{Any, FromDer};
 
+use super::super::der;
 use super::*;
 
 /// A client's certificate chain and key.
@@ -24,32 +23,6 @@ impl Authority {
         let chain = vec![to_v1(&certificate(&files.cert), self.issuer.key(), is_v1_field)];
         Credentials { chain, key: files.key }
     }
-
-    /// An intermediate CA with this key, signed by this CA.
-    fn below(&self, key: &KeyPair, change: impl FnOnce(&mut CertificateParams)) -> Authority {
-        let mut params = CertificateParams::new(Vec::new()).expect("no names");
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.distinguished_name.push(DnType::CommonName, "below");
-        change(&mut params);
-        let own = params.signed_by(key, &self.issuer).expect("a certificate");
-        let directory = tempfile::tempdir().expect("a directory");
-        std::fs::write(directory.path().join("ca"), own.pem()).expect("a file");
-        let key = KeyPair::from_pem(&key.serialize_pem()).expect("a key");
-        Authority { directory, issuer: Issuer::new(params, key) }
-    }
-}
-
-/// The encoded elements of a DER sequence.
-fn parts(sequence: &[u8]) -> Vec<&[u8]> {
-    let (_, sequence) = Any::from_der(sequence).expect("a sequence");
-    let mut rest = sequence.data;
-    let mut parts = Vec::new();
-    while !rest.is_empty() {
-        let (next, _) = Any::from_der(rest).expect("a part");
-        parts.push(&rest[..rest.len() - next.len()]);
-        rest = next;
-    }
-    parts
 }
 
 /// Whether a field exists in version 1, that is, it is neither the version (tag 0) nor the
@@ -64,8 +37,11 @@ fn to_v1(
     issuer: &KeyPair,
     keeps: fn(&[u8]) -> bool,
 ) -> CertificateDer<'static> {
-    let [tbs, algorithm, _] = parts(certificate)[..] else { panic!("it has three parts") };
-    let kept: Vec<&[u8]> = parts(tbs).into_iter().filter(|part| keeps(part)).collect();
+    let [tbs, algorithm, _] = der::elements(certificate).expect("a certificate")[..] else {
+        panic!("it has three parts")
+    };
+    let mut kept = der::elements(tbs).expect("its fields");
+    kept.retain(|part| keeps(part));
     let tbs = DistinguishedName::in_sequence(&kept.concat());
     let signature = issuer.sign(tbs.as_ref()).expect("a signature");
     let length = u8::try_from(signature.len() + 1).expect("it is short");
@@ -89,7 +65,8 @@ async fn user(
     let config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[version])
         .expect("a version")
-        .with_root_certificates(authorities.trusted)
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(ServerVerifier::trusting(authorities)))
         .with_client_cert_resolver(Arc::new(identity));
     let (near, far) = duplex(1 << 16);
     let acceptor = acceptor(server);
@@ -123,6 +100,7 @@ async fn v1_client_certificates_are_verified() {
         (authority.below(&key, |_| {}), authority.below(authority.issuer.key(), |_| {}));
     let mut indirect = below.version1("indirect", |_| {});
     indirect.chain.push(certificate(&below.path("ca")));
+    check(&server, &indirect, Some("indirect"), "signed by an intermediate CA").await;
     let mut changed = good.clone();
     let mut bytes = changed.chain[0].to_vec();
     let target = bytes.windows(4).position(|bytes| bytes == b"good").expect("its name");
@@ -136,7 +114,6 @@ async fn v1_client_certificates_are_verified() {
     for (what, credentials) in [
         ("another authority of the same name", &Authority::new().version1("a", |_| {})),
         ("an authority's key with another name", &renamed.version1("a", |_| {})),
-        ("signed by an intermediate CA", &indirect),
         ("changed after it was signed", &changed),
         ("trailing data", &longer),
         ("extensions", &Credentials { chain: vec![extended], key: files.key }),
@@ -155,37 +132,14 @@ async fn v1_client_certificates_are_verified() {
 }
 
 #[tokio::test]
-async fn restricted_ca_cannot_sign_v1_certificates() {
+async fn member_may_have_a_v1_certificate_for_connecting() {
     let authority = Authority::new();
-    let own = authority.sign("server", |_| {});
-    let cases: [(&str, Option<&str>, fn(&mut CertificateParams)); 6] = [
-        ("an authority", Some("a"), |_| {}),
-        ("none", None, |params| params.is_ca = IsCa::ExplicitNoCa),
-        ("for other uses", None, |params| {
-            params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        }),
-        ("for servers", None, |params| {
-            params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        }),
-        ("for some names", None, |params| {
-            let permitted_subtrees = vec![GeneralSubtree::DnsName("else".to_owned())];
-            let excluded_subtrees = Vec::new();
-            params.name_constraints =
-                Some(NameConstraints { permitted_subtrees, excluded_subtrees });
-        }),
-        ("expired", None, |params| params.not_after = date_time_ymd(2020, 1, 1)),
-    ];
-    for (what, expected, change) in cases {
-        let trusted = authority.below(&KeyPair::generate().expect("a key"), change);
-        let both = [&authority, &trusted]
-            .map(|each| std::fs::read_to_string(each.path("ca")).expect("a file"));
-        std::fs::write(authority.path("both"), both.concat()).expect("a file");
-        let server = TransportSecurity {
-            trusted_ca_file: Some(authority.path("both")),
-            ..authority.side(own.clone())
-        };
-        check(&server, &trusted.version1("a", |_| {}), expected, what).await;
-    }
+    let server = authority.side(authority.sign("server", |_| {}));
+    let Credentials { chain, key } = authority.version1("old", |_| {});
+    let cert = authority.path("old.cert");
+    write_pem(&cert, "CERTIFICATE", &chain[0]);
+    let client = authority.side(CertificateFiles { cert, key });
+    assert!(handshake(&acceptor(&server), &client).await.is_some());
 }
 
 #[tokio::test]
@@ -214,11 +168,7 @@ async fn v1_ca_is_accepted() {
     let server = authority.side(authority.sign("server", |_| {}));
     let path = authority.path("ca");
     let own = to_v1(&certificate(&path), authority.issuer.key(), is_v1_field);
-    let text = |der: &[u8]| {
-        let text = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, der);
-        format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n")
-    };
-    std::fs::write(&path, text(&own)).expect("a file");
+    write_pem(&path, "CERTIFICATE", &own);
     check(&server, &authority.version1("old", |_| {}), Some("old"), "both of version 1").await;
     let files = authority.sign("new", |_| {});
     let new = Credentials { chain: vec![certificate(&files.cert)], key: files.key };

@@ -1,0 +1,41 @@
+//! TCP and Unix sockets that behave like Go's, as deployments of etcd expect.
+//!
+//! - A wildcard address listens on IPv4 and IPv6.
+//! - An IPv4 client has an IPv4 address, even on a socket for both families.
+//! - Every TCP connection has `TCP_NODELAY` and keepalive probes.
+//! - An address that does not respond delays the next one only briefly.
+
+mod dial;
+mod listen;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::net::SocketAddr;
+
+use instar_config::limits;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::{TcpStream, UnixStream};
+use tokio_util::either::Either;
+
+pub use dial::{connect, first_to_connect};
+pub use listen::{Accepting, Listening, SocketFile};
+
+/// A connection that is registered with a runtime.
+pub type Stream = Either<TcpStream, UnixStream>;
+
+/// The address of the other end. `None` for a Unix socket.
+pub fn remote(stream: &Stream) -> Option<SocketAddr> {
+    let Either::Left(tcp) = stream else { return None };
+    let mut address = tcp.peer_addr().ok()?;
+    address.set_ip(address.ip().to_canonical());
+    Some(address)
+}
+
+fn configure(stream: TcpStream) -> io::Result<Stream> {
+    stream.set_nodelay(true)?;
+    let keepalive =
+        TcpKeepalive::new().with_time(limits::TCP_KEEPALIVE).with_interval(limits::TCP_KEEPALIVE);
+    SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+    Ok(Either::Left(stream))
+}

@@ -1,0 +1,63 @@
+//! Detects certificates that the TLS libraries cannot use, so that startup can name the cause. A
+//! failed handshake would only report a bad signature, on another member.
+
+use rustls::pki_types::alg_id;
+use thiserror::Error;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::oid_registry::OID_X509_EXT_POLICY_CONSTRAINTS;
+use x509_parser::public_key::PublicKey;
+
+use super::{algorithms, der};
+
+/// The sizes of RSA keys that ring supports. It verifies with larger keys than it signs with.
+const RSA_MIN_BITS: usize = 2_048;
+const RSA_MAX_BITS: usize = 8_192;
+const RSA_MAX_SIGNING_BITS: usize = 4_096;
+
+/// What a certificate has that is not supported.
+#[derive(Debug, Error)]
+pub enum Unsupported {
+    #[error("an RSA key of {bits} bits, but only {RSA_MIN_BITS} to {max} bits are supported")]
+    RsaSize { bits: usize, max: usize },
+    #[error("a key that is not RSA, Ed25519, or ECDSA on P-256, P-384 or P-521")]
+    KeyType,
+    #[error("a critical policyConstraints extension, which is not supported")]
+    PolicyConstraints,
+}
+
+/// Checks a certificate that this process signs with.
+pub(super) fn check_own_key(certificate: &X509Certificate<'_>) -> Result<(), Unsupported> {
+    check_key(certificate, RSA_MAX_SIGNING_BITS)
+}
+
+/// Checks a trusted certificate, whose extensions need not be understood.
+pub(super) fn check_trusted(certificate: &X509Certificate<'_>) -> Result<(), Unsupported> {
+    check_key(certificate, RSA_MAX_BITS)
+}
+
+/// Checks a certificate that is presented in a handshake.
+pub(super) fn check_presented(certificate: &X509Certificate<'_>) -> Result<(), Unsupported> {
+    let mut critical = certificate.iter_extensions().filter(|extension| extension.critical);
+    match critical.any(|extension| extension.oid == OID_X509_EXT_POLICY_CONSTRAINTS) {
+        true => Err(Unsupported::PolicyConstraints),
+        false => check_key(certificate, RSA_MAX_BITS),
+    }
+}
+
+fn check_key(certificate: &X509Certificate<'_>, max: usize) -> Result<(), Unsupported> {
+    let key = certificate.public_key();
+    let kind = der::elements(key.raw).and_then(|parts| der::contents(parts.first()?));
+    let mut known = algorithms::SUPPORTED.all.iter().map(|each| each.public_key_alg_id());
+    match (known.find(|known| Some(known.as_ref()) == kind), key.parsed()) {
+        (None, _) => Err(Unsupported::KeyType),
+        (Some(kind), Ok(PublicKey::RSA(rsa))) if kind == alg_id::RSA_ENCRYPTION => {
+            // Like ring, count whole bytes.
+            let bits = 8 * rsa.modulus.iter().skip_while(|byte| **byte == 0).count();
+            match (RSA_MIN_BITS..=max).contains(&bits) {
+                true => Ok(()),
+                false => Err(Unsupported::RsaSize { bits, max }),
+            }
+        }
+        _ => Ok(()),
+    }
+}
