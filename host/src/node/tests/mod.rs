@@ -297,7 +297,8 @@ fn run(
     let replica =
         RecoveredState::new(state, machines.clone()).expect("the derived tables are built");
     let views = replica.views();
-    let listener = crate::raft::PeerListener { socket: bind(peer_address), acceptor: None };
+    let socket = instar_net::socket::Listening::Tcp(bind(peer_address));
+    let listener = crate::raft::PeerListener { socket, acceptor: None };
     let node = runtime
         .block_on(Node::start(
             NodeOptions { raft: options, slow_apply: Duration::from_secs(1) },
