@@ -49,13 +49,10 @@ const REMOVAL_GRACE: Duration = Duration::from_millis(250);
 pub fn run(mut config: Config) -> Result<(), ServerError> {
     raise_file_limit();
     api::check_tokens(&config.auth)?;
-    let clients = listen(&config)?;
-    let clients = clients.secured(&config.security.clients, "client")?;
+    let clients = listen(&config)?.secured(&config.security.clients, "client")?;
     let connector = Arc::new(PeerConnector::new(&config.security.peers, config.local_address)?);
     check_first_start(&config, &connector)?;
-    let peers = Listeners::none(config.reuse_port);
-    let peers = peers.and(&config.listen_peer_urls, "listen-peer-urls", Protocols::Everything)?;
-    let peers = peers.secured(&config.security.peers, "peer")?;
+    let peers = listen_for_peers(&config)?.secured(&config.security.peers, "peer")?;
     let mut signals = StopSignals::default();
     if takeover::run(&config, (&clients, &peers), &connector, &mut signals)?.is_break() {
         return Ok(());
@@ -151,6 +148,11 @@ fn listen(config: &Config) -> Result<Listeners, BindError> {
         .and(&config.listen_client_urls, "listen-client-urls", protocols)?
         .and(&http.listen_http_urls, "listen-client-http-urls", Protocols::HttpOnly)?
         .and(&http.listen_metrics_urls, "listen-metrics-urls", Protocols::MetricsOnly)
+}
+
+fn listen_for_peers(config: &Config) -> Result<Listeners, BindError> {
+    let urls = &config.listen_peer_urls;
+    Listeners::none(config.reuse_port).and(urls, "listen-peer-urls", Protocols::Everything)
 }
 
 /// Raises the open file limit to the hard limit, as Go's runtime does. Each client connection needs

@@ -65,7 +65,12 @@ impl<'a> Member<'a> {
         if phase == Phase::Fenced {
             forwarder.stop_forwarding();
         }
-        let (status, peers) = (status(config, &etcd, phase, &record), peers.into_peer_listeners());
+        // A member that leaves its cluster must not count towards a quorum there.
+        let (peer_urls, peers) = match config.force_new_cluster {
+            true => (Vec::new(), Vec::new()),
+            false => (peer_urls, peers.into_peer_listeners()),
+        };
+        let status = status(config, &etcd, phase, &record);
         let exchange = Exchange::start(status, &peer_urls, peers, connector.clone())?;
         let (cluster_id, member_id) = (etcd.cluster_id, etcd.member_id);
         let replay = Replay {
