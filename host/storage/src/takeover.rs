@@ -61,6 +61,12 @@ impl TakeoverDir {
             _ => (member.join(WAL), member.join(BACKUP).join(WAL)),
         };
         let directory = Self { member, wal, wal_backup, _lock: data_dir::lock(data_dir)? };
+        // Otherwise this would show only in the dry run, when etcd has lost its quorum.
+        for path in [&directory.member, &directory.wal].into_iter().filter(|path| path.exists()) {
+            let writable = rustix::fs::access(path, rustix::fs::Access::WRITE_OK);
+            writable
+                .map_err(|error| DataDirError::Io { path: path.clone(), error: error.into() })?;
+        }
         if directory.is_fenced() {
             directory.fence()?;
         }
