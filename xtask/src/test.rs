@@ -14,7 +14,7 @@ const WITH_EXAMPLES: [&str; 2] = ["--package", "bolt"];
 pub fn run() -> Result<(), String> {
     setup::wasm_target()?;
     released::check_history()?;
-    let etcd = Background::etcd();
+    let etcd = ["tests/etcd", "tests/etcd-3.5", "tests/etcd-3.6"].map(Background::etcd);
     let mut steps = Steps::default();
     let result = check(&mut steps);
     drop(etcd);
@@ -121,9 +121,10 @@ struct Background(Option<Child>);
 impl Background {
     /// Compiles etcd into Go's cache at low priority. The tests that need etcd build it themselves,
     /// and report any error.
-    fn etcd() -> Self {
+    fn etcd(module: &str) -> Self {
         let mut build = Command::new("nice");
-        build.args(["go", "build", "tool"]).current_dir(setup::workspace().join("tests/etcd"));
+        build.args(["go", "build", "-o", "/dev/null", "tool"]);
+        build.current_dir(setup::workspace().join(module));
         build.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         Self(build.spawn().ok())
     }
