@@ -13,7 +13,6 @@ use tests::client::{Client, prefix, within};
 use tests::cluster::Cluster;
 use tests::watching::{WatchStream, WatchUpdate};
 use tokio::task::JoinSet;
-use tonic::Code;
 
 const LEASES: i64 = 6;
 const KEYS_PER_LEASE: usize = 2;
@@ -39,7 +38,8 @@ impl Holders {
         random: &mut StdRng,
     ) -> Result<Self> {
         let mut holders = JoinSet::new();
-        let (member, client) = (&cluster.members[0], cluster.client(0));
+        let member = cluster.members.last().context("no member")?;
+        let client = member.client();
         for id in 1..=LEASES {
             let ttl = Duration::from_secs(random.random_range(2..4));
             let mut holder = Holder {
@@ -96,27 +96,21 @@ struct Holder {
 }
 
 impl Holder {
-    /// Grants the lease and attaches its keys. Safe to retry.
+    /// Grants the lease and attaches its keys. Each attempt uses a new ID, because the lease of an
+    /// earlier one may exist, or may have expired already.
     async fn grant(&mut self, client: &Client) -> Result<(), tonic::Status> {
+        self.history.id += LEASES;
+        self.history.seen.clear();
         let (id, sent) = (self.history.id, self.epoch.elapsed());
-        match client.grant(id, self.history.ttl.as_secs() as i64).await {
-            Ok(_) => self.note(sent, LeaseState::Renewed),
-            // An earlier attempt already granted it.
-            Err(status) if status.code() == Code::FailedPrecondition => {}
-            Err(status) => return Err(status),
-        }
+        client.grant(id, self.history.ttl.as_secs() as i64).await?;
+        self.note(sent, LeaseState::Renewed);
         let put = |number| {
             let key = format!("{}{number}", directory(id)).into();
             let put = pb::PutRequest { key, lease: id, ..Default::default() };
             pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
         };
-        let key = format!("{}0", directory(id)).into();
-        let target_union = Some(pb::compare::TargetUnion::Version(0));
-        let is_absent = pb::Compare { key, target_union, ..Default::default() };
         let success = (0..KEYS_PER_LEASE).map(put).collect();
-        client
-            .txn(pb::TxnRequest { compare: vec![is_absent], success, failure: Vec::new() })
-            .await?;
+        client.txn(pb::TxnRequest { success, ..Default::default() }).await?;
         Ok(())
     }
 
