@@ -408,9 +408,8 @@ mod tests {
         for format in [StateFormat::V1, StateFormat::V2] {
             let table = TableSpec { id: 1, name: "rows".into(), kind: TableKind::Durable };
             let mut state = State::open(Path::new(""), &in_memory(), &[table]).unwrap();
-            let keys = 0..=limits::SMALL_BATCH_ROWS as u8;
-            let stored = keys.map(|key| (key, Some(usize::from(key) * 200))).collect();
-            let buffered = vec![(3, Some(5)), (4, None), (200, Some(900)), (201, None)];
+            let stored = (0..20).map(|key| (key, Some(usize::from(key) * 700))).collect();
+            let buffered = vec![(3, Some(5)), (4, None), (30, Some(900)), (31, None)];
             for batch in [Vec::new(), stored, buffered] {
                 let mut overlay = state.overlay();
                 for (key, length) in batch {
