@@ -25,9 +25,9 @@ use crate::settings::Settings;
 const FORWARDING_HEADER: &str = "instar-forwarding";
 /// The major and minor versions of etcd whose files the server reads.
 const RELEASES: RangeInclusive<(u64, u64)> = (3, 5)..=(3, 7);
-/// The write pause for an empty store, and for each gigabyte in use. docs/migration.md has the
-/// measurements.
-const PAUSE_FIXED: Duration = Duration::from_secs(3);
+/// The write pause for an empty store, and for each gigabyte in use. Measured with three
+/// members on one host with two cores: 1.8 s for 37 MB, and 32 s for 1 GB.
+const PAUSE_FIXED: Duration = Duration::from_secs(1);
 const PAUSE_PER_GB: Duration = Duration::from_secs(30);
 const GB: u64 = 1_000_000_000;
 
