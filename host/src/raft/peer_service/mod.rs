@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use axum::middleware::{Next, from_fn};
 use axum::response::IntoResponse;
-use axum::routing::get;
+use axum::routing::{any, get};
 use futures_util::{StreamExt, TryStreamExt};
 use http::header::{CONTENT_TYPE, ORIGIN};
 use http::{Method, StatusCode};
@@ -51,6 +51,10 @@ use identity::IdentityCheck;
 use response::{ResponseStream, invalid, stopped};
 
 pub use handler::{HandlerError, PeerHandler};
+
+/// Where an etcd follower forwards requests to its leader, which this member may have been before a
+/// take-over. The follower would take 404 to mean that the lease or the member does not exist.
+const ETCD_LEADER_PATHS: [&str; 3] = ["/leases", "/leases/internal", "/members/promote/{id}"];
 
 /// The parts of a member that its peer service calls into.
 pub struct ServiceInputs {
@@ -111,8 +115,10 @@ pub(super) fn serve_routes(
     failed: impl Fn(String) + Clone + Send + 'static,
 ) -> io::Result<()> {
     let not_found = || async { (StatusCode::NOT_FOUND, "404 page not found\n") };
-    let routes = routes.into_axum_router().fallback(not_found).layer(from_fn(reject_browsers));
-    let routes = Routes::from(routes);
+    let not_leader = || async { (StatusCode::SERVICE_UNAVAILABLE, "not etcd's leader\n") };
+    let add = |routes: axum::Router, path| routes.route(path, any(not_leader));
+    let routes = ETCD_LEADER_PATHS.into_iter().fold(routes.into_axum_router(), add);
+    let routes = Routes::from(routes.fallback(not_found).layer(from_fn(reject_browsers)));
     let slots = Arc::new(Semaphore::new(limits::PEER_CONNECTIONS));
     for PeerListener { socket, acceptor } in listeners {
         let incoming = listener::accept(Accepting::new(socket)?, acceptor, slots.clone());

@@ -91,6 +91,12 @@ async fn must_serve_http(member: &Member, metrics: &str) -> Result<()> {
     }
     let range = http_with(&member.address, "POST", "/v3/kv/range", &[], RANGE).await?;
     ensure!(range.status == "200" && range.body.contains(r#""count":"1""#), "{range:?}");
+    // After a 404, an etcd follower would tell its client that the lease or member is gone.
+    let peer = member.peer_url().replace("http://", "");
+    for path in ["/leases", "/leases/internal", "/members/promote/1"] {
+        let response = http(&peer, "POST", path).await?;
+        ensure!(response.status == "503", "{path}: {response:?}");
+    }
     Ok(())
 }
 
