@@ -1,13 +1,16 @@
-//! gRPC call metrics: `grpc_server_…` as in go-grpc-prometheus, and message bytes as in etcd.
+//! gRPC call metrics: `grpc_server_…` as in go-grpc-prometheus, message bytes as in etcd, and the
+//! latency of reads and writes.
 //!
-//! Each worker thread has its own counters, which no other thread writes. A scrape sums them.
+//! Each worker thread has its own counters, which no other thread writes. A scrape sums them. It
+//! also has its own latency histograms, behind a lock that otherwise only a scrape takes.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use instar_config::limits::{CLIENT_VERSION_BYTES, CLIENT_VERSIONS};
+use prometheus::local::LocalHistogram;
 use prometheus::{HistogramVec, IntCounter, IntCounterVec};
 
 use super::registrar::Registrar;
@@ -32,6 +35,10 @@ pub const METHOD_CODES: [&str; 17] = [
     "DataLoss",
     "Unauthenticated",
 ];
+
+/// The `kind` labels of `instar_request_duration_seconds`, with their methods of the KV service.
+const REQUEST_KINDS: [(&str, &[&str]); 2] =
+    [("read", &["Range"]), ("write", &["Put", "DeleteRange", "Txn"])];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MethodKind {
@@ -72,6 +79,8 @@ pub struct Method {
 pub struct MethodTable {
     methods: Vec<Method>,
     by_path: HashMap<String, usize>,
+    /// For each method, its index in `REQUEST_KINDS`.
+    request_kinds: Vec<Option<usize>>,
 }
 
 impl MethodTable {
@@ -79,7 +88,12 @@ impl MethodTable {
         let path =
             |(at, method): (usize, &Method)| (format!("/{}/{}", method.service, method.name), at);
         let by_path = methods.iter().enumerate().map(path).collect();
-        MethodTable { methods, by_path }
+        let request_kind = |method: &Method| {
+            let kind = REQUEST_KINDS.iter().position(|(_, names)| names.contains(&&*method.name));
+            kind.filter(|_| method.service == "etcdserverpb.KV")
+        };
+        let request_kinds = methods.iter().map(request_kind).collect();
+        MethodTable { methods, by_path, request_kinds }
     }
 
     /// The method's index.
@@ -104,6 +118,8 @@ pub struct ThreadCalls {
     /// The first versions seen get a slot each.
     versions: [VersionCalls; CLIENT_VERSIONS],
     other_versions: VersionCalls,
+    /// The observations since the last scrape.
+    request_seconds: Mutex<[LocalHistogram; REQUEST_KINDS.len()]>,
 }
 
 /// Calls from clients that report the same version.
@@ -115,6 +131,10 @@ struct VersionCalls {
 }
 
 impl ThreadCalls {
+    fn request_seconds(&self) -> MutexGuard<'_, [LocalHistogram; REQUEST_KINDS.len()]> {
+        self.request_seconds.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn sent(&self, method: Option<usize>, bytes: usize) {
         add(&self.sent_bytes, bytes as u64);
         if let Some(method) = method {
@@ -150,8 +170,10 @@ fn add(number: &AtomicU64, amount: u64) {
 }
 
 impl Calls {
-    /// Creates counters for `threads` worker threads. `extensive` also measures latency.
+    /// Creates counters for `threads` worker threads. `extensive` also measures latency by method.
     pub fn new(table: Arc<MethodTable>, threads: usize, extensive: bool) -> Calls {
+        let shared = &super::metrics().calls.request_seconds;
+        let local = |(kind, _): (&str, _)| shared.with_label_values(&[kind]).local();
         let thread = |_| {
             Arc::new(ThreadCalls {
                 methods: table.methods.iter().map(|_| MethodCalls::default()).collect(),
@@ -159,6 +181,7 @@ impl Calls {
                 sent_bytes: AtomicU64::new(0),
                 versions: Default::default(),
                 other_versions: VersionCalls::default(),
+                request_seconds: Mutex::new(REQUEST_KINDS.map(local)),
             })
         };
         let threads = (0..threads).map(thread).collect();
@@ -247,6 +270,10 @@ impl Call<'_> {
         if let Some(method) = self.method() {
             add(&method.handled[code.unwrap_or(2)], 1);
         }
+        let kind = self.method.and_then(|number| self.calls.table.request_kinds[number]);
+        if let (Some(counts), Some(kind)) = (self.counts, kind) {
+            counts.request_seconds()[kind].observe(took.as_secs_f64());
+        }
         if let (Some(seconds), Some(number)) = (&self.calls.seconds, self.method) {
             let method = &self.calls.table.methods[number];
             let labels = [method.kind.label(), method.service.as_str(), method.name.as_str()];
@@ -262,6 +289,7 @@ pub struct Vectors {
     received: IntCounterVec,
     sent: IntCounterVec,
     seconds: HistogramVec,
+    request_seconds: HistogramVec,
     received_bytes: IntCounter,
     sent_bytes: IntCounter,
     client_requests: IntCounterVec,
@@ -297,6 +325,12 @@ impl Vectors {
                 "grpc_server_handling_seconds",
                 "Histogram of response latency (seconds) of gRPC that had been application-level handled by the server.",
                 &LABELS,
+            ),
+            request_seconds: to.histograms(
+                "instar_request_duration_seconds",
+                "Time to serve a request: `read` is Range, and `write` is Put, DeleteRange or Txn.",
+                (0.0001, 2.0, 18),
+                &["kind"],
             ),
             received_bytes: to.counter(
                 "etcd_network_client_grpc_received_bytes_total",
@@ -336,6 +370,9 @@ impl Vectors {
         total(&self.received_bytes, &|thread| &thread.received_bytes);
         total(&self.sent_bytes, &|thread| &thread.sent_bytes);
         self.set_client_requests(calls);
+        for thread in &calls.threads {
+            thread.request_seconds().iter().for_each(LocalHistogram::flush);
+        }
     }
 
     fn set_client_requests(&self, calls: &Calls) {

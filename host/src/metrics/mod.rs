@@ -2,9 +2,9 @@
 //! `instar_`.
 //!
 //! - Any module may record, and only the API reads. This module depends on none of them.
-//! - Recording is one atomic addition, or two for a histogram: no lock, allocation or system call.
-//!   Requests are counted per worker thread in `calls`; everything else on the hot path is recorded
-//!   once per batch.
+//! - Recording is one atomic addition, or two for a histogram: no shared lock, allocation or
+//!   system call. Requests are counted per worker thread in `calls`; everything else on the hot
+//!   path is recorded once per batch.
 //! - Values that can be looked up are sampled at scrape time ([`Gauges`]), and cost nothing
 //!   otherwise.
 

@@ -55,6 +55,26 @@ fn calls_are_summed_across_threads() {
     }
 }
 
+/// The durations are huge, to tell them from the requests of other tests in this process.
+#[test]
+fn reads_and_writes_are_timed_without_extensive_metrics() {
+    let names = ["Range", "Put", "Txn", "DeleteRange"];
+    let service = || "etcdserverpb.KV".to_owned();
+    let method =
+        |name: &str| Method { service: service(), name: name.into(), kind: MethodKind::Unary };
+    let calls = Calls::new(Arc::new(MethodTable::new(names.map(method).into())), 2, false);
+    for (number, name) in names.iter().enumerate() {
+        let call = calls.begin(number % 2, &format!("/{}/{name}", service()));
+        call.handled(0, Duration::from_secs(1_000_000));
+    }
+    let text = String::from_utf8(metrics().render(&Gauges::default(), &calls).unwrap()).unwrap();
+    for (kind, requests) in [("read", 1), ("write", 3)] {
+        let series = format!("instar_request_duration_seconds_sum{{kind=\"{kind}\"}} ");
+        let sum = text.lines().find_map(|line| line.strip_prefix(&series)).unwrap();
+        assert_eq!(sum.parse::<f64>().unwrap() as u64 / 1_000_000, requests, "{kind}");
+    }
+}
+
 /// etcd creates a series for every version that a client reports.
 #[test]
 fn client_version_series_are_bounded() {
