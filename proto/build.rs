@@ -2,13 +2,15 @@
 
 use std::path::PathBuf;
 
-const FILES: [&str; 13] = [
+const FILES: [&str; 15] = [
     "etcd/api/etcdserverpb/raft_internal.proto",
     "etcd/api/v3electionpb/v3election.proto",
     "etcd/api/v3lockpb/v3lock.proto",
     "grpc/health/health.proto",
     "grpc/reflection/v1/reflection.proto",
     "grpc/reflection/v1alpha/reflection.proto",
+    "instar/browse.proto",
+    "instar/cluster.proto",
     "instar/kv.proto",
     "instar/log.proto",
     "instar/machine.proto",

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::Alarm;
+use proto::etcdserverpb::StatusResponse;
 use proto::instar::kv::Identity;
 use proto::instar::v1::{
     CallModuleRequest, CallModuleResponse, FailurePolicy, Machines, ModuleSettings, Modules,
@@ -15,6 +16,7 @@ use tokio::sync::mpsc;
 
 use crate::apply::{MachineDigest, Standby, TokenKey, WatchEvent};
 use crate::metrics::MachineGauge;
+use crate::node::StatusRequests;
 use crate::raft::{ChangeRejected, MembershipChange};
 use crate::runtime::{Admission, Rejection, Telemetry};
 use crate::watch::Hub;
@@ -46,6 +48,16 @@ pub trait Backend: Send + Sync + 'static {
         request: Bytes,
         heavy: bool,
     ) -> impl Future<Output = Result<ReadResponse, RequestError>> + Send;
+
+    /// Runs `work` on a query thread. All queries that it makes read one view of this member's
+    /// state.
+    fn query_many<T: Send + 'static>(
+        &self,
+        _priority: Priority,
+        _work: impl FnOnce(&mut Query<'_>) -> Result<T, RequestError> + Send + 'static,
+    ) -> impl Future<Output = Result<T, RequestError>> + Send {
+        std::future::ready(Err(RequestError::Unavailable("browsing is not supported".to_owned())))
+    }
 
     /// Renews a lease on the leader. Returns its new TTL in seconds, or `None` if the lease does
     /// not exist.
@@ -98,6 +110,16 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     fn status(&self) -> NodeStatus;
+
+    /// Asks another member for its status, with a short timeout.
+    fn peer_status(&self, _id: u64) -> impl Future<Output = PeerStatus> + Send {
+        std::future::ready(PeerStatus::Unsupported)
+    }
+
+    /// The requests of other members for this one's status. Only one backend returns them, once.
+    fn status_requests(&self) -> Option<StatusRequests> {
+        None
+    }
 
     /// The revision of the latest view. Cheaper than `status`.
     fn revision(&self) -> u64 {
@@ -248,11 +270,38 @@ pub trait Backend: Send + Sync + 'static {
     /// Transfers leadership to another member. Only the leader can.
     fn move_leader(&self, to: u64) -> impl Future<Output = Result<(), RequestError>> + Send;
 
+    /// Like `move_leader`, but a follower forwards the request to the leader.
+    fn transfer_leader(&self, to: u64) -> impl Future<Output = Result<(), RequestError>> + Send {
+        self.move_leader(to)
+    }
+
     /// Runs on this backend's runtime for as long as it serves clients. Delivers batches of
     /// responses from other threads to the waiting calls.
     fn run(self: Arc<Self>) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
+}
+
+/// Serves an `instar.kv.Request` that only reads.
+pub type Query<'a> = dyn FnMut(&[u8]) -> Result<ReadResponse, RequestError> + 'a;
+
+/// The threads that `Backend::query_many` uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Priority {
+    /// Those of heavy queries.
+    Normal,
+    /// Separate threads, which get little CPU time while other threads need it.
+    Low,
+}
+
+/// The outcome of asking another member for its status.
+#[derive(Debug, Clone, PartialEq)]
+pub enum PeerStatus {
+    Reported(Box<StatusResponse>),
+    /// The member responded, but its binary does not know the request.
+    Unsupported,
+    /// With the reason.
+    Unreachable(String),
 }
 
 /// The requests of the Machine service. An empty `expected_active` matches any active state

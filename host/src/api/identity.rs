@@ -79,7 +79,7 @@ impl Principal {
     }
 
     /// The user, if the client is authenticated.
-    fn identity(&self) -> Option<kv::Identity> {
+    pub(crate) fn identity(&self) -> Option<kv::Identity> {
         kv::Asker::decode(self.encoded.clone()).ok()?.identity
     }
 

@@ -31,8 +31,8 @@ mod workers;
 
 pub use auth::tokens::{TokenError, check as check_tokens};
 pub use backend::{
-    Backend, ComponentRequest, MachineRequest, MemberInfo, ModuleRequest, NodeStatus, RaftStatus,
-    ReadResponse, RequestError, SnapshotFile, WriteResponse,
+    Backend, ComponentRequest, MachineRequest, MemberInfo, ModuleRequest, NodeStatus, PeerStatus,
+    Priority, Query, RaftStatus, ReadResponse, RequestError, SnapshotFile, WriteResponse,
 };
 pub use forward::Forwarder;
 pub use net::listener::{BindError, Listeners, Protocols};

@@ -222,6 +222,7 @@ async fn serve_connections<C: Backend>(
     mut grace: watch::Receiver<Option<Duration>>,
 ) {
     tokio::spawn(panics::lasting(service.backend.clone().run()));
+    tokio::spawn(panics::lasting(super::services::cluster_status::serve_peers(service.clone())));
     // Every connection holds a sender, so the channel closes when the last one ends.
     let (connection_alive, mut connections_ended) = mpsc::channel::<()>(1);
     while let Some((stream, port, permit)) = accepted.recv().await {

@@ -20,6 +20,7 @@ pub(crate) mod upgrade;
 
 pub use lease_queries::{PeerTtlBatch, Ttl, TtlBatch, TtlRequest, TtlResponse, Ttls};
 pub use local_queries::LocalQueries;
+pub use peer_handler::StatusRequests;
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -76,6 +77,7 @@ pub struct Node {
     threads: Mutex<Vec<JoinHandle<()>>>,
     ttl_batches: mpsc::Sender<TtlBatch>,
     peer_ttl_batches: Mutex<Option<mpsc::Receiver<PeerTtlBatch>>>,
+    status_requests: Mutex<Option<StatusRequests>>,
 }
 
 impl Node {
@@ -106,12 +108,14 @@ impl Node {
         let preparer = Preparer::new(shared, machines.clone(), views.clone(), upload_views);
 
         let (peer_lease_sender, peer_ttl_batches) = mpsc::channel(limits::PEER_TTL_BATCHES);
+        let (status_sender, status_requests) = mpsc::channel(limits::PEER_STATUS_REQUESTS);
         let handler = NodePeerHandler {
             digests: digests.clone(),
             views: views.clone(),
             reader: Mutex::new(machines.reader()),
             local_queries: LocalQueries::new(views.clone(), machines.clone(), status.clone()),
             ttl_batches: peer_lease_sender,
+            status_requests: status_sender,
             first_machine: machines.first().unwrap_or_default(),
             upgrade: upgrade.clone(),
         };
@@ -140,6 +144,7 @@ impl Node {
             threads: Mutex::new(vec![log_thread, thread]),
             ttl_batches,
             peer_ttl_batches: Mutex::new(Some(peer_ttl_batches)),
+            status_requests: Mutex::new(Some(status_requests)),
         }))
     }
 
@@ -177,6 +182,11 @@ impl Node {
     /// call returns it.
     pub fn peer_ttl_batches(&self) -> Option<mpsc::Receiver<PeerTtlBatch>> {
         self.peer_ttl_batches.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    /// The channel of status requests that peers send. Only the first call returns it.
+    pub fn status_requests(&self) -> Option<StatusRequests> {
+        self.status_requests.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     /// Waits until this member can serve: a read index has succeeded, and the membership has this

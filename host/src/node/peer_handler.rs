@@ -1,4 +1,4 @@
-//! Handles the peer requests that concern the state machine: digests, queries and lease TTLs.
+//! Handles the peer requests that consensus cannot serve: digests, queries, lease TTLs and status.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use instar_storage::host_table::{HOST_TABLE, TAKEN_OVER_ROW};
 use instar_storage::{Tables, Views};
+use proto::etcdserverpb::StatusResponse;
 use proto::instar::peer as pb;
 use tokio::sync::{mpsc, oneshot};
 
@@ -18,6 +19,9 @@ use crate::raft::read::leadership_check::ReadState;
 use crate::raft::{HandlerError, PeerHandler};
 use crate::runtime::ActiveQuerier;
 
+/// The requests of peers for this member's status. The API serves them, as it does for clients.
+pub type StatusRequests = mpsc::Receiver<oneshot::Sender<StatusResponse>>;
+
 pub struct NodePeerHandler {
     pub digests: Arc<DigestHistory>,
     pub views: Views,
@@ -25,6 +29,7 @@ pub struct NodePeerHandler {
     pub reader: Mutex<ActiveQuerier>,
     pub local_queries: LocalQueries,
     pub ttl_batches: mpsc::Sender<PeerTtlBatch>,
+    pub status_requests: mpsc::Sender<oneshot::Sender<StatusResponse>>,
     /// The component that the log starts with; empty if it is unknown.
     pub first_machine: Bytes,
     pub upgrade: Arc<Upgrade>,
@@ -61,6 +66,14 @@ impl PeerHandler for NodePeerHandler {
 
     fn describe(&self) -> pb::DescribeResponse {
         self.upgrade.describe()
+    }
+
+    fn status(&self) -> BoxFuture<'_, Option<StatusResponse>> {
+        Box::pin(async move {
+            let (reply, response) = oneshot::channel();
+            self.status_requests.send(reply).await.ok()?;
+            response.await.ok()
+        })
     }
 
     fn join_requirements(&self) -> Result<pb::MembersResponse, HandlerError> {

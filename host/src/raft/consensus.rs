@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use instar_config::limits;
-use openraft::async_runtime::watch::WatchReceiver;
+use proto::etcdserverpb::StatusResponse;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::clock::ReplicatedClock;
@@ -19,7 +19,7 @@ use super::repair::{self, RepairError};
 use super::state_machine::Raft;
 use super::status::{EvictionReason, MemberStatus};
 use super::temporary_file::TemporaryFile;
-use super::transport::client::Peers;
+use super::transport::client::{PeerError, Peers};
 
 /// The delay before retrying a membership change that could not be proposed.
 const CHANGE_RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -149,6 +149,15 @@ impl Consensus {
         probe.await.unwrap_or(false)
     }
 
+    /// Asks a peer for its status, with a short timeout. `None` if its binary does not report it.
+    pub async fn peer_status(&self, id: u64) -> Result<Option<StatusResponse>, PeerError> {
+        let (peers, limit) = (self.peers.clone(), limits::PEER_STATUS_TIMEOUT);
+        let request = async move { tokio::time::timeout(limit, peers.status_of(id)).await.ok() };
+        // The task is cancelled only at shutdown.
+        let response = self.runtime.spawn(request).await.unwrap_or_default();
+        response.unwrap_or(Err(PeerError::TimedOut(limit)))
+    }
+
     /// Changes the membership, forwarding to the leader if necessary, and waits until the change is
     /// applied on this member. The change continues if the caller is cancelled.
     pub async fn change_membership(
@@ -197,43 +206,28 @@ impl Consensus {
         }
     }
 
-    /// Transfers leadership to member `to`, and waits until it leads.
-    pub async fn move_leader(self: &Arc<Self>, to: u64) -> Result<(), MoveLeaderError> {
-        if !self.raft.is_leader() {
-            return Err(MoveLeaderError::NotLeader);
+    /// Transfers leadership to member `to`, and waits until it leads. Only the leader can. The
+    /// transfer continues if the caller is cancelled.
+    pub async fn move_leader(&self, to: u64) -> Result<(), MoveLeaderError> {
+        let (membership, timeout) = (self.membership.clone(), self.request_timeout);
+        let moving = self.runtime.spawn(async move { membership.move_leader(to, timeout).await });
+        moving.await.unwrap_or(Err(MoveLeaderError::TimedOut))
+    }
+
+    /// Like [`Self::move_leader`], but a follower forwards the request to the leader.
+    pub async fn transfer_leader(&self, to: u64) -> Result<(), MoveLeaderError> {
+        let leader_id = self.leader_id().ok_or(MoveLeaderError::NoLeader)?;
+        if leader_id == self.own_id {
+            return self.move_leader(to).await;
         }
-        let membership = self.status.membership();
-        let is_voter = membership.voter_ids().any(|voter| voter == to);
-        let leads = membership.get_node(&to).is_some_and(|member| !member.attributes().is_learner);
-        if !is_voter || !leads {
-            return Err(MoveLeaderError::BadTransferee);
-        }
-        if to == self.own_id {
-            return Ok(());
-        }
-        let this = self.clone();
-        let moving = self.runtime.spawn(async move {
-            // A leader serves no requests during a transfer, so fail early if the target is
-            // unreachable.
-            if !this.membership.is_active(to) {
-                return false;
-            }
-            let mut metrics = this.raft.server_metrics();
-            if !this.membership.transfer(to, this.request_timeout).await {
-                return false;
-            }
-            let elected = async {
-                while metrics.borrow_watched().current_leader != Some(to) {
-                    if metrics.changed().await.is_err() {
-                        return;
-                    }
-                }
-            };
-            tokio::time::timeout(this.request_timeout, elected).await.is_ok()
-        });
-        match moving.await {
-            Ok(true) => Ok(()),
-            _ => Err(MoveLeaderError::TimedOut),
+        let (peers, limit) = (self.peers.clone(), self.request_timeout);
+        let request =
+            async move { tokio::time::timeout(limit, peers.move_leader(leader_id, to)).await };
+        match self.runtime.spawn(request).await {
+            // The leader has changed since.
+            Ok(Ok(Err(MoveLeaderError::NotLeader))) => Err(MoveLeaderError::NoLeader),
+            Ok(Ok(outcome)) => outcome,
+            Ok(Err(_)) | Err(_) => Err(MoveLeaderError::TimedOut),
         }
     }
 

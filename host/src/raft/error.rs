@@ -72,8 +72,12 @@ pub enum ExitReason {
 }
 
 /// Why a leadership transfer failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum MoveLeaderError {
+    #[error("there is no leader")]
+    NoLeader,
+    #[error("cannot forward the request to the leader ({0}): send it to the leader instead")]
+    NotForwarded(String),
     #[error("this member is not the leader")]
     NotLeader,
     #[error("the transferee is not a voting member")]

@@ -1,6 +1,7 @@
 //! The server's fixed limits, with their reasons. Configurable limits are flags.
 
 mod api;
+mod browse;
 mod lease;
 mod raft;
 mod runtime;
@@ -10,6 +11,7 @@ mod takeover;
 mod watch;
 
 pub use api::*;
+pub use browse::*;
 pub use lease::*;
 pub use raft::*;
 pub use runtime::*;

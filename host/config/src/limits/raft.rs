@@ -106,6 +106,11 @@ pub const PEER_PING_TIMEOUT: Duration = Duration::from_secs(600);
 pub const SLOW_PEER_ALLOWANCE: Duration = Duration::from_secs(5);
 /// The timeout for checking, on an operator's request, whether a member responds.
 pub const PEER_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for a peer's part of Cluster.Status. It is shorter than the interval at which a
+/// dashboard polls.
+pub const PEER_STATUS_TIMEOUT: Duration = Duration::from_millis(700);
+/// Status requests of peers that are queued for an API thread. Further ones wait.
+pub const PEER_STATUS_REQUESTS: usize = 64;
 /// Concurrent streams on a peer connection; further requests wait. Each in-flight forwarded batch
 /// has a long-lived stream, and a few more are for other requests.
 pub const PEER_STREAMS: u32 = FORWARDED_BATCHES as u32 + 16;

@@ -59,6 +59,11 @@ pub(crate) enum Method {
     ModuleGet,
     ModuleLogs,
     ModuleStatistics,
+    BrowseLevel,
+    BrowseSearch,
+    BrowseMeasure,
+    ClusterStatus,
+    TransferLeader,
     HealthCheck,
     HealthList,
     HealthWatch,
@@ -122,6 +127,11 @@ impl Method {
             "/instar.v1.Module/Get" => Method::ModuleGet,
             "/instar.v1.Module/Logs" => Method::ModuleLogs,
             "/instar.v1.Module/Statistics" => Method::ModuleStatistics,
+            "/instar.v1.Browse/Level" => Method::BrowseLevel,
+            "/instar.v1.Browse/Search" => Method::BrowseSearch,
+            "/instar.v1.Browse/Measure" => Method::BrowseMeasure,
+            "/instar.v1.Cluster/Status" => Method::ClusterStatus,
+            "/instar.v1.Cluster/TransferLeader" => Method::TransferLeader,
             "/grpc.health.v1.Health/Check" => Method::HealthCheck,
             "/grpc.health.v1.Health/List" => Method::HealthList,
             "/grpc.health.v1.Health/Watch" => Method::HealthWatch,
@@ -133,8 +143,8 @@ impl Method {
         })
     }
 
-    /// Whether the method uses `Requests` and `Responses`: it streams requests or a component, or
-    /// runs until the client or the server ends it.
+    /// Whether the method uses `Requests` and `Responses`: it streams requests, a component or a
+    /// scan, or runs until the client or the server ends it.
     pub(crate) fn is_stream(self) -> bool {
         matches!(
             self,
@@ -149,6 +159,8 @@ impl Method {
                 | Method::ModuleLogs
                 | Method::MachineGet
                 | Method::ModuleGet
+                | Method::BrowseSearch
+                | Method::BrowseMeasure
         )
     }
 
@@ -173,8 +185,10 @@ impl Method {
 }
 
 /// The services that have at least one implemented method.
-pub(crate) const SERVICES: [&str; 14] = [
+pub(crate) const SERVICES: [&str; 16] = [
     AUTH_SERVICE,
+    "instar.v1.Browse",
+    "instar.v1.Cluster",
     "instar.v1.Machine",
     "instar.v1.Module",
     "instar.v1.Upgrade",

@@ -32,8 +32,8 @@ use super::grpc::wire::Frame;
 use super::identity::{self, Caller};
 use super::services::checks::check_stream_metadata;
 use super::services::{
-    auth, cluster, election, health, kv, lease, lock, machine, maintenance, module, procedure,
-    reflection, watch,
+    auth, browse, cluster, cluster_status, election, health, kv, lease, lock, machine, maintenance,
+    module, procedure, reflection, watch,
 };
 use crate::metrics::Call;
 
@@ -302,6 +302,8 @@ async fn serve_rare<C: Backend>(
         Method::ModuleGet => module::get(service, requests, responses).await,
         Method::ModulePut => module::put(service, requests, responses).await,
         Method::ModuleLogs => module::logs(service, requests, responses).await,
+        Method::BrowseSearch => browse::search(service, caller, requests, responses).await,
+        Method::BrowseMeasure => browse::measure(service, caller, requests, responses).await,
         Method::Observe => election::observe(service, caller, requests, responses).await,
         other => Ok(Err(no_such_method(&format!("/{other:?}")))),
     }
@@ -345,6 +347,9 @@ async fn dispatch_rare<C: Backend>(
         Method::Status => maintenance::status(service, caller, message).await,
         Method::Defragment => maintenance::defragment(service, caller, message).await,
         Method::Downgrade => maintenance::downgrade(service, caller, message).await,
+        Method::ClusterStatus => cluster_status::status(service, caller, message).await,
+        Method::TransferLeader => cluster_status::transfer_leader(service, caller, message).await,
+        Method::BrowseLevel => browse::level(service, caller, message, permit).await,
         Method::MemberList => cluster::member_list(service, caller, message).await,
         Method::MemberAdd
         | Method::MemberRemove

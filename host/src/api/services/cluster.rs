@@ -35,7 +35,7 @@ pub(crate) async fn member_list<C: Backend>(
     Ok(respond(service, &pb::MemberListResponse { header: None, members }))
 }
 
-fn member(member: MemberInfo) -> pb::Member {
+pub(super) fn member(member: MemberInfo) -> pb::Member {
     pb::Member {
         id: member.id,
         name: member.name,

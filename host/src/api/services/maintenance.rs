@@ -6,7 +6,6 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use instar_config::{ETCD_CLUSTER_VERSION, ETCD_VERSION, limits};
-use prost::Message;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::{Alarm, etcdserverpb as pb};
 use ring::digest::{Context, SHA256};
@@ -18,7 +17,7 @@ use crate::api::context::Service;
 use crate::api::grpc::call::{Disconnected, Responder, unless_disconnected};
 use crate::api::grpc::decode::{decode, decode_streamed};
 use crate::api::grpc::status::{Code, Status};
-use crate::api::grpc::wire::{Frame, ResponseHeader};
+use crate::api::grpc::wire::Frame;
 use crate::api::identity::{self, Caller};
 
 /// Maintenance.Status: this member's local view, which needs no leader.
@@ -28,21 +27,27 @@ pub(crate) async fn status<C: Backend>(
     message: &Bytes,
 ) -> Result<Frame, Status> {
     decode::<pb::StatusRequest>(message)?;
-    let status = service.backend.status();
     check_metadata(service, caller, true)?;
     identity::require_authenticated(service, caller).await?;
+    Ok(Frame::message(&own_status(service)))
+}
+
+pub(super) fn own_status<C: Backend>(service: &Service<C>) -> pb::StatusResponse {
+    let status = service.backend.status();
     let mut errors = Vec::new();
     if status.raft_status.leader == 0 {
         errors.push("etcdserver: no leader".to_owned());
     }
     errors.extend(status.alarms.iter().map(alarm_text));
     errors.extend(status.errors);
-    let header = ResponseHeader {
+    let header = pb::ResponseHeader {
+        cluster_id: service.settings.cluster_id,
+        member_id: service.settings.member_id,
+        revision: status.revision as i64,
         raft_term: status.raft_status.raft_term,
-        ..service.header(status.revision)
     };
-    let response = pb::StatusResponse {
-        header: None,
+    pb::StatusResponse {
+        header: Some(header),
         version: ETCD_VERSION.to_owned(),
         db_size: status.db_size_bytes as i64,
         leader: status.raft_status.leader,
@@ -55,8 +60,7 @@ pub(crate) async fn status<C: Backend>(
         storage_version: ETCD_CLUSTER_VERSION.to_owned(),
         db_size_quota: quota_bytes(&service.settings),
         downgrade_info: Some(pb::DowngradeInfo::default()),
-    };
-    Ok(Frame::response(&header, response.encode_to_vec().into()))
+    }
 }
 
 /// Formats an alarm as Go prints the message.

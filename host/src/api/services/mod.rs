@@ -1,8 +1,10 @@
 //! The gRPC services, one file each, and their shared helpers: `checks`, `concurrency` and `quota`.
 
 pub(crate) mod auth;
+pub(crate) mod browse;
 pub(crate) mod checks;
 pub(crate) mod cluster;
+pub(crate) mod cluster_status;
 pub(crate) mod concurrency;
 pub(crate) mod election;
 pub(crate) mod health;

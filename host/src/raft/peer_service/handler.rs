@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use proto::etcdserverpb::StatusResponse;
 use proto::instar::peer as pb;
 
 use crate::raft::read::leadership_check::ReadState;
@@ -29,6 +30,9 @@ pub trait PeerHandler: Send + Sync + 'static {
 
     /// What this binary supports.
     fn describe(&self) -> pb::DescribeResponse;
+
+    /// The response to Maintenance.Status. `None` if this member is stopping.
+    fn status(&self) -> BoxFuture<'_, Option<StatusResponse>>;
 
     /// What a new member must be able to run. Consensus adds the cluster ID and the members.
     fn join_requirements(&self) -> Result<pb::MembersResponse, HandlerError>;

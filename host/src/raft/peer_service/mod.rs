@@ -28,7 +28,9 @@ use instar_net::tls::Acceptor;
 use instar_storage::Views;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
+use proto::etcdserverpb::StatusResponse;
 use proto::instar::peer as pb;
+use proto::instar::peer::move_leader_response::Outcome as MoveOutcome;
 use proto::instar::peer::peer_server::{Peer, PeerServer};
 use tokio::sync::{Semaphore, mpsc};
 use tonic::service::Routes;
@@ -36,6 +38,7 @@ use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::election::driver::Elections;
+use super::error::MoveLeaderError;
 use super::log::sync_scheduler::SyncScheduler;
 use super::read::leader_client::LeaderClient;
 use super::read::leadership_check::{LeadershipCheck, ReadState};
@@ -473,12 +476,40 @@ impl Peer for PeerService {
         Ok(Response::new(change_messages::attempt_to_pb(attempt)))
     }
 
+    async fn move_leader(
+        &self,
+        request: Request<pb::MoveLeaderRequest>,
+    ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
+        let message = request.into_inner();
+        self.admit(message.identity.as_ref())?;
+        let moved = match self.identity_check.time_left(message.identity.as_ref()) {
+            Some(time_left) => self.membership.move_leader(message.target_id, time_left).await,
+            None => Err(MoveLeaderError::TimedOut),
+        };
+        let outcome = match moved {
+            Ok(()) => MoveOutcome::Moved,
+            Err(MoveLeaderError::BadTransferee) => MoveOutcome::BadTransferee,
+            Err(MoveLeaderError::TimedOut) => MoveOutcome::TimedOut,
+            Err(_) => MoveOutcome::NotLeader,
+        };
+        Ok(Response::new(pb::MoveLeaderResponse { outcome: outcome.into() }))
+    }
+
     async fn describe(
         &self,
         request: Request<pb::DescribeRequest>,
     ) -> Result<Response<pb::DescribeResponse>, Status> {
         self.admit(request.into_inner().identity.as_ref())?;
         Ok(Response::new(self.handler.describe()))
+    }
+
+    async fn status(
+        &self,
+        request: Request<pb::StatusRequest>,
+    ) -> Result<Response<StatusResponse>, Status> {
+        self.admit(request.into_inner().identity.as_ref())?;
+        let status = self.handler.status().await;
+        status.map(Response::new).ok_or_else(|| stopped("the member is stopping"))
     }
 
     async fn members(

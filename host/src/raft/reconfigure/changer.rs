@@ -17,7 +17,7 @@ use openraft::{ChangeMembers, Instant, Precondition, RaftMetrics, ServerState};
 use thiserror::Error;
 use tokio::sync::Mutex;
 
-use crate::raft::error::ProposeError;
+use crate::raft::error::{MoveLeaderError, ProposeError};
 use crate::raft::membership::{
     ChangePolicy, ChangeRejected, ClusterView, MemberRecord, MembershipChange, records,
 };
@@ -253,6 +253,36 @@ impl MembershipChanger {
         let active = self.active(&metrics);
         let others = metrics.membership_config.voter_ids().filter(|id| *id != self.own_id);
         others.max_by_key(|id| (active.contains(id), matched_index(&metrics, *id)))
+    }
+
+    /// Transfers leadership to member `to` on an operator's request, and waits until it leads.
+    pub async fn move_leader(&self, to: u64, timeout: Duration) -> Result<(), MoveLeaderError> {
+        if !self.raft.is_leader() {
+            return Err(MoveLeaderError::NotLeader);
+        }
+        let membership = self.status.membership();
+        let is_voter = membership.voter_ids().any(|voter| voter == to);
+        let leads = membership.get_node(&to).is_some_and(|member| !member.attributes().is_learner);
+        if !is_voter || !leads {
+            return Err(MoveLeaderError::BadTransferee);
+        }
+        if to == self.own_id {
+            return Ok(());
+        }
+        let mut metrics = self.raft.server_metrics();
+        // A leader serves no requests during a transfer, so fail early if the target is
+        // unreachable.
+        if !self.is_active(to) || !self.transfer(to, timeout).await {
+            return Err(MoveLeaderError::TimedOut);
+        }
+        let elected = async {
+            while metrics.borrow_watched().current_leader != Some(to) {
+                if metrics.changed().await.is_err() {
+                    return;
+                }
+            }
+        };
+        tokio::time::timeout(timeout, elected).await.map_err(|_| MoveLeaderError::TimedOut)
     }
 
     /// Transfers leadership. Returns false if no other member leads within `timeout`.

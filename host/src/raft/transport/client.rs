@@ -16,7 +16,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use instar_config::{Url, limits};
+use proto::etcdserverpb::StatusResponse;
 use proto::instar::peer as pb;
+use proto::instar::peer::move_leader_response::Outcome as MoveOutcome;
 use proto::instar::peer::peer_client::PeerClient;
 use tonic::transport::{Channel, Endpoint};
 
@@ -29,6 +31,7 @@ use super::message_age::PeerTimestamps;
 use super::peer_state::PeerState;
 use super::snapshot::{self as snapshot_stream, Received};
 use super::stream_pool::StreamPool;
+use crate::raft::error::MoveLeaderError;
 use crate::raft::membership::MembershipChange;
 use crate::raft::reconfigure::changer::Attempt;
 use crate::raft::reconfigure::wire as change_messages;
@@ -216,6 +219,16 @@ impl Peers {
         }
     }
 
+    /// Asks a peer for its status. `None` if its binary is too old to know the request.
+    pub async fn status_of(&self, peer_id: u64) -> Result<Option<StatusResponse>, PeerError> {
+        let request = pb::StatusRequest { identity: Some(self.identity(peer_id)) };
+        match self.client(peer_id, Purpose::Request)?.status(request).await {
+            Ok(response) => Ok(Some(response.into_inner())),
+            Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),
+            Err(status) => Err(status.into()),
+        }
+    }
+
     /// Runs a query on the leader's state machine. `None` if it could not confirm its leadership.
     pub async fn query(&self, leader_id: u64, query: Bytes) -> Result<Option<Bytes>, PeerError> {
         let request =
@@ -283,6 +296,23 @@ impl Peers {
         };
         let response = self.client(leader_id, Purpose::Request)?.change_membership(request).await?;
         Ok(change_messages::attempt_from_pb(response.into_inner()))
+    }
+
+    /// Asks the leader to transfer leadership to member `target_id`.
+    pub async fn move_leader(&self, leader_id: u64, target_id: u64) -> Result<(), MoveLeaderError> {
+        let failed = |error: PeerError| MoveLeaderError::NotForwarded(error.to_string());
+        let request = pb::MoveLeaderRequest { identity: Some(self.identity(leader_id)), target_id };
+        let mut client = self.client(leader_id, Purpose::Request).map_err(failed)?;
+        match client.move_leader(request).await.map(|response| response.into_inner().outcome()) {
+            Ok(MoveOutcome::Moved) => Ok(()),
+            Ok(MoveOutcome::TimedOut) => Err(MoveLeaderError::TimedOut),
+            Ok(MoveOutcome::NotLeader) => Err(MoveLeaderError::NotLeader),
+            Ok(MoveOutcome::BadTransferee) => Err(MoveLeaderError::BadTransferee),
+            Err(status) if status.code() == tonic::Code::Unimplemented => {
+                Err(MoveLeaderError::NotForwarded("it runs an older binary".to_owned()))
+            }
+            Err(status) => Err(failed(status.into())),
+        }
     }
 
     /// Drops the connections to removed members.

@@ -29,13 +29,13 @@ use proto::{Alarm, AlarmKind};
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::api::{
-    Backend, ComponentRequest, MachineRequest, MemberInfo, ModuleRequest, NodeStatus, RaftStatus,
-    ReadResponse, RequestError, SnapshotFile, WriteResponse,
+    Backend, ComponentRequest, MachineRequest, MemberInfo, ModuleRequest, NodeStatus, PeerStatus,
+    Priority, Query, RaftStatus, ReadResponse, RequestError, SnapshotFile, WriteResponse,
 };
 use crate::apply::{self, Handle, MachineDigest, Standby, TokenKey, WatchEvent};
 use crate::lease::LeaseClient;
 use crate::metrics::{MachineGauge, metrics};
-use crate::node::kv_requests;
+use crate::node::{StatusRequests, kv_requests};
 use crate::panics;
 use crate::raft::error::MoveLeaderError;
 use crate::raft::{self, ChangeError, MembershipChange, OutOfService};
@@ -55,6 +55,8 @@ pub struct NodeBackend {
     /// A warm instance. Only this worker's thread uses it, so the lock is never contended.
     reader: Mutex<ActiveQuerier>,
     query_pool: QueryPool,
+    /// For `Priority::Low`.
+    scan_pool: QueryPool,
     module_queries: ModuleQueries,
     leases: LeaseClient,
     /// Limits the number of snapshots written concurrently.
@@ -72,7 +74,9 @@ impl NodeBackend {
         leases: impl Fn() -> LeaseClient,
     ) -> std::io::Result<Vec<Arc<Self>>> {
         let handle_count = shared.node.handle_count();
-        let query_pool = QueryPool::start(&shared.machines, handle_count)?;
+        let query_pool = QueryPool::start(&shared.machines, handle_count, Priority::Normal)?;
+        let scan_pool =
+            QueryPool::start(&shared.machines, limits::BROWSE_SCAN_THREADS, Priority::Low)?;
         let module_queries = ModuleQueries::start(&shared.machines)?;
         let snapshots = Arc::new(Semaphore::new(limits::CLIENT_SNAPSHOTS));
         let history = Arc::<HistoryCache>::default();
@@ -87,6 +91,7 @@ impl NodeBackend {
                 handle,
                 reader: Mutex::new(shared.machines.reader()),
                 query_pool: query_pool.clone(),
+                scan_pool: scan_pool.clone(),
                 module_queries: module_queries.clone(),
                 leases: leases(),
                 snapshots: snapshots.clone(),
@@ -185,6 +190,18 @@ impl From<raft::error::ProposeError> for RequestError {
     }
 }
 
+impl From<MoveLeaderError> for RequestError {
+    fn from(error: MoveLeaderError) -> Self {
+        match error {
+            MoveLeaderError::NoLeader => Self::NoLeader,
+            MoveLeaderError::NotForwarded(_) => Self::Unavailable(error.to_string()),
+            MoveLeaderError::NotLeader => Self::NotLeader,
+            MoveLeaderError::BadTransferee => Self::BadLeaderTransferee,
+            MoveLeaderError::TimedOut => Self::TimeoutLeaderTransfer,
+        }
+    }
+}
+
 impl From<OutOfService> for RequestError {
     fn from(why: OutOfService) -> Self {
         match why {
@@ -248,6 +265,24 @@ impl Backend for NodeBackend {
         let reply = reply.map_err(|error| self.shared.query_error(error))?;
         apply::count_query(&request, &reply.body);
         Ok(read_response(reply))
+    }
+
+    async fn query_many<T: Send + 'static>(
+        &self,
+        priority: Priority,
+        work: impl FnOnce(&mut Query<'_>) -> Result<T, RequestError> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        self.check_service()?;
+        let pool = if priority == Priority::Low { &self.scan_pool } else { &self.query_pool };
+        let shared = self.shared.clone();
+        let done = pool.run(move |reader| {
+            let view = shared.views.latest();
+            work(&mut |request| {
+                let reply = reader.query(&view, request);
+                reply.map(read_response).map_err(|error| shared.query_error(error))
+            })
+        });
+        done.await?
     }
 
     async fn read_index(&self) -> Result<(), RequestError> {
@@ -352,6 +387,18 @@ impl Backend for NodeBackend {
                 Some(why) => vec![why.to_string()],
             },
         }
+    }
+
+    async fn peer_status(&self, id: u64) -> PeerStatus {
+        match self.shared.node.raft.peer_status(id).await {
+            Ok(Some(status)) => PeerStatus::Reported(Box::new(status)),
+            Ok(None) => PeerStatus::Unsupported,
+            Err(error) => PeerStatus::Unreachable(error.to_string()),
+        }
+    }
+
+    fn status_requests(&self) -> Option<StatusRequests> {
+        self.shared.node.status_requests()
     }
 
     fn revision(&self) -> u64 {
@@ -511,11 +558,11 @@ impl Backend for NodeBackend {
     }
 
     async fn move_leader(&self, to: u64) -> Result<(), RequestError> {
-        self.shared.node.raft.move_leader(to).await.map_err(|error| match error {
-            MoveLeaderError::NotLeader => RequestError::NotLeader,
-            MoveLeaderError::BadTransferee => RequestError::BadLeaderTransferee,
-            MoveLeaderError::TimedOut => RequestError::TimeoutLeaderTransfer,
-        })
+        Ok(self.shared.node.raft.move_leader(to).await?)
+    }
+
+    async fn transfer_leader(&self, to: u64) -> Result<(), RequestError> {
+        Ok(self.shared.node.raft.transfer_leader(to).await?)
     }
 
     async fn run(self: Arc<Self>) {

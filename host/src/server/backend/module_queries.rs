@@ -10,14 +10,12 @@ use instar_storage::Views;
 use proto::instar::v1::QueryModuleResponse;
 use tokio::sync::{mpsc, oneshot};
 
+use super::query_pool::lower_priority;
 use crate::api::RequestError;
 use crate::apply::{self, ModuleQuery};
 use crate::panics;
 use crate::runtime::{ComponentRegistry, QueryError};
 
-/// Added to the threads' nice value. On a busy core they get a tenth of another thread's time,
-/// which is enough to release a lock that the apply thread waits for.
-const NICE_INCREMENT: i32 = 10;
 /// Room for a guest's whole stack and the host calls that it makes, whatever `RUST_MIN_STACK` says.
 const STACK_BYTES: usize = 8 << 20;
 
@@ -67,10 +65,7 @@ impl ModuleQueries {
 
 fn work(registry: &Arc<ComponentRegistry>, queue: &Mutex<mpsc::Receiver<Job>>) {
     panics::contain();
-    // On Linux, the nice value belongs to the calling thread.
-    if let Err(error) = rustix::process::nice(NICE_INCREMENT) {
-        tracing::warn!(%error, "cannot lower the priority of module queries");
-    }
+    lower_priority();
     loop {
         // The thread that holds the lock waits for the next job; the others wait for the lock.
         let job = queue.lock().unwrap_or_else(PoisonError::into_inner).blocking_recv();

@@ -1,0 +1,145 @@
+//! The Browse service: lists one level of the key hierarchy, searches, and adds up sizes.
+//!
+//! ```text
+//! level > sizes | scan > reader > span
+//! ```
+//!
+//! - It uses only queries that a client could send, as the caller. It therefore needs no module,
+//!   and works with any state machine that serves etcd's API.
+//! - Nothing in a response depends on a key that the caller may not read.
+//! - Keys are read on query threads. An API thread only encodes the responses.
+
+mod level;
+mod reader;
+mod scan;
+mod sizes;
+mod span;
+#[cfg(test)]
+mod tests;
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use instar_config::limits;
+use proto::instar::v1::{LevelRequest, MeasureRequest, SearchRequest};
+
+use self::reader::{Target, has_code};
+use self::scan::{Measure, Scan, Search, Task};
+use super::checks::check_metadata;
+use crate::api::backend::{Backend, Priority};
+use crate::api::context::Service;
+use crate::api::grpc::backpressure::SendPermit;
+use crate::api::grpc::call::Disconnected;
+use crate::api::grpc::decode::decode;
+use crate::api::grpc::status::{Code, Status};
+use crate::api::grpc::streaming::{Requests, Responses};
+use crate::api::grpc::wire::Frame;
+use crate::api::identity::{self, Caller};
+
+pub(crate) async fn level<C: Backend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+    permit: &mut SendPermit<'_>,
+) -> Result<Frame, Status> {
+    let request = decode::<LevelRequest>(message)?;
+    check_metadata(service, caller, request.serializable)?;
+    permit.wait_for_room(true).await;
+    let read = (request.prefix.clone(), request.revision, request.serializable);
+    let target = target(service, caller, read).await?;
+    let response = service.backend.query_many(Priority::Normal, move |query| {
+        level::list(query, target, &request, Instant::now() + limits::BROWSE_SAMPLE_TIME)
+    });
+    Ok(Frame::message(&response.await?))
+}
+
+pub(crate) async fn search<C: Backend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    requests: &mut Requests<'_>,
+    responses: &mut Responses<'_, '_>,
+) -> Result<Result<(), Status>, Disconnected> {
+    let opening = async {
+        let request = requests.only::<SearchRequest>().await?;
+        let task = Search::new(&request)?;
+        let read = (request.prefix, request.revision, request.serializable);
+        open(service, target(service, caller, read).await?, request.start, task).await
+    };
+    stream(service, opening, responses).await
+}
+
+pub(crate) async fn measure<C: Backend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    requests: &mut Requests<'_>,
+    responses: &mut Responses<'_, '_>,
+) -> Result<Result<(), Status>, Disconnected> {
+    let opening = async {
+        let request = requests.only::<MeasureRequest>().await?;
+        let read = (request.prefix, request.revision, request.serializable);
+        open(service, target(service, caller, read).await?, Bytes::new(), Measure::default()).await
+    };
+    stream(service, opening, responses).await
+}
+
+/// Waits until the state is recent enough, and only then identifies the caller, as Range does.
+async fn target<C: Backend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    (prefix, revision, serializable): (Bytes, i64, bool),
+) -> Result<Target, Status> {
+    if !serializable {
+        service.backend.read_index().await?;
+    }
+    let principal = identity::principal(service, caller).await?;
+    // A query cannot limit its bytes, so assume that every row is as large as a request.
+    let row_bytes = service.settings.max_request_bytes.max(1) as usize;
+    Ok(Target { principal, prefix, revision, page_keys: limits::BROWSE_QUERY_BYTES / row_bytes })
+}
+
+async fn open<C: Backend, T: Task>(
+    service: &Service<C>,
+    target: Target,
+    start: Bytes,
+    task: T,
+) -> Result<Scan<T>, Status> {
+    let backend = &service.backend;
+    let scan =
+        backend.query_many(Priority::Low, move |query| Scan::open(query, target, &start, task));
+    Ok(scan.await?)
+}
+
+/// Runs a scan. A step starts only while the client is connected and has room for a response.
+async fn stream<C: Backend, T: Task>(
+    service: &Service<C>,
+    opening: impl Future<Output = Result<Scan<T>, Status>>,
+    responses: &mut Responses<'_, '_>,
+) -> Result<Result<(), Status>, Disconnected> {
+    let mut scan = match responses.drive_until(opening).await? {
+        Ok(scan) => scan,
+        Err(status) => return Ok(Err(status)),
+    };
+    let (revision, mut progress_due) = (scan.revision(), Instant::now());
+    loop {
+        let step = service.backend.query_many(Priority::Low, move |query| {
+            scan.step(query, Instant::now() + limits::BROWSE_STEP_TIME).map(|()| scan)
+        });
+        scan = match responses.drive_until(step).await? {
+            Ok(scan) => scan,
+            Err(error) if has_code(&error, Code::OutOfRange) => {
+                let message = format!(
+                    "instar: revision {revision} was compacted during the scan: start it again"
+                );
+                return Ok(Err(Status::new(Code::OutOfRange, message)));
+            }
+            Err(error) => return Ok(Err(error.into())),
+        };
+        if scan.is_done() || scan.has_results() || Instant::now() >= progress_due {
+            responses.send(Frame::message(&scan.response())).await?;
+            progress_due = Instant::now() + limits::BROWSE_PROGRESS_INTERVAL;
+        }
+        if scan.is_done() {
+            return Ok(Ok(()));
+        }
+    }
+}

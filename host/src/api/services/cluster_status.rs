@@ -1,0 +1,75 @@
+//! The `instar.v1.Cluster` service: what Maintenance offers only on one particular member, served
+//! by any member.
+//!
+//! Status asks the peers directly and in parallel, so it needs neither a leader nor a quorum. A
+//! peer that does not respond is part of the result, and is not logged.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use proto::instar::v1::{
+    ClusterStatus, ClusterStatusRequest, MemberStatus, TransferLeaderRequest,
+    TransferLeaderResponse,
+};
+
+use super::checks::check_metadata;
+use super::cluster;
+use super::maintenance::own_status;
+use crate::api::backend::{Backend, MemberInfo, PeerStatus};
+use crate::api::context::Service;
+use crate::api::grpc::decode::decode;
+use crate::api::grpc::status::Status;
+use crate::api::grpc::wire::Frame;
+use crate::api::identity::{self, Caller};
+
+const UNSUPPORTED: &str = "the member's binary does not report its status to peers: upgrade it";
+
+pub(crate) async fn status<C: Backend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    decode::<ClusterStatusRequest>(message)?;
+    check_metadata(service, caller, true)?;
+    identity::require_authenticated(service, caller).await?;
+    let members = service.backend.members().into_iter();
+    let members = join_all(members.map(|member| member_status(service, member))).await;
+    Ok(service.response(service.backend.revision(), &ClusterStatus { header: None, members }))
+}
+
+async fn member_status<C: Backend>(service: &Service<C>, member: MemberInfo) -> MemberStatus {
+    let outcome = match member.id == service.settings.member_id {
+        true => PeerStatus::Reported(Box::new(own_status(service))),
+        false => service.backend.peer_status(member.id).await,
+    };
+    let (status, reachable, error) = match outcome {
+        PeerStatus::Reported(status) => (Some(*status), true, String::new()),
+        PeerStatus::Unsupported => (None, true, UNSUPPORTED.to_owned()),
+        PeerStatus::Unreachable(reason) => (None, false, reason),
+    };
+    MemberStatus { member: Some(cluster::member(member)), status, reachable, error }
+}
+
+pub(crate) async fn transfer_leader<C: Backend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    let request = decode::<TransferLeaderRequest>(message)?;
+    check_metadata(service, caller, true)?;
+    // The leader trusts this member's check, so the check must see the latest roles.
+    service.backend.read_index().await?;
+    identity::require_root(service, caller).await?;
+    service.backend.transfer_leader(request.target_id).await?;
+    Ok(Frame::message(&TransferLeaderResponse {}))
+}
+
+/// Responds to the status requests of peers, if this thread's backend receives them.
+pub(crate) async fn serve_peers<C: Backend>(service: Arc<Service<C>>) {
+    let Some(mut requests) = service.backend.status_requests() else { return };
+    while let Some(reply) = requests.recv().await {
+        // Sending fails if the peer has stopped waiting.
+        drop(reply.send(own_status(&service)));
+    }
+}
