@@ -5,6 +5,7 @@ mod authentication;
 mod backups;
 mod bad_clients;
 mod bench;
+mod browse;
 mod browsers;
 mod certificates;
 mod clients;
@@ -289,6 +290,7 @@ fn main() -> ExitCode {
     let all = [
         CASES,
         backups::CASES,
+        browse::CASES,
         damage::CASES,
         faults::CASES,
         module_faults::CASES,

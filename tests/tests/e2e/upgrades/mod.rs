@@ -26,6 +26,7 @@ use self::version::Version::{self, Current, Released};
 use self::version::{is_finalised, make_leader, must_be_healthy, must_end_equal, plan};
 use crate::backups::fixture::{self, Contents};
 use crate::backups::operator::Ctl;
+use crate::browse::browsing_works_in_a_mixed_cluster;
 use crate::membership::{got_snapshot, wait_until_purged};
 use crate::restore::Content;
 use crate::{state_file, upgrades};
@@ -38,6 +39,7 @@ pub const CASES: &[Case] = &tests::cases![
     upgrades::backups_restore_across_versions,
     upgrades::released_clients_and_components_work,
     upgrades::built_in_machine_runs_on_the_released_binary,
+    upgrades::browsing_works_in_a_mixed_cluster,
 ];
 
 /// Upgrades, rolls back, upgrades again and finalises under load. No request fails, no alarm is
