@@ -54,10 +54,11 @@ struct Arguments {
     #[arg(long, value_name = "N", value_parser = up_to::<usize>(1_000))]
     runs: Option<usize>,
     /// Measured time per run, after a warm-up of 1 s [default: 2; for the steady phase of
-    /// `kubernetes` 20, of `pods` 10, of `delay` 5]
+    /// `kubernetes` and `browse` 20, of `pods` 10, of `delay` 5]
     #[arg(long, value_name = "S", value_parser = up_to::<u64>(3_600))]
     seconds: Option<u64>,
-    /// Keys of `load` and `machine-prepare` [default: 1000000], and of `scale` [default: 10000000]
+    /// Keys of `load`, `browse` and `machine-prepare` [default: 1000000], and of `scale` [default:
+    /// 10000000]
     #[arg(long, value_name = "N", value_parser = up_to::<u64>(100_000_000))]
     keys: Option<u64>,
     /// Pods of the `pods` workloads [default: 40000]

@@ -60,7 +60,7 @@ const fn own(workload: &'static str, figure: &'static str, target: f64) -> Requi
 }
 
 /// The targets. Each names a workload, or a kind of workloads.
-pub const REQUIREMENTS: [Requirement; 46] = [
+pub const REQUIREMENTS: [Requirement; 48] = [
     ratio("pods", figure::CREATE_CPU, 0.35),
     ratio("pods", figure::UPDATE_CPU, 0.5),
     ratio("pods", figure::LIST_CPU, 0.2),
@@ -80,6 +80,8 @@ pub const REQUIREMENTS: [Requirement; 46] = [
     own("scale", figure::INDEX_BYTES, 100.0),
     own("scale", figure::RESTART, 5_000.0),
     own("scale", figure::CRASH_RESTART, 5_000.0),
+    own("browse", figure::SLOWEST_LEVEL, 200.0),
+    own("browse", figure::FIRST_MATCH, 500.0),
     etcd("put-1000", Metric::Cpu, Bound::AtMost(0.4)),
     etcd("put-1000", Metric::Throughput, Bound::AtLeast(2.0)),
     etcd("put-1", Metric::Mean, Bound::AtMost(1.0)),

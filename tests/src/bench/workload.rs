@@ -170,7 +170,7 @@ pub const DEFAULT_WORKLOADS: [&str; 5] =
     ["kubernetes-500", "pods-random", "sizes", "start", "delay"];
 
 /// All workloads, in run order. A name is the workload's kind followed by its variant.
-pub const WORKLOADS: [Workload; 45] = [
+pub const WORKLOADS: [Workload; 46] = [
     kubernetes("kubernetes-5000", 5_000, Content::Realistic),
     kubernetes("kubernetes-5000-random", 5_000, Content::Random),
     kubernetes("kubernetes-500", 500, Content::Realistic),
@@ -181,6 +181,7 @@ pub const WORKLOADS: [Workload; 45] = [
     scenario("start", Scenario::Start),
     scenario("delay", Scenario::Delay),
     scenario("scale", Scenario::Scale),
+    scenario("browse", Scenario::Browse),
     timed("put-1", Action::Put, ONE, Target::Leader),
     on(&[3], timed("put-1-follower", Action::Put, ONE, Target::Follower)),
     timed("put-16", Action::Put, group(16, 1), Target::All),
@@ -238,7 +239,7 @@ impl Workload {
         match self.shape {
             Shape::Switches | Shape::Prepare | Shape::WithModules { .. } => true,
             Shape::Module(load) => !load.runs_on_etcd(),
-            Shape::Scenario(scenario) => scenario == Scenario::Scale,
+            Shape::Scenario(scenario) => matches!(scenario, Scenario::Scale | Scenario::Browse),
             _ => false,
         }
     }

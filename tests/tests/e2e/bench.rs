@@ -44,6 +44,7 @@ pub async fn scenarios_run_to_completion(ctx: TestContext) -> Result<Verdict> {
         ("pods-random", "restart after SIGKILL, ms"),
     ];
     expected.extend(ctx.is_instar().then_some(("scale", "new member, s")));
+    expected.extend(ctx.is_instar().then_some(("browse", "write p99 with a console, ms")));
     let workloads: Vec<&str> = expected.iter().map(|(name, _)| *name).collect();
     let runs = run(&ctx, &workloads, &["--pods", "600", "--keys", "1000"]).await?;
     for (run, (name, figure)) in runs.iter().zip(expected) {

@@ -17,3 +17,5 @@ pub const PUT_GROWTH: &str = "CPU per put, full size / baseline";
 pub const GET_GROWTH: &str = "CPU per cached get, full size / baseline";
 pub const PAGE_GROWTH: &str = "CPU per cached page, full size / baseline";
 pub const INDEX_BYTES: &str = "memory per key beyond the key, bytes";
+pub const SLOWEST_LEVEL: &str = "slowest level, ms";
+pub const FIRST_MATCH: &str = "first search result, ms";

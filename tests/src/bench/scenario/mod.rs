@@ -5,6 +5,7 @@
 //! and `meter` reads what a phase cost. A wrong or missing response fails the run.
 
 mod api;
+mod browse;
 mod delay;
 pub mod figure;
 mod kubernetes;
@@ -46,6 +47,8 @@ pub enum Scenario {
     Delay,
     /// The costs with many keys, compared with those with few.
     Scale,
+    /// The requests of the web console on many keys.
+    Browse,
 }
 
 /// What a run needs to start its clusters.
@@ -90,6 +93,7 @@ pub fn measure(
         Scenario::Sizes => sizes::run(&setup),
         Scenario::Start => first_start(&setup),
         Scenario::Delay => setup.on_cluster(async |it| delay::run(it, config).await),
+        Scenario::Browse => setup.on_cluster(async |it| browse::run(it, config).await),
         Scenario::Scale => {
             let subject = &Subject { quota_bytes: scale::QUOTA_BYTES, ..subject.clone() };
             Setup { subject, ..setup }.on_cluster(async |it| scale::run(it, config).await)

@@ -74,7 +74,7 @@ pub async fn run(cluster: &mut Cluster, config: &RunConfig) -> Result<Sample, Be
 }
 
 /// Creates keys in transactions until there are `keys`.
-async fn load(cluster: &Cluster, pods: &Rc<Resource>, keys: usize) -> Result<(), BenchError> {
+pub async fn load(cluster: &Cluster, pods: &Rc<Resource>, keys: usize) -> Result<(), BenchError> {
     let (first, pods) = (pods.count(), pods.clone());
     let transactions = (keys - first).div_ceil(KEYS_PER_TRANSACTION);
     closed_loop(&cluster.members(), LOADERS, 0..transactions, async move |api: &Api, number| {
