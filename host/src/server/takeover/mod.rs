@@ -16,8 +16,12 @@
 
 mod member;
 mod replay;
+#[cfg(test)]
+mod tests;
 
+use std::io;
 use std::ops::ControlFlow;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -32,12 +36,25 @@ use super::takeover_error::TakeoverError;
 use crate::api::Listeners;
 use crate::raft::PeerConnector;
 
+/// Returns the free space on a directory's disk.
+type FreeBytes<'a> = &'a dyn Fn(&Path) -> io::Result<u64>;
+
 /// Does nothing unless the data directory is etcd's. Returns `Break` on a stop signal.
 pub(super) fn run(
+    config: &Config,
+    listeners: (&Listeners, &Listeners),
+    connector: &Arc<PeerConnector>,
+    signals: &mut StopSignals,
+) -> Result<ControlFlow<()>, ServerError> {
+    run_with(config, listeners, connector, signals, &instar_storage::free_bytes)
+}
+
+fn run_with(
     config: &Config,
     (clients, peers): (&Listeners, &Listeners),
     connector: &Arc<PeerConnector>,
     signals: &mut StopSignals,
+    free_bytes: FreeBytes,
 ) -> Result<ControlFlow<()>, ServerError> {
     if !TakeoverDir::is_needed(&config.data_dir) {
         return Ok(ControlFlow::Continue(()));
@@ -46,7 +63,7 @@ pub(super) fn run(
     let directory = TakeoverDir::lock(&config.data_dir, config.wal_dir.as_deref())?;
     let mut record = directory.record()?;
     if !record.is_chosen {
-        let etcd = read(config, &directory)?;
+        let etcd = read(config, &directory, free_bytes)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let chosen = runtime.block_on(async {
             let stop_signal = signals.listen()?;
@@ -75,7 +92,11 @@ pub(super) fn run(
 
 /// Reads etcd's files. Until they are fenced, also checks all of them and the free disk space, so
 /// that a refusal comes while etcd still has its quorum.
-fn read(config: &Config, directory: &TakeoverDir) -> Result<EtcdMember, ServerError> {
+fn read(
+    config: &Config,
+    directory: &TakeoverDir,
+    free_bytes: FreeBytes,
+) -> Result<EtcdMember, ServerError> {
     let (snap, wal) = directory.etcd_directories();
     let flags =
         Flags { max_learners: config.max_learners, force_new_cluster: config.force_new_cluster };
@@ -101,7 +122,7 @@ fn read(config: &Config, directory: &TakeoverDir) -> Result<EtcdMember, ServerEr
     counted.map_err(TakeoverError::from)?;
     let needed =
         row_bytes * limits::TAKEOVER_DISK_PERCENT / 100 + limits::TAKEOVER_DISK_RESERVE_BYTES;
-    match instar_storage::free_bytes(&snap)? {
+    match free_bytes(&snap)? {
         free if free >= needed => Ok(etcd),
         free => {
             let (path, needed_mib) = (config.data_dir.clone(), needed.div_ceil(1 << 20));
