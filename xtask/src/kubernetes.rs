@@ -36,7 +36,8 @@ fn test(programs: &Path) -> Result<(), String> {
     setup::wasm_target()?;
     let mut test = setup::cargo();
     // With a single package, cargo would rebuild the dependencies with other features.
-    test.args(["test", "--release", "--workspace", "--test", "e2e", "--", "kubernetes"]);
+    test.args(["test", "--release", "--workspace", "--test", "e2e"]);
+    // The variable also selects the cases.
     setup::run(test.env("INSTAR_KUBERNETES", programs))
 }
 
