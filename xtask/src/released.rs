@@ -1,9 +1,13 @@
 //! Builds the released commit's binaries and components from git history, and caches them in
 //! `target/released/COMMIT`.
 //!
-//! The build uses that commit's sources, lock file and toolchain. To save time, it starts from a
-//! copy of this tree's compiled dependencies and compiles the rest almost unoptimised. Neither
-//! affects the Wasm components, which the commit's own build scripts build.
+//! The build uses that commit's sources, locked versions and toolchain. To save time, it starts
+//! from a copy of this tree's compiled dependencies and compiles the rest almost unoptimised.
+//! Neither affects the Wasm components, which the commit's own build scripts build.
+//!
+//! Cargo reuses a dependency only if its version, features and profile are this tree's, and so are
+//! those of everything below it. The build therefore adopts this tree's profile and features. It
+//! keeps its own version of wasmtime, because a mixed cluster must agree across those versions.
 //!
 //! Invariant: the cache directory gets its final name only when it is complete.
 
@@ -23,6 +27,18 @@ const GUESTS: [(&str, &str); 2] = [("tests/machines", "machines"), ("tests/modul
 const CHECKED_IN_GUEST: &str = "examples/json-shape/json-shape.wasm";
 /// Where cargo keeps compiled dependencies, below the target directory.
 const COMPILED: [&str; 3] = ["release/.fingerprint", "release/build", "release/deps"];
+
+/// The table of this tree's manifest that sets the optimisation level of single packages.
+const PACKAGE_PROFILES: &str = "[profile.release.package]\n";
+/// Features that this tree's elliptic curves enable below rustls, and so below tonic. They only add
+/// items. The released lock file lacks `zeroize_derive`, so its version is given here.
+const ADDED_FEATURES: &str = r#"
+[dev-dependencies]
+subtle = { version = "2", default-features = false, features = ["const-generics", "i128"] }
+zeroize = { version = "1", default-features = false, features = ["derive"] }
+[build-dependencies.zeroize_derive]
+version = "=1.5.0"
+"#;
 
 /// Lowers the optimisation level. Changing the profile instead would stop cargo from reusing
 /// anything. Cranelift keeps level 1, or compiling a component would take many times as long.
@@ -110,7 +126,8 @@ fn compile(work: &Path) -> Result<(), String> {
     fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).map_err(at(&wrapper))?;
     // Use cargo from `PATH` with a clean environment, so that rustup picks the commit's toolchain.
     let mut build = Command::new("nice");
-    build.args(["cargo", "build", "--quiet", "--locked", "--release", "--workspace"]);
+    build.args(["cargo", "build", "--quiet", "--release", "--workspace"]);
+    build.arg("--config").arg(adopt_settings(work)?);
     for (name, _) in std::env::vars_os() {
         let is_set_by = |start: &&str| name.to_string_lossy().starts_with(start);
         if ["CARGO_MANIFEST_", "CARGO_PKG_", "RUSTUP_TOOLCHAIN"].iter().any(is_set_by) {
@@ -129,6 +146,19 @@ fn compile(work: &Path) -> Result<(), String> {
     }
     build.env("RUSTC_WRAPPER", wrapper).env("CARGO_TARGET_DIR", work.join("target"));
     setup::run(build.current_dir(work.join("source")))
+}
+
+/// Enables this tree's features in the sources. Returns a configuration file with its profile.
+fn adopt_settings(work: &Path) -> Result<PathBuf, String> {
+    let read = |path: &Path| fs::read_to_string(path).map_err(at(path));
+    let manifest = work.join("source/tests/modules/Cargo.toml");
+    fs::write(&manifest, read(&manifest)? + ADDED_FEATURES).map_err(at(&manifest))?;
+    let own = read(&setup::workspace().join("Cargo.toml"))?;
+    let (_, rest) = own.split_once(PACKAGE_PROFILES).ok_or("Cargo.toml has no package profiles")?;
+    let table = rest.split_once("\n[").map_or(rest, |(table, _)| table);
+    let config = work.join("profile.toml");
+    fs::write(&config, [PACKAGE_PROFILES, table].concat()).map_err(at(&config))?;
+    Ok(config)
 }
 
 fn collect(work: &Path, into: &Path) -> Result<(), String> {
