@@ -7,6 +7,11 @@ use std::process::Command;
 /// seven minutes to the first test case.
 const PACKAGE_VARIABLE_PREFIXES: [&str; 2] = ["CARGO_MANIFEST_", "CARGO_PKG_"];
 
+/// For the build of a project that a test throws away: debug information and incremental state
+/// would only cost time.
+pub const THROWAWAY_BUILD: [(&str, &str); 2] =
+    [("CARGO_PROFILE_DEV_DEBUG", "false"), ("CARGO_INCREMENTAL", "0")];
+
 /// A cargo command without this package's variables, as if started from a shell.
 pub fn cargo() -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));

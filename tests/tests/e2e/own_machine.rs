@@ -6,6 +6,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use tests::cargo::THROWAWAY_BUILD;
 use tests::case::{TestContext, Verdict};
 use tests::cluster::{ClusterSpec, instarctl};
 use tokio::process::Command;
@@ -21,6 +22,7 @@ async fn machine(directory: &Path, arguments: &[&str]) -> Result<(Option<i32>, S
     // The workspace's build has downloaded every dependency. Full optimisation is slow.
     command.env("CARGO_NET_OFFLINE", "true").env_remove("CARGO_TARGET_DIR");
     command.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1").env("CARGO_PROFILE_RELEASE_LTO", "off");
+    command.envs(THROWAWAY_BUILD);
     let output = command.stdin(Stdio::null()).kill_on_drop(true).output().await?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     Ok((output.status.code(), text(&output.stdout), text(&output.stderr)))

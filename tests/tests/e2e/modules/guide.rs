@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
+use tests::cargo::THROWAWAY_BUILD;
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
 use tests::cluster::{ClusterSpec, instarctl};
@@ -65,7 +66,7 @@ impl Cli<'_> {
     async fn module(&self, directory: &Path, arguments: &[&str]) -> Result<String> {
         let mut command = Command::new(instarctl()?);
         command.current_dir(directory).arg(format!("--endpoints={}", self.endpoint)).arg("module");
-        let output = command.args(arguments).output().await?;
+        let output = command.args(arguments).envs(THROWAWAY_BUILD).output().await?;
         let stdout = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         ensure!(output.status.success(), "{arguments:?}: {stdout} {stderr}");
