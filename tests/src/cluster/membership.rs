@@ -90,6 +90,19 @@ impl Cluster {
         }
     }
 
+    /// Promotes the learner with this ID, once it has caught up.
+    pub async fn promote(&self, through: usize, id: u64) -> Result<()> {
+        let client = self.client(through);
+        let promote = async || {
+            // An earlier attempt may have succeeded despite its error.
+            match client.members().await?.iter().any(|it| it.id == id && !it.is_learner) {
+                true => Ok(()),
+                false => client.member_promote(id).await.map(drop),
+            }
+        };
+        self.members[through].retry_until_ok(promote).await
+    }
+
     /// Looks up the ID of the member at index `at` by its peer URL, via the member at `through`.
     pub async fn id(&self, through: usize, at: usize) -> Result<u64> {
         let (client, url) = (self.client(through), self.members[at].peer_url());

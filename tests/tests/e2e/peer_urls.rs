@@ -79,8 +79,10 @@ pub async fn wildcard_listeners_accept_ipv6(ctx: TestContext) -> Result<Verdict>
         *flag = flag.replace("//127.0.0.1:", host);
     }
     cluster.start_all().await?;
-    cluster.client(0).put("k", "v").await?;
+    let over_ipv4 = cluster.client(0);
+    cluster.members[0].retry_until_ok(async || over_ipv4.put("k", "v").await).await?;
     let over_ipv6 = Client::new(&cluster.members[1].address.replace("127.0.0.1", "[::1]"));
-    ensure!(over_ipv6.get("k").await?.count == 1, "the key is missing");
+    let found = cluster.members[1].retry_until_ok(async || over_ipv6.get("k").await).await?;
+    ensure!(found.count == 1, "the key is missing");
     Ok(Verdict::Passed)
 }

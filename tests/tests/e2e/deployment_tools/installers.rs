@@ -11,6 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 
+use super::TIMEOUTS;
 use crate::certificates::{Authority, Identity};
 use crate::ctl::runner::{finish, prepared};
 use crate::slow::until;
@@ -154,7 +155,7 @@ impl Host<'_> {
     /// Runs `instarctl` against this member. Returns its stdout if it succeeds.
     async fn try_ctl(&self, arguments: &str) -> Result<Result<String, String>> {
         let mut command = Command::new(instarctl()?);
-        command.arg(format!("--endpoints=https://{}", self.member.address));
+        command.arg(format!("--endpoints=https://{}", self.member.address)).args(TIMEOUTS);
         command.args(self.authority.flags(self.identity)).args(arguments.split(' '));
         let output = finish(prepared(command), b"").await?;
         Ok(match output.status.success() {
@@ -174,8 +175,12 @@ impl Host<'_> {
         let cluster = format!("{},{}", self.pair(), other.pair());
         other.start(&cluster, "existing").await?;
         let promote = format!("member promote {}", self.id_of(other).await?);
-        until("the learner is promoted", async || Ok(self.try_ctl(&promote).await?.is_ok()))
-            .await?;
+        until("the learner is promoted", async || {
+            // An earlier attempt may have succeeded despite its error.
+            let promoted = self.try_ctl(&promote).await?;
+            Ok(promoted.err().is_none_or(|error| error.trim_end().ends_with("a learner member")))
+        })
+        .await?;
         Ok(cluster)
     }
 

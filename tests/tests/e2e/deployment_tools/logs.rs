@@ -9,6 +9,7 @@ use tests::case::{TestContext, Verdict};
 use tests::cluster::{ClusterSpec, Member, free_port, instarctl};
 use tokio::process::Command;
 
+use super::TIMEOUTS;
 use crate::ctl::runner::{finish, prepared};
 use crate::slow::until;
 
@@ -32,7 +33,8 @@ async fn expect_only(member: &Member, text: &str) -> Result<()> {
 /// Runs a command that must succeed, and returns its stdout.
 async fn run(program: &Path, member: &Member, arguments: &str, input: &str) -> Result<String> {
     let mut command = Command::new(program);
-    command.arg(format!("--endpoints={}", member.address)).args(arguments.split(' '));
+    command.arg(format!("--endpoints={}", member.address));
+    command.args(TIMEOUTS).args(arguments.split(' '));
     command.current_dir(member.log_path.with_file_name(""));
     let output = finish(prepared(command), input.as_bytes()).await?;
     ensure!(output.status.success(), "{arguments}: {output:?}");
@@ -130,10 +132,15 @@ pub async fn changes_are_logged(ctx: TestContext) -> Result<Verdict> {
 
     let learner = cluster.grow(0, true).await?;
     let (id, client) = (cluster.id(0, learner).await?, cluster.client(0));
-    until("it is promoted", async || Ok(client.member_promote(id).await.is_ok())).await?;
+    cluster.promote(0, id).await?;
     let absent = cluster.add(0, true).await?;
     let absent = cluster.id(0, absent).await?;
-    client.member_update(absent, vec![format!("http://127.0.0.1:{}", free_port())]).await?;
+    let moved = format!("http://127.0.0.1:{}", free_port());
+    let update = async || match client.members().await? {
+        all if all.iter().any(|member| member.peer_ur_ls.contains(&moved)) => Ok(()),
+        _ => client.member_update(absent, vec![moved.clone()]).await.map(drop),
+    };
+    cluster.members[0].retry_until_ok(update).await?;
     cluster.remove(0, absent).await?;
     for field in [
         format!(r#""promoted-member-id":"{id:x}""#),
@@ -144,7 +151,8 @@ pub async fn changes_are_logged(ctx: TestContext) -> Result<Verdict> {
         until(&field, async || Ok(cluster.members[0].log().contains(&field))).await?;
     }
     let log = cluster.members[0].log();
-    for hidden in ["s3cret", "$2a$", "$2b$", "JDJ", "nobody"] {
+    // A hash, and its base64. A shorter text could be part of the directory's random name.
+    for hidden in ["s3cret", "$2a$", "$2b$", "JDJhJD", "JDJiJD", "nobody"] {
         ensure!(!log.contains(hidden), "{hidden} is in the log: {log}");
     }
     Ok(Verdict::Passed)

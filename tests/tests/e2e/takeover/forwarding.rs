@@ -45,7 +45,9 @@ pub async fn member_forwards_until_the_majority(ctx: TestContext) -> Result<Verd
     replace_and_forward(first).await?;
     must_serve_http(first, &metrics).await?;
     put(first, "forwarded", "").await?;
-    ensure!(first.client().keep_alive(LEASE).await?.ttl > 0, "the lease is not renewed");
+    let client = first.client();
+    let renewed = first.retry_until_ok(async || client.keep_alive(LEASE).await).await?;
+    ensure!(renewed.ttl > 0, "the lease is not renewed");
     doctor_prints(first, &[], &["m0 runs Instar, forwards", "m1 runs etcd", "(1 do)"]).await?;
     ensure!(first.terminate().await?.status.success(), "a forwarding member fails on SIGTERM");
     files.must_be_unchanged()?;
@@ -64,6 +66,7 @@ pub async fn member_forwards_until_the_majority(ctx: TestContext) -> Result<Verd
     let end = forwarded.ended().await?;
     ensure!(end.code() != Code::Ok, "a client would not resume the watch: {end}");
     first.wait_logged(TOOK_OVER).await?;
+    ensure!(!is_forwarded(first).await?, "the member still forwards");
     let resumed = events_until(&watch(&first.client(), start + 1).await?, last).await?;
     ensure!(resumed.iter().map(revision).eq(start + 1..=last), "a gap: {resumed:?}");
 

@@ -42,10 +42,10 @@ pub async fn membership_changes_and_learners_are_kept(ctx: TestContext) -> Resul
     for voter in &mut cluster.members[..learner] {
         before.must_be_on(voter).await?;
     }
-    let status = cluster.client(learner).status().await?;
+    let client = cluster.client(learner);
+    let status = cluster.members[learner].retry_until_ok(async || client.status().await).await?;
     ensure!(status.is_learner && before.id(&name)? == id, "{status:?}");
-    let client = cluster.client(0);
-    cluster.members[0].retry_until_ok(async || client.member_promote(id).await).await?;
+    cluster.promote(0, id).await?;
     put(&cluster.members[learner], "through", "the new voter").await?;
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)

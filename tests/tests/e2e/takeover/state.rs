@@ -136,7 +136,9 @@ async fn take_over_and_save(ctx: &TestContext) -> Result<(PathBuf, Facts)> {
     populate(&cluster.client(0)).await?;
     let _sessions = Sessions::enable(&mut cluster).await?;
     let client = cluster.client(0);
-    client.put_leased("brief", client.grant(0, 2).await?.id).await?;
+    // On a busy host, the lease may expire before the put.
+    let put_brief = async || client.put_leased("brief", client.grant(0, 2).await?.id).await;
+    cluster.members[0].retry_until_ok(put_brief).await?;
     replace_all(&mut cluster).await?;
     let member = &mut cluster.members[0];
     put(member, "new", "written by Instar").await?;
