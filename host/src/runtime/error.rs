@@ -10,7 +10,7 @@
 use std::fmt;
 
 use instar_config::Environment;
-use instar_config::limits::REJECTION_MESSAGE_BYTES;
+use instar_config::limits::{QUERY_RESPONSE_BYTES, REJECTION_MESSAGE_BYTES};
 use instar_storage::StorageError;
 
 /// The guest trapped, exceeded a limit, or violated its WIT interface. The kind is the same on
@@ -93,6 +93,10 @@ impl Fault {
         FaultKind::OutOfFuel.into()
     }
 
+    pub(crate) fn answer_too_long() -> Self {
+        Fault::new(format!("its answer is longer than {QUERY_RESPONSE_BYTES} bytes"))
+    }
+
     pub(super) fn out_of_memory(wanted_bytes: u64, limit_bytes: u64) -> Self {
         let [wanted, limit] = [wanted_bytes, limit_bytes].map(|it| it as f64 / f64::from(1 << 20));
         let reason =
@@ -129,6 +133,16 @@ impl Fault {
     /// Whether the call might have succeeded with more fuel.
     pub fn is_out_of_fuel(&self) -> bool {
         self.kind == FaultKind::OutOfFuel
+    }
+
+    /// Whether the call might have succeeded with more memory.
+    pub fn is_out_of_memory(&self) -> bool {
+        self.kind == FaultKind::MemoryLimit
+    }
+
+    /// Whether a query's response exceeded its limit.
+    pub fn is_answer_too_long(&self) -> bool {
+        *self == Self::answer_too_long()
     }
 
     /// The form in which the fault is stored in replicated state.

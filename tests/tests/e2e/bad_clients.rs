@@ -7,10 +7,11 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use prost::Message;
+use proto::etcdserverpb as pb;
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
 use tests::case::{TestContext, Verdict};
-use tests::client::within;
+use tests::client::{everything, within};
 use tests::cluster::{Cluster, ClusterSpec};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -296,4 +297,26 @@ pub async fn unread_responses_use_bounded_memory(ctx: TestContext) -> Result<Ver
 
 async fn with_short_timeout<T>(future: impl Future<Output = T>) -> Option<T> {
     tokio::time::timeout(SHORT_TIMEOUT, future).await.ok()
+}
+
+/// A read whose response is too large fails with a code that clients do not retry, and says what to
+/// do.
+pub async fn oversized_response_is_not_retried(ctx: TestContext) -> Result<Verdict> {
+    if !ctx.is_instar() {
+        return Ok(Verdict::Skipped("etcd does not limit responses".to_owned()));
+    }
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
+    let (client, value) = (cluster.client(0), "v".repeat(MIB as usize));
+    for key in ["a", "b", "c", "d", "e"] {
+        client.put(key, &value).await?;
+    }
+    // Reading the same 5 MiB 128 times spares the test a large store.
+    let range =
+        pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(everything())) };
+    let read = client.txn(pb::TxnRequest { success: vec![range; 128], ..Default::default() }).await;
+    let status = read.err().context("a response of 640 MiB was sent")?;
+    let has_advice = status.message().ends_with("read in pages, or use RangeStream");
+    ensure!(status.code() == Code::ResourceExhausted && has_advice, "{status}");
+    ensure!(client.range(everything()).await?.kvs.len() == 5, "a smaller read is incomplete");
+    Ok(Verdict::Passed)
 }

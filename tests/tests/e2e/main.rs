@@ -255,6 +255,7 @@ const CASES: &[Case] = &tests::cases![
     membership_differential::etcdctl_output_matches,
     bad_clients::garbage_is_rejected,
     bad_clients::oversized_requests_are_rejected,
+    bad_clients::oversized_response_is_not_retried,
     bad_clients::idle_connections_use_little_memory,
     bad_clients::unread_responses_use_bounded_memory,
     watch::random_streams_match_etcd,

@@ -325,7 +325,7 @@ fn append(mut cx: Cx, (bytes,): (List,)) -> wasmtime::Result<()> {
     let appended = extend_answer(&mut cx, |cx, answer| {
         let bytes = bytes.as_le_slice(cx);
         if answer.len() + bytes.len() > QUERY_RESPONSE_BYTES {
-            return Err(too_long().into());
+            return Err(Fault::answer_too_long().into());
         }
         answer.extend_from_slice(bytes);
         Ok(())
@@ -365,7 +365,7 @@ fn append_rows(
             return Err(Fault::new("it named a row that does not exist").into());
         }
         if !fits {
-            return Err(too_long().into());
+            return Err(Fault::answer_too_long().into());
         }
         let rows = (keys.len() / key_length) as u64;
         Ok(rows * PER_ROW_READ + (answer.len() - before) as u64)
@@ -418,10 +418,6 @@ fn extend_answer<R>(
     let extended = extend(cx, &mut answer);
     cx.data_mut().answer = Some(answer);
     extended
-}
-
-fn too_long() -> Fault {
-    Fault::new(format!("its answer is longer than {QUERY_RESPONSE_BYTES} bytes"))
 }
 
 /// Appends a protobuf varint.

@@ -4,11 +4,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use instar_config::limits::QUERY_RESPONSE_BYTES;
 use instar_storage::{StorageError, Views};
 
+use super::admin::reject;
 use crate::api::RequestError;
 use crate::node::Node;
-use crate::runtime::{CallError, ComponentRegistry, LocalFailure, QueryError};
+use crate::runtime::{CallError, ComponentRegistry, Fault, LocalFailure, QueryError};
+
+/// A gRPC status code that etcd's clients do not retry.
+const RESOURCE_EXHAUSTED: u32 = 8;
 
 #[derive(Clone)]
 pub struct Shared {
@@ -32,6 +37,7 @@ impl Shared {
             QueryError::Failed(CallError::Local(LocalFailure::Storage(error))) => {
                 self.storage_error(&error)
             }
+            QueryError::Failed(CallError::Fault(fault)) => fault_error(fault),
             other => RequestError::Unavailable(other.to_string()),
         }
     }
@@ -42,5 +48,37 @@ impl Shared {
             true => RequestError::Unavailable(error.to_string()),
             false => RequestError::Stopped,
         }
+    }
+}
+
+/// A read that is too large is so on every member, and a retry would only repeat the work.
+fn fault_error(fault: Fault) -> RequestError {
+    let cause = if fault.is_answer_too_long() {
+        format!("the response would exceed {} MiB", QUERY_RESPONSE_BYTES >> 20)
+    } else if fault.is_out_of_memory() {
+        // A transaction's response is built in the state machine's memory.
+        "the read needs more memory than the state machine has".to_owned()
+    } else {
+        return RequestError::Unavailable(CallError::Fault(fault).to_string());
+    };
+    reject(
+        RESOURCE_EXHAUSTED,
+        format!("{cause}; set a limit and read in pages, or use RangeStream"),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn oversized_response_is_rejected_and_other_faults_can_be_retried() {
+        let RequestError::Rejected(rejection) = fault_error(Fault::answer_too_long()) else {
+            panic!("clients would retry the read");
+        };
+        let message = "instar: the response would exceed 512 MiB; set a limit and read in pages, \
+                       or use RangeStream";
+        assert_eq!((rejection.code, rejection.message.as_str()), (8, message));
+        assert!(matches!(fault_error(Fault::new("another")), RequestError::Unavailable(_)));
     }
 }
