@@ -111,7 +111,13 @@ pub async fn apply_fault_triggers_rollback(ctx: TestContext) -> Result<Verdict> 
     if !ctx.is_instar() {
         return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
     }
-    let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
+    // The put that triggers a fault takes seconds of CPU time, and cannot be repeated. A request
+    // times out after 5 s plus two election timeouts, so its member gets the longest that is
+    // allowed. The other two can elect a leader without it.
+    let spec = ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("election-timeout", 5_000);
+    let mut cluster = spec.prepare()?;
+    cluster.members[2].flags.push("--election-timeout=50000".into());
+    cluster.start_all().await?;
     let mut longest = Duration::ZERO;
     for (number, mode) in RUNTIME_FAULTS.iter().enumerate() {
         let (_, before) = activate(&cluster, number % 3, mode).await?;
@@ -123,8 +129,10 @@ pub async fn apply_fault_triggers_rollback(ctx: TestContext) -> Result<Verdict> 
             .await
             .context("the put that triggers the fault")?;
         longest = longest.max(started.elapsed());
-        for at in 0..3 {
-            let value = cluster.client(at).get("faults/provoke").await?;
+        for (at, member) in cluster.members.iter().enumerate() {
+            // The other members may still be running the faulty entry.
+            let client = member.client();
+            let value = member.retry_until_ok(async || client.get("faults/provoke").await).await?;
             let value = value.kvs.into_iter().next().map(|kv| kv.value);
             ensure!(value.as_deref() == Some(mode.as_bytes()), "{mode}: {at} has {value:?}");
             let listed = machine_service(&cluster, at).await?.list(pb::ListRequest {}).await?;
