@@ -111,13 +111,24 @@ pub struct Shared {
     pub phase: AtomicU8,
     next: AtomicU64,
     requests_max: u64,
+    /// Whether clients wait for the slowest member.
+    is_paced: bool,
+    /// The number of successful responses so far.
+    acknowledged: AtomicU64,
     members: Mutex<Vec<Arc<Member>>>,
 }
 
 impl Shared {
     /// Creates the state in the warm-up phase.
-    pub fn new(requests_max: u64) -> Self {
-        Self { phase: WARM_UP.into(), next: 0.into(), requests_max, members: Mutex::default() }
+    pub fn new(requests_max: u64, is_paced: bool) -> Self {
+        Self {
+            phase: WARM_UP.into(),
+            next: 0.into(),
+            requests_max,
+            is_paced,
+            acknowledged: 0.into(),
+            members: Mutex::default(),
+        }
     }
 
     /// The state shared by all clients of the member at `address`.
@@ -180,6 +191,15 @@ impl Context {
         self.shared.phase.load(Ordering::Relaxed)
     }
 
+    /// Whether to hold a request back, so that a member that gets less CPU time can catch up.
+    fn must_wait(&self) -> bool {
+        let Shared { is_paced, acknowledged, members, .. } = &*self.shared;
+        *is_paced && {
+            let members = members.lock().unwrap_or_else(PoisonError::into_inner);
+            self.member.is_too_far_ahead(&members, acknowledged.load(Ordering::Relaxed))
+        }
+    }
+
     fn record(&self, change: impl FnOnce(&mut Recorder)) {
         change(&mut self.recorder.lock().unwrap_or_else(PoisonError::into_inner));
     }
@@ -194,6 +214,7 @@ impl Context {
     /// Records a successful response.
     fn record_response(&self, started_ns: u64) {
         let now_ns = now_ns();
+        self.shared.acknowledged.fetch_add(1, Ordering::Relaxed);
         self.member.record_response(now_ns);
         self.measured(|recorder| recorder.calls.record(now_ns.saturating_sub(started_ns)));
     }
@@ -253,6 +274,7 @@ impl Client {
         let mut sender = sender.clone();
         let work = match role {
             Role::Call(action) => {
+                context.member.add_caller();
                 Work::Call { caller: Caller::new(action, number), kept_bytes: kept_bytes(action) }
             }
             Role::PutAtRate { keys, puts_per_s, may_skip } => {
@@ -342,8 +364,14 @@ struct Calls {
 impl Calls {
     async fn run(mut self) -> Result<(), BenchError> {
         while self.context.phase() != STOP {
-            let number = self.context.shared.next.fetch_add(1, Ordering::Relaxed);
-            if number >= self.context.shared.requests_max {
+            let Shared { next, requests_max, .. } = &*self.context.shared;
+            // After the last request, the slowest member reports no more progress.
+            if self.context.must_wait() && next.load(Ordering::Relaxed) < *requests_max {
+                tokio::time::sleep(PHASE_POLL_INTERVAL).await;
+                continue;
+            }
+            let number = next.fetch_add(1, Ordering::Relaxed);
+            if number >= *requests_max {
                 break;
             }
             self.request(number).await?;
@@ -355,9 +383,11 @@ impl Calls {
     async fn request(&mut self, number: u64) -> Result<(), BenchError> {
         loop {
             let frame = self.caller.next(number);
+            let acknowledged = self.context.shared.acknowledged.load(Ordering::Relaxed);
             let started_ns = now_ns();
             match grpc::call(&mut self.sender, &self.head, frame, self.kept_bytes).await {
                 Ok(response) => {
+                    self.context.member.record_progress(acknowledged);
                     self.context.record_response(started_ns);
                     self.caller.accept(&response).map_err(BenchError::Load)?;
                     return Ok(());
@@ -398,7 +428,7 @@ async fn put_at_rate(
         while let Some(result) = in_flight.try_join_next() {
             flatten(result)?;
         }
-        if may_skip && in_flight.len() >= SKIPPING_FROM_PUTS {
+        if (may_skip && in_flight.len() >= SKIPPING_FROM_PUTS) || context.must_wait() {
             continue;
         }
         if in_flight.len() >= IN_FLIGHT_PUTS_MAX {

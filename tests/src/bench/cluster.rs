@@ -35,6 +35,8 @@ const LOG_LINES_SHOWN: usize = 8;
 const LOG_LINE_CHARACTERS_SHOWN: usize = 300;
 /// 8 GiB: above either server's default quota, so that a million keys fit.
 pub const QUOTA_BYTES: u64 = 8 << 30;
+/// The election timeout on a busy host. It also raises the request timeout from 7 s to 15 s.
+const BUSY_ELECTION_TIMEOUT_MS: u64 = 5_000;
 
 /// The kind of server under test.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,6 +59,7 @@ pub struct Subject {
     /// A cache of compiled code that outlives the cluster. Only for Instar.
     pub cache: Option<PathBuf>,
     pub quota_bytes: u64,
+    pub is_host_busy: bool,
 }
 
 /// A running cluster with a known leader.
@@ -242,6 +245,11 @@ impl Cluster {
         self.members.retain(|member| member.identity.client != address);
     }
 
+    /// Whether the load must adapt to a host that has other work.
+    pub fn is_host_busy(&self) -> bool {
+        self.subject.is_host_busy
+    }
+
     /// The parent of the members' data directories.
     pub fn directory(&self) -> &Path {
         self.directory.path()
@@ -329,6 +337,9 @@ fn command(
         .args(["--initial-cluster-state", cluster_state])
         .args(["--initial-cluster-token", "bench"])
         .args(["--quota-backend-bytes", &subject.quota_bytes.to_string()]);
+    if subject.is_host_busy {
+        command.args(["--election-timeout", &BUSY_ELECTION_TIMEOUT_MS.to_string()]);
+    }
     if let Some(cache) = &subject.cache {
         command.arg("--machine-cache-dir").arg(cache);
     }

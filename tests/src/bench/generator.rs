@@ -62,6 +62,8 @@ pub struct Load<'a> {
     pub parts: Vec<Part>,
     pub threads: usize,
     pub bound: Bound,
+    /// Whether clients wait for the slowest member.
+    pub is_paced: bool,
     /// The server processes whose CPU time and memory are measured.
     pub pids: &'a [u32],
 }
@@ -100,7 +102,7 @@ pub fn run(load: &Load) -> Result<Outcome, BenchError> {
         Bound::Time { .. } => u64::MAX,
         Bound::Requests(requests) => requests,
     };
-    let shared = Arc::new(Shared::new(requests_max));
+    let shared = Arc::new(Shared::new(requests_max, load.is_paced));
     let recorders: Vec<Arc<Mutex<Recorder>>> = (0..load.threads).map(|_| Arc::default()).collect();
     let (report, reports) = channel();
     std::thread::scope(|scope| {
@@ -378,7 +380,7 @@ mod tests {
     fn load(action: Action, address: SocketAddr, bound: Bound) -> Load<'static> {
         let group = ClientGroup { connections: 3, streams: 4 };
         let parts = vec![Part::new(Role::Call(action), &[address], group)];
-        Load { parts, threads: 2, bound, pids: &[] }
+        Load { parts, threads: 2, bound, is_paced: false, pids: &[] }
     }
 
     const BRIEF: Bound =

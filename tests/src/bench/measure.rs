@@ -71,6 +71,8 @@ pub struct RunConfig {
     /// Whether scenarios store only a small part of their data, and fixed-rate puts slow down for a
     /// server that is behind.
     pub is_quick: bool,
+    /// Whether the load adapts to a host that has other work, so that overload fails no request.
+    pub is_host_busy: bool,
     /// The number of generator threads.
     pub threads: usize,
     /// The program that installs the standard modules.
@@ -248,14 +250,20 @@ impl Run<'_> {
     fn switches(&self) -> Result<Sample, BenchError> {
         let leader = self.cluster.leader();
         block_on_call(async { Operator::connect(leader).await?.prepare(machines::KV_1_1).await })?;
-        let keys = SWITCHED_OTHERS.clients();
-        self.set_up(Action::Grant { ttl_s: SWITCHED_TTL_S }, keys)?;
+        // On probation each entry is slow, so the requests of 1,000 clients could time out.
+        let fewer = |group| ClientGroup { streams: 1, ..group };
+        let (putters, others, ttl_s) = match self.config.is_host_busy {
+            true => (fewer(SWITCHED_PUTTERS), fewer(SWITCHED_OTHERS), LONG_TTL_S),
+            false => (SWITCHED_PUTTERS, SWITCHED_OTHERS, SWITCHED_TTL_S),
+        };
+        let keys = others.clients();
+        self.set_up(Action::Grant { ttl_s }, keys)?;
         let machine = Sha256::digest(machines::KV_1_1).into();
         let parts = vec![
-            self.part(Role::Call(UNWATCHED), SWITCHED_PUTTERS),
-            self.part(Role::Call(Action::Transaction), SWITCHED_OTHERS),
-            self.part(Role::WatchToTheEnd { keys }, SWITCHED_OTHERS),
-            self.part(Role::KeepAlive, SWITCHED_OTHERS),
+            self.part(Role::Call(UNWATCHED), putters),
+            self.part(Role::Call(Action::Transaction), others),
+            self.part(Role::WatchToTheEnd { keys }, others),
+            self.part(Role::KeepAlive, others),
             self.part(Role::LetExpire { ttl_s: SWITCHED_SHORT_TTL_S }, SWITCHED_LEASES),
             self.leader_part(self.puts_at_rate(keys, SWITCHED_PUTS_PER_S)),
             self.leader_part(Role::Switch { machine, switches: self.config.switches }),
@@ -331,11 +339,13 @@ impl Run<'_> {
     fn load(&self, parts: Vec<Part>, bound: Bound) -> Result<Outcome, BenchError> {
         let connections = parts.iter().map(|part| part.connections.len()).max().unwrap_or(1);
         let threads = self.config.threads.min(connections);
-        generator::run(&Load { parts, threads, bound, pids: &self.pids })
+        let is_paced = self.config.is_host_busy;
+        generator::run(&Load { parts, threads, bound, is_paced, pids: &self.pids })
     }
 
     fn puts_at_rate(&self, keys: u64, puts_per_s: u64) -> Role {
-        Role::PutAtRate { keys, puts_per_s, may_skip: self.config.is_quick }
+        let may_skip = self.config.is_quick || self.config.is_host_busy;
+        Role::PutAtRate { keys, puts_per_s, may_skip }
     }
 
     fn timed(&self) -> Bound {

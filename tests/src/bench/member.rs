@@ -1,19 +1,48 @@
-//! Tracks the gaps between a member's responses, across all of its clients.
+//! Tracks a member's responses across all of its clients: their gaps, and how far it has applied.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+/// On a busy host, how many acknowledged requests the slowest member may be behind. With the
+/// requests in flight, that stays below the 5,000 entries at which a member rejects writes.
+const LAG_REQUESTS_MAX: u64 = 500;
+/// The progress of a member that has no callers, and so cannot report any.
+const NO_CALLERS: u64 = u64::MAX;
 
 /// State shared by all clients of one member. Times are in nanoseconds on the generator's clock.
 pub struct Member {
     pub address: SocketAddr,
     last_response_ns: AtomicU64,
     longest_pause_ns: AtomicU64,
+    /// How many of the cluster's acknowledged requests this member is known to have applied.
+    progress: AtomicU64,
 }
 
 impl Member {
     /// Starts the first gap at `now_ns`.
     pub fn new(address: SocketAddr, now_ns: u64) -> Self {
-        Self { address, last_response_ns: now_ns.into(), longest_pause_ns: 0.into() }
+        let progress = NO_CALLERS.into();
+        Self { address, last_response_ns: now_ns.into(), longest_pause_ns: 0.into(), progress }
+    }
+
+    /// Makes the other members' clients wait for this member. Call it before the load starts.
+    pub fn add_caller(&self) {
+        self.progress.store(0, Ordering::Relaxed);
+    }
+
+    /// Records the response to a call that was sent after `acknowledged` responses of any member.
+    /// A member applies in order, so it has applied all of those.
+    pub fn record_progress(&self, acknowledged: u64) {
+        self.progress.fetch_max(acknowledged, Ordering::Relaxed);
+    }
+
+    /// Whether this member's clients should wait for another member. Those of the slowest member
+    /// never do, so the load always goes on.
+    pub fn is_too_far_ahead(&self, all: &[Arc<Self>], acknowledged: u64) -> bool {
+        let own = self.progress.load(Ordering::Relaxed);
+        let mut all = all.iter().map(|member| member.progress.load(Ordering::Relaxed));
+        all.any(|other| other < own && acknowledged.saturating_sub(other) > LAG_REQUESTS_MAX)
     }
 
     /// Records a response to any client.
@@ -32,6 +61,22 @@ impl Member {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn clients_wait_only_for_a_slower_member_that_has_callers() {
+        let all = [1, 2, 3].map(|port| Arc::new(Member::new(([127, 0, 0, 1], port).into(), 0)));
+        let waiting =
+            |acknowledged| all.each_ref().map(|it| it.is_too_far_ahead(&all, acknowledged));
+        assert_eq!(waiting(10_000), [false; 3]);
+        all[0].add_caller();
+        all[1].add_caller();
+        all[0].record_progress(100);
+        assert_eq!(waiting(LAG_REQUESTS_MAX), [false; 3]);
+        assert_eq!(waiting(LAG_REQUESTS_MAX + 1), [true, false, true]);
+        all[1].record_progress(200);
+        assert_eq!(waiting(LAG_REQUESTS_MAX + 1), [false; 3]);
+        assert_eq!(waiting(10_000), [false, true, true]);
+    }
 
     #[test]
     fn longest_pause_is_reported_once_and_includes_the_current_gap() {

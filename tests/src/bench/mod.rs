@@ -87,10 +87,14 @@ fn subjects(
     program: &Path,
     binary_dir: &Path,
 ) -> Result<Vec<Subject>, BenchError> {
-    let subject = |program, label: &str, binary| {
-        let has_modules = program == Program::Instar;
-        let quota_bytes = cluster::QUOTA_BYTES;
-        Subject { program, label: label.into(), binary, has_modules, cache: None, quota_bytes }
+    let subject = |program, label: &str, binary| Subject {
+        program,
+        label: label.into(),
+        binary,
+        has_modules: program == Program::Instar,
+        cache: None,
+        quota_bytes: cluster::QUOTA_BYTES,
+        is_host_busy: options.config.is_host_busy,
     };
     let instar = options.instar.clone().unwrap_or_else(|| binary_dir.join("instar"));
     let instar = subject(Program::Instar, "instar", instar);

@@ -85,6 +85,7 @@ impl Operator {
 
     /// How often this member has run a module successfully.
     pub async fn module_runs(&mut self, name: &str) -> Result<u64, CallError> {
+        self.catch_up().await?;
         let request = framed(&pb::ModuleStatisticsRequest {});
         let statistics: pb::ModuleStatistics = self.call(MODULE_STATISTICS, request).await?;
         let works = statistics.works.iter().filter(|work| work.name == name);
@@ -106,12 +107,16 @@ impl Operator {
     /// The member's revision and its HashKV at that revision. Covers all writes acknowledged before
     /// this call.
     pub async fn hash(&mut self) -> Result<(i64, u32), CallError> {
-        // A linearizable read waits until those writes are applied.
-        let get = Keyed::get(false).with_key(0);
-        self.call::<RangeResponse>(grpc::RANGE, get).await?;
+        self.catch_up().await?;
         let hash = framed(&HashKvRequest::default());
         let hashed: HashKvResponse = self.call(HASH_KV, hash).await?;
         Ok((hashed.hash_revision, hashed.hash))
+    }
+
+    /// Waits, with a linearizable read, until the member has applied all acknowledged writes.
+    async fn catch_up(&mut self) -> Result<(), CallError> {
+        let get = Keyed::get(false).with_key(0);
+        self.call::<RangeResponse>(grpc::RANGE, get).await.map(|_| ())
     }
 
     async fn call<T: Message + Default>(

@@ -24,6 +24,10 @@ struct Arguments {
     /// 10,000 filtered values, 4,000 pods, a fiftieth of the Kubernetes objects)
     #[arg(long)]
     quick: bool,
+    /// Check that the workloads run, on a host that has other work: clients wait for the slowest
+    /// member, and timeouts are longer. The results are not comparable
+    #[arg(long, conflicts_with = "check")]
+    busy_host: bool,
     /// Run every workload except `scale`
     #[arg(long, conflicts_with = "workloads")]
     all: bool,
@@ -179,6 +183,7 @@ impl Arguments {
             pods: size(self.pods, 4_000, 40_000) as usize,
             scale_keys: size(self.keys, 50_000, 10_000_000),
             is_quick: self.quick,
+            is_host_busy: self.busy_host,
             threads: self.threads,
             instarctl: self.instarctl.clone().unwrap_or_else(|| {
                 std::env::current_exe().unwrap_or_default().with_file_name("instarctl")
@@ -294,6 +299,7 @@ mod tests {
             "--json=1",
             "--against a --program etcd",
             "--check --program etcd",
+            "--check --busy-host",
             "--all --workloads put",
             "extra",
             "--unknown 3",

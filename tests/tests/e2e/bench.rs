@@ -1,7 +1,8 @@
 //! Smoke tests: the benchmark's streaming and multi-phase workloads run to completion.
 //!
 //! The measurements are not checked, because the host may be busy. The benchmark itself checks that
-//! no event is lost or duplicated, and that no request fails during a state machine switch.
+//! no event is lost or duplicated. With `--busy-host` its clients do not overload a member, so no
+//! request of a streaming workload may fail.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -26,7 +27,7 @@ const INSTAR_ONLY: [&str; 5] =
 pub async fn workloads_run_to_completion(ctx: TestContext) -> Result<Verdict> {
     let own = if ctx.is_instar() { &INSTAR_ONLY[..] } else { &[] };
     let workloads = [&WORKLOADS[..], own].concat();
-    let runs = run(&ctx, &workloads, &["--members", "3"]).await?;
+    let runs = run(&ctx, &workloads, &["--members", "3", "--keys", "10000"]).await?;
     for (run, name) in runs.iter().zip(workloads) {
         ensure!(run["failures"] == 0, "{name}: {run}");
         let has_share = run["puts kept"].as_f64().is_some_and(|share| share > 0.0);
@@ -58,7 +59,8 @@ pub async fn scenarios_run_to_completion(ctx: TestContext) -> Result<Verdict> {
 /// Runs each workload once, and returns the results of those runs.
 async fn run(ctx: &TestContext, workloads: &[&str], options: &[&str]) -> Result<Vec<Value>> {
     let output = Command::new(env!("CARGO_BIN_EXE_bench"))
-        .args(["--quick", "--json", "--program", if ctx.is_instar() { "instar" } else { "etcd" }])
+        .args(["--quick", "--busy-host", "--json"])
+        .args(["--program", if ctx.is_instar() { "instar" } else { "etcd" }])
         .args(["--workloads", &workloads.join(",")])
         .args(options)
         .arg("--instarctl")

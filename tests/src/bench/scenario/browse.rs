@@ -43,6 +43,7 @@ const LEVELS: [(&str, &str, &str); 5] = [
 /// How often each level is requested. The slowest counts.
 const REPEATS: usize = 5;
 const WRITES_PER_S: f64 = 1_000.0;
+const QUICK_WRITES_PER_S: f64 = 100.0;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const TIME: Duration = Duration::from_secs(20);
 
@@ -58,14 +59,15 @@ pub async fn run(cluster: &mut Cluster, config: &RunConfig) -> Result<Sample, Be
     }
     tokio::time::sleep(FLUSH_TIME.min(config.warm_up)).await;
 
+    let rate = if config.is_quick { QUICK_WRITES_PER_S } else { WRITES_PER_S };
     let idle = async {
         tokio::time::sleep(time).await;
         Ok(())
     };
-    let ((), quiet) = with_writes(cluster, &pods, idle).await?;
+    let ((), quiet) = with_writes(cluster, &pods, rate, idle).await?;
     let meter = Meter::start(cluster)?;
     let console = in_background(address, async move |api| console(&api, address, time).await);
-    let (slowest_during_writes, busy) = with_writes(cluster, &pods, console).await?;
+    let (slowest_during_writes, busy) = with_writes(cluster, &pods, rate, console).await?;
     let mut sample = meter.cost(cluster)?.sample(&busy);
 
     let mut slowest = slowest_during_writes;
@@ -98,10 +100,12 @@ pub async fn run(cluster: &mut Cluster, config: &RunConfig) -> Result<Sample, Be
 async fn with_writes<T>(
     cluster: &Cluster,
     pods: &Rc<Resource>,
+    writes_per_s: f64,
     work: impl Future<Output = Result<T, BenchError>>,
 ) -> Result<(T, Histogram), BenchError> {
-    let flows = vec![Flow::updates(pods, WRITES_PER_S)];
-    let traffic = Traffic { flows, watches: &[], probe_interval: None };
+    let flows = vec![Flow::updates(pods, writes_per_s)];
+    let may_skip = cluster.is_host_busy();
+    let traffic = Traffic { flows, watches: &[], probe_interval: None, may_skip };
     let (result, latencies) = traffic.during(&cluster.members(), work).await?;
     Ok((result, latencies.writes.take()))
 }

@@ -58,7 +58,9 @@ pub async fn run(
         flows.push(flow(&resource, kind.writes_per_s * nodes as f64 / MIX_NODES));
     }
     let loading = meter.cost(cluster)?;
-    let traffic = Traffic { flows, watches: &[true, false], probe_interval: Some(PROBE_INTERVAL) };
+    let may_skip = cluster.is_host_busy();
+    let traffic =
+        Traffic { flows, watches: &[true, false], probe_interval: Some(PROBE_INTERVAL), may_skip };
     tokio::time::sleep(config.warm_up).await;
     cluster.wait_until_ready().await?;
 

@@ -50,7 +50,8 @@ pub async fn run(
     sample.add(figure::LIST_CPU, list_us[1]);
     sample.add(figure::LIST_GROWTH, list_us[1] / list_us[0]);
     let flows = vec![Flow::updates(&pods, UPDATES_PER_S_WHILE_LISTING)];
-    let traffic = Traffic { flows, watches: &[], probe_interval: None };
+    let may_skip = cluster.is_host_busy();
+    let traffic = Traffic { flows, watches: &[], probe_interval: None, may_skip };
     let (list_us, _) =
         traffic.during(&cluster.members(), list(cluster, &pods, LISTS * all)).await?;
     sample.add(figure::LIST_CPU_WITH_WRITES, list_us);
@@ -81,7 +82,8 @@ async fn update(
     time: Duration,
 ) -> Result<Sample, BenchError> {
     let flows = vec![Flow::updates(pods, UPDATES_PER_S)];
-    let traffic = Traffic { flows, watches: &[true], probe_interval: None };
+    let may_skip = cluster.is_host_busy();
+    let traffic = Traffic { flows, watches: &[true], probe_interval: None, may_skip };
     let api = Api::connect(cluster.leader()).await?;
     let (disk, put_before) = (DiskMeter::start(cluster)?, traffic.put_bytes());
     let (meter, started_at) = (Meter::start(cluster)?, tokio::time::Instant::now());

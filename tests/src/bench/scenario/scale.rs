@@ -155,7 +155,8 @@ async fn join(
         return Ok(());
     }
     let flows = vec![Flow::updates(pods, WRITES_PER_S_WHILE_JOINING)];
-    let traffic = Traffic { flows, watches: &[], probe_interval: None };
+    let may_skip = cluster.is_host_busy();
+    let traffic = Traffic { flows, watches: &[], probe_interval: None, may_skip };
     let (meter, old) = (Meter::start(cluster)?, cluster.members());
     let (new, latencies) = traffic.during(&old, members::add(cluster)).await?;
     sample.add("new member, s", meter.cost(cluster)?.elapsed.as_secs_f64());

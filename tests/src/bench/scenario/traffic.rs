@@ -25,6 +25,8 @@ use crate::bench::histogram::Histogram;
 const API_SERVERS: usize = 3;
 /// A server that falls this many writes behind cannot sustain the rate.
 const IN_FLIGHT_MAX: usize = 20_000;
+/// With `may_skip`, the number of writes in flight from which further ones are skipped.
+const SKIPPING_FROM_WRITES: usize = 32;
 
 /// The writes to one resource.
 pub struct Flow {
@@ -73,6 +75,9 @@ pub struct Traffic {
     pub watches: &'static [bool],
     /// The pause between an API server's revision probes, which wait for its first watch.
     pub probe_interval: Option<Duration>,
+    /// Whether the rate drops if the servers cannot sustain it. Otherwise the backlog grows until
+    /// requests time out.
+    pub may_skip: bool,
 }
 
 #[derive(Default)]
@@ -156,6 +161,9 @@ impl Traffic {
                 result = &mut work => break result?,
                 Some(ended) = in_flight.join_next() => joined(ended)?,
                 Some(due_ns) = schedule.recv() => {
+                    if self.may_skip && in_flight.len() >= SKIPPING_FROM_WRITES {
+                        continue;
+                    }
                     let api = &servers[random.random_range(0..servers.len())];
                     let flow = &self.flows[random.sample(&rates)];
                     in_flight.spawn_local(flow.write(api, due_ns, latencies));
