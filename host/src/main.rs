@@ -34,7 +34,7 @@ fn main() -> ExitCode {
     };
     panics::install_hook(log.clone());
     logging::announce(&config);
-    let result = server::run(*config);
+    let result = server::run(*config, Vec::new());
     if let Err(error) = &result {
         tracing::error!(error = %error, fatal = true, "server exited with an error");
     }

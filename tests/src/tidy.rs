@@ -41,7 +41,8 @@ const UNSAFE_FILES: [(&str, &str); 5] = [
 /// Ways to read the wall clock, in `std` and in the crate `time`.
 const WALL_CLOCKS: [&str; 3] = ["SystemTime", "UtcDateTime", "now_utc"];
 /// The server's files that may read it.
-const WALL_CLOCK_FILES: [(&str, &str); 7] = [
+const WALL_CLOCK_FILES: [(&str, &str); 8] = [
+    ("console/src/backup.rs", "the name of a downloaded backup"),
     ("host/src/raft/clock.rs", "the leader stamps entries with it, for modules"),
     ("host/src/api/services/cluster.rs", "etcd derives a new member's ID from the time"),
     ("host/src/api/grpc/otel.rs", "span timestamps"),
@@ -55,7 +56,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace").to_owned()
 }
 
-/// The files that git tracks, relative to the root. Without git, all files outside `target`.
+/// The files that git tracks, relative to the root. Without git, all that no tool wrote.
 fn tracked() -> Vec<PathBuf> {
     let mut git = Command::new("git");
     let listed = git.current_dir(root()).args(["ls-files", "-z"]).output();
@@ -74,7 +75,8 @@ fn walked() -> Vec<PathBuf> {
     while let Some(directory) = open.pop() {
         for entry in fs::read_dir(directory).expect("a directory").flatten() {
             let (path, name) = (entry.path(), entry.file_name());
-            if path.is_dir() && name != "target" && !name.to_string_lossy().starts_with('.') {
+            let is_generated = name == "target" || name == "node_modules";
+            if path.is_dir() && !is_generated && !name.to_string_lossy().starts_with('.') {
                 open.push(path);
             } else if path.is_file() {
                 files.push(path.strip_prefix(root()).expect("below the root").to_owned());
@@ -141,10 +143,10 @@ fn no_import_cycle_includes_a_subfolder() {
     expect_none("import cycles", &imports::cycles(&sources()));
 }
 
-#[test]
-fn client_does_not_depend_on_the_server() {
+/// The names of a package and of all that it depends on.
+fn dependencies(package: &str) -> Vec<String> {
     let lock = fs::read_to_string(root().join("Cargo.lock")).expect("Cargo.lock");
-    let (mut open, mut reached) = (vec!["ctl"], Vec::new());
+    let (mut open, mut reached) = (vec![package], Vec::new());
     while let Some(name) = open.pop() {
         reached.push(name);
         let header = format!("\nname = \"{name}\"\n");
@@ -153,8 +155,24 @@ fn client_does_not_depend_on_the_server() {
         let needed = lines.filter_map(|line| line.strip_prefix(" \"")?.split([' ', '"']).next());
         open.extend(needed.filter(|name| !reached.contains(name)));
     }
-    assert!(reached.contains(&"redb"), "the lock file was not understood");
-    assert!(!reached.contains(&"host") && !reached.contains(&"wasmtime"));
+    reached.into_iter().map(str::to_owned).collect()
+}
+
+#[test]
+fn client_does_not_depend_on_the_server() {
+    let reached = dependencies("ctl");
+    let reaches = |name: &str| reached.iter().any(|it| it == name);
+    assert!(reaches("redb"), "the lock file was not understood");
+    assert!(!reaches("host") && !reaches("wasmtime") && !reaches("instar-console"));
+}
+
+/// The console has no way around the API.
+#[test]
+fn console_does_not_depend_on_the_server_or_its_storage() {
+    let reached = dependencies("instar-console");
+    let reaches = |name: &str| reached.iter().any(|it| it == name);
+    assert!(reaches("similar"), "the lock file was not understood");
+    assert!(!reaches("host") && !reaches("instar-storage"));
 }
 
 #[test]
@@ -204,7 +222,8 @@ fn wall_clock_is_only_read_in_listed_files() {
     let allowed = |path: &str| WALL_CLOCK_FILES.iter().any(|(file, _)| *file == path);
     let broken: Vec<String> = sources()
         .iter()
-        .filter(|source| source.path.starts_with("host/") && reads_wall_clock(source))
+        .filter(|source| ["host/", "console/"].iter().any(|part| source.path.starts_with(part)))
+        .filter(|source| reads_wall_clock(source))
         .filter(|source| !allowed(&source.path))
         .map(|source| source.path.clone())
         .collect();

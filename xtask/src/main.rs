@@ -17,6 +17,7 @@ mod shipped;
 mod test;
 mod typescript;
 
+use std::ffi::OsStr;
 use std::process::{Command, ExitCode};
 
 const USAGE: &str = "\
@@ -75,6 +76,11 @@ fn main() -> ExitCode {
 
 fn serve(flags: &[String]) -> Result<(), String> {
     let server = setup::build_server()?;
+    // Settings may move or disable the console. The server's log always has its URL.
+    let is_setting = |name: &OsStr| name.as_encoded_bytes().starts_with(b"ETCD_");
+    if flags.is_empty() && !std::env::vars_os().any(|(name, _)| is_setting(&name)) {
+        println!("web console: {}", cluster::CONSOLE_URL);
+    }
     setup::run(Command::new(server).args(flags))
 }
 

@@ -86,9 +86,15 @@ pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientSt
     let common_name = stream.common_name().map(|name| CommonName(name.into()));
     let io = Rewind::new(prefix, stream);
     let client = || {
-        let loopback = loopback(service.clone());
-        let (service, protocols) = (service.clone(), port.protocols);
-        Arc::new(Client { loopback, service, protocols, is_secure })
+        Arc::new(Client {
+            service: service.clone(),
+            protocols: port.protocols,
+            has_console: port.has_console(service.settings.http.console.mode),
+            is_secure,
+            common_name: common_name.clone(),
+            loopback: loopback(service.clone(), None),
+            console_loopback: loopback(service.clone(), common_name.clone()),
+        })
     };
     match (is_http2, port.protocols) {
         // As in etcd, a client that uses the wrong protocol is disconnected.
@@ -103,11 +109,11 @@ pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientSt
     }
 }
 
-/// The gateway's connection to the gRPC server on this thread.
-fn loopback<C: Backend>(service: Arc<Service<C>>) -> Loopback {
+/// A connection to the gRPC server on this thread, whose client has this certificate name.
+fn loopback<C: Backend>(service: Arc<Service<C>>, common_name: Option<CommonName>) -> Loopback {
     Loopback::new(move |io| {
-        let stopping = service.stopping.clone();
-        tokio::spawn(serve_http2(service.clone(), io, (None, None), Windows::new(None), stopping));
+        let (client, stopping) = ((common_name.clone(), None), service.stopping.clone());
+        tokio::spawn(serve_http2(service.clone(), io, client, Windows::new(None), stopping));
     })
 }
 
@@ -213,7 +219,7 @@ enum Interruption {
     Stopping,
 }
 
-/// Serves gRPC on a client's or the gateway's connection, and the HTTP endpoints too if
+/// Serves gRPC on a client's or a loopback connection, and the HTTP endpoints too if
 /// `http_client` is set. `common_name` comes from the client's certificate.
 async fn serve_http2<C: Backend>(
     service: Arc<Service<C>>,

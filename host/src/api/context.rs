@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
 use instar_config::limits;
+use instar_console::Console;
 use instar_net::tls::Acceptor;
 use prost::Message;
 use tokio::sync::{Semaphore, watch};
@@ -39,6 +40,7 @@ pub(crate) struct Service<C> {
     /// Shared by the whole server.
     pub(crate) tokens: Arc<Tokens>,
     pub(crate) passwords: Arc<Passwords>,
+    pub(crate) console: Arc<Console>,
     /// The index of this thread.
     pub(crate) thread: usize,
     /// `None` if the server has no TLS certificate.

@@ -32,7 +32,7 @@ pub(crate) const FROM_GATEWAY: HeaderName = HeaderName::from_static("grpcgateway
 
 /// The common name of a client certificate, if that identifies the user (`--client-cert-auth`). The
 /// connection adds it to the extensions of each request. The gateway's loopback connection has
-/// none.
+/// none, and the console's has that of its client.
 #[derive(Debug, Clone)]
 pub(crate) struct CommonName(pub(crate) std::sync::Arc<str>);
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use instar_config::{AuthConfig, GrpcConfig, HttpConfig};
+pub use instar_console::File as ConsoleFile;
 
 /// This member's IDs, and the flags that the API needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,4 +23,17 @@ pub struct Settings {
     pub minimum_lease_ttl_s: i64,
     /// Whether clients may replace the state machine.
     pub machine_upgrades: bool,
+    /// The pages of the web console.
+    pub console_files: Vec<ConsoleFile>,
+}
+
+impl Settings {
+    pub(crate) fn for_console(&self) -> instar_console::Settings {
+        instar_console::Settings {
+            read_only: self.http.console.read_only,
+            host_names: self.http.console.host_names.clone(),
+            member_id: self.member_id,
+            max_request_bytes: self.max_request_bytes,
+        }
+    }
 }

@@ -12,6 +12,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use instar_config::limits;
+use instar_console::Console;
 use instar_net::socket::Accepting;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -86,6 +87,7 @@ pub fn serve<C: Backend>(
     let tokens = Arc::new(Tokens::new(&settings.auth)?);
     // Leave half of the CPUs for authenticated clients.
     let passwords = Arc::new(Passwords::new(settings.auth.bcrypt_cost, threads / 2));
+    let console = start_console(&listeners, &settings);
     let export = settings.grpc.tracing.as_ref().map(Export::start).transpose()?;
     let mut server = Server { addresses, open, stopping, grace, threads: Vec::new(), export };
     let mut queues = Vec::new();
@@ -105,6 +107,7 @@ pub fn serve<C: Backend>(
             spans: server.export.as_ref().map(Export::spans),
             tokens: tokens.clone(),
             passwords: passwords.clone(),
+            console: console.clone(),
             thread: number,
             acceptor: acceptor.clone(),
         });
@@ -120,6 +123,15 @@ pub fn serve<C: Backend>(
             })?;
         server.threads.push(thread);
     }
+    server.threads.push(start_acceptor(listeners, queues, is_stopping)?);
+    Ok(server)
+}
+
+fn start_acceptor(
+    listeners: Listeners,
+    queues: Vec<mpsc::Sender<Accepted>>,
+    stopping: watch::Receiver<bool>,
+) -> std::io::Result<JoinHandle<()>> {
     let runtime = single_threaded_runtime()?;
     let sockets = {
         let _in_runtime = runtime.enter();
@@ -128,11 +140,16 @@ pub fn serve<C: Backend>(
             .map(|(port, socket)| Ok((port, Accepting::new(socket)?)))
             .collect::<std::io::Result<Vec<_>>>()?
     };
-    let acceptor = std::thread::Builder::new()
+    std::thread::Builder::new()
         .name("client-accept".to_owned())
-        .spawn(move || runtime.block_on(accept_all(sockets, queues, is_stopping)))?;
-    server.threads.push(acceptor);
-    Ok(server)
+        .spawn(move || runtime.block_on(accept_all(sockets, queues, stopping)))
+}
+
+fn start_console(listeners: &Listeners, settings: &Settings) -> Arc<Console> {
+    for url in listeners.console_urls(settings.http.console.mode) {
+        tracing::info!(url, "serving the web console");
+    }
+    Arc::new(Console::new(settings.for_console(), &settings.console_files))
 }
 
 fn single_threaded_runtime() -> std::io::Result<Runtime> {

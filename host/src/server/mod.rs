@@ -35,7 +35,7 @@ use self::options::{api_settings, new_lessor, node_options, uploads, urls};
 use self::raft_thread::{RaftStart, RaftThread};
 use self::repair::Repair;
 use self::signals::StopSignals;
-use crate::api::{self, BindError, Listeners, Protocols};
+use crate::api::{self, BindError, ConsoleFile, Listeners, Protocols};
 use crate::apply::RecoveredState;
 use crate::lease::{LeaseClient, Lessor, LessorLinks};
 use crate::node::Node;
@@ -46,7 +46,7 @@ use crate::raft::error::ExitReason;
 const REMOVAL_GRACE: Duration = Duration::from_millis(250);
 
 /// Runs a member until it receives a stop signal, is removed, or fails.
-pub fn run(mut config: Config) -> Result<(), ServerError> {
+pub fn run(mut config: Config, console_files: Vec<ConsoleFile>) -> Result<(), ServerError> {
     raise_file_limit();
     api::check_tokens(&config.auth)?;
     let clients = listen(&config)?.secured(&config.security.clients, "client")?;
@@ -104,7 +104,7 @@ pub fn run(mut config: Config) -> Result<(), ServerError> {
         request_timeout,
     };
     let backends = NodeBackend::for_all_workers(&shared, config.caches.watch_bytes(), leases)?;
-    let settings = api_settings(&config, &identity);
+    let settings = api_settings(&config, &identity, console_files);
     raft.node().upgrade.set_uploads(uploads(&config, &settings));
     let server = api::serve(clients, backends, settings)?;
 

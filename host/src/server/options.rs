@@ -14,7 +14,11 @@ use crate::node::NodeOptions;
 use crate::raft::{ChangePolicy, LocalIdentity, PeerConnector, RaftOptions};
 use crate::runtime::Machine;
 
-pub(super) fn api_settings(config: &Config, identity: &Identity) -> api::Settings {
+pub(super) fn api_settings(
+    config: &Config,
+    identity: &Identity,
+    console_files: Vec<api::ConsoleFile>,
+) -> api::Settings {
     api::Settings {
         cluster_id: identity.cluster_id,
         member_id: identity.member_id,
@@ -27,6 +31,7 @@ pub(super) fn api_settings(config: &Config, identity: &Identity) -> api::Setting
         minimum_lease_ttl_s: minimum_lease_ttl_s(config),
         machine_upgrades: config.machine_upgrades
             || config.listen_client_urls.iter().all(Url::is_loopback),
+        console_files,
     }
 }
 
@@ -125,7 +130,9 @@ mod tests {
             let arguments = arguments.iter().map(OsString::from);
             let identity = Identity { cluster_id: 1, member_id: 2, incarnation: [3; 16] };
             match Config::from_args_and_environment(arguments, []) {
-                Ok(Invocation::Serve(config)) => api_settings(&config, &identity).machine_upgrades,
+                Ok(Invocation::Serve(config)) => {
+                    api_settings(&config, &identity, Vec::new()).machine_upgrades
+                }
                 other => panic!("{other:?}"),
             }
         };

@@ -11,9 +11,11 @@ use super::source::Source;
 /// A module: the crate's source folder, then the names below it.
 pub type ModulePath = Vec<String>;
 
-const CRATES: [&str; 7] = [
+const CRATES: [&str; 9] = [
+    "console/src",
     "host/src",
     "host/config/src",
+    "host/doctor/src",
     "host/etcd/src",
     "host/net/src",
     "host/storage/src",

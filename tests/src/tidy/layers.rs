@@ -20,7 +20,7 @@ const LAYERS: [&[&str]; 8] = [
 
 /// Foreign crates, and the modules of the host that may name them. Those that only
 /// `instar-storage` and `instar-net` need are not dependencies of the host at all.
-const WALLS: [(&[&str], &[&str]); 11] = [
+const WALLS: [(&[&str], &[&str]); 13] = [
     (&["hyper", "h2"], &["api"]),
     // tonic takes a custom connection as a hyper type.
     (&["hyper_util"], &["api", "raft/transport/connector"]),
@@ -33,6 +33,10 @@ const WALLS: [(&[&str], &[&str]); 11] = [
     (&["prometheus"], &["metrics"]),
     (&["prost_reflect"], &["api", "apply/machine/readable"]),
     (&["tokio_tungstenite"], &["api"]),
+    // The console sees the member as a client does.
+    (&["instar_console"], &["api"]),
+    // Elsewhere, editing an embedded page would recompile the library.
+    (&["include_dir"], &["main"]),
     (&["opentelemetry", "opentelemetry_sdk", "opentelemetry_otlp"], &["api/grpc/otel"]),
 ];
 

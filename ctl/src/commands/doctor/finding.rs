@@ -1,10 +1,10 @@
-//! Turns measurements into findings with advice. This module does no I/O.
+//! Turns measurements of this host into findings with advice. This module does no I/O.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
 
-use proto::AlarmKind;
+use instar_doctor::Finding;
 
 use super::clock::Difference;
 use crate::go;
@@ -17,13 +17,6 @@ const FSYNC_MAX: Duration = Duration::from_millis(10);
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(3);
 /// Free space required beyond what a member may need at once, so that operators have time to react.
 const FREE_BYTES_MIN: u64 = 512 << 20;
-
-#[derive(Debug, PartialEq, Eq)]
-pub enum Finding {
-    Ok(String),
-    /// The problem, and how to fix it.
-    Problem(String, &'static str),
-}
 
 /// Checks the open file limit in the text of `/proc/self/limits`.
 pub fn open_files(limits: &str) -> Finding {
@@ -92,17 +85,6 @@ pub fn port_in_use(by: &str, hint: &str) -> String {
         hint => hint,
     };
     format!("the port is in use by {by}: {advice}")
-}
-
-/// Reports an error from a member's status.
-pub fn member_error(address: &str, error: &str) -> Finding {
-    let advice = match error.contains(AlarmKind::Stalled.name()) {
-        true => {
-            "see that member's log for the cause; the alarm clears automatically once it is fixed"
-        }
-        false => "see `alarm list`; fix the cause, then run `alarm disarm`",
-    };
-    Finding::Problem(format!("{address}: {}", error.trim_end()), advice)
 }
 
 pub fn clock(address: &str, clock: &Difference) -> Finding {
@@ -174,8 +156,6 @@ mod tests {
         assert!(disk(ErrorKind::StorageFull).starts_with("free up space"));
         assert!(disk(ErrorKind::ReadOnlyFilesystem).starts_with("mount it read-write"));
         assert!(disk(ErrorKind::PermissionDenied).contains("--data-dir"));
-        assert!(advice(member_error("a:1", "memberID:7 alarm:NOSPACE ")).contains("alarm disarm"));
-        assert!(advice(member_error("a:1", "memberID:7 alarm:STALLED ")).contains("automatically"));
     }
 
     /// For an expired certificate, the advice must not be to stop the server.

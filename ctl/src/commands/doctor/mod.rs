@@ -10,7 +10,6 @@ mod instar_checks;
 mod ports;
 mod take_over;
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
@@ -18,10 +17,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use instar_config::logging::one_line;
+use instar_doctor::Finding;
 use proto::etcdserverpb as pb;
 use tokio::net::TcpStream;
 
-use self::finding::Finding;
 use self::ports::Port;
 use self::take_over::Observed;
 use super::cluster::endpoint;
@@ -38,10 +37,6 @@ const SYNC_BYTES: usize = 4096;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The default peer port.
 const PEER_PORT: u16 = 2380;
-/// The status error for a missing leader, which has its own check.
-const NO_LEADER: &str = "no leader";
-/// The quota usage above which a problem is reported, in percent.
-const QUOTA_PERCENT: i64 = 80;
 
 /// Prints findings and counts the problems.
 #[derive(Debug, Default)]
@@ -65,6 +60,10 @@ impl Report {
             Finding::Ok(summary) => self.ok(summary),
             Finding::Problem(summary, advice) => self.problem(summary, advice),
         }
+    }
+
+    fn add_all(&mut self, found: impl IntoIterator<Item = Finding>) -> Result<(), Failure> {
+        found.into_iter().try_for_each(|finding| self.add(finding))
     }
 }
 
@@ -90,10 +89,10 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             Ok((client, observed, members)) => {
                 let status = observed.status.clone();
                 endpoints.push(observed);
-                check_status(address, &status, &mut report)?;
+                report.add_all(instar_doctor::status(address, &status))?;
                 check_clock(address, &mut report).await?;
                 check_disk_space(address, status.db_size, &mut report).await?;
-                if status.leader != 0 && !status.is_learner {
+                if instar_doctor::serves_linearizable_reads(&status) {
                     serving.get_or_insert(client);
                 }
                 statuses.push((status, members));
@@ -110,9 +109,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         let command = (&invocation, &settings);
         found.extend(take_over::check(command, serving.as_ref(), &endpoints, members).await);
     }
-    for finding in found {
-        report.add(finding)?;
-    }
+    report.add_all(found)?;
     match report.problems {
         0 => line("nothing to mend"),
         count => {
@@ -151,30 +148,6 @@ fn measure_fsync(directory: &Path) -> std::io::Result<Duration> {
     let measured = work();
     fs::remove_file(&path)?;
     measured
-}
-
-fn check_status(
-    address: &str,
-    status: &pb::StatusResponse,
-    report: &mut Report,
-) -> Result<(), Failure> {
-    let (version, term) = (&status.version, status.raft_term);
-    report.ok(format!("{address} is serving: version {version}, term {term}"))?;
-    if status.leader == 0 {
-        let advice =
-            "a majority of the members must be running and able to reach each other's peer URLs";
-        report.problem(format!("{address} has no leader"), advice)?;
-    }
-    for error in status.errors.iter().filter(|error| !error.ends_with(NO_LEADER)) {
-        report.add(finding::member_error(address, error))?;
-    }
-    let (used, quota) = (status.db_size_in_use, status.db_size_quota);
-    if quota > 0 && used.saturating_mul(100) > quota.saturating_mul(QUOTA_PERCENT) {
-        let share = used.saturating_mul(100) / quota;
-        let advice = "delete keys and compact, or restart with a larger --quota-backend-bytes";
-        report.problem(format!("{address}: {share} % of the quota is used"), advice)?;
-    }
-    Ok(())
 }
 
 async fn check_clock(address: &str, report: &mut Report) -> Result<(), Failure> {
@@ -239,41 +212,13 @@ async fn check_cluster(
     statuses: &[(pb::StatusResponse, Vec<pb::Member>)],
     report: &mut Report,
 ) -> Result<(), Failure> {
-    let ids = |of: fn(&pb::StatusResponse) -> String| -> BTreeSet<String> {
-        statuses.iter().map(|(status, _)| of(status)).collect()
-    };
-    let cluster = |status: &pb::StatusResponse| {
-        format!("{:x}", status.header.as_ref().map_or(0, |header| header.cluster_id))
-    };
-    let clusters = ids(cluster);
-    if clusters.len() > 1 {
-        let names = clusters.into_iter().collect::<Vec<_>>().join(", ");
-        let advice =
-            "--initial-cluster and --initial-cluster-token must be the same on all members";
-        report.problem(format!("the endpoints belong to different clusters: {names}"), advice)?;
-    }
-    if ids(|status| format!("{:x}", status.leader)).len() > 1 {
-        let advice = "if this persists, check that the members can reach each other's peer URLs";
-        report.problem("the endpoints report different leaders", advice)?;
-    }
-    if ids(|status| status.version.clone()).len() > 1 {
-        report
-            .problem("the members run different versions", "run the same version on all members")?;
-    }
+    let all: Vec<_> = statuses.iter().map(|(status, _)| status).collect();
+    report.add_all(instar_doctor::disagreements(&all))?;
     let Some((_, members)) = statuses.first() else { return Ok(()) };
-    let voters = members.iter().filter(|member| !member.is_learner).count();
-    if voters > 1 && voters % 2 == 0 {
-        let advice = "an even number of voters tolerates no more failures than one fewer: add or remove a \
-             member";
-        report.problem(format!("the cluster has {voters} voters"), advice)?;
-    }
+    report.add_all(instar_doctor::even_voters(members))?;
     for member in members {
-        if member.name.is_empty() {
-            let advice = match member.is_learner {
-                true => "start or remove it",
-                false => "start or remove it: until then it counts as a failed voter",
-            };
-            report.problem(format!("member {:x} was never started", member.id), advice)?;
+        if let Some(finding) = instar_doctor::never_started(member) {
+            report.add(finding)?;
             continue;
         }
         for url in &member.peer_ur_ls {

@@ -9,10 +9,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use instar_config::limits::{TAKEOVER_DISK_PERCENT, TAKEOVER_DISK_RESERVE_BYTES};
+use instar_doctor::Finding;
 use proto::etcdserverpb as pb;
 use tonic::{Code, Response};
 
-use super::finding::Finding;
 use crate::client::{Client, Retry};
 use crate::command_line::Invocation;
 use crate::commands::cluster::endpoint;

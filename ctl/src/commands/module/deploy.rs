@@ -1,9 +1,9 @@
 //! `module deploy` and `module install`: upload and activate a project or a standard module.
 
 use bytes::Bytes;
+use instar_library::{LIBRARY, Shipped};
 use proto::instar::v1 as pb;
 
-use super::library::{LIBRARY, Shipped};
 use super::project::Project;
 use super::rollout::Activation;
 use crate::command_line::Invocation;

@@ -6,7 +6,6 @@ mod c_project;
 pub mod deploy;
 pub mod dev;
 mod go_project;
-mod library;
 pub mod local_server;
 pub mod monitor;
 pub mod procedure;

@@ -24,6 +24,9 @@ pub const PING_STRIKES: u32 = 2;
 pub const IDLE_PING_INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
 /// The in-process pipe between the gateway and the gRPC server, per direction.
 pub const GATEWAY_PIPE_BYTES: usize = 64 << 10;
+/// The connection window for responses on that pipe. It holds the windows of 256 calls, so that a
+/// response that an HTTP/2 client reads slowly, such as a backup, does not block its other calls.
+pub const GATEWAY_WINDOW_BYTES: u32 = 16 << 20;
 /// The maximum size of a gateway JSON value, as a multiple of the request limit. It allows for
 /// base64 and field names.
 pub const GATEWAY_JSON_FACTOR: usize = 4;

@@ -2,6 +2,7 @@
 
 mod api;
 mod browse;
+mod console;
 mod lease;
 mod raft;
 mod runtime;
@@ -12,6 +13,7 @@ mod watch;
 
 pub use api::*;
 pub use browse::*;
+pub use console::*;
 pub use lease::*;
 pub use raft::*;
 pub use runtime::*;

@@ -317,6 +317,22 @@ pub(super) static FLAGS: &[Flag] = &[
     ),
     flag("enable-grpc-gateway", Member, Boolean, "true", "Serve the JSON gateway, under /v3/."),
     flag(
+        "console",
+        Member,
+        Choice(&["auto", "on", "off", ""]),
+        "auto",
+        "Where to serve the web console, under /ui/: 'auto' on client listeners with a loopback \
+         address, 'on' on all client listeners, or 'off'.",
+    ),
+    flag(
+        "console-read-only",
+        Member,
+        Boolean,
+        "false",
+        "Reject changes that are made through the web console. It does not restrict gRPC or the \
+         JSON gateway, and backups stay allowed.",
+    ),
+    flag(
         "memory-mlock",
         Member,
         Boolean,
@@ -434,7 +450,9 @@ pub(super) static FLAGS: &[Flag] = &[
         Security,
         Text,
         "*",
-        "Comma-separated host names accepted in HTTP requests without TLS. Empty or * allows any.",
+        "Comma-separated host names accepted in HTTP requests without TLS. Empty or * allows any. \
+         Whatever the value, the web console accepts only IP addresses, localhost, the hosts of \
+         --advertise-client-urls and the names listed here.",
     ),
     flag(
         "auth-token",

@@ -7,6 +7,7 @@ mod authentication;
 mod auto_compaction;
 mod caches;
 mod cluster;
+mod console;
 mod deprecated;
 mod discovery;
 mod distributed_tracing;
@@ -33,6 +34,7 @@ pub use authentication::{AuthConfig, AuthToken, JwtConfig};
 pub use auto_compaction::AutoCompaction;
 pub use caches::Caches;
 pub use cluster::{ClusterError, InitialCluster, InitialMember, added_member_id};
+pub use console::{ConsoleConfig, ConsoleMode};
 pub use discovery::{ClientTls, Credentials, Discovery, DnsDiscovery, RegistryDiscovery};
 pub use distributed_tracing::DistributedTracing;
 pub use duration::{DurationError, parse_duration};
@@ -163,6 +165,7 @@ pub struct HttpConfig {
     pub cors: Vec<String>,
     /// Allowed host names in requests. Empty allows any.
     pub host_whitelist: Vec<String>,
+    pub console: ConsoleConfig,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -373,6 +376,7 @@ fn http_config(given: &FlagValues) -> Result<HttpConfig, ConfigError> {
         gateway: boolean(given, "enable-grpc-gateway"),
         cors: list("cors"),
         host_whitelist: list("host-whitelist"),
+        console: ConsoleConfig::read(given),
     })
 }
 

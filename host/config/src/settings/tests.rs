@@ -539,6 +539,26 @@ fn http_and_grpc_flags_parse() {
     );
 }
 
+#[test]
+fn console_settings_parse() {
+    let host_names = vec!["localhost".to_owned()];
+    let defaults = ConsoleConfig { mode: ConsoleMode::Auto, read_only: false, host_names };
+    assert_eq!(config(&[]).http.console, defaults);
+    let names = config(&["--advertise-client-urls=http://a:1", "--host-whitelist=*,b"]);
+    assert_eq!(names.http.console.host_names, ["a", "b"]);
+    let expected = ConsoleConfig { mode: ConsoleMode::On, read_only: true, ..defaults };
+    for invocation in [
+        read(&["--console=on", "--console-read-only"], &[]),
+        read(&[], &[("ETCD_CONSOLE", "on"), ("ETCD_CONSOLE_READ_ONLY", "true")]),
+        // YAML 1.1 reads `on` as a boolean.
+        from_file("console: on\nconsole-read-only: true"),
+    ] {
+        assert_eq!(served(invocation).http.console, expected);
+    }
+    assert_eq!(served(from_file("console: off")).http.console.mode, ConsoleMode::Off);
+    assert!(rejection(&["--console=true"]).0.contains("the choices are auto, on, off"));
+}
+
 /// grpc-go treats 0 as no limit. Taken literally, it would block every call.
 #[test]
 fn zero_max_concurrent_streams_means_no_limit() {

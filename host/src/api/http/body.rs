@@ -1,6 +1,6 @@
 //! The body of an HTTP/1.1 or HTTP/2 request.
 
-use std::error::Error;
+use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -18,21 +18,19 @@ pub(crate) enum RequestBody {
 
 impl Body for RequestBody {
     type Data = Bytes;
-    type Error = Box<dyn Error + Send + Sync>;
+    type Error = io::Error;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         match self.get_mut() {
-            RequestBody::Http1(body) => {
-                Pin::new(body).poll_frame(cx).map(|frame| frame.map(|frame| Ok(frame?)))
-            }
+            RequestBody::Http1(body) => Pin::new(body).poll_frame(cx).map_err(io::Error::other),
             // Trailers are ignored.
             RequestBody::Http2(body) => {
                 let data = ready!(body.poll_data(cx));
                 Poll::Ready(data.map(|data| {
-                    let data = data?;
+                    let data = data.map_err(io::Error::other)?;
                     call::release(body, data.len());
                     Ok(Frame::data(data))
                 }))

@@ -4,14 +4,20 @@ use std::sync::Arc;
 
 use super::loopback::Loopback;
 use crate::api::context::Service;
+use crate::api::identity::CommonName;
 use crate::api::net::listener::Protocols;
 
 /// The state of one client connection.
 pub(crate) struct Client<C> {
     pub(crate) service: Arc<Service<C>>,
     pub(crate) protocols: Protocols,
+    /// Whether the listener serves the web console.
+    pub(crate) has_console: bool,
     /// Whether the connection uses TLS.
     pub(crate) is_secure: bool,
+    pub(crate) common_name: Option<CommonName>,
     /// The gateway's connection to the gRPC server.
     pub(crate) loopback: Loopback,
+    /// The console's, on which `common_name` identifies the user.
+    pub(crate) console_loopback: Loopback,
 }

@@ -84,6 +84,7 @@ pub(crate) fn add_cors(headers: &mut HeaderMap, origin: HeaderValue) {
 #[cfg(test)]
 mod tests {
     use http::HeaderName;
+    use instar_config::{ConsoleConfig, ConsoleMode};
 
     use super::*;
 
@@ -95,6 +96,11 @@ mod tests {
             gateway: true,
             cors: owned(cors),
             host_whitelist: owned(hosts),
+            console: ConsoleConfig {
+                mode: ConsoleMode::Auto,
+                read_only: false,
+                host_names: Vec::new(),
+            },
         }
     }
 

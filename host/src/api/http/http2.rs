@@ -5,8 +5,8 @@ use std::future::poll_fn;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use h2::RecvStream;
 use h2::server::SendResponse;
+use h2::{Reason, RecvStream};
 use http::header::CONTENT_TYPE;
 use http::{Request, Response};
 use http_body::Body;
@@ -62,10 +62,50 @@ async fn send(reply: HttpResponse, mut response: SendResponse<Bytes>) -> Result<
             frame = body.frame() => frame,
             _ = poll_fn(|cx| stream.poll_reset(cx)) => return Err(Disconnected),
         };
-        let Some(Ok(frame)) = frame else { break };
+        let frame = match frame {
+            None => break,
+            Some(Ok(frame)) => frame,
+            Some(Err(error)) => {
+                logging::debug!(%error, "aborting an HTTP response");
+                stream.send_reset(Reason::INTERNAL_ERROR);
+                return Ok(());
+            }
+        };
         if let Ok(data) = frame.into_data() {
             call::send_with_flow_control(&mut stream, data).await?;
         }
     }
     Ok(stream.send_data(Bytes::new(), true)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body::Frame;
+    use http_body_util::StreamBody;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn failed_body_resets_the_stream() {
+        let (near, far) = tokio::io::duplex(1 << 10);
+        tokio::spawn(async move {
+            let mut server = h2::server::handshake(far).await.unwrap();
+            while let Some(Ok((_, response))) = server.accept().await {
+                let frames =
+                    [Ok(Frame::data(Bytes::from("part"))), Err(std::io::Error::other("failed"))];
+                let body = StreamBody::new(tokio_stream::iter(frames)).boxed_unsync();
+                tokio::spawn(async { send(Response::new(body), response).await.is_ok() });
+            }
+        });
+        let (mut client, connection) = h2::client::handshake(near).await.unwrap();
+        tokio::spawn(connection);
+        let request = Request::get("http://server/").body(()).unwrap();
+        let (response, _) = client.send_request(request, true).unwrap();
+        let received = async {
+            let mut body = response.await?.into_body();
+            while body.data().await.transpose()?.is_some() {}
+            Ok::<_, h2::Error>(())
+        };
+        assert_eq!(received.await.unwrap_err().reason(), Some(Reason::INTERNAL_ERROR));
+    }
 }

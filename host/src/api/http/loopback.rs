@@ -1,5 +1,5 @@
-//! The gateway's in-memory HTTP/2 connection to this process's gRPC server. Each client connection
-//! has its own, so the per-connection limits apply to gateway calls too.
+//! An in-memory HTTP/2 connection to this process's gRPC server, for the gateway or the console.
+//! Each client connection has its own, so the per-connection limits apply to their calls too.
 
 use bytes::Bytes;
 use h2::client::SendRequest;
@@ -35,7 +35,9 @@ impl Loopback {
         let unavailable = |error: h2::Error| Status::new(Code::Unavailable, error.to_string());
         let (ours, theirs) = tokio::io::duplex(limits::GATEWAY_PIPE_BYTES);
         (self.serve)(theirs);
-        let (made, connection) = h2::client::handshake(ours).await.map_err(unavailable)?;
+        let mut builder = h2::client::Builder::new();
+        builder.initial_connection_window_size(limits::GATEWAY_WINDOW_BYTES);
+        let (made, connection) = builder.handshake(ours).await.map_err(unavailable)?;
         tokio::spawn(async move {
             if let Err(error) = connection.await {
                 logging::debug!(%error, "gateway loopback connection failed");

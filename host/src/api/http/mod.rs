@@ -1,8 +1,9 @@
 //! The HTTP endpoints on the client ports, and the gateway. Paths, texts and headers match etcd
-//! (server/embed/serve.go, server/etcdserver/api/etcdhttp).
+//! (server/embed/serve.go, server/etcdserver/api/etcdhttp), except for the web console.
 
 pub(crate) mod body;
 pub(crate) mod client;
+mod console;
 pub(crate) mod cors;
 mod gateway;
 mod health;

@@ -1,14 +1,14 @@
 //! HTTP responses in the formats of Go's `net/http`.
 
-use std::convert::Infallible;
-
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, LOCATION, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 
-pub(crate) type HttpResponse = Response<UnsyncBoxBody<Bytes, Infallible>>;
+/// The body of a response, or of a gateway request. If a response's body fails, it is aborted.
+pub(crate) type BoxedBody = UnsyncBoxBody<Bytes, std::io::Error>;
+pub(crate) type HttpResponse = Response<BoxedBody>;
 
 pub(crate) const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -18,7 +18,8 @@ pub(crate) fn reply(
     content_type: HeaderValue,
     body: impl Into<Bytes>,
 ) -> HttpResponse {
-    let mut reply = Response::new(Full::new(body.into()).boxed_unsync());
+    let mut reply =
+        Response::new(Full::new(body.into()).map_err(|never| match never {}).boxed_unsync());
     *reply.status_mut() = status;
     reply.headers_mut().insert(CONTENT_TYPE, content_type);
     reply

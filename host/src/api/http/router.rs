@@ -13,7 +13,7 @@ use super::cors::{add_cors, allowed_origin, check_host, check_origin, is_browser
 use super::health::{self, Check};
 use super::query::Query;
 use super::response::{HttpResponse, JSON, error, redirect, reply};
-use super::{gateway, metrics, module};
+use super::{console, gateway, metrics, module};
 use crate::api::backend::Backend;
 use crate::api::net::listener::Protocols;
 
@@ -22,6 +22,10 @@ pub(crate) async fn serve<C: Backend>(
     client: Arc<Client<C>>,
     request: Request<RequestBody>,
 ) -> Result<HttpResponse, Infallible> {
+    // The console has stricter checks of its own, and no CORS.
+    if instar_console::is_console_path(request.uri().path()) {
+        return Ok(console::serve(&client, request).await);
+    }
     let (http, headers) = (&client.service.settings.http, request.headers());
     let is_for_metrics = client.protocols == Protocols::MetricsOnly;
     // DNS rebinding cannot defeat TLS. Probes and scrapers may address a metrics port by any name,

@@ -2,10 +2,10 @@
 //! exits without changing anything.
 
 use std::io;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-use instar_config::{TransportSecurity, Url};
+use instar_config::{ConsoleMode, TransportSecurity, Url};
 use instar_net::socket::Listening;
 use instar_net::tls::{Acceptor, CertificateError};
 
@@ -46,6 +46,24 @@ impl Transport {
 pub(crate) struct Port {
     pub(crate) protocols: Protocols,
     pub(crate) transport: Transport,
+    /// False for a Unix socket: a browser reaches one only through a proxy, which may be public.
+    has_loopback_address: bool,
+}
+
+impl Port {
+    fn new(url: &Url, protocols: Protocols) -> Port {
+        let has_loopback_address = url.bind_address().is_some_and(|it| it.ip().is_loopback());
+        Port { protocols, transport: Transport::of(url), has_loopback_address }
+    }
+
+    pub(crate) fn has_console(self, mode: ConsoleMode) -> bool {
+        let is_enabled = match mode {
+            ConsoleMode::Auto => self.has_loopback_address,
+            ConsoleMode::On => true,
+            ConsoleMode::Off => false,
+        };
+        is_enabled && matches!(self.protocols, Protocols::Everything | Protocols::HttpOnly)
+    }
 }
 
 /// Sockets that are bound but not served yet.
@@ -109,7 +127,7 @@ impl Listeners {
     ) -> Result<Listeners, BindError> {
         let first = self.sockets.len();
         for url in urls {
-            let port = Port { protocols, transport: Transport::of(url) };
+            let port = Port::new(url, protocols);
             let invalid = || io::Error::from(io::ErrorKind::InvalidInput);
             let bound = match (url.socket_path(), url.bind_address()) {
                 (Some(path), _) => Listening::unix(path).map(Some),
@@ -148,6 +166,19 @@ impl Listeners {
     /// The bound TCP addresses, with port 0 resolved to the assigned port.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.sockets.iter().filter_map(|(_, socket)| socket.address()).collect()
+    }
+
+    /// The URLs at which a browser on this host finds the web console.
+    pub(crate) fn console_urls(&self, mode: ConsoleMode) -> Vec<String> {
+        let url = |(port, socket): &(Port, Listening)| {
+            let mut address = socket.address().filter(|_| port.has_console(mode))?;
+            if address.ip().is_unspecified() {
+                address.set_ip(Ipv4Addr::LOCALHOST.into());
+            }
+            let scheme = if port.transport == Transport::Plain { "http" } else { "https" };
+            Some(format!("{scheme}://{address}/ui/"))
+        };
+        self.sockets.iter().filter_map(url).collect()
     }
 
     /// The same sockets, for a server that runs before the one that gets `self`. Connections that
@@ -214,6 +245,22 @@ mod tests {
             let addresses = bound(["0.0.0.0", "[::1]"]).addresses();
             let hosts: Vec<_> = addresses.iter().map(|each| each.ip().to_string()).collect();
             assert_eq!(hosts, ["0.0.0.0", "::1"]);
+        }
+    }
+
+    #[test]
+    fn console_is_on_loopback_listeners_by_default() {
+        let served = |url, protocols| {
+            let port = Port::new(&Url::parse(url).unwrap(), protocols);
+            [ConsoleMode::Auto, ConsoleMode::On, ConsoleMode::Off].map(|it| port.has_console(it))
+        };
+        for url in ["http://127.0.0.1:1", "https://localhost:1", "http://[::1]:1"] {
+            assert_eq!(served(url, Protocols::Everything), [true, true, false], "{url}");
+            assert_eq!(served(url, Protocols::HttpOnly), [true, true, false], "{url}");
+            assert_eq!(served(url, Protocols::MetricsOnly), [false; 3], "{url}");
+        }
+        for url in ["http://0.0.0.0:1", "http://[::]:1", "https://192.0.2.1:1", "unix://socket"] {
+            assert_eq!(served(url, Protocols::Everything), [false, true, false], "{url}");
         }
     }
 

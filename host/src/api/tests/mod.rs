@@ -20,7 +20,9 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use http::{HeaderMap, Method, Request, StatusCode};
-use instar_config::{AuthConfig, AuthToken, GrpcConfig, HttpConfig, Url};
+use instar_config::{
+    AuthConfig, AuthToken, ConsoleConfig, ConsoleMode, GrpcConfig, HttpConfig, Url,
+};
 use prost::Message;
 use proto::instar::kv;
 use proto::instar::v1::Machines;
@@ -52,6 +54,11 @@ pub(super) const SETTINGS: Settings = Settings {
         gateway: true,
         cors: Vec::new(),
         host_whitelist: Vec::new(),
+        console: ConsoleConfig {
+            mode: ConsoleMode::Auto,
+            read_only: false,
+            host_names: Vec::new(),
+        },
     },
     grpc: GrpcConfig {
         max_concurrent_streams: u32::MAX,
@@ -70,6 +77,7 @@ pub(super) const SETTINGS: Settings = Settings {
     },
     minimum_lease_ttl_s: 2,
     machine_upgrades: true,
+    console_files: Vec::new(),
 };
 
 /// `query` and `propose` block on this key until `release` is notified.

@@ -4,8 +4,9 @@ use std::future::poll_fn;
 use std::time::Instant;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::{Stream, stream};
 use h2::client::ResponseFuture;
-use h2::{RecvStream, SendStream};
+use h2::{Reason, RecvStream, SendStream};
 use http::{HeaderMap, HeaderValue, Request};
 use http_body_util::BodyExt;
 use instar_config::{limits, logging};
@@ -18,8 +19,8 @@ use super::routes::Route;
 use crate::api::grpc::call::parse_timeout;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::FRAME_PREFIX_BYTES;
-use crate::api::http::body::RequestBody;
 use crate::api::http::loopback::Loopback;
+use crate::api::http::response::BoxedBody;
 
 /// The source of a call's JSON requests.
 pub(crate) struct Source {
@@ -28,12 +29,12 @@ pub(crate) struct Source {
 }
 
 enum Chunks {
-    Http(RequestBody),
+    Http(BoxedBody),
     Websocket(mpsc::Receiver<Bytes>),
 }
 
 impl Source {
-    pub(crate) fn http(body: RequestBody, max_bytes: usize) -> Source {
+    pub(crate) fn http(body: BoxedBody, max_bytes: usize) -> Source {
         Source { chunks: Chunks::Http(body), values: Values::new(max_bytes) }
     }
 
@@ -47,20 +48,22 @@ impl Source {
             if let Some(value) = self.values.next()? {
                 return Ok(Some(value));
             }
-            match self.chunk().await {
+            match self.chunk().await? {
                 Some(chunk) => self.values.push(&chunk),
                 None => return self.values.end().map(|()| None),
             }
         }
     }
 
-    /// Treats a broken body as ended. The JSON scanner reports a truncated value.
-    async fn chunk(&mut self) -> Option<Bytes> {
+    /// Fails if the body breaks off. Between two values, the JSON scanner could not tell.
+    async fn chunk(&mut self) -> Result<Option<Bytes>, Status> {
         match &mut self.chunks {
-            Chunks::Websocket(messages) => messages.recv().await,
+            Chunks::Websocket(messages) => Ok(messages.recv().await),
             Chunks::Http(body) => loop {
-                match body.frame().await?.ok()?.into_data() {
-                    Ok(data) => return Some(data),
+                let Some(frame) = body.frame().await else { return Ok(None) };
+                let frame = frame.map_err(|_| Status::new(Code::InvalidArgument, "unexpected EOF"));
+                match frame?.into_data() {
+                    Ok(data) => return Ok(Some(data)),
                     // Trailers are ignored.
                     Err(_) => {}
                 }
@@ -140,9 +143,35 @@ impl GatewayCall {
         Ok(())
     }
 
-    /// Runs a unary call.
+    /// Sends all requests of an upload. An invalid or truncated one cancels the call: if the stream
+    /// ended normally, the server would store the part that it has.
+    async fn send_upload(&mut self, source: &mut Source) -> Result<(), Status> {
+        let sent = send_values(self.route, source, &mut self.requests).await;
+        match sent {
+            Ok(()) => send(&mut self.requests, None, true).await,
+            Err(_) => self.requests.send_reset(Reason::CANCEL),
+        }
+        sent
+    }
+
+    /// Runs a call with one encoded request, and returns the encoded responses.
+    pub(crate) async fn encoded(
+        mut self,
+        request: Bytes,
+    ) -> Result<impl Stream<Item = Result<Bytes, Status>>, Status> {
+        send(&mut self.requests, Some(request), true).await;
+        let messages = Messages::of(self.response, self.deadline).await?;
+        Ok(stream::try_unfold(messages, |mut messages| async move {
+            Ok(messages.next().await?.map(|message| (message, messages)))
+        }))
+    }
+
+    /// Runs a call that has one response.
     pub(crate) async fn unary(mut self, mut source: Source) -> Result<Vec<u8>, Status> {
-        self.send_one(&mut source).await?;
+        match self.route.method.is_client_streaming() {
+            true => self.send_upload(&mut source).await?,
+            false => self.send_one(&mut source).await?,
+        }
         let mut messages = Messages::of(self.response, self.deadline).await?;
         let first = messages.next().await?;
         // The status follows the message.
@@ -179,21 +208,22 @@ impl GatewayCall {
 
 /// Sends every value. As in grpc-gateway, an invalid one ends the request stream but not the call.
 async fn send_all(route: &Route, mut source: Source, mut requests: SendStream<Bytes>) {
-    loop {
-        let message = match source.next().await {
-            Ok(Some(value)) => json::decode(route.method.input(), &value),
-            Ok(None) => break,
-            Err(status) => Err(status),
-        };
-        match message {
-            Ok(message) => send(&mut requests, Some(message), false).await,
-            Err(status) => {
-                logging::debug!(error = status.message, "invalid request on a gateway stream");
-                break;
-            }
-        }
+    if let Err(status) = send_values(route, &mut source, &mut requests).await {
+        logging::debug!(error = status.message, "invalid request on a gateway stream");
     }
     send(&mut requests, None, true).await;
+}
+
+/// Sends values until the source ends or one is invalid. The stream stays open.
+async fn send_values(
+    route: &Route,
+    source: &mut Source,
+    requests: &mut SendStream<Bytes>,
+) -> Result<(), Status> {
+    while let Some(value) = source.next().await? {
+        send(requests, Some(json::decode(route.method.input(), &value)?), false).await;
+    }
+    Ok(())
 }
 
 /// Sends a message as flow control allows. If the call has ended, its response reports why.

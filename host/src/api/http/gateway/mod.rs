@@ -8,7 +8,7 @@
 //! The gateway has no service-specific code. Paths come from the HTTP annotations in etcd's .proto
 //! files, and messages are converted by their descriptors. As in etcd, calls go to this process's
 //! gRPC server over a loopback connection, so the same limits, deadlines, metrics and error texts
-//! apply.
+//! apply. The web console makes its calls through the same code, by method name.
 
 mod call;
 mod json;
@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::Stream;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
 use http_body::Frame;
@@ -27,9 +28,11 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
 use self::call::{GatewayCall, Line, Source};
+use self::routes::Route;
 use super::body::RequestBody;
 use super::client::Client;
-use super::response::{HttpResponse, JSON, reply};
+use super::loopback::Loopback;
+use super::response::{BoxedBody, HttpResponse, JSON, reply};
 use crate::api::backend::Backend;
 use crate::api::grpc::call::parse_timeout;
 use crate::api::grpc::status::{Code, Status};
@@ -58,16 +61,50 @@ pub(crate) async fn serve<C: Backend>(
     if method(&request) != Method::POST {
         return reject(&Status::new(Code::Unimplemented, "Method Not Allowed"));
     }
-    let served = async {
-        let metadata = metadata(request.headers())?;
-        let source = Source::http(request.into_body(), max_bytes);
-        let call = GatewayCall::open(&client.loopback, route, metadata).await?;
-        match route.streams_responses() {
-            true => stream(call, source).await,
-            false => call.unary(source).await.map(ok),
-        }
-    };
+    let (head, body) = request.into_parts();
+    let source = Source::http(body.boxed_unsync(), max_bytes);
+    respond(&client.loopback, route, &head.headers, source).await.unwrap_or_else(|it| reject(&it))
+}
+
+/// Calls the method with this name, with a request and a response as under /v3/.
+pub(crate) async fn call_json(
+    loopback: &Loopback,
+    name: &str,
+    headers: &HeaderMap,
+    body: BoxedBody,
+    max_bytes: usize,
+) -> HttpResponse {
+    let source = Source::http(body, max_bytes);
+    let served = async { respond(loopback, named(name)?, headers, source).await };
     served.await.unwrap_or_else(|status| reject(&status))
+}
+
+/// Calls the method with this name, without converting its request or responses.
+pub(crate) async fn call_encoded(
+    loopback: &Loopback,
+    name: &str,
+    metadata: HeaderMap,
+    request: Bytes,
+) -> Result<impl Stream<Item = Result<Bytes, Status>> + use<>, Status> {
+    GatewayCall::open(loopback, named(name)?, metadata).await?.encoded(request).await
+}
+
+fn named(name: &str) -> Result<&'static Route, Status> {
+    let unknown = || Status::new(Code::Unimplemented, format!("unknown method {name}"));
+    routes::named(name).ok_or_else(unknown)
+}
+
+async fn respond(
+    loopback: &Loopback,
+    route: &'static Route,
+    headers: &HeaderMap,
+    source: Source,
+) -> Result<HttpResponse, Status> {
+    let call = GatewayCall::open(loopback, route, metadata(headers)?).await?;
+    match route.streams_responses() {
+        true => stream(call, source).await,
+        false => call.unary(source).await.map(ok),
+    }
 }
 
 /// The request's method. A form POST may override it with a header.
@@ -170,7 +207,7 @@ async fn stream(call: GatewayCall, source: Source) -> Result<HttpResponse, Statu
 }
 
 /// grpc-gateway's `HTTPStatusFromCode`.
-fn http_status(code: u32) -> StatusCode {
+pub(crate) fn http_status(code: u32) -> StatusCode {
     let number = match code {
         0 => 200,
         1 => 499,

@@ -16,6 +16,11 @@ pub(crate) struct Route {
 }
 
 impl Route {
+    fn new(method: MethodDescriptor) -> Route {
+        let grpc_path = format!("/{}/{}", method.parent_service().full_name(), method.name());
+        Route { method, grpc_path }
+    }
+
     pub(crate) fn streams_responses(&self) -> bool {
         self.method.is_server_streaming()
     }
@@ -24,17 +29,22 @@ impl Route {
 /// Looks up a path. Every route uses POST, with the whole message as the body.
 pub(crate) fn find(path: &str) -> Option<&'static Route> {
     static ROUTES: LazyLock<HashMap<String, Route>> = LazyLock::new(|| {
-        let route = |method: MethodDescriptor| {
-            let grpc_path = format!("/{}/{}", method.parent_service().full_name(), method.name());
-            Route { method, grpc_path }
-        };
         let routes = descriptors::all().flat_map(|method| {
             let paths = paths(&method).into_iter();
-            paths.map(|path| (path, route(method.clone()))).collect::<Vec<_>>()
+            paths.map(|path| (path, Route::new(method.clone()))).collect::<Vec<_>>()
         });
         routes.collect()
     });
     ROUTES.get(path)
+}
+
+/// Looks up a method by a name like `etcdserverpb.KV/Range`, whether or not it has a path.
+pub(crate) fn named(name: &str) -> Option<&'static Route> {
+    static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
+        let services = descriptors::pool().services();
+        services.flat_map(|service| service.methods().collect::<Vec<_>>()).map(Route::new).collect()
+    });
+    ROUTES.iter().find(|route| route.grpc_path.strip_prefix('/') == Some(name))
 }
 
 /// A method's annotated paths: the primary one and any additional bindings.

@@ -1,6 +1,6 @@
-//! Builds the standard modules into `OUT_DIR`, from where `commands/module/library.rs` embeds them.
+//! Builds the standard modules into `OUT_DIR`, from where `src/lib.rs` embeds them.
 
-#[path = "../host/build/wasm.rs"]
+#[path = "../build/wasm.rs"]
 mod wasm;
 
 use std::{fs, path::PathBuf};

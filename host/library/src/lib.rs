@@ -1,11 +1,12 @@
-//! The standard modules, which `module install` uploads. `build.rs` builds them from `modules/`.
+//! The standard modules, which `instarctl module install` and the web console upload. `build.rs`
+//! builds them from `modules/`.
 
 /// A module that is part of this binary.
-pub(super) struct Shipped {
-    pub(super) name: &'static str,
+pub struct Shipped {
+    pub name: &'static str,
     /// What it does, in one line.
-    pub(super) summary: &'static str,
-    pub(super) component: &'static [u8],
+    pub summary: &'static str,
+    pub component: &'static [u8],
 }
 
 macro_rules! shipped {
@@ -19,7 +20,7 @@ macro_rules! shipped {
 }
 
 /// A `static`, because each use of a `const` may copy the modules into the binary again.
-pub(super) static LIBRARY: &[Shipped] = &[
+pub static LIBRARY: &[Shipped] = &[
     shipped!("policy", "Checks writes against JSON Schema, CEL and regular expressions"),
     shipped!("audit", "Records who changed which key, and when"),
     shipped!("ttl", "Deletes keys a fixed time after they were written"),

@@ -1,0 +1,189 @@
+//! The checks that apply only to Instar: upgrade status, upload settings, the state machine and
+//! modules.
+
+use std::fmt::Display;
+
+use instar_config::limits::MODULE_FAILURES;
+use proto::instar::v1 as pb;
+use proto::{member_label, upload_disagreement};
+
+use crate::{Finding, not_checked};
+
+/// The first version of the built-in state machine. A lower one is a user's own.
+const FIRST_MACHINE_VERSION: [u64; 3] = [1, 0, 0];
+
+/// Checks the responses to Upgrade.Status, Machine.List and Module.List. `None` means that the
+/// server lacks the service.
+pub fn components<E: Display>(
+    status: Result<Option<pb::UpgradeStatus>, E>,
+    machines: Result<Option<pb::Machines>, E>,
+    modules: Result<Option<pb::Modules>, E>,
+) -> Vec<Finding> {
+    let members = status.iter().flatten().flat_map(|it| it.members.clone()).collect::<Vec<_>>();
+    let mut found = findings("the upgrade", status, upgrade);
+    let active = |machines: &pb::Machines| machine(machines, &members).into_iter().collect();
+    found.extend(findings("the state machine", machines, active));
+    let each = |listed: &pb::Modules| listed.modules.iter().flat_map(module).collect();
+    found.extend(findings("modules", modules, each));
+    found
+}
+
+fn findings<T>(
+    subject: &str,
+    response: Result<Option<T>, impl Display>,
+    evaluate: impl Fn(&T) -> Vec<Finding>,
+) -> Vec<Finding> {
+    match response {
+        Ok(served) => served.iter().flat_map(evaluate).collect(),
+        Err(why) => vec![not_checked(subject, why)],
+    }
+}
+
+fn upgrade(status: &pb::UpgradeStatus) -> Vec<Finding> {
+    let pb::UpgradeStatus { environment, newest, finalised, members, .. } = status;
+    let blocked = members.iter().filter(|member| !member.obstacle.is_empty());
+    let obstacle = |member| format!("member {} {}", member_label(member), member.obstacle);
+    let obstacles: Vec<String> = blocked.map(obstacle).collect();
+    let mut found = vec![match (finalised, obstacles.is_empty()) {
+        (true, _) => Finding::Ok(format!("the upgrade to {environment} is finalised")),
+        (false, true) => Finding::Problem(
+            format!(
+                "the upgrade is ready to finalise: all members have {newest}, and the cluster \
+                 runs in {environment}"
+            ),
+            "run `instarctl upgrade finalise` once you are sure that you will not roll the binary back",
+        ),
+        (false, false) => {
+            Finding::Ok(format!("an upgrade to {newest} is in progress: {}", obstacles.join("; ")))
+        }
+    }];
+    let mut architectures = members.iter().map(|it| &it.architecture).filter(|it| !it.is_empty());
+    if let Some(first) = architectures.next()
+        && let Some(other) = architectures.find(|other| *other != first)
+    {
+        found.push(Finding::Problem(
+            format!("members run on both {first} and {other}, and could disagree about a stack overflow"),
+            "replace members until all have one CPU architecture; `instarctl upgrade status` lists them",
+        ));
+    }
+    let advice = "set the same --machine-upgrades on all members";
+    found.extend(upload_disagreement(members).map(|summary| Finding::Problem(summary, advice)));
+    found
+}
+
+/// Compares the active state machine with the one that is built into the members' binaries.
+fn machine(machines: &pb::Machines, members: &[pb::UpgradeMember]) -> Option<Finding> {
+    let active = machines.components.iter().find(|it| it.digest == machines.active)?;
+    let pb::Component { name, version, .. } = active;
+    // `machine put --built-in` takes it from whichever member responds, so all must have the same.
+    let built_in = members.first().map_or("", |member| &member.built_in_machine);
+    let is_shared = members.iter().all(|member| member.built_in_machine == built_in);
+    let is_outdated =
+        name == "kv" && release(version).zip(release(built_in)).is_some_and(|(old, new)| old < new);
+    Some(match is_shared && is_outdated {
+        true => Finding::Problem(
+            format!(
+                "state machine kv {version} is active, and all members have kv {built_in} built in"
+            ),
+            "run `instarctl machine put --built-in`, then `machine prepare` and `machine activate` \
+             with the digest that it prints, then `machine finalise`",
+        ),
+        false => Finding::Ok(format!("state machine {name} {version} is active")),
+    })
+}
+
+/// Parses the version of a built-in state machine. Returns `None` for a user's own, such as
+/// `1.0.0+mine`.
+fn release(version: &str) -> Option<[u64; 3]> {
+    let numbers: Option<Vec<u64>> = version.split('.').map(|part| part.parse().ok()).collect();
+    numbers?.try_into().ok().filter(|numbers| *numbers >= FIRST_MACHINE_VERSION)
+}
+
+fn module(module: &pb::ModuleStatus) -> Vec<Finding> {
+    let pb::ModuleStatus { name, failures, last_failure, .. } = module;
+    if module.removing {
+        return Vec::new();
+    }
+    let failed = format!("failed {failures} times in a row: {last_failure}");
+    let mut found = vec![if module.disabled_by_failures {
+        Finding::Problem(
+            format!("module {name} was disabled because it {failed}"),
+            "requests bypass it: fix it and run `instarctl module activate`, or run `module \
+             remove`",
+        )
+    } else if !module.enabled {
+        Finding::Ok(format!("module {name} is disabled"))
+    } else if *failures > 0 {
+        Finding::Problem(
+            format!("module {name} has {failed}"),
+            "see `instarctl module logs` and the server log; the next success resets the count",
+        )
+    } else {
+        Finding::Ok(format!("module {name} is active"))
+    }];
+    if module.enabled && module.failure_policy() == pb::FailurePolicy::Unspecified {
+        found.push(Finding::Problem(
+            format!(
+                "module {name} has no failure policy: {MODULE_FAILURES} failing requests in a row from any client disable it"
+            ),
+            "once the upgrade is finalised, run `instarctl module activate` for it with --on-failure",
+        ));
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn problems(all: Vec<Finding>) -> String {
+        let summary = |finding| match finding {
+            Finding::Problem(summary, _) => Some(summary),
+            Finding::Ok(_) => None,
+        };
+        all.into_iter().filter_map(summary).collect::<Vec<_>>().join("\n")
+    }
+
+    #[test]
+    fn finalise_is_suggested_once_all_members_are_ready() {
+        let member = pb::UpgradeMember { architecture: "x86_64".to_owned(), ..Default::default() };
+        let mut status = pb::UpgradeStatus { members: vec![member; 2], ..Default::default() };
+        assert!(problems(upgrade(&status)).starts_with("the upgrade is ready to finalise"));
+        status.members[1].obstacle = "does not respond".to_owned();
+        assert_eq!(problems(upgrade(&status)), "");
+        status.members[1].architecture = "aarch64".to_owned();
+        assert!(problems(upgrade(&status)).contains("both x86_64 and aarch64"));
+    }
+
+    #[test]
+    fn newer_built_in_machine_is_suggested_only_in_place_of_an_older_release() {
+        let is_suggested = |name: &str, version: &str, built_in: &[&str]| {
+            let (name, version) = (name.to_owned(), version.to_owned());
+            let components = vec![pb::Component { name, version, ..Default::default() }];
+            let member = |version: &&str| pb::UpgradeMember {
+                built_in_machine: (*version).to_owned(),
+                ..Default::default()
+            };
+            let members: Vec<_> = built_in.iter().map(member).collect();
+            let found = machine(&pb::Machines { components, ..Default::default() }, &members);
+            matches!(found.expect("a finding"), Finding::Problem(..))
+        };
+        assert!(is_suggested("kv", "1.0.0", &["1.0.1", "1.0.1"]));
+        assert!(is_suggested("kv", "1.0.9", &["1.0.10"]));
+        for version in ["1.0.1", "1.1.0", "1.0.0+mine", "1.0.0-rc1", "0.1.0", "1.0", "mine"] {
+            assert!(!is_suggested("kv", version, &["1.0.1"]), "{version}");
+        }
+        assert!(!is_suggested("other", "1.0.0", &["1.0.1"]));
+        for built_in in [&["1.0.1", ""][..], &["1.0.2", "1.0.1"], &[""], &[]] {
+            assert!(!is_suggested("kv", "1.0.0", built_in), "{built_in:?}");
+        }
+    }
+
+    #[test]
+    fn active_module_without_a_policy_is_a_problem() {
+        let mut status = pb::ModuleStatus { enabled: true, ..Default::default() };
+        assert!(problems(module(&status)).contains("has no failure policy"));
+        status.set_failure_policy(pb::FailurePolicy::Disable);
+        assert_eq!(problems(module(&status)), "");
+    }
+}
