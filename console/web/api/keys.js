@@ -1,0 +1,124 @@
+// Reads and writes keys: single keys by compare-and-swap, and whole prefixes in batches.
+
+import { decode, encode, prefixRange } from "../lib/bytes.js";
+import { call } from "./client.js";
+import { ApiError, messageOf } from "./error.js";
+
+/** The size that a page of keys should have, and the bounds of its length. */
+const PAGE = { bytes: 4 << 20, first: 16, most: 1000 };
+/** Half of the default of --max-txn-ops, because each nested transaction counts too. */
+const BATCH_KEYS = 64;
+/** What a transaction needs for each key, besides the key and its value. */
+const KEY_OVERHEAD_BYTES = 64;
+
+/** @typedef {{ key: Bytes, value: Bytes }} Pair */
+
+/** @param {Bytes} key @param {Api.Int} revision 0 means that the key does not exist. */
+function unchanged(key, revision) {
+  return [
+    /** @type {const} */ ({
+      key: encode(key),
+      target: "MOD",
+      result: "EQUAL",
+      mod_revision: revision,
+    }),
+  ];
+}
+
+/** @param {Bytes} key @param {{ revision?: Api.Int, serializable?: boolean }} [options] */
+export async function getKey(key, options) {
+  return (await call("KV/Range", { key: encode(key), ...options })).kvs?.[0];
+}
+
+/**
+ * Writes or deletes a key, unless it has changed since `seen`. A write keeps the key's lease.
+ * @param {Bytes} key @param {Api.KeyValue | undefined} seen @param {Bytes | undefined} value
+ * @returns {Promise<{ isSaved: boolean, current?: Api.KeyValue }>} `current` is set after a
+ *   conflict.
+ */
+export async function swap(key, seen, value) {
+  const change =
+    value === undefined
+      ? { request_delete_range: { key: encode(key) } }
+      : {
+          request_put: {
+            key: encode(key),
+            value: encode(value),
+            ignore_lease: Boolean(seen?.lease),
+          },
+        };
+  const { succeeded, responses } = await call("KV/Txn", {
+    compare: unchanged(key, seen?.mod_revision ?? "0"),
+    success: [change],
+    failure: [{ request_range: { key: encode(key) } }],
+  });
+  return { isSaved: succeeded === true, current: responses?.[0]?.response_range?.kvs?.[0] };
+}
+
+/** @param {Bytes} prefix */
+export async function countKeys(prefix) {
+  const { count, header } = await call("KV/Range", { ...prefixRange(prefix), count_only: true });
+  return { keys: Number(count ?? 0), revision: header.revision };
+}
+
+/**
+ * Yields the keys under a prefix in pages, all as of one revision.
+ * @param {Bytes} prefix @param {Api.Int | undefined} revision @param {AbortSignal} signal
+ */
+export async function* pages(prefix, revision, signal) {
+  const request = { ...prefixRange(prefix), revision, limit: PAGE.first };
+  for (;;) {
+    const { kvs = [], more } = await call("KV/Range", request, { signal });
+    yield kvs;
+    if (!more) return;
+    const bytes = kvs.reduce((sum, kv) => sum + kv.key.length + (kv.value?.length ?? 0), 0);
+    request.limit = Math.min(
+      PAGE.most,
+      2 * request.limit,
+      Math.ceil((PAGE.bytes / bytes) * kvs.length),
+    );
+    request.key = encode(`${decode(kvs[kvs.length - 1].key)}\0`);
+  }
+}
+
+/**
+ * @param {Pair[]} batch @param {boolean} overwrites @returns {Promise<number>} The keys written.
+ */
+async function writeBatch(batch, overwrites) {
+  const success = batch.map(({ key, value }) => {
+    const put = { request_put: { key: encode(key), value: encode(value) } };
+    return overwrites ? put : { request_txn: { compare: unchanged(key, "0"), success: [put] } };
+  });
+  try {
+    const { responses = [] } = await call("KV/Txn", { success });
+    return overwrites ? batch.length : responses.filter((it) => it.response_txn?.succeeded).length;
+  } catch (error) {
+    const isTooLong = error instanceof ApiError && messageOf(error).includes("too many operations");
+    if (!isTooLong || batch.length === 1) throw error;
+    const half = Math.ceil(batch.length / 2);
+    return (
+      (await writeBatch(batch.slice(0, half), overwrites)) +
+      (await writeBatch(batch.slice(half), overwrites))
+    );
+  }
+}
+
+/**
+ * Writes distinct keys without leases, in several transactions. Yields the result of each.
+ * @param {Pair[]} pairs @param {boolean} overwrites @param {number} maxRequestBytes
+ */
+export async function* writeAll(pairs, overwrites, maxRequestBytes) {
+  const bytesOf = (/** @type {Pair} */ it) =>
+    2 * it.key.length + it.value.length + KEY_OVERHEAD_BYTES;
+  for (let start = 0, end = 0; start < pairs.length; start = end) {
+    let bytes = bytesOf(pairs[end++]);
+    while (
+      end < Math.min(pairs.length, start + BATCH_KEYS) &&
+      (bytes += bytesOf(pairs[end])) < maxRequestBytes / 2
+    ) {
+      end++;
+    }
+    const written = await writeBatch(pairs.slice(start, end), overwrites);
+    yield { written, skipped: end - start - written };
+  }
+}

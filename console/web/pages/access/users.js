@@ -1,0 +1,123 @@
+// The table of users, and the dialogs that change them.
+
+import { call } from "../../api/client.js";
+import { go } from "../../lib/route.js";
+import { mayAdminister } from "../../state/session.js";
+import { h } from "../../ui/dom.js";
+import { button, toast } from "../../ui/feedback.js";
+import { ask, checkbox, confirmDanger, field, input } from "../../ui/form.js";
+import { badge, card, muted, row, state, table } from "../../ui/parts.js";
+
+/** @import { Column } from "../../ui/parts.js" @typedef {{ name: string, roles: string[] }} User */
+
+/** @type {Column[]} */
+const COLUMNS = ["User", "Roles", ["Actions", "controls"]];
+
+const passwordInput = () =>
+  input({ type: "password", required: true, autocomplete: "new-password" });
+
+function addUser() {
+  const [name, password] = [input({ required: true }), passwordInput()];
+  const none = checkbox("No password: the user signs in with a client certificate");
+  none.box.onchange = () => (password.disabled = none.box.checked);
+  return ask(
+    { title: "Add a user", verb: "Add" },
+    [field("Name", name), field("Password", password), none.element],
+    () => {
+      const no_password = none.box.checked;
+      return call("Auth/UserAdd", {
+        name: name.value,
+        password: no_password ? "" : password.value,
+        options: { no_password },
+      });
+    },
+  );
+}
+
+/** @param {string} name */
+function changePassword(name) {
+  const password = passwordInput();
+  return ask(
+    { title: `Password of ${name}`, verb: "Change" },
+    field("New password", password),
+    async () => {
+      await call("Auth/UserChangePassword", { name, password: password.value });
+      toast("The password is changed.");
+    },
+  );
+}
+
+/** @param {User} user @param {string[]} all */
+function changeRoles({ name, roles }, all) {
+  // The root role can be granted without having been added.
+  const choices = [...new Set(["root", ...all, ...roles])].map((role) => ({
+    role,
+    ...checkbox(role, roles.includes(role)),
+  }));
+  const held = new Set(roles);
+  return ask(
+    { title: `Roles of ${name}`, verb: "Save" },
+    choices.map((it) => it.element),
+    async () => {
+      // Grants come first, and the root role is revoked last: the user may be changing their own.
+      for (const { role } of choices.filter((it) => it.box.checked && !held.has(it.role))) {
+        await call("Auth/UserGrantRole", { user: name, role });
+        held.add(role);
+      }
+      for (const { role } of choices
+        .filter((it) => !it.box.checked && held.has(it.role))
+        .reverse()) {
+        await call("Auth/UserRevokeRole", { name, role });
+        held.delete(role);
+      }
+    },
+  );
+}
+
+/** @param {string} name */
+function deleteUser(name) {
+  return confirmDanger(
+    `Delete user ${name}`,
+    "Delete",
+    "The user's clients lose access at once.",
+    () => call("Auth/UserDelete", { name }),
+  );
+}
+
+/**
+ * A button for a dialog, after which the page is loaded again.
+ * @param {string} text @param {() => Promise<boolean>} dialog @param {string} [subject]
+ * @param {string} [kind]
+ */
+export function change(text, dialog, subject, kind = "") {
+  const run = async () => (await dialog()) && go();
+  return mayAdminister() && button(text, run, `small ${kind}`, subject && `${text}: ${subject}`);
+}
+
+/** @param {User[]} users @param {string[]} roleNames */
+export function usersCard(users, roleNames) {
+  const rows = users.map((user) => {
+    const { name, roles } = user;
+    const held = roles.map((role) => badge(role === "root" ? "warn" : "neutral", role));
+    const actions = [
+      change("Roles", () => changeRoles(user, roleNames), name),
+      change("Password", () => changePassword(name), name),
+      change("Delete", () => deleteUser(name), `user ${name}`, "risky"),
+    ];
+    return row(COLUMNS, name, [
+      h("strong", "", name),
+      held.length > 0 ? h("div", "actions", held) : muted("None"),
+      actions,
+    ]);
+  });
+  const none = state(
+    "user",
+    "No users yet",
+    "Start with a user named root, and give it the root role.",
+  );
+  return card(
+    "Users",
+    change("Add user", addUser),
+    rows.length > 0 ? table("Users", COLUMNS, rows) : none,
+  );
+}

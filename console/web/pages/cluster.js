@@ -1,0 +1,214 @@
+// The cluster page: members, alarms, charts, elections and doctor's findings.
+
+import { call, credentials } from "../api/client.js";
+import { clock, count, counted, hexId, sentence, size } from "../lib/format.js";
+import {
+  cluster,
+  hasQuorum,
+  leader,
+  memberName,
+  members,
+  onCluster,
+  quorum,
+  self,
+} from "../state/cluster.js";
+import { mayAdminister, session } from "../state/session.js";
+import { CHARTS, charts } from "../ui/chart.js";
+import { h, patch } from "../ui/dom.js";
+import { button, failure, live, toast } from "../ui/feedback.js";
+import { ask } from "../ui/form.js";
+import { icon } from "../ui/icons.js";
+import { badge, bar, card, figure, heading, muted, notice, row, table } from "../ui/parts.js";
+
+/** @import { Visit } from "../lib/route.js" @import { Column } from "../ui/parts.js" */
+
+const FINDINGS_MS = 10_000;
+/** The share of the quota at which doctor warns. */
+const QUOTA_WARNING = 0.8;
+/** An alarm among a member's errors, in etcd's text format. */
+const ALARM = /^memberID:(\d+)\s+alarm:(\w+)/;
+/** @type {Record<string, string | undefined>} */
+const ALARM_ADVICE = {
+  NOSPACE:
+    "The cluster refuses writes that add data. Delete keys and compact, then disarm the alarm.",
+  CORRUPT:
+    "This member's state differs from the others'. Disarming the alarm repairs it from the leader.",
+};
+/** @type {Column[]} */
+const COLUMNS = [
+  "Member",
+  "Role",
+  ["Term", "number wide"],
+  ["Applied index", "number wide"],
+  ["Lag", "number"],
+  ["Size", "number wide"],
+  ["Version", "wide"],
+  ["Actions", "controls"],
+];
+
+/** A plain form, so that the browser streams the file to disk. */
+async function downloadBackup() {
+  // This renews an expired token, which the form could not.
+  await call("Cluster/Status", {});
+  const token = h("input", { type: "hidden", name: "token", value: credentials.token() });
+  const form = h("form", { method: "post", action: "api/backup", hidden: true }, token);
+  document.body.append(form);
+  form.submit();
+  form.remove();
+}
+
+/** @param {Api.Int} id */
+function transferLeadership(id) {
+  const text = h("p", "", `${memberName(id)} becomes the leader. Writes pause for a moment.`);
+  return ask({ title: "Transfer leadership", verb: "Transfer" }, text, async () => {
+    await call("Cluster/TransferLeader", { target_id: id });
+    toast(`${memberName(id)} is now the leader.`);
+  });
+}
+
+function alarms() {
+  const errors = new Set(members().flatMap(({ status }) => status?.errors ?? []));
+  return [...errors].flatMap((error) => {
+    const [, memberID, name] = ALARM.exec(error) ?? [];
+    if (!name) return [];
+    const disarm = async () => {
+      await call("Maintenance/Alarm", {
+        action: "DEACTIVATE",
+        memberID,
+        alarm: Number(name) || name,
+      });
+      toast("The alarm is disarmed.");
+    };
+    const advice = ALARM_ADVICE[name] ?? "The checks below say what to do.";
+    const action = mayAdminister() && button("Disarm", disarm, "small");
+    return [notice("bad", `Alarm ${name} on ${memberName(memberID)}`, advice, " ", action)];
+  });
+}
+
+function summary() {
+  const { voters, reachable, needed } = quorum();
+  const status = self()?.status;
+  const [used, quota] = [Number(status?.dbSizeInUse ?? 0), Number(status?.dbSizeQuota ?? 0)];
+  const margin =
+    reachable < needed ? "No quorum" : `Tolerates ${counted(reachable - needed, "failure")}`;
+  const fullness = bar(
+    "Share of the quota in use",
+    used,
+    quota,
+    used > quota * QUOTA_WARNING ? "bad" : "good",
+  );
+  return h(
+    "dl",
+    "figures",
+    figure("Leader", leader()?.member.name ?? "None", `Term ${count(status?.raftTerm)}`),
+    figure("Voters", `${reachable} of ${voters}`, margin),
+    figure(
+      "Revision",
+      count(status?.header?.revision),
+      `Cluster ${hexId(cluster.status?.header.cluster_id)}`,
+    ),
+    figure(
+      "Data",
+      [size(used), quota > 0 && h("small", "", ` of ${size(quota)}`)],
+      quota > 0 ? fullness : "No quota",
+    ),
+  );
+}
+
+/** @param {Api.MemberStatus} of */
+function role(of) {
+  if (!of.member.name) return badge("warn", "Not started");
+  if (!of.reachable) return badge("bad", "Unreachable");
+  if (of.member.isLearner) return badge("info", "Learner");
+  if (of === leader()) return badge("good", "Leader");
+  return of.status && !of.status.leader ? badge("warn", "No leader") : badge("neutral", "Follower");
+}
+
+/** @param {Api.MemberStatus} of */
+function memberRow(of) {
+  const { member, status } = of;
+  const name = memberName(member.ID);
+  const applied = (/** @type {Api.MemberStatus | undefined} */ it) =>
+    Number(it?.status?.raftAppliedIndex ?? 0);
+  const lag = Math.max(0, applied(leader()) - applied(of));
+  const address = h("div", "hint wide", hexId(member.ID), " · ", member.clientURLs?.join(", "));
+  const figures = status
+    ? [
+        count(status.raftTerm),
+        count(applied(of)),
+        leader() ? count(lag) : "–",
+        size(status.dbSize),
+        status.version,
+      ]
+    : ["–", "–", "–", "–", of.reachable ? muted(of.error) : "–"];
+  const mayLead = hasQuorum() && of.reachable && !member.isLearner && of !== leader();
+  const transfer = button(
+    "Make leader",
+    () => transferLeadership(member.ID),
+    "small",
+    `Make leader: ${name}`,
+  );
+  const title = [h("strong", "", name), of === self() && muted(" (this member)"), address];
+  return row(COLUMNS, member.ID, [
+    title,
+    role(of),
+    ...figures,
+    mayAdminister() && mayLead && transfer,
+  ]);
+}
+
+function events() {
+  const items = cluster.events.map(({ time, tone, text }) =>
+    h("li", "", h("span", `dot ${tone}`), h("span", "grow", text), h("time", "muted", clock(time))),
+  );
+  return h("ol", { class: "list", role: "list" }, items);
+}
+
+/** @param {AbortSignal} signal */
+async function findings(signal) {
+  const all = (await call("findings", {}, { signal })).findings;
+  const items = all
+    .toSorted((a, b) => Number(a.ok) - Number(b.ok))
+    .map(({ ok, summary, advice }) => {
+      const mark = h("span", ok ? "good" : "warn", icon(ok ? "check" : "warning"));
+      const text = [h("span", "unseen", ok ? "Passed: " : "Problem: "), sentence(summary)];
+      return h("li", "", mark, h("div", "grow", text, !ok && h("div", "hint", sentence(advice))));
+    });
+  return h("ul", "list", items);
+}
+
+/** @param {Visit} visit */
+export function clusterPage({ signal }) {
+  const [top, list, history] = [h("div", "stack"), h("div"), h("div")];
+  const checks = live(
+    signal,
+    () => FINDINGS_MS,
+    () => findings(signal),
+  );
+  let newest = cluster.events[0];
+  onCluster(() => {
+    if (!cluster.status) return patch(list, failure(cluster.error));
+    const sorted = members().toSorted((a, b) =>
+      (a.member.name ?? "").localeCompare(b.member.name ?? ""),
+    );
+    patch(top, summary(), alarms());
+    patch(list, table("Members", COLUMNS, sorted.map(memberRow)));
+    patch(history, events());
+    for (const part of [top, list]) part.classList.toggle("stale", Boolean(cluster.error));
+    if (newest !== cluster.events[0]) checks.refresh();
+    newest = cluster.events[0];
+  }, signal);
+  const backup = session.isRoot && button([icon("download"), "Download backup"], downloadBackup);
+  return [
+    heading("Cluster", "The charts show the member that serves this page.", backup),
+    top,
+    card("Members", "", list),
+    charts([CHARTS.requests, CHARTS.latency, CHARTS.fsync], signal),
+    h(
+      "div",
+      "columns",
+      card("Doctor", "", checks.element),
+      card("Events", muted("Since this page was opened"), history),
+    ),
+  ];
+}

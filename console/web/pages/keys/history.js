@@ -1,0 +1,184 @@
+// The versions of a key, the difference between any two, and revert.
+//
+// Each version is read at the revision before the next one. That ends where the key was created;
+// anything earlier is found only by a watch from the oldest revision, which the user must ask for.
+
+import { stream } from "../../api/client.js";
+import { isCompacted } from "../../api/error.js";
+import { getKey, swap } from "../../api/keys.js";
+import { decode, encode } from "../../lib/bytes.js";
+import { count, size } from "../../lib/format.js";
+import { bytesIn, go, keyHref } from "../../lib/route.js";
+import { mayWrite } from "../../state/session.js";
+import { fill, h, patch } from "../../ui/dom.js";
+import { button, failure, loaded, toast } from "../../ui/feedback.js";
+import { ask, field, select } from "../../ui/form.js";
+import { card, link, muted, row, state, table } from "../../ui/parts.js";
+import { diffView } from "../../ui/value.js";
+import { authors, keyHeading } from "./parts.js";
+import { changeBadge, checkWatch } from "./watch.js";
+
+/** @import { Visit } from "../../lib/route.js" @import { Column } from "../../ui/parts.js" */
+
+const PAGE_VERSIONS = 20;
+/** The most versions that a search keeps, newest first. */
+const KEPT_VERSIONS = 200;
+
+/** @param {Bytes} key @param {Api.KeyValue} version */
+async function revert(key, version) {
+  const [current, value] = [await getKey(key), decode(version.value)];
+  const text = h(
+    "p",
+    "",
+    `Writes the value of revision ${count(version.mod_revision)} as a new revision.`,
+  );
+  const fields = [text, await diffView("Changes", decode(current?.value), value)];
+  const isDone = await ask({ title: "Revert", verb: "Revert", isWide: true }, fields, async () => {
+    const { isSaved } = await swap(key, current, value);
+    if (!isSaved) throw new Error("The key has changed in the meantime. Cancel, and revert again.");
+    toast(`Reverted to revision ${count(version.mod_revision)}.`);
+  });
+  if (isDone) go(keyHref(key));
+}
+
+class History {
+  list = h("div");
+  comparison = h("div", "stack");
+  /**
+   * Newest first.
+   * @type {Api.WatchEvent[]}
+   */
+  #versions = [];
+  /** @type {"more" | "created" | "compacted" | "searching"} */
+  #end = "more";
+  /** @type {Map<string, string>} */
+  #authors = new Map();
+
+  /** @param {Bytes} key @param {AbortSignal} signal */
+  constructor(key, signal) {
+    this.key = key;
+    this.signal = signal;
+  }
+
+  async start() {
+    [this.#authors] = await Promise.all([authors(this.key), this.#older()]);
+    this.#show();
+    this.#compare(this.#versions[0], this.#versions[1]);
+  }
+
+  async #older() {
+    for (let read = 0; read < PAGE_VERSIONS && this.#end === "more"; read++) {
+      const last = this.#versions.at(-1)?.kv.mod_revision;
+      try {
+        const kv = await getKey(this.key, { revision: last && String(BigInt(last) - 1n) });
+        if (kv) this.#versions.push({ kv });
+        if (!kv || kv.version === "1") this.#end = "created";
+      } catch (error) {
+        if (!isCompacted(error)) throw error;
+        this.#end = "compacted";
+      }
+    }
+    this.#show();
+  }
+
+  /**
+   * The watch stays open, so later changes appear too.
+   * @param {Api.Int} start @returns {Promise<void>}
+   */
+  async #search(start) {
+    this.#end = "searching";
+    this.#show();
+    const create_request = { key: encode(this.key), start_revision: start };
+    for await (const response of stream("Watch/Watch", { create_request }, this.signal)) {
+      if (response.compact_revision) return this.#search(response.compact_revision);
+      checkWatch(response);
+      const all = new Map(
+        [...this.#versions, ...(response.events ?? [])].map((it) => [it.kv.mod_revision, it]),
+      );
+      const sorted = [...all.values()].sort(
+        (a, b) => Number(b.kv.mod_revision) - Number(a.kv.mod_revision),
+      );
+      this.#versions = sorted.slice(0, KEPT_VERSIONS);
+      this.#show();
+    }
+  }
+
+  /** @param {Api.WatchEvent | undefined} after @param {Api.WatchEvent | undefined} before */
+  #compare(after, before) {
+    if (!after) return;
+    const choices = this.#versions.map(
+      ({ kv }) => /** @type {[string, string]} */ ([kv.mod_revision, count(kv.mod_revision)]),
+    );
+    const from = select([...choices, ["", "Nothing"]], before?.kv.mod_revision ?? "");
+    const [to, shown] = [select(choices, after.kv.mod_revision), h("div")];
+    const value = (/** @type {string} */ revision) =>
+      decode(this.#versions.find((it) => it.kv.mod_revision === revision)?.kv.value);
+    const show = () =>
+      fill(
+        shown,
+        loaded(this.signal, () => diffView("Difference", value(from.value), value(to.value))),
+      );
+    from.onchange = to.onchange = show;
+    show();
+    fill(this.comparison, card("Difference", [field("From", from), field("To", to)], shown));
+    this.comparison.scrollIntoView({ block: "nearest" });
+  }
+
+  #ending() {
+    const search = () =>
+      void this.#search("1").catch((error) => fill(this.comparison, failure(error)));
+    return {
+      more: button("Show older versions", () => this.#older(), "small"),
+      created: button("Search for deleted versions", search, "small"),
+      compacted: muted("Older versions have been compacted."),
+      searching: muted("Versions since the last compaction appear as they are found."),
+    }[this.#end];
+  }
+
+  #show() {
+    /** @type {Column[]} */
+    const columns = ["Revision", "Change", ["Size", "number wide"], ["Actions", "controls"]];
+    if (this.#authors.size > 0) columns.splice(3, 0, ["Changed by", "wide"]);
+    const rows = this.#versions.map((version, at) => {
+      const { kv, type } = version;
+      const revision = count(kv.mod_revision);
+      const actions = [
+        button(
+          "Diff",
+          () => this.#compare(version, this.#versions[at + 1]),
+          "small",
+          `Diff of revision ${revision}`,
+        ),
+        mayWrite() &&
+          at > 0 &&
+          !type &&
+          button("Revert", () => revert(this.key, kv), "small", `Revert to revision ${revision}`),
+      ];
+      const name = type
+        ? revision
+        : link(keyHref(this.key, { revision: kv.mod_revision }), revision);
+      const author = this.#authors.size > 0 ? [this.#authors.get(kv.mod_revision)] : [];
+      return row(columns, kv.mod_revision, [
+        name,
+        changeBadge(version),
+        !type && size(decode(kv.value).length),
+        ...author,
+        actions,
+      ]);
+    });
+    const content =
+      rows.length > 0 ? table("Versions", columns, rows) : state("key", "The key does not exist");
+    patch(this.list, card("Versions", "", content, h("footer", "", this.#ending())));
+  }
+}
+
+/** @param {Visit} visit */
+export function historyPage(visit) {
+  const key = bytesIn(visit, "key");
+  const content = loaded(visit.signal, async () => {
+    const history = new History(key, visit.signal);
+    await history.start();
+    return [history.comparison, history.list];
+  });
+  return [...keyHeading(visit, key), content];
+}

@@ -1,0 +1,223 @@
+// Exports, imports, copies and deletes everything under a prefix. Each dialog first shows a count.
+//
+// An export has the `kvs` of `etcdctl get -w json`, so that output can be imported too.
+
+import { call } from "../../api/client.js";
+import { ApiError, Code, messageOf } from "../../api/error.js";
+import { countKeys, pages, writeAll } from "../../api/keys.js";
+import { decode, encode, fromLabel, label, prefixRange } from "../../lib/bytes.js";
+import { count, counted, sentence } from "../../lib/format.js";
+import { go, prefixHref } from "../../lib/route.js";
+import { session } from "../../state/session.js";
+import { fill, h } from "../../ui/dom.js";
+import { isAbort, problem, toast } from "../../ui/feedback.js";
+import { ask, checkbox, chosenFile, field, input, saveFile } from "../../ui/form.js";
+import { bar, code } from "../../ui/parts.js";
+
+/** @import { Pair } from "../../api/keys.js" */
+
+/** A delete of this many keys must be confirmed by typing. */
+const MANY_KEYS = 100;
+const NOT_ATOMIC = "Keys are written in several transactions, without their leases.";
+
+/** @param {number} keys @param {Bytes} prefix */
+function subject(keys, prefix) {
+  return [
+    h("strong", "", counted(keys, "key")),
+    prefix === "" ? " in all" : [" under ", code(label(prefix))],
+  ];
+}
+
+/** @param {number} keys */
+function progress(keys) {
+  return Object.assign(bar("Progress", 0, keys), { hidden: true });
+}
+
+/**
+ * @param {AsyncIterable<Pair[]> | Pair[][]} source @param {boolean} overwrites
+ * @param {HTMLProgressElement} shown @param {AbortSignal} signal
+ */
+async function write(source, overwrites, shown, signal) {
+  let [written, skipped] = [0, 0];
+  shown.hidden = false;
+  try {
+    for await (const pairs of source) {
+      for await (const batch of writeAll(pairs, overwrites, session.maxRequestBytes)) {
+        [written, skipped] = [written + batch.written, skipped + batch.skipped];
+        shown.value = written + skipped;
+        signal.throwIfAborted();
+      }
+    }
+  } catch (error) {
+    const stopped = `Stopped after writing ${counted(written, "key")}.`;
+    if (isAbort(error)) toast(stopped, "bad");
+    if (isAbort(error) || written === 0) throw error;
+    throw new ApiError(
+      error instanceof ApiError ? error.code : Code.Unknown,
+      `${stopped} ${sentence(messageOf(error))}`,
+    );
+  }
+  toast(
+    `Wrote ${counted(written, "key")}${skipped > 0 ? `, and kept ${count(skipped)} that existed` : ""}.`,
+  );
+}
+
+/** @param {Bytes} prefix */
+export async function exportPrefix(prefix) {
+  const { keys, revision } = await countKeys(prefix);
+  const shown = progress(keys);
+  const text = h(
+    "p",
+    "",
+    "Saves ",
+    subject(keys, prefix),
+    ` as of revision ${count(revision)} to a JSON file.`,
+  );
+  await ask({ title: "Export keys", verb: "Export" }, [text, shown], async (signal) => {
+    const parts = [new Blob([`{"prefix":"${encode(prefix)}","kvs":[`])];
+    Object.assign(shown, { hidden: false, value: 0 });
+    for await (const kvs of pages(prefix, revision, signal)) {
+      const lines = kvs.map(({ key, value = "" }) => `\n${JSON.stringify({ key, value })}`);
+      // The browser may keep a blob on disk, unlike a string.
+      parts.push(new Blob([parts.length > 1 ? "," : "", lines.join(",")]));
+      shown.value += kvs.length;
+    }
+    saveFile(
+      `instar-keys-${revision}.json`,
+      new Blob([...parts, "\n]}\n"], { type: "application/json" }),
+    );
+  });
+}
+
+/** @param {Bytes} prefix */
+export async function copyPrefix(prefix) {
+  const { keys, revision } = await countKeys(prefix);
+  const [target, shown] = [input({ required: true, value: label(prefix) }), progress(keys)];
+  const overwrite = checkbox("Overwrite keys that exist");
+  const fields = [
+    h("p", "", "Copies ", subject(keys, prefix), `. ${NOT_ATOMIC}`),
+    field("To prefix", target),
+    overwrite.element,
+    shown,
+  ];
+  const isDone = await ask(
+    { title: "Copy keys", verb: `Copy ${counted(keys, "key")}` },
+    fields,
+    (signal) => {
+      const to = fromLabel(target.value);
+      if (to === prefix) throw new Error("Choose another prefix.");
+      async function* copies() {
+        for await (const kvs of pages(prefix, revision, signal)) {
+          yield kvs.map((kv) => ({
+            key: to + decode(kv.key).slice(prefix.length),
+            value: decode(kv.value),
+          }));
+        }
+      }
+      return write(copies(), overwrite.box.checked, shown, signal);
+    },
+  );
+  if (isDone) go(prefixHref(fromLabel(target.value)));
+}
+
+/**
+ * The keys of an export, without the prefix that it names.
+ * @param {File} file
+ */
+async function readExport(file) {
+  try {
+    /** @type {unknown} */
+    const parsed = JSON.parse(await file.text());
+    const { prefix, kvs } = /** @type {{ prefix?: string, kvs: Api.KeyValue[] }} */ (parsed);
+    const [from, values] = [
+      decode(prefix),
+      new Map(kvs.map((kv) => [decode(kv.key), decode(kv.value)])),
+    ];
+    if (values.size > 0 && [...values.keys()].every((key) => key !== "" && key.startsWith(from))) {
+      return [...values].map(([key, value]) => ({
+        key: key.slice(from.length),
+        value,
+        original: key,
+      }));
+    }
+  } catch (cause) {
+    throw new Error("The file is not an export, or the output of etcdctl get -w json.", { cause });
+  }
+  throw new Error("The file has no keys, or a key outside its own prefix.");
+}
+
+/** @param {Bytes} prefix */
+export async function importPrefix(prefix) {
+  const [picker, preview, shown] = [
+    input({ type: "file", required: true, accept: ".json" }),
+    h("div"),
+    progress(0),
+  ];
+  const [overwrite, move] = [
+    checkbox("Overwrite keys that exist"),
+    checkbox("Move the keys under the current prefix", prefix !== ""),
+  ];
+  const read = async () => {
+    const pairs = await readExport(chosenFile(picker));
+    return pairs.map(({ key, value, original }) => ({
+      key: move.box.checked ? prefix + key : original,
+      value,
+    }));
+  };
+  const describe = (/** @type {Pair[]} */ pairs) =>
+    h(
+      "p",
+      "",
+      "Writes ",
+      h("strong", "", counted(pairs.length, "key")),
+      ", starting with ",
+      code(label(pairs[0].key)),
+      `. ${NOT_ATOMIC}`,
+    );
+  picker.onchange = move.box.onchange = () => {
+    if (picker.value)
+      void read()
+        .then(describe, problem)
+        .then((it) => fill(preview, it));
+  };
+  const fields = [
+    field("File", picker),
+    prefix !== "" && move.element,
+    overwrite.element,
+    preview,
+    shown,
+  ];
+  const isDone = await ask({ title: "Import keys", verb: "Import" }, fields, async (signal) => {
+    const pairs = await read();
+    shown.max = pairs.length;
+    await write([pairs], overwrite.box.checked, shown, signal);
+  });
+  if (isDone) go();
+}
+
+/** @param {Bytes} prefix */
+export async function deletePrefix(prefix) {
+  let { keys } = await countKeys(prefix);
+  const [text, typed] = [h("p"), input({ required: true, pattern: "delete" })];
+  const describe = () => fill(text, "Deletes ", subject(keys, prefix), ", in one revision.");
+  describe();
+  const fields = [
+    text,
+    (keys >= MANY_KEYS || prefix === "") && field("Type delete to confirm", typed),
+  ];
+  const isDone = await ask(
+    { title: "Delete keys", verb: "Delete", kind: "danger" },
+    fields,
+    async () => {
+      const confirmed = keys;
+      ({ keys } = await countKeys(prefix));
+      describe();
+      if (keys > confirmed)
+        throw new Error("Keys were added in the meantime. Confirm the new count.");
+      toast(
+        `Deleted ${counted((await call("KV/DeleteRange", prefixRange(prefix))).deleted, "key")}.`,
+      );
+    },
+  );
+  if (isDone) go();
+}

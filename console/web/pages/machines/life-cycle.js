@@ -1,0 +1,77 @@
+// Draws where a state machine is in its life cycle, and how ready each voter is to run it.
+
+import { counted, latency } from "../../lib/format.js";
+import { memberName } from "../../state/cluster.js";
+import { h } from "../../ui/dom.js";
+import { icon } from "../../ui/icons.js";
+
+/**
+ * @typedef {"uploading" | "uploaded" | "ready" | "probation" | "migrating" | "finalised" |
+ *   "previous"} Stage
+ */
+
+/** @type {[Stage, name: string, meaning: string][]} */
+const STEPS = [
+  ["uploaded", "Uploaded", "Members compile it and do a dry run"],
+  ["ready", "Ready", "A shadow run can compare it"],
+  ["probation", "On probation", "It serves, and can be rolled back"],
+  ["migrating", "Migrating", "Rows move to its schema"],
+  ["finalised", "Finalised", "It can no longer be rolled back"],
+];
+
+/** @param {Api.Component} component */
+export const titleOf = ({ name = "New upload", version = "" }) => `${name} ${version}`.trim();
+
+/** @param {Api.Machines} machines @param {Api.Component} component @returns {Stage} */
+export function stageOf(machines, { digest, received_bytes, size_bytes, voters = [] }) {
+  if (digest === machines.active) {
+    return machines.previous ? "probation" : machines.migration ? "migrating" : "finalised";
+  }
+  if (digest === machines.previous) return "previous";
+  if (received_bytes !== size_bytes) return "uploading";
+  return voters.every((voter) => voter.ready) ? "ready" : "uploaded";
+}
+
+/** @param {Stage} stage */
+export function lifeCycle(stage) {
+  const reached = STEPS.findIndex(([step]) => step === stage);
+  const items = STEPS.map(([, name, meaning], at) => {
+    const isDone = at < reached || stage === "finalised";
+    const mark = h("span", "mark", isDone ? icon("check") : at + 1);
+    const attributes = { "class": isDone && "done", "aria-current": at === reached && "step" };
+    return h("li", attributes, mark, h("strong", "", name), h("span", "hint", meaning));
+  });
+  return h("ol", { "class": "steps", "aria-label": "Life cycle" }, items);
+}
+
+/** @param {Api.Readiness} voter @param {boolean} isActive */
+function voterState({ ready, refusal, rehearsal }, isActive) {
+  if (refusal) return ["bad", refusal];
+  if (isActive) return ready ? ["good", "Running"] : ["bad", "Not running"];
+  if (!ready) return ["warn", "Not ready yet"];
+  if (!rehearsal) return ["good", "Ready"];
+  const work = rehearsal.entries
+    ? counted(rehearsal.entries, "entry", "entries")
+    : counted(rehearsal.steps ?? 0, "migration step");
+  return ["good", `Ready. Tried ${work} in ${latency(Number(rehearsal.took_us ?? 0) / 1e6)}`];
+}
+
+/** @param {Api.Component} component @param {Stage} stage */
+export function readiness({ voters = [] }, stage) {
+  const named = voters.map((voter) => ({ voter, name: memberName(voter.member_id) }));
+  const items = named
+    .sort((a, b) => a.name.localeCompare(b.name))
+    .map(({ voter, name }) => {
+      const [tone, text] = voterState(
+        voter,
+        ["probation", "migrating", "finalised"].includes(stage),
+      );
+      return h(
+        "li",
+        "",
+        h("span", `dot ${tone}`),
+        h("div", "", h("strong", "", name), h("div", "hint", text)),
+      );
+    });
+  return h("ul", { "class": "voters", "aria-label": "Voters" }, items);
+}

@@ -1,0 +1,44 @@
+// Who the user is. It decides only what the console offers: the server checks every request.
+
+import { call, credentials } from "../api/client.js";
+import { Code, hasCode } from "../api/error.js";
+
+export const session = {
+  isReadOnly: false,
+  certificateName: "",
+  maxRequestBytes: 0,
+  /** Whether the next three are known. Reading them needs a quorum. */
+  isIdentified: false,
+  isAuthEnabled: false,
+  user: "",
+  isRoot: true,
+};
+
+export const mayWrite = () => !session.isReadOnly;
+export const mayAdminister = () => mayWrite() && session.isRoot;
+
+export async function loadSession() {
+  const loaded = await call("session", {});
+  session.isReadOnly = loaded.read_only;
+  session.certificateName = loaded.certificate_name;
+  session.maxRequestBytes = loaded.max_request_bytes;
+}
+
+/** @template T @param {Promise<T>} response @returns {Promise<T | undefined>} */
+export async function unlessDenied(response) {
+  try {
+    return await response;
+  } catch (error) {
+    if (hasCode(error, Code.PermissionDenied)) return undefined;
+    throw error;
+  }
+}
+
+export async function identify() {
+  const status = await unlessDenied(call("Auth/AuthStatus", {}));
+  const isAuthEnabled = status === undefined || status.enabled === true;
+  const user = isAuthEnabled ? credentials.user() || session.certificateName : "";
+  const known = user === "" ? undefined : await unlessDenied(call("Auth/UserGet", { name: user }));
+  const isRoot = !isAuthEnabled || (known?.roles ?? []).includes("root");
+  Object.assign(session, { isIdentified: true, isAuthEnabled, user, isRoot });
+}

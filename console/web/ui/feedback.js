@@ -1,0 +1,138 @@
+// Shows the progress and the result of what the user started. Every error ends up here.
+
+import { Code, hasCode, isOutage, messageOf } from "../api/error.js";
+import { sentence } from "../lib/format.js";
+import { poll, sleep } from "../lib/time.js";
+import { autofocus, fill, h, patch } from "./dom.js";
+import { icon } from "./icons.js";
+import { loading, notice, state } from "./parts.js";
+
+/** @import { Child } from "./dom.js" */
+
+const TOAST_MS = 5000;
+const KEPT_TOASTS = 3;
+const RETRY_MS = 2000;
+
+export const toasts = h("div", { class: "toasts", role: "status" });
+
+/**
+ * An error stays until it is dismissed, and a success until the next toast at the latest.
+ * @param {string} text @param {"good" | "bad"} [tone]
+ */
+export function toast(text, tone = "good") {
+  const remove = () => shown.remove();
+  const close = h(
+    "button",
+    { "class": "plain", "aria-label": "Dismiss", "onclick": remove },
+    icon("cross"),
+  );
+  const shown = h(
+    "div",
+    `toast ${tone}`,
+    icon(tone === "good" ? "check" : "warning"),
+    h("p", "", text),
+    close,
+  );
+  toasts.querySelector(".good")?.remove();
+  toasts.append(shown);
+  if (toasts.children.length > KEPT_TOASTS) toasts.firstElementChild?.remove();
+  if (tone === "good") setTimeout(remove, TOAST_MS);
+}
+
+/**
+ * Whether the user cancelled, or left the page.
+ * @param {unknown} error
+ */
+export const isAbort = (error) => error instanceof DOMException && error.name === "AbortError";
+
+/**
+ * The error of an action that has no form.
+ * @param {unknown} error
+ */
+export function report(error) {
+  if (!isAbort(error)) toast(sentence(messageOf(error)), "bad");
+}
+
+/**
+ * The error of an action, next to its form.
+ * @param {unknown} error
+ */
+export function problem(error) {
+  const advice = isOutage(error) && "A change may still have been applied: check before you retry.";
+  return h("div", { role: "alert" }, notice("bad", sentence(messageOf(error)), advice));
+}
+
+/**
+ * The error of a read, in place of its content.
+ * @param {unknown} error
+ */
+export function failure(error) {
+  if (hasCode(error, Code.PermissionDenied)) {
+    return state("lock", "Permission denied", "Your roles do not allow you to read this.");
+  }
+  const text = sentence(messageOf(error));
+  if (!isOutage(error)) return state("warning", "The request failed", text);
+  return state("warning", "Not available at the moment", text, "The console keeps retrying.");
+}
+
+/**
+ * A button. It is busy while its action runs, and an error becomes a toast.
+ * @param {Child} text @param {() => unknown} action @param {string} [kind] Its classes.
+ * @param {string} [name] For screen readers, if the text does not say what it acts on.
+ */
+export function button(text, action, kind = "", name = undefined) {
+  /** @param {Event} event */
+  const onclick = async ({ currentTarget: self }) => {
+    if (!(self instanceof HTMLElement) || self.ariaBusy) return;
+    self.ariaBusy = self.ariaDisabled = "true";
+    try {
+      await action();
+    } catch (error) {
+      report(error);
+    }
+    self.ariaBusy = self.ariaDisabled = null;
+  };
+  const attributes = { "type": "button", "class": kind || undefined, "aria-label": name };
+  return h("button", { ...attributes, onclick: (event) => void onclick(event) }, text);
+}
+
+/**
+ * An element that shows what `load` returns. It retries during an outage.
+ * @param {AbortSignal} signal @param {() => Promise<Child>} load
+ */
+export function loaded(signal, load) {
+  const element = h("div", "stack", loading());
+  const attempt = async () => {
+    while (!signal.aborted) {
+      try {
+        fill(element, await load());
+        return autofocus(element);
+      } catch (error) {
+        if (signal.aborted) return;
+        fill(element, failure(error));
+        if (!isOutage(error)) return;
+        await sleep(RETRY_MS, signal);
+      }
+    }
+  };
+  void attempt();
+  return element;
+}
+
+/**
+ * An element that polls `load`. The rules of `patch` apply to what that returns.
+ * @param {AbortSignal} signal @param {() => number} intervalMs @param {() => Promise<Child>} load
+ */
+export function live(signal, intervalMs, load) {
+  const element = h("div", "stack", loading());
+  let [started, shown] = [0, 0];
+  const refresh = async () => {
+    const number = ++started;
+    const content = await load().catch(failure);
+    // A slow poll must not overwrite the refresh that followed an action.
+    if (number > shown && !signal.aborted) patch(element, content);
+    shown = Math.max(shown, number);
+  };
+  void poll(() => refresh().then(intervalMs), signal);
+  return { element, refresh: () => void refresh() };
+}
