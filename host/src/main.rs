@@ -4,12 +4,18 @@ use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
+use host::api::ConsoleFile;
 use host::runtime::{BUILT_IN, BuiltInCode};
 use host::{panics, server};
+use include_dir::{Dir, include_dir};
 use instar_config::{Config, Invocation, LogConfig, LogFormat, LogLevel, LogOutput, logging};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// The pages of the web console. They are embedded here, so that editing one recompiles only this
+/// file. Cargo notices a new file only together with an edit, such as the import that uses it.
+static CONSOLE: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../console/web");
 
 fn main() -> ExitCode {
     let invocation =
@@ -34,7 +40,7 @@ fn main() -> ExitCode {
     };
     panics::install_hook(log.clone());
     logging::announce(&config);
-    let result = server::run(*config, Vec::new());
+    let result = server::run(*config, files_in(&CONSOLE));
     if let Err(error) = &result {
         tracing::error!(error = %error, fatal = true, "server exited with an error");
     }
@@ -43,6 +49,13 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) => ExitCode::FAILURE,
     }
+}
+
+fn files_in(directory: &'static Dir<'static>) -> Vec<ConsoleFile> {
+    let files = directory.files().filter_map(|file| {
+        Some(ConsoleFile { path: file.path().to_str()?, content: file.contents() })
+    });
+    files.chain(directory.dirs().flat_map(files_in)).collect()
 }
 
 /// Logging is not set up in this mode: a module's log lines are returned to its tests.

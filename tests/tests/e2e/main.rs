@@ -9,6 +9,7 @@ mod browse;
 mod browsers;
 mod certificates;
 mod clients;
+mod console;
 mod containers;
 mod ctl;
 mod damage;
@@ -292,6 +293,7 @@ fn main() -> ExitCode {
         CASES,
         backups::CASES,
         browse::CASES,
+        console::CASES,
         damage::CASES,
         faults::CASES,
         module_faults::CASES,
