@@ -65,12 +65,19 @@ pub async fn run(cluster: &mut Cluster, config: &RunConfig) -> Result<Sample, Be
         Ok(())
     };
     let ((), quiet) = with_writes(cluster, &pods, rate, idle).await?;
+    let open = in_background(address, async move |api| console(&api, address, time).await);
+    let (slowest_without_search, polled) = with_writes(cluster, &pods, rate, open).await?;
     let meter = Meter::start(cluster)?;
-    let console = in_background(address, async move |api| console(&api, address, time).await);
-    let (slowest_during_writes, busy) = with_writes(cluster, &pods, rate, console).await?;
+    let searching = in_background(address, async move |api| {
+        tokio::select! {
+            result = console(&api, address, time) => result,
+            failed = search_forever(&api) => failed,
+        }
+    });
+    let (slowest_during_writes, busy) = with_writes(cluster, &pods, rate, searching).await?;
     let mut sample = meter.cost(cluster)?.sample(&busy);
 
-    let mut slowest = slowest_during_writes;
+    let mut slowest = slowest_during_writes.max(slowest_without_search);
     for (name, prefix, separator) in LEVELS {
         let mut longest = Duration::ZERO;
         for _ in 0..REPEATS {
@@ -88,9 +95,11 @@ pub async fn run(cluster: &mut Cluster, config: &RunConfig) -> Result<Sample, Be
     }
     sample.add("search of all keys, ms", ms(took));
     sample.add("write p50, ms", quantile_ms(&quiet, 0.5));
-    sample.add("write p50 with a console, ms", quantile_ms(&busy, 0.5));
+    sample.add("write p50 with a console, ms", quantile_ms(&polled, 0.5));
+    sample.add("write p50 during a search, ms", quantile_ms(&busy, 0.5));
     sample.add("write p99, ms", quantile_ms(&quiet, 0.99));
-    sample.add("write p99 with a console, ms", quantile_ms(&busy, 0.99));
+    sample.add("write p99 with a console, ms", quantile_ms(&polled, 0.99));
+    sample.add("write p99 during a search, ms", quantile_ms(&busy, 0.99));
     super::meter::add_footprint(&mut sample, cluster)?;
     super::meter::add_errors(&mut sample, &pods);
     Ok(sample)
@@ -110,30 +119,24 @@ async fn with_writes<T>(
     Ok((result, latencies.writes.take()))
 }
 
-/// Polls as a console does and opens one level each time, while a search is always running. Returns
-/// the time of the slowest level.
+/// Polls as a console does, and opens one level each time. Returns the time of the slowest level.
 async fn console(api: &Api, address: SocketAddr, time: Duration) -> Result<Duration, BenchError> {
-    let poll = async {
-        let (started_at, mut slowest) = (Instant::now(), Duration::ZERO);
-        let (mut ticks, mut turn) = (tokio::time::interval(POLL_INTERVAL), 0);
-        while started_at.elapsed() < time {
-            ticks.tick().await;
-            api.call::<pb::ClusterStatus>(CLUSTER_STATUS, &pb::ClusterStatusRequest {}).await?;
-            scrape(address).await?;
-            let (_, prefix, separator) = LEVELS[turn % LEVELS.len()];
-            slowest = slowest.max(level(api, prefix, separator).await?);
-            turn += 1;
-        }
-        Ok(slowest)
-    };
-    let searches = async {
-        loop {
-            search(api, ABSENT, 0).await?;
-        }
-    };
-    tokio::select! {
-        result = poll => result,
-        failed = searches => failed,
+    let (started_at, mut slowest) = (Instant::now(), Duration::ZERO);
+    let (mut ticks, mut turn) = (tokio::time::interval(POLL_INTERVAL), 0);
+    while started_at.elapsed() < time {
+        ticks.tick().await;
+        api.call::<pb::ClusterStatus>(CLUSTER_STATUS, &pb::ClusterStatusRequest {}).await?;
+        scrape(address).await?;
+        let (_, prefix, separator) = LEVELS[turn % LEVELS.len()];
+        slowest = slowest.max(level(api, prefix, separator).await?);
+        turn += 1;
+    }
+    Ok(slowest)
+}
+
+async fn search_forever<T>(api: &Api) -> Result<T, BenchError> {
+    loop {
+        search(api, ABSENT, 0).await?;
     }
 }
 
