@@ -58,7 +58,21 @@ export async function swap(key, seen, value) {
 /** @param {Bytes} prefix */
 export async function countKeys(prefix) {
   const { count, header } = await call("KV/Range", { ...prefixRange(prefix), count_only: true });
-  return { keys: Number(count ?? 0), revision: header.revision };
+  return { keys: Number(count ?? 0), revision: header.revision ?? "0" };
+}
+
+/**
+ * Deletes the keys under a prefix, unless one of them was created after a revision.
+ * @param {Bytes} prefix @param {Api.Int} revision
+ * @returns {Promise<number | undefined>} The number of deleted keys.
+ */
+export async function deleteKnown(prefix, revision) {
+  const [range, create_revision] = [prefixRange(prefix), String(BigInt(revision) + 1n)];
+  const { succeeded, responses } = await call("KV/Txn", {
+    compare: [{ ...range, target: "CREATE", result: "LESS", create_revision }],
+    success: [{ request_delete_range: range }],
+  });
+  return succeeded ? Number(responses?.[0].response_delete_range?.deleted ?? 0) : undefined;
 }
 
 /**

@@ -171,7 +171,11 @@ async function findings(signal) {
     .toSorted((a, b) => Number(a.ok) - Number(b.ok))
     .map(({ ok, summary, advice }) => {
       const mark = h("span", ok ? "good" : "warn", icon(ok ? "check" : "warning"));
-      const text = [h("span", "unseen", ok ? "Passed: " : "Problem: "), sentence(summary)];
+      const startsWithName = members().some(({ member }) => summary.startsWith(`${member.name} `));
+      const text = [
+        h("span", "unseen", ok ? "Passed: " : "Problem: "),
+        startsWithName ? summary : sentence(summary),
+      ];
       return h("li", "", mark, h("div", "grow", text, !ok && h("div", "hint", sentence(advice))));
     });
   return h("ul", "list", items);

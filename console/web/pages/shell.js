@@ -27,7 +27,7 @@ const THEMES = ["system", "light", "dark"];
 
 /** Links to this page on the other members. A member's URL could be any text, even a script. */
 function otherConsoles() {
-  const others = members().filter((other) => other !== self() && other.reachable);
+  const others = members().filter((other) => other !== self());
   return others.flatMap(({ member }) => {
     const url = member.clientURLs?.find((it) => /^https?:\/\//.test(it));
     return url ? [[" ", link(`${url.replace(/\/$/, "")}/ui/${location.hash}`, member.name)]] : [];
@@ -61,7 +61,7 @@ function signOut() {
 
 function account() {
   if (!session.isIdentified && credentials.user() === "") return undefined;
-  const user = credentials.user() || session.user;
+  const user = session.isIdentified ? session.user : credentials.user();
   if (user === "") return h("div", "", icon("user"), muted("Authentication is off"));
   const action = credentials.token()
     ? button("Sign out", signOut, "small")

@@ -3,9 +3,9 @@
 // Each version is read at the revision before the next one. That ends where the key was created;
 // anything earlier is found only by a watch from the oldest revision, which the user must ask for.
 
-import { stream } from "../../api/client.js";
 import { isCompacted } from "../../api/error.js";
 import { getKey, swap } from "../../api/keys.js";
+import { watch } from "../../api/watch.js";
 import { decode, encode } from "../../lib/bytes.js";
 import { count, size } from "../../lib/format.js";
 import { bytesIn, go, keyHref } from "../../lib/route.js";
@@ -16,7 +16,7 @@ import { ask, field, select } from "../../ui/form.js";
 import { card, link, muted, row, state, table } from "../../ui/parts.js";
 import { diffView } from "../../ui/value.js";
 import { authors, keyHeading } from "./parts.js";
-import { changeBadge, checkWatch } from "./watch.js";
+import { changeBadge } from "./watch.js";
 
 /** @import { Visit } from "../../lib/route.js" @import { Column } from "../../ui/parts.js" */
 
@@ -61,8 +61,11 @@ class History {
   }
 
   async start() {
-    [this.#authors] = await Promise.all([authors(this.key), this.#older()]);
-    this.#show();
+    await this.#older();
+    void authors(this.key, this.signal).then((found) => {
+      this.#authors = found;
+      this.#show();
+    });
     this.#compare(this.#versions[0], this.#versions[1]);
   }
 
@@ -88,10 +91,9 @@ class History {
   async #search(start) {
     this.#end = "searching";
     this.#show();
-    const create_request = { key: encode(this.key), start_revision: start };
-    for await (const response of stream("Watch/Watch", { create_request }, this.signal)) {
+    const request = { key: encode(this.key), start_revision: start };
+    for await (const response of watch(request, this.signal)) {
       if (response.compact_revision) return this.#search(response.compact_revision);
-      checkWatch(response);
       const all = new Map(
         [...this.#versions, ...(response.events ?? [])].map((it) => [it.kv.mod_revision, it]),
       );

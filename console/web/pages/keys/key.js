@@ -72,7 +72,9 @@ export function keyPage(visit) {
     }
     fill(buttons, actions(kv, revision === undefined));
     const about = card("", "", metadata(kv));
-    void authors(key).then((found) => fill(about, metadata(kv, found.get(kv.mod_revision))));
+    void authors(key, visit.signal).then((found) =>
+      fill(about, metadata(kv, found.get(kv.mod_revision))),
+    );
     return [past, about, card("", "", await valueView(decode(kv.value)))];
   });
   return [...keyHeading(visit, key, buttons), content];

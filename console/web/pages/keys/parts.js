@@ -96,15 +96,15 @@ export function keyHeading(visit, key, ...actions) {
 
 /**
  * Who made the recent changes to a key, by revision. Empty if no audit module answers this user.
- * @param {Bytes} key @returns {Promise<Map<string, string>>}
+ * @param {Bytes} key @param {AbortSignal} signal @returns {Promise<Map<string, string>>}
  */
-export async function authors(key) {
+export async function authors(key, signal) {
   const argument = encode(fromText(JSON.stringify({ key: text(key) ?? "", limit: AUDIT_RECORDS })));
   try {
     const { result } = await call(
       "Module/Query",
       { name: "audit", procedure: "list", argument },
-      { timeoutMs: 3000 },
+      { signal },
     );
     /** @type {unknown} */
     const parsed = JSON.parse(text(decode(result)) ?? "");

@@ -2,10 +2,9 @@
 //
 // An export has the `kvs` of `etcdctl get -w json`, so that output can be imported too.
 
-import { call } from "../../api/client.js";
 import { ApiError, Code, messageOf } from "../../api/error.js";
-import { countKeys, pages, writeAll } from "../../api/keys.js";
-import { decode, encode, fromLabel, label, prefixRange } from "../../lib/bytes.js";
+import { countKeys, deleteKnown, pages, writeAll } from "../../api/keys.js";
+import { decode, encode, fromLabel, label } from "../../lib/bytes.js";
 import { count, counted, sentence } from "../../lib/format.js";
 import { go, prefixHref } from "../../lib/route.js";
 import { session } from "../../state/session.js";
@@ -42,6 +41,7 @@ async function write(source, overwrites, shown, signal) {
   shown.hidden = false;
   try {
     for await (const pairs of source) {
+      signal.throwIfAborted();
       for await (const batch of writeAll(pairs, overwrites, session.maxRequestBytes)) {
         [written, skipped] = [written + batch.written, skipped + batch.skipped];
         shown.value = written + skipped;
@@ -197,7 +197,7 @@ export async function importPrefix(prefix) {
 
 /** @param {Bytes} prefix */
 export async function deletePrefix(prefix) {
-  let { keys } = await countKeys(prefix);
+  let { keys, revision } = await countKeys(prefix);
   const [text, typed] = [h("p"), input({ required: true, pattern: "delete" })];
   const describe = () => fill(text, "Deletes ", subject(keys, prefix), ", in one revision.");
   describe();
@@ -209,14 +209,11 @@ export async function deletePrefix(prefix) {
     { title: "Delete keys", verb: "Delete", kind: "danger" },
     fields,
     async () => {
-      const confirmed = keys;
-      ({ keys } = await countKeys(prefix));
+      const deleted = await deleteKnown(prefix, revision);
+      if (deleted !== undefined) return toast(`Deleted ${counted(deleted, "key")}.`);
+      ({ keys, revision } = await countKeys(prefix));
       describe();
-      if (keys > confirmed)
-        throw new Error("Keys were added in the meantime. Confirm the new count.");
-      toast(
-        `Deleted ${counted((await call("KV/DeleteRange", prefixRange(prefix))).deleted, "key")}.`,
-      );
+      throw new Error("Keys were added in the meantime. Confirm the new count.");
     },
   );
   if (isDone) go();

@@ -1,13 +1,13 @@
 // Shows the changes under a prefix as they happen. After an outage it resumes without a gap.
 
-import { stream } from "../../api/client.js";
-import { ApiError, Code, isOutage } from "../../api/error.js";
+import { isOutage } from "../../api/error.js";
+import { watch } from "../../api/watch.js";
 import { decode, label, prefixRange, readable } from "../../lib/bytes.js";
 import { clock, count, counted, size } from "../../lib/format.js";
 import { bytesIn, keyHref } from "../../lib/route.js";
 import { sleep } from "../../lib/time.js";
 import { h, patch } from "../../ui/dom.js";
-import { button, failure } from "../../ui/feedback.js";
+import { button, failure, toast } from "../../ui/feedback.js";
 import { badge, card, code, link, muted, row, state, table } from "../../ui/parts.js";
 import { prefixHeading } from "./parts.js";
 
@@ -51,20 +51,6 @@ function summarise(event) {
   return row(COLUMNS, `${revision} ${key}`, cells);
 }
 
-/**
- * Throws if the server has ended the watch.
- * @param {Api.WatchResponse} response
- */
-export function checkWatch({ canceled, cancel_reason = "", compact_revision }) {
-  if (!canceled) return;
-  if (compact_revision)
-    throw new ApiError(Code.OutOfRange, "The missed changes have been compacted. Reload the page.");
-  throw new ApiError(
-    cancel_reason.includes("permission denied") ? Code.PermissionDenied : Code.Unknown,
-    cancel_reason,
-  );
-}
-
 class Watch {
   status = h("div", "toolbar");
   body = h("tbody");
@@ -86,9 +72,12 @@ class Watch {
   async follow(prefix, signal) {
     while (!signal.aborted && !this.#error) {
       try {
-        const create_request = { ...prefixRange(prefix), start_revision: this.#next };
-        for await (const response of stream("Watch/Watch", { create_request }, signal))
-          this.#receive(response);
+        const request = {
+          ...prefixRange(prefix),
+          start_revision: this.#next,
+          progress_notify: true,
+        };
+        for await (const response of watch(request, signal)) this.#receive(response);
       } catch (error) {
         if (!isOutage(error)) this.#error = error;
       }
@@ -99,10 +88,18 @@ class Watch {
 
   /** @param {Api.WatchResponse} response */
   #receive(response) {
-    checkWatch(response);
-    const { events = [], header } = response;
-    const last =
-      events.at(-1)?.kv.mod_revision ?? (this.#next === undefined ? header.revision : undefined);
+    const { events = [], header, created, compact_revision } = response;
+    if (compact_revision) {
+      toast(
+        `Changes before revision ${count(compact_revision)} may be missing: they were compacted.`,
+        "bad",
+      );
+      this.#next = compact_revision;
+      return;
+    }
+    // The confirmation of a resumed watch comes before the changes that were missed.
+    const isCurrent = !created || this.#next === undefined;
+    const last = events.at(-1)?.kv.mod_revision ?? (isCurrent ? header.revision : undefined);
     if (last !== undefined) this.#next = String(BigInt(last) + 1n);
     this.#isConnected = true;
     this.#received += events.length;
@@ -134,13 +131,13 @@ class Watch {
 
 /** @param {Visit} visit */
 export function watchPage(visit) {
-  const [prefix, watch] = [bytesIn(visit, "prefix"), new Watch()];
-  void watch.follow(prefix, visit.signal);
-  const timer = setInterval(() => watch.draw(), REDRAW_MS);
+  const [prefix, changes] = [bytesIn(visit, "prefix"), new Watch()];
+  void changes.follow(prefix, visit.signal);
+  const timer = setInterval(() => changes.draw(), REDRAW_MS);
   visit.signal.addEventListener("abort", () => clearInterval(timer));
-  watch.draw();
+  changes.draw();
   return [
     ...prefixHeading(visit, prefix),
-    card("", "", watch.status, table("Changes", COLUMNS, watch.body), watch.ending),
+    card("", "", changes.status, table("Changes", COLUMNS, changes.body), changes.ending),
   ];
 }

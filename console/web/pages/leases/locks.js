@@ -4,6 +4,7 @@
 // attached to that lease, and the oldest key wins. So the page finds them among the leases' keys.
 
 import { call } from "../../api/client.js";
+import { countKeys } from "../../api/keys.js";
 import { getLeases, leaseIds } from "../../api/leases.js";
 import { decode, fromLabel, label, prefixRange } from "../../lib/bytes.js";
 import { count, counted, hexId } from "../../lib/format.js";
@@ -30,6 +31,8 @@ import { leaseLink, timeLeft } from "./leases.js";
 /** @import { Visit } from "../../lib/route.js" @import { Column } from "../../ui/parts.js" */
 
 const SEARCHED_LEASES = 300;
+/** The server reads all keys of a name to sort them, in every poll. */
+const SORTED_KEYS = 5000;
 const SHOWN = { names: 30, participants: 20, valueBytes: 200 };
 /** The pause between polls grows with their cost. */
 const POLL_MS = { least: 2000, perLease: 50 };
@@ -43,6 +46,13 @@ function lockName(key, lease) {
 /** @param {Bytes} name @param {Api.Lease[]} known @param {AbortSignal} signal */
 async function queue(name, known, signal) {
   const request = { ...prefixRange(`${name}/`), limit: SHOWN.participants };
+  const keys = (await unlessDenied(countKeys(`${name}/`)))?.keys ?? 0;
+  if (keys > SORTED_KEYS)
+    return notice(
+      "info",
+      `${label(name)} has ${count(keys)} keys`,
+      "That is too many to sort by age.",
+    );
   const sorted = call(
     "KV/Range",
     { ...request, sort_target: "CREATE", sort_order: "ASCEND" },
