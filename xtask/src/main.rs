@@ -4,6 +4,7 @@
 
 mod cluster;
 mod compat;
+mod console;
 mod container;
 mod dist;
 mod fuzz;
@@ -18,6 +19,7 @@ mod test;
 mod typescript;
 
 use std::ffi::OsStr;
+use std::path::Path;
 use std::process::{Command, ExitCode};
 
 const USAGE: &str = "\
@@ -25,8 +27,10 @@ usage: cargo xtask COMMAND [ARGUMENTS]
 
   serve [FLAGS]     build and run a member on 127.0.0.1:2379 (FLAGS: see `instar --help`)
   cluster           run three members on 127.0.0.1, ports 2379, 22379 and 32379
-  test              run everything that CI checks: format, lints, unit tests, end-to-end tests
-                    and `compat --short`
+  test              run everything that CI checks: format, lints, unit tests, end-to-end tests,
+                    `console` and `compat --short`
+  console [WORDS]   test the web console in Chromium; WORDS select tests, --screenshots takes
+                    those of the docs instead
   compat [WORDS]    test data, upgrade, rollback and backups against the released commit;
                     WORDS select cases, --short is CI's form, --build only builds
   bench [OPTIONS]   benchmark Instar against etcd (OPTIONS: see `cargo xtask bench --help`);
@@ -52,7 +56,8 @@ fn main() -> ExitCode {
         Some("test") => test::run(),
         Some("compat") => compat::run(&rest),
         Some("bench") => bench(&rest),
-        Some("machines") => machines(),
+        Some("console") => console::run(&rest),
+        Some("machines") => machines(&setup::target_directory().join("machines")),
         Some("container") => container::run(&rest),
         Some("kubernetes") => kubernetes::run(&rest),
         Some("fuzz") => fuzz::run(&rest),
@@ -84,11 +89,11 @@ fn serve(flags: &[String]) -> Result<(), String> {
     setup::run(Command::new(server).args(flags))
 }
 
-/// Writes the built-in state machine and its successor to `target/machines`.
-fn machines() -> Result<(), String> {
+/// Writes the built-in state machine and its successor to a directory.
+fn machines(directory: &Path) -> Result<(), String> {
     setup::build("the state machines", &["--example", "machines"])?;
     let mut write = Command::new(setup::release_directory().join("examples/machines"));
-    setup::run(write.arg(setup::target_directory().join("machines")))
+    setup::run(write.arg(directory))
 }
 
 fn bench(options: &[String]) -> Result<(), String> {

@@ -4,7 +4,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::{compat, fuzz, manifests, released, setup};
+use crate::{compat, console, fuzz, manifests, released, setup};
 
 /// With only part of the workspace, cargo would rebuild the dependencies with other features.
 const ALL: [&str; 2] = ["--release", "--workspace"];
@@ -71,6 +71,7 @@ fn test(steps: &mut Steps) -> Result<(), String> {
         steps.run("examples", &[&["test", "--release", "--doc"], &WITH_EXAMPLES[..]].concat())?;
         let fuzzing = scope.spawn(|| fuzz::run(&[]));
         steps.run("end-to-end tests", &[&["test"], &ALL[..], &["--test", "*"]].concat())?;
+        steps.time("the console in Chromium", || console::run(&[]))?;
         steps.time("the rest of fuzzing", || joined(fuzzing))?;
         steps.time("the rest of the standard modules' lints and tests", || joined(library))?;
         steps.time("the rest of the released commit's build", || joined(building))

@@ -1,5 +1,5 @@
-//! Checks the TypeScript and JavaScript code: types, ESLint, and the tests of the SDK, the
-//! templates and the example.
+//! Checks the TypeScript and JavaScript code: types, ESLint, the console's formatting, and the
+//! tests of the SDK, the templates and the example.
 
 use std::process::Command;
 
@@ -7,25 +7,36 @@ use crate::setup;
 
 const SDK: &str = "sdk/ts";
 const LINT: &str = "sdk/ts/lint";
+pub const CONSOLE: &str = "console";
+pub const NO_NPM: &str = "cannot run npm; install Node.js 20 or later";
 
 pub fn run() -> Result<(), String> {
     if !setup::has("npm") {
-        let reason = "cannot run npm; install Node.js 20 or later";
-        if std::env::var_os("CI").is_some() {
-            return Err(reason.to_owned());
-        }
-        eprintln!("skipped: {reason}");
-        return Ok(());
+        return skip(NO_NPM);
     }
-    for package in [SDK, LINT] {
-        npm(package, &["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"])?;
+    for package in [SDK, LINT, CONSOLE] {
+        install(package)?;
     }
     npm(SDK, &["run", "check"])?;
+    npm(CONSOLE, &["run", "check"])?;
     let lint = setup::workspace().join(LINT);
     let mut eslint = Command::new(lint.join("node_modules/.bin/eslint"));
     eslint.arg("--config").arg(lint.join("eslint.config.js")).arg("--max-warnings=0");
     setup::run(eslint.current_dir(setup::workspace()))?;
     npm(SDK, &["test"])
+}
+
+/// Reports that a step lacks a program. In CI that is an error.
+pub fn skip(reason: &str) -> Result<(), String> {
+    if std::env::var_os("CI").is_some() {
+        return Err(reason.to_owned());
+    }
+    eprintln!("skipped: {reason}");
+    Ok(())
+}
+
+pub fn install(package: &str) -> Result<(), String> {
+    npm(package, &["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"])
 }
 
 fn npm(package: &str, arguments: &[&str]) -> Result<(), String> {

@@ -11,7 +11,10 @@ export default defineConfig(
   {
     linterOptions: { reportUnusedDisableDirectives: "error" },
     languageOptions: {
-      parserOptions: { project: "sdk/ts/tsconfig.json", tsconfigRootDir: process.cwd() },
+      parserOptions: {
+        project: ["sdk/ts/tsconfig.json", "console/tsconfig.json"],
+        tsconfigRootDir: process.cwd(),
+      },
     },
     rules: {
       eqeqeq: "error",

@@ -1,0 +1,282 @@
+// The JSON of the calls that the console makes: the fields it uses of the messages in proto/protos.
+// A field with its default value is left out of a response.
+
+/** A byte string, with one character for each byte. Such strings compare as keys do. */
+type Bytes = string;
+
+declare namespace Api {
+  /** A 64-bit integer in decimal. */
+  type Int = string;
+  type Base64 = string;
+  type Empty = Record<string, never>;
+  type Header = { revision?: Int; member_id?: Int; cluster_id?: Int };
+  type KeyRange = { key: Base64; range_end?: Base64 };
+
+  type KeyValue = {
+    key: Base64;
+    value?: Base64;
+    create_revision?: Int;
+    mod_revision: Int;
+    version?: Int;
+    lease?: Int;
+  };
+  type RangeRequest = KeyRange & {
+    limit?: number;
+    revision?: Int;
+    count_only?: boolean;
+    serializable?: boolean;
+    sort_target?: "CREATE";
+    sort_order?: "ASCEND";
+  };
+  type RangeResponse = { header: Header; kvs?: KeyValue[]; more?: boolean; count?: Int };
+  type Operation = {
+    request_range?: RangeRequest;
+    request_put?: { key: Base64; value: Base64; ignore_lease?: boolean };
+    request_delete_range?: KeyRange;
+    request_txn?: TxnRequest;
+  };
+  type TxnRequest = {
+    compare?: (KeyRange &
+      (
+        | { target: "MOD"; result: "EQUAL"; mod_revision: Int }
+        | { target: "CREATE"; result: "LESS"; create_revision: Int }
+      ))[];
+    success?: Operation[];
+    failure?: Operation[];
+  };
+  type TxnResponse = {
+    header?: Header;
+    succeeded?: boolean;
+    responses?: {
+      response_range?: RangeResponse;
+      response_delete_range?: { deleted?: Int };
+      response_txn?: TxnResponse;
+    }[];
+  };
+  type WatchEvent = { type?: "DELETE"; kv: KeyValue };
+  type WatchResponse = {
+    header: Header;
+    created?: boolean;
+    canceled?: boolean;
+    cancel_reason?: string;
+    compact_revision?: Int;
+    events?: WatchEvent[];
+  };
+
+  type LevelEntry = {
+    key: Base64;
+    is_prefix?: boolean;
+    keys?: Int;
+    bytes?: Int;
+    is_estimate?: boolean;
+    mod_revision?: Int;
+    lease?: Int;
+  };
+  type Level = { entries?: LevelEntry[]; next?: Base64; keys?: Int };
+  type SearchRequest = {
+    prefix: Base64;
+    text: Base64;
+    scope: string;
+    ignore_case: boolean;
+    start: Base64;
+    limit: number;
+    serializable: boolean;
+  };
+  type Match = { key: Base64; value_bytes?: Int; excerpt?: Base64; excerpt_match?: number };
+  type SearchResponse = { matches?: Match[]; searched_keys?: Int; keys?: Int; next?: Base64 };
+
+  type Lease = { ID?: Int; TTL?: Int; grantedTTL?: Int; keys?: Base64[] };
+
+  type Status = {
+    header?: Header;
+    version?: string;
+    leader?: Int;
+    raftTerm?: Int;
+    raftIndex?: Int;
+    raftAppliedIndex?: Int;
+    dbSize?: Int;
+    dbSizeInUse?: Int;
+    dbSizeQuota?: Int;
+    errors?: string[];
+  };
+  type MemberStatus = {
+    member: { ID: Int; name?: string; clientURLs?: string[]; isLearner?: boolean };
+    status?: Status;
+    reachable?: boolean;
+    error?: string;
+  };
+  type ClusterStatus = { header: Header; members?: MemberStatus[] };
+
+  type Readiness = {
+    member_id: Int;
+    ready?: boolean;
+    refusal?: string;
+    rehearsal?: { steps?: Int; took_us?: Int; entries?: Int; is_whole?: boolean };
+  };
+  type Component = {
+    digest: Base64;
+    name?: string;
+    version?: string;
+    schema_version?: number;
+    size_bytes?: Int;
+    received_bytes?: Int;
+    voters?: Readiness[];
+  };
+  type Machines = {
+    active: Base64;
+    previous?: Base64;
+    on_probation?: boolean;
+    components?: Component[];
+    schema_version?: number;
+    migration?: { from_schema?: number; steps?: Int; failure?: string };
+  };
+  type Difference = {
+    first_index?: Int;
+    last_index?: Int;
+    part?: string;
+    active?: string;
+    shadow?: string;
+    command?: string;
+  };
+  type ShadowReport = {
+    finished?: boolean;
+    elapsed_ms?: Int;
+    entries?: Int;
+    queries?: Int;
+    skipped_entries?: Int;
+    skipped_queries?: Int;
+    differing_entries?: Int;
+    differing_batches?: Int;
+    differing_queries?: Int;
+    differences?: Difference[];
+    active?: { time_us?: Int };
+    shadow?: { time_us?: Int };
+    aborted?: string;
+  };
+
+  type ModuleSettings = {
+    config?: Base64;
+    fuel?: Int;
+    query_fuel?: Int;
+    memory_bytes?: Int;
+    warn_only?: boolean;
+    unrestricted_queries?: boolean;
+    permissions?: { roles?: { role: string; procedures?: string[] }[] };
+  };
+  type Module = {
+    name: string;
+    digest: Base64;
+    grants?: Base64[];
+    enabled?: boolean;
+    failures?: number;
+    last_failure?: string;
+    removing?: boolean;
+    failure_policy?: string;
+    disabled_by_failures?: boolean;
+    settings?: ModuleSettings;
+  };
+  type ModuleComponent = {
+    digest: Base64;
+    name?: string;
+    version?: string;
+    size_bytes?: Int;
+    refusal?: string;
+  };
+  type Modules = { modules?: Module[]; components?: ModuleComponent[] };
+  type Activation = { grants?: Base64[]; failure_policy?: string; settings?: ModuleSettings };
+  type ModuleWork = {
+    name: string;
+    export: string;
+    runs?: Int;
+    failures?: Int;
+    fuel?: Int;
+    time_us?: Int;
+  };
+  type Procedure = { name: string; procedure: string; argument: Base64; page_token?: Base64 };
+  type ProcedureResult = { result?: Base64; revision?: Int; next_page_token?: Base64 };
+  type LogLine = { level?: string; text?: string; index?: Int };
+
+  type Permission = { permType?: string; key?: Base64; range_end?: Base64 };
+
+  type Session = { read_only: boolean; certificate_name: string; max_request_bytes: number };
+  type Finding = { ok: boolean; summary: string; advice: string };
+  type Formatted = { kind: string; json?: string | null; yaml?: string | null };
+  type DiffLine = {
+    op: "equal" | "delete" | "insert";
+    old: number | null;
+    new: number | null;
+    parts: { text: string; changed: boolean }[];
+  };
+
+  /** The request and response of each call. A name without a slash is not an RPC. */
+  type Calls = {
+    "session": [Empty, Session];
+    "findings": [Empty, { findings: Finding[] }];
+    "library": [Empty, { modules: { name: string; summary: string }[] }];
+    "format": [{ value: Base64 }, Formatted];
+    "diff": [{ old: string; new: string }, { hunks: DiffLine[][] }];
+
+    "KV/Range": [RangeRequest, RangeResponse];
+    "KV/Txn": [TxnRequest, TxnResponse];
+    "Browse/Level": [{ prefix: Base64; start: Base64; serializable: boolean }, Level];
+    "Lease/LeaseLeases": [Empty, { leases?: { ID: Int }[] }];
+    "Lease/LeaseTimeToLive": [{ ID: Int; keys: boolean }, Lease];
+    "Lease/LeaseRevoke": [{ ID: Int }, unknown];
+    "Cluster/Status": [Empty, ClusterStatus];
+    "Cluster/TransferLeader": [{ target_id: Int }, unknown];
+    "Maintenance/Alarm": [{ action: "DEACTIVATE"; memberID: Int; alarm: string | number }, unknown];
+
+    "Machine/List": [Empty, Machines];
+    "Machine/Put": [{ data: Base64 }[], { digest: Base64; machines: Machines }];
+    "Machine/Prepare": [{ digest: Base64 }, Machines];
+    "Machine/Activate": [{ digest: Base64; expected_active: Base64 }, Machines];
+    "Machine/Rollback": [{ expected_active: Base64 }, Machines];
+    "Machine/Finalise": [{ expected_active: Base64 }, Machines];
+
+    "Module/List": [Empty, Modules];
+    "Module/Put": [{ data: Base64 }[], { digest: Base64; modules: Modules }];
+    "Module/Activate": [Activation & { name: string; digest: Base64 }, Modules];
+    "Module/Configure": [{ name: string; settings?: ModuleSettings }, Modules];
+    "Module/Disable": [{ name: string }, Modules];
+    "Module/Remove": [{ name: string }, Modules];
+    "Module/Statistics": [Empty, { works?: ModuleWork[] }];
+    "Module/Call": [Procedure, ProcedureResult];
+    "Module/Query": [Procedure, ProcedureResult];
+
+    "Auth/Authenticate": [{ name: string; password: string }, { token: string }];
+    "Auth/AuthStatus": [Empty, { enabled?: boolean }];
+    "Auth/AuthEnable": [Empty, unknown];
+    "Auth/AuthDisable": [Empty, unknown];
+    "Auth/UserList": [Empty, { users?: string[] }];
+    "Auth/UserGet": [{ name: string }, { roles?: string[] }];
+    "Auth/UserAdd": [
+      { name: string; password: string; options: { no_password: boolean } },
+      unknown,
+    ];
+    "Auth/UserDelete": [{ name: string }, unknown];
+    "Auth/UserChangePassword": [{ name: string; password: string }, unknown];
+    "Auth/UserGrantRole": [{ user: string; role: string }, unknown];
+    "Auth/UserRevokeRole": [{ name: string; role: string }, unknown];
+    "Auth/RoleList": [Empty, { roles?: string[] }];
+    "Auth/RoleGet": [{ role: string }, { perm?: Permission[] }];
+    "Auth/RoleAdd": [{ name: string }, unknown];
+    "Auth/RoleDelete": [{ role: string }, unknown];
+    "Auth/RoleGrantPermission": [{ name: string; perm: Permission }, unknown];
+    "Auth/RoleRevokePermission": [{ role: string; key?: Base64; range_end?: Base64 }, unknown];
+  };
+
+  /** The request and the streamed messages of each streaming call. */
+  type Streams = {
+    "Watch/Watch": [
+      { create_request: KeyRange & { start_revision?: Int; progress_notify?: boolean } },
+      WatchResponse,
+    ];
+    "Browse/Search": [SearchRequest, SearchResponse];
+    "Browse/Measure": [{ prefix: Base64 }, { measured_keys?: Int; keys?: Int; bytes?: Int }];
+    "Machine/Shadow": [{ digest: Base64; duration_ms: number }, ShadowReport];
+    "Module/Logs": [
+      { name: string; follow: boolean; tail: number },
+      { lines?: LogLine[]; dropped?: Int },
+    ];
+  };
+}

@@ -1,0 +1,159 @@
+// Changing keys: editing, conflicts, history, and whole prefixes.
+
+import assert from "node:assert/strict";
+import fs from "node:fs";
+import { MARKUP } from "../support/browser.js";
+import { numbered } from "./keys.js";
+
+/** @import { Flow, Tab } from "../support/browser.js" */
+
+/** @param {Tab} tab */
+const editor = (tab) => tab.main.getByLabel("Value", { exact: true });
+
+/** @param {Tab} tab */
+async function save(tab) {
+  await tab.press("Review changes");
+  await tab.press("Save");
+  await tab.main.getByRole("link", { name: "Edit", exact: true }).waitFor();
+}
+
+/** @type {Flow} */
+export async function keyIsCreatedEditedAndDeleted(tab, cluster) {
+  await tab.visit("keys", { prefix: "/edit/" });
+  await tab.sees("No keys under this prefix");
+  await tab.follow("New key");
+  await tab.main.getByLabel("Key", { exact: true }).fill(`/edit/${MARKUP}`);
+  await editor(tab).fill("one\ntwo");
+  await tab.checkAccessible();
+  await save(tab);
+  assert.equal(await cluster.value(`/edit/${MARKUP}`), "one\ntwo");
+
+  await tab.follow("Edit");
+  await editor(tab).fill(`one\n${MARKUP}`);
+  await tab.page.goBack();
+  await tab.follow("Edit");
+  await tab.press("Review changes");
+  await tab.sees(MARKUP, tab.main.locator(".insert"));
+  assert.equal(await cluster.value(`/edit/${MARKUP}`), "one\ntwo");
+  await tab.press("Save");
+  await tab.press("Delete");
+  assert.equal(await cluster.value(`/edit/${MARKUP}`), `one\n${MARKUP}`);
+  await tab.confirm("Delete");
+  assert.equal(await cluster.get(`/edit/${MARKUP}`), undefined);
+}
+
+/** @type {Flow} */
+export async function editKeepsLeaseAndUntouchedBytes(tab, cluster) {
+  const [lease, large] = [await cluster.lease(3600), "x".repeat(1 << 20)];
+  const cases = [
+    ["a\r\nb", "a\nb", "a\nc", "a\r\nc"],
+    ["a\rb\n", "61 0d 62 0a", "00 ff", "\0\xff"],
+    [large, large, `y${large}`, `y${large}`],
+  ];
+  for (const [at, [stored, shown, typed, saved]] of cases.entries()) {
+    await cluster.put(`/bytes/${at}`, stored, lease);
+    await tab.visit("keys/edit", { key: `/bytes/${at}` });
+    assert.ok((await editor(tab).inputValue()) === shown, `case ${at}`);
+    await editor(tab).evaluate((area, value) => {
+      Object.assign(area, { value }).dispatchEvent(new Event("input"));
+    }, typed);
+    await save(tab);
+    assert.ok((await cluster.value(`/bytes/${at}`)) === saved, `case ${at}`);
+    assert.equal((await cluster.get(`/bytes/${at}`))?.lease, lease);
+  }
+  await tab.visit("keys/edit", { key: "/bytes/1" });
+  await editor(tab).fill("0 ff");
+  await tab.press("Review changes");
+  await tab.sees("Enter two hex digits");
+  assert.equal(await editor(tab).inputValue(), "0 ff");
+}
+
+/** @type {Flow} */
+export async function conflictSavesNothing(tab, cluster) {
+  await cluster.put("/conflict", "base");
+  await tab.visit("keys/edit", { key: "/conflict" });
+  await editor(tab).fill("mine");
+  await tab.press("Review changes");
+  await cluster.put("/conflict", "theirs");
+  await tab.press("Save");
+  await tab.sees("Conflict: the key was changed");
+  await tab.sees("theirs", tab.card("Their change"));
+  await tab.checkAccessible();
+
+  await cluster.put("/conflict", "a third");
+  await tab.press("Overwrite with mine");
+  await tab.sees("a third", tab.card("Their change"));
+  assert.equal(await cluster.value("/conflict"), "a third");
+  await tab.press("Overwrite with mine");
+  await tab.sees("Saved /conflict");
+  assert.equal(await cluster.value("/conflict"), "mine");
+}
+
+/** @type {Flow} */
+export async function historyComparesAndReverts(tab, cluster) {
+  const revisions = [];
+  for (const replicas of [1, 2, 3])
+    revisions.push(await cluster.put("/history", JSON.stringify({ replicas })));
+  await tab.visit("keys/history", { key: "/history" });
+  await tab.sees('"replicas": 2', tab.main.locator(".delete"));
+  await tab.main.getByLabel("From").selectOption(revisions[0]);
+  await tab.sees('"replicas": 1', tab.main.locator(".delete"));
+  await tab.checkAccessible();
+  await tab.press(/^Revert/, tab.row("Create"));
+  await tab.confirm("Revert");
+  assert.equal(await cluster.value("/history"), '{"replicas":1}');
+
+  await tab.press("Delete");
+  await tab.confirm("Delete");
+  await cluster.post("kv/compaction", { revision: revisions[1] });
+  await tab.visit("keys/history", { key: "/history" });
+  await tab.press("Search for deleted versions");
+  await tab.row("Delete").waitFor();
+  await tab.press(/^Revert/, tab.row("Update").last());
+  await tab.confirm("Revert");
+  assert.equal(await cluster.value("/history"), '{"replicas":2}');
+}
+
+/** @type {Flow} */
+export async function prefixIsCopiedExportedImportedAndDeleted(tab, cluster) {
+  const large = Buffer.alloc(1 << 20, 0xfe);
+  await cluster.putAll([
+    ...numbered("/from/", 148, "v"),
+    ["/to/0000", "kept"],
+    ["/to0", "neighbour"],
+  ]);
+  for (const name of ["a", "b"]) await cluster.put(`/from/${name}`, large);
+  await tab.visit("keys", { prefix: "/from/" });
+  await tab.press("Export");
+  await tab.sees("150 keys", tab.dialog);
+  const { file } = await tab.download(() => tab.confirm("Export"));
+
+  await tab.press("Copy");
+  await tab.dialog.getByLabel("To prefix").fill("/to/");
+  await tab.checkAccessible();
+  await tab.confirm("Copy 150 keys");
+  await tab.sees("Wrote 149 keys, and kept 1 that existed");
+  assert.deepEqual([await cluster.count("/to/"), await cluster.value("/to/0000")], [150, "kept"]);
+
+  await tab.sees("to/", tab.main.getByRole("navigation", { name: "Path" }));
+  await tab.press("Delete");
+  await tab.dialog.getByLabel("Type delete to confirm").fill("delete");
+  await cluster.put("/to/late", "v");
+  await tab.press("Delete", tab.dialog);
+  await tab.sees("151 keys", tab.dialog);
+  assert.equal(await cluster.count("/to/"), 151);
+  await tab.confirm("Delete");
+  assert.deepEqual([await cluster.count("/to/"), await cluster.value("/to0")], [0, "neighbour"]);
+
+  await tab.sees("No keys under this prefix");
+  await tab.press("Import");
+  const upload = (/** @type {Buffer} */ buffer) =>
+    tab.dialog.getByLabel("File").setInputFiles({ name: "a.json", mimeType: "", buffer });
+  await upload(Buffer.from(MARKUP));
+  await tab.sees("The file is not an export");
+  await upload(fs.readFileSync(file));
+  await tab.sees("150 keys", tab.dialog);
+  await tab.confirm("Import");
+  assert.equal(await cluster.count("/to/"), 150);
+  assert.ok((await cluster.value("/to/b")) === large.toString("latin1"));
+}
