@@ -2,6 +2,7 @@
 // on a light desktop, and as root on a dark phone. Arguments select tests by a part of their name.
 
 import { after, before, describe, test } from "node:test";
+import "./bytes.js";
 import * as access from "./flows/access.js";
 import * as members from "./flows/cluster.js";
 import * as components from "./flows/components.js";

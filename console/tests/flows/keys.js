@@ -76,8 +76,10 @@ export async function searchFindsKeysAndValues(tab, cluster) {
 /** @type {Flow} */
 export async function searchCanBeStopped(tab) {
   // The request is held back, because a real search would end before a click.
-  await tab.page.route("**/instar.v1.Browse/Search", () => {});
+  let isHeld = false;
+  await tab.page.route("**/instar.v1.Browse/Search", () => void (isHeld = true));
   await tab.visit("keys/search", { text: "anything" });
+  await eventually(() => isHeld);
   const cancelled = tab.page.waitForEvent("requestfailed", (request) =>
     request.url().endsWith("/Search"),
   );

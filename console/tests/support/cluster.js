@@ -11,6 +11,8 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 /** Only a failing test waits this long. */
 export const TIMEOUT_MS = Number(process.env.INSTAR_TIMEOUT_MS ?? 120_000);
+/** In memory if possible, so that other users of the disk cannot stall a member. */
+const DATA_PARENT = fs.existsSync("/dev/shm") ? "/dev/shm" : os.tmpdir();
 export const PASSWORD = "secret";
 const [CLIENT_PORT, PEER_PORT, TLS_PORT] = [12379, 12380, 12381];
 
@@ -80,7 +82,7 @@ export class Member {
 }
 
 export class Cluster {
-  directory = fs.mkdtempSync(path.join(os.tmpdir(), "instar-console-"));
+  directory = fs.mkdtempSync(path.join(DATA_PARENT, "instar-console-"));
   /** The root user's, once authentication is on. */
   #token = "";
 

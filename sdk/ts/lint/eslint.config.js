@@ -4,6 +4,9 @@ import js from "@eslint/js";
 import { defineConfig, globalIgnores } from "eslint/config";
 import typescript from "typescript-eslint";
 
+/** The folders of the console's pages. Each may import only those after it. */
+const LAYERS = ["pages", "ui", "state", "api", "lib"];
+
 export default defineConfig(
   globalIgnores(["**/target/"]),
   js.configs.recommended,
@@ -28,5 +31,14 @@ export default defineConfig(
       ],
     },
   },
+  LAYERS.slice(1).map((layer, above) => ({
+    files: [`console/web/${layer}/**`],
+    rules: {
+      "no-restricted-imports": [
+        "error",
+        { patterns: LAYERS.slice(0, above + 1).map((it) => `../${it}/*`) },
+      ],
+    },
+  })),
   { files: ["**/*.d.ts"], extends: [typescript.configs.disableTypeChecked] },
 );
