@@ -4,7 +4,7 @@ import path from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { install, upload } from "./flows/components.js";
 import { Tab, launch } from "./support/browser.js";
-import { Cluster, base64 } from "./support/cluster.js";
+import { Cluster, base64, provided } from "./support/cluster.js";
 import { pod } from "./support/kubernetes.js";
 import { underLoad } from "./support/load.js";
 
@@ -101,7 +101,8 @@ async function shootAll(tab, cluster) {
   await shoot(tab, "access");
 }
 
-const [browser, cluster] = [await launch(), new Cluster()];
+// The data is on a disk, so that the chart of fsync times shows something.
+const [browser, cluster] = [await launch(), new Cluster(provided("INSTAR_FILES"))];
 await cluster.start();
 await cluster.enableAuth();
 const tab = await Tab.open(browser, cluster.members[0].url, {

@@ -82,11 +82,11 @@ export class Member {
 }
 
 export class Cluster {
-  directory = fs.mkdtempSync(path.join(DATA_PARENT, "instar-console-"));
   /** The root user's, once authentication is on. */
   #token = "";
 
-  constructor() {
+  constructor(parent = DATA_PARENT) {
+    this.directory = fs.mkdtempSync(path.join(parent, "instar-console-"));
     const network = `127.${randomInt(1, 255)}.${randomInt(256)}`;
     this.members = [1, 2, 3].map(
       (at) => new Member(`infra${at}`, `${network}.${at}`, this.directory),
