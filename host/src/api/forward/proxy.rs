@@ -5,6 +5,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::StreamExt;
 use http::header::{CONTENT_TYPE, UPGRADE};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
@@ -160,11 +161,15 @@ impl Client {
             return Err(ONLY_CERTIFICATE);
         }
         let response = self.send(&upstream.target, request).await?;
-        // Authentication may have been turned on since the last probe.
-        if has_only_certificate && lacks_user(response.headers()) {
+        if !has_only_certificate {
+            return Ok(relayed(response));
+        }
+        // Authentication may have been turned on since the last probe. etcd's status is in the
+        // headers, or with TLS in the trailers.
+        if lacks_user(response.headers()) {
             return Err(ONLY_CERTIFICATE);
         }
-        Ok(relayed(response))
+        Ok(relayed(response).map(|body| body.map_frame(explain_missing_user).boxed_unsync()))
     }
 
     async fn gateway(&self, request: Request<Incoming>) -> Result<HttpResponse, &'static str> {
@@ -213,6 +218,13 @@ fn relayed(response: Response<Incoming>) -> HttpResponse {
         let frames = BodyStream::new(body).map(move |frame| Ok(frame.unwrap_or_else(ended)));
         StreamBody::new(frames).boxed_unsync()
     })
+}
+
+fn explain_missing_user(frame: Frame<Bytes>) -> Frame<Bytes> {
+    match frame.trailers_ref().is_some_and(lacks_user) {
+        true => Frame::trailers(unavailable(ONLY_CERTIFICATE)),
+        false => frame,
+    }
 }
 
 fn unavailable(message: &'static str) -> HeaderMap {
