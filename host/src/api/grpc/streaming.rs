@@ -157,9 +157,12 @@ impl<'a> Requests<'a> {
         Ok(bytes)
     }
 
-    /// If the message exceeds the window, reserves budget for it and lets the client continue.
+    /// Lets the client send the rest of a message. Reserves budget if it exceeds the window.
     async fn make_room_for(&mut self, length: usize) -> Result<(), Status> {
         if FRAME_PREFIX_BYTES + length <= limits::CALL_WINDOW_BYTES as usize {
+            // h2 postpones a window update that is small next to the remaining window, and checks
+            // again only on a release. This message may need the bytes of the earlier ones.
+            self.release(0);
             return Ok(());
         }
         if self.stall_deadline.is_none() {

@@ -120,6 +120,21 @@ async fn messages_are_echoed_at_any_chunk_size() {
     assert_eq!(body.trailers().await.unwrap().unwrap()["grpc-status"], "0");
 }
 
+/// The second message fits the window only once the bytes of the first are returned to the client.
+#[tokio::test(start_paused = true)]
+async fn message_as_long_as_the_window_may_follow_a_short_one() {
+    let client = echoing(1).await;
+    let (mut stream, response) = open(&client).await;
+    let (short, long) = (message(1, 100), message(2, limits::CALL_WINDOW_BYTES as usize - 50));
+    stream.send_data(short.clone(), false).unwrap();
+    let mut body = response.await.unwrap().into_body();
+    assert_eq!(read_exactly(&mut body, short.len()).await, short);
+    stream.send_data(long.clone(), false).unwrap();
+    // The clock is paused, so this expires only if no task can run.
+    let echoed = tokio::time::timeout(limits::RECEIVE_STALL, read_exactly(&mut body, long.len()));
+    assert!(echoed.await.expect("the call has stalled") == long);
+}
+
 #[tokio::test]
 async fn invalid_message_ends_the_stream_with_grpc_status() {
     let client = echoing(1).await;
