@@ -61,10 +61,11 @@ impl<'a> Corrected<'a> {
         };
         let suspect = match header.decode_frame(bytes) {
             None => 0..FRAME_HEAD_BYTES.min(bytes.len()),
-            Some(head) if is_expected(head.sequence) => {
+            Some(head) if is_expected(head.sequence) && head.payload_bytes <= bytes.len() => {
                 let next = bytes.get(head.frame_bytes() as usize..);
                 let next = next.and_then(|next| header.decode_frame(next));
-                let max_bytes = match next.is_some_and(|next| next.sequence == head.sequence + 1) {
+                let before_next = next.and_then(|next| next.sequence.checked_sub(1));
+                let max_bytes = match before_next == Some(head.sequence) {
                     true => limits::LOG_CORRECTED_FRAME_BYTES,
                     false => limits::LOG_CORRECTED_LAST_FRAME_BYTES,
                 };

@@ -142,9 +142,9 @@ pub struct FrameHead {
 }
 
 impl FrameHead {
-    /// The frame's size in the file.
+    /// The frame's size in the file. A claimed length may exceed that of any file.
     pub fn frame_bytes(&self) -> u64 {
-        frame_bytes(self.payload_bytes)
+        frame_bytes(self.payload_bytes.min(isize::MAX as usize))
     }
 }
 

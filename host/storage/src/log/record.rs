@@ -33,6 +33,8 @@ const VOTE: u8 = 5;
 const COMMITTED: u8 = 6;
 /// The size of a record's kind and length.
 const HEAD_BYTES: usize = 5;
+/// The highest valid index or sequence number. No log reaches it, and counting on cannot overflow.
+pub const NUMBER_MAX: u64 = u64::MAX / 2;
 
 impl Record<'_> {
     /// Kind, number and bytes.
@@ -83,7 +85,8 @@ impl<'a> Records<'a> {
         self.at = start + length;
         let numbered = |body: &'a [u8]| {
             let (number, rest) = body.split_first_chunk::<8>()?;
-            Some((u64::from_le_bytes(*number), rest))
+            let number = u64::from_le_bytes(*number);
+            (number <= NUMBER_MAX).then_some((number, rest))
         };
         let record = match kind {
             START => Record::Start { next_index: numbered(body)?.0 },

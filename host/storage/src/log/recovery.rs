@@ -15,7 +15,7 @@ use super::index::{Index, Row};
 use super::layout::{
     Extent, FILE_HEADER_BYTES, FRAME_HEAD_BYTES, FileHeader, FrameHead, SECTOR_BYTES,
 };
-use super::record::{Record, Records};
+use super::record::{NUMBER_MAX, Record, Records};
 use super::segments::{Segment, Segments};
 use super::{FILE, corrupt, failed};
 use crate::StorageError;
@@ -159,6 +159,9 @@ fn scan_segment(
         if sequence.is_some_and(|sequence| head.sequence != sequence) {
             break;
         }
+        if head.sequence > NUMBER_MAX {
+            return Err(corrupt(format!("its frame {} is malformed", head.sequence)));
+        }
         let segment = found.get_or_insert_with(|| ScannedSegment {
             extent,
             first_sequence: head.sequence,
@@ -259,4 +262,49 @@ fn find_torn_frame(
         }
     }
     Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+    use super::*;
+    use crate::testing::disk::Disk;
+    use crate::{Log, LogState};
+
+    const HEADER: FileHeader = FileHeader { segment_bytes: 4 * SECTOR_BYTES, salt: 7 };
+
+    /// Opens a log of one segment that starts with `frame`.
+    fn open(frame: &[u8]) -> Result<LogState, StorageError> {
+        let extent = Extent { offset: FILE_HEADER_BYTES, bytes: HEADER.segment_bytes };
+        let mut file = [&HEADER.encode()[..], &HEADER.encode_segment(extent), frame].concat();
+        file.resize(extent.end() as usize, 0);
+        Log::open(Path::new(""), &Disk::holding(file).opener()).map(|(_, state)| state)
+    }
+
+    fn frame(sequence: u64, index: u64) -> Vec<u8> {
+        let mut payload = Vec::new();
+        Record::Entry { index, row: b"row" }.encode(&mut payload);
+        [&HEADER.encode_frame(sequence, &payload)[..], &payload].concat()
+    }
+
+    #[test]
+    fn numbers_that_would_overflow_are_rejected() {
+        assert_eq!(open(&frame(NUMBER_MAX, NUMBER_MAX)).unwrap().last_index, Some(NUMBER_MAX));
+        for frame in [frame(u64::MAX, 1), frame(1, u64::MAX)] {
+            let error = open(&frame).expect_err("it is rejected");
+            assert!(error.to_string().contains("is malformed"), "{error}");
+        }
+    }
+
+    #[test]
+    fn last_frame_of_any_length_can_be_torn() {
+        for length in [1 << 20, u64::MAX] {
+            let mut head = [length, 1, 0].map(u64::to_le_bytes).concat();
+            head.extend(xxh3_64_with_seed(&head, HEADER.salt).to_le_bytes());
+            assert_eq!(open(&head), Ok(LogState::default()), "{length}");
+        }
+    }
 }
