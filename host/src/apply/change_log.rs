@@ -13,7 +13,8 @@ use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmResponse, InternalRaftRequest};
 use proto::instar::kv::{Asker, CompactionProgress};
 
-use super::operation_metrics::{ETCD, Fields};
+use super::fields::Fields;
+use super::operation_metrics::ETCD;
 use crate::raft::membership::MemberRecord;
 use crate::runtime::{Entry, Outcome};
 

@@ -23,6 +23,7 @@ pub(crate) mod entries;
 pub(crate) mod events;
 mod execution;
 mod failure;
+mod fields;
 pub(crate) mod handles;
 pub(crate) mod host_commands;
 pub(crate) mod host_table;

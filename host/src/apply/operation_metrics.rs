@@ -6,10 +6,10 @@
 
 use instar_storage::TableId;
 use prost::Message;
-use prost::encoding::{WireType, decode_key, decode_varint};
 use proto::etcdserverpb::LeaseGrantResponse;
 use proto::instar::kv::LeaseExpiryProgress;
 
+use super::fields::Fields;
 use crate::metrics::metrics;
 use crate::runtime::{Entry, Outcome};
 
@@ -28,27 +28,6 @@ const LEASE_REVOKE: u32 = 9;
 const TXN_RESPONSES: u32 = 3;
 /// The deepest nesting of transactions that the machine accepts.
 const TXN_DEPTH: u32 = 64;
-
-/// Iterates over a message's field numbers, with the contents of length-delimited fields.
-pub(super) struct Fields<'a>(pub(super) &'a [u8]);
-
-impl<'a> Iterator for Fields<'a> {
-    type Item = (u32, &'a [u8]);
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let (number, wire_type) = decode_key(&mut self.0).ok()?;
-        let value = decode_varint(&mut self.0).ok()?;
-        match wire_type {
-            WireType::Varint => Some((number, &[])),
-            WireType::LengthDelimited => {
-                let (content, rest) = self.0.split_at_checked(usize::try_from(value).ok()?)?;
-                self.0 = rest;
-                Some((number, content))
-            }
-            _ => None,
-        }
-    }
-}
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct Counts {

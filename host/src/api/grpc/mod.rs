@@ -8,6 +8,7 @@ pub(crate) mod direct_send;
 pub(crate) mod method;
 pub(crate) mod otel;
 pub(crate) mod poll_gate;
+mod request_error;
 pub(crate) mod status;
 pub(crate) mod streaming;
 pub(crate) mod wire;

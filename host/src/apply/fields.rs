@@ -1,0 +1,25 @@
+//! Reads the outer fields of a protobuf message without decoding it. It stops at a field that is
+//! malformed, or neither a varint nor length-delimited.
+
+use prost::encoding::{WireType, decode_key, decode_varint};
+
+/// Iterates over a message's field numbers, with the contents of length-delimited fields.
+pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
+
+impl<'a> Iterator for Fields<'a> {
+    type Item = (u32, &'a [u8]);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let (number, wire_type) = decode_key(&mut self.0).ok()?;
+        let value = decode_varint(&mut self.0).ok()?;
+        match wire_type {
+            WireType::Varint => Some((number, &[])),
+            WireType::LengthDelimited => {
+                let (content, rest) = self.0.split_at_checked(usize::try_from(value).ok()?)?;
+                self.0 = rest;
+                Some((number, content))
+            }
+            _ => None,
+        }
+    }
+}
