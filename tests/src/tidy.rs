@@ -28,7 +28,7 @@ const LONG_FUNCTIONS: [(&str, &str); 1] = [(
 /// ARCHITECTURE.md is a map, and must stay quick to read.
 const ARCHITECTURE_LINES_MAX: usize = 200;
 /// The files that may use `unsafe`.
-const UNSAFE_FILES: [(&str, &str); 5] = [
+const UNSAFE_FILES: [(&str, &str); 6] = [
     ("guest-kv/src/arena.rs", "an allocator"),
     (
         "host/src/runtime/engine/cache.rs",
@@ -36,6 +36,7 @@ const UNSAFE_FILES: [(&str, &str); 5] = [
     ),
     ("modules/common/src/heap.rs", "an allocator"),
     ("sdk/src/component/getrandom.rs", "the getrandom crate passes its backend a raw pointer"),
+    ("tests/fuzz/src/libfuzzer.rs", "it calls a C interface, and wraps the allocator"),
     ("tests/hostile/kv/src/lib.rs", "it violates the WIT interface on purpose"),
 ];
 /// Ways to read the wall clock, in `std` and in the crate `time`.

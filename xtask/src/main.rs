@@ -40,7 +40,8 @@ usage: cargo xtask COMMAND [ARGUMENTS]
                     Podman); --quick uses the tests' binaries instead of static ones
   kubernetes        run the Kubernetes 1.34 control plane on three members; installs it if needed;
                     --newest builds the API server of Kubernetes 1.37 and uses it instead
-  fuzz [SECONDS]    fuzz the reader of etcd's database files (default: 60 seconds)
+  fuzz [SECONDS] [TARGET]
+                    fuzz the parsers of untrusted bytes (default: all, for 60 seconds in total)
   manifests         validate the Helm chart and the Kubernetes, Compose and systemd files in
                     compose/
   dist              build the release archive

@@ -10,6 +10,8 @@ use crate::{compat, console, fuzz, manifests, released, setup};
 const ALL: [&str; 2] = ["--release", "--workspace"];
 /// The packages that have doc tests. For the others, rustdoc would compile everything to find none.
 const WITH_EXAMPLES: [&str; 2] = ["--package", "bolt"];
+/// For all fuzz targets together.
+const FUZZ_SECONDS: usize = 24;
 
 pub fn run() -> Result<(), String> {
     setup::wasm_target()?;
@@ -69,7 +71,9 @@ fn test(steps: &mut Steps) -> Result<(), String> {
         let building = scope.spawn(|| build.finish());
         steps.run("unit tests", &[&["test"], &ALL[..], &["--lib", "--bins"]].concat())?;
         steps.run("examples", &[&["test", "--release", "--doc"], &WITH_EXAMPLES[..]].concat())?;
-        let fuzzing = scope.spawn(|| fuzz::run(&[]));
+        // Its build locks the target directory, which some end-to-end tests need.
+        let fuzzer = steps.time("the fuzzer", fuzz::Fuzzer::build)?;
+        let fuzzing = scope.spawn(move || fuzzer.run(FUZZ_SECONDS, None));
         steps.run("end-to-end tests", &[&["test"], &ALL[..], &["--test", "*"]].concat())?;
         steps.time("the console in Chromium", || console::run(&[]))?;
         steps.time("the rest of fuzzing", || joined(fuzzing))?;

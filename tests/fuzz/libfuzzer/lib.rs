@@ -1,0 +1,1 @@
+//! Empty: `cargo xtask fuzz` builds this crate for the `libfuzzer.a` of its dependency.
