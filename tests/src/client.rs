@@ -99,7 +99,7 @@ impl Client {
         Target::from(address.to_owned()).connect()
     }
 
-    pub(crate) fn from_channel(channel: Channel, token: Token) -> Self {
+    pub fn from_channel(channel: Channel, token: Token) -> Self {
         let service = InterceptedService::new(channel.clone(), token);
         Self {
             kv: KvClient::new(service.clone())

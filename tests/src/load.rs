@@ -8,7 +8,7 @@ mod ledger;
 mod recorder;
 
 pub use ledger::{Ledger, Tally};
-pub use recorder::{Recorder, timeline};
+pub use recorder::{Mix, PREFIX, Recorder, states, timeline};
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

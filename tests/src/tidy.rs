@@ -10,6 +10,7 @@ mod limits;
 mod picture;
 mod source;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -28,7 +29,7 @@ const LONG_FUNCTIONS: [(&str, &str); 1] = [(
 /// ARCHITECTURE.md is a map, and must stay quick to read.
 const ARCHITECTURE_LINES_MAX: usize = 200;
 /// The files that may use `unsafe`.
-const UNSAFE_FILES: [(&str, &str); 6] = [
+const UNSAFE_FILES: [(&str, &str); 9] = [
     ("guest-kv/src/arena.rs", "an allocator"),
     (
         "host/src/runtime/engine/cache.rs",
@@ -38,6 +39,31 @@ const UNSAFE_FILES: [(&str, &str); 6] = [
     ("sdk/src/component/getrandom.rs", "the getrandom crate passes its backend a raw pointer"),
     ("tests/fuzz/src/libfuzzer.rs", "it calls a C interface, and wraps the allocator"),
     ("tests/hostile/kv/src/lib.rs", "it violates the WIT interface on purpose"),
+    ("tests/sim/src/world/heap.rs", "an allocator"),
+    ("tests/sim/src/world/libc_calls.rs", "it replaces functions of libc"),
+    ("tests/sim/src/world/threads.rs", "a thread reaches its coroutine through a pointer"),
+];
+/// Ways to start or block a thread that a simulator cannot schedule. `instar-env` has each of them.
+const UNSCHEDULED: [&str; 9] = [
+    "std::thread",
+    "std::sync::mpsc",
+    "Condvar",
+    "task::spawn_blocking",
+    "block_in_place",
+    "blocking_recv",
+    "blocking_send",
+    "runtime::Builder",
+    "thread::scope",
+];
+/// The files of the server and of storage that may use them.
+const UNSCHEDULED_FILES: [(&str, &str); 4] = [
+    ("host/src/panics.rs", "it only names the thread"),
+    (
+        "host/src/runtime/engine/cache.rs",
+        "it waits for another process, and only if it has to compile",
+    ),
+    ("host/storage/src/restore/file.rs", "a restore runs outside a server"),
+    ("host/storage/src/state/catch_panic.rs", "it only names a result type"),
 ];
 /// Ways to read the wall clock, in `std` and in the crate `time`.
 const WALL_CLOCKS: [&str; 3] = ["SystemTime", "UtcDateTime", "now_utc"];
@@ -229,6 +255,38 @@ fn wall_clock_is_only_read_in_listed_files() {
         .map(|source| source.path.clone())
         .collect();
     expect_none("the wall clock is read without a reason in the list", &broken);
+}
+
+fn unscheduled_files() -> Vec<String> {
+    let is_simulated = |source: &Source| {
+        ["host/src/", "host/storage/"].iter().any(|it| source.path.starts_with(it))
+    };
+    let is_unscheduled =
+        |source: &Source| UNSCHEDULED.iter().any(|name| source.product_code().contains(name));
+    let found =
+        sources().into_iter().filter(|it| is_simulated(it) && !it.is_test() && is_unscheduled(it));
+    found.map(|source| source.path).collect()
+}
+
+#[test]
+fn threads_start_and_block_only_through_the_environment() {
+    assert_eq!(unscheduled_files(), UNSCHEDULED_FILES.map(|(path, _)| path), "use `instar-env`");
+}
+
+/// Otherwise a simulation would never lower the limit, or would try to and have no effect.
+#[test]
+fn simulator_lowers_exactly_the_tunable_limits() {
+    let sources = sources();
+    let names_after = |prefix: &str, part: &str| -> BTreeSet<String> {
+        let texts = sources.iter().filter(|it| it.path.starts_with(part)).map(|it| &it.text);
+        let rests = texts.flat_map(|text| text.split(prefix).skip(1));
+        let is_of_name = |c: &char| c.is_ascii_uppercase() || *c == '_';
+        let names = rests.map(|rest| rest.chars().take_while(is_of_name).collect::<String>());
+        names.filter(|name| !name.is_empty()).collect()
+    };
+    let tunable =
+        &names_after("tunable!(limits::", "host/") | &names_after("simulator::limit(\"", "host/");
+    assert_eq!(names_after("(\"", "tests/sim/src/plan.rs"), tunable);
 }
 
 #[test]

@@ -19,7 +19,9 @@ pub fn run(arguments: &[String]) -> Result<(), String> {
     let files = setup::target_directory().join("console");
     let mut node = Command::new("node");
     node.current_dir(setup::workspace().join(CONSOLE));
-    node.env("INSTAR_SERVER", setup::build_server()?).env("INSTAR_CHROMIUM", browser);
+    setup::build("the server", &["--bin", "instar"])?;
+    node.env("INSTAR_SERVER", setup::release_directory().join("instar"));
+    node.env("INSTAR_CHROMIUM", browser);
     write_machines(&files)?;
     node.env("INSTAR_FILES", files);
     match arguments {

@@ -15,6 +15,7 @@ mod manifests;
 mod released;
 mod setup;
 mod shipped;
+mod sim;
 mod test;
 mod typescript;
 
@@ -28,7 +29,9 @@ usage: cargo xtask COMMAND [ARGUMENTS]
   serve [FLAGS]     build and run a member on 127.0.0.1:2379 (FLAGS: see `instar --help`)
   cluster           run three members on 127.0.0.1, ports 2379, 22379 and 32379
   test              run everything that CI checks: format, lints, unit tests, end-to-end tests,
-                    `console` and `compat --short`
+                    `sim --check`, `console` and `compat --short`
+  sim [OPTIONS]     simulate clusters under faults, on all cores; --seed N replays one run
+                    (OPTIONS: see `cargo xtask sim --help`)
   console [WORDS]   test the web console in Chromium; WORDS select tests, --screenshots takes
                     those of the docs instead
   compat [WORDS]    test data, upgrade, rollback and backups against the released commit;
@@ -62,6 +65,7 @@ fn main() -> ExitCode {
         Some("container") => container::run(&rest),
         Some("kubernetes") => kubernetes::run(&rest),
         Some("fuzz") => fuzz::run(&rest),
+        Some("sim") => sim::run(&rest),
         Some("manifests") => manifests::run(),
         Some("dist") => dist::run(),
         Some("help" | "--help" | "-h") => {

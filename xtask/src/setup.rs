@@ -6,6 +6,10 @@ use std::process::{Command, Stdio};
 
 const WASM_TARGET: &str = "wasm32-unknown-unknown";
 
+/// Selecting the simulator would compile its hooks and planted bugs into the server, where they are
+/// inactive. Tests accept that, to compile the server only once.
+const WITHOUT_SIMULATOR: [&str; 2] = ["--exclude", "sim"];
+
 /// Prefixes of the variables that cargo sets for this package. Build scripts that read them would
 /// see a change and rebuild their dependents.
 const PACKAGE_VARIABLE_PREFIXES: [&str; 2] = ["CARGO_MANIFEST_", "CARGO_PKG_"];
@@ -111,9 +115,9 @@ pub fn build(what: &str, targets: &[&str]) -> Result<(), String> {
     run(cargo().args(["build", "--release", "--workspace", "--example", "rewrite"]).args(targets))
 }
 
-/// Builds the server and returns its path.
+/// Builds the server as users get it, and returns its path.
 pub fn build_server() -> Result<PathBuf, String> {
-    build("the server", &["--bin", "instar"])?;
+    build("the server", &[&WITHOUT_SIMULATOR[..], &["--bin", "instar"]].concat())?;
     Ok(release_directory().join("instar"))
 }
 
@@ -121,7 +125,8 @@ pub fn build_server() -> Result<PathBuf, String> {
 pub fn build_bench() -> Result<PathBuf, String> {
     // The load generator must not be the bottleneck.
     let optimised = "profile.release.package.tests.opt-level=3";
-    build("the benchmark", &["--config", optimised, "--bin", "bench", "--bin", "instarctl"])?;
+    let targets = ["--config", optimised, "--bin", "bench", "--bin", "instarctl"];
+    build("the benchmark", &[&WITHOUT_SIMULATOR[..], &targets].concat())?;
     Ok(release_directory().join("bench"))
 }
 

@@ -4,7 +4,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::{compat, console, fuzz, manifests, released, setup};
+use crate::{compat, console, fuzz, manifests, released, setup, sim};
 
 /// With only part of the workspace, cargo would rebuild the dependencies with other features.
 const ALL: [&str; 2] = ["--release", "--workspace"];
@@ -80,6 +80,7 @@ fn test(steps: &mut Steps) -> Result<(), String> {
         steps.time("the rest of the standard modules' lints and tests", || joined(library))?;
         steps.time("the rest of the released commit's build", || joined(building))
     })?;
+    steps.time("simulation", || sim::run(&sim::CI_OPTIONS))?;
     steps.time("compatibility", || compat::short(&programs))
 }
 

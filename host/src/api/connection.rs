@@ -18,6 +18,7 @@ use http::header::CONTENT_LENGTH;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use instar_config::{limits, logging};
+use instar_env::tunable;
 use instar_net::tls::{Acceptor, ServerStream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::watch;
@@ -326,7 +327,7 @@ fn http2_settings(settings: &Settings) -> h2::server::Builder {
         .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(limits::CONCURRENT_CALLS.min(settings.grpc.max_concurrent_streams))
         .max_header_list_size(limits::HEADER_LIST_BYTES)
-        .max_send_buffer_size(limits::SEND_BUFFER_BYTES)
+        .max_send_buffer_size(tunable!(limits::SEND_BUFFER_BYTES))
         .max_pending_accept_reset_streams(limits::CONCURRENT_CALLS as usize)
         .data_frame_budget(limits::SMALL_FRAMES_BYTES);
     builder

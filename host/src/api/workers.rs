@@ -8,14 +8,15 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use instar_config::limits;
 use instar_console::Console;
+use instar_env::Runtime;
+use instar_env::thread::{self, JoinHandle};
 use instar_net::socket::Accepting;
-use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::auth::passwords::Passwords;
@@ -112,15 +113,14 @@ pub fn serve<C: Backend>(
             acceptor: acceptor.clone(),
         });
         let grace = grace_given.clone();
-        let runtime = single_threaded_runtime()?;
-        let thread =
-            std::thread::Builder::new().name(format!("client-{number}")).spawn(move || {
-                panics::contain();
-                runtime.block_on(panics::lasting(serve_connections(service, accepted, grace)));
-                // Do not wait for blocking tasks, such as a backup in progress: their clients are
-                // disconnected.
-                runtime.shutdown_background();
-            })?;
+        let runtime = Runtime::with_blocking_threads(panics::contain)?;
+        let thread = thread::spawn(&format!("client-{number}"), move || {
+            panics::contain();
+            runtime.block_on(panics::lasting(serve_connections(service, accepted, grace)));
+            // Do not wait for blocking tasks, such as a backup in progress: their clients are
+            // disconnected.
+            runtime.shutdown_background();
+        })?;
         server.threads.push(thread);
     }
     server.threads.push(start_acceptor(listeners, queues, is_stopping)?);
@@ -132,7 +132,7 @@ fn start_acceptor(
     queues: Vec<mpsc::Sender<Accepted>>,
     stopping: watch::Receiver<bool>,
 ) -> std::io::Result<JoinHandle<()>> {
-    let runtime = single_threaded_runtime()?;
+    let runtime = Runtime::with_blocking_threads(panics::contain)?;
     let sockets = {
         let _in_runtime = runtime.enter();
         let sockets = listeners.into_listening().into_iter();
@@ -140,9 +140,7 @@ fn start_acceptor(
             .map(|(port, socket)| Ok((port, Accepting::new(socket)?)))
             .collect::<std::io::Result<Vec<_>>>()?
     };
-    std::thread::Builder::new()
-        .name("client-accept".to_owned())
-        .spawn(move || runtime.block_on(accept_all(sockets, queues, stopping)))
+    thread::spawn("client-accept", move || runtime.block_on(accept_all(sockets, queues, stopping)))
 }
 
 fn start_console(listeners: &Listeners, settings: &Settings) -> Arc<Console> {
@@ -150,10 +148,6 @@ fn start_console(listeners: &Listeners, settings: &Settings) -> Arc<Console> {
         tracing::info!(url, "serving the web console");
     }
     Arc::new(Console::new(settings.for_console(), &settings.console_files))
-}
-
-fn single_threaded_runtime() -> std::io::Result<Runtime> {
-    Builder::new_current_thread().enable_all().on_thread_start(panics::contain).build()
 }
 
 impl Server {
@@ -185,7 +179,7 @@ impl Server {
 /// A connection, with its permit under the connection limit.
 type Accepted = (Detached, Port, OwnedSemaphorePermit);
 
-/// Accepts on all sockets until the server stops. They are closed with the runtime.
+/// Accepts on all sockets until the server stops. Then they are closed.
 pub(super) async fn accept_all(
     sockets: Vec<(Port, Accepting)>,
     queues: Vec<mpsc::Sender<Accepted>>,
@@ -194,8 +188,9 @@ pub(super) async fn accept_all(
     let queues: Arc<[mpsc::Sender<Accepted>]> = queues.into();
     let next_worker = Arc::new(AtomicUsize::new(0));
     let permits = Arc::new(Semaphore::new(limits::CLIENT_CONNECTIONS));
-    for (port, socket) in sockets {
-        tokio::spawn(accept((port, socket), queues.clone(), next_worker.clone(), permits.clone()));
+    let mut accepting = JoinSet::new();
+    for socket in sockets {
+        accepting.spawn(accept(socket, queues.clone(), next_worker.clone(), permits.clone()));
     }
     // An error means that the server was dropped, which also stops it.
     let _ = stopping.wait_for(|stopping| *stopping).await;
@@ -269,7 +264,6 @@ mod tests {
     use std::io::Write;
 
     use tokio::net::{TcpListener, TcpSocket};
-    use tokio_util::either::Either;
 
     use super::*;
 
@@ -280,7 +274,7 @@ mod tests {
         let client = TcpSocket::new_v4().unwrap();
         client.set_recv_buffer_size(16 << 10).unwrap();
         let _client = client.connect(listener.local_addr().unwrap()).await.unwrap();
-        let accepted = Either::Left(listener.accept().await.unwrap().0);
+        let accepted = instar_net::socket::Stream::Tcp(listener.accept().await.unwrap().0);
         let Ok(Detached::Tcp(mut socket)) = Detached::new(accepted) else { panic!("not TCP") };
         let queued: usize = std::iter::from_fn(|| socket.write(&[0; 16 << 10]).ok()).sum();
         let limit = limits::UNSENT_SOCKET_BYTES as usize;

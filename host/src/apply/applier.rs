@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use instar_env::{Bug, RarePath};
 use instar_storage::host_table::digest_name;
 use instar_storage::{
     AppliedId, Defragmentation, State, StateFormat, StorageError, View, Writes, snapshot,
@@ -33,6 +34,7 @@ use super::events::feed::{self, EventFeed};
 use super::execution::Execution;
 use super::failure::{ApplyFailure, SequenceError};
 use super::handles::Handles;
+use super::machine::auto_rollback::Switch;
 use super::machine::context::MachineContext;
 use super::machine::shadow::{ShadowBatch, ShadowSlot};
 use super::machine::upload_views::UploadViews;
@@ -258,6 +260,10 @@ impl Applier {
             _ if self.damage().is_some() => done(Ok(None)),
             Ok(()) => {
                 let view = Some(self.state.view());
+                if Bug::PurgeBeforeCheckpoint.is_planted() {
+                    self.raft.durable_applied_index.store(self.applied_index(), Ordering::Release);
+                    return done(Ok(view));
+                }
                 self.state.when_on_disk(move |on_disk| {
                     done(on_disk.map(|()| view).map_err(io::Error::other));
                 });
@@ -392,13 +398,7 @@ impl Applier {
         let timer = metrics().state_commit_seconds.start_timer();
         self.state.commit(writes, applied_state).map_err(io::Error::other)?;
         timer.observe_duration();
-        if let Some((machine, slots)) = switch {
-            self.switch_machine(machine, slots);
-            self.outputs.upload_views.notify();
-        }
-        if let Some(modules) = modules {
-            self.active.modules = modules;
-        }
+        self.activate(switch, modules)?;
 
         operation_metrics::applied(&commands, &outcomes, keys);
         self.change_log.applied(&commands, &outcomes);
@@ -421,6 +421,27 @@ impl Applier {
         self.raft.handles.fail(entries.iter().filter_map(out_of_term), ProposeError::TermOver);
         self.active.machine.keep_warm(used_instance, &self.state.view());
         self.state.flush_if_half_full().map_err(io::Error::other)
+    }
+
+    /// Switches to the components that a committed batch has made active.
+    fn activate(
+        &mut self,
+        switch: Option<Switch>,
+        modules: Option<ActiveModules>,
+    ) -> io::Result<()> {
+        let is_late = Bug::LateMachineSwitch.is_planted();
+        if let Some((machine, slots)) = switch {
+            if !is_late {
+                self.switch_machine(machine, slots);
+            }
+            self.outputs.upload_views.notify();
+        } else if is_late {
+            self.load_active(false).map_err(io::Error::other)?;
+        }
+        if let Some(modules) = modules {
+            self.active.modules = modules;
+        }
+        Ok(())
     }
 
     fn feed_shadow_run(
@@ -543,7 +564,8 @@ impl Applier {
 
     fn install_file(&mut self, path: &Path) -> io::Result<()> {
         self.state.install_snapshot(path).map_err(io::Error::other)?;
-        match self.load_active(true) {
+        RarePath::SnapshotInstalled.reached();
+        match self.load_active(!Bug::SnapshotWithoutIndex.is_planted()) {
             Ok(()) if self.unreplayed().is_some() => self.catch_up(),
             Ok(()) => self.end_stall(),
             Err(ApplyFailure::Fatal(error)) => return Err(error),
@@ -575,6 +597,7 @@ impl Applier {
             self.raft.status.set_corrupt(false);
         }
         if self.raft.status.set_repaired() {
+            RarePath::StateRepairedWhileRunning.reached();
             tracing::info!(index = applied_index, "repaired the damaged state from a peer");
         }
         Ok(())
@@ -585,7 +608,9 @@ impl Applier {
         let ActiveComponents { machine, slots, modules } =
             ActiveComponents::of(&mut self.state, &self.registry)?;
         self.switch_machine(machine, slots);
-        self.active.modules = modules;
+        if !Bug::SnapshotKeepsModules.is_planted() {
+            self.active.modules = modules;
+        }
         if must_rebuild {
             load_derived(&self.active.machine, &mut self.state)?;
         }
@@ -667,6 +692,7 @@ impl Applier {
             }
         }
         if let Some((first, last)) = self.unreplayed() {
+            RarePath::SkippedEntriesReplayed.reached();
             let mut entries = (self.raft.read_log)(first, last)?;
             if entries.is_empty() {
                 return Err(ApplyFailure::Fatal(SequenceError::Purged(first).into()));

@@ -16,7 +16,7 @@ pub fn compile<T: Send + 'static, E: std::fmt::Display + Send + 'static>(
         panics::contain();
         work()
     };
-    let thread = std::thread::Builder::new().name("compile".to_owned()).spawn(work);
+    let thread = instar_env::thread::spawn("compile", work);
     let compiled = thread.map_err(|error| cannot(&error))?.join();
     compiled.map_err(|_| cannot(&"the compiler panicked"))?.map_err(|error| cannot(&error))
 }

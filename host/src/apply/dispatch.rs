@@ -5,6 +5,7 @@
 //! applied state are one transaction. Whether an entry causes a switch depends only on the log,
 //! never on batch boundaries.
 
+use instar_env::RarePath;
 use instar_storage::Overlay;
 use proto::instar::log::host_command::Kind;
 
@@ -35,6 +36,7 @@ pub(super) fn execute(
     }
     let execution = match host_command_of(entry).map(kind_of) {
         Some(Some(Kind::MigrateStep(step))) => {
+            RarePath::MigrationStepApplied.reached();
             return Ok((migration::execute_step(context, entry, &step)?, None));
         }
         Some(command) => execute_host_command(context, status, entry, command)?,

@@ -1,5 +1,6 @@
 //! Extracts commands from log entries, and advances the applied state past them.
 
+use instar_env::RarePath;
 use instar_storage::{AppliedId, AppliedState};
 use prost::Message;
 use proto::instar::log as pb;
@@ -29,7 +30,7 @@ pub fn kind_of(command: &Command) -> Option<Kind> {
 /// The proposal of a command that is skipped because of its term.
 pub(crate) fn out_of_term(entry: &Entry) -> Option<ProposalId> {
     let command = types::command(entry).filter(|command| !is_in_term(command, entry));
-    command.map(|command| command.origin)
+    command.map(|command| command.origin).inspect(|_| RarePath::ProposalOutOfTerm.reached())
 }
 
 fn is_in_term(command: &Command, entry: &Entry) -> bool {

@@ -1,12 +1,13 @@
 //! The apply thread: its task queue, its loop, and the handle that other threads use.
 
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
-use std::thread::JoinHandle;
 
 use futures_util::future::BoxFuture;
 use instar_config::limits;
+use instar_env::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use instar_env::thread::{self, JoinHandle, Steps};
 use instar_storage::{Defragmentation, View};
 use tokio::sync::oneshot;
 
@@ -54,11 +55,10 @@ pub struct ApplyThread {
 }
 
 impl ApplyThread {
-    pub fn start(applier: Applier) -> io::Result<(Self, JoinHandle<()>)> {
-        let (sender, receiver) = mpsc::sync_channel(limits::APPLY_TASKS);
-        let handle = std::thread::Builder::new()
-            .name("apply".into())
-            .spawn(move || run(applier, &receiver))?;
+    pub fn start(mut applier: Applier) -> io::Result<(Self, JoinHandle<()>)> {
+        applier.report_damage();
+        let (sender, tasks) = mpsc::sync_channel(limits::APPLY_TASKS);
+        let handle = thread::spawn_steps("apply", ApplyLoop { applier, tasks })?;
         Ok((Self { tasks: sender }, handle))
     }
 
@@ -104,17 +104,26 @@ fn stopped() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the apply thread has stopped")
 }
 
-fn run(mut applier: Applier, tasks: &Receiver<ApplyTask>) {
-    applier.report_damage();
-    loop {
-        match tasks.recv_timeout(applier.idle_timeout()) {
-            Ok(task) => handle(&mut applier, task),
+struct ApplyLoop {
+    applier: Applier,
+    tasks: Receiver<ApplyTask>,
+}
+
+impl Steps for ApplyLoop {
+    /// Handles one task, if it arrives before other work is due, and then does that work.
+    fn step(&mut self) -> ControlFlow<()> {
+        match self.tasks.recv_timeout(self.applier.idle_timeout()) {
+            Ok(task) => handle(&mut self.applier, task),
             Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => break,
+            Err(RecvTimeoutError::Disconnected) => return ControlFlow::Break(()),
         }
-        applier.tick();
+        self.applier.tick();
+        ControlFlow::Continue(())
     }
-    applier.shut_down();
+
+    fn finish(self) {
+        self.applier.shut_down();
+    }
 }
 
 fn handle(applier: &mut Applier, task: ApplyTask) {

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use instar_config::{limits, logging};
+use instar_env::{Bug, RarePath, tunable};
 use instar_storage::{StorageError, TableSpec, View, Views};
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -92,7 +93,8 @@ impl Lessor {
 
     /// The current time on a clock that stops while there is no quorum.
     fn now(&self) -> Instant {
-        self.status.get().map_or_else(Instant::now, |status| status.quorum_clock.now())
+        let status = self.status.get().filter(|_| !Bug::LeasesExpireInOutage.is_planted());
+        status.map_or_else(Instant::now, |status| status.quorum_clock.now())
     }
 
     /// Runs until Raft shuts down.
@@ -164,8 +166,17 @@ impl Lessor {
         views: &Views,
     ) -> Result<(), StorageError> {
         let mut timers = self.timers();
+        if Bug::LeasesExpireInOutage.is_planted()
+            && let Some(timers) = timers.as_mut()
+        {
+            timers.term = term;
+            return Ok(());
+        }
         // The lock blocks `applied`, so any batch missing from this view is observed afterwards.
-        let rows = tables.all(&views.latest())?;
+        let mut rows = tables.all(&views.latest())?;
+        if Bug::LeasesForgotten.is_planted() {
+            rows.clear();
+        }
         let now = self.now();
         *timers = Some(Timers::begin(term, self.minimum_ttl_s, &rows, now, self.extension));
         tracing::info!(term, leases = rows.len(), "started lease timers");
@@ -178,7 +189,9 @@ impl Lessor {
     }
 
     fn end(&self) {
-        *self.timers() = None;
+        if !Bug::LeasesExpireInOutage.is_planted() {
+            *self.timers() = None;
+        }
         self.term.send_replace(0);
     }
 
@@ -236,7 +249,7 @@ impl Lessor {
         let (expired, term) = {
             let mut timers = self.timers();
             let Some(timers) = timers.as_mut() else { return Ok(false) };
-            (timers.take_expired(now, limits::LEASES_PER_EXPIRY), timers.term)
+            (timers.take_expired(now, tunable!(limits::LEASES_PER_EXPIRY)), timers.term)
         };
         if expired.is_empty() {
             return Ok(false);
@@ -247,7 +260,10 @@ impl Lessor {
         };
         let handled = match &outcome {
             Ok(outcome) => outcome.response.as_ref().ok().and_then(command::handled).unwrap_or(0),
-            Err(_) => 0,
+            Err(_) => {
+                RarePath::LeaseExpiryFailed.reached();
+                0
+            }
         };
         if let Some(timers) = self.timers().as_mut() {
             timers.put_back(&expired[handled.min(expired.len())..], now);
@@ -352,7 +368,10 @@ impl Lessor {
                     renewed += u64::from(renew);
                     Ttl::Seconds(seconds)
                 }
-                Renewal::Expired => Ttl::Pending,
+                Renewal::Expired => {
+                    RarePath::LeaseRenewedWhileExpiring.reached();
+                    Ttl::Pending
+                }
                 Renewal::Unknown => {
                     unknown.push(*position);
                     Ttl::Unknown

@@ -4,6 +4,7 @@
 use std::io;
 use std::time::Instant;
 
+use instar_env::thread::{sleep, spawn_blocking};
 use instar_storage::StorageError;
 
 use crate::apply::ApplyThread;
@@ -41,11 +42,11 @@ pub(super) async fn run(
     let mut resumed = Instant::now();
     let pause = move || {
         if pace == Pace::Half {
-            std::thread::sleep(resumed.elapsed());
+            sleep(resumed.elapsed());
             resumed = Instant::now();
         }
     };
-    let work = tokio::task::spawn_blocking(move || work.copy_paced(pause).map(|()| work)).await??;
+    let work = spawn_blocking(move || work.copy_paced(pause).map(|()| work)).await??;
     Ok(apply()?.finish_defragment(work).await?)
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use instar_config::{limits, logging};
+use instar_env::thread::spawn_blocking;
 use instar_storage::Views;
 use tokio::sync::Mutex;
 
@@ -39,7 +40,7 @@ impl LocalQueries {
             return None;
         }
         let (view, machines) = (self.views.latest(), self.machines.clone());
-        let running = tokio::task::spawn_blocking(move || {
+        let running = spawn_blocking(move || {
             let _permit = permit;
             machines.reader().query(&view, &query)
         });

@@ -24,11 +24,11 @@ pub use peer_handler::StatusRequests;
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
 use instar_config::{limits, logging};
+use instar_env::thread::JoinHandle;
 use instar_storage::{Log, LogState};
 use tokio::sync::mpsc;
 

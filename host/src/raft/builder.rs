@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use instar_config::{Environment, limits};
+use instar_env::thread::JoinHandle;
+use instar_env::tunable;
 use instar_storage::{Log, LogState, Views};
 use tokio::sync::{Notify, mpsc};
 
@@ -91,8 +92,8 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         let (durable, cache_bytes) = (durable_applied_index.clone(), options.log_cache_bytes);
         let log = LogStore::new(writer, reader, recovered, cache_bytes, durable, status.clone());
 
-        let (proposal_sender, proposals) = mpsc::channel(limits::PROPOSAL_BATCHES);
-        let (read_batches, reads) = mpsc::channel(limits::READ_INDEX_BATCHES);
+        let (proposal_sender, proposals) = mpsc::channel(tunable!(limits::PROPOSAL_BATCHES));
+        let (read_batches, reads) = mpsc::channel(tunable!(limits::READ_INDEX_BATCHES));
         let channels = RaftChannels {
             member_id: options.own.member_id,
             incarnation: options.process_incarnation,

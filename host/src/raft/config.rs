@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use instar_config::limits;
+use instar_env::{Bug, tunable};
 use openraft::{Config, SnapshotPolicy};
 
 use super::election::timer::Timing;
@@ -74,13 +75,13 @@ pub fn openraft_config(options: &RaftOptions) -> Result<Arc<Config>, StartError>
         // Never change this: the default loses acknowledged writes. A leader that crashes with an
         // unsynced log tail and restarts at once would resume its term and reuse a log ID for a
         // different entry (see the test `restarted_leader_does_not_reuse_log_ids`).
-        enable_leader_restore: Some(false),
+        enable_leader_restore: Some(Bug::LeaderRestored.is_planted()),
         // A follower that has lost its log must not be mistaken for one that only lags.
         allow_log_reversion: None,
         // A leader without a quorum steps down instead.
         quorum_loss_probe_interval: None,
         state_machine_channel_size: Some(limits::APPLY_COMMANDS),
-        max_payload_entries: limits::APPEND_REQUEST_ENTRIES,
+        max_payload_entries: tunable!(limits::APPEND_REQUEST_ENTRIES),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_entries),
         // `retention` purges the log.
         max_in_snapshot_log_to_keep: u64::MAX,

@@ -5,6 +5,8 @@
 use std::io;
 use std::sync::{Arc, Weak};
 
+use instar_env::thread;
+
 use super::disk_health::{StallDetector, TICK};
 use super::handle::RaftHandles;
 use super::status::MemberStatus;
@@ -16,13 +18,13 @@ pub fn start<R: Send + 'static>(
     status: Arc<MemberStatus>,
 ) -> io::Result<()> {
     let handles = Arc::downgrade(handles);
-    std::thread::Builder::new().name("disk".into()).spawn(move || run(&handles, &status)).map(drop)
+    thread::spawn("disk", move || run(&handles, &status)).map(drop)
 }
 
 fn run<R: Send + 'static>(handles: &Weak<RaftHandles<R>>, status: &MemberStatus) {
     let mut detector = StallDetector::default();
     loop {
-        std::thread::sleep(TICK);
+        thread::sleep(TICK);
         let Some(handles) = handles.upgrade() else { return };
         let is_stalled = detector.tick(&status.disk);
         metrics().disk_stalled.set(is_stalled.into());

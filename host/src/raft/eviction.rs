@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use instar_env::RarePath;
+
 use super::status::EvictionReason;
 use super::transport::client::Peers;
 
@@ -53,6 +55,7 @@ async fn check_eviction(peers: &Peers) -> Option<EvictionReason> {
         // A learner sends no other request while it has no leader.
         peers.state(id).note_failure(&error);
         if let Some(reason) = error.eviction() {
+            RarePath::RemovalLearnedFromPeer.reached();
             return Some(reason);
         }
     }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use instar_config::{InitialCluster, Unsupported, Url, limits};
+use instar_env::Runtime;
 use proto::instar::peer as pb;
 use proto::instar::peer::peer_client::PeerClient;
 use thiserror::Error;
@@ -84,7 +85,7 @@ pub fn join(
     max_learners: u32,
     connector: &Arc<PeerConnector>,
 ) -> Result<Joined, JoinError> {
-    runtime()?.block_on(async {
+    Runtime::new()?.block_on(async {
         let retry_until = Instant::now() + CATCH_UP_TIMEOUT;
         loop {
             let running = query_peers(flags, name, connector, JOIN_TIMEOUT).await?;
@@ -113,7 +114,7 @@ pub fn check_not_bootstrapped(
     let others = flags.members.iter().any(|member| member.name != name);
     let Some(own) = flags.member(name).filter(|_| others) else { return Ok(()) };
     let Ok(running) =
-        runtime()?.block_on(query_peers(flags, name, connector, BOOTSTRAP_CHECK_TIMEOUT))
+        Runtime::new()?.block_on(query_peers(flags, name, connector, BOOTSTRAP_CHECK_TIMEOUT))
     else {
         return Ok(());
     };
@@ -124,10 +125,6 @@ pub fn check_not_bootstrapped(
         }
         _ => Ok(()),
     }
-}
-
-fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
 /// Queries all other members in parallel, and returns the first non-empty member list.

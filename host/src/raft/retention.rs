@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use instar_config::limits;
+use instar_env::{Bug, RarePath, tunable};
 use instar_storage::Views;
 use openraft::async_runtime::watch::WatchReceiver;
 
@@ -151,6 +152,9 @@ impl Retention {
     /// Returns the last index to purge now, if any.
     fn review(&mut self, now: Instant) -> Option<u64> {
         let metrics = self.raft.metrics().borrow_watched().clone();
+        if Bug::OnlyLeaderPurges.is_planted() && metrics.replication.is_none() {
+            return None;
+        }
         let first = metrics.purged.map_or(0, |purged| purged.index + 1);
         let last = metrics.last_log_index.unwrap_or(0);
         let snapshot = metrics.snapshot.map_or(0, |snapshot| snapshot.index);
@@ -201,13 +205,14 @@ impl Retention {
                 left_behind.push((follower.index, peer));
             }
         }
-        if through + 1 < first + limits::LOG_PURGE_ENTRIES
+        if through + 1 < first + tunable!(limits::LOG_PURGE_ENTRIES)
             && self.bytes_between(first.saturating_sub(1), through) < limits::LOG_PURGE_BYTES
         {
             return None;
         }
         // openraft does not purge entries that a replication stream may still read.
         for (_, peer) in left_behind.iter().filter(|(index, _)| *index < through) {
+            RarePath::FollowerLeftBehind.reached();
             peer.reset_appends();
         }
         Some(through)

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt};
 use instar_config::limits;
+use instar_env::tunable;
 use instar_storage::{AppliedState, View, Views};
 use openraft::entry::EntryPayload;
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -121,7 +122,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let mut batches = entries.ready_chunks(limits::APPLY_BATCH_ENTRIES);
+        let mut batches = entries.ready_chunks(tunable!(limits::APPLY_BATCH_ENTRIES));
         while let Some(batch) = batches.next().await {
             let mut entries = Vec::with_capacity(batch.len());
             let mut responders = Vec::new();

@@ -30,7 +30,7 @@ impl Drop for TemporaryFile {
         }
         if let Ok(file) = last_descriptor {
             // Without a thread, the file is closed here.
-            drop(std::thread::Builder::new().name("delete".to_owned()).spawn(move || drop(file)));
+            drop(instar_env::thread::spawn("delete", move || drop(file)));
         }
     }
 }

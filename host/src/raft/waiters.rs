@@ -9,6 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use instar_config::limits;
+use instar_env::tunable;
 use tokio::sync::oneshot;
 
 use super::error::ProposeError;
@@ -68,7 +69,7 @@ impl<R> Waiters<R> {
     /// Whether the limit on the number of waiters or on their request bytes is reached.
     pub fn is_full(&self) -> bool {
         let ring = self.ring();
-        ring.slots.len() >= limits::PROPOSALS_PER_WORKER
+        ring.slots.len() >= tunable!(limits::PROPOSALS_PER_WORKER)
             || ring.request_bytes >= limits::PROPOSALS_PER_WORKER_BYTES
     }
 

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use instar_config::{ClusterState, Config, Discovery, InitialCluster};
+use instar_env::{Runtime, StopSignals};
 use instar_net::discovery;
 use instar_storage::takeover::TakeoverDir;
 use instar_storage::{
@@ -12,7 +13,6 @@ use instar_storage::{
 };
 
 use super::error::ServerError;
-use super::signals::StopSignals;
 use crate::metrics::metrics;
 use crate::raft::{self, PeerConnector};
 use crate::runtime::BUILT_IN;
@@ -63,7 +63,7 @@ fn discover(
     };
     match &config.discovery {
         Some(discovery) if is_new => {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let runtime = Runtime::new()?;
             let found = runtime.block_on(find_members(discovery, config, signals));
             // Do not wait for a pending DNS lookup.
             runtime.shutdown_background();

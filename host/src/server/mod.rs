@@ -14,7 +14,6 @@ mod open_state;
 mod options;
 mod raft_thread;
 pub(crate) mod repair;
-mod signals;
 mod systemd;
 mod takeover;
 mod takeover_error;
@@ -24,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use instar_config::{Config, limits};
+use instar_env::{Runtime, StopSignals, thread};
 use instar_storage::{Log, LogState, Scrub, Views};
 
 use self::backend::{NodeBackend, Shared};
@@ -34,7 +34,6 @@ pub use self::module_test::{ModuleTestError, test_module};
 use self::options::{api_settings, new_lessor, node_options, uploads, urls};
 use self::raft_thread::{RaftStart, RaftThread};
 use self::repair::Repair;
-use self::signals::StopSignals;
 use crate::api::{self, BindError, ConsoleFile, Listeners, Protocols};
 use crate::apply::RecoveredState;
 use crate::lease::{LeaseClient, Lessor, LessorLinks};
@@ -71,8 +70,7 @@ pub fn run(mut config: Config, console_files: Vec<ConsoleFile>) -> Result<(), Se
     check_name(&config, identity.member_id, &replica.state)?;
     let (views, machines) = (replica.views(), replica.machines.clone());
 
-    let client_threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let options = node_options(&config, &data, client_threads, connector);
+    let options = node_options(&config, &data, thread::cores(), connector);
     let request_timeout = options.raft.request_timeout;
     let lessor = Arc::new(new_lessor(&config, &machines.active()));
     let start = RaftStart {
@@ -188,9 +186,9 @@ fn start_lessor(
         views: views.clone(),
     };
     let Some(peers) = node.peer_ttl_batches() else { return Ok((lessor, links)) };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = Runtime::new()?;
     let run = lessor.clone().run(links.clone(), peers);
-    std::thread::Builder::new().name("lease".to_owned()).spawn(move || runtime.block_on(run))?;
+    thread::spawn("lease", move || runtime.block_on(run))?;
     Ok((lessor, links))
 }
 
@@ -208,7 +206,7 @@ fn wait_for_exit(
     config: &Config,
     signals: &mut StopSignals,
 ) -> Result<Exit, ServerError> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = Runtime::new()?;
     runtime.block_on(async {
         let stop_signal = signals.listen()?;
         let ready = async {
@@ -254,8 +252,8 @@ fn wait_for_exit(
 /// Starts a watchdog that ends the process if shutdown hangs, for example on a stuck disk.
 fn start_shutdown_watchdog() -> std::io::Result<()> {
     let end = || {
-        std::thread::sleep(limits::STOP_UNSUPERVISED);
+        thread::sleep(limits::STOP_UNSUPERVISED);
         panic!("shutdown timed out: a thread did not stop");
     };
-    std::thread::Builder::new().name("end".to_owned()).spawn(end).map(drop)
+    thread::spawn("end", end).map(drop)
 }

@@ -1,10 +1,11 @@
 //! The thread that runs the node: Raft and its background tasks.
 
 use std::path::PathBuf;
-use std::sync::{Arc, mpsc};
-use std::thread::JoinHandle;
+use std::sync::Arc;
 
 use instar_config::{AutoCompaction, HashChecksConfig, limits};
+use instar_env::thread::{self, JoinHandle};
+use instar_env::{Runtime, RuntimeHandle, mpsc};
 use instar_storage::{Log, LogState, Scrub, Views};
 use tokio::sync::oneshot;
 
@@ -38,7 +39,7 @@ pub(super) struct RaftThread {
     node: Arc<Node>,
     stop: oneshot::Sender<()>,
     thread: JoinHandle<()>,
-    runtime: tokio::runtime::Handle,
+    runtime: RuntimeHandle,
 }
 
 impl RaftThread {
@@ -46,12 +47,9 @@ impl RaftThread {
         let (stop, stopping) = oneshot::channel();
         let (started, result) = mpsc::sync_channel(1);
         // A panic in a blocking task is reported to the task that awaits it.
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .on_thread_start(panics::contain)
-            .build()?;
-        let handle = runtime.handle().clone();
-        let thread = std::thread::Builder::new().name("raft".to_owned()).spawn(move || {
+        let runtime = Runtime::with_blocking_threads(panics::contain)?;
+        let handle = runtime.handle();
+        let thread = thread::spawn("raft", move || {
             runtime.block_on(async {
                 let RaftStart { options, log, replica, lessor, peers, .. } = start;
                 let (views, reader) = (replica.views(), replica.machines.reader());
@@ -91,7 +89,7 @@ impl RaftThread {
                 }
             });
             // A DNS lookup for a vanished peer can block for as long as the resolver allows.
-            runtime.shutdown_timeout(limits::STOP_WORK);
+            runtime.shutdown_last(limits::STOP_WORK);
         })?;
         let stopped = || StartError::Raft("the Raft thread exited during startup".to_owned());
         let node = result.recv().map_err(|_| stopped())??;

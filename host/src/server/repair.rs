@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use instar_config::{Config, limits};
+use instar_env::{RarePath, Runtime, StopSignals};
 use instar_storage::{AppliedState, DataDir, Log, LogState, State, StorageError, files};
 
 use super::error::ServerError;
 use super::open_state;
 use super::options::local_identity;
-use super::signals::StopSignals;
 use crate::apply::RecoveredState;
 use crate::metrics::metrics;
 use crate::node::Node;
@@ -151,7 +151,7 @@ impl Repair<'_> {
                 backoff.wait().await;
             }
         };
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = Runtime::new()?;
         let repaired = runtime.block_on(async {
             let stop_signal = self.signals.listen()?;
             tokio::select! {
@@ -162,6 +162,7 @@ impl Repair<'_> {
         // A name lookup may still be running.
         runtime.shutdown_background();
         Ok(repaired?.map(|index| {
+            RarePath::StateRepairedAtStart.reached();
             metrics().maintenance.damage.repairs.inc();
             tracing::info!(index, "repaired the damaged state from a peer");
         }))

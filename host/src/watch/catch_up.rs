@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use instar_config::limits;
+use instar_env::{Bug, RarePath, tunable};
 use prost::Message;
 use proto::instar::kv;
 use tokio::sync::Notify;
@@ -122,7 +123,8 @@ impl Hub {
     /// Reads one page, bypassing the cache, and delivers it at once.
     async fn deliver_page(&self, from: i64, history: &impl History) -> Result<(), PageError> {
         let newest_watcher = self.lock().last_watcher;
-        let page = Arc::new(self.read_page(from, limits::WATCH_PAGE_BYTES, history).await?);
+        let page =
+            Arc::new(self.read_page(from, tunable!(limits::WATCH_PAGE_BYTES), history).await?);
         let segment = Segment { newest_watcher, ..Segment::new(page.clone()) };
         let state = &mut self.lock();
         let mut delivery = state.begin_delivery(&segment);
@@ -138,6 +140,7 @@ impl Hub {
         throttle: &mut Throttle<'_>,
         history: &impl History,
     ) -> Result<(), PageError> {
+        RarePath::WatchReadFromStorage.reached();
         let mut segment = self.read_segment(from, throttle, history).await?;
         // Check for compaction last, so that watchers created meanwhile are served too. Otherwise
         // the segment would be read again for them.
@@ -180,8 +183,9 @@ impl Hub {
         history: &impl History,
     ) -> Result<Segment, PageError> {
         let read = |from| {
-            self.history_cache
-                .page(from, move || self.read_page(from, limits::WATCH_PAGE_BYTES, history))
+            self.history_cache.page(from, move || {
+                self.read_page(from, tunable!(limits::WATCH_PAGE_BYTES), history)
+            })
         };
         let mut segment = Segment::new(read(from).await?);
         segment.revision = segment.revision.max(self.feed.revision());
@@ -190,7 +194,7 @@ impl Hub {
         while let Some(page) = segment.pages.last() {
             read_bytes += page.events.iter().map(|event| event.bytes()).sum::<usize>();
             wanted_bytes += max_bytes_per_watcher(&index, &page.events);
-            let is_enough = read_bytes >= limits::WATCH_CATCH_UP_BYTES
+            let is_enough = read_bytes >= tunable!(limits::WATCH_CATCH_UP_BYTES)
                 || wanted_bytes >= limits::WATCH_RESPONSE_BYTES;
             let next = segment.next;
             let is_awaited = self.lock().lagging.range(segment.covered_range()).next().is_some();
@@ -316,7 +320,8 @@ impl State {
                 continue;
             }
             watcher.needs_compaction_check = false;
-            if next < segment.compacted {
+            if next < segment.compacted && !Bug::CompactionNotReported.is_planted() {
+                RarePath::WatchCompacted.reached();
                 let (stream, id) = (watcher.stream, watcher.id);
                 self.set_sync_state(key, SyncState::Compacted);
                 let compact_revision = segment.compacted;

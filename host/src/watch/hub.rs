@@ -8,6 +8,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use instar_config::{Caches, limits};
+use instar_env::{Bug, RarePath, tunable};
 use tokio::sync::Notify;
 
 use super::history_cache::{HistoryCache, HistoryError};
@@ -21,8 +22,9 @@ use crate::metrics::metrics;
 /// The watch ID that stands for all watchers of a stream, or for an invalid one.
 const ALL_WATCHERS: i64 = -1;
 
-/// A fast hash map for server-generated keys, which no client can make collide.
-pub(super) type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
+/// A fast hash map for server-generated keys, which no client can make collide. Its seed is fixed,
+/// because a random one would come from addresses, which a simulation cannot reproduce.
+pub(super) type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::FixedState>;
 
 /// How a message reaches its stream.
 type Deliver = fn(&mut Outbox, WatchMessage);
@@ -226,7 +228,9 @@ impl WatchStream<'_> {
         let mut state = self.hub.lock();
         let revision = self.hub.feed.revision();
         let Some(stream) = state.streams.get_mut(&self.number) else { return };
-        if stream.is_synced(revision) {
+        if Bug::ProgressBeforeEvents.is_planted() {
+            stream.outbox.push(WatchMessage::Progress { id: ALL_WATCHERS, revision });
+        } else if stream.is_synced(revision) {
             stream.progress_wanted = Some(revision);
             state.respond_to_progress_request(self.number);
             if !state.progress_wanted.is_empty() {
@@ -470,7 +474,9 @@ impl State {
         }
         let Some(stream) = self.streams.get_mut(&watcher.stream) else { return };
         if !stream.outbox.has_room() {
-            watcher.advance_to(watcher.next.max(self.revision + 1));
+            RarePath::WatchStreamFull.reached();
+            let skipped = i64::from(Bug::FullStreamSkipsRevision.is_planted());
+            watcher.advance_to(watcher.next.max(self.revision + 1) + skipped);
             self.set_sync_state(key, SyncState::Stalled);
             return;
         }
@@ -486,7 +492,8 @@ impl State {
     pub(super) fn miss(&mut self, revision: i64) {
         let synced =
             |(_, watcher): &(&WatcherKey, &mut Watcher)| watcher.sync_state == SyncState::Synced;
-        let from = self.revision + 1;
+        RarePath::WatchFeedGap.reached();
+        let from = self.revision + 1 + i64::from(Bug::WatchGapSkipsRevision.is_planted());
         let mut behind = Vec::new();
         for (key, watcher) in self.watchers.iter_mut().filter(synced) {
             watcher.advance_to(watcher.next.max(from));
@@ -510,7 +517,7 @@ impl State {
         self.recent_bytes += batch.bytes;
         self.recent.push_back(batch);
         while self.recent_bytes > self.max_recent_bytes
-            || self.recent.len() > limits::WATCH_RECENT_BATCHES
+            || self.recent.len() > tunable!(limits::WATCH_RECENT_BATCHES)
         {
             let Some(oldest) = self.recent.pop_front() else { return };
             self.recent_bytes -= oldest.bytes;

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use instar_config::limits;
+use instar_env::tunable;
 
 use crate::apply::WatchEvent;
 use crate::metrics::metrics;
@@ -92,9 +93,9 @@ impl Waiting {
     /// This stream's limit on waiting bytes. One message may exceed it.
     fn limit(&self) -> usize {
         let others = self.all.load(Ordering::Relaxed) - self.own;
-        let least = limits::WATCH_STREAM_MIN_BYTES;
+        let least = tunable!(limits::WATCH_STREAM_MIN_BYTES);
         limits::fair_share(limits::WATCH_QUEUES_BYTES, others, least)
-            .min(limits::WATCH_STREAM_QUEUE_BYTES)
+            .min(tunable!(limits::WATCH_STREAM_QUEUE_BYTES))
     }
 }
 

@@ -437,7 +437,7 @@ fn create_empty(member: &Path) -> Result<(), DataDirError> {
     // One sync is enough, because the directory does not have its final name yet.
     let path = member.join(STATE);
     create_database(&path, &crate::unsynced_files())?;
-    let synced = File::open(&path).and_then(|file| file.sync_all());
+    let synced = File::open(&path).and_then(|file| instar_env::file::sync_all(&file));
     synced.map_err(|error| DataDirError::Io { path, error })
 }
 

@@ -7,6 +7,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
+use instar_env::file::SimulatedFile;
+use instar_env::simulator;
 use redb::StorageBackend;
 use redb::backends::{FileBackend, InMemoryBackend};
 use rustix::fs::{Advice, OFlags};
@@ -17,9 +19,12 @@ use crate::private::FILE_MODE;
 /// Opens or creates a file as a redb backend. Tests substitute a simulated disk.
 pub type FileOpener = Arc<dyn Fn(&Path) -> io::Result<Box<dyn StorageBackend>> + Send + Sync>;
 
-/// Opens real files.
+/// Opens the files of the environment.
 pub fn files() -> FileOpener {
     Arc::new(|path| {
+        if let Some(simulator) = simulator::current() {
+            return Ok(Box::new(Simulated(simulator.open(path)?)));
+        }
         let backend = FileBackend::new(open(path)?).map_err(io::Error::other)?;
         Ok(Box::new(backend) as Box<dyn StorageBackend>)
     })
@@ -86,6 +91,31 @@ impl StorageBackend for Unsynced {
 
     fn close(&self) -> Result<(), io::Error> {
         self.0.close()
+    }
+}
+
+#[derive(Debug)]
+struct Simulated(Box<dyn SimulatedFile>);
+
+impl StorageBackend for Simulated {
+    fn len(&self) -> io::Result<u64> {
+        self.0.length()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.0.read(offset, out)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.0.set_length(len)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.0.sync()
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.0.write(offset, data)
     }
 }
 

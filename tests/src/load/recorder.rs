@@ -1,5 +1,6 @@
 //! Clients that read and write a few keys and record a history for `check`.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -22,7 +23,8 @@ use crate::check::{
 };
 use crate::client::{Client, Target, connect_all, prefix, within};
 
-const PREFIX: &str = "history/";
+/// The prefix of all keys of the history.
+pub const PREFIX: &str = "history/";
 const KEYS: [&str; 6] =
     ["history/a", "history/b", "history/c", "history/d", "history/e", "history/f"];
 /// Short, so that a client soon fails over from a paused member.
@@ -32,6 +34,17 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(700);
 const THINK_MAX: Duration = Duration::from_millis(15);
 /// How many revisions are read back concurrently.
 const READ_BACK_CONCURRENCY: usize = 16;
+
+/// How the clients behave.
+#[derive(Clone, Copy, Debug)]
+pub struct Mix {
+    /// The clients that read and write. Each moves to the next member after an error.
+    pub writers: usize,
+    /// Further clients that only read, from another member each time.
+    pub readers: usize,
+    /// The longest pause between two requests of a client.
+    pub think_max: Duration,
+}
 
 /// Running clients.
 #[derive(Debug)]
@@ -52,14 +65,22 @@ impl Recorder {
         let any = members.first().context("no member")?.clone().into().connect();
         let first = any.get("any").await.context("read the first revision")?;
         let first = first.header.unwrap_or_default().revision;
+        let mix = Mix { writers: count, readers: 0, think_max: THINK_MAX };
+        Ok(Self::start_at(first, || connect_all(members), mix, seed))
+    }
+
+    /// Like `start`, for a store at revision `first`. `connect` returns one client's connections.
+    pub fn start_at(first: i64, connect: impl Fn() -> Vec<Client>, mix: Mix, seed: u64) -> Self {
         let control = Control::default();
         let epoch = Instant::now();
         let mut clients = JoinSet::new();
-        for number in 0..count {
+        for number in 0..mix.writers + mix.readers {
             let client = Session {
                 number,
                 random: StdRng::seed_from_u64(seed.wrapping_add(number as u64)),
-                members: connect_all(members).into(),
+                members: connect().into(),
+                is_reader: number >= mix.writers,
+                think_max: mix.think_max,
                 member: number,
                 epoch,
                 seen: None,
@@ -67,7 +88,7 @@ impl Recorder {
             };
             clients.spawn(client.run(control.clone()));
         }
-        Ok(Self { control, clients, first })
+        Self { control, clients, first }
     }
 
     /// Waits until this many more requests have completed.
@@ -76,13 +97,19 @@ impl Recorder {
     }
 
     /// Stops the clients and reads back every revision through `client`.
-    pub async fn finish(mut self, client: &Client) -> Result<History> {
+    pub async fn finish(self, client: &Client) -> Result<History> {
+        let first = self.first;
+        Ok(History { operations: self.stop().await?, timeline: timeline(client, first).await? })
+    }
+
+    /// Stops the clients and returns their operations.
+    pub async fn stop(mut self) -> Result<Vec<Operation>> {
         self.control.stop.store(true, Ordering::Relaxed);
         let mut operations = Vec::new();
         while let Some(part) = self.clients.join_next().await {
             operations.extend(part.context("a client task failed")?);
         }
-        Ok(History { operations, timeline: timeline(client, self.first).await? })
+        Ok(operations)
     }
 }
 
@@ -90,20 +117,25 @@ impl Recorder {
 pub async fn timeline(client: &Client, first: i64) -> Result<Timeline> {
     let latest = client.get("any").await.context("read the last revision")?;
     let latest = latest.header.unwrap_or_default().revision;
+    Ok(Timeline { first, states: states(client, first..=latest).await? })
+}
+
+/// The keys under `history/` at each of these revisions, which the member must have applied.
+pub async fn states(client: &Client, revisions: RangeInclusive<i64>) -> Result<Vec<Rows>, Status> {
     let mut states = Vec::new();
-    let revisions: Vec<i64> = (first..=latest).collect();
+    let revisions: Vec<i64> = revisions.collect();
     for part in revisions.chunks(READ_BACK_CONCURRENCY) {
         let mut reads = JoinSet::new();
         for &revision in part {
             let client = client.clone();
-            let range = pb::RangeRequest { revision, ..prefix(PREFIX) };
+            let range = pb::RangeRequest { revision, serializable: true, ..prefix(PREFIX) };
             reads.spawn(async move { client.range(range).await.map(|reply| (revision, reply)) });
         }
         let mut replies = reads.join_all().await.into_iter().collect::<Result<Vec<_>, Status>>()?;
         replies.sort_by_key(|&(revision, _)| revision);
         states.extend(replies.into_iter().map(|(_, reply)| rows(&reply.kvs)));
     }
-    Ok(Timeline { first, states })
+    Ok(states)
 }
 
 fn rows(kvs: &[KeyValue]) -> Rows {
@@ -126,6 +158,8 @@ struct Session {
     number: usize,
     random: StdRng,
     members: Arc<[Client]>,
+    is_reader: bool,
+    think_max: Duration,
     /// The index of the member that it currently uses.
     member: usize,
     epoch: Instant,
@@ -138,6 +172,7 @@ impl Session {
     async fn run(mut self, control: Control) -> Vec<Operation> {
         let mut operations = Vec::new();
         while control.is_running() {
+            self.member += usize::from(self.is_reader);
             let action = self.action();
             let invoked_ns = self.now();
             let reply = within(REQUEST_TIMEOUT, self.perform(&action)).await;
@@ -147,7 +182,7 @@ impl Session {
                 Ok(outcome) => outcome,
                 Err(_) => {
                     self.member += 1;
-                    tokio::time::sleep(RETRY_DELAY).await;
+                    tokio::time::sleep(RETRY_DELAY.max(self.think_max / 2)).await;
                     // A failed read adds nothing to the history.
                     if is_read {
                         continue;
@@ -161,7 +196,7 @@ impl Session {
             self.remember(&action, &outcome);
             let client = self.number;
             operations.push(Operation { client, invoked_ns, returned_ns, action, outcome });
-            let think = self.random.random_range(Duration::ZERO..THINK_MAX);
+            let think = self.random.random_range(Duration::ZERO..self.think_max);
             tokio::time::sleep(think).await;
         }
         operations
@@ -173,7 +208,7 @@ impl Session {
 
     fn action(&mut self) -> Action {
         let key = (*KEYS.choose(&mut self.random).expect("keys")).to_owned();
-        match self.random.random_range(0..100) {
+        match self.random.random_range(0..if self.is_reader { 45 } else { 100 }) {
             0..25 => Action::Read { key: Some(key), serializable: false },
             25..35 => Action::Read { key: None, serializable: false },
             35..45 => Action::Read { key: Some(key), serializable: true },

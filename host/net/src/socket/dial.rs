@@ -6,8 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use instar_config::{Url, limits};
+use instar_env::simulator;
 use tokio::net::{TcpSocket, UnixStream, lookup_host};
-use tokio_util::either::Either;
 
 use super::{Stream, configure};
 
@@ -17,8 +17,11 @@ use super::{Stream, configure};
 /// # Errors
 /// The name does not resolve, or none of its addresses accepts the connection.
 pub async fn connect(url: &Url, source: Option<IpAddr>) -> io::Result<Stream> {
+    if let Some(connecting) = simulator::current().map(|it| it.connect(url.host(), url.port())) {
+        return connecting.await.map(Stream::Simulated);
+    }
     if let Some(path) = url.socket_path() {
-        return UnixStream::connect(path).await.map(Either::Right);
+        return UnixStream::connect(path).await.map(Stream::Unix);
     }
     let host = if url.host().is_empty() { "localhost" } else { url.host() };
     let addresses = alternate_families(lookup_host((host, url.port())).await?.collect());

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use instar_config::limits;
+use instar_env::simulator::{self, Listener};
 use socket2::{Domain, Protocol, Socket, Type};
-use tokio_util::either::Either;
 
 use super::{Stream, configure};
 
@@ -18,6 +18,8 @@ use super::{Stream, configure};
 pub enum Listening {
     Tcp(TcpListener),
     Unix(UnixListener, Arc<SocketFile>),
+    /// The simulator binds the address when the socket is registered.
+    Simulated(SocketAddr),
 }
 
 /// The file of a Unix socket, removed on drop.
@@ -37,6 +39,9 @@ impl Listening {
     /// # Errors
     /// The address is in use, or does not belong to this host.
     pub fn tcp(address: SocketAddr, shares_port: bool) -> io::Result<Listening> {
+        if simulator::current().is_some() {
+            return Ok(Listening::Simulated(address));
+        }
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
         if address.is_ipv6() {
             // The default depends on the host's `net.ipv6.bindv6only`.
@@ -85,6 +90,7 @@ impl Listening {
         Ok(match self {
             Listening::Tcp(socket) => Listening::Tcp(socket.try_clone()?),
             Listening::Unix(socket, file) => Listening::Unix(socket.try_clone()?, file.clone()),
+            Listening::Simulated(address) => Listening::Simulated(*address),
         })
     }
 
@@ -93,6 +99,7 @@ impl Listening {
         match self {
             Listening::Tcp(socket) => socket.local_addr().ok(),
             Listening::Unix(..) => None,
+            Listening::Simulated(address) => Some(*address),
         }
     }
 }
@@ -113,7 +120,14 @@ pub(super) fn on_either_family<T>(
 
 /// A listening socket that is registered with a runtime.
 #[derive(Debug)]
-pub struct Accepting(Either<tokio::net::TcpListener, (tokio::net::UnixListener, Arc<SocketFile>)>);
+pub struct Accepting(Registered);
+
+#[derive(Debug)]
+enum Registered {
+    Tcp(tokio::net::TcpListener),
+    Unix { socket: tokio::net::UnixListener, _file: Arc<SocketFile> },
+    Simulated(Box<dyn Listener>),
+}
 
 impl Accepting {
     /// Registers the socket with the current runtime.
@@ -124,11 +138,18 @@ impl Accepting {
         Ok(Accepting(match socket {
             Listening::Tcp(socket) => {
                 socket.set_nonblocking(true)?;
-                Either::Left(tokio::net::TcpListener::from_std(socket)?)
+                Registered::Tcp(tokio::net::TcpListener::from_std(socket)?)
             }
             Listening::Unix(socket, file) => {
                 socket.set_nonblocking(true)?;
-                Either::Right((tokio::net::UnixListener::from_std(socket)?, file))
+                Registered::Unix {
+                    socket: tokio::net::UnixListener::from_std(socket)?,
+                    _file: file,
+                }
+            }
+            Listening::Simulated(address) => {
+                let simulator = simulator::current().ok_or(io::ErrorKind::Unsupported)?;
+                Registered::Simulated(simulator.listen(address)?)
             }
         }))
     }
@@ -143,9 +164,14 @@ impl Accepting {
         loop {
             let accepted = match &self.0 {
                 // Some systems refuse socket options once the other end is gone.
-                Either::Left(tcp) => tcp.accept().await.map(|(stream, _)| configure(stream).ok()),
-                Either::Right((unix, _)) => {
-                    unix.accept().await.map(|(stream, _)| Some(Either::Right(stream)))
+                Registered::Tcp(tcp) => {
+                    tcp.accept().await.map(|(stream, _)| configure(stream).ok())
+                }
+                Registered::Unix { socket, .. } => {
+                    socket.accept().await.map(|(stream, _)| Some(Stream::Unix(stream)))
+                }
+                Registered::Simulated(socket) => {
+                    socket.accept().await.map(Stream::Simulated).map(Some)
                 }
             };
             match accepted {

@@ -7,6 +7,7 @@
 
 mod dial;
 mod listen;
+mod stream;
 #[cfg(test)]
 mod tests;
 
@@ -15,18 +16,15 @@ use std::net::SocketAddr;
 
 use instar_config::limits;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::{TcpStream, UnixStream};
-use tokio_util::either::Either;
+use tokio::net::TcpStream;
 
 pub use dial::{connect, first_to_connect};
 pub use listen::{Accepting, Listening, SocketFile};
-
-/// A connection that is registered with a runtime.
-pub type Stream = Either<TcpStream, UnixStream>;
+pub use stream::Stream;
 
 /// The address of the other end. `None` for a Unix socket.
 pub fn remote(stream: &Stream) -> Option<SocketAddr> {
-    let Either::Left(tcp) = stream else { return None };
+    let Stream::Tcp(tcp) = stream else { return None };
     let mut address = tcp.peer_addr().ok()?;
     address.set_ip(address.ip().to_canonical());
     Some(address)
@@ -37,5 +35,5 @@ fn configure(stream: TcpStream) -> io::Result<Stream> {
     let keepalive =
         TcpKeepalive::new().with_time(limits::TCP_KEEPALIVE).with_interval(limits::TCP_KEEPALIVE);
     SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
-    Ok(Either::Left(stream))
+    Ok(Stream::Tcp(stream))
 }

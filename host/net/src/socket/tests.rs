@@ -57,7 +57,7 @@ async fn empty_host_is_this_host_and_both_ends_have_tcp_options() {
     let (socket, port) = wildcard();
     let (near, far) = pair(&socket, &format!("http://:{port}")).await;
     for end in [near, far] {
-        let Either::Left(tcp) = end else { panic!("it is a TCP connection") };
+        let Stream::Tcp(tcp) = end else { panic!("it is a TCP connection") };
         assert!(tcp.nodelay().expect("an option"));
         let options = SockRef::from(&tcp);
         assert!(options.keepalive().expect("an option"));

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use instar_env::thread::spawn_blocking;
 use tokio::sync::Semaphore;
 
 use crate::api::backend::RequestError;
@@ -64,7 +65,7 @@ impl Passwords {
     ) -> Result<T, Status> {
         let stopped = || Status::from(RequestError::Stopped);
         let permit = self.permits.clone().acquire_owned().await.map_err(|_| stopped())?;
-        let working = tokio::task::spawn_blocking(move || {
+        let working = spawn_blocking(move || {
             let _permit = permit;
             work()
         });

@@ -27,6 +27,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::{Buf, Bytes, BytesMut};
 use h2::RecvStream;
 use instar_config::limits;
+use instar_env::tunable;
 use prost::Message;
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -218,7 +219,7 @@ impl<'r, 'c> Responses<'r, 'c> {
 
     /// Whether more messages may be pushed. Only bytes beyond the client's window count.
     pub(crate) fn has_room(&self) -> bool {
-        self.queued_bytes < limits::STREAM_QUEUE_BYTES
+        self.queued_bytes < tunable!(limits::STREAM_QUEUE_BYTES)
     }
 
     /// The bytes that wait for the client to read.

@@ -5,35 +5,38 @@ use std::net::TcpStream as StdTcpStream;
 use std::os::unix::net::UnixStream as StdUnixStream;
 
 use instar_config::limits;
+use instar_env::simulator::Connection;
 pub(crate) use instar_net::socket::{Stream as ClientStream, remote};
 use socket2::SockRef;
 use tokio::net::{TcpStream, UnixStream};
-use tokio_util::either::Either;
 
 /// A connection that is not registered with a runtime.
 #[derive(Debug)]
 pub(crate) enum Detached {
     Tcp(StdTcpStream),
     Unix(StdUnixStream),
+    Simulated(Box<dyn Connection>),
 }
 
 impl Detached {
     /// Takes an accepted connection out of this thread's runtime.
     pub(crate) fn new(stream: ClientStream) -> io::Result<Detached> {
         Ok(match stream {
-            Either::Left(tcp) => {
+            ClientStream::Tcp(tcp) => {
                 SockRef::from(&tcp).set_tcp_notsent_lowat(limits::UNSENT_SOCKET_BYTES)?;
                 Detached::Tcp(tcp.into_std()?)
             }
-            Either::Right(unix) => Detached::Unix(unix.into_std()?),
+            ClientStream::Unix(unix) => Detached::Unix(unix.into_std()?),
+            ClientStream::Simulated(stream) => Detached::Simulated(stream),
         })
     }
 
     /// Registers the connection. Call it on the thread that will serve it.
     pub(crate) fn attach(self) -> io::Result<ClientStream> {
         Ok(match self {
-            Detached::Tcp(stream) => Either::Left(TcpStream::from_std(stream)?),
-            Detached::Unix(stream) => Either::Right(UnixStream::from_std(stream)?),
+            Detached::Tcp(stream) => ClientStream::Tcp(TcpStream::from_std(stream)?),
+            Detached::Unix(stream) => ClientStream::Unix(UnixStream::from_std(stream)?),
+            Detached::Simulated(stream) => ClientStream::Simulated(stream),
         })
     }
 }
@@ -45,7 +48,7 @@ const HANDSHAKE: u8 = 22;
 pub(crate) async fn begins_handshake(stream: &ClientStream) -> io::Result<bool> {
     let mut first = [0];
     match stream {
-        Either::Left(tcp) => Ok(tcp.peek(&mut first).await? == 1 && first == [HANDSHAKE]),
-        Either::Right(_) => Ok(false),
+        ClientStream::Tcp(tcp) => Ok(tcp.peek(&mut first).await? == 1 && first == [HANDSHAKE]),
+        ClientStream::Unix(_) | ClientStream::Simulated(_) => Ok(false),
     }
 }

@@ -6,6 +6,7 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use instar_config::{ETCD_CLUSTER_VERSION, ETCD_VERSION, limits};
+use instar_env::thread::spawn_blocking;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::{Alarm, etcdserverpb as pb};
 use ring::digest::{Context, SHA256};
@@ -149,7 +150,7 @@ impl HashingReader {
     /// the chunk is empty if it is 0.
     fn read(mut self, left: u64) -> impl Future<Output = std::io::Result<(Self, Bytes)>> {
         let bytes = left.min(limits::CLIENT_SNAPSHOT_READ_BYTES as u64) as usize;
-        let reading = tokio::task::spawn_blocking(move || {
+        let reading = spawn_blocking(move || {
             let mut chunk = vec![0; bytes];
             self.file.read_exact(&mut chunk)?;
             self.sum.update(&chunk);

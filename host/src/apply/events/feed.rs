@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use instar_config::limits;
+use instar_env::tunable;
 use instar_storage::{Overlay, TableId, Tables};
 use tokio::sync::Notify;
 
@@ -70,7 +71,7 @@ impl Queue {
         if self.has_gap() {
             return false;
         }
-        let is_full = self.batches.len() + 1 >= limits::WATCH_FEED_BATCHES
+        let is_full = self.batches.len() + 1 >= tunable!(limits::WATCH_FEED_BATCHES)
             || !self.batches.is_empty() && self.bytes + batch.bytes > limits::WATCH_FEED_BYTES;
         let batch = match is_full {
             true => Arc::new(EventBatch { events: None, bytes: 0, ..**batch }),

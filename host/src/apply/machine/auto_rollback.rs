@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use instar_config::logging;
+use instar_env::RarePath;
 use instar_storage::Overlay;
 use instar_storage::host_table::digest_name;
 use proto::instar::log as pb;
@@ -109,6 +110,7 @@ fn run_on_probation(
         }
         applied = try_previous(again.overlay)?;
     }
+    RarePath::MachineRolledBackOnFault.reached();
     let slots = rolled_back(context.slots);
     host_table::write_slots(&mut applied.overlay, &slots)?;
     applied.overlay.finish_entry();

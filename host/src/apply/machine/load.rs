@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use instar_env::RarePath;
 use instar_storage::Tables;
 use instar_storage::host_table::digest_name;
 use proto::instar::log::Slots;
@@ -42,6 +43,7 @@ pub fn obtain(
     if let Some(machine) = registry.compiled(&digest) {
         return Ok(machine);
     }
+    RarePath::MachineCompiledOnDemand.reached();
     let component = host_table::component(tables, &digest)?.map(Bytes::from);
     let component = component.or_else(|| registry.component(&digest)).ok_or_else(lost)?;
     let registry = registry.clone();

@@ -24,13 +24,14 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::slice;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use instar_config::limits;
+use instar_env::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use instar_env::thread;
 use instar_storage::{Overlay, TableKind, TableSpec, Tables, View, Writes};
 use proto::instar::v1 as pb;
 
@@ -118,7 +119,7 @@ impl Running {
         work: impl FnOnce(&Arc<Shared>) + Send + 'static,
     ) -> std::io::Result<()> {
         let running = self.clone();
-        let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        let thread = thread::spawn(name, move || {
             panics::contain();
             let Running { shadows, shared } = &*running;
             if catch_unwind(AssertUnwindSafe(|| work(shared))).is_err() {

@@ -6,10 +6,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, SyncSender};
 
 use bytes::Bytes;
 use instar_config::limits;
+use instar_env::mpsc::{Receiver, SyncSender};
 use instar_storage::{StorageError, View};
 use proto::instar::v1 as pb;
 
@@ -98,8 +98,8 @@ pub(super) fn follow(machine: &Machine, queue: &Receiver<ShadowQuery>, shared: &
 
 #[cfg(test)]
 mod tests {
+    use instar_env::mpsc::sync_channel;
     use std::path::Path;
-    use std::sync::mpsc::sync_channel;
 
     use instar_storage::host_table::with_host_tables;
     use instar_storage::{State, in_memory};
@@ -116,7 +116,8 @@ mod tests {
             ShadowQuery { view: view.clone(), request: Bytes::new(), reply }
                 .offer(&sender, &shared);
         }
-        assert_eq!(queue.try_iter().map(|query| query.bytes()).collect::<Vec<_>>(), [10, 20]);
+        let queued = std::iter::from_fn(|| queue.try_recv().ok());
+        assert_eq!(queued.map(|query| query.bytes()).collect::<Vec<_>>(), [10, 20]);
         assert_eq!(shared.skipped_queries.load(Ordering::Relaxed), 2);
         assert_eq!(shared.queued_query_bytes.load(Ordering::Relaxed), 30);
     }

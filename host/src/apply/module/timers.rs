@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use instar_config::limits::MODULE_TIMER_INTERVAL_MS;
+use instar_env::{Bug, RarePath};
 use instar_storage::host_table::HOST_TABLE;
 use instar_storage::{Overlay, StorageError, Tables};
 use prost::Message;
@@ -69,7 +70,11 @@ pub(super) fn take_due(
     now_ms: u64,
 ) -> Result<Option<(Vec<u8>, Bytes)>, StorageError> {
     let earliest = earliest(overlay, module, 1)?.pop();
-    let Some((_, name)) = earliest.filter(|(due_ms, _)| *due_ms <= now_ms) else { return Ok(None) };
+    let is_due = |due_ms: u64| due_ms <= now_ms || Bug::TimerFiresEarly.is_planted();
+    let Some((_, name)) = earliest.filter(|(due_ms, _)| is_due(*due_ms)) else {
+        RarePath::TimerNotDue.reached();
+        return Ok(None);
+    };
     let timer = host_table::row::<ModuleTimer>(overlay, &key(module, &name))?;
     let timer =
         timer.ok_or_else(|| StorageError::corrupt("the modules' timers", "a row is missing"))?;

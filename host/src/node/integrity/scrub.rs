@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use instar_config::limits;
+use instar_env::thread::spawn_blocking;
 use instar_storage::Scrub;
 
 use crate::metrics::metrics;
@@ -15,7 +16,7 @@ pub async fn run(mut scrub: Scrub, status: Arc<MemberStatus>) {
     let mut started = Instant::now();
     loop {
         tokio::time::sleep(limits::SCRUB_STEP_PAUSE).await;
-        let step = tokio::task::spawn_blocking(move || {
+        let step = spawn_blocking(move || {
             let scrubbed = scrub.step(limits::SCRUB_STEP_BYTES);
             (scrub, scrubbed)
         });

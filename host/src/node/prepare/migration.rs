@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use instar_env::thread::spawn_blocking;
 use instar_storage::View;
 use proto::instar::log as pb;
 
@@ -78,7 +79,7 @@ pub(crate) async fn add_dry_run(
         return Ok(ready);
     }
     let run = move || dry_run(&machine, (&slots, before.description()), view, &commands);
-    match tokio::task::spawn_blocking(run).await {
+    match spawn_blocking(run).await {
         Ok(Ok(rehearsal)) => ready.rehearsal = rehearsal,
         Ok(Err(StepError::Failed(CallError::Local(failure)))) => {
             return Err(RuntimeError::from(CallError::from(failure)).into());

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use instar_config::logging;
+use instar_env::thread::spawn_blocking;
 use instar_storage::{StorageError, View, Views};
 use proto::instar::log as pb;
 use proto::instar::log::host_command::Kind;
@@ -233,7 +234,7 @@ impl Preparer {
             let knows_authentication = auth_state::is_known_to(&machine)?;
             Ok::<_, RuntimeError>((machine, knows_authentication))
         };
-        let compiled = tokio::task::spawn_blocking(compiling).await;
+        let compiled = spawn_blocking(compiling).await;
         let (machine, knows_authentication) =
             compiled.map_err(|_| Refusal::from(COMPILER_PANICKED))??;
         if machine.digest() != digest {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use instar_config::limits::MODULE_FAILURES;
+use instar_env::thread::spawn_blocking;
 use instar_storage::{StorageError, Views};
 use proto::instar::log as pb;
 use proto::instar::v1::FailurePolicy;
@@ -54,7 +55,7 @@ pub(crate) async fn compile_module(
         Some(module) => Ok(module),
         None => registry.compile_untrusted_module(component.into()),
     };
-    let compiled = tokio::task::spawn_blocking(compiling).await;
+    let compiled = spawn_blocking(compiling).await;
     let module = compiled.map_err(|_| Refusal::from(COMPILER_PANICKED))??;
     if module.digest() != digest {
         return Err(DIGEST_MISMATCH.into());

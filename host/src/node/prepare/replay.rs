@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 use std::{io, slice};
 
 use instar_config::limits;
+use instar_env::thread::spawn_blocking;
 use instar_storage::{AppliedState, Overlay, View};
 use proto::instar::log as pb;
 use xxhash_rust::xxh3::Xxh3;
@@ -36,7 +37,7 @@ use crate::runtime::{self, Machine, StepError};
 pub(crate) async fn read_commands(log: &LogStore, upload_view: &View) -> Vec<runtime::Entry> {
     let (log, applied_state) = (log.clone(), upload_view.applied_state().clone());
     let read = move || last_commands(|first, last| log.read_chunk(first, last), &applied_state);
-    match tokio::task::spawn_blocking(read).await {
+    match spawn_blocking(read).await {
         Ok(Ok(commands)) => commands,
         Ok(Err(error)) => {
             tracing::warn!(%error, "cannot read the last entries for a dry run");

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use instar_config::limits;
+use instar_env::RarePath;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{Fatal, RaftError};
@@ -318,6 +319,7 @@ impl Elections {
     /// effect, and a member may always grant a vote. Votes are ordered by term and then by member
     /// ID, so the term stays the same.
     async fn step_down(&self, own: Vote) -> Result<(), Stopped> {
+        RarePath::LeaderSteppedDown.reached();
         let term = own.leader_id.term;
         tracing::warn!(term, "stepping down: no quorum has responded for two election timeouts");
         let vote = match own.leader_id.node_id.checked_add(1) {
@@ -333,6 +335,7 @@ impl Elections {
         if membership.others_are_a_quorum()
             && let Some(successor) = membership.successor()
         {
+            RarePath::LeaderDiskStalled.reached();
             tracing::warn!("this leader's disk is stalled; transferring leadership");
             if !membership.transfer(successor, self.timing.election_timeout).await {
                 tracing::warn!("leadership transfer timed out; an election will follow");
@@ -352,6 +355,7 @@ impl Elections {
             if self.refuses_connections(leader_id).await
                 && self.status.leader_id() == Some(leader_id)
             {
+                RarePath::LeaderCrashDetected.reached();
                 let rank = self.rank(leader_id);
                 self.timer().leader_crashed(rank, Instant::now());
                 self.deadline_moved.notify_one();

@@ -29,6 +29,7 @@ use std::time::Instant;
 
 use futures_util::{Stream, StreamExt, stream};
 use instar_config::limits;
+use instar_env::{RarePath, tunable};
 use instar_storage::LogReader;
 use openraft::entry::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -186,13 +187,13 @@ impl LogStore {
 
     /// Reads a bounded chunk of `first..=last`, with at least one entry if the range has any.
     pub fn read_chunk(&self, first: u64, last: u64) -> io::Result<Vec<Entry>> {
-        self.read(first, last + 1, limits::APPEND_REQUEST_BYTES)
+        self.read(first, last + 1, tunable!(limits::APPEND_REQUEST_BYTES))
     }
 
     /// Reads the first chunk of `start..end`, which is empty only if the log ends before `start`. A
     /// gap is an error, because Raft would count the missing entries as applied.
     fn next_chunk(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let entries = self.read(start, end, limits::APPEND_REQUEST_BYTES)?;
+        let entries = self.read(start, end, tunable!(limits::APPEND_REQUEST_BYTES))?;
         let should_exist = start < end && self.tail().last.is_some_and(|last| start <= last.index);
         if entries.is_empty() && should_exist {
             return Err(LogError::Missing(start).into());
@@ -212,6 +213,7 @@ impl LogStore {
             return Ok(tail.read(start, end, max_bytes));
         }
         drop(tail);
+        RarePath::LogReadFromFile.reached();
         let mut entries = Vec::new();
         let mut bytes = 0;
         let rows = self
@@ -411,7 +413,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.read(start, end, limits::APPEND_REQUEST_BYTES)
+        self.read(start, end, tunable!(limits::APPEND_REQUEST_BYTES))
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -489,6 +491,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
+        if last_log_id < self.last_log_id() {
+            RarePath::LogTruncated.reached();
+        }
         self.tail().truncate_after(last_log_id)?;
         let from = last_log_id.map_or(0, |log_id| log_id.index() + 1);
         self.write_through(|flushed| LogTask::Truncate { from, flushed }).await

@@ -9,16 +9,16 @@
 //!
 //! Its effect is measured together with `transport::lazy_replication`, which gives the result.
 
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use instar_config::limits;
+use instar_env::{Monitor, RarePath, tunable};
 
 /// Counts the log writer's tasks, in the order in which they are sent.
 #[derive(Default)]
 pub struct SyncScheduler {
-    tasks: Mutex<Tasks>,
-    wake: Condvar,
+    tasks: Monitor<Tasks>,
 }
 
 #[derive(Default)]
@@ -47,7 +47,7 @@ impl SyncScheduler {
         tasks.due = tasks.sent;
         if tasks.is_lingering {
             drop(tasks);
-            self.wake.notify_one();
+            self.tasks.notify();
         }
     }
 
@@ -57,7 +57,8 @@ impl SyncScheduler {
         tasks.sent += 1;
         let is_expected = last_index.is_some() && last_index <= tasks.deferrable_index;
         tasks.deferrable_index.take_if(|index| Some(*index) <= last_index);
-        let may_wait = is_expected && tasks.sent - tasks.written < limits::LOG_DEFERRED_APPENDS;
+        let may_wait =
+            is_expected && tasks.sent - tasks.written < tunable!(limits::LOG_DEFERRED_APPENDS);
         if !may_wait {
             tasks.due = tasks.sent;
         }
@@ -68,7 +69,7 @@ impl SyncScheduler {
         let sent = send();
         if must_wake {
             // Wake only after sending, so that this task shares a frame with the deferred ones.
-            self.wake.notify_one();
+            self.tasks.notify();
         }
         sent
     }
@@ -91,8 +92,8 @@ impl SyncScheduler {
         let mut tasks = self.tasks();
         if may_wait(&mut tasks) {
             tasks.is_lingering = true;
-            let waited = self.wake.wait_timeout_while(tasks, timeout, may_wait);
-            (tasks, _) = waited.unwrap_or_else(PoisonError::into_inner);
+            RarePath::LogSyncDeferred.reached();
+            tasks = self.tasks.wait_timeout_while(tasks, timeout, may_wait);
             tasks.is_lingering = false;
             // This includes tasks that do not fit in the next frame.
             tasks.due = tasks.sent;
@@ -105,7 +106,7 @@ impl SyncScheduler {
     }
 
     fn tasks(&self) -> MutexGuard<'_, Tasks> {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tasks.lock()
     }
 }
 

@@ -19,14 +19,16 @@
 //!   purge has none.
 
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{self, Receiver, SyncSender, TryRecvError};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::JoinHandle;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use instar_config::limits;
+use instar_env::mpsc::{self, Receiver, SyncSender};
+use instar_env::thread::{self, JoinHandle, Steps};
+use instar_env::{Bug, RarePath, tunable};
 use instar_storage::{Log, LogBatch};
 use openraft::storage::IOFlushed;
 
@@ -109,10 +111,13 @@ impl LogWriter {
             failure: None,
             last_write_duration: Duration::MAX,
         }));
-        let (thread_writer, thread_scheduler) = (writer.clone(), scheduler.clone());
-        let handle = std::thread::Builder::new()
-            .name("log".into())
-            .spawn(move || run(&thread_writer, &receiver, &thread_scheduler))?;
+        let steps = WriterLoop {
+            writer: writer.clone(),
+            tasks: receiver,
+            scheduler: scheduler.clone(),
+            held_back: None,
+        };
+        let handle = thread::spawn_steps("log", steps)?;
         Ok((Self { writer, scheduler, tasks: sender, committed, flushed_index }, handle))
     }
 
@@ -142,6 +147,7 @@ impl LogWriter {
         match frame.add(task) {
             Some(task) => Err(task),
             None => {
+                RarePath::LogWrittenInline.reached();
                 writer.write(frame);
                 Ok(())
             }
@@ -185,27 +191,46 @@ struct Frame {
     last_index: Option<u64>,
 }
 
-/// The writer thread's loop. Returns when all senders are gone.
-fn run(writer: &Mutex<Writer>, tasks: &Receiver<LogTask>, scheduler: &SyncScheduler) {
-    let writer = || writer.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut held_back = None;
-    loop {
-        let mut frame = Frame::default();
-        let Some(task) = held_back.take().or_else(|| tasks.recv().ok()) else { break };
-        scheduler.linger(limits::LOG_DEFERRED_SYNC_DELAY);
-        let mut count = 1;
-        held_back = frame.add(task);
-        while held_back.is_none() && frame.bytes < limits::LOG_FRAME_BYTES {
-            match tasks.try_recv() {
-                Ok(task) => held_back = frame.add(task),
-                Err(TryRecvError::Empty | TryRecvError::Disconnected) => break,
-            }
-            count += u64::from(held_back.is_none());
-        }
-        writer().write(frame);
-        scheduler.wrote(count);
+/// The writer thread, which ends when all senders are gone.
+struct WriterLoop {
+    writer: Arc<Mutex<Writer>>,
+    tasks: Receiver<LogTask>,
+    scheduler: Arc<SyncScheduler>,
+    /// The task that did not fit in the previous frame.
+    held_back: Option<LogTask>,
+}
+
+impl WriterLoop {
+    fn writer(&self) -> MutexGuard<'_, Writer> {
+        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
-    writer().write_committed();
+}
+
+impl Steps for WriterLoop {
+    /// Writes one frame.
+    fn step(&mut self) -> ControlFlow<()> {
+        let task = self.held_back.take().inspect(|_| RarePath::LogFrameSplit.reached());
+        let Some(task) = task.or_else(|| self.tasks.recv().ok()) else {
+            return ControlFlow::Break(());
+        };
+        self.scheduler.linger(limits::LOG_DEFERRED_SYNC_DELAY);
+        let (mut frame, mut count) = (Frame::default(), 1);
+        self.held_back = frame.add(task);
+        while self.held_back.is_none()
+            && frame.bytes < tunable!(limits::LOG_FRAME_BYTES)
+            && let Ok(task) = self.tasks.try_recv()
+        {
+            self.held_back = frame.add(task);
+            count += u64::from(self.held_back.is_none());
+        }
+        self.writer().write(frame);
+        self.scheduler.wrote(count);
+        ControlFlow::Continue(())
+    }
+
+    fn finish(self) {
+        self.writer().write_committed();
+    }
 }
 
 impl Writer {
@@ -284,6 +309,9 @@ impl Frame {
             }
             LogTask::Vote { row, flushed } => {
                 self.batch.vote = Some(row);
+                self.flushed.push(flushed);
+            }
+            LogTask::Truncate { flushed, .. } if Bug::TruncationNotWritten.is_planted() => {
                 self.flushed.push(flushed);
             }
             LogTask::Truncate { from, flushed } => {

@@ -23,6 +23,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use http::header::{CONTENT_TYPE, ORIGIN};
 use http::{Method, StatusCode};
 use instar_config::{limits, versions};
+use instar_env::tunable;
 use instar_net::socket::{Accepting, Listening};
 use instar_net::tls::Acceptor;
 use instar_storage::Views;
@@ -127,7 +128,7 @@ pub(super) fn serve_routes(
         let incoming = listener::accept(Accepting::new(socket)?, acceptor, slots.clone());
         let router = Server::builder()
             .max_concurrent_streams(limits::PEER_STREAMS)
-            .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
+            .initial_stream_window_size(tunable!(limits::PEER_STREAM_WINDOW_BYTES))
             .initial_connection_window_size(limits::PEER_STREAM_WINDOW_BYTES * 2)
             .http2_keepalive_interval(Some(Duration::from_secs(5)))
             .http2_keepalive_timeout(Some(limits::PEER_PING_TIMEOUT))

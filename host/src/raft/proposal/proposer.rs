@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use instar_config::limits;
+use instar_env::{Bug, RarePath, tunable};
 use openraft::errors::{ClientWriteError, Fatal};
 use openraft::raft::WriteResult;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -84,7 +85,7 @@ impl<R: Send + 'static> Proposer<R> {
         // Bounded in effect: each failure has a waiter on some member, and every client runtime
         // limits its waiters (`Waiters::is_full`).
         let (failures, mut failed) = mpsc::unbounded_channel();
-        let forwards = Arc::new(Semaphore::new(limits::FORWARDED_BATCHES));
+        let forwards = Arc::new(Semaphore::new(tunable!(limits::FORWARDED_BATCHES)));
         let mut retries = RetryQueue::default();
         let mut batcher = Batcher::default();
         let mut drain: Option<oneshot::Sender<()>> = None;
@@ -195,7 +196,10 @@ impl<R: Send + 'static> Proposer<R> {
         for failure in failures {
             match failure {
                 Failure::NotAccepted(proposal) => retryable.push(proposal),
-                Failure::Unknown(command) => unknown.push(command.origin),
+                Failure::Unknown(command) => {
+                    RarePath::ProposalOverwritten.reached();
+                    unknown.push(command.origin);
+                }
             }
         }
         self.handles.fail(unknown, ProposeError::LeaderLost);
@@ -248,7 +252,9 @@ async fn forward<R: Send + 'static>(
         match peers.propose(leader_id, &batch).await {
             Ok(true) => {}
             Ok(false) => retry_later(batch, failures),
-            Err(error) if error.was_never_sent() => retry_later(batch, failures),
+            Err(error) if error.was_never_sent() || Bug::UnknownProposalRetried.is_planted() => {
+                retry_later(batch, failures);
+            }
             Err(error) => {
                 tracing::warn!(error = %error, leader = format!("{leader_id:x}"), "cannot forward proposals");
                 handles.fail(
@@ -262,6 +268,7 @@ async fn forward<R: Send + 'static>(
 }
 
 fn retry_later(batch: Vec<Proposal>, failures: &mpsc::UnboundedSender<Failure>) {
+    RarePath::ProposalRetried.reached();
     for proposal in batch {
         drop(failures.send(Failure::NotAccepted(proposal)));
     }
@@ -272,7 +279,7 @@ fn chunk_length(batch: &[Proposal]) -> usize {
     let mut bytes = 0;
     let fits = |proposal: &&Proposal| {
         bytes += proposal.command.request.len();
-        bytes <= limits::APPEND_REQUEST_BYTES
+        bytes <= tunable!(limits::APPEND_REQUEST_BYTES)
     };
     batch.iter().take_while(fits).count().max(1)
 }

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use instar_config::logging;
+use instar_env::Bug;
 use openraft::ReadPolicy;
 use openraft::raft::linearizable_read::LinearizerOption;
 use tokio::sync::oneshot;
@@ -76,6 +77,11 @@ impl LeadershipCheck {
     }
 
     async fn check_once(&self) -> Option<ReadState> {
+        if Bug::ReadWithoutQuorum.is_planted() {
+            let status = self.peers.status();
+            let term = status.subscribe_leadership().borrow().term;
+            return Some(ReadState { term, index: status.committed_index() });
+        }
         // Any later heartbeat also confirms it, and stepping down ends the wait.
         let election_timeout = self.peers.election_timeout();
         let option =

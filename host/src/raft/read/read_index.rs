@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use instar_env::Bug;
 use tokio::sync::mpsc;
 
 use super::leader_client::LeaderClient;
@@ -28,12 +29,17 @@ pub async fn serve_reads(
         let round = async {
             let request = |leader_id| leader.peers().read_index(leader_id);
             let index = leader.request(|confirmed| confirmed.index, request).await;
-            leader.peers().status().wait_applied(index).await;
+            if !Bug::ReadBeforeApply.is_planted() {
+                leader.peers().status().wait_applied(index).await;
+            }
         };
         let result = tokio::time::timeout(request_timeout, round)
             .await
             .map_err(|_| ProposeError::TimedOut)
             .inspect_err(|_| metrics().operations.slow_read_indexes.inc());
+        if Bug::ReadJoinsEarlierRound.is_planted() {
+            waiting.extend(batches.try_recv());
+        }
         for batch in waiting {
             // A handle whose runtime has stopped has no readers left.
             drop(batch.reply.send(result.clone()));

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use instar_config::{limits, logging};
+use instar_env::{Bug, RarePath};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Instant, Precondition, RaftMetrics, ServerState};
@@ -158,7 +159,8 @@ impl MembershipChanger {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let membership = metrics.membership_config.clone();
         if membership.membership().get_joint_config().len() > 1 {
-            if is_committed(&metrics) {
+            if is_committed(&metrics) && !Bug::JointConfigurationKept.is_planted() {
+                RarePath::JointConfigurationResumed.reached();
                 tracing::info!("finishing a membership change that another leader began");
                 let no_change = ChangeMembers::AddVoterIds(BTreeSet::new());
                 self.propose(no_change, &membership).await;

@@ -30,6 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::{Stream, StreamExt, stream};
 use instar_config::limits;
+use instar_env::RarePath;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Instant, timeout_at};
 
@@ -138,6 +139,7 @@ impl Follower {
         let (end, deadline) = (end_of(&request), Instant::now() + limits::LAZY_REPLICATION_TIMEOUT);
         match &mut self.mode {
             Mode::Lazy { writes_left, .. } => {
+                RarePath::FollowerLazy.reached();
                 self.held.push_back((request, deadline));
                 match writes_left {
                     0 => self.mode = Mode::Eager,

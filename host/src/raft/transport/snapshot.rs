@@ -13,6 +13,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::{Buf, Bytes};
 use futures_util::{Stream, StreamExt, stream};
 use instar_config::limits;
+use instar_env::thread::{spawn_blocking, wait};
+use instar_env::tunable;
 use instar_storage::{AppliedState, View, snapshot};
 use proto::instar::peer as pb;
 use tokio::sync::mpsc;
@@ -36,7 +38,7 @@ fn new_file(directory: &Path, extension: &str) -> PathBuf {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, SnapshotError> + Send + 'static,
 ) -> Result<T, SnapshotError> {
-    tokio::task::spawn_blocking(work).await?
+    spawn_blocking(work).await?
 }
 
 /// Returns the stream of messages for a snapshot, and a report that the caller must finish.
@@ -63,10 +65,10 @@ pub async fn send(
         last_membership: Some(types::stored_membership_to_pb(&snapshot.meta.last_membership)),
         size_bytes,
     };
-    let (chunks, queue) = mpsc::channel(limits::SNAPSHOT_CHUNKS);
+    let (chunks, queue) = mpsc::channel(tunable!(limits::SNAPSHOT_CHUNKS));
     let spill_path = new_file(directory, "unsent");
     let reported = Arc::downgrade(&report);
-    tokio::task::spawn_blocking(move || {
+    spawn_blocking(move || {
         let mut sink = ChunkSink::new(chunks, spill_path, limits::SNAPSHOT_DIRECT_SLACK);
         // The receiver rejects the truncated stream. A closed connection reports its own error.
         if let Err(error) = send_chunks(view, &mut sink)
@@ -88,7 +90,7 @@ pub async fn send(
 }
 
 fn send_chunks(view: Arc<View>, sink: &mut ChunkSink) -> Result<(), snapshot::WriteError> {
-    let mut buffered = BufWriter::with_capacity(limits::SNAPSHOT_CHUNK_BYTES, &mut *sink);
+    let mut buffered = BufWriter::with_capacity(tunable!(limits::SNAPSHOT_CHUNK_BYTES), &mut *sink);
     snapshot::write_to(&view, &mut buffered)?;
     drop((view, buffered));
     Ok(sink.drain()?)
@@ -138,7 +140,7 @@ where
     let last_log_id = types::optional_log_id_from_pb(header.last_log_id)?;
 
     let file = TemporaryFile::new(new_file(directory, snapshot::READ_ONCE_EXTENSION));
-    let (chunks, queue) = mpsc::channel(limits::SNAPSHOT_CHUNKS);
+    let (chunks, queue) = mpsc::channel(tunable!(limits::SNAPSHOT_CHUNKS));
     let size_bytes = header.size_bytes;
     // The thread owns the file, so that it is deleted even if the transfer ends before the thread
     // creates it.
@@ -199,7 +201,7 @@ struct SavedChunks {
 impl SavedChunks {
     /// Returns false at the end of the stream.
     fn save_next(&mut self) -> Result<bool, SnapshotError> {
-        let chunk = self.queue.blocking_recv();
+        let chunk = wait(self.queue.recv());
         self.received += chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
         let (received, expected) = (self.received, self.size_bytes);
         match chunk {

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use instar_config::limits;
+use instar_env::{RarePath, thread};
 use tokio::sync::mpsc;
 
 use super::snapshot_space::SpaceCheckedFile;
@@ -54,7 +55,7 @@ impl ChunkSink {
     }
 
     fn send(&self, chunk: Bytes) -> io::Result<()> {
-        self.queue.blocking_send(chunk).map_err(|_| io::ErrorKind::BrokenPipe.into())
+        thread::wait(self.queue.send(chunk)).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 
     /// Returns false if the queue is still full at the deadline.
@@ -63,7 +64,7 @@ impl ChunkSink {
             if Instant::now() >= self.deadline {
                 return false;
             }
-            std::thread::sleep(POLL_INTERVAL);
+            thread::sleep(POLL_INTERVAL);
         }
         true
     }
@@ -84,6 +85,7 @@ impl ChunkSink {
         let spill = match &mut self.spill {
             Some(spill) => spill,
             none => {
+                RarePath::SnapshotSpilled.reached();
                 let mut options = File::options();
                 options.read(true).write(true).create_new(true).mode(0o600);
                 let file = options.open(&self.spill_path)?;

@@ -4,9 +4,10 @@
 //! Limits on its size bound the time instead.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::mpsc::{SyncSender, sync_channel};
 
 use instar_config::limits::COMPILATIONS;
+use instar_env::mpsc::{SyncSender, sync_channel};
+use instar_env::thread;
 
 use crate::panics;
 use crate::runtime::RuntimeError;
@@ -24,12 +25,12 @@ impl Compiler {
         let (jobs, queue) = sync_channel::<Job>(COMPILATIONS);
         let run = move || {
             panics::contain();
-            for job in queue {
+            for job in queue.iter() {
                 // After a panic, the caller sees its channel disconnect.
                 drop(catch_unwind(AssertUnwindSafe(job)));
             }
         };
-        let thread = std::thread::Builder::new().name("compiler".to_owned()).spawn(run);
+        let thread = thread::spawn("compiler", run);
         let failed = |error| format!("the compiler thread did not start ({error}): restart it");
         Self { jobs: thread.map(|_| jobs).map_err(failed) }
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use instar_config::limits;
+use instar_env::thread::spawn_blocking;
 use proto::instar::log as log_pb;
 use proto::instar::log::host_command::Kind;
 
@@ -43,7 +44,7 @@ pub(super) fn digest_of(bytes: &[u8]) -> Result<MachineDigest, RequestError> {
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, RequestError> {
-    tokio::task::spawn_blocking(work).await.map_err(|_| RequestError::Stopped)
+    spawn_blocking(work).await.map_err(|_| RequestError::Stopped)
 }
 
 /// Converts the error of compiling an upload. A failure of this member says nothing about the

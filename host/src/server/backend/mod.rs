@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use instar_config::limits;
+use instar_env::thread::spawn_blocking;
 use instar_storage::free_bytes;
 use prost::Message;
 use proto::etcdserverpb::{InternalRaftRequest, RangeRequest, RangeResponse};
@@ -339,7 +340,7 @@ impl Backend for NodeBackend {
         let view = self.shared.views.latest();
         let directory = self.shared.snapshot_directory.clone();
         let first_machine = self.shared.machines.first();
-        let written = tokio::task::spawn_blocking(move || {
+        let written = spawn_blocking(move || {
             let _permit = permit;
             let _timer = metrics().maintenance.snapshot_seconds.start_timer();
             backup::write_backup(&view, first_machine.as_deref(), &directory)

@@ -3,12 +3,13 @@
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use instar_config::limits;
+use instar_env::thread;
 use instar_storage::Views;
 use proto::instar::v1::QueryModuleResponse;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Mutex, mpsc, oneshot};
 
 use super::query_pool::lower_priority;
 use crate::api::RequestError;
@@ -38,10 +39,8 @@ impl ModuleQueries {
         let queue = Arc::new(Mutex::new(queue));
         for number in 0..limits::MODULE_QUERIES {
             let (registry, queue) = (registry.clone(), queue.clone());
-            std::thread::Builder::new()
-                .name(format!("module-query-{number}"))
-                .stack_size(STACK_BYTES)
-                .spawn(move || work(&registry, &queue))?;
+            let name = format!("module-query-{number}");
+            thread::spawn_with_stack(&name, STACK_BYTES, move || work(&registry, &queue))?;
         }
         Ok(Self { jobs })
     }
@@ -68,7 +67,7 @@ fn work(registry: &Arc<ComponentRegistry>, queue: &Mutex<mpsc::Receiver<Job>>) {
     lower_priority();
     loop {
         // The thread that holds the lock waits for the next job; the others wait for the lock.
-        let job = queue.lock().unwrap_or_else(PoisonError::into_inner).blocking_recv();
+        let job = thread::wait(async { queue.lock().await.recv().await });
         let Some(Job { views, query, reply }) = job else { return };
         if reply.is_closed() {
             continue;

@@ -2,12 +2,13 @@
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use instar_config::limits;
+use instar_env::{thread, tunable};
 use instar_storage::View;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Mutex, mpsc, oneshot};
 
 use crate::api::Priority;
 use crate::metrics::metrics;
@@ -34,15 +35,13 @@ impl QueryPool {
         threads: usize,
         priority: Priority,
     ) -> io::Result<Self> {
-        let (jobs, queue) = mpsc::channel::<Job>(limits::QUERY_POOL_JOBS);
+        let (jobs, queue) = mpsc::channel::<Job>(tunable!(limits::QUERY_POOL_JOBS));
         let queue = Arc::new(Mutex::new(queue));
         let name = if priority == Priority::Low { "scan" } else { "query" };
         for number in 0..threads {
             let reader = machines.reader();
             let queue = queue.clone();
-            std::thread::Builder::new()
-                .name(format!("{name}-{number}"))
-                .spawn(move || work(reader, &queue, priority))?;
+            thread::spawn(&format!("{name}-{number}"), move || work(reader, &queue, priority))?;
         }
         Ok(Self { jobs })
     }
@@ -81,9 +80,9 @@ impl QueryPool {
     }
 }
 
-/// Lowers the priority of the calling thread. On Linux, each thread has its own nice value.
+/// Lowers the priority of the calling thread.
 pub(super) fn lower_priority() {
-    if let Err(error) = rustix::process::nice(NICE_INCREMENT) {
+    if let Err(error) = thread::nice(NICE_INCREMENT) {
         tracing::warn!(%error, "cannot lower the priority of a query thread");
     }
 }
@@ -95,7 +94,7 @@ fn work(mut reader: ActiveQuerier, queue: &Mutex<mpsc::Receiver<Job>>, priority:
     }
     loop {
         // The thread that holds the lock waits for the next job; the others wait for the lock.
-        let job = queue.lock().unwrap_or_else(PoisonError::into_inner).blocking_recv();
+        let job = thread::wait(async { queue.lock().await.recv().await });
         let Some(job) = job else { return };
         metrics().queued_queries.dec();
         // If the job panics, the caller sees its channel close.

@@ -1,5 +1,7 @@
 //! Finds the inactive state machines that are consulted for permission checks ([`Standby`]).
 
+use instar_env::thread::spawn_blocking;
+
 use super::admin::{FAILED_PRECONDITION, digest_of, reject, unavailable};
 use super::machine::check_successor;
 use super::shared::Shared;
@@ -34,7 +36,7 @@ async fn compiled(shared: &Shared, digest: MachineDigest) -> Result<Option<Machi
     let component = apply::component(&*shared.views.latest(), &digest).map_err(unavailable)?;
     let Some(component) = component else { return Ok(None) };
     let machines = shared.machines.clone();
-    match tokio::task::spawn_blocking(move || machines.compile_untrusted(component.into())).await {
+    match spawn_blocking(move || machines.compile_untrusted(component.into())).await {
         Ok(Ok(machine)) => Ok(Some(machine)),
         Ok(Err(error)) if error.is_local() => Err(unavailable(error)),
         Ok(Err(error)) => Err(reject(FAILED_PRECONDITION, error)),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use instar_config::{ARCHITECTURE, Config, Environment, Url, check_support, limits};
+use instar_env::thread::spawn_blocking;
 use instar_etcd::member::{EtcdMember, MemberError};
 use instar_storage::takeover::TakeoverDir;
 use instar_storage::{DataDir, Identity, Log, files};
@@ -171,7 +172,7 @@ impl<'a> Member<'a> {
         self.clear_spare()?;
         let (replay, staged) = (self.replay.clone(), self.directory.staged(self.spare()));
         let started = Instant::now();
-        let replayed = tokio::task::spawn_blocking(move || replay.run(&staged));
+        let replayed = spawn_blocking(move || replay.run(&staged));
         replayed.await.map_err(std::io::Error::other)??;
         tracing::info!(took = ?started.elapsed(), "replayed etcd's database and log");
         self.has_replay = true;

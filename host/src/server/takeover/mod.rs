@@ -26,12 +26,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use instar_config::{Config, limits};
+use instar_env::{Runtime, StopSignals};
 use instar_etcd::member::{EtcdMember, Flags};
 use instar_storage::takeover::TakeoverDir;
 
 use self::member::Member;
 use super::error::ServerError;
-use super::signals::StopSignals;
 use super::takeover_error::TakeoverError;
 use crate::api::Listeners;
 use crate::raft::PeerConnector;
@@ -64,7 +64,7 @@ fn run_with(
     let mut record = directory.record()?;
     if !record.is_chosen {
         let etcd = read(config, &directory, free_bytes)?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = Runtime::new()?;
         let chosen = runtime.block_on(async {
             let stop_signal = signals.listen()?;
             let listeners = (clients.try_clone()?, peers.try_clone()?);

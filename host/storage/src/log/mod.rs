@@ -34,6 +34,7 @@ use redb::StorageBackend;
 
 pub use self::batch::LogBatch;
 use instar_config::limits;
+use instar_env::{Bug, RarePath, tunable};
 
 use self::batch::Meta;
 use self::index::{Gap, Index, Row};
@@ -114,7 +115,7 @@ impl Log {
     /// Opens or creates the log in a directory. An existing log is modified only to correct flipped
     /// bits.
     pub fn open(directory: &Path, opener: &FileOpener) -> Result<(Self, LogState), StorageError> {
-        Self::open_with_segments(directory, opener, limits::LOG_SEGMENT_BYTES)
+        Self::open_with_segments(directory, opener, tunable!(limits::LOG_SEGMENT_BYTES))
     }
 
     /// Like `open`, with the segment size for a new log, which must be a multiple of the sector
@@ -133,6 +134,9 @@ impl Log {
         let recovered = recovery::recover(&*file)?;
         // A killed process may have left unsynced frames, which recovery has just accepted.
         file.sync_data().map_err(failed)?;
+        if recovered.corrected_bits > 0 {
+            RarePath::LogBitCorrected.reached();
+        }
         let log = Self {
             path,
             shared: Arc::new(Shared { file, index: Mutex::new(recovered.index) }),
@@ -204,10 +208,15 @@ impl Log {
             "log frame would overwrite the next segment"
         );
 
-        let started = Instant::now();
+        let (started, syncs_late) = (Instant::now(), Bug::AckBeforeFsync.is_planted());
+        if syncs_late {
+            self.shared.file.sync_data().map_err(failed)?;
+        }
         self.shared.file.write(self.segments.position(), &frame).map_err(failed)?;
         self.last_write_time = started.elapsed();
-        self.shared.file.sync_data().map_err(failed)?;
+        if !syncs_late {
+            self.shared.file.sync_data().map_err(failed)?;
+        }
         self.sequence += 1;
         self.segments.wrote(frame.len() as u64, batch.entries.last().map(|(index, _)| *index));
         let seal = self.header.encode_seal(self.sequence + 1);
@@ -229,7 +238,10 @@ impl Log {
     /// Switches to a segment with room for a frame of this size.
     fn begin_segment(&mut self, frame_bytes: u64) -> Result<(), StorageError> {
         let extent = match self.segments.take_free(frame_bytes) {
-            Some(extent) => extent,
+            Some(extent) => {
+                RarePath::LogSegmentReused.reached();
+                extent
+            }
             None => self.grow(frame_bytes)?,
         };
         self.segments.begin(extent);

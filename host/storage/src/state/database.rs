@@ -7,9 +7,9 @@ use std::convert::Infallible;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::mpsc::Sender;
 
 use instar_config::limits;
+use instar_env::mpsc::SyncSender;
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinition};
 
 use super::blocks::Packing;
@@ -70,7 +70,7 @@ pub(super) fn open_state(
     // A checkpoint queues all dirty pages, which take at most half of the cache.
     database
         .file()
-        .write_behind(cache_bytes / 2)
+        .write_behind(instar_env::simulator::limit("STATE_QUEUE_BYTES", cache_bytes / 2))
         .map_err(|error| StorageError::path(path, error))?;
     Ok(database)
 }
@@ -185,7 +185,7 @@ pub(super) fn write_applied_state(
 pub(super) fn read(
     database: &GuardedDatabase,
     (specs, contents): (&[TableSpec], &Contents),
-    in_use: &Sender<Infallible>,
+    in_use: &SyncSender<Infallible>,
 ) -> Result<Arc<Stored>, StorageError> {
     let transaction = database.begin_read().map_err(failed)?;
     let file = database.pages().clone();
@@ -256,5 +256,5 @@ fn fill_from(snapshot: &Path, fresh: &Path) -> Result<(), StorageError> {
     // a defragmentation could omit them.
     fill(&database, &mut reader, (&tables, true))?;
     drop(database);
-    file.sync_all().map_err(|error| StorageError::path(fresh, error))
+    instar_env::file::sync_all(&file).map_err(|error| StorageError::path(fresh, error))
 }

@@ -42,10 +42,11 @@ mod write_buffer;
 use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::mpsc::{self, Receiver, Sender};
 
 use bytes::Bytes;
 use instar_config::limits;
+use instar_env::mpsc::{self, Receiver, SyncSender};
+use instar_env::{Bug, tunable};
 use redb::Durability;
 
 use self::catch_panic::{GuardedDatabase, guarded};
@@ -107,14 +108,14 @@ pub struct State {
 /// Tracks the views of a file.
 struct Usage {
     /// Each view of the file has a clone.
-    in_use: Sender<Infallible>,
+    in_use: SyncSender<Infallible>,
     /// Disconnects when the last clone is dropped.
     unused: Receiver<Infallible>,
 }
 
 impl Usage {
     fn new() -> Self {
-        let (in_use, unused) = mpsc::channel();
+        let (in_use, unused) = mpsc::sync_channel(1);
         Self { in_use, unused }
     }
 }
@@ -246,7 +247,9 @@ impl State {
             state.write_derived(&writes, applied_state.revision);
             state.refresh(applied_state);
             state.views.publish(state.latest.clone());
-            if let Some(written) = &state.written {
+            if let Some(written) = &state.written
+                && !Bug::DefragmentationLosesWrites.is_planted()
+            {
                 written.note(&writes, |table| !state.is_derived(table));
             }
             if state.saver.is_full() {
@@ -355,7 +358,7 @@ impl State {
 
     /// Flushes the write buffer to the file if it is at least half full. Call it when idle.
     pub fn flush_if_half_full(&mut self) -> Result<(), StorageError> {
-        match self.buffer.rows() < limits::WRITE_BUFFER_ROWS / 2 {
+        match self.buffer.rows() < tunable!(limits::WRITE_BUFFER_ROWS) / 2 {
             true => Ok(()),
             false => self.flush_buffer(Durability::None),
         }

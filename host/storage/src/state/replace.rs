@@ -2,10 +2,11 @@
 //!
 //! The new file is complete and synced before it is renamed, so a crash leaves one of the two.
 
+use std::fs;
 use std::path::Path;
-use std::sync::{Arc, mpsc};
-use std::{fs, thread};
+use std::sync::Arc;
 
+use instar_env::{RarePath, mpsc, thread};
 use redb::Durability;
 
 use super::catch_panic::{GuardedDatabase, guarded};
@@ -81,6 +82,7 @@ impl State {
                 state.saver.start();
             }
             state.publish_derived(derived);
+            RarePath::StateDefragmented.reached();
             Ok(state.view())
         })
     }
@@ -120,5 +122,5 @@ fn retire(database: GuardedDatabase, Usage { in_use, unused }: Usage) -> Result<
         let Err(mpsc::RecvError) = unused.recv();
         drop(database);
     };
-    thread::Builder::new().name("state-retired".into()).spawn(close).map(drop).map_err(failed)
+    thread::spawn("state-retired", close).map(drop).map_err(failed)
 }

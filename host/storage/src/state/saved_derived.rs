@@ -14,9 +14,9 @@
 //!   them.
 
 use std::ops::{ControlFlow, Range};
-use std::thread;
 
 use instar_config::limits;
+use instar_env::thread;
 use redb::{ReadTransaction, ReadableTable, TableDefinition, TableError, WriteTransaction};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -275,19 +275,12 @@ fn in_parallel<T: Send>(
     range: Range<u64>,
     work: impl Fn(Range<u64>) -> Result<T, StorageError> + Sync,
 ) -> Result<Vec<T>, StorageError> {
-    let cores = thread::available_parallelism().map_or(1, usize::from);
-    let threads = cores.min(limits::DERIVED_LOAD_THREADS) as u64;
-    let (length, work) = (range.end.saturating_sub(range.start).div_ceil(threads).max(1), &work);
-    thread::scope(|scope| {
-        let spawn = |start: u64| {
-            let part = start..range.end.min(start.saturating_add(length));
-            let builder = thread::Builder::new().name("state-load".into());
-            builder.spawn_scoped(scope, move || guarded(FILE, || work(part))).map_err(failed)
-        };
-        let threads = range.clone().step_by(length as usize).map(spawn);
-        let threads: Vec<_> = threads.collect::<Result<_, _>>()?;
-        threads.into_iter().map(|thread| thread.join().map_err(|_| malformed())?).collect()
-    })
+    let threads = thread::cores().min(limits::DERIVED_LOAD_THREADS) as u64;
+    let length = range.end.saturating_sub(range.start).div_ceil(threads).max(1);
+    let part = |start: u64| start..range.end.min(start.saturating_add(length));
+    let parts = range.clone().step_by(length as usize).map(part);
+    let results = thread::map_in_parallel("state-load", parts, |part| guarded(FILE, || work(part)));
+    results.map_err(failed)?.into_iter().map(|result| result.map_err(|_| malformed())?).collect()
 }
 
 fn checksum(applied_state: &AppliedState) -> u64 {

@@ -2,10 +2,10 @@
 
 use std::convert::Infallible;
 use std::ops::{Bound, ControlFlow};
-use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
+use instar_env::mpsc::SyncSender;
 use redb::{ReadOnlyTable, ReadTransaction, ReadableTable, ReadableTableMetadata, TableDefinition};
 
 use super::blocks::{BlockReader, Blocks, Marker, open_blocks};
@@ -34,7 +34,7 @@ pub(super) struct Stored {
     totals: Totals,
     file: VerifiedFile,
     /// Keeps the file open after it is replaced.
-    _in_use: Sender<Infallible>,
+    _in_use: SyncSender<Infallible>,
 }
 
 impl Stored {
@@ -43,7 +43,7 @@ impl Stored {
         specs: &[TableSpec],
         contents: &Contents,
         file: VerifiedFile,
-        in_use: Sender<Infallible>,
+        in_use: SyncSender<Infallible>,
     ) -> Result<Self, StorageError> {
         let durable = specs.iter().filter(|spec| spec.kind == TableKind::Durable);
         let tables = durable.map(|spec| (spec.id, OnceLock::new())).collect();

@@ -15,11 +15,14 @@
 //! error.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, MutexGuard};
 use std::{fmt, io};
 
 use instar_config::limits;
+use instar_env::thread::{self, Steps};
+use instar_env::{Bug, Monitor, RarePath, mpsc};
 use redb::StorageBackend;
 
 /// A file with an operation queue. Clones refer to the same file.
@@ -30,8 +33,7 @@ struct Inner {
     file: Box<dyn StorageBackend>,
     /// False if the queue can be ignored, so that reads then take no lock.
     is_holding: AtomicBool,
-    queue_state: Mutex<Queue>,
-    changed: Condvar,
+    queue_state: Monitor<Queue>,
 }
 
 /// When operations are executed.
@@ -160,8 +162,8 @@ impl WriteBehindFile {
             failure: None,
             is_closed: false,
         };
-        let (is_holding, queue_state) = (AtomicBool::new(true), Mutex::new(queue_state));
-        Ok(Self(Arc::new(Inner { file, is_holding, queue_state, changed: Condvar::new() })))
+        let (is_holding, queue_state) = (AtomicBool::new(true), Monitor::new(queue_state));
+        Ok(Self(Arc::new(Inner { file, is_holding, queue_state })))
     }
 
     /// Executes the queued operations, including syncs, and switches to direct mode.
@@ -178,8 +180,7 @@ impl WriteBehindFile {
 
     /// Switches to write-behind mode until the file is closed, with a limit for `wait_for_room`.
     pub fn write_behind(&self, queue_bytes: usize) -> io::Result<()> {
-        let inner = self.0.clone();
-        std::thread::Builder::new().name("state-disk".into()).spawn(move || inner.run_queue())?;
+        thread::spawn_steps("state-disk", StateWriter(self.0.clone()))?;
         self.0.lock().mode = Mode::Behind(queue_bytes);
         Ok(())
     }
@@ -197,7 +198,7 @@ impl WriteBehindFile {
 
     /// Blocks until all operations so far have completed or failed.
     pub fn wait_until_done(&self) -> io::Result<()> {
-        let (sender, receiver) = mpsc::channel();
+        let (sender, receiver) = mpsc::sync_channel(1);
         self.when_done(move |done| sender.send(done).unwrap_or_default());
         receiver.recv().map_err(io::Error::other)?
     }
@@ -208,12 +209,12 @@ impl WriteBehindFile {
             let is_full =
                 matches!(queue_state.mode, Mode::Behind(most) if queue_state.bytes > most);
             if is_full {
+                RarePath::StateQueueFull.reached();
                 self.0.submit(queue_state);
             }
             is_full
         };
-        let queue_state = self.0.changed.wait_while(self.0.lock(), is_full);
-        queue_state.unwrap_or_else(PoisonError::into_inner).check()
+        self.0.queue_state.wait_while(self.0.lock(), is_full).check()
     }
 
     /// Reads a range as it will be after the queued operations. `read_file` must fill its argument
@@ -242,7 +243,7 @@ impl WriteBehindFile {
 
 impl Inner {
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue_state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue_state.lock()
     }
 
     /// Locks the queue for a read. Returns `None` if the file can be read directly.
@@ -278,7 +279,7 @@ impl Inner {
         self.submit(queue_state);
         queue_state.operations.push_back(operation);
         self.is_holding.store(true, Ordering::Release);
-        self.changed.notify_all();
+        self.queue_state.notify();
     }
 
     fn push_write(&self, queue_state: &mut Queue, offset: u64, data: Arc<[u8]>) {
@@ -297,36 +298,35 @@ impl Inner {
         if !queue_state.open.0.is_empty() {
             let batch = std::mem::take(&mut queue_state.open);
             queue_state.operations.push_back(Operation::Write(Arc::new(batch)));
-            self.changed.notify_all();
+            self.queue_state.notify();
         }
     }
+}
 
-    /// The background thread. An operation stays in the queue, visible to reads, until it
-    /// completes.
-    fn run_queue(&self) {
-        let mut queue_state = self.lock();
-        loop {
-            let is_idle = |queue_state: &mut Queue| {
-                !queue_state.is_closed && queue_state.operations.is_empty()
-            };
-            queue_state = self
-                .changed
-                .wait_while(queue_state, is_idle)
-                .unwrap_or_else(PoisonError::into_inner);
-            let Some(operation) = queue_state.operations.front().cloned() else { return };
-            drop(queue_state);
-            let done = operation.run(&*self.file);
-            let bytes = if let Operation::Write(batch) = &operation { batch.bytes() } else { 0 };
-            queue_state = self.lock();
-            queue_state.finish(done, bytes);
-            let is_holding = queue_state.failure.is_some() || !queue_state.is_empty();
-            self.is_holding.store(is_holding, Ordering::Release);
-            self.changed.notify_all();
-            // Freeing a batch takes long enough to delay readers.
-            drop(queue_state);
-            drop(operation);
-            queue_state = self.lock();
-        }
+/// The background thread.
+struct StateWriter(Arc<Inner>);
+
+impl Steps for StateWriter {
+    /// Executes one operation. It stays in the queue, visible to reads, until it completes.
+    fn step(&mut self) -> ControlFlow<()> {
+        let inner = &*self.0;
+        let is_idle = |queue: &mut Queue| !queue.is_closed && queue.operations.is_empty();
+        let next = inner.queue_state.wait_while(inner.lock(), is_idle).operations.front().cloned();
+        let Some(operation) = next else { return ControlFlow::Break(()) };
+        let done = match operation {
+            Operation::Sync if Bug::CheckpointWithoutFsync.is_planted() => Ok(()),
+            _ => operation.run(&*inner.file),
+        };
+        let bytes = if let Operation::Write(batch) = &operation { batch.bytes() } else { 0 };
+        let mut queue_state = inner.lock();
+        queue_state.finish(done, bytes);
+        let is_holding = queue_state.failure.is_some() || !queue_state.is_empty();
+        inner.is_holding.store(is_holding, Ordering::Release);
+        inner.queue_state.notify();
+        // Freeing a batch takes long enough to delay readers.
+        drop(queue_state);
+        drop(operation);
+        ControlFlow::Continue(())
     }
 }
 
@@ -435,14 +435,10 @@ impl StorageBackend for WriteBehindFile {
         let mut queue_state = self.0.lock();
         self.0.submit(&mut queue_state);
         queue_state.is_closed = true;
-        self.0.changed.notify_all();
+        self.0.queue_state.notify();
         if let Mode::Behind(_) = queue_state.mode {
             let is_busy = |queue_state: &mut Queue| !queue_state.operations.is_empty();
-            queue_state = self
-                .0
-                .changed
-                .wait_while(queue_state, is_busy)
-                .unwrap_or_else(PoisonError::into_inner);
+            queue_state = self.0.queue_state.wait_while(queue_state, is_busy);
         }
         drop(queue_state);
         self.0.file.close()

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use instar_config::limits;
+use instar_env::tunable;
 
 use super::overlay::Writes;
 use crate::tables::TableId;
@@ -144,7 +145,7 @@ impl WriteBuffer {
     /// transaction never does.
     pub(super) fn has_room(&self, rows: usize, bytes: usize) -> bool {
         rows <= limits::SMALL_BATCH_ROWS
-            && self.rows + rows <= limits::WRITE_BUFFER_ROWS
+            && self.rows + rows <= tunable!(limits::WRITE_BUFFER_ROWS)
             && self.bytes + bytes <= limits::WRITE_BUFFER_BYTES
     }
 

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::{fmt, io};
 
 use rand::Rng;
-use redb::StorageBackend;
+pub use redb::StorageBackend;
 
 use crate::FileOpener;
 
@@ -138,6 +138,14 @@ impl Disk {
     /// Clears the content, as if the file had been removed.
     pub fn clear(&self) {
         self.0.lock().unwrap().content = Content::default();
+    }
+
+    /// Flips bits of a byte in place, as a failing disk does.
+    pub fn flip(&self, offset: usize, bits: u8) {
+        let Content { durable, current, .. } = &mut self.0.lock().unwrap().content;
+        for byte in [durable.get_mut(offset), current.get_mut(offset)].into_iter().flatten() {
+            *byte ^= bits;
+        }
     }
 
     pub fn set_faults(&self, faults: Faults) {

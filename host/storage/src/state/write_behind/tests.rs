@@ -1,5 +1,6 @@
 //! The queue over a disk whose syncs the test releases.
 
+use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use super::*;

@@ -4,6 +4,8 @@ use std::io;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use crate::simulator::{self, Pending};
+
 /// Signals that Go programs such as etcd ignore, but that would terminate this process by default.
 const IGNORED: [fn() -> SignalKind; 3] =
     [SignalKind::user_defined1, SignalKind::user_defined2, SignalKind::alarm];
@@ -20,6 +22,17 @@ impl StopSignals {
     /// Starts listening immediately, not at the first poll. The future completes on a stop signal.
     /// Must be called within a Tokio runtime.
     pub fn listen(&mut self) -> io::Result<impl Future<Output = ()>> {
+        let signal = match simulator::current() {
+            Some(simulator) => simulator.stop_signal(),
+            None => self.next()?,
+        };
+        Ok(async move {
+            signal.await;
+            tracing::info!("received a stop signal; shutting down");
+        })
+    }
+
+    fn next(&mut self) -> io::Result<Pending<'_, ()>> {
         let (terminate, interrupt) = match &mut self.0 {
             Some(signals) => signals,
             none => {
@@ -31,12 +44,11 @@ impl StopSignals {
                 none.insert((signal(terminate)?, signal(interrupt)?))
             }
         };
-        Ok(async move {
+        Ok(Box::pin(async move {
             tokio::select! {
                 _ = terminate.recv() => {}
                 _ = interrupt.recv() => {}
             }
-            tracing::info!("received a stop signal; shutting down");
-        })
+        }))
     }
 }

@@ -1,0 +1,53 @@
+//! Code that only runs after a fault or at a limit. `cargo xtask sim` reports what no seed reached.
+
+use crate::{listed_enum, simulator};
+
+listed_enum! {
+    /// A place in the server. The call of `reached` shows what it is.
+    RarePath {
+        LogWrittenInline,
+        LogSyncDeferred,
+        LogFrameSplit,
+        LogTruncated,
+        LogReadFromFile,
+        LogSegmentReused,
+        LogBitCorrected,
+        FollowerLazy,
+        FollowerLeftBehind,
+        LeaderSteppedDown,
+        LeaderDiskStalled,
+        LeaderCrashDetected,
+        JointConfigurationResumed,
+        RemovalLearnedFromPeer,
+        ProposalRetried,
+        ProposalOverwritten,
+        ProposalOutOfTerm,
+        SnapshotSpilled,
+        SnapshotInstalled,
+        StateQueueFull,
+        StateDefragmented,
+        StateRepairedAtStart,
+        StateRepairedWhileRunning,
+        SkippedEntriesReplayed,
+        MachineCompiledOnDemand,
+        MachineRolledBackOnFault,
+        MigrationStepApplied,
+        TimerNotDue,
+        LeaseExpiryFailed,
+        LeaseRenewedWhileExpiring,
+        WatchFeedGap,
+        WatchStreamFull,
+        WatchReadFromStorage,
+        WatchCompacted,
+    }
+}
+
+impl RarePath {
+    /// Does nothing outside a simulation.
+    #[inline]
+    pub fn reached(self) {
+        if let Some(simulator) = simulator::current() {
+            simulator.reached(self);
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! The faults, and the tasks that inject them. Each task injects one fault after another, so
+//! several overlap.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use rand::Rng;
+use rand::seq::IndexedRandom;
+use tokio::time::{sleep, timeout};
+
+use crate::plan::one_of;
+use crate::work::Actor;
+use crate::world::{CLIENTS, DataFile, Death, MEMBER_HOSTS, libc_calls, world};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    Crash,
+    /// SIGTERM, and a restart.
+    Restart,
+    PowerLoss,
+    PowerLossDuringFsync,
+    PowerLossOfAll,
+    LogBitFlip,
+    StateBitFlip,
+    SlowDisk,
+    HungDisk,
+    FullDisk,
+    FailingFsync,
+    /// A member reaches clients, but no peer.
+    Isolation,
+    /// A member cannot send to some peers, or cannot hear them.
+    OneWayPartition,
+    /// The members form two groups.
+    Split,
+    /// No member reaches any other.
+    Outage,
+    ConnectionReset,
+    Delay,
+    SlowLink,
+    SlowCpu,
+    /// A member's monotonic clock runs fast, and its wall clock jumps.
+    ClockDrift,
+}
+
+impl Fault {
+    pub const ALL: [Self; 20] = [
+        Self::Crash,
+        Self::Restart,
+        Self::PowerLoss,
+        Self::PowerLossDuringFsync,
+        Self::PowerLossOfAll,
+        Self::LogBitFlip,
+        Self::StateBitFlip,
+        Self::SlowDisk,
+        Self::HungDisk,
+        Self::FullDisk,
+        Self::FailingFsync,
+        Self::Isolation,
+        Self::OneWayPartition,
+        Self::Split,
+        Self::Outage,
+        Self::ConnectionReset,
+        Self::Delay,
+        Self::SlowLink,
+        Self::SlowCpu,
+        Self::ClockDrift,
+    ];
+}
+
+/// The only member whose state is ever damaged. Damage to all copies cannot be repaired.
+const DAMAGED_HOST: usize = 0;
+
+/// Injects faults until it is cancelled.
+pub async fn inject(mut actor: Actor) -> Result<()> {
+    let plan = &world().plan;
+    while let Some(&fault) = plan.faults.choose(&mut actor.random) {
+        let busy = wait_for_next_fault(&mut actor).await;
+        let leader =
+            if busy.is_none() && actor.random.random() { actor.leader().await } else { None };
+        let host = match fault {
+            Fault::StateBitFlip => DAMAGED_HOST,
+            _ => busy.or(leader).unwrap_or_else(|| actor.any_host()),
+        };
+        // Some end before anyone notices, and some outlast every timeout.
+        let longest = one_of(&mut actor.random, &[50, 500, 3_000, 3_000, 8_000]);
+        let duration = Duration::from_millis(actor.random.random_range(0..longest));
+        let role = if leader == Some(host) { ", the leader," } else { "" };
+        let name = world().members[host].name();
+        world().trace.note(format_args!("FAULT {fault:?} at {name}{role} for {duration:.1?}"));
+        world().count(&format!("fault: {fault:?}"), 1);
+        begin(&mut actor, fault, host, duration)?;
+        sleep(duration).await;
+        if fault == Fault::Delay {
+            others(host).for_each(|it| world().network.set_latency(host, it, plan.network_latency));
+        }
+    }
+    Ok(())
+}
+
+/// Pauses. Often that ends early when a member begins something, such as installing a snapshot, and
+/// returns its host.
+async fn wait_for_next_fault(actor: &mut Actor) -> Option<usize> {
+    let (mut transitions, interval) =
+        (world().trace.transitions.subscribe(), world().plan.fault_interval);
+    if actor.random.random() {
+        actor.pause(interval).await;
+        return None;
+    }
+    actor.pause(interval / 2).await;
+    transitions.mark_unchanged();
+    timeout(interval / 2, transitions.changed()).await.ok()?.ok()?;
+    let host = *transitions.borrow();
+    Some(host).filter(|host| world().members[*host].is_powered())
+}
+
+fn others(host: usize) -> impl Iterator<Item = usize> {
+    (0..MEMBER_HOSTS).filter(move |other| *other != host)
+}
+
+fn begin(actor: &mut Actor, fault: Fault, host: usize, duration: Duration) -> Result<()> {
+    let (member, random) = (&world().members[host], &mut actor.random);
+    let file = one_of(random, &DataFile::ALL);
+    let millis = |random: &mut _, choices| Duration::from_millis(one_of(random, choices));
+    match fault {
+        Fault::Crash => member.kill(Death::Crash, duration),
+        Fault::Restart => member.stop(),
+        Fault::PowerLoss => member.kill(Death::PowerLoss, duration),
+        Fault::PowerLossDuringFsync => member.disk.power_loss.set(Some((file, duration))),
+        Fault::PowerLossOfAll => {
+            let members = world().members.iter().filter(|member| member.is_powered());
+            members.for_each(|it| it.kill(Death::PowerLoss, duration.mul_f64(random.random())));
+        }
+        Fault::LogBitFlip if member.is_running() && member.flipped_log_bit.get().is_none() => {
+            member.kill(Death::Crash, duration);
+            member.flipped_log_bit.set(member.flip_bit(DataFile::Log, random)?);
+        }
+        Fault::LogBitFlip => {}
+        Fault::StateBitFlip => {
+            member.may_be_damaged.set(true);
+            // Most pages are free, or are about to be.
+            for _ in 0..one_of(random, &[1, 20]) {
+                member.flip_bit(DataFile::State, random)?;
+            }
+        }
+        Fault::SlowDisk => {
+            member.disk.slow[file as usize].set(millis(random, &[50, 900]), duration)
+        }
+        Fault::HungDisk => member.disk.hung[file as usize].set((), duration),
+        Fault::FullDisk => member.disk.full.set((), duration),
+        Fault::FailingFsync => member.disk.failing.set((), duration),
+        Fault::SlowCpu => member.slow_cpu.set(millis(random, &[10, 200, 2_000]), duration),
+        Fault::ClockDrift => {
+            member.fast_clock.set((), duration * 3);
+            libc_calls::set_wall_error(host, random.random_range(-100_000..100_000));
+        }
+        _ => disturb_network(actor, fault, host, duration),
+    }
+    Ok(())
+}
+
+fn disturb_network(actor: &mut Actor, fault: Fault, host: usize, duration: Duration) {
+    let (network, random) = (&world().network, &mut actor.random);
+    let is_outgoing: bool = random.random();
+    let link =
+        |other| if is_outgoing { network.link(host, other) } else { network.link(other, host) };
+    let share = one_of(random, &[0.5, 1.0]);
+    let some: Vec<usize> = others(host).filter(|_| random.random_bool(share)).collect();
+    match fault {
+        Fault::Isolation => others(host).for_each(|other| network.cut(host, other, duration)),
+        Fault::OneWayPartition => some.iter().for_each(|it| link(*it).cut.set((), duration)),
+        Fault::Split => {
+            let (left, right): (Vec<_>, Vec<_>) = (0..MEMBER_HOSTS).partition(|_| random.random());
+            for one in left {
+                right.iter().for_each(|other| network.cut(one, *other, duration));
+            }
+        }
+        Fault::Outage => {
+            for one in 0..MEMBER_HOSTS {
+                others(one).for_each(|other| network.cut(one, other, duration));
+            }
+            actor.shared.outages.borrow_mut().push(actor.now()..actor.now() + duration);
+        }
+        Fault::ConnectionReset => {
+            some.iter().chain(&[CLIENTS]).for_each(|other| network.reset(host, *other));
+        }
+        Fault::Delay => {
+            let longest = Duration::from_millis(one_of(random, &[100, 1_500]));
+            some.iter().for_each(|other| network.set_latency(host, *other, longest));
+        }
+        Fault::SlowLink => {
+            let rate = one_of(random, &[10_000, 200_000]);
+            let links = some.iter().chain(&[CLIENTS]).map(|other| link(*other));
+            links.for_each(|link| link.bytes_per_second.set(rate, duration));
+        }
+        _ => unreachable!("{fault:?} is not a fault of the network"),
+    }
+}
+
+/// Ends all faults.
+pub fn heal() {
+    world().trace.note(format_args!("all faults end"));
+    world().network.heal();
+    world().members.iter().for_each(|member| member.heal());
+}

@@ -1,0 +1,31 @@
+//! Deterministic simulation of Instar clusters. See docs/simulation.md.
+//!
+//! ```text
+//! runner > scenario > faults, recovery > work > world > plan
+//! ```
+//!
+//! The runner starts this program again for each seed, so that no global state of the server or of
+//! a dependency passes from one run to the next.
+
+mod faults;
+mod plan;
+mod recovery;
+mod runner;
+mod scenario;
+mod work;
+mod world;
+
+use std::process::ExitCode;
+
+use clap::Parser;
+
+fn main() -> ExitCode {
+    world::libc_calls::exit_on_closed_pipe();
+    match runner::run(&runner::Options::parse()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("{error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}

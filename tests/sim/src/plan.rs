@@ -1,0 +1,205 @@
+//! What a seed decides before its run: the cluster, its limits, the faults and the work.
+//!
+//! Each seed leaves out a random part of the faults and of the work. One kind often hides another:
+//! a member that keeps crashing never has a long log.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use instar_config::limits;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+use crate::faults::Fault;
+
+/// The limits that a seed may lower, each with its choices. The names are those of `tunable!`.
+const LOW_LIMITS: [(&str, &[u64]); 24] = [
+    ("APPEND_REQUEST_BYTES", &[1, 4_096]),
+    ("APPEND_REQUEST_ENTRIES", &[2, 16]),
+    ("APPLY_BATCH_ENTRIES", &[1, 3]),
+    ("FORWARDED_BATCHES", &[1, 4]),
+    ("LEASES_PER_EXPIRY", &[1]),
+    ("LOG_DEFERRED_APPENDS", &[2, 8]),
+    ("LOG_FRAME_BYTES", &[1, 2_048]),
+    // HTTP/2's initial window. h2 can stall on a stream whose window shrinks after it opened.
+    ("PEER_STREAM_WINDOW_BYTES", &[65_535]),
+    ("PROPOSAL_BATCHES", &[1]),
+    ("PROPOSALS_PER_WORKER", &[32]),
+    ("QUERY_POOL_JOBS", &[32]),
+    ("READ_INDEX_BATCHES", &[1]),
+    ("SEND_BUFFER_BYTES", &[512]),
+    ("SNAPSHOT_CHUNK_BYTES", &[512, 4_096]),
+    ("SNAPSHOT_CHUNKS", &[1, 2]),
+    ("STATE_QUEUE_BYTES", &[1, 32_768]),
+    ("STREAM_QUEUE_BYTES", &[1]),
+    ("WATCH_CATCH_UP_BYTES", &[1, 2_048]),
+    ("WATCH_FEED_BATCHES", &[2, 3]),
+    ("WATCH_PAGE_BYTES", &[512, 4_096]),
+    ("WATCH_RECENT_BATCHES", &[1, 8]),
+    ("WATCH_STREAM_MIN_BYTES", &[1]),
+    ("WATCH_STREAM_QUEUE_BYTES", &[1, 1_024]),
+    ("WRITE_BUFFER_ROWS", &[2, 16]),
+];
+
+/// Work besides the recorded key-value history, which every seed has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Work {
+    Auth,
+    Backups,
+    Bursts,
+    Compaction,
+    Leases,
+    Machines,
+    Maintenance,
+    Membership,
+    Modules,
+    Watches,
+}
+
+const WORK_CHANCES: [(Work, f64); 10] = [
+    (Work::Auth, 0.2),
+    (Work::Backups, 0.2),
+    (Work::Bursts, 0.4),
+    (Work::Compaction, 0.5),
+    (Work::Leases, 0.5),
+    (Work::Machines, 0.2),
+    (Work::Maintenance, 0.4),
+    (Work::Membership, 0.35),
+    (Work::Modules, 0.25),
+    (Work::Watches, 0.6),
+];
+
+#[derive(Debug)]
+pub struct Plan {
+    pub seed: u64,
+    /// The size of the cluster at its start.
+    pub members: usize,
+    pub cores: usize,
+    pub election_timeout: Duration,
+    pub snapshot_entries: u64,
+    pub kept_entries: u64,
+    pub limits: BTreeMap<&'static str, u64>,
+    /// Messages are delivered between ticks. A longer tick makes a run faster.
+    pub tick: Duration,
+    /// The longest delay of a message, and the longest fsync, without a fault.
+    pub network_latency: Duration,
+    pub fsync_time: Duration,
+    /// How likely a thread is to lose its CPU between two steps.
+    pub preemption_chance: f64,
+    pub faults: Vec<Fault>,
+    /// How many faults can be in effect at once.
+    pub injectors: usize,
+    /// The longest pause of an injector between two faults.
+    pub fault_interval: Duration,
+    pub faulty_time: Duration,
+    pub work: Vec<Work>,
+    /// The longest pause of a key-value client.
+    pub think_time: Duration,
+    /// Where compiled components are. It is the same for all seeds.
+    machine_cache: PathBuf,
+}
+
+impl Plan {
+    pub fn new(seed: u64, machine_cache: PathBuf) -> Self {
+        let random = &mut StdRng::seed_from_u64(seed);
+        let millis = |random: &mut StdRng, choices| Duration::from_millis(one_of(random, choices));
+        let tick = millis(random, &[1, 2, 5, 5, 10]);
+        let election_timeout = millis(random, &[500, 1_000, 1_000]);
+        let members = one_of(random, &[1, 2, 3, 3, 3, 3, 3, 3, 4, 5]);
+        let work = WORK_CHANCES.iter().filter(|(_, chance)| random.random_bool(*chance));
+        let work: Vec<Work> = work.map(|(work, _)| *work).collect();
+        // A damaged member needs a peer, and a quorum without it.
+        let is_repairable = members >= 3 && !work.contains(&Work::Membership);
+        let share = one_of(random, &[0.15, 0.3, 0.6]);
+        let faults = Fault::ALL.iter().copied().filter(|_| random.random_bool(share));
+        let faults = faults.filter(|fault| is_repairable || *fault != Fault::StateBitFlip);
+        Self {
+            seed,
+            members,
+            election_timeout,
+            tick,
+            work,
+            faults: faults.collect(),
+            cores: one_of(random, &[1, 2]),
+            snapshot_entries: one_of(random, &[5, 20, 100, 10_000]),
+            kept_entries: one_of(random, &[1, 10, 100]),
+            limits: low_limits(random),
+            network_latency: millis(random, &[0, 0, 2, 20]),
+            fsync_time: Duration::from_micros(one_of(random, &[500, 500, 3_000, 20_000])),
+            preemption_chance: one_of(random, &[0.0, 0.02, 0.3]),
+            injectors: one_of(random, &[1, 2, 3]),
+            fault_interval: election_timeout * one_of(random, &[1, 4, 8]),
+            faulty_time: Duration::from_secs(one_of(random, &[10, 15, 30])),
+            think_time: millis(random, &[50, 200, 200, 600]),
+            machine_cache,
+        }
+    }
+
+    pub fn has(&self, work: Work) -> bool {
+        self.work.contains(&work)
+    }
+
+    /// The most entries that a log may keep once its member is idle. A restart can add one interval
+    /// between snapshots.
+    pub fn log_entries(&self) -> u64 {
+        let purged_at_once = self.limits.get("LOG_PURGE_ENTRIES").copied();
+        2 * self.snapshot_entries
+            + self.kept_entries
+            + purged_at_once.unwrap_or(limits::LOG_PURGE_ENTRIES)
+    }
+
+    /// The flags that all members share.
+    pub fn flags(&self) -> Vec<String> {
+        let election_timeout_ms = self.election_timeout.as_millis();
+        vec![
+            format!("--election-timeout={election_timeout_ms}"),
+            format!("--heartbeat-interval={}", election_timeout_ms / 10),
+            format!("--snapshot-count={}", self.snapshot_entries),
+            format!("--snapshot-catchup-entries={}", self.kept_entries),
+            format!("--cache-bytes={}", limits::MIN_CACHE_BYTES),
+            format!("--machine-cache-dir={}", self.machine_cache.display()),
+            "--watch-progress-notify-interval=1s".to_owned(),
+            "--machine-upgrades".to_owned(),
+            "--bcrypt-cost=4".to_owned(),
+            "--console=off".to_owned(),
+        ]
+    }
+}
+
+impl std::fmt::Display for Plan {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { seed, members, cores, election_timeout, snapshot_entries, .. } = self;
+        let Self { kept_entries, tick, network_latency, fsync_time, faulty_time, .. } = self;
+        writeln!(f, "seed     {seed}")?;
+        writeln!(
+            f,
+            "cluster  {members} members, {cores} CPUs each, elections after {election_timeout:?}"
+        )?;
+        writeln!(f, "log      a snapshot every {snapshot_entries} entries, {kept_entries} kept")?;
+        writeln!(f, "timing   tick {tick:?}, latency {network_latency:?}, fsync {fsync_time:?}")?;
+        writeln!(f, "limits   {:?}", self.limits)?;
+        writeln!(f, "work     {:?}", self.work)?;
+        write!(f, "faults   {:?}, {} at once, for {faulty_time:?}", self.faults, self.injectors)
+    }
+}
+
+fn low_limits(random: &mut StdRng) -> BTreeMap<&'static str, u64> {
+    let (mut limits, share) = (BTreeMap::new(), one_of(random, &[0.0, 0.2, 0.6]));
+    for (name, choices) in LOW_LIMITS {
+        if random.random_bool(share) {
+            limits.insert(name, one_of(random, choices));
+        }
+    }
+    // With their real values, a run would neither purge its log nor fill a segment.
+    if random.random_ratio(9, 10) {
+        limits.insert("LOG_PURGE_ENTRIES", one_of(random, &[1, 10, 50]));
+        limits.insert("LOG_SEGMENT_BYTES", one_of(random, &[4_096, 65_536]));
+    }
+    limits
+}
+
+pub fn one_of<T: Copy>(random: &mut impl Rng, choices: &[T]) -> T {
+    *choices.choose(random).expect("there are choices")
+}

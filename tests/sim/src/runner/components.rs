@@ -1,0 +1,26 @@
+//! Compiles the components that runs use, once for all of them.
+//!
+//! A run must find them in the cache. Compiling would take longer than the run, and it reads the
+//! clock and draws randomness, so the first run of a seed would differ from later ones.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Result, anyhow};
+use host::runtime::{BUILT_IN, Runtime};
+
+use crate::work::machines::FAULTY;
+
+pub fn compile(cache: &Path) -> Result<()> {
+    let runtime = Runtime::with_shared_cache(cache.to_owned())?;
+    std::thread::scope(|scope| {
+        let runtime = &runtime;
+        let machines = [BUILT_IN, machines::KV_1_1, &FAULTY];
+        let machines = machines.map(|machine| scope.spawn(move || runtime.load(machine).map(drop)));
+        runtime.load_module(modules::PROBE, &Arc::default())?;
+        for compiling in machines {
+            compiling.join().map_err(|_| anyhow!("the compiler panicked"))??;
+        }
+        Ok(())
+    })
+}

@@ -1,0 +1,121 @@
+//! One run, as the clients' host drives it: the cluster starts, works under faults, recovers, and
+//! is checked.
+
+use std::time::Duration;
+
+use anyhow::Result;
+
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, spawn_local};
+use tokio::time::sleep;
+
+use crate::plan::Work;
+use crate::work::{
+    Actor, auth, backups, bursts, history, leases, machines, maintenance, membership, modules,
+    watches,
+};
+use crate::world::world;
+use crate::{faults, recovery};
+
+/// Members compare their digests every second, and purge their logs more often.
+const IDLE_TIME: Duration = Duration::from_millis(1_500);
+
+/// Returns how long the cluster took to serve again after the last fault.
+pub async fn run() -> Result<Duration> {
+    let (plan, actor) = (&world().plan, &mut Actor::first());
+    start_cluster(actor).await?;
+
+    let recorder = history::start(actor);
+    let (end_watches, end) = watch::channel(None);
+    let watchers = start(actor, Work::Watches, 2, |actor| watches::run(actor, end.clone()));
+    let lease_holders = start(actor, Work::Leases, 3, leases::run);
+    let backup = start(actor, Work::Backups, 1, backups::run);
+    let deployment = start(actor, Work::Membership, 1, membership::run);
+    let transfers = start(actor, Work::Maintenance, 1, maintenance::run);
+    let others = [
+        start(actor, Work::Auth, 1, auth::run),
+        start(actor, Work::Bursts, 1, bursts::run),
+        start(actor, Work::Compaction, 1, history::compact),
+        start(actor, Work::Leases, 1, leases::abandon),
+        start(actor, Work::Machines, 1, machines::run),
+        start(actor, Work::Modules, 1, modules::run),
+    ];
+    let injectors: Vec<_> =
+        (0..plan.injectors).map(|_| spawn(faults::inject(actor.fork()))).collect();
+    sleep(plan.faulty_time).await;
+    injectors.iter().for_each(JoinHandle::abort);
+    faults::heal();
+    let healed = actor.now();
+    actor.shared.healed.set(Some(healed));
+
+    let mut deployment = finished(deployment).await?.pop().unwrap_or_default();
+    finished(transfers).await?;
+    recovery::wait_for_service(actor, &mut deployment, healed).await?;
+    let recovered = actor.now();
+    actor.shared.recovered.set(Some(recovered));
+    world().trace.note(format_args!("all members serve"));
+
+    let operations = recorder.stop().await?;
+    finished(others.into_iter().flatten().collect()).await?;
+    leases::check(finished(lease_holders).await?.concat(), &actor.shared, recovered)?;
+    let backup = finished(backup).await?.pop().flatten();
+    let end = history::read_back(actor).await?;
+    end_watches.send_replace(Some(end));
+    let watchers = finished(watchers).await?;
+    // A write that was in flight may have arrived meanwhile.
+    history::read_back(actor).await?;
+    let (timeline, compacted) =
+        (actor.shared.history.timeline(), actor.shared.history.compacted.get());
+    history::check(operations, timeline.clone())?;
+    watchers.iter().try_for_each(|it| watches::check(it, &timeline, (compacted, end)))?;
+    sleep(IDLE_TIME).await;
+    recovery::wait_for_service(actor, &mut deployment, actor.now()).await?;
+    recovery::check_states(actor).await?;
+    recovery::check_logs(actor).await?;
+
+    if let Some(backup) = backup {
+        backups::restore(actor, &backup, &timeline).await?;
+        recovery::wait_for_service(actor, &mut Default::default(), actor.now()).await?;
+        recovery::check_states(actor).await?;
+    }
+    Ok(recovered - healed)
+}
+
+async fn start_cluster(actor: &mut Actor) -> Result<()> {
+    let plan = &world().plan;
+    let flag = format!("--initial-cluster={}", membership::initial_cluster(0..plan.members));
+    for member in &world().members[..plan.members] {
+        member.deploy(vec![flag.clone()]);
+        actor.pause(Duration::from_millis(50)).await;
+    }
+    if plan.has(Work::Auth) {
+        auth::enable(actor).await?;
+    }
+    Ok(())
+}
+
+/// Starts `count` actors, if the plan has their work.
+fn start<T: 'static, F: Future<Output = Result<T>> + 'static>(
+    actor: &mut Actor,
+    work: Work,
+    count: usize,
+    run: impl Fn(Actor) -> F,
+) -> Vec<JoinHandle<T>> {
+    let count = if world().plan.has(work) { count } else { 0 };
+    (0..count).map(|_| spawn(run(actor.fork()))).collect()
+}
+
+/// Starts a task whose error ends the run.
+fn spawn<T: 'static>(task: impl Future<Output = Result<T>> + 'static) -> JoinHandle<T> {
+    spawn_local(async {
+        match task.await {
+            Ok(output) => return output,
+            Err(error) => world().violate(format_args!("{error:#}")),
+        }
+        std::future::pending().await
+    })
+}
+
+async fn finished<T>(tasks: Vec<JoinHandle<T>>) -> Result<Vec<T>> {
+    Ok(futures_util::future::try_join_all(tasks).await?)
+}

@@ -1,0 +1,100 @@
+//! Reads, writes and transactions on a few keys. Checks that their history is linearizable, which
+//! includes that no acknowledged write is lost.
+
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use proto::etcdserverpb as pb;
+use rand::Rng;
+use tests::check::{History, Operation, Rows, Timeline, check_among_other_writes};
+use tests::client::Client;
+use tests::load::{Mix, Recorder, states};
+
+use super::{Actor, channel, operate};
+use crate::plan::Work;
+use crate::world::{MEMBER_HOSTS, world};
+
+/// The revision of an empty store.
+const FIRST_REVISION: i64 = 1;
+/// How many revisions one attempt reads back.
+const READ_BACK_REVISIONS: i64 = 32;
+
+/// The keys at each revision, read from the cluster before a compaction removes them.
+#[derive(Default)]
+pub struct ReadBack {
+    states: RefCell<Vec<Rows>>,
+    /// The highest revision that a client has asked to compact.
+    pub compacted: Cell<i64>,
+}
+
+impl ReadBack {
+    pub fn timeline(&self) -> Timeline {
+        Timeline { first: FIRST_REVISION, states: self.states.borrow().clone() }
+    }
+
+    fn next_revision(&self) -> i64 {
+        FIRST_REVISION + self.states.borrow().len() as i64
+    }
+}
+
+pub fn start(actor: &mut Actor) -> Recorder {
+    let plan = &world().plan;
+    let hosts = if plan.has(Work::Membership) { MEMBER_HOSTS } else { plan.members };
+    let client = |host| Client::from_channel(channel(host, None), actor.shared.token.clone());
+    let mix = Mix { writers: 3, readers: 2, think_max: plan.think_time };
+    let seed = actor.random.random();
+    Recorder::start_at(FIRST_REVISION, || (0..hosts).map(client).collect(), mix, seed)
+}
+
+/// Reads back all revisions so far, and returns the last. Only one actor may do so at a time.
+pub async fn read_back(actor: &mut Actor) -> Result<i64> {
+    let latest = actor.retry("read the revision", async |client| client.get("any").await).await?;
+    let latest = latest.header.unwrap_or_default().revision;
+    let shared = actor.shared.clone();
+    while let next = shared.history.next_revision()
+        && next <= latest
+    {
+        let last = latest.min(next + READ_BACK_REVISIONS - 1);
+        let read = async |client| states(&client, next..=last).await;
+        let read = actor.retry("read past revisions", read).await?;
+        shared.history.states.borrow_mut().extend(read);
+    }
+    Ok(latest)
+}
+
+/// Compacts now and then.
+pub async fn compact(mut actor: Actor) -> Result<()> {
+    while actor.continues_after(Duration::from_secs(5)).await {
+        let latest = read_back(&mut actor).await?;
+        let revision = latest - actor.random.random_range(0..latest.min(20));
+        actor.shared.history.compacted.update(|compacted| compacted.max(revision));
+        let request = pb::CompactionRequest { revision, physical: actor.random.random() };
+        drop(
+            operate(&format!("compact ({revision})"), actor.any_client().kv.compact(request)).await,
+        );
+    }
+    Ok(())
+}
+
+pub fn check(operations: Vec<Operation>, timeline: Timeline) -> Result<()> {
+    use tests::check::Violation::*;
+    world().count("work: key-value operations", operations.len() as u64);
+    let history = History { operations, timeline };
+    check_among_other_writes(&history).map_err(|violation| {
+        let involved = match violation {
+            SharedRevision { first, second, .. } => vec![first, second],
+            OutOfOrder { earlier, later } => vec![earlier, later],
+            NoSuchRevision { operation, .. }
+            | WrongEffect { operation, .. }
+            | ConditionIgnored { operation, .. }
+            | ConditionHeld { operation, .. }
+            | WrongRead { operation, .. } => vec![operation],
+            Unexplained { .. } => Vec::new(),
+        };
+        for at in involved {
+            world().trace.note(format_args!("operation {at}: {:?}", history.operations[at]));
+        }
+        anyhow!("the history is not linearizable: {violation}")
+    })
+}

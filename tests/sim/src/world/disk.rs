@@ -1,0 +1,215 @@
+//! A member's disk.
+//!
+//! The data directory is a real one. The log and the state are also kept on storage's power-loss
+//! [`Disk`], which knows what a power loss may leave of them. Their operations take time and can
+//! fail. All other files, and changes to directories, are durable at once.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use instar_env::file::SimulatedFile;
+use instar_storage::testing::disk::{Disk, SECTOR, StorageBackend};
+use instar_storage::{Log, LogState};
+use rand::Rng;
+use rand::seq::IndexedRandom;
+
+use super::{Death, Member, Until, heap, libc_calls, world};
+
+/// How often an operation checks whether the disk still hangs.
+const HUNG_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DataFile {
+    Log,
+    State,
+}
+
+impl DataFile {
+    pub const ALL: [Self; 2] = [Self::Log, Self::State];
+
+    fn path(self) -> &'static str {
+        match self {
+            Self::Log => "member/log.wal",
+            Self::State => "member/state.redb",
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct MemberDisk {
+    /// The data files by inode.
+    files: RefCell<BTreeMap<u64, Arc<Stored>>>,
+    /// The longest fsync of each `DataFile`.
+    pub slow: [Until<Duration>; 2],
+    pub hung: [Until<()>; 2],
+    /// Files cannot grow.
+    pub full: Until<()>,
+    /// Every fsync fails.
+    pub failing: Until<()>,
+    /// The power fails during the next fsync of this file, for this long.
+    pub power_loss: Cell<Option<(DataFile, Duration)>>,
+    /// Whether the running process got an error, which may end it.
+    pub(super) has_failed: Cell<bool>,
+}
+
+/// A file's content. The open descriptor keeps its inode from being reused.
+#[derive(Debug)]
+struct Stored {
+    real: File,
+    content: Disk,
+}
+
+impl MemberDisk {
+    pub(super) fn open(&self, path: &Path) -> io::Result<Box<dyn SimulatedFile>> {
+        let kind = if path.ends_with("log.wal") { DataFile::Log } else { DataFile::State };
+        Ok(Box::new(Handle { stored: self.stored(path)?, kind }))
+    }
+
+    pub(super) fn sync(&self, file: &File) -> io::Result<()> {
+        let stored = self.files.borrow().get(&file.metadata()?.ino()).cloned();
+        Handle { stored: stored.ok_or(io::ErrorKind::NotFound)?, kind: DataFile::State }.sync()
+    }
+
+    fn stored(&self, path: &Path) -> io::Result<Arc<Stored>> {
+        let real =
+            File::options().read(true).write(true).create(true).truncate(false).open(path)?;
+        let (inode, mut files) = (real.metadata()?.ino(), self.files.borrow_mut());
+        if let Some(stored) = files.get(&inode) {
+            return Ok(stored.clone());
+        }
+        files.retain(|_, stored| stored.real.metadata().is_ok_and(|it| it.nlink() > 0));
+        let content = heap::uncounted(|| fs::read(path).map(Disk::holding))?;
+        Ok(files.entry(inode).or_insert(Arc::new(Stored { real, content })).clone())
+    }
+
+    /// Replaces each file with something that a power loss could leave of it.
+    pub(super) fn lose_unsynced(&self) -> io::Result<()> {
+        // Ordered by content, because inodes differ from run to run.
+        let mut files: Vec<_> = self.files.take().into_values().collect();
+        files.sort_by_cached_key(|it| xxhash_rust::xxh3::xxh3_64(&it.content.current()));
+        for Stored { real, content } in files.iter().map(|stored| &**stored) {
+            if real.metadata()?.nlink() > 0 && content.with_content(|it| it.has_unsynced()) {
+                let image = content.with_content(|it| it.image(&mut *world().random.borrow_mut()));
+                real.set_len(image.len() as u64)?;
+                real.write_all_at(&image, 0)?;
+                world().count("files with unsynced writes at a power loss", 1);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_hung(&self) -> bool {
+        self.hung.iter().any(|hung| hung.get().is_some())
+    }
+
+    pub(super) fn heal(&self) {
+        self.slow.iter().for_each(Until::clear);
+        self.hung.iter().chain([&self.full, &self.failing]).for_each(Until::clear);
+        self.power_loss.set(None);
+    }
+}
+
+impl Member {
+    /// Flips a random bit in a sector that holds data. Returns its position, if the file exists.
+    pub fn flip_bit(&self, file: DataFile, random: &mut impl Rng) -> io::Result<Option<usize>> {
+        let Ok(bytes) = fs::read(self.directory().join(file.path())) else { return Ok(None) };
+        let is_used = |offset: &usize| bytes[*offset..].iter().take(SECTOR).any(|byte| *byte != 0);
+        let used: Vec<usize> = (0..bytes.len()).step_by(SECTOR).filter(is_used).collect();
+        let Some(&sector) = used.choose(random) else { return Ok(None) };
+        let bit = random.random_range(sector * 8..bytes.len().min(sector + SECTOR) * 8);
+        self.flip_bit_at(file, bit).map(|()| Some(bit))
+    }
+
+    pub(super) fn flip_bit_at(&self, file: DataFile, bit: usize) -> io::Result<()> {
+        let stored = self.disk.stored(&self.directory().join(file.path()))?;
+        let (offset, mut byte) = (bit / 8, [0]);
+        stored.content.flip(offset, 1 << (bit % 8));
+        stored.content.read(offset as u64, &mut byte)?;
+        stored.real.write_all_at(&byte, offset as u64)
+    }
+
+    /// What the log file holds now.
+    pub fn log_state(&self) -> anyhow::Result<LogState> {
+        let copy = Disk::holding(fs::read(self.directory().join(DataFile::Log.path()))?);
+        Ok(Log::open(Path::new(""), &copy.opener())?.1)
+    }
+}
+
+#[derive(Debug)]
+struct Handle {
+    stored: Arc<Stored>,
+    kind: DataFile,
+}
+
+impl Handle {
+    /// Lets the time of an operation pass, and decides whether it fails.
+    fn begin(&self, is_sync: bool, end: u64) -> io::Result<()> {
+        let member = world().current_member().expect("only members write files");
+        let (disk, threads) = (&member.disk, &member.process().expect("it is running").threads);
+        let longest = disk.slow[self.kind as usize].get().unwrap_or(world().plan.fsync_time);
+        let is_hung = || disk.hung[self.kind as usize].get().is_some();
+        let time = match is_sync {
+            true => longest.mul_f64(world().random.borrow_mut().random()),
+            false => Duration::ZERO,
+        };
+        if !threads.can_wait() {
+            libc_calls::spend(if is_hung() { HUNG_INTERVAL } else { time });
+        } else if time < Duration::from_millis(1) {
+            // Tokio's timers count milliseconds.
+            libc_calls::spend(time);
+            threads.pause(Duration::ZERO);
+        } else {
+            threads.pause(time);
+        }
+        while threads.can_wait() && is_hung() {
+            threads.pause(HUNG_INTERVAL);
+        }
+        let power_loss = disk.power_loss.get().filter(|(file, _)| is_sync && *file == self.kind);
+        if let Some((_, downtime)) = power_loss {
+            member.kill(Death::PowerLoss, downtime);
+        }
+        let error = if threads.is_dead() || is_sync && disk.failing.get().is_some() {
+            libc::EIO
+        } else if disk.full.get().is_some() && end > self.length()? {
+            libc::ENOSPC
+        } else {
+            return Ok(());
+        };
+        disk.has_failed.set(true);
+        Err(io::Error::from_raw_os_error(error))
+    }
+}
+
+impl SimulatedFile for Handle {
+    fn length(&self) -> io::Result<u64> {
+        self.stored.content.len()
+    }
+
+    fn set_length(&self, length: u64) -> io::Result<()> {
+        self.begin(false, length)?;
+        heap::uncounted(|| self.stored.content.set_len(length))?;
+        self.stored.real.set_len(length)
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.stored.content.read(offset, out)
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.begin(false, offset + data.len() as u64)?;
+        world().trace.record(offset, data);
+        heap::uncounted(|| self.stored.content.write(offset, data))?;
+        self.stored.real.write_all_at(data, offset)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.begin(true, 0)?;
+        heap::uncounted(|| self.stored.content.sync_data())
+    }
+}

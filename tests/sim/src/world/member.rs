@@ -1,0 +1,279 @@
+//! A host for a member: its process, and a supervisor that restarts it.
+//!
+//! Checks: a process ends only if it was killed, stopped or removed, if its disk failed, or if it
+//! cannot start yet. Its heap stays within `HEAP_BYTES`.
+
+use std::cell::{Cell, RefCell};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+use host::server::{self, ServerError};
+use instar_config::{Config, Invocation};
+use tokio::sync::Notify;
+
+use super::disk::MemberDisk;
+use super::threads::Threads;
+use super::{CLIENT_PORT, DataFile, HOST_NAMES, HOSTS, PEER_PORT, Until, heap, libc_calls, world};
+
+/// The limit of a member's heap: its caches take 8 MiB, and uploads and snapshots are in transit.
+const HEAP_BYTES: usize = 64 << 20;
+/// How long the supervisor waits before it restarts a process that has ended.
+const RESTART_DELAY: Duration = Duration::from_millis(500);
+/// A fast clock advances in jumps of this size, which must exceed a tick.
+const CLOCK_JUMP: Duration = Duration::from_millis(12);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Death {
+    /// The kernel keeps unsynced writes, and closes the sockets.
+    Crash,
+    /// Unsynced writes may be lost or torn, and peers hear nothing until the host is back.
+    PowerLoss,
+}
+
+#[derive(Default)]
+pub(super) struct Process {
+    pub threads: Threads,
+    pub stop_signal: Arc<Notify>,
+    is_started: Cell<bool>,
+    is_stopping: Cell<bool>,
+    result: RefCell<Option<Result<(), ServerError>>>,
+}
+
+#[derive(Default)]
+pub struct Member {
+    host: usize,
+    /// The flags that describe the cluster. `None` if this host has no member.
+    cluster_flags: RefCell<Option<Vec<String>>>,
+    /// Processes are never freed, because their threads are not unwound.
+    process: Cell<Option<&'static Process>>,
+    /// Counts the processes that have ended.
+    ended: Cell<u32>,
+    down: Until<()>,
+    pub disk: MemberDisk,
+    /// The longest time that a thread waits for a CPU.
+    pub slow_cpu: Until<Duration>,
+    /// The clock gains up to a tenth.
+    pub fast_clock: Until<()>,
+    /// A client has asked for this member's removal.
+    pub may_be_removed: Cell<bool>,
+    /// A bit of the state has been flipped.
+    pub may_be_damaged: Cell<bool>,
+    /// A flipped bit of the log that no process has seen yet.
+    pub flipped_log_bit: Cell<Option<usize>>,
+    pub peak_heap_bytes: Cell<usize>,
+}
+
+impl Member {
+    pub(super) fn new(host: usize) -> Self {
+        Self { host, ..Self::default() }
+    }
+
+    pub fn name(&self) -> &'static str {
+        HOST_NAMES[self.host]
+    }
+
+    pub fn peer_url(&self) -> String {
+        format!("http://{}:{PEER_PORT}", self.name())
+    }
+
+    /// The data directory. It moves when a process ends, which keeps its lock on the old one.
+    pub fn directory(&self) -> PathBuf {
+        format!("{}.{}", self.name(), self.ended.get()).into()
+    }
+
+    /// Whether this host has a member, running or not.
+    pub fn is_powered(&self) -> bool {
+        self.cluster_flags.borrow().is_some()
+    }
+
+    /// Whether the member's flags describe a new cluster.
+    pub fn is_founder(&self) -> bool {
+        let joins = |flag: &String| flag.ends_with("=existing");
+        self.cluster_flags.borrow().as_ref().is_some_and(|flags| !flags.iter().any(joins))
+    }
+
+    pub(super) fn process(&self) -> Option<&'static Process> {
+        self.process.get()
+    }
+
+    /// Whether the process has died during this tick.
+    pub(super) fn is_killed(&self) -> bool {
+        self.process().is_some_and(|process| process.threads.is_dead())
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.process().is_some() && !self.is_killed()
+    }
+
+    /// Keeps a member running on this host. The flags apply from its next start.
+    pub fn deploy(&self, cluster_flags: Vec<String>) {
+        self.cluster_flags.replace(Some(cluster_flags));
+    }
+
+    /// Kills the member and deletes its data.
+    pub fn retire(&self) -> io::Result<()> {
+        self.kill(Death::Crash, Duration::ZERO);
+        self.cluster_flags.take();
+        self.may_be_removed.set(false);
+        self.may_be_damaged.set(false);
+        self.flipped_log_bit.set(None);
+        self.down.clear();
+        if self.directory().exists() { fs::remove_dir_all(self.directory()) } else { Ok(()) }
+    }
+
+    /// Sends SIGTERM.
+    pub fn stop(&self) {
+        if let Some(process) = self.process() {
+            process.is_stopping.set(true);
+            process.stop_signal.notify_one();
+        }
+    }
+
+    /// Ends the process at once. The next one starts after `downtime`.
+    pub fn kill(&self, death: Death, downtime: Duration) {
+        let moved = heap::uncounted(|| {
+            self.down.set((), downtime);
+            if death == Death::PowerLoss {
+                world().trace.note(format_args!("{} loses power for {downtime:.1?}", self.name()));
+                (0..HOSTS).for_each(|other| world().network.cut(self.host, other, downtime));
+                self.disk.power_loss.set(None);
+                self.disk.lose_unsynced()?;
+            }
+            self.end_process()
+        });
+        moved.expect("the simulator's own files are usable");
+    }
+
+    fn end_process(&self) -> io::Result<()> {
+        let Some(process) = self.process().filter(|_| !self.is_killed()) else { return Ok(()) };
+        process.threads.kill();
+        let host = self.host;
+        world().between_ticks(move |sim| {
+            world().members[host].replace_runtime(sim);
+            world().members[host].process.set(None);
+        });
+        let old = self.directory();
+        self.ended.update(|ended| ended + 1);
+        fs::create_dir(self.directory())?;
+        for entry in fs::read_dir(old).into_iter().flatten() {
+            let entry = entry?;
+            fs::rename(entry.path(), self.directory().join(entry.file_name()))?;
+        }
+        Ok(())
+    }
+
+    /// Drops the host's tasks, and lets its threads continue.
+    pub(super) fn cancel_tasks(&self) {
+        let (host, process) = (self.host, self.process().expect("it is running"));
+        world().between_ticks(move |sim| {
+            world().members[host].replace_runtime(sim);
+            process.threads.forget_futures();
+        });
+        process.threads.pause(world().plan.tick * 2);
+    }
+
+    fn replace_runtime(&self, sim: &mut turmoil::Sim<'_>) {
+        libc_calls::set_current_host(Some(self.host), false);
+        sim.bounce(self.name());
+        libc_calls::set_current_host(None, false);
+    }
+
+    /// Ends all faults of this host. Flipped bits remain.
+    pub fn heal(&self) {
+        self.disk.heal();
+        self.slow_cpu.clear();
+        self.fast_clock.clear();
+        self.down.clear();
+    }
+
+    /// The software of the host.
+    pub(super) async fn run(&'static self) -> turmoil::Result {
+        let Some(process) = self.process() else { return std::future::pending().await };
+        if !process.is_started.replace(true) {
+            process.threads.spawn(Duration::ZERO, || {
+                process.result.replace(Some(server::run(self.config(), Vec::new())));
+            });
+        }
+        let drift = async {
+            loop {
+                tokio::time::sleep(CLOCK_JUMP * 10).await;
+                if self.fast_clock.get().is_some() {
+                    tokio::time::advance(CLOCK_JUMP).await;
+                }
+            }
+        };
+        tokio::join!(process.threads.run(), drift).1
+    }
+
+    fn config(&self) -> Config {
+        let mut flags = vec![
+            format!("--name={}", self.name()),
+            format!("--data-dir={}", self.directory().display()),
+            format!("--listen-peer-urls=http://0.0.0.0:{PEER_PORT}"),
+            format!("--initial-advertise-peer-urls={}", self.peer_url()),
+            format!("--listen-client-urls=http://0.0.0.0:{CLIENT_PORT}"),
+            format!("--advertise-client-urls=http://{}:{CLIENT_PORT}", self.name()),
+        ];
+        flags.extend(world().plan.flags());
+        flags.extend(self.cluster_flags.borrow().iter().flatten().cloned());
+        match Config::from_args_and_environment(flags.into_iter().map(Into::into), []) {
+            Ok(Invocation::Serve(config)) => *config,
+            other => panic!("the simulator's flags are invalid: {other:?}"),
+        }
+    }
+
+    /// Called between ticks: notices an exit, and starts the next process when it is due.
+    pub(super) fn supervise(&self) {
+        let Some(process) = self.process() else {
+            if self.is_powered() && self.down.get().is_none() {
+                self.start();
+            }
+            return;
+        };
+        let bytes = heap::bytes(self.host);
+        self.peak_heap_bytes.update(|peak| peak.max(bytes));
+        if bytes > HEAP_BYTES {
+            world().violate(format_args!("{} has {} MiB on its heap", self.name(), bytes >> 20));
+        }
+        if let Some(result) = process.result.take().filter(|_| !self.is_killed()) {
+            self.exited(process, result);
+        }
+    }
+
+    fn start(&self) {
+        world().trace.note(format_args!("{} starts", self.name()));
+        heap::reset(self.host);
+        self.disk.has_failed.set(false);
+        self.process.set(Some(Box::leak(Box::default())));
+        let host = self.host;
+        world().between_ticks(move |sim| world().members[host].replace_runtime(sim));
+    }
+
+    fn exited(&self, process: &Process, result: Result<(), ServerError>) {
+        let reason = result.as_ref().map_or_else(ToString::to_string, |()| "success".to_owned());
+        world().trace.note(format_args!("{} exits: {reason}", self.name()));
+        let is_removal = result.is_ok() && !process.is_stopping.get() || reason.contains("removed");
+        let is_expected = match &result {
+            _ if is_removal => self.may_be_removed.get(),
+            Ok(()) => true,
+            // Its peers are down, or the membership has changed since the flags were written.
+            Err(ServerError::Join(_)) => true,
+            Err(ServerError::Unrepaired { .. }) => self.may_be_damaged.get(),
+            // Not every flipped bit can be corrected. Refusing to start is then the right result.
+            Err(ServerError::Storage(_) | ServerError::DataDir(_))
+                if self.flipped_log_bit.get().is_some() && !self.disk.has_failed.get() =>
+            {
+                let bit = self.flipped_log_bit.take();
+                bit.is_some_and(|bit| self.flip_bit_at(DataFile::Log, bit).is_ok())
+            }
+            Err(_) => self.disk.has_failed.get(),
+        };
+        if !is_expected {
+            world().violate(format_args!("{} exited unexpectedly: {reason}", self.name()));
+        }
+        // Only `retire` ends the wait of a removed member.
+        self.kill(Death::Crash, if is_removal { world().plan.faulty_time } else { RESTART_DELAY });
+    }
+}

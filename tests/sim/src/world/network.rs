@@ -1,0 +1,212 @@
+//! TCP between the hosts. turmoil delivers and delays the segments; this module adds partitions,
+//! throttling and resets.
+//!
+//! turmoil's own partitions drop segments, and it does not retransmit them. Here a partition delays
+//! the bytes until it ends, as TCP does, and a reset is a separate fault.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::io;
+use std::net::Ipv4Addr;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use instar_env::simulator::{Connection, Listener, Pending};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use turmoil::net::{TcpListener, TcpStream};
+
+use super::{HOST_NAMES, HOSTS, Member, Until, libc_calls, world};
+
+pub const CLIENT_PORT: u16 = 2379;
+pub const PEER_PORT: u16 = 2380;
+
+/// One direction between two hosts.
+#[derive(Default)]
+pub struct Link {
+    pub cut: Until<()>,
+    pub bytes_per_second: Until<u32>,
+    /// Connections from before the last reset fail when they are next used.
+    resets: Cell<u32>,
+    readers: RefCell<Vec<Waker>>,
+}
+
+impl Link {
+    fn poll_open(&self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.cut.get().is_none() {
+            return Poll::Ready(());
+        }
+        let mut readers = self.readers.borrow_mut();
+        if !readers.iter().any(|reader| reader.will_wake(cx.waker())) {
+            readers.push(cx.waker().clone());
+        }
+        world().network.has_readers.set(true);
+        Poll::Pending
+    }
+}
+
+#[derive(Default)]
+pub struct Network {
+    links: [[Link; HOSTS]; HOSTS],
+    has_readers: Cell<bool>,
+}
+
+impl Network {
+    pub fn link(&self, from: usize, to: usize) -> &Link {
+        &self.links[from][to]
+    }
+
+    /// Cuts both directions.
+    pub fn cut(&self, one: usize, other: usize, duration: Duration) {
+        self.link(one, other).cut.set((), duration);
+        self.link(other, one).cut.set((), duration);
+    }
+
+    pub fn reset(&self, one: usize, other: usize) {
+        self.link(one, other).resets.update(|resets| resets + 1);
+        self.link(other, one).resets.update(|resets| resets + 1);
+    }
+
+    /// Sets the longest delay between two hosts.
+    pub fn set_latency(&self, one: usize, other: usize, longest: Duration) {
+        let (one, other) = (HOST_NAMES[one], HOST_NAMES[other]);
+        world().between_ticks(move |sim| sim.set_link_max_message_latency(one, other, longest));
+    }
+
+    pub fn heal(&self) {
+        for (from, links) in self.links.iter().enumerate() {
+            for (to, link) in links.iter().enumerate() {
+                link.cut.clear();
+                link.bytes_per_second.clear();
+                if from < to {
+                    self.set_latency(from, to, world().plan.network_latency);
+                }
+            }
+        }
+    }
+
+    /// Wakes the readers of the links that are open again.
+    pub(super) fn wake_readers(&self) {
+        if !self.has_readers.take() {
+            return;
+        }
+        for link in self.links.iter().flatten().filter(|link| !link.readers.borrow().is_empty()) {
+            match link.cut.get() {
+                Some(()) => self.has_readers.set(true),
+                None => link.readers.take().into_iter().for_each(Waker::wake),
+            }
+        }
+    }
+}
+
+fn current_host() -> usize {
+    libc_calls::current_host().expect("only hosts use sockets")
+}
+
+/// Connects the current host to another.
+pub async fn connect(host: &str, port: u16) -> io::Result<Box<dyn Connection>> {
+    let own = current_host();
+    let remote = HOST_NAMES.iter().position(|name| *name == host);
+    let remote = remote.filter(|remote| world().members[*remote].is_powered());
+    let remote = remote.ok_or(io::ErrorKind::HostUnreachable)?;
+    poll_fn(|cx| world().network.link(own, remote).poll_open(cx)).await;
+    let connected = TcpStream::connect((host, port)).await;
+    poll_fn(|cx| world().network.link(remote, own).poll_open(cx)).await;
+    Ok(Socket::boxed(connected?, remote))
+}
+
+pub(super) fn listen(port: u16) -> io::Result<Box<dyn Listener>> {
+    let bound = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).now_or_never();
+    Ok(Box::new(Listening(bound.expect("turmoil binds without waiting")?)))
+}
+
+struct Listening(TcpListener);
+
+impl std::fmt::Debug for Listening {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.local_addr().fmt(f)
+    }
+}
+
+impl Listener for Listening {
+    fn accept(&self) -> Pending<'_, io::Result<Box<dyn Connection>>> {
+        Box::pin(async {
+            let (stream, from) = self.0.accept().await?;
+            let remote = HOST_NAMES.iter().position(|name| turmoil::lookup(*name) == from.ip());
+            Ok(Socket::boxed(stream, remote.expect("the connection comes from a host")))
+        })
+    }
+}
+
+#[derive(Debug)]
+struct Socket {
+    stream: TcpStream,
+    own: usize,
+    remote: usize,
+    resets: u32,
+}
+
+impl Socket {
+    fn boxed(stream: TcpStream, remote: usize) -> Box<dyn Connection> {
+        let own = current_host();
+        let resets = world().network.link(remote, own).resets.get();
+        Box::new(Self { stream, own, remote, resets })
+    }
+
+    /// The tasks of a killed process run until the end of the tick, but nobody hears them.
+    fn poll_usable(&self) -> Poll<io::Result<()>> {
+        if world().members.get(self.own).is_some_and(Member::is_killed) {
+            return Poll::Pending;
+        }
+        Poll::Ready(match self.incoming().resets.get() == self.resets {
+            true => Ok(()),
+            false => Err(io::ErrorKind::ConnectionReset.into()),
+        })
+    }
+
+    fn incoming(&self) -> &'static Link {
+        world().network.link(self.remote, self.own)
+    }
+}
+
+impl Connection for Socket {}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let (link, before) = (self.incoming(), buffer.filled().len());
+        ready!(link.poll_open(cx));
+        ready!(self.poll_usable())?;
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        if let Some(rate) = link.bytes_per_second.get() {
+            let bytes = (buffer.filled().len() - before) as u64;
+            link.cut.set((), Duration::from_secs(bytes) / rate);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_usable())?;
+        let written = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes))?;
+        world().trace.record(self.remote as u64, &bytes[..written]);
+        Poll::Ready(Ok(written))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
