@@ -229,7 +229,10 @@ impl WriteBehindFile {
         let (there, ahead) = queue_state.pending_in(offset, offset + out.len() as u64)?;
         drop(queue_state);
         let (on_disk, beyond) = out.split_at_mut((there - offset) as usize);
-        read_file(on_disk)?;
+        // Some backends reject even an empty read beyond their end.
+        if !on_disk.is_empty() {
+            read_file(on_disk)?;
+        }
         beyond.fill(0);
         ahead.iter().for_each(|operation| operation.apply_to(offset, out));
         Ok(())

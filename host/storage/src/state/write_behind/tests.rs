@@ -144,3 +144,14 @@ fn failure_stops_all_later_operations() {
     assert_eq!(*bytes.lock().unwrap(), b"old old");
     file.close().unwrap();
 }
+
+/// In a state in memory, such a read was reported as damage.
+#[test]
+fn queued_write_beyond_the_end_of_the_file_can_be_read() {
+    let backend = Box::new(redb::backends::InMemoryBackend::new());
+    let (file, mut read) = (WriteBehindFile::holding_back(backend).unwrap(), [0; 3]);
+    file.set_len(100).unwrap();
+    file.write(50, b"new").unwrap();
+    file.read(50, &mut read).unwrap();
+    assert_eq!(&read, b"new");
+}
