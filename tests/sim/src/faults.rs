@@ -70,6 +70,10 @@ impl Fault {
 /// The only member whose state is ever damaged. Damage to all copies cannot be repaired.
 const DAMAGED_HOST: usize = 0;
 
+/// Some faults end before anyone notices, and some outlast the timeouts for elections and disks.
+const DURATIONS_MS: [(u64, u64); 6] =
+    [(0, 50), (0, 500), (0, 500), (500, 3_000), (500, 3_000), (3_000, 9_000)];
+
 /// Injects faults until it is cancelled.
 pub async fn inject(mut actor: Actor) -> Result<()> {
     let plan = &world().plan;
@@ -81,9 +85,9 @@ pub async fn inject(mut actor: Actor) -> Result<()> {
             Fault::StateBitFlip => DAMAGED_HOST,
             _ => busy.or(leader).unwrap_or_else(|| actor.any_host()),
         };
-        // Some end before anyone notices, and some outlast every timeout.
-        let longest = one_of(&mut actor.random, &[50, 500, 3_000, 3_000, 8_000]);
-        let duration = Duration::from_millis(actor.random.random_range(0..longest));
+
+        let (from, to) = one_of(&mut actor.random, &DURATIONS_MS);
+        let duration = Duration::from_millis(actor.random.random_range(from..to));
         let role = if leader == Some(host) { ", the leader," } else { "" };
         let name = world().members[host].name();
         world().trace.note(format_args!("FAULT {fault:?} at {name}{role} for {duration:.1?}"));

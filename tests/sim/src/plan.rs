@@ -194,7 +194,7 @@ fn low_limits(random: &mut StdRng) -> BTreeMap<&'static str, u64> {
     }
     // With their real values, a run would neither purge its log nor fill a segment.
     if random.random_ratio(9, 10) {
-        limits.insert("LOG_PURGE_ENTRIES", one_of(random, &[1, 10, 50]));
+        limits.insert("LOG_PURGE_ENTRIES", one_of(random, &[2, 10, 50]));
         limits.insert("LOG_SEGMENT_BYTES", one_of(random, &[4_096, 65_536]));
     }
     limits

@@ -190,6 +190,9 @@ impl Member {
 
     /// The software of the host.
     pub(super) async fn run(&'static self) -> turmoil::Result {
+        if self.process().is_none_or(|process| !process.is_started.get()) {
+            world().network.close_sockets();
+        }
         let Some(process) = self.process() else { return std::future::pending().await };
         if !process.is_started.replace(true) {
             process.threads.spawn(Duration::ZERO, || {

@@ -9,6 +9,7 @@ use std::future::poll_fn;
 use std::io;
 use std::net::Ipv4Addr;
 use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
@@ -50,6 +51,36 @@ impl Link {
 pub struct Network {
     links: [[Link; HOSTS]; HOSTS],
     has_readers: Cell<bool>,
+    /// The sockets of each host.
+    sockets: [RefCell<Vec<Weak<dyn Close>>>; HOSTS],
+}
+
+/// A socket that is closed when its process ends, even if a thread still holds it.
+#[derive(Debug)]
+struct Descriptor<T>(Mutex<Option<T>>);
+
+impl<T: 'static> Descriptor<T> {
+    fn open(socket: T) -> Arc<Self> {
+        let descriptor = Arc::new(Self(Mutex::new(Some(socket))));
+        let mut sockets = world().network.sockets[current_host()].borrow_mut();
+        sockets.retain(|socket| socket.strong_count() > 0);
+        sockets.push(Arc::downgrade(&descriptor) as Weak<dyn Close>);
+        descriptor
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<T>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+trait Close {
+    fn close(&self);
+}
+
+impl<T: 'static> Close for Descriptor<T> {
+    fn close(&self) {
+        self.lock().take();
+    }
 }
 
 impl Network {
@@ -86,6 +117,15 @@ impl Network {
         }
     }
 
+    /// Closes the sockets that the current host's last process has left.
+    pub(super) fn close_sockets(&self) {
+        self.sockets[current_host()]
+            .take()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .for_each(|it| it.close());
+    }
+
     /// Wakes the readers of the links that are open again.
     pub(super) fn wake_readers(&self) {
         if !self.has_readers.take() {
@@ -118,21 +158,23 @@ pub async fn connect(host: &str, port: u16) -> io::Result<Box<dyn Connection>> {
 
 pub(super) fn listen(port: u16) -> io::Result<Box<dyn Listener>> {
     let bound = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).now_or_never();
-    Ok(Box::new(Listening(bound.expect("turmoil binds without waiting")?)))
+    let listener = Arc::new(bound.expect("turmoil binds without waiting")?);
+    Ok(Box::new(Listening(Descriptor::open(listener))))
 }
 
-struct Listening(TcpListener);
+struct Listening(Arc<Descriptor<Arc<TcpListener>>>);
 
 impl std::fmt::Debug for Listening {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.0.local_addr().fmt(f)
+        f.write_str("Listening")
     }
 }
 
 impl Listener for Listening {
     fn accept(&self) -> Pending<'_, io::Result<Box<dyn Connection>>> {
         Box::pin(async {
-            let (stream, from) = self.0.accept().await?;
+            let listener = self.0.lock().clone().ok_or(io::ErrorKind::NotConnected)?;
+            let (stream, from) = listener.accept().await?;
             let remote = HOST_NAMES.iter().position(|name| turmoil::lookup(*name) == from.ip());
             Ok(Socket::boxed(stream, remote.expect("the connection comes from a host")))
         })
@@ -141,7 +183,7 @@ impl Listener for Listening {
 
 #[derive(Debug)]
 struct Socket {
-    stream: TcpStream,
+    stream: Arc<Descriptor<TcpStream>>,
     own: usize,
     remote: usize,
     resets: u32,
@@ -151,7 +193,7 @@ impl Socket {
     fn boxed(stream: TcpStream, remote: usize) -> Box<dyn Connection> {
         let own = current_host();
         let resets = world().network.link(remote, own).resets.get();
-        Box::new(Self { stream, own, remote, resets })
+        Box::new(Self { stream: Descriptor::open(stream), own, remote, resets })
     }
 
     /// The tasks of a killed process run until the end of the tick, but nobody hears them.
@@ -165,6 +207,13 @@ impl Socket {
         })
     }
 
+    fn poll_stream<T>(
+        &self,
+        poll: impl FnOnce(Pin<&mut TcpStream>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        poll(Pin::new(self.stream.lock().as_mut().ok_or(io::ErrorKind::NotConnected)?))
+    }
+
     fn incoming(&self) -> &'static Link {
         world().network.link(self.remote, self.own)
     }
@@ -174,14 +223,14 @@ impl Connection for Socket {}
 
 impl AsyncRead for Socket {
     fn poll_read(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let (link, before) = (self.incoming(), buffer.filled().len());
         ready!(link.poll_open(cx));
         ready!(self.poll_usable())?;
-        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        ready!(self.poll_stream(|it| it.poll_read(cx, buffer)))?;
         if let Some(rate) = link.bytes_per_second.get() {
             let bytes = (buffer.filled().len() - before) as u64;
             link.cut.set((), Duration::from_secs(bytes) / rate);
@@ -192,12 +241,12 @@ impl AsyncRead for Socket {
 
 impl AsyncWrite for Socket {
     fn poll_write(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_usable())?;
-        let written = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes))?;
+        let written = ready!(self.poll_stream(|it| it.poll_write(cx, bytes)))?;
         world().trace.record(self.remote as u64, &bytes[..written]);
         Poll::Ready(Ok(written))
     }
@@ -206,7 +255,7 @@ impl AsyncWrite for Socket {
         Poll::Ready(Ok(()))
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_stream(|it| it.poll_shutdown(cx))
     }
 }
