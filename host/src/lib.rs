@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! server > api > watch, lease > node > apply > raft | runtime > metrics, panics
-//!        > instar-storage | instar-net > instar-config
+//!        > instar-storage | instar-net > instar-env | instar-config
 //! ```
 //!
 //! A layer may use only the layers to its right. Layers separated by `|` do not use each other.

@@ -431,7 +431,7 @@ impl Applier {
     ) -> io::Result<()> {
         let is_late = Bug::LateMachineSwitch.is_planted();
         if let Some((machine, slots)) = switch {
-            if !is_late {
+            if !is_late || machine.digest() == self.active.machine.digest() {
                 self.switch_machine(machine, slots);
             }
             self.outputs.upload_views.notify();

@@ -94,6 +94,10 @@ pub async fn inject(mut actor: Actor) -> Result<()> {
         world().count(&format!("fault: {fault:?}"), 1);
         begin(&mut actor, fault, host, duration)?;
         sleep(duration).await;
+        // TCP gives up on some connections that have been silent.
+        if matches!(fault, Fault::Isolation | Fault::OneWayPartition) && actor.random.random() {
+            others(host).for_each(|other| world().network.reset(host, other));
+        }
         if fault == Fault::Delay {
             others(host).for_each(|it| world().network.set_latency(host, it, plan.network_latency));
         }

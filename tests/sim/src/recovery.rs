@@ -76,7 +76,6 @@ struct Summary {
     history_hash: u32,
     /// Read through the derived tables, which the hashes do not cover.
     keys: Vec<proto::mvccpb::KeyValue>,
-    errors: Vec<String>,
 }
 
 async fn summary(mut client: Client) -> Result<Summary, Status> {
@@ -89,7 +88,11 @@ async fn summary(mut client: Client) -> Result<Summary, Status> {
     if before.raft_applied_index != applied_index {
         return Err(Status::unavailable("entries are still being applied"));
     }
-    Ok(Summary { applied_index, hash, history_hash, keys, errors })
+    // Damage may be found long after its fault, and is then repaired.
+    if !errors.is_empty() {
+        return Err(Status::unavailable(format!("a member reports {errors:?}")));
+    }
+    Ok(Summary { applied_index, hash, history_hash, keys })
 }
 
 /// Checks that the members, once they are idle, have the same state and no alarm.
@@ -105,7 +108,7 @@ pub async fn check_states(actor: &mut Actor) -> Result<()> {
     let summaries = actor.retry("read all members at one index", read_all).await?;
     for (summary, host) in summaries.iter().zip(member_hosts()) {
         let (name, first) = (HOST_NAMES[host], &summaries[0]);
-        ensure!(summary.errors.is_empty(), "{name} reports {:?}", summary.errors);
+
         ensure!(summary.keys == first.keys, "{name} has other keys than the first member");
         ensure!(summary == first, "{name} has another hash than the first member");
     }

@@ -8,6 +8,7 @@ use instar_env::Bug;
 
 use super::child::Job;
 use super::pool;
+use crate::plan::{Plan, Work};
 
 /// The default limit of seeds for one bug.
 const SEEDS: u64 = 2_000;
@@ -41,7 +42,11 @@ pub fn find_all(first: &Job, times: u64, seeds: Option<u64>) -> Result<()> {
 fn find(first: &Job, times: u64, seeds: u64) -> Result<BTreeMap<u64, String>> {
     let (count, mut found) = (AtomicU64::new(0), BTreeMap::new());
     let seeds = first.seed..first.seed.saturating_add(seeds);
-    let jobs = seeds.take_while(|_| count.load(Ordering::Relaxed) < times);
+    let can_find = |seed: &u64| {
+        let plan = Plan::new(*seed, first.cache.clone());
+        first.bug.and_then(needed_work).is_none_or(|work| plan.has(work))
+    };
+    let jobs = seeds.filter(can_find).take_while(|_| count.load(Ordering::Relaxed) < times);
     pool::run(jobs.map(|seed| Job { seed, ..first.clone() }), |job, report| {
         found.extend(report.violation.map(|violation| (job.seed, violation)));
         count.store(found.len() as u64, Ordering::Relaxed);
@@ -52,6 +57,23 @@ fn find(first: &Job, times: u64, seeds: u64) -> Result<BTreeMap<u64, String>> {
     pool::run(controls, |job, report| failing.extend(report.violation.map(|_| job.seed)))?;
     ensure!(failing.is_empty(), "these seeds fail without a planted bug: {failing:?}");
     Ok(found)
+}
+
+/// The work whose checks find a bug. Other seeds count, but are not simulated.
+fn needed_work(bug: Bug) -> Option<Work> {
+    use Bug::*;
+    match bug {
+        DefragmentationLosesWrites => Some(Work::Maintenance),
+        JointConfigurationKept => Some(Work::Membership),
+        SnapshotKeepsModules | TimerFiresEarly => Some(Work::Modules),
+        LateMachineSwitch => Some(Work::Machines),
+        LeasesExpireInOutage | LeasesForgotten => Some(Work::Leases),
+        WatchGapSkipsRevision
+        | FullStreamSkipsRevision
+        | ProgressBeforeEvents
+        | CompactionNotReported => Some(Work::Watches),
+        _ => None,
+    }
 }
 
 /// The median number of seeds from one find to the next. `finds` ascend, and are not empty.

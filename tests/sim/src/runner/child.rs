@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
-use std::{env, fs, thread};
+use std::time::Duration;
+use std::{env, fs};
 
 use anyhow::{Context, Result};
 use instar_env::Bug;
@@ -14,9 +14,6 @@ use crate::world::trace::Detail;
 
 /// The file in which a run leaves its report.
 pub const REPORT_FILE: &str = "report.json";
-/// A run takes seconds. One that takes this long is in an endless loop, or blocks its only thread.
-const TIME_LIMIT: Duration = Duration::from_secs(300);
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const MEMORY_DIRECTORY: &str = "/dev/shm";
 
 #[derive(Clone)]
@@ -60,23 +57,13 @@ impl Job {
             Detail::Timeline => &mut command,
             Detail::Verbose => command.arg("--verbose"),
         };
-        let (mut child, began) = (command.spawn().context("start the simulator")?, Instant::now());
-        let ending = loop {
-            if let Some(status) = child.try_wait()? {
-                break format!("ended with {status}");
-            }
-            // A timeline may be waiting for its reader.
-            if began.elapsed() > TIME_LIMIT && self.detail == Detail::Nothing {
-                child.kill().and_then(|()| child.wait())?;
-                break format!("did not end within {TIME_LIMIT:?}");
-            }
-            thread::sleep(POLL_INTERVAL);
-        };
+        let status = command.status().context("start the simulator")?;
         match fs::read(directory.path().join(REPORT_FILE)) {
             Ok(report) => Ok(serde_json::from_slice(&report)?),
-            Err(_) => {
-                Ok(Report { violation: Some(format!("the run {ending}")), ..Report::default() })
-            }
+            Err(_) => Ok(Report {
+                violation: Some(format!("the run ended with {status}")),
+                ..Report::default()
+            }),
         }
     }
 }

@@ -3,30 +3,55 @@
 use std::cell::Cell;
 use std::path::Path;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 use std::{env, fs, thread};
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, bail};
 
 use super::child::{Job, REPORT_FILE, Report};
 use crate::plan::Plan;
 use crate::scenario;
-use crate::world::World;
 use crate::world::trace::{Detail, Trace};
+use crate::world::{TICKS, World};
 
 /// Tasks run guests on this stack.
 const STACK_BYTES: usize = 32 << 20;
+/// A tick takes microseconds. One that takes this many seconds is in an endless loop, or has
+/// blocked the only thread.
+const STUCK_SECONDS: u32 = 20;
 
 pub fn run(job: Job, directory: &Path) -> Result<()> {
     // Paths are then the same in every run.
     env::set_current_dir(directory)?;
+    // A timeline may have to wait for its reader.
+    let is_watched = job.detail == Detail::Nothing;
+    let (sender, reports) = mpsc::sync_channel(1);
     // A new thread has not drawn any randomness yet, such as the keys of its hash maps.
-    let simulation = thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
-        let report = serde_json::to_vec(&simulate(job))?;
-        fs::write(REPORT_FILE, report)?;
+    thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
+        drop(sender.send(simulate(job)));
         // The destructors of thread-local values would expect a running world.
-        std::process::exit(0)
+        loop {
+            thread::park();
+        }
     })?;
-    simulation.join().map_err(|_| anyhow!("the simulator panicked"))?
+    let (mut ticks, mut stuck_seconds) = (0, 0);
+    let report = loop {
+        match reports.recv_timeout(Duration::from_secs(1)) {
+            Ok(report) => break report,
+            Err(RecvTimeoutError::Disconnected) => bail!("the simulator panicked"),
+            Err(RecvTimeoutError::Timeout) => {}
+        }
+        let before = std::mem::replace(&mut ticks, TICKS.load(Ordering::Relaxed));
+        stuck_seconds = if ticks == before && is_watched { stuck_seconds + 1 } else { 0 };
+        if stuck_seconds == STUCK_SECONDS {
+            let violation =
+                Some(format!("tick {ticks} does not end: an endless loop or a deadlock"));
+            break Report { violation, ..Report::default() };
+        }
+    };
+    Ok(fs::write(REPORT_FILE, serde_json::to_vec(&report)?)?)
 }
 
 fn simulate(job: Job) -> Report {

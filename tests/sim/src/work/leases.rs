@@ -103,8 +103,9 @@ async fn observe(
     Some(what)
 }
 
-/// `settled` is when the last leader change could have happened.
-pub fn check(leases: Vec<LeaseHistory>, shared: &Shared, settled: Duration) -> Result<()> {
+/// Until the cluster has `recovered`, each new leader may extend all leases.
+pub fn check(leases: Vec<LeaseHistory>, shared: &Shared, recovered: Duration) -> Result<()> {
+    let settled = recovered.max(world().last_disturbance.get());
     let (plan, outages) = (&world().plan, long_outages(shared));
     let without_outages = |time: Duration| {
         let passed = outages.iter().map(|outage| time.min(outage.end).saturating_sub(outage.start));

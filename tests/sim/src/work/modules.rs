@@ -1,5 +1,5 @@
-//! A module whose calls set timers. Checks that each call is applied at most once, and that its
-//! timer fires exactly once, and not early.
+//! A module whose calls set timers, and which is disabled now and then. Checks that each call is
+//! applied at most once, and that its timer fires exactly once, and not early.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,13 +25,27 @@ fn client(actor: &mut Actor) -> ModuleClient<Service> {
 }
 
 pub async fn run(mut actor: Actor) -> Result<()> {
-    while activate(&mut actor).await.is_err() {
+    let activation = loop {
+        if let Ok(activation) = upload(&mut actor).await {
+            break activation;
+        }
         if !actor.continues_after(Duration::from_secs(1)).await {
             return Ok(());
         }
-    }
+    };
+    let mut is_active = false;
     let (mut delays_ms, mut acknowledged) = (Vec::new(), BTreeSet::new());
-    while actor.continues_after(Duration::from_millis(600)).await {
+    while actor.continues_after(Duration::from_millis(300)).await {
+        if !is_active {
+            let mut client = client(&mut actor);
+            is_active =
+                operate("activate a module", client.activate(activation.clone())).await.is_ok();
+        } else if actor.random.random_ratio(1, 15) {
+            let request = pb::DisableModuleRequest { name: NAME.to_owned() };
+            drop(operate("disable a module", client(&mut actor).disable(request)).await);
+            is_active = false;
+            actor.pause(Duration::from_secs(1)).await;
+        }
         let (number, after_ms) = (delays_ms.len(), actor.random.random_range(0..3_000));
         delays_ms.push(after_ms);
         let (name, procedure) = (NAME.to_owned(), "run".to_owned());
@@ -42,18 +56,23 @@ pub async fn run(mut actor: Actor) -> Result<()> {
         }
     }
     world().count("work: module calls with a timer", acknowledged.len() as u64);
-    check(&mut actor, &delays_ms, &acknowledged).await
+    let deadline = actor.now() + RECOVERY_TIMEOUT;
+    while let Some(pending) = check(&mut actor, &delays_ms, &acknowledged).await? {
+        ensure!(actor.now() < deadline, "without faults, timer {pending} does not fire");
+        // A request to disable the module may have arrived late.
+        drop(within(REQUEST_TIMEOUT, client(&mut actor).activate(activation.clone())).await);
+        sleep(Duration::from_millis(500)).await;
+    }
+    Ok(())
 }
 
-async fn activate(actor: &mut Actor) -> Result<(), Status> {
+/// Returns the request that activates the module.
+async fn upload(actor: &mut Actor) -> Result<pb::ActivateModuleRequest, Status> {
     let grants = vec![PREFIX.into()];
     let upload = pb::PutModuleRequest { data: modules::PROBE.into(), grants: grants.clone() };
     let upload = futures_util::stream::iter([upload]);
     let digest = operate("put a module", client(actor).put(upload)).await?.into_inner().digest;
-    actor.pause(Duration::from_secs(1)).await;
-    let name = NAME.to_owned();
-    let request = pb::ActivateModuleRequest { name, digest, grants, ..Default::default() };
-    operate("activate a module", client(actor).activate(request)).await.map(drop)
+    Ok(pb::ActivateModuleRequest { name: NAME.to_owned(), digest, grants, ..Default::default() })
 }
 
 /// The script records the replicated time in a key, and so does the timer.
@@ -78,22 +97,19 @@ async fn recorded_ms(actor: &mut Actor, kind: &str) -> Result<BTreeMap<usize, u6
     Ok(times_ms)
 }
 
-async fn check(actor: &mut Actor, delays_ms: &[u64], acknowledged: &BTreeSet<usize>) -> Result<()> {
-    recorded_ms(actor, "set").await?;
-    let deadline = actor.now() + RECOVERY_TIMEOUT;
-    loop {
-        let (fired, set) = (recorded_ms(actor, "fired").await?, recorded_ms(actor, "set").await?);
-        let lost = acknowledged.iter().find(|number| !set.contains_key(number));
-        ensure!(lost.is_none(), "an acknowledged module call is lost: {lost:?}");
-        for (number, fired_ms) in &fired {
-            let due_ms =
-                set.get(number).context("a timer fired that was never set")? + delays_ms[*number];
-            ensure!(*fired_ms >= due_ms, "timer {number} fired {} ms early", due_ms - fired_ms);
-        }
-        let Some(pending) = set.keys().find(|number| !fired.contains_key(number)) else {
-            return Ok(());
-        };
-        ensure!(actor.now() < deadline, "without faults, timer {pending} does not fire");
-        sleep(Duration::from_millis(500)).await;
+/// Returns a timer that has not fired yet, if there is one.
+async fn check(
+    actor: &mut Actor,
+    delays_ms: &[u64],
+    acknowledged: &BTreeSet<usize>,
+) -> Result<Option<usize>> {
+    let (fired, set) = (recorded_ms(actor, "fired").await?, recorded_ms(actor, "set").await?);
+    let lost = acknowledged.iter().find(|number| !set.contains_key(number));
+    ensure!(lost.is_none(), "an acknowledged module call is lost: {lost:?}");
+    for (number, fired_ms) in &fired {
+        let set_ms = set.get(number).context("a timer fired that was never set")?;
+        let due_ms = set_ms + delays_ms[*number];
+        ensure!(*fired_ms >= due_ms, "timer {number} fired {} ms early", due_ms - fired_ms);
     }
+    Ok(set.into_keys().find(|number| !fired.contains_key(number)))
 }

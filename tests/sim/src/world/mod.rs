@@ -19,6 +19,7 @@ pub mod trace;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use instar_env::{Bug, RarePath};
@@ -41,6 +42,9 @@ pub const HOST_NAMES: [&str; HOSTS] = ["m1", "m2", "m3", "m4", "m5", "m6", "clie
 /// So large that HTTP/2's flow control acts first. turmoil loses a FIN that finds its queue full.
 const TCP_SEGMENTS: usize = 1 << 16;
 
+/// Counts the ticks, so that another thread can see that the simulation is stuck.
+pub static TICKS: AtomicU64 = AtomicU64::new(0);
+
 thread_local! {
     static WORLD: Cell<Option<&'static World>> = const { Cell::new(None) };
 }
@@ -60,6 +64,8 @@ pub struct World {
     pub reached: RefCell<BTreeSet<RarePath>>,
     /// How often each fault was injected, and each kind of work succeeded.
     pub counts: RefCell<BTreeMap<String, u64>>,
+    /// When a member last started or found damage. Both can follow long after their fault.
+    pub last_disturbance: Cell<Duration>,
     bug: Option<Bug>,
     now: Cell<Duration>,
     /// For scheduling and disks. Each fault injector and client has its own generator.
@@ -82,6 +88,7 @@ impl World {
             counts: RefCell::default(),
             bug,
             now: Cell::default(),
+            last_disturbance: Cell::default(),
             random: RefCell::new(StdRng::seed_from_u64(!plan.seed)),
             between_ticks: RefCell::default(),
             plan,
@@ -119,6 +126,7 @@ impl World {
     fn tick_until_done(&'static self, sim: &mut turmoil::Sim<'_>) -> Result<(), String> {
         loop {
             let is_done = sim.step().map_err(|error| format!("the run did not end: {error}"));
+            TICKS.fetch_add(1, Ordering::Relaxed);
             self.now.set(sim.elapsed());
             libc_calls::set_wall_time(sim.elapsed());
             self.members.iter().for_each(Member::supervise);

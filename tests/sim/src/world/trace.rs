@@ -148,6 +148,9 @@ impl Subscriber for Logs {
         {
             world.trace.transitions.send_replace(host);
         }
+        if line.0.contains(DAMAGE) {
+            world.last_disturbance.set(world.now());
+        }
         if let Some(member) = member.filter(|_| *metadata.level() == Level::ERROR)
             && (SYMPTOMS.iter().any(|symptom| line.0.contains(symptom))
                 || line.0.contains(DAMAGE) && !member.may_be_damaged.get())
