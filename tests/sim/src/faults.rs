@@ -6,10 +6,11 @@ use std::time::Duration;
 use anyhow::Result;
 use rand::Rng;
 use rand::seq::IndexedRandom;
+use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 use crate::plan::one_of;
-use crate::work::Actor;
+use crate::work::{Actor, maintenance};
 use crate::world::{CLIENTS, DataFile, Death, MEMBER_HOSTS, libc_calls, world};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,12 +39,14 @@ pub enum Fault {
     Delay,
     SlowLink,
     SlowCpu,
+    /// The same, while leadership is transferred. Threads then act on a term that has ended.
+    SlowCpuAndTransfer,
     /// A member's monotonic clock runs fast, and its wall clock jumps.
     ClockDrift,
 }
 
 impl Fault {
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::Crash,
         Self::Restart,
         Self::PowerLoss,
@@ -63,6 +66,7 @@ impl Fault {
         Self::Delay,
         Self::SlowLink,
         Self::SlowCpu,
+        Self::SlowCpuAndTransfer,
         Self::ClockDrift,
     ];
 }
@@ -157,6 +161,16 @@ fn begin(actor: &mut Actor, fault: Fault, host: usize, duration: Duration) -> Re
         Fault::FullDisk => member.disk.full.set((), duration),
         Fault::FailingFsync => member.disk.failing.set((), duration),
         Fault::SlowCpu => member.slow_cpu.set(millis(random, &[10, 200, 2_000]), duration),
+        Fault::SlowCpuAndTransfer => {
+            member.slow_cpu.set(world().plan.election_timeout, duration);
+            let mut operator = actor.fork();
+            spawn_local(async move {
+                operator.pause(duration).await;
+                if !operator.is_healed() {
+                    maintenance::move_leader(&mut operator).await;
+                }
+            });
+        }
         Fault::ClockDrift => {
             member.fast_clock.set((), duration * 3);
             libc_calls::set_wall_error(host, random.random_range(-100_000..100_000));
@@ -198,7 +212,7 @@ fn disturb_network(actor: &mut Actor, fault: Fault, host: usize, duration: Durat
         Fault::SlowLink => {
             let rate = one_of(random, &[10_000, 200_000]);
             let links = some.iter().chain(&[CLIENTS]).map(|other| link(*other));
-            links.for_each(|link| link.bytes_per_second.set(rate, duration));
+            links.for_each(|link| link.bytes_per_second.set(rate, duration * 3));
         }
         _ => unreachable!("{fault:?} is not a fault of the network"),
     }

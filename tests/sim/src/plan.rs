@@ -15,7 +15,7 @@ use rand::{Rng, SeedableRng};
 use crate::faults::Fault;
 
 /// The limits that a seed may lower, each with its choices. The names are those of `tunable!`.
-const LOW_LIMITS: [(&str, &[u64]); 24] = [
+const LOW_LIMITS: [(&str, &[u64]); 21] = [
     ("APPEND_REQUEST_BYTES", &[1, 4_096]),
     ("APPEND_REQUEST_ENTRIES", &[2, 16]),
     ("APPLY_BATCH_ENTRIES", &[1, 3]),
@@ -23,15 +23,11 @@ const LOW_LIMITS: [(&str, &[u64]); 24] = [
     ("LEASES_PER_EXPIRY", &[1]),
     ("LOG_DEFERRED_APPENDS", &[2, 8]),
     ("LOG_FRAME_BYTES", &[1, 2_048]),
-    // HTTP/2's initial window. h2 can stall on a stream whose window shrinks after it opened.
-    ("PEER_STREAM_WINDOW_BYTES", &[65_535]),
     ("PROPOSAL_BATCHES", &[1]),
     ("PROPOSALS_PER_WORKER", &[32]),
     ("QUERY_POOL_JOBS", &[32]),
     ("READ_INDEX_BATCHES", &[1]),
     ("SEND_BUFFER_BYTES", &[512]),
-    ("SNAPSHOT_CHUNK_BYTES", &[512, 4_096]),
-    ("SNAPSHOT_CHUNKS", &[1, 2]),
     ("STATE_QUEUE_BYTES", &[1, 32_768]),
     ("STREAM_QUEUE_BYTES", &[1]),
     ("WATCH_CATCH_UP_BYTES", &[1, 2_048]),
@@ -191,6 +187,13 @@ fn low_limits(random: &mut StdRng) -> BTreeMap<&'static str, u64> {
         if random.random_bool(share) {
             limits.insert(name, one_of(random, choices));
         }
+    }
+    // Only together do these make a small snapshot wait for its receiver.
+    if random.random_ratio(1, 3) {
+        // HTTP/2's initial window. h2 can stall on a stream whose window shrinks below that.
+        limits.insert("PEER_STREAM_WINDOW_BYTES", 65_535);
+        limits.insert("SNAPSHOT_CHUNK_BYTES", one_of(random, &[1_024, 8_192]));
+        limits.insert("SNAPSHOT_CHUNKS", one_of(random, &[1, 2]));
     }
     // With their real values, a run would neither purge its log nor fill a segment.
     if random.random_ratio(9, 10) {

@@ -12,17 +12,28 @@ use crate::world::HOST_NAMES;
 
 pub async fn run(mut actor: Actor) -> Result<()> {
     while actor.continues_after(Duration::from_secs(5)).await {
-        let host = actor.any_host();
-        let (mut client, name) = (actor.client(host), HOST_NAMES[host]);
         if actor.random.random() {
+            let host = actor.any_host();
+            let mut client = actor.client(host);
             let request = client.maintenance.defragment(pb::DefragmentRequest {});
-            drop(operate(&format!("defragment ({name})"), request).await);
-        } else if let Some(leader) = actor.leader().await
-            && let Ok(status) = within(REQUEST_TIMEOUT, client.status()).await
-        {
-            let (leader, id) = (actor.client(leader), status.header.unwrap_or_default().member_id);
-            drop(operate(&format!("move the leader ({name})"), leader.move_leader(id)).await);
+            drop(operate(&format!("defragment ({})", HOST_NAMES[host]), request).await);
+        } else {
+            move_leader(&mut actor).await;
         }
     }
     Ok(())
+}
+
+/// Asks the leader, if there is one, to hand over to a random member.
+pub async fn move_leader(actor: &mut Actor) {
+    let host = actor.any_host();
+    if let Ok(status) = within(REQUEST_TIMEOUT, actor.client(host).status()).await
+        && let Some(leader) = actor.leader().await
+    {
+        let (leader, id) = (actor.client(leader), status.header.unwrap_or_default().member_id);
+        drop(
+            operate(&format!("move the leader ({})", HOST_NAMES[host]), leader.move_leader(id))
+                .await,
+        );
+    }
 }

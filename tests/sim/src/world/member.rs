@@ -60,7 +60,7 @@ pub struct Member {
     pub may_be_removed: Cell<bool>,
     /// A bit of the state has been flipped.
     pub may_be_damaged: Cell<bool>,
-    /// A flipped bit of the log that no process has seen yet.
+    /// A flipped bit of the log, until a process has opened that.
     pub flipped_log_bit: Cell<Option<usize>>,
     pub peak_heap_bytes: Cell<usize>,
 }
@@ -265,6 +265,10 @@ impl Member {
             // Its peers are down, or the membership has changed since the flags were written.
             Err(ServerError::Join(_)) => true,
             Err(ServerError::Unrepaired { .. }) => self.may_be_damaged.get(),
+            // A start repairs the state only once.
+            Err(ServerError::Storage(error)) if error.is_damage() && self.may_be_damaged.get() => {
+                true
+            }
             // Not every flipped bit can be corrected. Refusing to start is then the right result.
             Err(ServerError::Storage(_) | ServerError::DataDir(_))
                 if self.flipped_log_bit.get().is_some() && !self.disk.has_failed.get() =>

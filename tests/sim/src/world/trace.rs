@@ -22,7 +22,7 @@ const SYMPTOMS: [&str; 3] = ["state differs from", "states differ", "member stal
 const TRANSITIONS: [&str; 9] = [
     "a snapshot",
     "leader or term changed",
-    "transferring leadership",
+    TRANSFER,
     "starting",
     "stop signal",
     "switched to another",
@@ -30,6 +30,8 @@ const TRANSITIONS: [&str; 9] = [
     "changed the membership",
     DAMAGE,
 ];
+const LOG_OPENED: &str = "starting member=";
+const TRANSFER: &str = "transferring leadership";
 const DAMAGE: &str = "the state is damaged";
 /// The panic with which a member ends if its disk hangs during a shutdown.
 const SHUTDOWN_TIMEOUT: &str = "shutdown timed out";
@@ -148,7 +150,10 @@ impl Subscriber for Logs {
         {
             world.trace.transitions.send_replace(host);
         }
-        if line.0.contains(DAMAGE) {
+        if let Some(member) = member.filter(|_| line.0.contains(LOG_OPENED)) {
+            member.flipped_log_bit.set(None);
+        }
+        if line.0.contains(DAMAGE) || line.0.contains(TRANSFER) {
             world.last_disturbance.set(world.now());
         }
         if let Some(member) = member.filter(|_| *metadata.level() == Level::ERROR)
