@@ -286,7 +286,7 @@ fn simulator_lowers_exactly_the_tunable_limits() {
     };
     let tunable =
         &names_after("tunable!(limits::", "host/") | &names_after("simulator::limit(\"", "host/");
-    assert_eq!(names_after("(\"", "tests/sim/src/plan.rs"), tunable);
+    assert_eq!(names_after("(\"", "tests/sim/src/plan/"), tunable);
 }
 
 #[test]

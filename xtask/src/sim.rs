@@ -4,8 +4,8 @@ use std::process::Command;
 
 use crate::setup;
 
-/// What `cargo xtask test` runs.
-pub const CI_OPTIONS: [&str; 3] = ["--check", "--seconds", "120"];
+/// What `cargo xtask test` runs. The seeds are fixed, so that a commit always has the same result.
+pub const CI_OPTIONS: [&str; 5] = ["--check", "--from", "1", "--seconds", "120"];
 
 pub fn run(options: &[impl AsRef<std::ffi::OsStr>]) -> Result<(), String> {
     setup::build("the simulator", &["--bin", "sim"])?;

@@ -1,5 +1,4 @@
-//! The faults, and the tasks that inject them. Each task injects one fault after another, so
-//! several overlap.
+//! The tasks that inject faults. Each injects one after another, so the faults of several overlap.
 
 use std::time::Duration;
 
@@ -9,67 +8,9 @@ use rand::seq::IndexedRandom;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
-use crate::plan::one_of;
+use crate::plan::{Fault, one_of};
 use crate::work::{Actor, maintenance};
 use crate::world::{CLIENTS, DataFile, Death, MEMBER_HOSTS, libc_calls, world};
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
-    Crash,
-    /// SIGTERM, and a restart.
-    Restart,
-    PowerLoss,
-    PowerLossDuringFsync,
-    PowerLossOfAll,
-    LogBitFlip,
-    StateBitFlip,
-    SlowDisk,
-    HungDisk,
-    FullDisk,
-    FailingFsync,
-    /// A member reaches clients, but no peer.
-    Isolation,
-    /// A member cannot send to some peers, or cannot hear them.
-    OneWayPartition,
-    /// The members form two groups.
-    Split,
-    /// No member reaches any other.
-    Outage,
-    ConnectionReset,
-    Delay,
-    SlowLink,
-    SlowCpu,
-    /// The same, while leadership is transferred. Threads then act on a term that has ended.
-    SlowCpuAndTransfer,
-    /// A member's monotonic clock runs fast, and its wall clock jumps.
-    ClockDrift,
-}
-
-impl Fault {
-    pub const ALL: [Self; 21] = [
-        Self::Crash,
-        Self::Restart,
-        Self::PowerLoss,
-        Self::PowerLossDuringFsync,
-        Self::PowerLossOfAll,
-        Self::LogBitFlip,
-        Self::StateBitFlip,
-        Self::SlowDisk,
-        Self::HungDisk,
-        Self::FullDisk,
-        Self::FailingFsync,
-        Self::Isolation,
-        Self::OneWayPartition,
-        Self::Split,
-        Self::Outage,
-        Self::ConnectionReset,
-        Self::Delay,
-        Self::SlowLink,
-        Self::SlowCpu,
-        Self::SlowCpuAndTransfer,
-        Self::ClockDrift,
-    ];
-}
 
 /// The only member whose state is ever damaged. Damage to all copies cannot be repaired.
 const DAMAGED_HOST: usize = 0;
@@ -122,7 +63,7 @@ async fn wait_for_next_fault(actor: &mut Actor) -> Option<usize> {
     transitions.mark_unchanged();
     timeout(interval / 2, transitions.changed()).await.ok()?.ok()?;
     let host = *transitions.borrow();
-    Some(host).filter(|host| world().members[*host].is_powered())
+    Some(host).filter(|host| world().members[*host].is_deployed())
 }
 
 fn others(host: usize) -> impl Iterator<Item = usize> {
@@ -139,7 +80,7 @@ fn begin(actor: &mut Actor, fault: Fault, host: usize, duration: Duration) -> Re
         Fault::PowerLoss => member.kill(Death::PowerLoss, duration),
         Fault::PowerLossDuringFsync => member.disk.power_loss.set(Some((file, duration))),
         Fault::PowerLossOfAll => {
-            let members = world().members.iter().filter(|member| member.is_powered());
+            let members = world().members.iter().filter(|member| member.is_deployed());
             members.for_each(|it| it.kill(Death::PowerLoss, duration.mul_f64(random.random())));
         }
         Fault::LogBitFlip if member.is_running() && member.flipped_log_bit.get().is_none() => {

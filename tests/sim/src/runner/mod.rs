@@ -44,7 +44,7 @@ pub struct Options {
     /// Plant this bug in the server
     #[arg(long, value_name = "NAME", value_parser = bug_named)]
     bug: Option<Bug>,
-    /// Plant each bug (or the one of --bug), find it N times, and print the median number of seeds
+    /// Find each planted bug (or that of --bug) N times, and print the median number of seeds
     #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "3",
           value_parser = clap::value_parser!(u64).range(1..), conflicts_with_all = ["seconds", "check"])]
     bugs: Option<u64>,

@@ -12,8 +12,7 @@ use tests::check::leases::{Health, LeaseHistory, LeaseObservation, LeaseState, c
 use tests::client::{prefix, within};
 
 use super::{Actor, RECOVERY_TIMEOUT, Shared};
-use crate::faults::Fault;
-use crate::plan::{Work, one_of};
+use crate::plan::{Fault, Work, one_of};
 use crate::world::world;
 
 /// Short, so that a renewal is soon tried on another member.

@@ -76,7 +76,7 @@ pub async fn run(mut actor: Actor) -> Result<Deployment> {
             // Time for the member to notice.
             actor.pause(world().plan.election_timeout).await;
         } else {
-            let free = world().members.iter().filter(|member| !member.is_powered());
+            let free = world().members.iter().filter(|member| !member.is_deployed());
             let free = free.choose(random).context("all hosts are in use")?;
             let (url, is_learner) = (free.peer_url(), random.random_ratio(1, 3));
             let what = format!("add a member ({}, learner: {is_learner})", free.name());

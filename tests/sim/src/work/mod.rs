@@ -70,7 +70,7 @@ pub fn channel(host: usize, window_bytes: Option<u32>) -> Channel {
 
 /// The hosts that have a member.
 pub fn member_hosts() -> impl Iterator<Item = usize> {
-    (0..MEMBER_HOSTS).filter(|host| world().members[*host].is_powered())
+    (0..MEMBER_HOSTS).filter(|host| world().members[*host].is_deployed())
 }
 
 impl Actor {

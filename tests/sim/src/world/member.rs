@@ -84,7 +84,7 @@ impl Member {
     }
 
     /// Whether this host has a member, running or not.
-    pub fn is_powered(&self) -> bool {
+    pub fn is_deployed(&self) -> bool {
         self.cluster_flags.borrow().is_some()
     }
 
@@ -230,7 +230,7 @@ impl Member {
     /// Called between ticks: notices an exit, and starts the next process when it is due.
     pub(super) fn supervise(&self) {
         let Some(process) = self.process() else {
-            if self.is_powered() && self.down.get().is_none() {
+            if self.is_deployed() && self.down.get().is_none() {
                 self.start();
             }
             return;

@@ -64,7 +64,7 @@ pub struct World {
     pub reached: RefCell<BTreeSet<RarePath>>,
     /// How often each fault was injected, and each kind of work succeeded.
     pub counts: RefCell<BTreeMap<String, u64>>,
-    /// When a member last started, found damage, or handed over. Each can follow long after a fault.
+    /// When a member last started, found damage or handed over. Each can follow a fault late.
     pub last_disturbance: Cell<Duration>,
     bug: Option<Bug>,
     now: Cell<Duration>,

@@ -148,7 +148,7 @@ fn current_host() -> usize {
 pub async fn connect(host: &str, port: u16) -> io::Result<Box<dyn Connection>> {
     let own = current_host();
     let remote = HOST_NAMES.iter().position(|name| *name == host);
-    let remote = remote.filter(|remote| world().members[*remote].is_powered());
+    let remote = remote.filter(|remote| world().members[*remote].is_deployed());
     let remote = remote.ok_or(io::ErrorKind::HostUnreachable)?;
     poll_fn(|cx| world().network.link(own, remote).poll_open(cx)).await;
     let connected = TcpStream::connect((host, port)).await;

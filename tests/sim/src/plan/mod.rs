@@ -3,6 +3,8 @@
 //! Each seed leaves out a random part of the faults and of the work. One kind often hides another:
 //! a member that keeps crashing never has a long log.
 
+mod fault;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,7 +14,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use crate::faults::Fault;
+pub use self::fault::Fault;
 
 /// The limits that a seed may lower, each with its choices. The names are those of `tunable!`.
 const LOW_LIMITS: [(&str, &[u64]); 21] = [

@@ -1,0 +1,59 @@
+//! The kinds of fault. `faults` injects them.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    Crash,
+    /// SIGTERM, and a restart.
+    Restart,
+    PowerLoss,
+    PowerLossDuringFsync,
+    PowerLossOfAll,
+    LogBitFlip,
+    StateBitFlip,
+    SlowDisk,
+    HungDisk,
+    FullDisk,
+    FailingFsync,
+    /// A member reaches clients, but no peer.
+    Isolation,
+    /// A member cannot send to some peers, or cannot hear them.
+    OneWayPartition,
+    /// The members form two groups.
+    Split,
+    /// No member reaches any other.
+    Outage,
+    ConnectionReset,
+    Delay,
+    SlowLink,
+    SlowCpu,
+    /// The same, while leadership is transferred. Threads then act on a term that has ended.
+    SlowCpuAndTransfer,
+    /// A member's monotonic clock runs fast, and its wall clock jumps.
+    ClockDrift,
+}
+
+impl Fault {
+    pub const ALL: [Self; 21] = [
+        Self::Crash,
+        Self::Restart,
+        Self::PowerLoss,
+        Self::PowerLossDuringFsync,
+        Self::PowerLossOfAll,
+        Self::LogBitFlip,
+        Self::StateBitFlip,
+        Self::SlowDisk,
+        Self::HungDisk,
+        Self::FullDisk,
+        Self::FailingFsync,
+        Self::Isolation,
+        Self::OneWayPartition,
+        Self::Split,
+        Self::Outage,
+        Self::ConnectionReset,
+        Self::Delay,
+        Self::SlowLink,
+        Self::SlowCpu,
+        Self::SlowCpuAndTransfer,
+        Self::ClockDrift,
+    ];
+}
