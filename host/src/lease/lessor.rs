@@ -130,9 +130,7 @@ impl Lessor {
     /// proposal of an earlier leader is either in the state or will never be.
     async fn begin(&self, term: u64, links: &LessorLinks) {
         let Some(tables) = self.tables else { return std::future::pending().await };
-        while links.handle.read_index().await.is_err() {
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
+        links.handle.retry_read_index().await;
         if let Err(error) = self.make_timers(tables, term, &links.views).await {
             links.status.storage_failed(&error);
             std::future::pending().await

@@ -192,8 +192,7 @@ impl Node {
     /// Waits until this member can serve: a read index has succeeded, and the membership has this
     /// member's current attributes. etcd is ready at the same point.
     pub async fn ready(&self) {
-        let handle = self.own_handle();
-        while handle.read_index().await.is_err() {}
+        self.own_handle().retry_read_index().await;
         self.raft.wait_published().await;
         self.upgrade.started().await;
     }

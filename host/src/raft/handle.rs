@@ -19,6 +19,9 @@ use super::status::MemberStatus;
 use super::types::{Command, Proposal, ProposalId};
 use super::waiters::{Completion, Waiters};
 
+/// The pause after a failed read index. One fails without waiting while the disk is stalled.
+const READ_RETRY_DELAY: Duration = Duration::from_millis(50);
+
 /// One client runtime's access to Raft. `R` is the reply to a proposal.
 pub struct RaftHandle<R> {
     number: u64,
@@ -151,6 +154,13 @@ impl<R: Send + 'static> RaftHandle<R> {
         match tokio::time::timeout(self.channels.request_timeout, confirmed).await {
             Ok(result) => result.map_err(|_| ProposeError::Stopped)?,
             Err(_) => Err(ProposeError::TimedOut),
+        }
+    }
+
+    /// Like `read_index`, but retries until it succeeds.
+    pub async fn retry_read_index(&self) {
+        while self.read_index().await.is_err() {
+            tokio::time::sleep(READ_RETRY_DELAY).await;
         }
     }
 
@@ -319,6 +329,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::disk_health::StallDetector;
 
     /// Matches etcd's `maxGapBetweenApplyAndCommitIndex`.
     #[test]
@@ -349,5 +360,37 @@ mod tests {
         status.set_corrupt(false);
         status.set_applied(APPLIED + 1, None);
         assert_eq!(rejection(), None);
+    }
+
+    /// A member whose disk stalled before it was ready used a whole CPU, and ignored stop signals.
+    #[tokio::test(start_paused = true)]
+    async fn read_index_is_retried_with_pauses_until_a_stall_ends() {
+        let (status, mut detector) = (Arc::new(MemberStatus::new(0)), StallDetector::default());
+        let (proposals, _proposed) = mpsc::channel(1);
+        let (read_batches, mut batches) = mpsc::channel(1);
+        let channels = RaftChannels {
+            member_id: 1,
+            incarnation: 2,
+            request_timeout: Duration::from_secs(1),
+            status: status.clone(),
+            proposals,
+            read_batches,
+        };
+        let handle = RaftHandle::<()>::new(0, channels);
+        status.disk.log_writes().begin();
+        while !detector.tick(&status.disk) {}
+        let mut retrying = std::pin::pin!(handle.retry_read_index());
+        assert!(futures_util::FutureExt::now_or_never(&mut retrying).is_none());
+
+        status.disk.log_writes().end();
+        assert!(!detector.tick(&status.disk));
+        let reply = async {
+            batches.recv().await.expect("a batch").reply.send(Ok(())).expect("the reader waits");
+        };
+        let confirm = async { tokio::join!(retrying, reply).0 };
+        tokio::select! {
+            () = confirm => {}
+            () = handle.send_read_batches() => panic!("the handle has stopped"),
+        }
     }
 }
