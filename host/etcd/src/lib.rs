@@ -2,6 +2,8 @@
 //!
 //! - `backup`: validates a database file, and turns it into rows of the built-in state machine.
 //! - `member`: the data directory of a stopped etcd member, for a take-over in place.
+//! - `restore`: creates data directories from a backup.
 
 pub mod backup;
 pub mod member;
+pub mod restore;

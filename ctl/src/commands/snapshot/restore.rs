@@ -11,10 +11,9 @@ use std::thread;
 
 use bolt::Database;
 use instar_config::{Config, InitialCluster, Invocation as ServerInvocation, Url};
-use instar_etcd::backup::{
-    Authentication, Backup, BackupError, Extra, ExtraSelection, OrphanedKey,
-};
-use instar_storage::{NewMember, restore};
+use instar_etcd::backup::{Authentication, Backup, BackupError, ExtraSelection, OrphanedKey};
+use instar_etcd::restore::Restore;
+use instar_storage::NewMember;
 use ring::digest::{Context, SHA256};
 
 use super::{CHECKSUM_BYTES, SECTOR_BYTES, extra_buckets};
@@ -122,33 +121,13 @@ fn fill(
             backup.without_authentication()
         }
     };
-    // With `none`, do not read the extra buckets at all: it is the workaround for corrupt ones.
-    let found = match options.extra_buckets {
-        ExtraSelection::None => None,
-        _ => backup.extra().map_err(failed)?,
-    };
-    let position = backup.position(found.as_ref(), options.bump).map_err(failed)?;
-    let extra = found.clone().and_then(|found| found.select(options.extra_buckets));
-    let mut tables = instar_etcd::backup::tables();
-    tables.extend(extra.iter().flat_map(Extra::added_tables));
-    tables.sort_by_key(|table| table.id);
-    let first_machine = extra.as_ref().and_then(|extra| extra.first_machine.clone());
-    let backup = backup.with_extra(extra);
-    let mut orphans = Vec::new();
-    restore(cluster, members, tables, position, &mut |builder| {
-        if let Some(component) = &first_machine {
-            builder.keep_first_machine(component)?;
-        }
-        let mut sink = |table, key: &[u8], value: &[u8]| Ok(builder.put(table, key, value)?);
-        let restored = backup.restore(options.bump, &mut sink)?;
-        confirm()?;
-        orphans = restored.orphans;
-        Ok(restored.revision)
-    })
-    .map_err(|error| Failure::error(error.to_string()))?;
-    warn_about_orphans(&orphans);
-    if backup.has_extra() {
-        extra_buckets::log_restored(found.as_ref(), options.extra_buckets);
+    let RestoreOptions { bump, extra_buckets, .. } = options;
+    let has_extra = backup.has_extra();
+    let restore = Restore { cluster, members, bump, extra_buckets, confirm: &|| Ok(confirm()?) };
+    let report = restore.run(backup).map_err(|error| Failure::error(error.to_string()))?;
+    warn_about_orphans(&report.orphans);
+    if has_extra {
+        extra_buckets::log_restored(report.extra.as_ref(), extra_buckets);
     }
     Ok(())
 }

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use instar_config::InitialCluster;
-use instar_etcd::backup::{Backup, Extra};
+use instar_etcd::backup::{Backup, ExtraSelection};
+use instar_etcd::restore::Restore;
 use instar_storage::NewMember;
 use proto::etcdserverpb as pb;
 use rand::Rng;
@@ -82,21 +83,7 @@ pub async fn restore(actor: &mut Actor, backup: &[u8], timeline: &Timeline) -> R
 
 /// Does what `instarctl snapshot restore` does without options. Returns the backup's revision.
 fn write_directories(cluster: &InitialCluster, members: &[NewMember<'_>]) -> Result<i64> {
-    let backup = Backup::open(File::open(FILE)?)?;
-    let extra = backup.extra()?;
-    let (position, mut tables) =
-        (backup.position(extra.as_ref(), 0)?, instar_etcd::backup::tables());
-    tables.extend(extra.iter().flat_map(Extra::added_tables));
-    tables.sort_by_key(|table| table.id);
-    let first_machine = extra.as_ref().and_then(|extra| extra.first_machine.clone());
-    let (backup, mut revision) = (backup.with_extra(extra), 0);
-    instar_storage::restore(cluster, members, tables, position, &mut |builder| {
-        if let Some(component) = &first_machine {
-            builder.keep_first_machine(component)?;
-        }
-        let mut put = |table, key: &[u8], value: &[u8]| Ok(builder.put(table, key, value)?);
-        revision = backup.restore(0, &mut put)?.revision;
-        Ok(revision)
-    })?;
-    Ok(i64::try_from(revision)?)
+    let extra_buckets = ExtraSelection::Current;
+    let restore = Restore { cluster, members, bump: 0, extra_buckets, confirm: &|| Ok(()) };
+    Ok(i64::try_from(restore.run(Backup::open(File::open(FILE)?)?)?.revision)?)
 }

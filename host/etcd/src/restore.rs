@@ -1,0 +1,67 @@
+//! Creates the data directories of a new cluster from a backup.
+
+use bolt::Source;
+use instar_config::InitialCluster;
+use instar_storage::{DataDirError, NewMember};
+
+use crate::backup::{self, Backup, BackupError, BoxError, Extra, ExtraSelection, OrphanedKey};
+
+/// A restore of one backup for members of one cluster.
+pub struct Restore<'a> {
+    pub cluster: &'a InitialCluster,
+    pub members: &'a [NewMember<'a>],
+    /// The amount to add to the latest revision, the log index and replicated time (in
+    /// milliseconds).
+    pub bump: u64,
+    pub extra_buckets: ExtraSelection,
+    /// Called after the last row. The directories get their final names only if it succeeds.
+    pub confirm: &'a dyn Fn() -> Result<(), BoxError>,
+}
+
+/// What a restore found in the backup.
+#[derive(Debug)]
+pub struct RestoreReport {
+    /// The revision of the new cluster.
+    pub revision: u64,
+    pub orphans: Vec<OrphanedKey>,
+    /// All extra buckets, whichever were restored. `ExtraSelection::None` leaves them unread.
+    pub extra: Option<Extra>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+}
+
+impl Restore<'_> {
+    /// Writes the data directories, each atomically.
+    pub fn run(&self, backup: Backup<impl Source>) -> Result<RestoreReport, RestoreError> {
+        // `None` is the workaround for corrupt extra buckets.
+        let found = match self.extra_buckets {
+            ExtraSelection::None => None,
+            _ => backup.extra()?,
+        };
+        let position = backup.position(found.as_ref(), self.bump)?;
+        let kept = found.clone().and_then(|found| found.select(self.extra_buckets));
+        let mut tables = backup::tables();
+        tables.extend(kept.iter().flat_map(Extra::added_tables));
+        tables.sort_by_key(|table| table.id);
+        let first_machine = kept.as_ref().and_then(|kept| kept.first_machine.clone());
+        let backup = backup.with_extra(kept);
+        let mut report = RestoreReport { revision: 0, orphans: Vec::new(), extra: found };
+        instar_storage::restore(self.cluster, self.members, tables, position, &mut |builder| {
+            if let Some(component) = &first_machine {
+                builder.keep_first_machine(component)?;
+            }
+            let mut sink = |table, key: &[u8], value: &[u8]| Ok(builder.put(table, key, value)?);
+            let restored = backup.restore(self.bump, &mut sink)?;
+            (self.confirm)()?;
+            (report.revision, report.orphans) = (restored.revision, restored.orphans);
+            Ok(report.revision)
+        })?;
+        Ok(report)
+    }
+}
