@@ -289,6 +289,21 @@ fn simulator_lowers_exactly_the_tunable_limits() {
     assert_eq!(names_after("(\"", "tests/sim/src/plan/"), tunable);
 }
 
+/// Otherwise rewording a message would disable one of the simulator's checks.
+#[test]
+fn simulator_looks_only_for_messages_that_the_server_has() {
+    let sources = sources();
+    let messages = sources.iter().find(|it| it.path == "tests/sim/src/world/messages.rs").unwrap();
+    let parts: Vec<&str> = messages.text.split('"').skip(1).step_by(2).collect();
+    assert!(!parts.is_empty());
+    let server =
+        sources.iter().filter(|it| it.path.starts_with("host/") && !it.path.contains("test"));
+    let lines = server.flat_map(|it| it.text.lines());
+    let lines: Vec<&str> = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
+    let is_missing = |part: &&str| !lines.iter().any(|line| line.contains(part));
+    assert_eq!(parts.into_iter().filter(is_missing).collect::<Vec<_>>(), [""; 0]);
+}
+
 #[test]
 fn files_and_functions_are_within_length_limits() {
     let mut broken = Vec::new();

@@ -13,6 +13,7 @@ mod environment;
 mod heap;
 pub mod libc_calls;
 mod member;
+mod messages;
 mod network;
 mod threads;
 pub mod trace;

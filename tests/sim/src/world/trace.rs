@@ -14,27 +14,8 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
+use super::messages::{DAMAGE, LOG_OPENED, SHUTDOWN_TIMEOUT, SYMPTOMS, TRANSFER, TRANSITIONS};
 use super::{Death, HOST_NAMES, Member, WORLD, libc_calls, world};
-
-/// Parts of the server's messages about faults that only a bug can cause here.
-const SYMPTOMS: [&str; 3] = ["state differs from", "states differ", "member stalled"];
-/// Parts of the messages with which a member begins something that a fault can interrupt.
-const TRANSITIONS: [&str; 9] = [
-    "a snapshot",
-    "leader or term changed",
-    TRANSFER,
-    "starting",
-    "stop signal",
-    "switched to another",
-    "added member",
-    "changed the membership",
-    DAMAGE,
-];
-const LOG_OPENED: &str = "starting member=";
-const TRANSFER: &str = "transferring leadership";
-const DAMAGE: &str = "the state is damaged";
-/// The panic with which a member ends if its disk hangs during a shutdown.
-const SHUTDOWN_TIMEOUT: &str = "shutdown timed out";
 
 /// How much of the timeline is printed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -150,7 +131,7 @@ impl Subscriber for Logs {
         {
             world.trace.transitions.send_replace(host);
         }
-        if let Some(member) = member.filter(|_| line.0.contains(LOG_OPENED)) {
+        if let Some(member) = member.filter(|_| line.0.contains(&format!("{LOG_OPENED} member="))) {
             member.flipped_log_bit.set(None);
         }
         if line.0.contains(DAMAGE) || line.0.contains(TRANSFER) {

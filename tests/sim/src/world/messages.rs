@@ -1,0 +1,22 @@
+//! The server's log messages that the simulator acts on. A source rule checks that each exists.
+
+/// Parts of the server's messages about faults that only a bug can cause here.
+pub const SYMPTOMS: [&str; 3] = ["state differs from", "states differ", "member stalled"];
+/// Parts of the messages with which a member begins something that a fault can interrupt.
+pub const TRANSITIONS: [&str; 9] = [
+    "a snapshot",
+    "leader or term changed",
+    TRANSFER,
+    LOG_OPENED,
+    "stop signal",
+    "switched to another",
+    "added member",
+    "changed the membership",
+    DAMAGE,
+];
+/// The whole message with which a member reports that it has opened its log.
+pub const LOG_OPENED: &str = "starting";
+pub const TRANSFER: &str = "transferring leadership";
+pub const DAMAGE: &str = "the state is damaged";
+/// The panic with which a member ends if its disk hangs during a shutdown.
+pub const SHUTDOWN_TIMEOUT: &str = "shutdown timed out";
