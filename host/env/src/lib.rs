@@ -25,7 +25,7 @@ pub mod thread;
 pub use bugs::Bug;
 pub use monitor::Monitor;
 pub use rare_paths::RarePath;
-pub use runtime::{Runtime, RuntimeHandle};
+pub use runtime::{Runtime, RuntimeHandle, preemption_point};
 pub use signals::StopSignals;
 pub use simulator::Simulator;
 

@@ -68,3 +68,13 @@ impl RuntimeHandle {
         }
     }
 }
+
+/// Marks a place where a task hands work to another runtime, or takes it from one. Its thread can
+/// lose the CPU there while the other continues. Only a simulation needs to be told so.
+#[inline]
+pub async fn preemption_point() {
+    let delay = simulator::current().map(|simulator| simulator.cpu_delay());
+    if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
+        tokio::time::sleep(delay).await;
+    }
+}

@@ -31,6 +31,8 @@ pub trait Simulator {
     fn cores(&self) -> usize;
     /// Called between two steps of a thread, which may lose the CPU there.
     fn step_ended(&self);
+    /// How long the caller waits for a CPU, if it loses it now.
+    fn cpu_delay(&self) -> Duration;
     /// Blocks until `is_done` returns true, which is tried again after each `notify`. Returns false
     /// after `timeout`.
     fn block_until(&self, timeout: Duration, is_done: &mut dyn FnMut() -> bool) -> bool;

@@ -179,6 +179,7 @@ impl<R: Send + 'static> RaftHandle<R> {
     async fn send_proposals(&self) {
         loop {
             self.outbox_filled.notified().await;
+            instar_env::preemption_point().await;
             let batch = std::mem::take(&mut *lock(&self.outbox));
             if !batch.is_empty() && self.channels.proposals.send(batch).await.is_err() {
                 return;
@@ -200,6 +201,7 @@ impl<R: Send + 'static> RaftHandle<R> {
                 return;
             }
             let result = response.await.unwrap_or(Err(ProposeError::Stopped));
+            instar_env::preemption_point().await;
             for reader in readers {
                 // The client may have disconnected.
                 drop(reader.send(result.clone()));
@@ -227,6 +229,7 @@ impl<R: Send + 'static> RaftHandle<R> {
 
     async fn deliver(&self, mut inbox: mpsc::UnboundedReceiver<Vec<(u64, Completion<R>)>>) {
         while let Some(completions) = inbox.recv().await {
+            instar_env::preemption_point().await;
             self.waiters.complete(completions);
         }
     }

@@ -98,14 +98,17 @@ fn begin(actor: &mut Actor, fault: Fault, host: usize, duration: Duration) -> Re
         Fault::SlowDisk => {
             member.disk.slow[file as usize].set(millis(random, &[50, 900]), duration)
         }
-        Fault::HungDisk => member.disk.hung[file as usize].set((), duration),
+        Fault::HungDisk => member.disk.hung[file as usize].set((), duration * 2),
         Fault::FullDisk => member.disk.full.set((), duration),
         Fault::FailingFsync => member.disk.failing.set((), duration),
         Fault::SlowCpu => member.slow_cpu.set(millis(random, &[10, 200, 2_000]), duration),
         Fault::SlowCpuAndTransfer => {
-            member.slow_cpu.set(world().plan.election_timeout, duration);
+            let longest = world().plan.election_timeout;
+            member.slow_cpu.set(longest, duration + longest * 2);
             let mut operator = actor.fork();
             spawn_local(async move {
+                // By then, work has piled up.
+                sleep(longest).await;
                 operator.pause(duration).await;
                 if !operator.is_healed() {
                     maintenance::move_leader(&mut operator).await;

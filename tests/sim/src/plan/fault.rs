@@ -26,7 +26,7 @@ pub enum Fault {
     Delay,
     SlowLink,
     SlowCpu,
-    /// The same, while leadership is transferred. Threads then act on a term that has ended.
+    /// The same, while leadership is transferred. Threads and tasks then act on a term that has ended.
     SlowCpuAndTransfer,
     /// A member's monotonic clock runs fast, and its wall clock jumps.
     ClockDrift,

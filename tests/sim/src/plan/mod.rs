@@ -192,7 +192,7 @@ fn low_limits(random: &mut StdRng) -> BTreeMap<&'static str, u64> {
     }
     // Only together do these make a small snapshot wait for its receiver.
     if random.random_ratio(1, 3) {
-        // HTTP/2's initial window. h2 can stall on a stream whose window shrinks below that.
+        // HTTP/2's initial window. Before 0.4.21, h2 can stall a stream whose window shrinks.
         limits.insert("PEER_STREAM_WINDOW_BYTES", 65_535);
         limits.insert("SNAPSHOT_CHUNK_BYTES", one_of(random, &[1_024, 8_192]));
         limits.insert("SNAPSHOT_CHUNKS", one_of(random, &[1, 2]));

@@ -26,16 +26,6 @@ impl World {
     fn process(&self) -> &'static Process {
         self.member().process().expect("the member's code is running")
     }
-
-    /// How long a thread waits for a CPU.
-    fn cpu_delay(&self) -> Duration {
-        let (chance, longest) = match self.member().slow_cpu.get() {
-            Some(longest) => (0.5, longest),
-            None => (self.plan.preemption_chance, Duration::from_millis(5)),
-        };
-        let mut random = self.random.borrow_mut();
-        if random.random_bool(chance) { longest.mul_f64(random.random()) } else { Duration::ZERO }
-    }
 }
 
 impl Simulator for World {
@@ -53,6 +43,15 @@ impl Simulator for World {
 
     fn step_ended(&self) {
         self.process().threads.pause(self.cpu_delay());
+    }
+
+    fn cpu_delay(&self) -> Duration {
+        let (chance, longest) = match self.member().slow_cpu.get() {
+            Some(longest) => (0.5, longest),
+            None => (self.plan.preemption_chance, Duration::from_millis(5)),
+        };
+        let mut random = self.random.borrow_mut();
+        if random.random_bool(chance) { longest.mul_f64(random.random()) } else { Duration::ZERO }
     }
 
     fn block_until(&self, timeout: Duration, is_done: &mut dyn FnMut() -> bool) -> bool {
