@@ -39,13 +39,7 @@ pub async fn inject(mut actor: Actor) -> Result<()> {
         world().count(&format!("fault: {fault:?}"), 1);
         begin(&mut actor, fault, host, duration)?;
         sleep(duration).await;
-        // TCP gives up on some connections that have been silent.
-        if matches!(fault, Fault::Isolation | Fault::OneWayPartition) && actor.random.random() {
-            others(host).for_each(|other| world().network.reset(host, other));
-        }
-        if fault == Fault::Delay {
-            others(host).for_each(|it| world().network.set_latency(host, it, plan.network_latency));
-        }
+        end(&mut actor, fault, host);
     }
     Ok(())
 }
@@ -159,6 +153,29 @@ fn disturb_network(actor: &mut Actor, fault: Fault, host: usize, duration: Durat
             links.for_each(|link| link.bytes_per_second.set(rate, duration * 3));
         }
         _ => unreachable!("{fault:?} is not a fault of the network"),
+    }
+}
+
+/// What follows a fault. Most only expire.
+fn end(actor: &mut Actor, fault: Fault, host: usize) {
+    let (network, random) = (&world().network, &mut actor.random);
+    match fault {
+        // TCP gives up on some connections that have been silent.
+        Fault::Isolation | Fault::OneWayPartition if random.random() => {
+            others(host).for_each(|other| network.reset(host, other));
+        }
+        // A liveness probe or a watchdog kills the member while one file is far behind the other.
+        Fault::SlowDisk | Fault::HungDisk if random.random() => {
+            let (member, death) =
+                (&world().members[host], one_of(random, &[Death::Crash, Death::PowerLoss]));
+            world().trace.note(format_args!("FAULT {death:?} at {}", member.name()));
+            member.kill(death, Duration::ZERO);
+        }
+        Fault::Delay => {
+            let latency = world().plan.network_latency;
+            others(host).for_each(|other| network.set_latency(host, other, latency));
+        }
+        _ => {}
     }
 }
 
