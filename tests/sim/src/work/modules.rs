@@ -1,7 +1,8 @@
 //! A module whose calls set timers, and which is disabled now and then. Checks that each call is
-//! applied at most once, and that its timer fires exactly once, and not early.
+//! applied at most once, and that its timer fires exactly once and not early, unless another call
+//! replaces it first.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -20,6 +21,19 @@ use crate::world::world;
 const NAME: &str = "probe";
 const PREFIX: &str = "timers/";
 
+/// A call that sets a timer. Its number is its position among all calls.
+struct Call {
+    timer: usize,
+    after_ms: u64,
+    is_acknowledged: bool,
+}
+
+/// When a call was applied, or its timer fired.
+struct Moment {
+    time_ms: u64,
+    revision: i64,
+}
+
 fn client(actor: &mut Actor) -> ModuleClient<Service> {
     ModuleClient::new(actor.any_service())
 }
@@ -34,7 +48,7 @@ pub async fn run(mut actor: Actor) -> Result<()> {
         }
     };
     let mut is_active = false;
-    let (mut delays_ms, mut acknowledged) = (Vec::new(), BTreeSet::new());
+    let mut calls = Vec::new();
     while actor.continues_after(Duration::from_millis(300)).await {
         if !is_active {
             let mut client = client(&mut actor);
@@ -46,18 +60,17 @@ pub async fn run(mut actor: Actor) -> Result<()> {
             is_active = false;
             actor.pause(Duration::from_secs(1)).await;
         }
-        let (number, after_ms) = (delays_ms.len(), actor.random.random_range(0..3_000));
-        delays_ms.push(after_ms);
-        let (name, procedure) = (NAME.to_owned(), "run".to_owned());
-        let argument = set_timer(number, after_ms).to_string().into();
-        let call = pb::CallModuleRequest { name, procedure, argument };
-        if within(REQUEST_TIMEOUT, client(&mut actor).call(call)).await.is_ok() {
-            acknowledged.insert(number);
+        let timer = calls.len();
+        if actor.random.random_ratio(1, 4) {
+            // The next call postpones it, perhaps while the leader proposes to fire it.
+            set_timer(&mut actor, &mut calls, timer, 40).await;
         }
+        set_timer(&mut actor, &mut calls, timer, 3_000).await;
     }
-    world().count("work: module calls with a timer", acknowledged.len() as u64);
+    let acknowledged = calls.iter().filter(|call| call.is_acknowledged).count();
+    world().count("work: module calls with a timer", acknowledged as u64);
     let deadline = actor.now() + RECOVERY_TIMEOUT;
-    while let Some(pending) = check(&mut actor, &delays_ms, &acknowledged).await? {
+    while let Some(pending) = check(&mut actor, &calls).await? {
         ensure!(actor.now() < deadline, "without faults, timer {pending} does not fire");
         // A request to disable the module may have arrived late.
         drop(within(REQUEST_TIMEOUT, client(&mut actor).activate(activation.clone())).await);
@@ -76,40 +89,48 @@ async fn upload(actor: &mut Actor) -> Result<pb::ActivateModuleRequest, Status> 
 }
 
 /// The script records the replicated time in a key, and so does the timer.
-fn set_timer(number: usize, after_ms: u64) -> Value {
+async fn set_timer(actor: &mut Actor, calls: &mut Vec<Call>, timer: usize, longest_ms: u64) {
+    let (number, after_ms) = (calls.len(), actor.random.random_range(0..longest_ms));
     let record = |kind: &str| json!({"op": "put", "key": format!("{PREFIX}{kind}/{number}")});
-    let (name, payload) = (number.to_string(), json!([{"op": "moment"}, record("fired")]));
+    let (name, payload) = (timer.to_string(), json!([{"op": "moment"}, record("fired")]));
     let set = json!({"op": "timer_set", "name": name, "after_ms": after_ms, "payload": payload});
-    json!([{"op": "moment"}, record("set"), set])
+    let argument = json!([{"op": "moment"}, record("set"), set]).to_string().into();
+    let call = pb::CallModuleRequest { name: NAME.into(), procedure: "run".into(), argument };
+    let is_acknowledged = within(REQUEST_TIMEOUT, client(actor).call(call)).await.is_ok();
+    calls.push(Call { timer, after_ms, is_acknowledged });
 }
 
-/// The recorded times of one kind, by the timer's number.
-async fn recorded_ms(actor: &mut Actor, kind: &str) -> Result<BTreeMap<usize, u64>> {
+/// The records of one kind, by the call's number.
+async fn recorded(actor: &mut Actor, kind: &str) -> Result<BTreeMap<usize, Moment>> {
     let start = format!("{PREFIX}{kind}/");
     let list = async |client: Client| client.range(prefix(&start)).await;
-    let mut times_ms = BTreeMap::new();
+    let mut moments = BTreeMap::new();
     for stored in actor.retry("list the timers", list).await?.kvs {
         let number = str::from_utf8(&stored.key[start.len()..])?.parse()?;
         ensure!(stored.version == 1, "timer {number} was {kind} {} times", stored.version);
         let results: Value = serde_json::from_slice(&stored.value)?;
-        times_ms.insert(number, results[0]["time_ms"].as_u64().context("a record has no time")?);
+        let time_ms = results[0]["time_ms"].as_u64().context("a record has no time")?;
+        moments.insert(number, Moment { time_ms, revision: stored.mod_revision });
     }
-    Ok(times_ms)
+    Ok(moments)
 }
 
-/// Returns a timer that has not fired yet, if there is one.
-async fn check(
-    actor: &mut Actor,
-    delays_ms: &[u64],
-    acknowledged: &BTreeSet<usize>,
-) -> Result<Option<usize>> {
-    let (fired, set) = (recorded_ms(actor, "fired").await?, recorded_ms(actor, "set").await?);
-    let lost = acknowledged.iter().find(|number| !set.contains_key(number));
+/// Returns the number of a call whose timer has yet to fire, if there is one.
+async fn check(actor: &mut Actor, calls: &[Call]) -> Result<Option<usize>> {
+    let (fired, set) = (recorded(actor, "fired").await?, recorded(actor, "set").await?);
+    let lost = (0..calls.len()).find(|it| calls[*it].is_acknowledged && !set.contains_key(it));
     ensure!(lost.is_none(), "an acknowledged module call is lost: {lost:?}");
-    for (number, fired_ms) in &fired {
-        let set_ms = set.get(number).context("a timer fired that was never set")?;
-        let due_ms = set_ms + delays_ms[*number];
-        ensure!(*fired_ms >= due_ms, "timer {number} fired {} ms early", due_ms - fired_ms);
+    // A call that timed out can be applied after the next one, so the revisions decide.
+    let replaced_at = |number: usize| {
+        let same = set.iter().filter(|(other, _)| calls[**other].timer == calls[number].timer);
+        same.map(|(_, moment)| moment.revision).filter(|it| *it > set[&number].revision).min()
+    };
+    for (&number, &Moment { time_ms, revision }) in &fired {
+        let set_ms = set.get(&number).context("a timer fired that was never set")?.time_ms;
+        let due_ms = set_ms + calls[number].after_ms;
+        ensure!(time_ms >= due_ms, "timer {number} fired {} ms early", due_ms - time_ms);
+        let is_current = replaced_at(number).is_none_or(|replaced| revision < replaced);
+        ensure!(is_current, "timer {number} fired after it was replaced");
     }
-    Ok(set.into_keys().find(|number| !fired.contains_key(number)))
+    Ok(set.keys().copied().find(|it| !fired.contains_key(it) && replaced_at(*it).is_none()))
 }
