@@ -123,6 +123,12 @@ impl Member {
         let used: Vec<usize> = (0..bytes.len()).step_by(SECTOR).filter(is_used).collect();
         let Some(&sector) = used.choose(random) else { return Ok(None) };
         let bit = random.random_range(sector * 8..bytes.len().min(sector + SECTOR) * 8);
+        if file == DataFile::Log {
+            // The kernel has written the last seal by now. If a power loss took it, the server
+            // could not tell a damaged last frame from a torn one (docs/failures.md).
+            let stored = self.disk.stored(&self.directory().join(file.path()))?;
+            heap::uncounted(|| stored.content.sync_data())?;
+        }
         self.flip_bit_at(file, bit).map(|()| Some(bit))
     }
 
