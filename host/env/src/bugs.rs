@@ -7,6 +7,8 @@ listed_enum! {
     Bug {
         /// A log frame is acknowledged before its fsync.
         AckBeforeFsync,
+        /// The log's Hamming codes are not used, so a damaged last frame can pass for a torn one.
+        HammingCodeIgnored,
         /// A truncation of the log is not written to the file.
         TruncationNotWritten,
         /// The log is purged while the checkpoint that covers it is still being written.

@@ -75,8 +75,8 @@ pub const REPAIR_AT_START: Duration = Duration::from_secs(60);
 /// How long a repairing member waits for its log to reach the snapshot that it has fetched, before
 /// it fetches another.
 pub const REPAIR_LOG_WAIT: Duration = Duration::from_secs(60);
-/// The longest frame of the log in which a flipped bit is searched for. The search is quadratic:
-/// about a second at most.
-pub const LOG_CORRECTED_FRAME_BYTES: usize = 32 << 10;
+/// The longest frame of the log in which every bit is tried, if no Hamming code locates the flipped
+/// one. The search is quadratic: about a second at most.
+pub const LOG_SEARCHED_FRAME_BYTES: usize = 32 << 10;
 /// The same for a last frame without a seal, which is most likely torn.
-pub const LOG_CORRECTED_LAST_FRAME_BYTES: usize = 4 << 10;
+pub const LOG_SEARCHED_LAST_FRAME_BYTES: usize = 4 << 10;

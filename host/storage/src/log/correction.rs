@@ -1,5 +1,5 @@
-//! Corrects single flipped bits while the log is opened, by trying each bit until the checksum
-//! matches.
+//! Corrects single flipped bits while the log is opened, by trying bits until the checksum
+//! matches. A frame's Hamming code says which bit of its records to try.
 //!
 //! The checksums have 64 bits, so a match is the original. This also distinguishes a flipped bit in
 //! an unsealed last frame from a torn write. A torn frame that lacks just one bit is completed,
@@ -8,11 +8,14 @@
 //! Corrections stay in memory until the whole log has been accepted, so a rejected log is not
 //! modified.
 
+use std::ops::Range;
+
 use instar_config::limits;
+use instar_env::Bug;
 use redb::StorageBackend;
 
-use super::layout::{FRAME_HEAD_BYTES, FileHeader};
-use super::{FILE, failed};
+use super::layout::{FRAME_HEAD_BYTES, FileHeader, FrameHead};
+use super::{FILE, failed, hamming};
 use crate::StorageError;
 
 /// The file with the corrections so far applied.
@@ -42,7 +45,7 @@ impl<'a> Corrected<'a> {
     /// valid. File and segment headers have that length.
     pub fn head(&mut self, offset: u64, bytes: &mut [u8], is_valid: impl Fn(&[u8]) -> bool) {
         if !is_valid(bytes) {
-            let found = find_flip(bytes, 0..FRAME_HEAD_BYTES.min(bytes.len()), is_valid);
+            let found = find_flip(bytes, head_bits(bytes), is_valid);
             self.corrections.extend(found.map(|at| (offset + at as u64, bytes[at])));
         }
     }
@@ -59,25 +62,17 @@ impl<'a> Corrected<'a> {
         let is_whole = |bytes: &[u8]| {
             header.whole_frame(bytes).is_some_and(|(it, _)| is_expected(it.sequence))
         };
-        let suspect = match header.decode_frame(bytes) {
-            None => 0..FRAME_HEAD_BYTES.min(bytes.len()),
-            Some(head) if is_expected(head.sequence) && head.payload_bytes <= bytes.len() => {
-                let next = bytes.get(head.frame_bytes() as usize..);
-                let next = next.and_then(|next| header.decode_frame(next));
-                let before_next = next.and_then(|next| next.sequence.checked_sub(1));
-                let max_bytes = match before_next == Some(head.sequence) {
-                    true => limits::LOG_CORRECTED_FRAME_BYTES,
-                    false => limits::LOG_CORRECTED_LAST_FRAME_BYTES,
-                };
-                let end = FRAME_HEAD_BYTES + head.payload_bytes;
-                if head.payload_bytes > max_bytes || end > bytes.len() {
-                    return false;
-                }
-                FRAME_HEAD_BYTES..end
+        let found = match header.decode_frame(bytes) {
+            None => find_flip(bytes, head_bits(bytes), is_whole),
+            Some(head)
+                if is_expected(head.sequence) && head.frame_bytes() <= bytes.len() as u64 =>
+            {
+                let suspects = located_bit(head, bytes).into_iter();
+                let suspects = suspects.chain(searched_bits(header, head, bytes));
+                find_flip(bytes, suspects, is_whole)
             }
-            Some(_) => return false,
+            Some(_) => None,
         };
-        let found = find_flip(bytes, suspect, is_whole);
         self.corrections.extend(found.map(|at| (offset + at as u64, bytes[at])));
         found.is_some()
     }
@@ -92,21 +87,44 @@ impl<'a> Corrected<'a> {
     }
 }
 
-/// Flips the bit that makes the bytes valid, and returns its byte's position. If there is none, the
-/// bytes are unchanged.
+fn head_bits(bytes: &[u8]) -> Range<usize> {
+    0..FRAME_HEAD_BYTES.min(bytes.len()) * 8
+}
+
+/// The bit that the frame's Hamming code points to.
+fn located_bit(head: FrameHead, frame: &[u8]) -> Option<usize> {
+    let (payload, padding) = frame[FRAME_HEAD_BYTES..].split_at(head.payload_bytes);
+    let bit = hamming::locate(payload, *padding.first_chunk()?)?;
+    (!Bug::HammingCodeIgnored.is_planted()).then_some(FRAME_HEAD_BYTES * 8 + bit)
+}
+
+/// All bits of the payload, unless trying them takes too long. Frames that older releases wrote
+/// have no Hamming code.
+fn searched_bits(header: &FileHeader, head: FrameHead, frame: &[u8]) -> Range<usize> {
+    let next = header.decode_frame(&frame[head.frame_bytes() as usize..]);
+    let before_next = next.and_then(|next| next.sequence.checked_sub(1));
+    let max_bytes = match before_next == Some(head.sequence) {
+        true => limits::LOG_SEARCHED_FRAME_BYTES,
+        false => limits::LOG_SEARCHED_LAST_FRAME_BYTES,
+    };
+    let bytes = if head.payload_bytes <= max_bytes { head.payload_bytes } else { 0 };
+    FRAME_HEAD_BYTES * 8..(FRAME_HEAD_BYTES + bytes) * 8
+}
+
+/// Flips the bit among `suspects` that makes the bytes valid, and returns its byte's position. If
+/// there is none, the bytes are unchanged.
 fn find_flip(
     bytes: &mut [u8],
-    suspect: std::ops::Range<usize>,
+    suspects: impl Iterator<Item = usize>,
     is_valid: impl Fn(&[u8]) -> bool,
 ) -> Option<usize> {
-    for at in suspect {
-        for bit in 0..8 {
-            bytes[at] ^= 1 << bit;
-            if is_valid(bytes) {
-                return Some(at);
-            }
-            bytes[at] ^= 1 << bit;
+    for bit in suspects {
+        let (at, mask) = (bit / 8, 1 << (bit % 8));
+        bytes[at] ^= mask;
+        if is_valid(bytes) {
+            return Some(at);
         }
+        bytes[at] ^= mask;
     }
     None
 }

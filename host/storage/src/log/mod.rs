@@ -3,7 +3,7 @@
 //! ```text
 //! file:     header | segment | segment | …            a segment starts with a one-sector header
 //! segment:  head | frame | frame | … | seal | zeros, or older frames
-//! frame:    head | records, one batch                 numbered consecutively across segments
+//! frame:    head | records | Hamming code | zeros     numbered consecutively across segments
 //! ```
 //!
 //! Each batch is one frame, one write and one fsync. It is atomic, and durable when `write`
@@ -18,6 +18,7 @@
 
 mod batch;
 mod correction;
+mod hamming;
 mod index;
 mod layout;
 mod record;
@@ -37,6 +38,7 @@ use instar_config::limits;
 use instar_env::{Bug, RarePath, tunable};
 
 use self::batch::Meta;
+use self::hamming::CODE_BYTES;
 use self::index::{Gap, Index, Row};
 use self::layout::{Extent, FRAME_HEAD_BYTES, FileHeader, SECTOR_BYTES, frame_bytes};
 use self::record::Record;
@@ -192,19 +194,17 @@ impl Log {
         frame.clear();
         frame.resize(FRAME_HEAD_BYTES, 0);
         let mut payload_bytes = batch.records().map(|record| record.bytes()).sum::<usize>();
-        let with_seal = |payload_bytes| frame_bytes(payload_bytes) + SECTOR_BYTES;
+        let with_seal = |payload_bytes| frame_bytes(payload_bytes + CODE_BYTES) + SECTOR_BYTES;
         if !self.segments.has_room(with_seal(payload_bytes)) {
             self.encode_start(&mut frame);
             payload_bytes += frame.len() - FRAME_HEAD_BYTES;
             self.begin_segment(with_seal(payload_bytes))?;
         }
         let rows = encode(batch, &mut frame, self.segments.position());
-        let head = self.header.encode_frame(self.sequence + 1, &frame[FRAME_HEAD_BYTES..]);
-        frame[..FRAME_HEAD_BYTES].copy_from_slice(&head);
         assert_eq!(frame.len(), FRAME_HEAD_BYTES + payload_bytes, "wrong log frame size");
-        frame.resize(frame_bytes(payload_bytes) as usize, 0);
+        self.finish_frame(&mut frame);
         assert!(
-            self.segments.has_room(with_seal(payload_bytes)),
+            self.segments.has_room(frame.len() as u64 + SECTOR_BYTES),
             "log frame would overwrite the next segment"
         );
 
@@ -233,6 +233,23 @@ impl Log {
         let next_index = self.shared.index().next_index();
         let start = Record::Start { next_index };
         std::iter::once(start).chain(self.meta.records()).for_each(|record| record.encode(frame));
+    }
+
+    /// Adds the header, the Hamming code and the padding to a frame's records.
+    fn finish_frame(&self, frame: &mut Vec<u8>) {
+        // Readers of format 1 derive a frame's size from its records, so the code must fit in the
+        // padding. If it does not, the records are extended into the next sector.
+        let payload_bytes = frame.len() - FRAME_HEAD_BYTES;
+        let padded_bytes = frame_bytes(payload_bytes + CODE_BYTES);
+        if frame_bytes(payload_bytes) < padded_bytes {
+            Record::FILLER.encode(frame);
+        }
+        let (head, payload) = frame.split_at_mut(FRAME_HEAD_BYTES);
+        assert_eq!(frame_bytes(payload.len()), padded_bytes, "wrong log frame padding");
+        head.copy_from_slice(&self.header.encode_frame(self.sequence + 1, payload));
+        let code = hamming::encode(payload);
+        frame.extend_from_slice(&code);
+        frame.resize(padded_bytes as usize, 0);
     }
 
     /// Switches to a segment with room for a frame of this size.

@@ -37,6 +37,9 @@ const HEAD_BYTES: usize = 5;
 pub const NUMBER_MAX: u64 = u64::MAX / 2;
 
 impl Record<'_> {
+    /// A record without effect that every release can read.
+    pub const FILLER: Self = Record::Truncate { from: NUMBER_MAX };
+
     /// Kind, number and bytes.
     fn parts(&self) -> (u8, Option<u64>, &[u8]) {
         match *self {

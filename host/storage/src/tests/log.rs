@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use instar_config::limits::{LOG_CORRECTED_FRAME_BYTES, LOG_FREE_SEGMENTS};
+use instar_config::limits::{LOG_FREE_SEGMENTS, LOG_SEARCHED_FRAME_BYTES};
 
 use crate::testing::disk::Disk;
 use crate::{Log, LogBatch};
@@ -126,11 +126,20 @@ fn three_frames(last_bytes: usize) -> (Vec<u8>, usize) {
     (file, seal)
 }
 
-/// Earlier versions write no seals, and a power loss may drop the last one.
+/// The offset after the last entry of a log from `three_frames`.
+fn end_of_last_entry(file: &[u8], last_bytes: usize) -> usize {
+    file.windows(100).position(|bytes| bytes == [7; 100]).unwrap() + last_bytes
+}
+
+/// Earlier versions write no seals and no Hamming codes, and a power loss may drop the last seal.
 #[test]
 fn one_flipped_bit_is_corrected_with_or_without_a_seal() {
-    let (mut whole, seal) = three_frames(600);
-    for has_seal in [true, false] {
+    for (has_code, has_seal) in [(true, true), (true, false), (false, true), (false, false)] {
+        let (mut whole, seal) = three_frames(600);
+        let code = end_of_last_entry(&whole, 600);
+        if !has_code {
+            whole[code..seal].fill(0);
+        }
         if !has_seal {
             whole[seal..].fill(0);
         }
@@ -138,9 +147,31 @@ fn one_flipped_bit_is_corrected_with_or_without_a_seal() {
             let mut damaged = whole.clone();
             damaged[at] ^= 1 << (at % 8);
             let disk = Disk::holding(damaged);
-            let (_, state) = Log::open(Path::new(""), &disk.opener()).expect("it is corrected");
-            assert_eq!(state.last_index, Some(2), "byte {at}");
-            assert!(whole[at] == 0 || disk.with_content(|it| it.durable() == whole), "byte {at}");
+            let (log, _) = Log::open(Path::new(""), &disk.opener()).expect("it is corrected");
+            let read = log.reader().read(0..u64::MAX, usize::MAX).unwrap();
+            let rows: Vec<_> = read.into_iter().map(|(_, row)| row).collect();
+            assert_eq!(rows, [&[7; 10][..], &[7; 10], &[7; 600]], "byte {at}");
+            // A flipped bit in a code or in padding is harmless, and remains.
+            let is_restored = disk.with_content(|it| it.durable() == whole);
+            assert_eq!(log.corrected_bits(), usize::from(is_restored), "byte {at}");
+        }
+    }
+}
+
+/// Such a frame was acknowledged, and is too long to try each of its bits. The sizes leave every
+/// possible amount of padding.
+#[test]
+fn one_flipped_bit_is_corrected_in_a_long_frame_without_a_seal() {
+    for bytes in (LOG_SEARCHED_FRAME_BYTES..).take(512).chain([4 << 20]) {
+        let (mut whole, seal) = three_frames(bytes);
+        whole[seal..].fill(0);
+        let end = end_of_last_entry(&whole, bytes);
+        for at in [end - bytes - 1, end - bytes / 3, end - 1] {
+            let disk = Disk::holding(whole.clone());
+            disk.flip(at, 1 << (bytes % 8));
+            let (log, state) = Log::open(Path::new(""), &disk.opener()).expect("it is corrected");
+            assert_eq!((state.last_index, log.corrected_bits()), (Some(2), 1), "{bytes} bytes");
+            assert!(disk.with_content(|it| it.durable() == whole), "byte {at} of {bytes}");
         }
     }
 }
@@ -153,8 +184,14 @@ fn uncorrectable_last_frame_is_rejected_unless_torn() {
         assert!(error.to_string().contains("log.wal is damaged"), "{error}");
         assert!(disk.current() == file, "the file was modified");
     };
-    let (mut large, seal) = three_frames(LOG_CORRECTED_FRAME_BYTES);
+    let (mut large, seal) = three_frames(LOG_SEARCHED_FRAME_BYTES);
     large[seal - 1_000] ^= 1;
+    let mut two_bits = large.clone();
+    two_bits[seal - 2_000] ^= 1;
+    assert_rejected(two_bits);
+    // A frame of an older release, without a Hamming code.
+    let code = end_of_last_entry(&large, LOG_SEARCHED_FRAME_BYTES);
+    large[code..seal].fill(0);
     assert_rejected(large);
     let (mut one_sector, seal) = three_frames(100);
     one_sector[seal..].fill(0);
