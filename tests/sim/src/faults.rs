@@ -77,9 +77,10 @@ fn begin(actor: &mut Actor, fault: Fault, host: usize, duration: Duration) -> Re
             let members = world().members.iter().filter(|member| member.is_deployed());
             members.for_each(|it| it.kill(Death::PowerLoss, duration.mul_f64(random.random())));
         }
-        Fault::LogBitFlip if member.is_running() && member.flipped_log_bit.get().is_none() => {
-            member.kill(Death::Crash, duration);
-            member.flipped_log_bit.set(member.flip_bit(DataFile::Log, random)?);
+        Fault::LogBitFlip if member.is_running() && !member.has_flipped_log_bit.get() => {
+            member.kill(one_of(random, &[Death::Crash, Death::PowerLoss]), duration);
+            member.flip_bit(DataFile::Log, random)?;
+            member.has_flipped_log_bit.set(true);
         }
         Fault::LogBitFlip => {}
         Fault::StateBitFlip => {

@@ -56,6 +56,8 @@ pub struct MemberDisk {
     pub power_loss: Cell<Option<(DataFile, Duration)>>,
     /// Whether the running process got an error, which may end it.
     pub(super) has_failed: Cell<bool>,
+    /// The start and end of the latest write to the log, other than a seal.
+    last_frame: Cell<(usize, usize)>,
 }
 
 /// A file's content. The open descriptor keeps its inode from being reused.
@@ -116,28 +118,23 @@ impl MemberDisk {
 }
 
 impl Member {
-    /// Flips a random bit in a sector that holds data. Returns its position, if the file exists.
-    pub fn flip_bit(&self, file: DataFile, random: &mut impl Rng) -> io::Result<Option<usize>> {
-        let Ok(bytes) = fs::read(self.directory().join(file.path())) else { return Ok(None) };
+    /// Flips a random bit in a sector that holds data, if the file has one.
+    pub fn flip_bit(&self, file: DataFile, random: &mut impl Rng) -> io::Result<()> {
+        let path = self.directory().join(file.path());
+        let Ok(bytes) = fs::read(&path) else { return Ok(()) };
         let is_used = |offset: &usize| bytes[*offset..].iter().take(SECTOR).any(|byte| *byte != 0);
-        let used: Vec<usize> = (0..bytes.len()).step_by(SECTOR).filter(is_used).collect();
-        let Some(&sector) = used.choose(random) else { return Ok(None) };
+        // Only in the log's last frame can damage be mistaken for a torn write.
+        let (from, to) = match file == DataFile::Log && random.random() {
+            true => self.disk.last_frame.get(),
+            false => (0, bytes.len()),
+        };
+        let used: Vec<usize> =
+            (from..to.min(bytes.len())).step_by(SECTOR).filter(is_used).collect();
+        let Some(&sector) = used.choose(random) else { return Ok(()) };
         let bit = random.random_range(sector * 8..bytes.len().min(sector + SECTOR) * 8);
-        if file == DataFile::Log {
-            // The kernel has written the last seal by now. If a power loss took it, the server
-            // could not tell a damaged last frame from a torn one (docs/failures.md).
-            let stored = self.disk.stored(&self.directory().join(file.path()))?;
-            heap::uncounted(|| stored.content.sync_data())?;
-        }
-        self.flip_bit_at(file, bit).map(|()| Some(bit))
-    }
-
-    pub(super) fn flip_bit_at(&self, file: DataFile, bit: usize) -> io::Result<()> {
-        let stored = self.disk.stored(&self.directory().join(file.path()))?;
-        let (offset, mut byte) = (bit / 8, [0]);
-        stored.content.flip(offset, 1 << (bit % 8));
-        stored.content.read(offset as u64, &mut byte)?;
-        stored.real.write_all_at(&byte, offset as u64)
+        let (stored, offset, mask) = (self.disk.stored(&path)?, bit / 8, 1 << (bit % 8));
+        stored.content.flip(offset, mask);
+        stored.real.write_all_at(&[bytes[offset] ^ mask], offset as u64)
     }
 
     /// What the log file holds now.
@@ -210,6 +207,10 @@ impl SimulatedFile for Handle {
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.begin(false, offset + data.len() as u64)?;
         world().trace.record(offset, data);
+        if self.kind == DataFile::Log && data.len() >= SECTOR {
+            let member = world().current_member().expect("only members write files");
+            member.disk.last_frame.set((offset as usize, offset as usize + data.len()));
+        }
         heap::uncounted(|| self.stored.content.write(offset, data))?;
         self.stored.real.write_all_at(data, offset)
     }

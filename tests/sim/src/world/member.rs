@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 use super::disk::MemberDisk;
 use super::threads::Threads;
-use super::{CLIENT_PORT, DataFile, HOST_NAMES, HOSTS, PEER_PORT, Until, heap, libc_calls, world};
+use super::{CLIENT_PORT, HOST_NAMES, HOSTS, PEER_PORT, Until, heap, libc_calls, world};
 
 /// The limit of a member's heap: its caches take 8 MiB, and uploads and snapshots are in transit.
 const HEAP_BYTES: usize = 64 << 20;
@@ -60,8 +60,8 @@ pub struct Member {
     pub may_be_removed: Cell<bool>,
     /// A bit of the state has been flipped.
     pub may_be_damaged: Cell<bool>,
-    /// A flipped bit of the log, until a process has opened that.
-    pub flipped_log_bit: Cell<Option<usize>>,
+    /// A bit of the log has been flipped, and no process has corrected it yet.
+    pub has_flipped_log_bit: Cell<bool>,
     pub peak_heap_bytes: Cell<usize>,
 }
 
@@ -118,7 +118,7 @@ impl Member {
         self.cluster_flags.take();
         self.may_be_removed.set(false);
         self.may_be_damaged.set(false);
-        self.flipped_log_bit.set(None);
+        self.has_flipped_log_bit.set(false);
         self.down.clear();
         if self.directory().exists() { fs::remove_dir_all(self.directory()) } else { Ok(()) }
     }
@@ -268,13 +268,6 @@ impl Member {
             // A start repairs the state only once.
             Err(ServerError::Storage(error)) if error.is_damage() && self.may_be_damaged.get() => {
                 true
-            }
-            // Not every flipped bit can be corrected. Refusing to start is then the right result.
-            Err(ServerError::Storage(_) | ServerError::DataDir(_))
-                if self.flipped_log_bit.get().is_some() && !self.disk.has_failed.get() =>
-            {
-                let bit = self.flipped_log_bit.take();
-                bit.is_some_and(|bit| self.flip_bit_at(DataFile::Log, bit).is_ok())
             }
             Err(_) => self.disk.has_failed.get(),
         };

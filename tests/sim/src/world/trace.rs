@@ -132,7 +132,7 @@ impl Subscriber for Logs {
             world.trace.transitions.send_replace(host);
         }
         if let Some(member) = member.filter(|_| line.0.contains(&format!("{LOG_OPENED} member="))) {
-            member.flipped_log_bit.set(None);
+            member.has_flipped_log_bit.set(false);
         }
         if line.0.contains(DAMAGE) || line.0.contains(TRANSFER) {
             world.last_disturbance.set(world.now());
