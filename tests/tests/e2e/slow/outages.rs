@@ -28,9 +28,10 @@ pub async fn leases_outlive_a_lost_quorum(ctx: TestContext) -> Result<Verdict> {
     client.put_leased("key", 1).await?;
     // Make the lease's deadline pass before the leader steps down.
     tokio::time::sleep(TTL / 2).await;
+    // Count first: the leader can log a reset connection before `kill` returns.
+    let lines_before = cluster.members[leader].log().lines().count();
     cluster.members[first].kill();
     cluster.members[second].kill();
-    let lines_before = cluster.members[leader].log().lines().count();
     tokio::time::sleep(TTL * 2).await;
 
     let log = cluster.members[leader].log();
