@@ -12,6 +12,7 @@
 mod host;
 mod input;
 mod libfuzzer;
+mod runtime;
 mod targets;
 
 use std::path::Path;
@@ -19,7 +20,7 @@ use std::process::ExitCode;
 use std::{env, fs, io};
 
 // The server's files name these from the crate's root.
-use host::{metrics, runtime};
+use host::{self as api, metrics};
 use targets::{TARGETS, Target};
 
 fn main() -> ExitCode {

@@ -4,6 +4,7 @@
 pub(crate) mod built_in;
 pub(crate) mod cache;
 pub(crate) mod compiler;
+mod features;
 pub(crate) mod fuel;
 mod ownership;
 pub(crate) mod validate;
@@ -16,6 +17,7 @@ use wasmtime::{
     RegallocAlgorithm, Strategy, WasmFeatures,
 };
 
+use features::features;
 use fuel::Budgets;
 
 /// The exact wasmtime version, which is part of the cache key. Wasmtime accepts compiled code from
@@ -84,33 +86,6 @@ pub(crate) fn engine(kind: GuestKind) -> wasmtime::Result<Engine> {
         GuestKind::InstrumentedModule => config.wasm_features(WasmFeatures::MULTI_MEMORY, true),
     };
     Engine::new(&config)
-}
-
-/// The WebAssembly features that guests may use, listed explicitly in case wasmtime's defaults
-/// change. Only deterministic features with tier 1 support are enabled.
-fn features() -> [(WasmFeatures, bool); 20] {
-    [
-        (WasmFeatures::BULK_MEMORY, true),
-        (WasmFeatures::EXTENDED_CONST, true),
-        (WasmFeatures::MULTI_VALUE, true),
-        (WasmFeatures::SIGN_EXTENSION, true),
-        (WasmFeatures::SATURATING_FLOAT_TO_INT, true),
-        (WasmFeatures::SIMD, true),
-        (WasmFeatures::COMPONENT_MODEL, true),
-        (WasmFeatures::RELAXED_SIMD, false),
-        (WasmFeatures::THREADS, false),
-        (WasmFeatures::SHARED_EVERYTHING_THREADS, false),
-        (WasmFeatures::MEMORY64, false),
-        (WasmFeatures::MULTI_MEMORY, false),
-        (WasmFeatures::CUSTOM_PAGE_SIZES, false),
-        (WasmFeatures::GC, false),
-        (WasmFeatures::GC_TYPES, false),
-        (WasmFeatures::FUNCTION_REFERENCES, false),
-        (WasmFeatures::EXCEPTIONS, false),
-        (WasmFeatures::STACK_SWITCHING, false),
-        (WasmFeatures::WIDE_ARITHMETIC, false),
-        (WasmFeatures::CM_ASYNC, false),
-    ]
 }
 
 /// Preallocated instance slots. Taking one costs a few microseconds.

@@ -8,9 +8,10 @@ pub mod event;
 #[path = "../../../../host/src/apply/fields.rs"]
 pub mod fields;
 pub mod grpc;
+#[path = "../../../../host/src/api/http/gateway/json.rs"]
+pub mod json;
 #[path = "../../../../host/storage/src/log/layout.rs"]
 pub mod log_layout;
 #[path = "../../../../host/storage/src/log/record.rs"]
 pub mod log_record;
 pub mod metrics;
-pub mod runtime;

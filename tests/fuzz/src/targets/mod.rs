@@ -4,7 +4,10 @@ mod bbolt;
 mod etcd_wal;
 mod grpc;
 mod guest_output;
+mod json;
 mod log;
+mod module_calls;
+mod module_code;
 mod protobuf;
 mod requests;
 mod snapshot;
@@ -19,12 +22,15 @@ pub struct Target {
     pub check: fn(&[u8]) -> bool,
 }
 
-pub static TARGETS: [Target; 8] = [
+pub static TARGETS: [Target; 11] = [
     bbolt::TARGET,
     etcd_wal::TARGET,
     grpc::TARGET,
     guest_output::TARGET,
+    json::TARGET,
     log::TARGET,
+    module_calls::TARGET,
+    module_code::TARGET,
     protobuf::TARGET,
     requests::TARGET,
     snapshot::TARGET,
