@@ -33,6 +33,8 @@ listed_enum! {
         MachineRolledBackOnFault,
         MigrationStepApplied,
         TimerNotDue,
+        LeaseCheckpointed,
+        LeaseCheckpointCleared,
         LeaseExpiryFailed,
         LeaseRenewedWhileExpiring,
         WatchFeedGap,

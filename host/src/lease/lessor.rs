@@ -297,6 +297,7 @@ impl Lessor {
             // it in the log.
             links.handle.submit(command::checkpoint(&due), timers.term)
         };
+        RarePath::LeaseCheckpointed.reached();
         // A lost checkpoint only leaves a lease with more time.
         submitted?.await.map(|_| true)
     }
@@ -317,6 +318,7 @@ impl Lessor {
             let (unknown, submitted) = self.resolve(requests, &open, &mut times, term, links)?;
             if let Some((checkpointed, cleared)) = submitted {
                 cleared.await.ok()?;
+                RarePath::LeaseCheckpointCleared.reached();
                 let mut timers = self.timers();
                 let timers = timers.as_mut().filter(|timers| timers.term == term)?;
                 for (position, checkpoint) in &checkpointed {
