@@ -15,6 +15,11 @@ use crate::world::trace::Detail;
 /// The file in which a run leaves its report.
 pub const REPORT_FILE: &str = "report.json";
 const MEMORY_DIRECTORY: &str = "/dev/shm";
+/// Makes glibc keep freed memory and use huge pages, which saves a sixth of a run's CPU time.
+/// mimalloc is as fast, but it reads the simulated clock, and so changes the trace.
+const MALLOC_TUNABLES: &str = "glibc.malloc.hugetlb=1:glibc.malloc.arena_max=1:\
+    glibc.malloc.tcache_count=1000:glibc.malloc.mmap_threshold=33554432:\
+    glibc.malloc.trim_threshold=1073741824";
 
 #[derive(Clone)]
 pub struct Job {
@@ -52,6 +57,7 @@ impl Job {
         command.arg("--in-directory").arg(directory.path());
         // No variable may change what a seed does.
         command.env_clear().envs(env::var_os("RUST_BACKTRACE").map(|it| ("RUST_BACKTRACE", it)));
+        command.env("GLIBC_TUNABLES", MALLOC_TUNABLES);
         match self.detail {
             Detail::Nothing => command.arg("--quiet").stderr(Stdio::null()),
             Detail::Timeline => &mut command,
