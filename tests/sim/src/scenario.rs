@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_local};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::plan::Work;
 use crate::work::{
@@ -25,6 +25,8 @@ pub async fn run() -> Result<Duration> {
     let (plan, actor) = (&world().plan, &mut Actor::first());
     start_cluster(actor).await?;
 
+    let outlasts_token = plan.faulty_time > auth::LOGIN_INTERVAL;
+    let logins = start(actor, Work::Auth, outlasts_token.into(), auth::stay_logged_in);
     let recorder = history::start(actor);
     let (end_watches, end) = watch::channel(None);
     let watchers = start(actor, Work::Watches, 2, |actor| watches::run(actor, end.clone()));
@@ -42,7 +44,9 @@ pub async fn run() -> Result<Duration> {
     ];
     let injectors: Vec<_> =
         (0..plan.injectors).map(|_| spawn(faults::inject(actor.fork()))).collect();
-    sleep(plan.faulty_time).await;
+    if timeout(plan.faulty_time, world().too_many_starts.notified()).await.is_ok() {
+        world().count("runs shortened after too many restarts", 1);
+    }
     injectors.iter().for_each(JoinHandle::abort);
     faults::heal();
     let healed = actor.now();
@@ -72,6 +76,7 @@ pub async fn run() -> Result<Duration> {
     recovery::wait_for_service(actor, &mut deployment, actor.now()).await?;
     recovery::check_states(actor).await?;
     recovery::check_logs(actor).await?;
+    logins.iter().for_each(JoinHandle::abort);
 
     if let Some(backup) = backup {
         backups::restore(actor, &backup, &timeline).await?;

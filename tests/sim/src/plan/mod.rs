@@ -16,6 +16,9 @@ use rand::{Rng, SeedableRng};
 
 pub use self::fault::Fault;
 
+/// This seed and all later ones are long runs, which reach the server's slow timers and show leaks.
+pub const FIRST_LONG_SEED: u64 = 1_000_000_000;
+
 /// The limits that a seed may lower, each with its choices. The names are those of `tunable!`.
 const LOW_LIMITS: [(&str, &[u64]); 21] = [
     ("APPEND_REQUEST_BYTES", &[1, 4_096]),
@@ -95,6 +98,10 @@ pub struct Plan {
     pub work: Vec<Work>,
     /// The longest pause of a key-value client.
     pub think_time: Duration,
+    /// Multiplies the pauses of the other clients and of the operators.
+    pub pause_factor: u32,
+    /// The choices for a lease's TTL, in seconds.
+    pub lease_ttls_s: &'static [u64],
     /// Where compiled components are. It is the same for all seeds.
     machine_cache: PathBuf,
 }
@@ -113,7 +120,7 @@ impl Plan {
         let share = one_of(random, &[0.15, 0.3, 0.6]);
         let faults = Fault::ALL.iter().copied().filter(|_| random.random_bool(share));
         let faults = faults.filter(|fault| is_repairable || *fault != Fault::StateBitFlip);
-        Self {
+        let plan = Self {
             seed,
             members,
             election_timeout,
@@ -131,7 +138,25 @@ impl Plan {
             fault_interval: election_timeout * one_of(random, &[1, 4, 8]),
             faulty_time: Duration::from_secs(one_of(random, &[10, 15, 30])),
             think_time: millis(random, &[50, 200, 200, 600]),
+            pause_factor: 1,
+            lease_ttls_s: &[2, 4],
             machine_cache,
+        };
+        if seed < FIRST_LONG_SEED { plan } else { plan.lengthened() }
+    }
+
+    /// Makes the run last 10 to 30 minutes. Its work and faults are further apart, to save CPU time.
+    fn lengthened(self) -> Self {
+        let pause_factor = 20;
+        Self {
+            faulty_time: self.faulty_time * 60,
+            tick: Duration::from_millis(10),
+            fault_interval: self.fault_interval * pause_factor,
+            think_time: self.think_time * pause_factor,
+            pause_factor,
+            // The last outlasts the interval between a lease's checkpoints.
+            lease_ttls_s: &[4, 20, 60, 400],
+            ..self
         }
     }
 

@@ -15,6 +15,7 @@ use instar_env::Bug;
 
 use self::child::Job;
 use self::totals::Totals;
+use crate::plan::FIRST_LONG_SEED;
 use crate::world::trace::Detail;
 
 /// The seeds that once found a fault.
@@ -41,6 +42,9 @@ pub struct Options {
     /// The first seed [default: a random one]
     #[arg(long)]
     from: Option<u64>,
+    /// Choose the first seed among the long runs, whose faults last 10 to 30 simulated minutes
+    #[arg(long, conflicts_with_all = ["seed", "from"])]
+    long: bool,
     /// Plant this bug in the server
     #[arg(long, value_name = "NAME", value_parser = bug_named)]
     bug: Option<Bug>,
@@ -81,8 +85,8 @@ pub fn run(options: &Options) -> Result<()> {
     if let Some(seed) = options.seed {
         return replay(&Job { detail, ..job(seed) });
     }
-    // Short enough to type.
-    let from = options.from.unwrap_or_else(|| rand::random_range(0..1_000_000_000));
+    let lowest = if options.long { FIRST_LONG_SEED } else { 0 };
+    let from = options.from.unwrap_or_else(|| lowest + rand::random_range(0..FIRST_LONG_SEED / 2));
     if let Some(times) = options.bugs {
         return bugs::find_all(&job(from), times, options.seeds);
     }

@@ -7,14 +7,18 @@ use anyhow::{Result, ensure};
 use proto::authpb::{Permission, permission};
 use proto::etcdserverpb as pb;
 use tests::client::{Client, within};
+use tokio::time::sleep;
 use tonic::{Code, Status};
 
 use super::{Actor, REQUEST_TIMEOUT, operate};
+use crate::world::world;
 
 const ROOT: &str = "root";
 /// Also the name of its role.
 const USER: &str = "user";
 const PASSWORD: &str = "password";
+/// A member that has restarted rejects a token that is older than five minutes.
+pub const LOGIN_INTERVAL: Duration = Duration::from_secs(100);
 
 /// Treats the rejection of something that an earlier attempt has done as a success.
 fn done<T>(result: Result<T, Status>) -> Result<(), Status> {
@@ -50,14 +54,26 @@ pub async fn log_in_as_root(actor: &mut Actor) -> Result<()> {
     Ok(())
 }
 
+/// Keeps root's token valid until it is cancelled.
+pub async fn stay_logged_in(mut actor: Actor) -> Result<()> {
+    loop {
+        sleep(LOGIN_INTERVAL).await;
+        log_in_as_root(&mut actor).await?;
+    }
+}
+
 async fn log_in(actor: &mut Actor, user: &str) -> Result<String> {
     let log_in = async |client: Client| client.without_token().authenticate(user, PASSWORD).await;
     actor.retry("authenticate", log_in).await
 }
 
 pub async fn run(mut actor: Actor) -> Result<()> {
-    let (token, mut round) = (log_in(&mut actor, USER).await?, 0);
+    let (mut token, mut round) = (log_in(&mut actor, USER).await?, 0);
+    let mut logged_in = world().now();
     while actor.continues_after(Duration::from_secs(2)).await {
+        if world().now() > logged_in + LOGIN_INTERVAL {
+            (token, logged_in) = (log_in(&mut actor, USER).await?, world().now());
+        }
         // Each round has its own key, because a grant that failed may still arrive.
         round += 1;
         let (key, perm_type) = (format!("auth/{round}"), permission::Type::Readwrite.into());

@@ -23,8 +23,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(800);
 pub async fn run(mut actor: Actor) -> Result<Vec<LeaseHistory>> {
     let mut leases = Vec::new();
     while actor.continues_after(POLL_INTERVAL).await {
-        let (id, ttl_s) =
-            (actor.random.random_range(1..i64::MAX), one_of(&mut actor.random, &[2, 4]));
+        let (id, ttl_s) = (
+            actor.random.random_range(1..i64::MAX),
+            one_of(&mut actor.random, world().plan.lease_ttls_s),
+        );
         let ttl = Duration::from_secs(ttl_s);
         let (mut lease, client) =
             (LeaseHistory { id, ttl, ..Default::default() }, actor.any_client());
@@ -87,7 +89,7 @@ async fn follow(actor: &mut Actor, lease: &mut LeaseHistory) {
         if state == Some(LeaseState::Gone) {
             return;
         }
-        actor.pause(POLL_INTERVAL).await;
+        actor.pause(POLL_INTERVAL.max(lease.ttl / 20)).await;
     }
 }
 

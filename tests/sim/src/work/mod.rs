@@ -108,8 +108,15 @@ impl Actor {
 
     /// Pauses, and returns whether the faults, and with them the operators' work, continue.
     pub async fn continues_after(&mut self, longest: Duration) -> bool {
-        self.pause(longest).await;
-        !self.is_healed()
+        // In parts, so that a long pause does not delay the checks after the faults.
+        let part = longest.mul_f64(self.random.random());
+        for _ in 0..world().plan.pause_factor {
+            sleep(part).await;
+            if self.is_healed() {
+                return false;
+            }
+        }
+        true
     }
 
     pub fn any_host(&mut self) -> usize {

@@ -78,12 +78,13 @@ async fn follow(
     send(RequestUnion::CreateRequest(create));
     let opening = client.watch.watch(ReceiverStream::new(queue));
     let mut responses = within(REQUEST_TIMEOUT, opening).await?.into_inner();
-    let until = actor.now() + Duration::from_secs(one_of(&mut actor.random, &[1, 3, 10]));
+    let factor = world().plan.pause_factor;
+    let until = actor.now() + Duration::from_secs(one_of(&mut actor.random, &[1, 3, 10])) * factor;
     while actor.now() < until && end.borrow().is_none_or(|end| *next <= end) {
         if is_slow && actor.random.random_ratio(1, 4) {
             actor.pause(Duration::from_secs(2)).await;
         }
-        let response = timeout(IDLE_TIME, responses.message()).await.ok().transpose()?;
+        let response = timeout(IDLE_TIME * factor, responses.message()).await.ok().transpose()?;
         if response.is_none() || actor.random.random_ratio(1, 10) {
             send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
         }

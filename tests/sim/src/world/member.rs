@@ -248,6 +248,7 @@ impl Member {
     fn start(&self) {
         world().trace.note(format_args!("{} starts", self.name()));
         world().last_disturbance.set(world().now());
+        world().count_start();
         heap::reset(self.host);
         self.disk.has_failed.set(false);
         self.process.set(Some(Box::leak(Box::default())));

@@ -26,6 +26,7 @@ use std::time::Duration;
 use instar_env::{Bug, RarePath};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use tokio::sync::Notify;
 
 pub use self::disk::DataFile;
 pub use self::member::{Death, Member};
@@ -42,6 +43,8 @@ const HOSTS: usize = MEMBER_HOSTS + 1;
 pub const HOST_NAMES: [&str; HOSTS] = ["m1", "m2", "m3", "m4", "m5", "m6", "client"];
 /// So large that HTTP/2's flow control acts first. turmoil loses a FIN that finds its queue full.
 const TCP_SEGMENTS: usize = 1 << 16;
+/// A killed process keeps its memory mappings, and Linux's default limit suffices for about 200.
+const PROCESS_STARTS: u32 = 150;
 
 /// Counts the ticks, so that another thread can see that the simulation is stuck.
 pub static TICKS: AtomicU64 = AtomicU64::new(0);
@@ -67,6 +70,9 @@ pub struct World {
     pub counts: RefCell<BTreeMap<String, u64>>,
     /// When a member last started, found damage or handed over. Each can follow a fault late.
     pub last_disturbance: Cell<Duration>,
+    /// Notified when so many processes have started that the faults must end.
+    pub too_many_starts: Notify,
+    starts: Cell<u32>,
     bug: Option<Bug>,
     now: Cell<Duration>,
     /// For scheduling and disks. Each fault injector and client has its own generator.
@@ -87,6 +93,8 @@ impl World {
             violation: RefCell::default(),
             reached: RefCell::default(),
             counts: RefCell::default(),
+            too_many_starts: Notify::new(),
+            starts: Cell::default(),
             bug,
             now: Cell::default(),
             last_disturbance: Cell::default(),
@@ -157,6 +165,13 @@ impl World {
 
     pub fn count(&self, what: &str, times: u64) {
         *self.counts.borrow_mut().entry(what.to_owned()).or_default() += times;
+    }
+
+    fn count_start(&self) {
+        self.starts.update(|starts| starts + 1);
+        if self.starts.get() == PROCESS_STARTS {
+            self.too_many_starts.notify_one();
+        }
     }
 
     /// The member whose code is running.
