@@ -22,7 +22,7 @@ use fuel::Budgets;
 
 /// The exact wasmtime version, which is part of the cache key. Wasmtime accepts compiled code from
 /// any release with the same major version, although a patch release may generate different code.
-pub(crate) const ENGINE_VERSION: &str = "48.0.11";
+pub(crate) const ENGINE_VERSION: &str = "48.0.12";
 
 /// Stack size for guest code, in bytes. A calling thread must have at least twice as much left. The
 /// recursion depth that fits depends on the generated code, and so on the engine version and the
