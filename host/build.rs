@@ -1,7 +1,6 @@
 //! Builds the KV state machine into `OUT_DIR/machine.wasm`, which the server embeds.
 
-#[path = "build/component.rs"]
-mod component;
+use instar_build::component;
 
 fn main() {
     // The engine's settings depend on the server's target platform.

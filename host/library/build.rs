@@ -1,9 +1,8 @@
 //! Builds the standard modules into `OUT_DIR`, from where `src/lib.rs` embeds them.
 
-#[path = "../build/wasm.rs"]
-mod wasm;
-
 use std::{fs, path::PathBuf};
+
+use instar_build::wasm;
 
 const MODULES: [&str; 8] =
     ["audit", "counter", "policy", "queue", "quota", "rate-limit", "search", "ttl"];

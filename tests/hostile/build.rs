@@ -1,7 +1,6 @@
 //! Builds the state machines in `machine/` and `kv/` the same way as the server's built-in one.
 
-#[path = "../../host/build/component.rs"]
-mod component;
+use instar_build::component;
 
 fn main() {
     let sources = |own| [own, "guest-kv/src", "guest-kv/Cargo.toml"];

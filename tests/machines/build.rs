@@ -1,7 +1,6 @@
 //! Builds the test state machine the same way as the server's built-in one.
 
-#[path = "../../host/build/component.rs"]
-mod component;
+use instar_build::component;
 
 fn main() {
     let sources = ["tests/machines/kv", "guest-kv/src", "guest-kv/Cargo.toml"];

@@ -1,7 +1,6 @@
 //! Builds the modules the same way as the server's built-in state machine.
 
-#[path = "../../host/build/component.rs"]
-mod component;
+use instar_build::component;
 
 /// Each package and its directory.
 const MODULES: [(&str, &str); 9] = [

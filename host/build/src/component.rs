@@ -1,12 +1,11 @@
 //! Builds a workspace package for WebAssembly and wraps it as a component.
 
-#[path = "wasm.rs"]
-mod wasm;
-
 use std::{
     fs,
     path::{Path, PathBuf},
 };
+
+use crate::wasm;
 
 /// The size of the guest's stack in linear memory, in bytes. With the linker's default of 1 MiB
 /// every fresh instance needs 17 more pages; with this it needs 3.
@@ -14,7 +13,6 @@ const GUEST_STACK_BYTES: u32 = 131_072;
 
 /// Builds `package` into `OUT_DIR/machine.wasm`. `sources` are the paths that it depends on,
 /// relative to the workspace root. On failure, exits the build script with an error message.
-#[allow(dead_code, reason = "not every build script uses it")]
 pub fn build(package: &str, sources: &[&str]) {
     build_into(package, sources, "machine");
 }
@@ -24,7 +22,6 @@ pub fn build_into(package: &str, sources: &[&str], name: &str) {
     let out = PathBuf::from(wasm::required_env("OUT_DIR"));
     let root = wasm::workspace_root();
     println!("cargo::rerun-if-changed=build.rs");
-    println!("cargo::rerun-if-changed={}", root.join("host/build").display());
     for source in ["Cargo.toml", "Cargo.lock", "rust-toolchain.toml"].iter().chain(sources) {
         println!("cargo::rerun-if-changed={}", root.join(source).display());
     }

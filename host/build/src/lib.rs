@@ -1,0 +1,4 @@
+//! For build scripts: compiles state machines and modules to WebAssembly.
+
+pub mod component;
+pub mod wasm;
