@@ -1,4 +1,4 @@
-//! The end-to-end test harness and the benchmark. The product does not depend on this crate.
+//! The end-to-end test harness. The product does not depend on this crate.
 //!
 //! - `case`: runs the cases in `tests/e2e`, each in its own scratch directory.
 //! - `cluster`: starts real server processes: Instar, or etcd as built by `etcd`.
@@ -7,9 +7,7 @@
 //! - `load`, `check`: record histories of concurrent clients and check them.
 //! - `guests`, `guests_ts`: build the test modules that are written in Go and TypeScript.
 //! - `tidy`: checks the source tree.
-//! - `bench`: the benchmark.
 
-pub mod bench;
 pub mod cargo;
 pub mod case;
 pub mod check;

@@ -58,13 +58,11 @@ pub async fn scenarios_run_to_completion(ctx: TestContext) -> Result<Verdict> {
 
 /// Runs each workload once, and returns the results of those runs.
 async fn run(ctx: &TestContext, workloads: &[&str], options: &[&str]) -> Result<Vec<Value>> {
-    let output = Command::new(env!("CARGO_BIN_EXE_bench"))
+    let output = Command::new(instarctl()?.with_file_name("bench"))
         .args(["--quick", "--busy-host", "--json"])
         .args(["--program", if ctx.is_instar() { "instar" } else { "etcd" }])
         .args(["--workloads", &workloads.join(",")])
         .args(options)
-        .arg("--instarctl")
-        .arg(instarctl()?)
         .kill_on_drop(true)
         .output()
         .await

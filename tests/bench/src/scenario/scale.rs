@@ -11,10 +11,10 @@ use super::objects::{Content, NAME_BYTES, Objects};
 use super::resource::{CLIENTS, Resource, closed_loop, scattered};
 use super::traffic::{Flow, Traffic};
 use super::{FLUSH_TIME, figure, members};
-use crate::bench::cluster::Cluster;
-use crate::bench::error::BenchError;
-use crate::bench::measure::{RunConfig, Sample};
-use crate::bench::{disk, process};
+use crate::cluster::Cluster;
+use crate::error::BenchError;
+use crate::measure::{RunConfig, Sample};
+use crate::{disk, process};
 
 pub const QUOTA_BYTES: u64 = 1 << 40;
 const PREFIX: &str = "/registry/pods/";

@@ -13,8 +13,8 @@ use tokio::task::JoinSet;
 
 use super::api::{Api, Listing, joined};
 use super::objects::{Objects, stamp_of};
-use crate::bench::error::BenchError;
-use crate::bench::grpc::{self, CallError};
+use crate::error::BenchError;
+use crate::grpc::{self, CallError};
 
 /// The requests in flight in a closed-loop phase, and their connections.
 pub const CLIENTS: usize = 64;

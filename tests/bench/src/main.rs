@@ -33,20 +33,31 @@ mod tools;
 mod workload;
 
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::time::Instant;
 
-pub use error::BenchError;
-
 use cluster::{Program, Subject};
+use error::BenchError;
 use module_workload::{Language, ModuleLoad};
 use options::{Action, Format, Options};
 use report::{Comparison, SubjectRuns};
 use requirements::{Against, Verdict};
 use workload::{Shape, Workload};
 
+fn main() -> ExitCode {
+    match run(std::env::args().skip(1)) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            eprintln!("bench: {error}");
+            ExitCode::from(2)
+        }
+    }
+}
+
 /// Runs the benchmark with the given arguments (without the binary name). Returns true if no run
 /// failed and, with `--check`, all targets were met.
-pub fn run(arguments: impl IntoIterator<Item = String>) -> Result<bool, BenchError> {
+fn run(arguments: impl IntoIterator<Item = String>) -> Result<bool, BenchError> {
     let options = match options::parse(arguments).unwrap_or_else(|error| error.exit()) {
         Action::List => {
             workload::WORKLOADS.iter().for_each(|workload| println!("{}", workload.name));
@@ -101,7 +112,7 @@ fn subjects(
     let etcd = || -> Result<Subject, BenchError> {
         let binary = match &options.etcd {
             Some(path) => path.clone(),
-            None => crate::etcd::programs()?.server,
+            None => tests::etcd::programs()?.server,
         };
         Ok(subject(Program::Etcd, "etcd", binary))
     };

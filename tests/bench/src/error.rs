@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::grpc::CallError;
-use crate::etcd::EtcdError;
+use tests::etcd::EtcdError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {

@@ -9,10 +9,10 @@ use proto::etcdserverpb as pb;
 
 use super::api::Api;
 use super::meter::ms;
-use crate::bench::cluster::Cluster;
-use crate::bench::error::BenchError;
-use crate::bench::grpc::{self, CallError};
-use crate::bench::measure::Sample;
+use crate::cluster::Cluster;
+use crate::error::BenchError;
+use crate::grpc::{self, CallError};
+use crate::measure::Sample;
 
 const MEMBER_ADD: &str = "/etcdserverpb.Cluster/MemberAdd";
 const MEMBER_PROMOTE: &str = "/etcdserverpb.Cluster/MemberPromote";

@@ -1,17 +1,17 @@
 //! The runs of the module workloads. Each checks afterwards that the module did the measured work.
 
 use super::{Run, SETTLE_TIME, Sample, UNWATCHED, block_on_call, sample};
-use crate::bench::client::Role;
-use crate::bench::error::BenchError;
-use crate::bench::grpc::CallError;
-use crate::bench::message::KEY_PREFIX;
-use crate::bench::module_client::count_in;
-use crate::bench::module_workload::{
+use crate::client::Role;
+use crate::error::BenchError;
+use crate::grpc::CallError;
+use crate::message::KEY_PREFIX;
+use crate::module_client::count_in;
+use crate::module_workload::{
     self, COUNTER_KEY, COUNTER_PREFIX, HEALTHY, Incrementer, ModuleLoad, UNHEALTHY,
     UNHEALTHY_VALUES,
 };
-use crate::bench::operator::Operator;
-use crate::bench::workload::{Action, ClientGroup, EndCondition};
+use crate::operator::Operator;
+use crate::workload::{Action, ClientGroup, EndCondition};
 
 const CLIENTS: ClientGroup = ClientGroup { connections: 20, streams: 10 };
 

@@ -3,8 +3,8 @@
 use super::objects::{Content, Objects};
 use super::resource::Resource;
 use super::{FLUSH_TIME, Setup, figure, meter};
-use crate::bench::error::BenchError;
-use crate::bench::measure::Sample;
+use crate::error::BenchError;
+use crate::measure::Sample;
 
 /// Most are just above a power of two, where an allocator that rounds up wastes the most.
 const SIZES: [(usize, &str); 8] = [

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::error::BenchError;
 use super::message::framed;
-use crate::{guests, guests_ts};
+use tests::{guests, guests_ts};
 
 /// The key that all clients of a counter increment. The C template derives it from its name.
 pub const COUNTER_KEY: &str = "/bench/count";

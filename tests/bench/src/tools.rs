@@ -53,7 +53,7 @@ impl Tools {
         let server = server.clone();
         match server.program {
             Program::Etcd => {
-                let programs = crate::etcd::programs()?;
+                let programs = tests::etcd::programs()?;
                 Ok(Self { server, ctl: programs.etcdctl, utl: programs.etcdutl })
             }
             Program::Instar | Program::Floor => {

@@ -14,11 +14,11 @@ use super::meter::{MIB, Meter, quantile_ms};
 use super::objects::{Content, Objects};
 use super::resource::Resource;
 use super::watcher::open_watch;
-use crate::bench::cluster::Cluster;
-use crate::bench::error::BenchError;
-use crate::bench::grpc;
-use crate::bench::histogram::Histogram;
-use crate::bench::measure::{RunConfig, Sample};
+use crate::cluster::Cluster;
+use crate::error::BenchError;
+use crate::grpc;
+use crate::histogram::Histogram;
+use crate::measure::{RunConfig, Sample};
 
 const KEYS: usize = 100;
 const VALUE_BYTES: usize = 50_000;

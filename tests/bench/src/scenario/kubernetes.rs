@@ -11,9 +11,9 @@ use super::objects::{Content, Objects};
 use super::resource::Resource;
 use super::traffic::{Flow, Traffic};
 use super::{figure, members};
-use crate::bench::cluster::Cluster;
-use crate::bench::error::BenchError;
-use crate::bench::measure::{RunConfig, Sample};
+use crate::cluster::Cluster;
+use crate::error::BenchError;
+use crate::measure::{RunConfig, Sample};
 
 /// The cluster size to which the rates in `KINDS` apply.
 const MIX_NODES: f64 = 25_000.0;

@@ -15,10 +15,10 @@ use super::objects::{Content, Objects};
 use super::resource::Resource;
 use super::traffic::{Flow, Traffic};
 use super::{FLUSH_TIME, figure, scale};
-use crate::bench::cluster::Cluster;
-use crate::bench::error::BenchError;
-use crate::bench::histogram::Histogram;
-use crate::bench::measure::{RunConfig, Sample};
+use crate::cluster::Cluster;
+use crate::error::BenchError;
+use crate::histogram::Histogram;
+use crate::measure::{RunConfig, Sample};
 
 const LEVEL: &str = "/instar.v1.Browse/Level";
 const SEARCH: &str = "/instar.v1.Browse/Search";

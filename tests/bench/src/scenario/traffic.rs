@@ -19,8 +19,8 @@ use tokio::task::JoinSet;
 use super::api::{Api, joined};
 use super::resource::{Resource, now_ns, scattered};
 use super::watcher::Watcher;
-use crate::bench::error::BenchError;
-use crate::bench::histogram::Histogram;
+use crate::error::BenchError;
+use crate::histogram::Histogram;
 
 const API_SERVERS: usize = 3;
 /// A server that falls this many writes behind cannot sustain the rate.

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use super::figure;
 use super::resource::Resource;
-use crate::bench::cluster::Cluster;
-use crate::bench::disk;
-use crate::bench::error::BenchError;
-use crate::bench::histogram::Histogram;
-use crate::bench::measure::Sample;
-use crate::bench::process;
+use crate::cluster::Cluster;
+use crate::disk;
+use crate::error::BenchError;
+use crate::histogram::Histogram;
+use crate::measure::Sample;
+use crate::process;
 
 pub const MIB: f64 = (1 << 20) as f64;
 

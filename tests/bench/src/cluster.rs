@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use super::error::BenchError;
 use super::message::{Keyed, framed};
 use super::{disk, grpc};
-use crate::cluster::free_port;
+use tests::cluster::free_port;
 
 /// How long members may take to load their data, elect a leader and respond.
 const READY_TIMEOUT: Duration = Duration::from_secs(240);

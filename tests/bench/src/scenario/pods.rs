@@ -10,9 +10,9 @@ use super::objects::{Content, Objects};
 use super::resource::Resource;
 use super::traffic::{Flow, Traffic};
 use super::{FLUSH_TIME, figure, members};
-use crate::bench::cluster::Cluster;
-use crate::bench::error::BenchError;
-use crate::bench::measure::{RunConfig, Sample};
+use crate::cluster::Cluster;
+use crate::error::BenchError;
+use crate::measure::{RunConfig, Sample};
 
 const UPDATES_PER_S: f64 = 1_000.0;
 const UPDATE_TIME: Duration = Duration::from_secs(10);

@@ -9,9 +9,9 @@ use proto::etcdserverpb as pb;
 use proto::mvccpb::KeyValue;
 use tokio::task::{JoinError, LocalSet};
 
-use crate::bench::error::BenchError;
-use crate::bench::grpc::{self, CallError, Stream};
-use crate::bench::message::{FRAME_BYTES, framed};
+use crate::error::BenchError;
+use crate::grpc::{self, CallError, Stream};
+use crate::message::{FRAME_BYTES, framed};
 
 const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 const COMPACT: &str = "/etcdserverpb.KV/Compact";

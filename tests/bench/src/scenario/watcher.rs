@@ -14,10 +14,10 @@ use tokio::time::timeout;
 use super::api::{Api, decode, prefix_range};
 use super::objects::stamp_of;
 use super::resource::{Resource, Tally, now_ns};
-use crate::bench::error::BenchError;
-use crate::bench::grpc::{self, Stream};
-use crate::bench::histogram::Histogram;
-use crate::bench::message::framed;
+use crate::error::BenchError;
+use crate::grpc::{self, Stream};
+use crate::histogram::Histogram;
+use crate::message::framed;
 
 /// How often an API server repeats a progress request while a read waits for it.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
