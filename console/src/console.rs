@@ -5,6 +5,7 @@ use http::header::{AUTHORIZATION, CONTENT_LENGTH, LOCATION};
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body::Body as _;
+use instar_config::PRODUCT_VERSION;
 use instar_library::LIBRARY;
 use serde_json::json;
 
@@ -22,6 +23,8 @@ pub struct Settings {
     pub host_names: Vec<String>,
     pub member_id: u64,
     pub max_request_bytes: u32,
+    /// The git commit of the member's binary.
+    pub commit: &'static str,
 }
 
 /// The connection on which a request arrived.
@@ -118,6 +121,8 @@ impl Console {
                 "certificate_name": on.certificate_name.unwrap_or_default(),
                 "member_id": self.settings.member_id.to_string(),
                 "max_request_bytes": self.settings.max_request_bytes,
+                "version": PRODUCT_VERSION,
+                "commit": self.settings.commit,
             })),
             "library" => {
                 let all =

@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
-use host::api::ConsoleFile;
+use host::api::{Build, ConsoleFile};
 use host::runtime::{BUILT_IN, BuiltInCode};
 use host::{panics, server};
 use include_dir::{Dir, include_dir};
@@ -17,6 +17,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// file. Cargo notices a new file only together with an edit, such as the import that uses it.
 static CONSOLE: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../console/web");
 
+/// Not in the library, so that a new commit recompiles only this file.
+const COMMIT: &str = instar_commit::commit!();
+
 fn main() -> ExitCode {
     let invocation =
         Config::from_args_and_environment(std::env::args_os().skip(1), std::env::vars_os());
@@ -25,6 +28,7 @@ fn main() -> ExitCode {
         Ok(Invocation::TestModule(component)) => return test_module(&component),
         Ok(Invocation::TestMachine(component)) => return test_machine(&component),
         Ok(Invocation::Precompile) => return precompile(),
+        Ok(Invocation::Version) => return print(&instar_config::version_text(COMMIT)),
         Ok(Invocation::Print(text)) => return print(&text),
         Err(error) => {
             print_error(&error);
@@ -40,7 +44,7 @@ fn main() -> ExitCode {
     };
     panics::install_hook(log.clone());
     logging::announce(&config);
-    let result = server::run(*config, files_in(&CONSOLE));
+    let result = server::run(*config, Build { commit: COMMIT, console_files: files_in(&CONSOLE) });
     if let Err(error) = &result {
         tracing::error!(error = %error, fatal = true, "server exited with an error");
     }

@@ -36,5 +36,5 @@ pub use backend::{
 };
 pub use forward::Forwarder;
 pub use net::listener::{BindError, Listeners, Protocols};
-pub use settings::{ConsoleFile, Settings};
+pub use settings::{Build, ConsoleFile, Settings};
 pub use workers::{ServeError, Server, serve};

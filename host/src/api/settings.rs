@@ -23,6 +23,14 @@ pub struct Settings {
     pub minimum_lease_ttl_s: i64,
     /// Whether clients may replace the state machine.
     pub machine_upgrades: bool,
+    pub build: Build,
+}
+
+/// What the binary passes to the library, so that a change to it does not recompile the library.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Build {
+    /// The git commit that the binary was built from.
+    pub commit: &'static str,
     /// The pages of the web console.
     pub console_files: Vec<ConsoleFile>,
 }
@@ -34,6 +42,7 @@ impl Settings {
             host_names: self.http.console.host_names.clone(),
             member_id: self.member_id,
             max_request_bytes: self.max_request_bytes,
+            commit: self.build.commit,
         }
     }
 }

@@ -147,7 +147,7 @@ fn start_console(listeners: &Listeners, settings: &Settings) -> Arc<Console> {
     for url in listeners.console_urls(settings.http.console.mode) {
         tracing::info!(url, "serving the web console");
     }
-    Arc::new(Console::new(settings.for_console(), &settings.console_files))
+    Arc::new(Console::new(settings.for_console(), &settings.build.console_files))
 }
 
 impl Server {

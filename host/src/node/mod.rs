@@ -58,6 +58,8 @@ pub struct NodeOptions {
     pub raft: RaftOptions,
     /// Entries that take longer than this to apply are logged.
     pub slow_apply: Duration,
+    /// The git commit of the binary, for peers.
+    pub commit: &'static str,
 }
 
 /// A running member: consensus, the apply thread and the background tasks.
@@ -101,7 +103,7 @@ impl Node {
             clock: shared.clock.clone(),
             handle: handles.own(),
         };
-        let upgrade = Upgrade::start(builder.options(), shared, &views, &log_state);
+        let upgrade = Upgrade::start(builder.options(), shared, &views, &log_state, options.commit);
         let applier = Applier::new(replica, raft_links(shared), observers, options.slow_apply);
         let ApplyOutputs { digests, feed, shadows, upload_views } = applier.outputs().clone();
         let (apply, thread) = ApplyThread::start(applier)?;

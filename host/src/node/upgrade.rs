@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use instar_config::{ARCHITECTURE, Environment, limits, logging};
+use instar_config::{ARCHITECTURE, Environment, PRODUCT_VERSION, limits, logging};
 use instar_storage::{LogState, Views};
 use proto::instar::log::Slots;
 use proto::instar::log::host_command::Kind;
@@ -44,6 +44,7 @@ pub struct Upgrade {
     /// The Raft runtime, which owns the peer connections.
     runtime: tokio::runtime::Handle,
     uploads: OnceLock<Uploads>,
+    commit: &'static str,
     /// Notified once clients need not wait for the cluster's first environment.
     started: Notify,
 }
@@ -55,6 +56,7 @@ impl Upgrade {
         shared: &Shared<Outcome>,
         views: &Views,
         log: &LogState,
+        commit: &'static str,
     ) -> Arc<Self> {
         let membership = shared.status.applied_membership();
         // A restored member has a record already. One that joins has neither a record nor initial
@@ -68,6 +70,7 @@ impl Upgrade {
             peers: shared.peers.clone(),
             runtime: tokio::runtime::Handle::current(),
             uploads: OnceLock::new(),
+            commit,
             started: Notify::new(),
         });
         tokio::spawn(upgrade.clone().settle(views.clone(), shared.handles.own(), is_founder));
@@ -90,6 +93,8 @@ impl Upgrade {
             architecture: ARCHITECTURE.to_owned(),
             uploads: self.uploads().into(),
             built_in_machine: BUILT_IN_VERSION.to_owned(),
+            version: PRODUCT_VERSION.to_owned(),
+            commit: self.commit.to_owned(),
         }
     }
 
@@ -213,6 +218,8 @@ fn surveyed(id: u64, record: &MemberAttributes, reply: Reply) -> UpgradeMember {
             member.architecture = described.architecture;
             member.uploads = described.uploads;
             member.built_in_machine = described.built_in_machine;
+            member.version = described.version;
+            member.commit = described.commit;
         }
     }
     member.obstacle = if !member.reachable {

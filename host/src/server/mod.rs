@@ -22,7 +22,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use instar_config::{Config, limits};
+use instar_config::{Config, PRODUCT_VERSION, limits};
 use instar_env::{Runtime, StopSignals, thread};
 use instar_storage::{Log, LogState, Scrub, Views};
 
@@ -34,7 +34,7 @@ pub use self::module_test::{ModuleTestError, test_module};
 use self::options::{api_settings, new_lessor, node_options, uploads, urls};
 use self::raft_thread::{RaftStart, RaftThread};
 use self::repair::Repair;
-use crate::api::{self, BindError, ConsoleFile, Listeners, Protocols};
+use crate::api::{self, BindError, Build, Listeners, Protocols};
 use crate::apply::RecoveredState;
 use crate::lease::{LeaseClient, Lessor, LessorLinks};
 use crate::node::Node;
@@ -45,7 +45,7 @@ use crate::raft::error::ExitReason;
 const REMOVAL_GRACE: Duration = Duration::from_millis(250);
 
 /// Runs a member until it receives a stop signal, is removed, or fails.
-pub fn run(mut config: Config, console_files: Vec<ConsoleFile>) -> Result<(), ServerError> {
+pub fn run(mut config: Config, build: Build) -> Result<(), ServerError> {
     raise_file_limit();
     api::check_tokens(&config.auth)?;
     let clients = listen(&config)?.secured(&config.security.clients, "client")?;
@@ -60,7 +60,7 @@ pub fn run(mut config: Config, console_files: Vec<ConsoleFile>) -> Result<(), Se
     let Some((data, mut log)) = opened else { return Ok(()) };
     let repair =
         Repair { config: &config, data: &data, connector: &connector, signals: &mut signals };
-    let Some(replica) = open_state(repair, &mut log)? else { return Ok(()) };
+    let Some(replica) = open_state(repair, &mut log, build.commit)? else { return Ok(()) };
     let identity = *data.identity();
     if config.mlock {
         // Only after the engine has reserved its memory. Otherwise it would hit the lock limit and
@@ -70,7 +70,7 @@ pub fn run(mut config: Config, console_files: Vec<ConsoleFile>) -> Result<(), Se
     check_name(&config, identity.member_id, &replica.state)?;
     let (views, machines) = (replica.views(), replica.machines.clone());
 
-    let options = node_options(&config, &data, thread::cores(), connector);
+    let options = node_options(&config, &data, thread::cores(), connector, build.commit);
     let request_timeout = options.raft.request_timeout;
     let lessor = Arc::new(new_lessor(&config, &machines.active()));
     let start = RaftStart {
@@ -102,7 +102,7 @@ pub fn run(mut config: Config, console_files: Vec<ConsoleFile>) -> Result<(), Se
         request_timeout,
     };
     let backends = NodeBackend::for_all_workers(&shared, config.caches.watch_bytes(), leases)?;
-    let settings = api_settings(&config, &identity, console_files);
+    let settings = api_settings(&config, &identity, build);
     raft.node().upgrade.set_uploads(uploads(&config, &settings));
     let server = api::serve(clients, backends, settings)?;
 
@@ -120,11 +120,14 @@ pub fn run(mut config: Config, console_files: Vec<ConsoleFile>) -> Result<(), Se
 fn open_state(
     mut repair: Repair<'_>,
     log: &mut (Log, LogState),
+    commit: &str,
 ) -> Result<Option<RecoveredState>, ServerError> {
     let Some(()) = repair.check(log)? else { return Ok(None) };
     let identity = repair.data.identity();
     // Logged after the check, so that an error about the files is the only output.
     tracing::info!(
+        version = PRODUCT_VERSION,
+        commit,
         member = format!("{:x}", identity.member_id),
         cluster = format!("{:x}", identity.cluster_id),
         data_dir = %repair.config.data_dir.display(),

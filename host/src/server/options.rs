@@ -17,7 +17,7 @@ use crate::runtime::Machine;
 pub(super) fn api_settings(
     config: &Config,
     identity: &Identity,
-    console_files: Vec<api::ConsoleFile>,
+    build: api::Build,
 ) -> api::Settings {
     api::Settings {
         cluster_id: identity.cluster_id,
@@ -31,7 +31,7 @@ pub(super) fn api_settings(
         minimum_lease_ttl_s: minimum_lease_ttl_s(config),
         machine_upgrades: config.machine_upgrades
             || config.listen_client_urls.iter().all(Url::is_loopback),
-        console_files,
+        build,
     }
 }
 
@@ -49,6 +49,7 @@ pub(super) fn node_options(
     data: &DataDir,
     client_runtimes: usize,
     connector: Arc<PeerConnector>,
+    commit: &'static str,
 ) -> NodeOptions {
     let identity = data.identity();
     let begins = bootstraps_cluster(config, identity);
@@ -86,7 +87,7 @@ pub(super) fn node_options(
         force_new_cluster: config.force_new_cluster && !data.is_new(),
         connector,
     };
-    NodeOptions { raft, slow_apply: config.maintenance.slow_apply }
+    NodeOptions { raft, slow_apply: config.maintenance.slow_apply, commit }
 }
 
 /// Whether this member bootstraps the cluster with the other members named in its flags.
@@ -131,7 +132,7 @@ mod tests {
             let identity = Identity { cluster_id: 1, member_id: 2, incarnation: [3; 16] };
             match Config::from_args_and_environment(arguments, []) {
                 Ok(Invocation::Serve(config)) => {
-                    api_settings(&config, &identity, Vec::new()).machine_upgrades
+                    api_settings(&config, &identity, api::Build::default()).machine_upgrades
                 }
                 other => panic!("{other:?}"),
             }

@@ -55,7 +55,7 @@ fn flags_of(section: Section) -> impl Iterator<Item = &'static Flag> {
 }
 
 /// The output of `--version`: etcd's four lines, then Instar's version. Tools parse the first line.
-pub(super) fn version() -> String {
+pub fn version_text(commit: &str) -> String {
     let system = match std::env::consts::OS {
         "macos" => "darwin",
         other => other,
@@ -67,11 +67,10 @@ pub(super) fn version() -> String {
     };
     format!(
         "etcd Version: {ETCD_VERSION}\n\
-         Git SHA: {}\n\
+         Git SHA: {commit}\n\
          Go Version: none, this is Rust\n\
          Go OS/Arch: {system}/{architecture}\n\
-         Instar Version: {PRODUCT_VERSION}\n",
-        option_env!("INSTAR_GIT_SHA").unwrap_or("Not provided"),
+         Instar Version: {PRODUCT_VERSION}\n"
     )
 }
 

@@ -40,6 +40,7 @@ pub use distributed_tracing::DistributedTracing;
 pub use duration::{DurationError, parse_duration};
 pub use error::ConfigError;
 pub use feature_gates::HashChecksConfig;
+pub use help::version_text;
 pub use log_rotation::LogRotation;
 pub use parse::Notice;
 pub use security::{
@@ -89,6 +90,8 @@ pub enum Invocation {
     TestMachine(PathBuf),
     /// Compile the built-in state machine to a file next to the executable.
     Precompile,
+    /// Print [`version_text`]. Only the binary knows its commit.
+    Version,
     /// Print this text to standard output, and exit with 0.
     Print(String),
 }
@@ -256,7 +259,7 @@ impl Config {
             return Ok(Invocation::Print(help::help()));
         }
         if boolean(&given, "version") {
-            return Ok(Invocation::Print(help::version()));
+            return Ok(Invocation::Version);
         }
         if boolean(&given, "precompile") {
             return Ok(Invocation::Precompile);

@@ -703,8 +703,11 @@ fn version_and_help_are_printed() {
         Ok(Invocation::Print(text)) => text,
         other => panic!("{other:?}"),
     };
-    assert!(printed(&["--version"]).starts_with("etcd Version: 3.7.5\nGit SHA: "));
-    assert_eq!(printed(&["--version", "--name=x"]).lines().count(), 5);
+    assert_eq!(read(&["--version", "--name=x"], &[("ETCD_NAME", "a")]), Ok(Invocation::Version));
+    let version = version_text("0123abcd");
+    let lines: Vec<&str> = version.lines().collect();
+    assert_eq!(lines[..2], ["etcd Version: 3.7.5", "Git SHA: 0123abcd"]);
+    assert_eq!(lines[4..], [format!("Instar Version: {PRODUCT_VERSION}")]);
     assert_eq!(printed(&["-h"]), printed(&["--help"]));
     let tested = read(&["--test-module=a.wasm", "--name=x"], &[("ETCD_NAME", "a")]);
     assert_eq!(tested, Ok(Invocation::TestModule("a.wasm".into())));

@@ -77,7 +77,7 @@ pub(super) const SETTINGS: Settings = Settings {
     },
     minimum_lease_ttl_s: 2,
     machine_upgrades: true,
-    console_files: Vec::new(),
+    build: crate::api::Build { commit: "unknown", console_files: Vec::new() },
 };
 
 /// `query` and `propose` block on this key until `release` is notified.

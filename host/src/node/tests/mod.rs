@@ -301,7 +301,7 @@ fn run(
     let listener = crate::raft::PeerListener { socket, acceptor: None };
     let node = runtime
         .block_on(Node::start(
-            NodeOptions { raft: options, slow_apply: Duration::from_secs(1) },
+            NodeOptions { raft: options, slow_apply: Duration::from_secs(1), commit: "unknown" },
             log,
             replica,
             Vec::new(),

@@ -196,7 +196,7 @@ impl Member {
         let Some(process) = self.process() else { return std::future::pending().await };
         if !process.is_started.replace(true) {
             process.threads.spawn(Duration::ZERO, || {
-                process.result.replace(Some(server::run(self.config(), Vec::new())));
+                process.result.replace(Some(server::run(self.config(), Default::default())));
             });
         }
         let drift = async {
