@@ -1,8 +1,10 @@
-//! Builds the test state machine the same way as the server's built-in one.
+//! Builds the server's built-in state machine and its successor.
 
 use instar_build::component;
 
 fn main() {
     let sources = ["tests/machines/kv", "guest-kv/src", "guest-kv/Cargo.toml"];
+    // The server's build script shares the result. Taking it from `host` would compile the server.
+    component::build_into("guest-kv", &sources, "kv-1.0");
     component::build_into("counting-kv", &sources, "kv-1.1");
 }

@@ -6,6 +6,7 @@
 
 mod logs;
 mod run;
+mod select;
 
 use std::future::Future;
 use std::io::Write;
@@ -76,22 +77,28 @@ pub enum Schedule {
 pub struct Case {
     pub name: &'static str,
     pub schedule: Schedule,
+    /// Whether only `cargo xtask test --full` runs it, unless it is selected by name.
+    pub is_slow: bool,
     pub run: fn(TestContext) -> CaseFuture,
 }
 
 /// Builds a table of cases from paths of async functions `fn(TestContext) -> Result<Verdict>`.
-/// Cases run in parallel. The marks `: compiling`, `: early` and `: alone` select another
-/// [`Schedule`].
+/// Cases run in parallel. The marks `compiling`, `early` and `alone` select another [`Schedule`].
+/// A last mark `slow` moves the case to the full tier, as in `module::case: alone slow`.
 #[macro_export]
 macro_rules! cases {
-    (@schedule) => { $crate::case::Schedule::Any };
-    (@schedule compiling) => { $crate::case::Schedule::Compiling };
-    (@schedule early) => { $crate::case::Schedule::Early };
-    (@schedule alone) => { $crate::case::Schedule::Alone };
-    ($($module:ident :: $case:ident $(: $schedule:ident)?),* $(,)?) => {
+    (@schedule compiling $($rest:ident)?) => { $crate::case::Schedule::Compiling };
+    (@schedule early $($rest:ident)?) => { $crate::case::Schedule::Early };
+    (@schedule alone $($rest:ident)?) => { $crate::case::Schedule::Alone };
+    (@schedule $(slow)?) => { $crate::case::Schedule::Any };
+    (@is_slow slow) => { true };
+    (@is_slow $schedule:ident slow) => { true };
+    (@is_slow $($schedule:ident)?) => { false };
+    ($($module:ident :: $case:ident $(: $($mark:ident)+)?),* $(,)?) => {
         [$($crate::case::Case {
             name: concat!(stringify!($module), "::", stringify!($case)),
-            schedule: $crate::cases!(@schedule $($schedule)?),
+            schedule: $crate::cases!(@schedule $($($mark)+)?),
+            is_slow: $crate::cases!(@is_slow $($($mark)+)?),
             run: |ctx| Box::pin($module::$case(ctx)),
         }),*]
     };

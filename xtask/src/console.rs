@@ -1,26 +1,26 @@
 //! Runs the web console's tests in Chromium, or takes its screenshots. Both are in `console/tests`.
 
+use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{env, fs};
 
+use crate::setup;
 use crate::typescript::{self, CONSOLE, NO_NPM};
-use crate::{machines, setup};
 
 const BROWSERS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 const NO_BROWSER: &str = "Chromium was not found; install it, or name it in INSTAR_CHROMIUM";
 
 pub fn run(arguments: &[String]) -> Result<(), String> {
-    let Some(browser) = browser() else { return typescript::skip(NO_BROWSER) };
+    let Some(browser) = browser() else { return setup::skip(NO_BROWSER) };
     if !setup::has("npm") {
-        return typescript::skip(NO_NPM);
+        return setup::skip(NO_NPM);
     }
     typescript::install(CONSOLE)?;
     let files = setup::target_directory().join("console");
     let mut node = Command::new("node");
     node.current_dir(setup::workspace().join(CONSOLE));
-    setup::build("the server", &["--bin", "instar"])?;
-    node.env("INSTAR_SERVER", setup::release_directory().join("instar"));
+    setup::build_for_tests(&["--bin", "instar", "--bin", "machines", "--example", "hostile_kv"])?;
+    node.env("INSTAR_SERVER", setup::test_directory().join("instar"));
     node.env("INSTAR_CHROMIUM", browser);
     write_machines(&files)?;
     node.env("INSTAR_FILES", files);
@@ -41,9 +41,7 @@ fn browser() -> Option<PathBuf> {
 
 /// Writes the state machines that the tests upload.
 fn write_machines(directory: &Path) -> Result<(), String> {
-    fs::create_dir_all(directory).map_err(setup::at(directory))?;
-    machines(directory)?;
-    setup::build("a faulty state machine", &["--example", "hostile_kv"])?;
-    let mut write = Command::new(setup::release_directory().join("examples/hostile_kv"));
+    setup::run(Command::new(setup::test_directory().join("machines")).arg(directory))?;
+    let mut write = Command::new(setup::test_directory().join("examples/hostile_kv"));
     setup::run(write.arg("answer").arg(directory.join("kv-differing.wasm")))
 }

@@ -8,7 +8,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::process::Command;
 
-use crate::{dist, setup};
+use crate::{dist, e2e, setup};
 
 const ENGINES: [&str; 2] = ["docker", "podman"];
 const IMAGE: &str = "instar:test";
@@ -38,9 +38,8 @@ pub fn run(options: &[String]) -> Result<(), String> {
             dist::install(&programs, &to.join("usr/local/bin"))?;
         }
         [option] if option == "--quick" => {
-            setup::build("the binaries", &["--bins"])?;
-            let programs =
-                dist::Programs { directory: setup::release_directory(), is_static: false };
+            setup::build_for_tests(&["--bins"])?;
+            let programs = dist::Programs { directory: setup::test_directory(), is_static: false };
             dist::install(&programs, &to.join("usr/local/bin"))?;
             install_libraries(&programs.directory.join("instar"), &to)?;
         }
@@ -55,9 +54,7 @@ pub fn run(options: &[String]) -> Result<(), String> {
     dist::write(&context.join("Dockerfile"), &last_stage)?;
     build(engine, &context)?;
     check_size(engine)?;
-    let mut test = setup::cargo();
-    // With a single package, cargo would rebuild the dependencies with other features.
-    test.args(["test", "--release", "--workspace", "--test", "e2e", "--", "containers"]);
+    let mut test = e2e::on_test_build()?;
     // The user asked for this test, so skipping it is a failure.
     test.env("CI", "true");
     setup::run(test.env("INSTAR_IMAGE", IMAGE).env("INSTAR_ENGINE", engine))

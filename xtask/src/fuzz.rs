@@ -1,9 +1,8 @@
 //! Runs libFuzzer on the targets in `tests/fuzz`, with the project's stable toolchain.
 //!
-//! Only the crates with parsers are instrumented. The fuzzer shares all others with the tests.
+//! Only our own crates are compiled again. The fuzzer shares their dependencies with the tests.
 
-use std::env;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::setup;
@@ -25,50 +24,44 @@ pub fn run(options: &[String]) -> Result<(), String> {
     if rest.len() > 1 {
         return Err("usage: cargo xtask fuzz [SECONDS] [TARGET]".to_owned());
     }
-    Fuzzer::build()?.run(seconds, rest.first().map(String::as_str))
+    if !setup::has("c++") {
+        return setup::skip("fuzzing, as there is no C++ compiler for libFuzzer");
+    }
+    fuzz(&build()?, seconds, rest.first().map(String::as_str))
 }
 
-/// The fuzzer's executable, unless it cannot be built here.
-pub struct Fuzzer(Option<PathBuf>);
+/// Returns the fuzzer's executable.
+fn build() -> Result<PathBuf, String> {
+    setup::wasm_target()?;
+    let mut build = setup::cargo();
+    build.args(["build", "--workspace", "--example", "fuzz"]);
+    // Cargo keeps the crates that this wrapper compiles apart from those of the test build.
+    build.env("RUSTC_WORKSPACE_WRAPPER", setup::workspace().join(DIRECTORY).join("rustc-wrapper"));
+    setup::run(build.env("LIBFUZZER", build_libfuzzer()?))?;
+    Ok(setup::test_directory().join("examples/fuzz"))
+}
 
-impl Fuzzer {
-    pub fn build() -> Result<Self, String> {
-        if !setup::has("c++") && env::var_os("CI").is_none() {
-            println!("skipped: fuzzing, as there is no C++ compiler for libFuzzer");
-            return Ok(Self(None));
-        }
-        let directory = setup::workspace().join(DIRECTORY);
-        let mut build = setup::cargo();
-        build.args(["build", "--release", "--workspace", "--example", "fuzz", "--config"]);
-        build.arg(directory.join("profile.toml"));
-        build.env("RUSTC_WRAPPER", directory.join("rustc-wrapper"));
-        setup::run(build.env("LIBFUZZER", build_libfuzzer()?))?;
-        Ok(Self(Some(setup::release_directory().join("examples/fuzz"))))
+/// Divides the time among all targets, unless one is chosen. Each target's corpus and failing
+/// inputs go to `target/fuzz`.
+fn fuzz(program: &Path, seconds: usize, chosen: Option<&str>) -> Result<(), String> {
+    let all = setup::output(&mut Command::new(program))?;
+    let targets: Vec<&str> =
+        all.lines().filter(|target| chosen.is_none_or(|chosen| chosen == *target)).collect();
+    if targets.is_empty() {
+        return Err(format!("unknown target; choose one of {}", all.replace('\n', ", ")));
     }
-
-    /// Divides the time among all targets, unless one is chosen. Each target's corpus and failing
-    /// inputs go to `target/fuzz`.
-    pub fn run(&self, seconds: usize, chosen: Option<&str>) -> Result<(), String> {
-        let Some(program) = &self.0 else { return Ok(()) };
-        let all = setup::output(&mut Command::new(program))?;
-        let targets: Vec<&str> =
-            all.lines().filter(|target| chosen.is_none_or(|chosen| chosen == *target)).collect();
-        if targets.is_empty() {
-            return Err(format!("unknown target; choose one of {}", all.replace('\n', ", ")));
-        }
-        for target in &targets {
-            eprintln!("fuzzing {target}");
-            let corpus = setup::target_directory().join("fuzz").join(target);
-            let mut fuzz = Command::new(program);
-            fuzz.arg(target).arg(&corpus).args(LIMITS).args(REPORT);
-            fuzz.arg(format!("-max_total_time={}", seconds.div_ceil(targets.len())));
-            fuzz.arg(format!("-artifact_prefix={}-", corpus.display()));
-            setup::run(&mut fuzz).map_err(|error| {
-                format!("{error}; to repeat an input, run `{} {target} FILE`", program.display())
-            })?;
-        }
-        Ok(())
+    for target in &targets {
+        eprintln!("fuzzing {target}");
+        let corpus = setup::target_directory().join("fuzz").join(target);
+        let mut fuzz = Command::new(program);
+        fuzz.arg(target).arg(&corpus).args(LIMITS).args(REPORT);
+        fuzz.arg(format!("-max_total_time={}", seconds.div_ceil(targets.len())));
+        fuzz.arg(format!("-artifact_prefix={}-", corpus.display()));
+        setup::run(&mut fuzz).map_err(|error| {
+            format!("{error}; to repeat an input, run `{} {target} FILE`", program.display())
+        })?;
     }
+    Ok(())
 }
 
 /// Returns the directory of `libfuzzer.a`.

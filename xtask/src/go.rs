@@ -9,13 +9,19 @@ use crate::setup;
 const MODULES: [&str; 4] =
     ["sdk/go", "ctl/templates/go", "examples/limiter-go", "tests/modules/probe-go"];
 
-pub fn run() -> Result<(), String> {
-    if let Err(error) = Command::new("go").arg("version").output() {
-        let reason = format!("cannot run go ({error}); install Go 1.26 or later");
-        if std::env::var_os("CI").is_some() {
-            return Err(reason);
+/// Whether Go is installed. If not, reports a skip.
+pub fn is_installed() -> Result<bool, String> {
+    match Command::new("go").arg("version").output() {
+        Ok(_) => Ok(true),
+        Err(error) => {
+            setup::skip(&format!("cannot run go ({error}); install Go 1.26 or later"))?;
+            Ok(false)
         }
-        eprintln!("skipped: {reason}");
+    }
+}
+
+pub fn run() -> Result<(), String> {
+    if !is_installed()? {
         return Ok(());
     }
     check_format()?;

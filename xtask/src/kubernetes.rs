@@ -5,6 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::e2e;
 use crate::setup::{self, at};
 
 /// The newest release that conda-forge has.
@@ -33,12 +34,8 @@ pub fn run(options: &[String]) -> Result<(), String> {
 }
 
 fn test(programs: &Path) -> Result<(), String> {
-    setup::wasm_target()?;
-    let mut test = setup::cargo();
-    // With a single package, cargo would rebuild the dependencies with other features.
-    test.args(["test", "--release", "--workspace", "--test", "e2e"]);
     // The variable also selects the cases.
-    setup::run(test.env("INSTAR_KUBERNETES", programs))
+    setup::run(e2e::on_test_build()?.env("INSTAR_KUBERNETES", programs))
 }
 
 /// Returns a directory with the newest API server, and links to the other installed programs.

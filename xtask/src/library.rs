@@ -1,26 +1,21 @@
 //! Checks the standard modules in `modules/`, which are a workspace of their own.
 
-use std::path::PathBuf;
-use std::process::Command;
-
 use crate::setup;
 
 pub fn check_format() -> Result<(), String> {
-    setup::run(setup::cargo().current_dir(directory()).args(["fmt", "--check"]))
+    cargo(&["fmt", "--check"])
 }
 
-/// Runs the lints and the unit tests at low priority, so that end-to-end tests can run in parallel.
+pub fn lint() -> Result<(), String> {
+    cargo(&["clippy", "--locked", "--all-targets", "--", "--deny", "warnings"])
+}
+
 pub fn test() -> Result<(), String> {
-    let run = |command: &str, arguments: &[&str]| {
-        let mut cargo = Command::new("nice");
-        cargo.current_dir(directory()).arg(setup::cargo().get_program());
-        cargo.args([command, "--quiet", "--locked", "--target-dir"]);
-        setup::run(cargo.arg(setup::target_directory().join("modules")).args(arguments))
-    };
-    run("clippy", &["--all-targets", "--", "--deny", "warnings"])?;
-    run("test", &[])
+    cargo(&["test", "--quiet", "--locked"])
 }
 
-fn directory() -> PathBuf {
-    setup::workspace().join("modules")
+fn cargo(arguments: &[&str]) -> Result<(), String> {
+    let mut cargo = setup::cargo();
+    cargo.current_dir(setup::workspace().join("modules")).args(arguments);
+    setup::run(cargo.env("CARGO_TARGET_DIR", setup::target_directory().join("modules")))
 }

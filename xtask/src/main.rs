@@ -7,6 +7,7 @@ mod compat;
 mod console;
 mod container;
 mod dist;
+mod e2e;
 mod fuzz;
 mod go;
 mod kubernetes;
@@ -20,7 +21,6 @@ mod test;
 mod typescript;
 
 use std::ffi::OsStr;
-use std::path::Path;
 use std::process::{Command, ExitCode};
 
 const USAGE: &str = "\
@@ -28,14 +28,15 @@ usage: cargo xtask COMMAND [ARGUMENTS]
 
   serve [FLAGS]     build and run a member on 127.0.0.1:2379 (FLAGS: see `instar --help`)
   cluster           run three members on 127.0.0.1, ports 2379, 22379 and 32379
-  test              run everything that CI checks: format, lints, unit tests, end-to-end tests,
-                    `sim --check`, `console` and `compat --short`
-  sim [OPTIONS]     simulate clusters under faults, on all cores; --seed N replays one run
-                    (OPTIONS: see `cargo xtask sim --help`)
+  test [STEP…]      run what CI runs: all linters, and the main tests of every area; --full adds
+                    the slow tests, STEP selects steps of either tier, --list lists them
+  sim [OPTIONS]     simulate clusters under faults, on all cores; --seed N replays one run, and
+                    --release uses the faster build (OPTIONS: see `cargo xtask sim --help`)
   console [WORDS]   test the web console in Chromium; WORDS select tests, --screenshots takes
                     those of the docs instead
-  compat [WORDS]    test data, upgrade, rollback and backups against the released commit;
-                    WORDS select cases, --short is CI's form, --build only builds
+  compat [WORDS]    test upgrades, rollbacks and backups against the newest release; WORDS select
+                    cases, --with COMMIT another release, --short less load, --build only builds
+                    the release, --record writes its data to tests/releases
   bench [OPTIONS]   benchmark Instar against etcd (OPTIONS: see `cargo xtask bench --help`);
                     --all runs every workload, --pgo measures the profile-guided build
   machines          write this tree's state machines to target/machines
@@ -57,11 +58,11 @@ fn main() -> ExitCode {
     let result = match command.as_deref() {
         Some("serve") => serve(&rest),
         Some("cluster") => setup::build_server().and_then(|server| cluster::run(&server)),
-        Some("test") => test::run(),
+        Some("test") => test::run(&rest),
         Some("compat") => compat::run(&rest),
         Some("bench") => bench(&rest),
         Some("console") => console::run(&rest),
-        Some("machines") => machines(&setup::target_directory().join("machines")),
+        Some("machines") => machines(),
         Some("container") => container::run(&rest),
         Some("kubernetes") => kubernetes::run(&rest),
         Some("fuzz") => fuzz::run(&rest),
@@ -94,11 +95,10 @@ fn serve(flags: &[String]) -> Result<(), String> {
     setup::run(Command::new(server).args(flags))
 }
 
-/// Writes the built-in state machine and its successor to a directory.
-fn machines(directory: &Path) -> Result<(), String> {
-    setup::build("the state machines", &["--example", "machines"])?;
-    let mut write = Command::new(setup::release_directory().join("examples/machines"));
-    setup::run(write.arg(directory))
+/// Writes the built-in state machine and its successor to `target/machines`.
+fn machines() -> Result<(), String> {
+    let mut write = Command::new(setup::build_release(&["machines"])?.join("machines"));
+    setup::run(write.arg(setup::target_directory().join("machines")))
 }
 
 fn bench(options: &[String]) -> Result<(), String> {

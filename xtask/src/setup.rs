@@ -6,10 +6,6 @@ use std::process::{Command, Stdio};
 
 const WASM_TARGET: &str = "wasm32-unknown-unknown";
 
-/// Selecting the simulator would compile its hooks and planted bugs into the server, where they are
-/// inactive. Tests accept that, to compile the server only once.
-const WITHOUT_SIMULATOR: [&str; 2] = ["--exclude", "sim"];
-
 /// Prefixes of the variables that cargo sets for this package. Build scripts that read them would
 /// see a change and rebuild their dependents.
 const PACKAGE_VARIABLE_PREFIXES: [&str; 2] = ["CARGO_MANIFEST_", "CARGO_PKG_"];
@@ -37,6 +33,11 @@ pub fn workspace() -> PathBuf {
 /// Cargo's target directory.
 pub fn target_directory() -> PathBuf {
     workspace().join(env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
+}
+
+/// The output directory of the test build.
+pub fn test_directory() -> PathBuf {
+    target_directory().join("debug")
 }
 
 /// The output directory of the release profile.
@@ -99,34 +100,47 @@ pub fn has(program: &str) -> bool {
     command.status().is_ok_and(|status| status.success())
 }
 
-/// Builds some targets of the workspace in the release profile. `what` is for the progress message.
+/// Reports that a step lacks a program. In CI that is an error.
+pub fn skip(reason: &str) -> Result<(), String> {
+    if env::var_os("CI").is_some() {
+        return Err(reason.to_owned());
+    }
+    eprintln!("skipped: {reason}");
+    Ok(())
+}
+
+/// Builds some targets of the test build.
 ///
 /// Cargo picks the features of dependencies from the selected packages, and from whether a test or
 /// an example is among the targets. Selecting the whole workspace and one small example gives the
-/// features of `cargo xtask test`, so no command recompiles what another has built.
-pub fn build(what: &str, targets: &[&str]) -> Result<(), String> {
+/// features of `cargo test --workspace`, so no command recompiles what another has built.
+pub fn build_for_tests(targets: &[&str]) -> Result<(), String> {
     wasm_target()?;
-    match release_directory().join("instar").exists() {
-        true => eprintln!("building {what}"),
-        false => eprintln!(
-            "building {what}; the first build compiles wasmtime and takes about ten minutes on two cores"
-        ),
+    run(cargo().args(["build", "--workspace", "--example", "rewrite"]).args(targets))
+}
+
+/// Builds binaries as users get them, without the simulator's hooks. Returns their directory.
+pub fn build_release(binaries: &[&str]) -> Result<PathBuf, String> {
+    wasm_target()?;
+    if binaries.contains(&"instar") && !release_directory().join("instar").exists() {
+        eprintln!("the first build compiles wasmtime, and takes about ten minutes on two cores");
     }
-    run(cargo().args(["build", "--release", "--workspace", "--example", "rewrite"]).args(targets))
+    let mut build = cargo();
+    // The packages are always the same, so that the dependencies keep their features.
+    build.args(["build", "--release", "-p", "host", "-p", "ctl", "-p", "machines"]);
+    run(build.args(binaries.iter().flat_map(|binary| ["--bin", binary])))?;
+    Ok(release_directory())
 }
 
 /// Builds the server as users get it, and returns its path.
 pub fn build_server() -> Result<PathBuf, String> {
-    build("the server", &[&WITHOUT_SIMULATOR[..], &["--bin", "instar"]].concat())?;
-    Ok(release_directory().join("instar"))
+    Ok(build_release(&["instar"])?.join("instar"))
 }
 
 /// Builds the benchmark and returns its path. It needs `instarctl` for the standard modules.
 pub fn build_bench() -> Result<PathBuf, String> {
-    // The load generator must not be the bottleneck.
-    let optimised = "profile.release.package.tests.opt-level=3";
-    let targets = ["--config", optimised, "--bin", "bench", "--bin", "instarctl"];
-    build("the benchmark", &[&WITHOUT_SIMULATOR[..], &targets].concat())?;
+    build_release(&["instarctl"])?;
+    run(cargo().args(["build", "--release", "--package", "bench"]))?;
     Ok(release_directory().join("bench"))
 }
 

@@ -4,11 +4,18 @@ use std::process::Command;
 
 use crate::setup;
 
-/// What `cargo xtask test` runs. The seeds are fixed, so that a commit always has the same result.
-pub const CI_OPTIONS: [&str; 5] = ["--check", "--from", "1", "--seconds", "120"];
-
-pub fn run(options: &[impl AsRef<std::ffi::OsStr>]) -> Result<(), String> {
-    setup::build("the simulator", &["--bin", "sim"])?;
-    let mut sim = Command::new(setup::release_directory().join("sim"));
+/// Uses the test build, whose assertions find more. `--release` runs more seeds per hour.
+pub fn run(options: &[impl AsRef<str>]) -> Result<(), String> {
+    let (release, options): (Vec<&str>, Vec<&str>) =
+        options.iter().map(AsRef::as_ref).partition(|option| *option == "--release");
+    let directory = if release.is_empty() {
+        setup::build_for_tests(&["--bin", "sim"])?;
+        setup::test_directory()
+    } else {
+        setup::wasm_target()?;
+        setup::run(setup::cargo().args(["build", "--release", "--package", "sim"]))?;
+        setup::release_directory()
+    };
+    let mut sim = Command::new(directory.join("sim"));
     setup::run(sim.arg("--cache").arg(setup::target_directory().join("sim")).args(options))
 }

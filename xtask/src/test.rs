@@ -1,147 +1,119 @@
-//! Runs everything that CI checks, cheapest step first, and reports how long each step took.
+//! `cargo xtask test`: selects steps, runs them, and reports how long each took.
 
-use std::process::{Child, Command, Stdio};
-use std::thread::ScopedJoinHandle;
+mod steps;
+
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::{compat, console, fuzz, manifests, released, setup, sim};
+use self::steps::{BUILD, Phase, STEPS, Step, Tier};
+use crate::setup;
 
-/// With only part of the workspace, cargo would rebuild the dependencies with other features.
-const ALL: [&str; 2] = ["--release", "--workspace"];
-/// The packages that have doc tests. For the others, rustdoc would compile everything to find none.
-const WITH_EXAMPLES: [&str; 2] = ["--package", "bolt"];
-/// For all fuzz targets together.
-const FUZZ_SECONDS: usize = 24;
-
-pub fn run() -> Result<(), String> {
+/// `[--full] [--list] [STEP…]`.
+pub fn run(arguments: &[String]) -> Result<(), String> {
+    if arguments.iter().any(|word| word == "--list" || word == "--help") {
+        print!("{}", usage());
+        return Ok(());
+    }
+    let steps = select(arguments)?;
     setup::wasm_target()?;
-    released::check_history()?;
-    let etcd = ["tests/etcd", "tests/etcd-3.5", "tests/etcd-3.6"].map(Background::etcd);
-    let mut steps = Steps::default();
-    let result = check(&mut steps);
-    drop(etcd);
-    steps.summary();
-    result
+    let (started, report) = (Instant::now(), Report::default());
+    let of = |phase| steps.iter().copied().filter(move |step| step.phase == phase);
+    let is_built = std::thread::scope(|scope| {
+        scope.spawn(|| of(Phase::Background).for_each(|step| _ = report.run(step)));
+        of(Phase::Compile).all(|step| report.run(step))
+    });
+    if is_built {
+        // A failed step does not stop the others, so that one run shows every failure.
+        of(Phase::Test).for_each(|step| _ = report.run(step));
+    }
+    report.finish(started.elapsed())
 }
 
-fn check(steps: &mut Steps) -> Result<(), String> {
-    steps.run("format", &["fmt", "--all", "--check"])?;
-    steps.time("format of the standard modules", crate::library::check_format)?;
-    // These wait for downloads and mostly use one core, so they run in parallel with the lints.
-    std::thread::scope(|scope| {
-        let others = scope.spawn(|| {
-            crate::go::run().map_err(|error| format!("Go: {error}"))?;
-            crate::typescript::run().map_err(|error| format!("TypeScript: {error}"))?;
-            manifests::run().map_err(|error| format!("manifests: {error}"))
-        });
-        lint(steps)?;
-        steps.time("the rest of Go, TypeScript and manifests", || joined(others))
-    })?;
-    test(steps)
+/// The steps that the arguments ask for, in the order of `STEPS`.
+fn select(arguments: &[String]) -> Result<Vec<&'static Step>, String> {
+    let is_full = arguments.iter().any(|word| word == "--full");
+    let names: Vec<&str> =
+        arguments.iter().map(String::as_str).filter(|word| *word != "--full").collect();
+    if let Some(unknown) = names.iter().find(|name| STEPS.iter().all(|step| step.name != **name)) {
+        return Err(format!("unknown step {unknown:?}\n\n{}", usage()));
+    }
+    let is_chosen = |step: &Step| match names.is_empty() {
+        true => is_full || step.tier == Tier::Default,
+        false => names.contains(&step.name),
+    };
+    let has_tests = STEPS.iter().any(|step| is_chosen(step) && step.phase == Phase::Test);
+    Ok(STEPS.iter().filter(|step| is_chosen(step) || (has_tests && step.name == BUILD)).collect())
 }
 
-fn lint(steps: &mut Steps) -> Result<(), String> {
-    steps.run(
-        "lints",
-        &[&["clippy"], &ALL[..], &["--all-targets", "--", "--deny", "warnings"]].concat(),
-    )?;
-    // This build measures the overhead of Wasm. One small test is included, because without any the
-    // dependencies would get other features and be rebuilt.
-    let native = ["--lib", "--test", "machine", "--features", "host/native-guest"];
-    steps.run(
-        "lints of the native machine",
-        &[&["clippy"], &ALL[..], &native, &["--", "--deny", "warnings"]].concat(),
-    )?;
-    // The glue between the SDK and the host exists only on this target.
-    let glue = ["--package", "instar-sdk", "--target", "wasm32-unknown-unknown"];
-    steps.run(
-        "lints of the SDK's glue",
-        &[&["clippy"], &glue[..], &["--", "--deny", "warnings"]].concat(),
-    )
+fn usage() -> String {
+    let mut text = "usage: cargo xtask test [--full | STEP…]\n".to_owned();
+    for (tier, title) in [(Tier::Default, "By default"), (Tier::Full, "--full adds")] {
+        text += &format!("\n{title}:\n");
+        for step in STEPS.iter().filter(|step| step.tier == tier) {
+            text += &format!("  {:<14}{}\n", step.name, step.about);
+        }
+    }
+    text
 }
 
-fn test(steps: &mut Steps) -> Result<(), String> {
-    // The same selection that the end-to-end tests build, so that nothing is compiled twice.
-    steps.run("programs and tests", &[&["build"], &ALL[..], &["--bins", "--tests"]].concat())?;
-    let build = released::Build::prepare()?;
-    // Many tests mostly wait, so two builds run in parallel at low priority. The fuzzer has the
-    // normal one, and leaves the unit tests alone.
-    let programs = std::thread::scope(|scope| {
-        let library = scope.spawn(crate::library::test);
-        let building = scope.spawn(|| build.finish());
-        steps.run("unit tests", &[&["test"], &ALL[..], &["--lib", "--bins"]].concat())?;
-        steps.run("examples", &[&["test", "--release", "--doc"], &WITH_EXAMPLES[..]].concat())?;
-        // Its build locks the target directory, which some end-to-end tests need.
-        let fuzzer = steps.time("the fuzzer", fuzz::Fuzzer::build)?;
-        let fuzzing = scope.spawn(move || fuzzer.run(FUZZ_SECONDS, None));
-        steps.run("end-to-end tests", &[&["test"], &ALL[..], &["--test", "*"]].concat())?;
-        steps.time("the console in Chromium", || console::run(&[]))?;
-        steps.time("the rest of fuzzing", || joined(fuzzing))?;
-        steps.time("the rest of the standard modules' lints and tests", || joined(library))?;
-        steps.time("the rest of the released commit's build", || joined(building))
-    })?;
-    steps.time("simulation", || sim::run(&sim::CI_OPTIONS))?;
-    steps.time("compatibility", || compat::short(&programs))
-}
-
-fn joined<T>(thread: ScopedJoinHandle<'_, Result<T, String>>) -> Result<T, String> {
-    thread.join().map_err(|_| "its thread has panicked".to_owned())?
-}
-
-/// The steps so far, with their durations.
+/// The steps that have ended.
 #[derive(Default)]
-struct Steps(Vec<(&'static str, Duration)>);
+struct Report(Mutex<Vec<(&'static Step, Duration, Result<(), String>)>>);
 
-impl Steps {
-    /// Runs cargo.
-    fn run(&mut self, name: &'static str, arguments: &[&str]) -> Result<(), String> {
-        self.time(name, || setup::run(setup::cargo().args(arguments)))
-    }
-
-    fn time<T>(
-        &mut self,
-        name: &'static str,
-        work: impl FnOnce() -> Result<T, String>,
-    ) -> Result<T, String> {
-        eprintln!("== {name}");
+impl Report {
+    /// Runs a step, and returns whether it passed.
+    fn run(&self, step: &'static Step) -> bool {
+        eprintln!("== {}", step.name);
         let started = Instant::now();
-        let result = work();
-        let took = started.elapsed();
-        eprintln!("== {name}: {:.0} s", took.as_secs_f64());
-        self.0.push((name, took));
-        result.map_err(|error| format!("{name}: {error}"))
+        let result = (step.run)();
+        let (took, has_passed) = (started.elapsed(), result.is_ok());
+        match &result {
+            Ok(()) => eprintln!("== {}: {:.0} s", step.name, took.as_secs_f64()),
+            Err(error) => eprintln!("== {} FAILED: {error}", step.name),
+        }
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push((step, took, result));
+        has_passed
     }
 
-    fn summary(&self) {
-        let total: Duration = self.0.iter().map(|(_, took)| took).sum();
+    fn finish(self, total: Duration) -> Result<(), String> {
+        let mut failures = Vec::new();
         eprintln!();
-        for (name, took) in self.0.iter().chain([&("together", total)]) {
-            eprintln!("{:>6.0} s  {name}", took.as_secs_f64());
+        for (step, took, result) in self.0.into_inner().unwrap_or_else(PoisonError::into_inner) {
+            let parallel = if step.phase == Phase::Background { " (in parallel)" } else { "" };
+            let verdict = if result.is_err() { " FAILED" } else { "" };
+            eprintln!("{:>6.0} s  {}{parallel}{verdict}", took.as_secs_f64(), step.name);
+            failures.extend(result.err().map(|error| format!("{}: {error}", step.name)));
         }
+        eprintln!("{:>6.0} s  total", total.as_secs_f64());
+        if failures.is_empty() { Ok(()) } else { Err(failures.join("\n")) }
     }
 }
 
-/// A background process that is killed when this value is dropped.
-struct Background(Option<Child>);
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-impl Background {
-    /// Compiles etcd into Go's cache at low priority. The tests that need etcd build it themselves,
-    /// and report any error.
-    fn etcd(module: &str) -> Self {
-        let mut build = Command::new("nice");
-        build.args(["go", "build", "-o", "/dev/null", "tool"]);
-        build.current_dir(setup::workspace().join(module));
-        build.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        Self(build.spawn().ok())
+    fn selected(arguments: &[&str]) -> Result<Vec<&'static str>, String> {
+        let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
+        select(&arguments).map(|steps| steps.iter().map(|step| step.name).collect())
     }
-}
 
-impl Drop for Background {
-    fn drop(&mut self) {
-        if let Some(mut child) = self.0.take() {
-            // An error means that it has already exited.
-            drop(child.kill());
-            drop(child.wait());
-        }
+    #[test]
+    fn full_tier_includes_the_default_one() {
+        let (default, full) = (selected(&[]).unwrap(), selected(&["--full"]).unwrap());
+        assert!(default.contains(&"e2e") && !default.contains(&"compat"), "{default:?}");
+        assert_eq!(full.len(), STEPS.len());
+    }
+
+    #[test]
+    fn named_steps_come_from_either_tier_and_tests_are_built_first() {
+        assert_eq!(selected(&["fuzz", "unit"]).unwrap(), [BUILD, "unit", "fuzz"]);
+        assert_eq!(selected(&["format"]).unwrap(), ["format"]);
+    }
+
+    #[test]
+    fn unknown_step_is_rejected_with_the_list() {
+        let error = selected(&["unit", "--quick"]).unwrap_err();
+        assert!(error.contains("\"--quick\"") && error.contains("compat"), "{error}");
     }
 }

@@ -12,7 +12,7 @@ pub const NO_NPM: &str = "cannot run npm; install Node.js 20 or later";
 
 pub fn run() -> Result<(), String> {
     if !setup::has("npm") {
-        return skip(NO_NPM);
+        return setup::skip(NO_NPM);
     }
     for package in [SDK, LINT, CONSOLE] {
         install(package)?;
@@ -24,15 +24,6 @@ pub fn run() -> Result<(), String> {
     eslint.arg("--config").arg(lint.join("eslint.config.js")).arg("--max-warnings=0");
     setup::run(eslint.current_dir(setup::workspace()))?;
     npm(SDK, &["test"])
-}
-
-/// Reports that a step lacks a program. In CI that is an error.
-pub fn skip(reason: &str) -> Result<(), String> {
-    if std::env::var_os("CI").is_some() {
-        return Err(reason.to_owned());
-    }
-    eprintln!("skipped: {reason}");
-    Ok(())
 }
 
 pub fn install(package: &str) -> Result<(), String> {

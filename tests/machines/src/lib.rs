@@ -1,5 +1,8 @@
 //! Compiled state machines for upgrade and rollback tests.
 
+/// The server's built-in state machine.
+pub const KV_1_0: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/kv-1.0.wasm"));
+
 /// The KV state machine with schema 2, which counts keys per directory.
 pub const KV_1_1: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/kv-1.1.wasm"));
 

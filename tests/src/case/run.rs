@@ -13,12 +13,13 @@ use anyhow::{Context, Result, anyhow};
 use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::select::is_selected;
 use super::{Case, Schedule, TestContext, Verdict, logs, print_line};
 use crate::cluster::Program;
 
 /// The timeout of a case, before it is multiplied by `INSTAR_CAMPAIGN`.
 const CASE_TIMEOUT: Duration = Duration::from_secs(300);
-/// The same for a case that compiles, perhaps at low priority and beside other builds.
+/// The same for a case that compiles, perhaps in parallel with other builds.
 const COMPILING_TIMEOUT: Duration = Duration::from_secs(1_200);
 /// How many of the slowest cases the summary lists.
 const SLOWEST_SHOWN: usize = 10;
@@ -37,18 +38,14 @@ struct Outcome {
     verdict: Result<Verdict>,
 }
 
-/// Runs the cases whose names contain any command-line argument, or all cases if there is none.
+/// Runs the cases that the command line selects: see `select`.
 ///
 /// `--list` lists them instead. `--test-threads=N` sets the concurrency, which defaults to the
 /// number of CPUs plus one. Other libtest flags are accepted and ignored. `INSTAR_SEEDS=N` makes N
 /// runs with consecutive seeds, cycling through the selected cases.
 pub fn run(cases: &[Case]) -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let words: Vec<&String> = arguments.iter().filter(|word| !word.starts_with('-')).collect();
-    let is_wanted = |case: &&Case| {
-        words.is_empty() || words.iter().any(|word| case.name.contains(word.as_str()))
-    };
-    let wanted: Vec<&Case> = cases.iter().filter(is_wanted).collect();
+    let wanted: Vec<&Case> = cases.iter().filter(|case| is_selected(case, &arguments)).collect();
     if arguments.iter().any(|word| word == "--list") {
         wanted.iter().for_each(|case| println!("{}: test", case.name));
         return ExitCode::SUCCESS;
@@ -209,7 +206,7 @@ fn run_one(case: &Case, seed: u64) -> Result<Verdict> {
     if verdict.is_err() {
         // Print in one write, because other cases are still printing.
         print_line(&format!(
-            "{}    files: {}\n    rerun: INSTAR_SEED={seed} cargo test --release --workspace --test e2e -- {}",
+            "{}    files: {}\n    rerun: INSTAR_SEED={seed} cargo test --workspace --test e2e -- {}",
             logs::tails(scratch.path()),
             scratch.keep().display(),
             case.name

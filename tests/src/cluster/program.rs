@@ -29,7 +29,7 @@ impl Program {
     /// The path of the server's binary. Builds it if needed.
     pub fn binary(self) -> Result<PathBuf> {
         match self {
-            Self::Instar => built_instar(),
+            Self::Instar => binaries().map(|(server, _)| server.clone()),
             Self::Etcd => Ok(etcd_programs().map_err(anyhow::Error::msg)?.server.clone()),
         }
     }
@@ -57,45 +57,49 @@ pub fn etcd_programs() -> Result<&'static Programs, String> {
     built.as_ref().map_err(String::clone)
 }
 
-/// `INSTAR_BINARY` if set. Otherwise the binary in this test's target directory, rebuilt if stale.
-fn built_instar() -> Result<PathBuf> {
-    match std::env::var_os("INSTAR_BINARY") {
-        Some(binary) => Ok(binary.into()),
-        None => built("instar"),
-    }
-}
-
-/// `instarctl` in the same target directory.
+/// `instarctl`, from the server's directory if it is there.
 pub fn instarctl() -> Result<PathBuf> {
-    built("instarctl")
+    binaries().map(|(_, client)| client.clone())
 }
 
-fn built(binary: &str) -> Result<PathBuf> {
-    static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-    let directory = BUILT.get_or_init(|| build().map_err(|error| format!("{error:#}")));
-    directory.as_ref().map(|directory| directory.join(binary)).map_err(|error| anyhow!("{error}"))
+/// The server and the client under test, prepared once per run.
+fn binaries() -> Result<&'static (PathBuf, PathBuf)> {
+    static PREPARED: OnceLock<Result<(PathBuf, PathBuf), String>> = OnceLock::new();
+    let prepared = PREPARED.get_or_init(|| prepare().map_err(|error| format!("{error:#}")));
+    prepared.as_ref().map_err(|error| anyhow!("{error}"))
 }
 
-/// Builds the binaries once per run. It builds the whole workspace with its tests: a smaller
-/// selection would make cargo resolve different features and compile shared dependencies twice.
+/// The server is `INSTAR_BINARY` if that is set. Otherwise it is built.
+fn prepare() -> Result<(PathBuf, PathBuf)> {
+    let server = match std::env::var_os("INSTAR_BINARY") {
+        Some(binary) => PathBuf::from(binary),
+        None => build()?.join("instar"),
+    };
+    let client = server.with_file_name("instarctl");
+    let client = if client.is_file() { client } else { build()?.join("instarctl") };
+    // With this file, no server that a case starts needs the cache in the user's home directory.
+    let precompiled = Command::new(&server).arg("--precompile").output();
+    let precompiled = precompiled.with_context(|| format!("run {}", server.display()))?;
+    if !precompiled.status.success() {
+        bail!("instar --precompile failed: {}", String::from_utf8_lossy(&precompiled.stderr));
+    }
+    Ok((server, client))
+}
+
+/// Builds the binaries in this test's profile, and returns their directory. With less than the
+/// whole workspace and a test, cargo would select other features and compile dependencies twice.
 fn build() -> Result<PathBuf> {
     let this = std::env::current_exe().context("locate the test binary")?;
     let profile = this.parent().and_then(Path::parent).context("locate the profile directory")?;
     let mut build = cargo();
     build.current_dir(env!("CARGO_MANIFEST_DIR"));
-    build.args(["build", "--quiet", "--workspace", "--bins", "--tests"]);
+    build.args(["build", "--quiet", "--workspace", "--bins", "--test", "e2e"]);
     build.arg("--target-dir").arg(profile.parent().context("locate the target directory")?);
     if profile.ends_with("release") {
         build.arg("--release");
     }
     if !build.status().context("run cargo")?.success() {
         bail!("cargo build of instar and instarctl failed");
-    }
-    // With this file, no server that a case starts needs the cache in the user's home directory.
-    let precompiled = Command::new(profile.join("instar")).arg("--precompile").output();
-    let precompiled = precompiled.context("run instar --precompile")?;
-    if !precompiled.status.success() {
-        bail!("instar --precompile failed: {}", String::from_utf8_lossy(&precompiled.stderr));
     }
     Ok(profile.to_owned())
 }
@@ -104,4 +108,13 @@ fn build() -> Result<PathBuf> {
 /// busy host does not trigger elections.
 pub fn timing_flags() -> [String; 2] {
     ["--heartbeat-interval=50".into(), "--election-timeout=500".into()]
+}
+
+#[cfg(test)]
+mod tests {
+    /// `cargo xtask machines` writes this copy.
+    #[test]
+    fn separately_built_machine_is_the_built_in_one() {
+        assert!(machines::KV_1_0 == host::runtime::BUILT_IN);
+    }
 }

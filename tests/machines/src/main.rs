@@ -1,15 +1,14 @@
 //! Writes this tree's state machines to a directory, one file per version. Used by `cargo xtask
 //! machines`.
 
+use std::error::Error;
 use std::path::PathBuf;
 use std::{env, fs};
 
-use anyhow::{Context, Result};
-
-fn main() -> Result<()> {
-    let directory: PathBuf = env::args_os().nth(1).context("usage: machines DIRECTORY")?.into();
-    fs::create_dir_all(&directory)?;
-    let (built_in, counting) = (host::runtime::BUILT_IN, machines::KV_1_1);
+fn main() -> Result<(), Box<dyn Error>> {
+    let directory: PathBuf = env::args_os().nth(1).ok_or("usage: machines DIRECTORY")?.into();
+    fs::create_dir_all(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
+    let (built_in, counting) = (machines::KV_1_0, machines::KV_1_1);
     let current = [("kv-1.0.2", built_in), ("kv-1.1.2", counting)];
     // Scripts that name an earlier patch version keep working, and get its replacement.
     let aliases = [
@@ -20,7 +19,7 @@ fn main() -> Result<()> {
     ];
     for (name, component) in current.into_iter().chain(aliases) {
         let path = directory.join(format!("{name}.wasm"));
-        fs::write(&path, component).with_context(|| path.display().to_string())?;
+        fs::write(&path, component).map_err(|error| format!("{}: {error}", path.display()))?;
         println!("{}", path.display());
     }
     Ok(())

@@ -1,0 +1,27 @@
+//! Commands that run the end-to-end tests in `tests/tests/e2e`. Further arguments select cases.
+
+use std::path::Path;
+use std::process::Command;
+
+use crate::setup;
+
+/// Runs the cases against the test build, which has assertions and the simulator's hooks.
+pub fn on_test_build() -> Result<Command, String> {
+    setup::build_for_tests(&["--bins"])?;
+    Ok(against(&setup::test_directory()))
+}
+
+/// Runs the cases against the binaries that `cargo install` would build.
+pub fn on_release_build() -> Result<Command, String> {
+    setup::build_for_tests(&["--bins"])?;
+    Ok(against(&setup::build_release(&["instar", "instarctl"])?))
+}
+
+/// `directory` has `instar` and `instarctl`.
+fn against(directory: &Path) -> Command {
+    let mut test = setup::cargo();
+    // With a single package, cargo would rebuild the dependencies with other features.
+    test.args(["test", "--workspace", "--test", "e2e", "--"]);
+    test.env("INSTAR_BINARY", directory.join("instar"));
+    test
+}

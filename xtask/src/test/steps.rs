@@ -1,0 +1,134 @@
+//! The steps of `cargo xtask test`, and their tiers.
+//!
+//! The default tier has every linter and the main paths of every area. It must stay under 55
+//! minutes from a clean checkout on two cores, so it compiles the server in one profile only.
+
+use std::process::Command;
+
+use self::Phase::{Background, Compile, Test};
+use self::Tier::{Default, Full};
+use crate::{
+    compat, console, e2e, fuzz, go, kubernetes, library, manifests, setup, sim, typescript,
+};
+
+pub struct Step {
+    pub name: &'static str,
+    pub tier: Tier,
+    pub phase: Phase,
+    pub about: &'static str,
+    pub run: fn() -> Result<(), String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Tier {
+    Default,
+    Full,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Phase {
+    /// Runs first. A failure ends the run.
+    Compile,
+    /// Runs in parallel with `Compile`, because it waits for downloads or uses one core.
+    Background,
+    /// Needs the step `BUILD`.
+    Test,
+}
+
+pub const BUILD: &str = "build";
+
+const fn step(
+    name: &'static str,
+    (tier, phase): (Tier, Phase),
+    about: &'static str,
+    run: fn() -> Result<(), String>,
+) -> Step {
+    Step { name, tier, phase, about, run }
+}
+
+pub const STEPS: &[Step] = &[
+    step("format", (Default, Compile), "rustfmt", format),
+    step("lints", (Default, Compile), "clippy, also for the SDK and the standard modules", lints),
+    step(BUILD, (Default, Compile), "the test build of all binaries and tests", build),
+    step("go", (Default, Background), "gofmt, go vet and the tests of the Go code", go::run),
+    step("typescript", (Default, Background), "tsc, ESLint and the SDK's tests", typescript::run),
+    step("manifests", (Default, Background), "the files in compose/", manifests::run),
+    step("etcd", (Default, Background), "compiles the real etcd, for comparisons", build_etcd),
+    step("unit", (Default, Test), "unit tests and examples in doc comments", unit),
+    step("library", (Default, Test), "unit tests of the standard modules", library::test),
+    step("e2e", (Default, Test), "end-to-end tests, and the data of old releases", || {
+        setup::run(&mut e2e::on_test_build()?)
+    }),
+    step("console", (Default, Test), "the web console in Chromium", || console::run(&[])),
+    // The seeds are fixed, so that a commit always has the same result.
+    step("sim", (Default, Test), "simulated clusters, and the seeds that once failed", || {
+        sim::run(&["--check", "--from", "1", "--seconds", "60"])
+    }),
+    step("e2e-slow", (Full, Test), "the slow end-to-end tests", || {
+        setup::run(e2e::on_test_build()?.arg("--ignored"))
+    }),
+    step("sim-long", (Full, Test), "five minutes of further seeds", || {
+        sim::run(&["--from", "1000", "--seconds", "300"])
+    }),
+    step("fuzz", (Full, Test), "a few seconds of each fuzz target", || fuzz::run(&[])),
+    step("compat", (Full, Test), "a mixed cluster with the newest release", || {
+        compat::run(&["--short".to_owned()])
+    }),
+    step("kubernetes", (Full, Test), "a Kubernetes control plane", || kubernetes::run(&[])),
+    step("native", (Full, Test), "clippy for the feature `native-guest`", native_lints),
+    step(
+        "e2e-release",
+        (Full, Test),
+        "all end-to-end tests on the binaries that users get",
+        || setup::run(e2e::on_release_build()?.arg("--include-ignored")),
+    ),
+];
+
+fn cargo(arguments: &[&str]) -> Result<(), String> {
+    setup::run(setup::cargo().args(arguments))
+}
+
+fn clippy(arguments: &[&str]) -> Result<(), String> {
+    cargo(&[&["clippy"], arguments, &["--", "--deny", "warnings"]].concat())
+}
+
+fn format() -> Result<(), String> {
+    cargo(&["fmt", "--all", "--check"])?;
+    library::check_format()
+}
+
+fn lints() -> Result<(), String> {
+    clippy(&["--workspace", "--all-targets"])?;
+    // The glue between the SDK and the host exists only on this target.
+    clippy(&["--package", "instar-sdk", "--target", "wasm32-unknown-unknown"])?;
+    library::lint()
+}
+
+/// This build measures the overhead of Wasm. The default lints cover its code, which the server's
+/// unit tests include, but not the few lines that select it.
+fn native_lints() -> Result<(), String> {
+    // With one small test, the dependencies keep the features of `lints`.
+    clippy(&["--workspace", "--lib", "--test", "machine", "--features", "host/native-guest"])
+}
+
+fn build() -> Result<(), String> {
+    setup::build_for_tests(&["--bins", "--tests"])
+}
+
+fn unit() -> Result<(), String> {
+    cargo(&["test", "--quiet", "--no-fail-fast", "--workspace", "--tests", "--", "--skip=e2e::"])?;
+    // Only `bolt` has examples. For the others, rustdoc would compile everything to find none.
+    cargo(&["test", "--quiet", "--doc", "--package", "bolt"])
+}
+
+/// Fills Go's cache. The tests that need etcd then link it, or are skipped without Go.
+fn build_etcd() -> Result<(), String> {
+    if !go::is_installed()? {
+        return Ok(());
+    }
+    ["tests/etcd", "tests/etcd-3.5", "tests/etcd-3.6"].into_iter().try_for_each(|module| {
+        let mut build = Command::new("go");
+        build.args(["build", "-o", "/dev/null", "tool"]);
+        setup::run(build.current_dir(setup::workspace().join(module)))
+    })
+}
