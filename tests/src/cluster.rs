@@ -28,11 +28,12 @@ pub use proxy::Proxy;
 pub use wire::Shape;
 
 use crate::client::{Client, within};
+use crate::wait::Wait;
 use links::{Links, PeerPort};
 
 /// How long members may take to become ready on a busy host.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The interval for polling a condition.
+/// The pause of a client that repeats a request.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How many times to try with new ports if another process binds one of them first.
 const START_ATTEMPTS: usize = 5;
@@ -169,9 +170,19 @@ impl Cluster {
         Ok(())
     }
 
+    /// Sends SIGKILL to every member.
+    pub fn kill_all(&mut self) {
+        self.members.iter_mut().for_each(Member::kill);
+    }
+
     fn port_was_taken(&self) -> bool {
         let reports_conflict = |log: String| PORT_TAKEN.iter().any(|message| log.contains(message));
         self.members.iter().any(|member| reports_conflict(member.log()))
+    }
+
+    /// The members' client addresses.
+    pub fn addresses(&self) -> Vec<String> {
+        self.members.iter().map(|member| member.address.clone()).collect()
     }
 
     /// A client of one member.
@@ -181,16 +192,14 @@ impl Cluster {
 
     /// Waits until the running members agree on a leader, and returns its index.
     pub async fn leader(&self) -> Result<usize> {
-        let mut last = String::new();
-        for _ in 0..READY_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
+        let wait = Wait::new("the members agree on a leader").at_most(READY_TIMEOUT);
+        loop {
             match self.current_leader().await {
                 Ok(Some(leader)) => return Ok(leader),
-                Ok(None) => {}
-                Err(status) => last = status.to_string(),
+                Ok(None) => wait.pause("they disagree, or have none").await?,
+                Err(status) => wait.pause(&status.to_string()).await?,
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        bail!("no leader within {} s {last}", READY_TIMEOUT.as_secs())
     }
 
     async fn current_leader(&self) -> Result<Option<usize>, tonic::Status> {

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
@@ -11,8 +12,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::links::PeerPort;
-use super::{POLL_INTERVAL, READY_TIMEOUT, dialers, free_port};
+use super::{READY_TIMEOUT, dialers, free_port};
 use crate::client::{Client, Target, within};
+use crate::wait::Wait;
 
 /// The line that a member logs when it is ready. The text is etcd's.
 pub const READY: &str = "ready to serve client requests";
@@ -171,16 +173,18 @@ impl Member {
 
     /// Waits until the process logs `text`. Fails if it exits first.
     pub async fn wait_logged(&mut self, text: &str) -> Result<()> {
-        let started = Instant::now();
-        while !self.log().contains(text) {
-            if let Some(status) = self.ended()? {
+        let wait = Wait::new(&format!("{} logs {text:?}", self.name)).at_most(READY_TIMEOUT);
+        loop {
+            // Read the status first: a process may log the text just before it exits.
+            let (ended, log) = (self.ended()?, self.log());
+            if log.contains(text) {
+                return Ok(());
+            }
+            if let Some(status) = ended {
                 bail!("{} exited before it logged {text:?}: {status}", self.name);
             }
-            let waited = started.elapsed();
-            ensure!(waited < READY_TIMEOUT, "{} has not logged {text:?} in {waited:?}", self.name);
-            tokio::time::sleep(POLL_INTERVAL).await;
+            wait.pause(log.lines().last().unwrap_or("its log is empty")).await?;
         }
-        Ok(())
     }
 
     /// The log of the current or most recent process.
@@ -208,14 +212,14 @@ impl Member {
 
     /// Waits up to `timeout` for the process to exit on its own.
     pub async fn wait_exit(&mut self, timeout: Duration) -> Result<Exit> {
-        let started = Instant::now();
+        let (started, wait) =
+            (Instant::now(), Wait::new(&format!("{} exits", self.name)).at_most(timeout));
         loop {
             if let Some(status) = self.ended()? {
                 self.kill();
                 return Ok(Exit { status, took: started.elapsed() });
             }
-            ensure!(started.elapsed() < timeout, "{} has not exited after {timeout:?}", self.name);
-            tokio::time::sleep(Duration::from_millis(2)).await;
+            wait.pause("it is running").await?;
         }
     }
 
@@ -279,14 +283,14 @@ impl Member {
         &self,
         mut request: impl AsyncFnMut() -> Result<T, tonic::Status>,
     ) -> Result<T> {
-        let started = Instant::now();
+        let wait =
+            Wait::new(&format!("a request to {} succeeds", self.name)).at_most(READY_TIMEOUT);
         loop {
-            match within(ATTEMPT_TIMEOUT, request()).await {
+            // Boxed, so that `within` is compiled once for each `T`, not for each caller.
+            let attempt: Pin<Box<dyn Future<Output = _>>> = Box::pin(request());
+            match within(ATTEMPT_TIMEOUT, attempt).await {
                 Ok(response) => return Ok(response),
-                Err(status) if started.elapsed() > READY_TIMEOUT => {
-                    bail!("request to {} kept failing: {status}", self.name)
-                }
-                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+                Err(status) => wait.pause(&status.to_string()).await?,
             }
         }
     }
