@@ -1,7 +1,7 @@
 # An image with the static binaries instar and instarctl, and symlinks under etcd's names. It
 # includes BusyBox (2 MB, also callable as bash) for `etcdctl lock NAME sh -c …` and for debugging.
 #
-#   docker build --tag instar .
+#   docker build --tag instar --build-arg INSTAR_GIT_SHA=$(git rev-parse --short=8 HEAD) .
 #
 # `cargo xtask container` builds the last stage from its own binaries, and a release archive
 # includes all stages but the first. Both use the PGO build of the server, which needs less CPU than
@@ -13,6 +13,8 @@ FROM docker.io/library/rust:1.95-slim-trixie AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends musl-tools
 WORKDIR /source
 COPY . .
+# The commit that the binaries report. The build context has no .git.
+ARG INSTAR_GIT_SHA
 RUN target=$(uname -m)-unknown-linux-musl \
  && rustup target add wasm32-unknown-unknown "$target" \
  && cargo build --profile shipped --locked --target "$target" --package host --package ctl \

@@ -37,6 +37,8 @@ services:
     # Only this service builds the image: three concurrent builds of one tag would conflict.
     build:
       context: ..
+      args:
+        INSTAR_GIT_SHA: ${INSTAR_GIT_SHA:-}
     container_name: etcd1
     hostname: etcd1
     environment:

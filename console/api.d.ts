@@ -198,7 +198,13 @@ declare namespace Api {
 
   type Permission = { permType?: string; key?: Base64; range_end?: Base64 };
 
-  type Session = { read_only: boolean; certificate_name: string; max_request_bytes: number };
+  type Session = {
+    read_only: boolean;
+    certificate_name: string;
+    max_request_bytes: number;
+    version: string;
+    commit: string;
+  };
   type Finding = { ok: boolean; summary: string; advice: string };
   type Formatted = { kind: string; json?: string | null; yaml?: string | null };
   type DiffLine = {

@@ -42,7 +42,7 @@ const COLUMNS = [
   ["Applied index", "number wide"],
   ["Lag", "number"],
   ["Size", "number wide"],
-  ["Version", "wide"],
+  ["etcd API", "wide"],
   ["Actions", "controls"],
 ];
 

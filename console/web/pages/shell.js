@@ -131,7 +131,8 @@ export class Shell {
       () => this.#nextTheme(),
       "plain",
     );
-    patch(this.#status, member, account(), theme);
+    const version = h("div", "", muted(`Instar ${session.version} (${session.commit})`));
+    patch(this.#status, member, account(), theme, version);
     patch(this.#banner, outage());
   }
 

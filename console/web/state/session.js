@@ -7,6 +7,9 @@ export const session = {
   isReadOnly: false,
   certificateName: "",
   maxRequestBytes: 0,
+  /** The binary that served the pages. */
+  version: "",
+  commit: "",
   /** Whether the next three are known. Reading them needs a quorum. */
   isIdentified: false,
   isAuthEnabled: false,
@@ -22,6 +25,8 @@ export async function loadSession() {
   session.isReadOnly = loaded.read_only;
   session.certificateName = loaded.certificate_name;
   session.maxRequestBytes = loaded.max_request_bytes;
+  session.version = loaded.version;
+  session.commit = loaded.commit;
 }
 
 /** @template T @param {Promise<T>} response @returns {Promise<T | undefined>} */

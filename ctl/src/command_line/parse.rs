@@ -63,6 +63,10 @@ pub fn parse(root: &'static Command, args: &[String]) -> Result<Parsed, UsageErr
         given: BTreeMap::new(),
     };
     let wants_help = parse_flags(&mut invocation, &rest).map_err(usage_error)?;
+    // As in cobra, a program may offer its `version` command as a flag too.
+    if !wants_help && path.len() == 1 && invocation.flag("version") {
+        return parse(root, &["version".to_owned()]);
+    }
     if wants_help || command.run.is_none() {
         return Ok(Parsed::Help(path));
     }

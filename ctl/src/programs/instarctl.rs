@@ -16,6 +16,7 @@ pub static ROOT: Command =
             ("instarctl endpoint status -w table", "show the server's status"),
             ("instarctl doctor", "diagnose this host and the cluster if the above fails"),
         ])
+        .flags(&[flag("version", Kind::Bool, "", "print the version")])
         .shared(&etcdctl::GLOBAL)
         .children(&ALL);
 

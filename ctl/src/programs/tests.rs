@@ -17,6 +17,7 @@ const INTRODUCTION: &str = "\
 - Each global flag has an environment variable: `--dial-timeout` is `ETCDCTL_DIAL_TIMEOUT`. Setting
   both is an error.
 - `instarctl help <command>` prints the same information, and `instarctl help --man` a man page.
+- `instarctl --version` is the same as `instarctl version`.
 
 This page is generated from the command table in `ctl/src/programs`. To update it, run
 `INSTAR_WRITE_DOCS=1 cargo test -p ctl reference_page`.

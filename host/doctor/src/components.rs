@@ -1,5 +1,5 @@
-//! The checks that apply only to Instar: upgrade status, upload settings, the state machine and
-//! modules.
+//! The checks that apply only to Instar: the members' versions, upgrade status, upload settings,
+//! the state machine and modules.
 
 use std::fmt::Display;
 
@@ -20,7 +20,8 @@ pub fn components<E: Display>(
     modules: Result<Option<pb::Modules>, E>,
 ) -> Vec<Finding> {
     let members = status.iter().flatten().flat_map(|it| it.members.clone()).collect::<Vec<_>>();
-    let mut found = findings("the upgrade", status, upgrade);
+    let mut found = versions(&members);
+    found.extend(findings("the upgrade", status, upgrade));
     let active = |machines: &pb::Machines| machine(machines, &members).into_iter().collect();
     found.extend(findings("the state machine", machines, active));
     let each = |listed: &pb::Modules| listed.modules.iter().flat_map(module).collect();
@@ -37,6 +38,29 @@ fn findings<T>(
         Ok(served) => served.iter().flat_map(evaluate).collect(),
         Err(why) => vec![not_checked(subject, why)],
     }
+}
+
+/// Whether a member that runs 0.3.0 or later made this list. An older one drops all versions.
+pub fn has_versions(members: &[pb::UpgradeMember]) -> bool {
+    members.iter().any(|member| !member.version.is_empty())
+}
+
+/// Different versions are not a problem: they are normal during an upgrade.
+fn versions(members: &[pb::UpgradeMember]) -> Vec<Finding> {
+    if !members.is_empty() && !has_versions(members) {
+        return vec![not_checked(
+            "the members' versions",
+            "the responding member runs Instar 0.1.0",
+        )];
+    }
+    let runs = |member: &pb::UpgradeMember| {
+        let binary = match member.version.as_str() {
+            "" => "0.1.0, which reports no commit".to_owned(),
+            version => format!("{version}, commit {}", member.commit),
+        };
+        Finding::Ok(format!("member {} runs Instar {binary}", member_label(member)))
+    };
+    members.iter().filter(|member| member.reachable).map(runs).collect()
 }
 
 fn upgrade(status: &pb::UpgradeStatus) -> Vec<Finding> {
@@ -142,6 +166,27 @@ mod tests {
             Finding::Ok(_) => None,
         };
         all.into_iter().filter_map(summary).collect::<Vec<_>>().join("\n")
+    }
+
+    #[test]
+    fn version_of_each_reachable_member_is_shown() {
+        let member = |id, version: &str, commit: &str| pb::UpgradeMember {
+            id,
+            reachable: id != 3,
+            version: version.to_owned(),
+            commit: commit.to_owned(),
+            ..Default::default()
+        };
+        let ok = |summary: &str| Finding::Ok(summary.to_owned());
+        let members = [member(1, "0.3.0", "0123abcd"), member(2, "", ""), member(3, "", "")];
+        let expected = [
+            ok("member 1 runs Instar 0.3.0, commit 0123abcd"),
+            ok("member 2 runs Instar 0.1.0, which reports no commit"),
+        ];
+        assert_eq!(versions(&members), expected);
+        let old = "the members' versions: not checked (the responding member runs Instar 0.1.0)";
+        assert_eq!(versions(&members[1..]), [ok(old)]);
+        assert_eq!(versions(&[]), []);
     }
 
     #[test]

@@ -6,7 +6,7 @@ mod members;
 
 use std::fmt::Display;
 
-pub use components::components;
+pub use components::{components, has_versions};
 pub use members::{disagreements, even_voters, never_started, serves_linearizable_reads, status};
 
 #[derive(Debug, PartialEq, Eq)]

@@ -12,7 +12,9 @@ mod tls;
 
 pub use checks::check_commands_work_in_a_terminal;
 pub use doctor::doctor_diagnoses_common_problems;
-pub use installed::completions_and_man_pages_are_generated;
+pub use installed::{
+    completions_and_man_pages_are_generated, only_instarctl_adds_to_etcds_version_lines,
+};
 pub use reconnecting::{
     learner_endpoint_is_skipped, lock_exits_when_its_lease_expires,
     mirror_survives_restarts_and_token_loss, old_auth_revision_is_retried,

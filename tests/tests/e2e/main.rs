@@ -91,6 +91,7 @@ const CASES: &[Case] = &tests::cases![
     ctl::doctor_diagnoses_common_problems,
     ctl::check_commands_work_in_a_terminal,
     ctl::completions_and_man_pages_are_generated,
+    ctl::only_instarctl_adds_to_etcds_version_lines,
     authentication::cli_output_with_auth_matches_etcd,
     authentication::tokens_are_valid_cluster_wide,
     authentication::users_survive_restarts_and_snapshots,

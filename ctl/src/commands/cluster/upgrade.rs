@@ -73,6 +73,8 @@ fn json(status: &pb::UpgradeStatus) -> String {
             .quoted("architecture", &member.architecture)
             .quoted("uploads", uploads(member))
             .quoted("obstacle", &member.obstacle)
+            .quoted("version", &member.version)
+            .quoted("commit", &member.commit)
             .end()
     };
     Object::new()

@@ -1,17 +1,27 @@
-//! Makes the requests for the checks that apply only to Instar: upgrade status, upload settings,
-//! the state machine and modules.
+//! Makes the requests for the checks that apply only to Instar: the members' versions, upgrade
+//! status, upload settings, the state machine and modules.
 
 use instar_doctor::Finding;
 use proto::instar::v1 as pb;
 use tonic::{Code, Response, Status};
 
 use crate::client::{Client, Retry};
+use crate::failure::Failure;
 
-pub async fn check(client: &Client) -> Vec<Finding> {
-    let status = client.call(Retry::Read, |connection| {
-        let mut service = client.upgrade(connection);
-        async move { if_served(service.status(pb::UpgradeStatusRequest {}).await) }
-    });
+/// `clients` has one client for each endpoint that serves linearizable reads.
+pub async fn check(clients: &[Client]) -> Vec<Finding> {
+    let [client, others @ ..] = clients else { return Vec::new() };
+    let mut status = upgrade_status(client).await;
+    // In a mixed cluster, only the newer members report versions.
+    for other in others {
+        if status.as_ref().map_or(true, has_versions) {
+            break;
+        }
+        let second = upgrade_status(other).await;
+        if second.as_ref().is_ok_and(has_versions) {
+            status = second;
+        }
+    }
     let machines = client.call(Retry::Read, |connection| {
         let mut service = client.machine(connection);
         async move { if_served(service.list(pb::ListRequest {}).await) }
@@ -20,7 +30,19 @@ pub async fn check(client: &Client) -> Vec<Finding> {
         let mut service = client.module(connection);
         async move { if_served(service.list(pb::ListModulesRequest {}).await) }
     });
-    instar_doctor::components(status.await, machines.await, modules.await)
+    instar_doctor::components(status, machines.await, modules.await)
+}
+
+async fn upgrade_status(client: &Client) -> Result<Option<pb::UpgradeStatus>, Failure> {
+    let status = client.call(Retry::Read, |connection| {
+        let mut service = client.upgrade(connection);
+        async move { if_served(service.status(pb::UpgradeStatusRequest {}).await) }
+    });
+    status.await
+}
+
+fn has_versions(status: &Option<pb::UpgradeStatus>) -> bool {
+    status.as_ref().is_some_and(|status| instar_doctor::has_versions(&status.members))
 }
 
 /// Returns `None` if the server lacks the service, as etcd and older Instar versions do.

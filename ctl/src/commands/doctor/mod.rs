@@ -73,7 +73,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     report.add(finding::open_files(&limits))?;
     check_disk(Path::new(&invocation.text("data-dir")), &mut report)?;
     let settings = Settings::read(&mut invocation)?;
-    let (mut statuses, mut endpoints, mut serving) = (Vec::new(), Vec::new(), None);
+    let (mut statuses, mut endpoints, mut serving) = (Vec::new(), Vec::new(), Vec::new());
     for address in &settings.endpoints {
         let request = async {
             let client = endpoint::connect(&invocation, &settings, address).await?;
@@ -93,7 +93,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
                 check_clock(address, &mut report).await?;
                 check_disk_space(address, status.db_size, &mut report).await?;
                 if instar_doctor::serves_linearizable_reads(&status) {
-                    serving.get_or_insert(client);
+                    serving.push(client);
                 }
                 statuses.push((status, members));
             }
@@ -101,13 +101,10 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         }
     }
     check_cluster(&statuses, &mut report).await?;
-    let mut found = Vec::new();
-    if let Some(client) = &serving {
-        found = instar_checks::check(client).await;
-    }
+    let mut found = instar_checks::check(&serving).await;
     if let Some((_, members)) = statuses.first() {
         let command = (&invocation, &settings);
-        found.extend(take_over::check(command, serving.as_ref(), &endpoints, members).await);
+        found.extend(take_over::check(command, serving.first(), &endpoints, members).await);
     }
     report.add_all(found)?;
     match report.problems {

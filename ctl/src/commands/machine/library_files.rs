@@ -61,9 +61,7 @@ const SOURCES: &[(&str, &str)] = sources![
 
 /// The path in a project, and the text, of each file.
 pub(super) fn files() -> impl Iterator<Item = (String, String)> {
-    let manifest = MANIFEST
-        .replace("{version}", env!("CARGO_PKG_VERSION"))
-        .replace("{rust-version}", env!("CARGO_PKG_RUST_VERSION"));
+    let manifest = MANIFEST.replace("{rust-version}", env!("CARGO_PKG_RUST_VERSION"));
     let source = |(path, text): &(&str, &str)| (format!("guest-kv/src/{path}"), (*text).to_owned());
     SOURCES.iter().map(source).chain([("guest-kv/Cargo.toml".to_owned(), manifest)])
 }
@@ -95,7 +93,12 @@ mod tests {
     }
 
     #[test]
-    fn manifest_has_the_features_and_dependencies_of_the_library() {
+    fn manifest_has_the_version_features_and_dependencies_of_the_library() {
+        let library = include_str!("../../../../guest-kv/Cargo.toml");
+        let version = |manifest: &'static str| {
+            manifest.lines().find(|line| line.starts_with("version")).expect("a version")
+        };
+        assert_eq!(version(MANIFEST), version(library));
         let settings = |manifest: &'static str| {
             let (_, rest) = manifest.split_once("[features]\n").expect("features");
             let is_end = |line: &&str| line.starts_with("[dev-") || line.starts_with("[lints");
@@ -104,6 +107,6 @@ mod tests {
             let is_setting = |line: &&str| !line.is_empty() && !line.starts_with('#');
             lines.filter(is_setting).filter(|line| !is_model(line)).collect::<Vec<_>>()
         };
-        assert_eq!(settings(MANIFEST), settings(include_str!("../../../../guest-kv/Cargo.toml")));
+        assert_eq!(settings(MANIFEST), settings(library));
     }
 }

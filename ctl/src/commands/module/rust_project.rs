@@ -221,7 +221,7 @@ mod tests {
         for bound in [".workspace", "workspace = ", "path = "] {
             assert!(!manifest.contains(bound), "{manifest}");
         }
-        assert!(manifest.contains(concat!("version = \"", env!("CARGO_PKG_VERSION"), "\"")));
+        assert!(manifest.contains("\nname = \"instar-sdk\"\nversion = \""), "{manifest}");
     }
 
     /// Cargo rejects a package that has the name of one of its dependencies.

@@ -6,7 +6,7 @@ use crate::output::write_out;
 
 pub async fn run(invocation: Invocation) -> Result<(), Failure> {
     if invocation.flag("man") {
-        let version = format!("Instar {}", env!("CARGO_PKG_VERSION"));
+        let version = format!("Instar {}", instar_config::PRODUCT_VERSION);
         return write_out(command_line::man_page(invocation.root, &version).as_bytes());
     }
     let mut path: Vec<&'static Command> = vec![invocation.root];

@@ -1,17 +1,22 @@
 //! `version`.
 
-use instar_config::ETCD_VERSION;
+use instar_config::{ETCD_VERSION, PRODUCT_VERSION};
 
 use crate::client::API_VERSION;
 use crate::command_line::Invocation;
 use crate::failure::Failure;
 use crate::output::write_out;
 
+const COMMIT: &str = instar_commit::commit!();
+
 pub async fn run(invocation: Invocation) -> Result<(), Failure> {
-    let (own, name) = match invocation.root.name {
-        "instarctl" => (format!("instarctl version: {}\n", env!("CARGO_PKG_VERSION")), "etcdctl"),
-        name => (String::new(), name),
+    let etcd = |name| format!("{name} version: {ETCD_VERSION}\nAPI version: {API_VERSION}\n");
+    let text = match invocation.root.name {
+        // The commit comes last, because scripts select the other lines by position.
+        "instarctl" => {
+            format!("instarctl version: {PRODUCT_VERSION}\n{}Git SHA: {COMMIT}\n", etcd("etcdctl"))
+        }
+        name => etcd(name),
     };
-    let etcd_versions = format!("{name} version: {ETCD_VERSION}\nAPI version: {API_VERSION}\n");
-    write_out((own + &etcd_versions).as_bytes())
+    write_out(text.as_bytes())
 }

@@ -33,6 +33,8 @@ pub async fn doctor_diagnoses_common_problems(ctx: TestContext) -> Result<Verdic
     ensure!(serves.contains(&format!("{address}: its clock matches this host's")), "{serves}");
     let disk_space = format!("{address}: its disk has ");
     ensure!(serves.contains(&disk_space) || !ctx.is_instar(), "{serves}");
+    let runs = format!(" runs Instar {}, commit ", env!("CARGO_PKG_VERSION"));
+    ensure!(serves.contains(&runs) == ctx.is_instar(), "{serves}");
     let new_member = cluster.add(0, true).await?;
     let missing = doctor(&address, LONG_TIMEOUT).await?;
     ensure!(missing.contains("was never started"), "{missing}");

@@ -1,4 +1,4 @@
-//! Files that a release ships with its binaries: shell completions and man pages.
+//! What `instarctl` prints about itself: shell completions, man pages and its version.
 
 use anyhow::{Result, ensure};
 use tests::case::{TestContext, Verdict};
@@ -38,5 +38,16 @@ pub async fn completions_and_man_pages_are_generated(_: TestContext) -> Result<V
         let title = format!(".TH {} 1 \"\" \"Instar ", program.to_uppercase());
         ensure!(page.contains(&title) && page.contains(&format!(".SS {subcommand}\n")), "{page}");
     }
+    Ok(Verdict::Passed)
+}
+
+pub async fn only_instarctl_adds_to_etcds_version_lines(_: TestContext) -> Result<Verdict> {
+    let etcdctl = printed("etcdctl", &["version"]).await?;
+    ensure!(etcdctl == "etcdctl version: 3.7.5\nAPI version: 3.7\n", "{etcdctl}");
+    let own = printed("instarctl", &["version"]).await?;
+    let start = format!("instarctl version: {}\n{etcdctl}Git SHA: ", env!("CARGO_PKG_VERSION"));
+    ensure!(own.strip_prefix(&start).is_some_and(|commit| !commit.trim().is_empty()), "{own}");
+    let by_flag = printed("instarctl", &["--version"]).await?;
+    ensure!(by_flag == own, "{by_flag}");
     Ok(Verdict::Passed)
 }
