@@ -51,6 +51,7 @@ pub struct ClusterSpec {
     pub flags: Vec<String>,
     has_links: bool,
     has_disks: bool,
+    has_test_flags: bool,
     /// Overrides the default binary of `program`.
     binary: Option<PathBuf>,
 }
@@ -66,6 +67,7 @@ impl ClusterSpec {
             flags: Vec::new(),
             has_links: false,
             has_disks: false,
+            has_test_flags: true,
             binary: None,
         }
     }
@@ -81,6 +83,13 @@ impl ClusterSpec {
     #[must_use]
     pub fn with_disks(mut self) -> Self {
         self.has_disks = true;
+        self
+    }
+
+    /// Leaves out the flags that speed up tests: short Raft timeouts and the shared cache.
+    #[must_use]
+    pub fn with_server_defaults(mut self) -> Self {
+        self.has_test_flags = false;
         self
     }
 
@@ -135,8 +144,10 @@ impl ClusterSpec {
         std::fs::create_dir_all(&directory).context("create the cluster directory")?;
         let members = names.iter().zip(ports).map(|(name, port)| {
             let mut flags = vec![format!("--initial-cluster={initial_cluster}")];
-            flags.extend(program::timing_flags());
-            flags.extend(self.program.cache_flag());
+            if self.has_test_flags {
+                flags.extend(program::timing_flags());
+                flags.extend(self.program.cache_flag());
+            }
             flags.extend(self.flags.iter().cloned());
             let mut member = Member::new(&binary, name, &directory, port, flags);
             member.has_disk_faults = self.has_disks;

@@ -136,6 +136,12 @@ impl Member {
         self.log_start = usize::try_from(log.metadata()?.len())?;
         let mut command = Command::new(&self.binary);
         command.args(&self.flags).stdin(Stdio::null());
+        // Both servers read their flags from these variables, too.
+        for (name, _) in std::env::vars_os() {
+            if name.to_string_lossy().starts_with("ETCD_") {
+                command.env_remove(name);
+            }
+        }
         command.env("XDG_CACHE_HOME", self.user_cache());
         command.stdout(log.try_clone()?).stderr(log);
         if self.has_disk_faults {
