@@ -5,7 +5,7 @@
 #
 # `cargo xtask container` builds the last stage from its own binaries, and a release archive
 # includes all stages but the first. Both use the PGO build of the server, which needs less CPU than
-# the one built here (docs/benchmark.md).
+# the one built here (xtask/src/shipped.rs).
 
 FROM docker.io/library/rust:1.95-slim-trixie AS build
 # The allocator and TLS need a C compiler, and static linking needs musl's. CMake and protoc are not

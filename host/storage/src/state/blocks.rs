@@ -8,6 +8,9 @@
 //! A block is deleted with the last value in it. Until then its unused bytes are counted in a table
 //! of their own, so that deleting a value rewrites no block. A defragmentation recovers them.
 //!
+//! Values are not compressed. LZ4 or zstd would at least halve a file of Kubernetes objects, but
+//! add 15 to 25 % to the CPU time of a create, and save nothing on encrypted values.
+//!
 //! Invariants:
 //! - A stored value is a pointer if it has a pointer's length and begins with the file's marker.
 //!   The marker is random, and is chosen after all rows of format 1 were written. A later value
