@@ -27,6 +27,7 @@ pub(crate) fn install_default_provider() {
 
 /// The ring provider with more keys and algorithms, limited to the configured cipher suites. As in
 /// etcd, the TLS 1.3 suites are always enabled.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange: see docs/tls.md")]
 pub(super) fn provider(protocol: &TlsProtocol) -> Arc<CryptoProvider> {
     let mut provider = CryptoProvider {
         signature_verification_algorithms: SUPPORTED,

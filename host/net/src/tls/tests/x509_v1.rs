@@ -57,6 +57,7 @@ async fn user(
     credentials: &Credentials,
     version: &'static SupportedProtocolVersion,
 ) -> Option<String> {
+    #[expect(deprecated, reason = "a client with the keys and algorithms of plain ring")]
     let provider = Arc::new(ring::default_provider());
     let key = PrivateKeyDer::from_pem_file(&credentials.key).expect("a key");
     let key = provider.key_provider.load_private_key(key).expect("it can be used");
