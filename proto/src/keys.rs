@@ -2,15 +2,20 @@
 
 use bytes::Bytes;
 
-/// Returns the range end for `prefix`: the smallest key greater than all keys with that prefix. If
-/// there is none, returns a zero byte, which means an unbounded range.
-pub fn prefix_end(prefix: &[u8]) -> Bytes {
+/// Returns the smallest key greater than all keys with this prefix. It is empty if there is none.
+pub fn after_prefix(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
         if last < u8::MAX {
             end.push(last + 1);
-            return end.into();
+            break;
         }
     }
-    Bytes::from_static(&[0])
+    end
+}
+
+/// [`after_prefix`] as a request's range end, in which a zero byte means an unbounded range.
+pub fn prefix_end(prefix: &[u8]) -> Bytes {
+    let end = after_prefix(prefix);
+    if end.is_empty() { Bytes::from_static(&[0]) } else { end.into() }
 }

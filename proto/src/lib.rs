@@ -5,10 +5,11 @@
 
 mod alarm;
 mod keys;
+pub mod leasepb;
 mod upgrade;
 
 pub use alarm::{Alarm, AlarmKind};
-pub use keys::prefix_end;
+pub use keys::{after_prefix, prefix_end};
 pub use upgrade::{member_label, upload_disagreement};
 
 /// An encoded `FileDescriptorSet` of all packages below, including the HTTP annotations of etcd's

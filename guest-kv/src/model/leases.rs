@@ -9,6 +9,7 @@ use proto::etcdserverpb::{
 };
 use proto::instar::kv::request::Kind;
 use proto::instar::kv::{LeaseExpiry, LeaseExpiryProgress, Request};
+use proto::leasepb::Lease;
 
 use super::checks::ExpectedError;
 use super::store::Store;
@@ -18,31 +19,20 @@ const LEASE_NOT_FOUND: ExpectedError = (5, "etcdserver: requested lease not foun
 const LEASE_EXISTS: ExpectedError = (9, "etcdserver: lease already exists");
 const TTL_TOO_LARGE: ExpectedError = (11, "etcdserver: too large lease TTL");
 
-/// leasepb.Lease, which etcd's public .proto files do not include.
-#[derive(Clone, PartialEq, Message)]
-struct Row {
-    #[prost(int64, tag = "1")]
-    id: i64,
-    #[prost(int64, tag = "2")]
-    ttl: i64,
-    #[prost(int64, tag = "3")]
-    remaining_ttl: i64,
-}
-
 /// Changed rows, in event order.
 type Events = Vec<(Table, Vec<u8>)>;
 
 /// All leases: ID -> row and the log index that granted it.
 #[derive(Debug, Clone, Default)]
-pub struct Leases(BTreeMap<i64, (Row, u64)>);
+pub struct Leases(BTreeMap<i64, (Lease, u64)>);
 
 pub fn check_grant(grant: &LeaseGrantRequest) -> Result<(), ExpectedError> {
     if grant.ttl > 9_000_000_000 { Err(TTL_TOO_LARGE) } else { Ok(()) }
 }
 
 /// The leases in the order of the `lease` table, which sorts IDs as unsigned.
-fn in_order(leases: &Leases) -> Vec<&Row> {
-    let mut rows: Vec<&Row> = leases.0.values().map(|(row, _)| row).collect();
+fn in_order(leases: &Leases) -> Vec<&Lease> {
+    let mut rows: Vec<&Lease> = leases.0.values().map(|(row, _)| row).collect();
     rows.sort_by_key(|row| row.id as u64);
     rows
 }
@@ -58,7 +48,7 @@ impl Leases {
 
     /// The rows of etcd's `lease` bucket.
     pub fn rows(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let row = |row: &Row| (row.id.to_be_bytes().to_vec(), row.encode_to_vec());
+        let row = |row: &Lease| (row.id.to_be_bytes().to_vec(), row.encode_to_vec());
         in_order(self).into_iter().map(row).collect()
     }
 
@@ -112,7 +102,7 @@ impl Store {
         if self.leases.has(id) {
             return Err(LEASE_EXISTS);
         }
-        self.leases.0.insert(id, (Row { id, ttl, remaining_ttl: 0 }, index));
+        self.leases.0.insert(id, (Lease { id, ttl, remaining_ttl: 0 }, index));
         let response = LeaseGrantResponse { header: None, id, ttl, error: String::new() };
         Ok((response.encode_to_vec(), vec![(LEASE, id.to_be_bytes().to_vec())]))
     }

@@ -10,6 +10,7 @@ use instar_config::limits;
 use instar_storage::host_table::{HOST_TABLE, SLOTS_ROW};
 use instar_storage::{Overlay, StorageError, Tables};
 use prost::Message;
+use proto::after_prefix;
 use proto::instar::log as pb;
 
 /// Key tags. `module::commands` uses those from 16 on.
@@ -161,18 +162,6 @@ pub(crate) fn rows(
         visit(key, value);
         ControlFlow::Continue(())
     })
-}
-
-/// The first key after all keys with this prefix.
-pub(crate) fn after_prefix(prefix: &[u8]) -> Vec<u8> {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < u8::MAX {
-            end.push(last + 1);
-            break;
-        }
-    }
-    end
 }
 
 fn key(kind: u8, digest: &MachineDigest) -> Vec<u8> {

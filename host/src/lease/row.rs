@@ -2,17 +2,7 @@
 
 use instar_storage::{StorageError, TableId, TableSpec, Tables, View};
 use prost::Message;
-
-/// `leasepb.Lease`, which is not part of etcd's API protos.
-#[derive(Clone, PartialEq, Message)]
-struct Row {
-    #[prost(int64, tag = "1")]
-    id: i64,
-    #[prost(int64, tag = "2")]
-    ttl: i64,
-    #[prost(int64, tag = "3")]
-    remaining_ttl: i64,
-}
+use proto::leasepb::Lease;
 
 /// A lease as stored in the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +34,7 @@ impl LeaseTables {
     /// Reads a lease. `None` if the row is missing or invalid.
     pub fn get(&self, view: &View, key: &[u8]) -> Result<Option<LeaseRow>, StorageError> {
         let mut found = None;
-        view.get(self.leases, key, &mut |value| found = Row::decode(value).ok())?;
+        view.get(self.leases, key, &mut |value| found = Lease::decode(value).ok())?;
         let Some(row) = found else { return Ok(None) };
         Ok(Some(self.lease(view, key, &row)?))
     }
@@ -52,18 +42,18 @@ impl LeaseTables {
     pub fn all(&self, view: &View) -> Result<Vec<LeaseRow>, StorageError> {
         let mut rows = Vec::new();
         view.scan(self.leases, &[], &[], false, &mut |key, value| {
-            rows.extend(Row::decode(value).ok().map(|row| (key.to_vec(), row)));
+            rows.extend(Lease::decode(value).ok().map(|row| (key.to_vec(), row)));
             std::ops::ControlFlow::Continue(())
         })?;
         rows.iter().map(|(key, row)| self.lease(view, key, row)).collect()
     }
 
-    fn lease(&self, view: &View, key: &[u8], row: &Row) -> Result<LeaseRow, StorageError> {
+    fn lease(&self, view: &View, key: &[u8], row: &Lease) -> Result<LeaseRow, StorageError> {
         let mut granted_index = 0;
         view.get(self.grants, key, &mut |value| {
             granted_index = value.try_into().map(u64::from_be_bytes).unwrap_or_default();
         })?;
-        let Row { id, ttl, remaining_ttl } = *row;
+        let Lease { id, ttl, remaining_ttl } = *row;
         Ok(LeaseRow { id, ttl_s: ttl, remaining_s: remaining_ttl, granted_index })
     }
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::compare::TargetUnion;
 use proto::etcdserverpb::request_op::Request;
+use proto::prefix_end;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -444,18 +445,6 @@ fn clear_ignore_flags(txn: &mut pb::TxnRequest) {
 
 fn op(request: Request) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
-}
-
-/// The end of the range of all keys that start with `key`; "\0" if that is the end of all keys.
-fn prefix_end(key: &Bytes) -> Bytes {
-    let mut end = key.to_vec();
-    while let Some(last) = end.pop() {
-        if last < 0xff {
-            end.push(last + 1);
-            return end.into();
-        }
-    }
-    Bytes::from_static(b"\0")
 }
 
 /// Applies a change conditionally.

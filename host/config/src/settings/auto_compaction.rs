@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::duration::parse_duration;
 use super::error::ConfigError;
 
 /// What automatic compaction retains.
@@ -36,8 +37,9 @@ impl AutoCompaction {
             let seconds = seconds.and_then(|seconds| u64::try_from(seconds).ok());
             return Ok(Some(Self::Periodic(Duration::from_secs(seconds.ok_or_else(invalid)?))));
         }
-        let nanos = parse_nanos(unsigned).ok_or_else(invalid)?;
+        let nanos = parse_duration(retention).map_err(|_| invalid())?;
         Ok(match nanos {
+            ..0 => return Err(invalid()),
             0 => None,
             nanos if of_revisions => Some(Self::Revision(nanos)),
             nanos => Some(Self::Periodic(Duration::from_nanos(nanos.unsigned_abs()))),
@@ -46,41 +48,6 @@ impl AutoCompaction {
 }
 
 const NANOS: i64 = 1_000_000_000;
-
-/// Parses a Go duration, such as 1h30m or 1.5s, into nanoseconds. Returns `None` if it is invalid
-/// or negative.
-fn parse_nanos(text: &str) -> Option<i64> {
-    let mut rest = text;
-    let mut total: i64 = 0;
-    if rest.is_empty() {
-        return None;
-    }
-    while !rest.is_empty() {
-        let number = rest.find(|it: char| !it.is_ascii_digit() && it != '.')?;
-        let (digits, after) = rest.split_at(number);
-        let unit = after.find(|it: char| it.is_ascii_digit() || it == '.').unwrap_or(after.len());
-        let (unit, after) = after.split_at(unit);
-        let unit_nanos: i64 = match unit {
-            "ns" => 1,
-            "us" | "\u{b5}s" | "\u{3bc}s" => 1_000,
-            "ms" => 1_000_000,
-            "s" => NANOS,
-            "m" => 60 * NANOS,
-            "h" => 3600 * NANOS,
-            _ => return None,
-        };
-        let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-        if whole.is_empty() && fraction.is_empty() || fraction.contains('.') {
-            return None;
-        }
-        let whole: i64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-        let fraction: f64 = format!("0.{fraction}0").parse().ok()?;
-        let nanos = whole.checked_mul(unit_nanos)?;
-        total = total.checked_add(nanos)?.checked_add((fraction * unit_nanos as f64) as i64)?;
-        rest = after;
-    }
-    Some(total)
-}
 
 #[cfg(test)]
 mod tests {

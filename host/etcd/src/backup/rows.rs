@@ -2,6 +2,7 @@
 
 use prost::Message;
 use proto::etcdserverpb::{AlarmMember, AlarmType};
+use proto::leasepb::Lease;
 
 use super::error::RowFault;
 use super::revision::Revision;
@@ -12,17 +13,6 @@ const LEASE_TTL_MAX_S: i64 = 9_000_000_000;
 const COUNTER_BYTES: usize = 8;
 pub const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
 pub const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
-
-/// `leasepb.Lease`, which is not part of etcd's public .proto files.
-#[derive(Clone, PartialEq, Message)]
-struct Lease {
-    #[prost(int64, tag = "1")]
-    id: i64,
-    #[prost(int64, tag = "2")]
-    ttl: i64,
-    #[prost(int64, tag = "3")]
-    remaining_ttl: i64,
-}
 
 pub fn check_lease(key: &[u8], value: &[u8]) -> Result<(), RowFault> {
     let invalid = RowFault::Unreadable("invalid lease");

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use instar_storage::Tables;
 use prost::Message;
+use proto::after_prefix;
 use proto::etcdserverpb::{self as pb, InternalRaftRequest};
 use proto::instar::kv;
 use proto::instar::kv::auth_check::Right;
@@ -15,7 +16,6 @@ use proto::instar::kv::request::Kind;
 use super::commands::wall_clock_ms;
 use super::kv_access::{NO_END, key_value};
 use crate::apply::command::{FAILED_PRECONDITION, NOT_FOUND, reject};
-use crate::apply::host_table::after_prefix;
 use crate::apply::internal_request::internal_request;
 use crate::runtime::{
     Actor, Fault, KeyValue, Machine, PER_KEY_READ, PER_ROW_READ, Querier, QueryError, Read,

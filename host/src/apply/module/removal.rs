@@ -14,11 +14,12 @@ use std::ops::ControlFlow;
 use instar_config::limits;
 use instar_storage::host_table::HOST_TABLE;
 use instar_storage::{Overlay, StorageError, Tables};
+use proto::after_prefix;
 use proto::instar::log as pb;
 
 use super::commands::{data_prefixes, module_slots, remove_slot, unknown, write_slot};
 use crate::apply::command::{FAILED_PRECONDITION, Failed, reject};
-use crate::apply::host_table::{self, MachineDigest, after_prefix};
+use crate::apply::host_table::{self, MachineDigest};
 
 /// The next step, if a module is being removed.
 pub fn next_step(tables: &impl Tables) -> Result<Option<pb::RemoveModuleStep>, StorageError> {

@@ -12,10 +12,11 @@ use instar_env::{Bug, RarePath};
 use instar_storage::host_table::HOST_TABLE;
 use instar_storage::{Overlay, StorageError, Tables};
 use prost::Message;
+use proto::after_prefix;
 use proto::instar::log::ModuleTimer;
 
 use super::commands::{TIMER, TIMER_BY_DUE_TIME, module_slot, prefix};
-use crate::apply::host_table::{self, after_prefix};
+use crate::apply::host_table;
 use crate::runtime::Timer;
 
 fn key(module: &str, name: &[u8]) -> Vec<u8> {

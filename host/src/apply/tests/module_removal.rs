@@ -5,10 +5,11 @@ use instar_config::limits::{
 };
 use instar_storage::Tables;
 use instar_storage::host_table::HOST_TABLE;
+use proto::after_prefix;
 
 use super::fake_log::{Log, digest_of};
 use super::{Replica, expect_equal, machines};
-use crate::apply::host_table::{after_prefix, blobs, component};
+use crate::apply::host_table::{blobs, component};
 use crate::apply::module::commands::{module_slots, row_prefix};
 use crate::apply::module::removal::next_step;
 

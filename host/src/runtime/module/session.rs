@@ -12,6 +12,7 @@ use instar_config::limits::{
     MODULE_LEASES, MODULE_READ_ROWS, MODULE_TIMER_BYTES, MODULE_V2_WRITE_BYTES, MODULE_V2_WRITES,
     MODULE_WRITE_BYTES, MODULE_WRITES,
 };
+use proto::after_prefix;
 
 use super::types::{Access, Export, KeyValue, Read, StateReader, Timer, Written};
 use crate::runtime::engine::fuel::{PER_KEY_READ, PER_ROW_READ, PER_ROW_WRITTEN};
@@ -112,7 +113,7 @@ impl Session {
     /// does.
     fn check_range(&mut self, start: &[u8], end: &[u8]) -> Result<Result<(), KeyRefusal>, Fault> {
         let inside = |prefix: &Bytes| {
-            let limit = prefix_end(prefix);
+            let limit = after_prefix(prefix);
             start.starts_with(prefix)
                 && (limit.is_empty() || (!end.is_empty() && end <= limit.as_slice()))
         };
@@ -233,7 +234,7 @@ impl Session {
         access.reader.check_rows()?;
         let prefix = &*access.row_prefix;
         let first = [prefix, start].concat();
-        let scan_end = if end.is_empty() { prefix_end(prefix) } else { [prefix, end].concat() };
+        let scan_end = if end.is_empty() { after_prefix(prefix) } else { [prefix, end].concat() };
         // Scan extra rows, so that buffered deletions do not shorten the page.
         let mut left = limit as usize + rows.len();
         let units = |key: &[u8], value: &[u8]| PER_ROW_READ + (key.len() + value.len()) as u64;
@@ -455,16 +456,4 @@ fn units_of(kv: &KeyValue) -> u64 {
 /// A key as the call that wrote it sees it. Its revisions are not known yet.
 fn own(key: Bytes, (value, lease): (Bytes, i64)) -> KeyValue {
     KeyValue { key, value, create_revision: 0, mod_revision: 0, version: 0, lease }
-}
-
-/// The first key after all keys with this prefix, or empty if there is none.
-fn prefix_end(prefix: &[u8]) -> Vec<u8> {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < u8::MAX {
-            end.push(last + 1);
-            break;
-        }
-    }
-    end
 }
