@@ -6,8 +6,8 @@
 //!
 //! - A released environment never changes. New behaviour gets a new variant, and a method here that
 //!   callers test.
-//! - A release supports the environment of the release before it, so that members can be upgraded
-//!   one at a time.
+//! - Every released environment stays supported. A cluster keeps its environment until an operator
+//!   finalises an upgrade, so the state and log of any earlier release may name one.
 
 use std::fmt;
 
@@ -116,4 +116,17 @@ pub fn check_support(environment: &str, architecture: &str) -> Result<(), Unsupp
         return Err(Unsupported::Architecture(architecture.to_owned()));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A name is added here when it is released, and is never removed.
+    #[test]
+    fn every_released_environment_is_supported() {
+        for name in ["wasmtime-48/3", "wasmtime-48/4", "wasmtime-48/5", "wasmtime-48/6"] {
+            assert_eq!(Environment::parse(name).map(Environment::name), Some(name));
+        }
+    }
 }
