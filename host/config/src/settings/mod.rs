@@ -304,7 +304,7 @@ impl Config {
         }
         let http = http_config(given)?;
         let listen_urls = ListenUrls::new(&listen_client_urls, &http, &listen_peer_urls);
-        let security = Security::read(given, &listen_urls, &data_dir)?;
+        let security = Security::read(given, &listen_urls, &data_dir, &mut notices)?;
         notices.extend(security.notices(&listen_urls));
         Ok(Config {
             name,

@@ -154,10 +154,13 @@ impl Security {
         given: &FlagValues,
         listen_urls: &ListenUrls<'_>,
         data_dir: &Path,
+        notices: &mut Vec<Notice>,
     ) -> Result<Security, ConfigError> {
+        let certificate = own_certificate(given, "", &listen_urls.clients, data_dir)?;
         let security = Security {
             clients: TransportSecurity {
-                certificate: own_certificate(given, "", &listen_urls.clients, data_dir)?,
+                client_certificate: client_certificate(given, &certificate, notices)?,
+                certificate,
                 crl_file: path(given, "client-crl-file"),
                 allowed_names: allowed_names(given, "client")?,
                 ..TransportSecurity::read(given, "")?
@@ -253,6 +256,25 @@ fn own_certificate(
         hosts: hosts.collect(),
         validity_years: unsigned32(given, "self-signed-cert-validity").max(1),
     }))
+}
+
+/// The certificate to present at the client URLs of other members. Like etcd, a member that serves
+/// no TLS to clients starts with only one of the two flags.
+fn client_certificate(
+    given: &FlagValues,
+    own: &OwnCertificate,
+    notices: &mut Vec<Notice>,
+) -> Result<Option<CertificateFiles>, ConfigError> {
+    let (cert, key) = ("client-cert-file", "client-key-file");
+    match files(given, cert, key) {
+        Err(_) if *own == OwnCertificate::None => {
+            let flag = if path(given, cert).is_some() { cert } else { key };
+            let reason = "give both --client-cert-file and --client-key-file";
+            notices.push(Notice::WithoutEffect { flag, reason });
+            Ok(None)
+        }
+        pair => pair,
+    }
 }
 
 /// Reads a certificate and key pair. Both flags must be set, or neither.

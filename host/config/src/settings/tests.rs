@@ -1,5 +1,6 @@
 //! Tests of the command line, the environment, the configuration file and the help.
 
+mod client_certificate;
 mod config_file;
 mod older_etcd;
 

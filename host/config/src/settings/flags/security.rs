@@ -25,6 +25,15 @@ pub(super) static FLAGS: &[Flag] = &[
     ),
     security("key-file", Text, "", "The private key of --cert-file, a PEM file."),
     security(
+        "client-cert-file",
+        Text,
+        "",
+        "Certificate that this member presents to etcd while it forwards calls during a \
+         take-over, if it differs from --cert-file. The gateway needs none, because it calls the \
+         server in-process.",
+    ),
+    security("client-key-file", Text, "", "The private key of --client-cert-file, a PEM file."),
+    security(
         "client-cert-auth",
         Boolean,
         "false",

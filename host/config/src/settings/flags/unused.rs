@@ -2,7 +2,7 @@
 //! warning.
 
 use Kind::{Boolean, Choice, Duration, Signed64, Text, Unsigned64};
-use Section::{Clustering, Features, Member, Monitoring, Security};
+use Section::{Clustering, Features, Member, Monitoring};
 
 use super::{Effect, Flag, Kind, Section, flag};
 
@@ -11,8 +11,6 @@ const OWN_RAFT: &str = "it tunes etcd's Raft implementation, and Instar has no s
 const SOCKETS: &str = "SO_REUSEADDR is always set";
 const FALLBACK: &str = "there is no fallback mode";
 const V2: &str = "it is deprecated and scheduled for removal, and Instar never had a v2 store";
-const OWN_CLIENT: &str =
-    "etcd's gateway presents it to etcd, but Instar's gateway calls the server in-process";
 const PROFILES: &str = "use perf to profile Instar";
 const COMPACTION: &str = "compaction steps are log entries of a fixed size";
 const DOWNGRADE: &str = "etcd's downgrade procedure does not apply";
@@ -42,8 +40,6 @@ pub(super) static FLAGS: &[Flag] = &[
     without_effect("discovery-fallback", Clustering, Choice(&["exit", "proxy"]), "exit", FALLBACK),
     without_effect("pre-vote", Clustering, Boolean, "true", OWN_RAFT),
     without_effect("v2-deprecation", Clustering, Choice(V2_PHASES), "write-only", V2),
-    without_effect("client-cert-file", Security, Text, "", OWN_CLIENT),
-    without_effect("client-key-file", Security, Text, "", OWN_CLIENT),
     without_effect("enable-pprof", Monitoring, Boolean, "false", PROFILES),
     without_effect("compaction-batch-limit", Features, Signed64, "1000", COMPACTION),
     without_effect("compaction-sleep-interval", Features, Duration, "10ms", COMPACTION),
