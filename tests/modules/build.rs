@@ -16,6 +16,8 @@ const MODULES: [(&str, &str); 9] = [
 ];
 
 fn main() {
+    // Both hostile modules depend on it.
+    println!("cargo::rerun-if-changed=hostile/tricks");
     for (package, directory) in MODULES {
         // Do not watch the whole directory: following a README creates build output in it.
         let [source, manifest] = ["src", "Cargo.toml"].map(|it| format!("{directory}/{it}"));

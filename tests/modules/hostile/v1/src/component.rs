@@ -14,8 +14,9 @@ pub mod runtime {
 
 use bindings::instar::module::log;
 use bindings::{Description, Event, Guest, Moment, Operation, Rejection, Served};
+use hostile_tricks as tricks;
 
-use crate::tricks;
+use crate::imports::Imports;
 
 struct Hostile;
 
@@ -27,13 +28,13 @@ impl Guest for Hostile {
 
     fn call(procedure: String, argument: Vec<u8>, _moment: Moment) -> Result<Vec<u8>, Rejection> {
         report_panics();
-        tricks::misbehave(&procedure, &argument)
+        tricks::misbehave::<Imports>(&procedure, &argument)
     }
 
     fn admit(operations: Vec<Operation>, _moment: Moment) -> Result<(), Rejection> {
         report_panics();
         operations.iter().try_for_each(|operation| match operation {
-            Operation::Put(put) => tricks::admit(&put.value),
+            Operation::Put(put) => tricks::admit::<Imports>(&put.value),
             Operation::Delete(_) => Ok(()),
         })
     }
@@ -41,7 +42,9 @@ impl Guest for Hostile {
     fn react(events: Vec<Event>, _moment: Moment) {
         report_panics();
         for event in &events {
-            tricks::react(&event.key, event.current.as_ref(), event.previous.as_ref());
+            let [current, previous] =
+                [&event.current, &event.previous].map(|kv| kv.as_ref().map(|kv| &kv.value[..]));
+            tricks::react::<Imports>(&event.key, current, previous);
         }
     }
 }

@@ -4,11 +4,4 @@
 #![cfg(target_arch = "wasm32")]
 
 mod component;
-#[path = "../../src/costly.rs"]
-mod costly;
 mod imports;
-#[path = "../../src/tricks.rs"]
-mod tricks;
-
-use component::bindings::Rejection;
-use imports::{kv, log, store};

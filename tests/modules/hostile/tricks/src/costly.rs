@@ -2,16 +2,16 @@
 
 use std::hint::black_box;
 
-use crate::{Rejection, kv, log, store};
+use crate::host::Host;
 
 /// The number and size of the rows and keys that `prepare-rows` and `prepare-keys` write.
 const ROWS: u32 = 1_000;
 const ROW_BYTES: usize = 4_000;
 
-pub fn run(how: &str) -> Option<Result<Vec<u8>, Rejection>> {
+pub fn run<H: Host>(how: &str) -> Option<Result<Vec<u8>, H::Rejection>> {
     match how {
-        "prepare-rows" => return Some(prepare_rows()),
-        "prepare-keys" => return Some(prepare_keys()),
+        "prepare-rows" => return Some(prepare_rows::<H>()),
+        "prepare-keys" => return Some(prepare_keys::<H>()),
         "count" => count(),
         "divide" => divide(),
         "root" => root(),
@@ -20,21 +20,21 @@ pub fn run(how: &str) -> Option<Result<Vec<u8>, Rejection>> {
         "scatter" => scatter(),
         "branch" => branch(),
         "grow" => grow(),
-        "get-key" => forever(|| drop(kv::get("/hostile/key/00000001"))),
-        "get-no-key" => forever(|| drop(kv::get("/hostile/nothing"))),
-        "get-foreign" => forever(|| drop(kv::get("/foreign"))),
-        "range-keys" => forever(|| drop(kv::range("/hostile/", "/hostile0", 1_000))),
-        "get-row" => forever(|| drop(store::get(1_u32.to_be_bytes()))),
-        "get-no-row" => forever(|| drop(store::get("nothing"))),
-        "scan-rows" => forever(|| drop(store::scan([], [], 1_000))),
-        "scan-row" => forever(|| drop(store::scan([], [], 1))),
-        "own-rows" => own_rows(),
-        "own-keys" => own_keys(),
-        "put-key" => forever(|| ignore(kv::put("/hostile/own", "x"))),
-        "put-row" => forever(|| ignore(store::put("own", "x"))),
-        "long-key" => long_key(),
-        "long-lines" => long_lines(),
-        "lines" => forever(|| log::info("x")),
+        "get-key" => forever(|| drop(H::get_key("/hostile/key/00000001"))),
+        "get-no-key" => forever(|| drop(H::get_key("/hostile/nothing"))),
+        "get-foreign" => forever(|| drop(H::get_key("/foreign"))),
+        "range-keys" => forever(|| drop(H::range_keys("/hostile/", "/hostile0", 1_000))),
+        "get-row" => forever(|| drop(H::get_row(&1_u32.to_be_bytes()))),
+        "get-no-row" => forever(|| drop(H::get_row(b"nothing"))),
+        "scan-rows" => forever(|| H::scan_rows(1_000)),
+        "scan-row" => forever(|| H::scan_rows(1)),
+        "own-rows" => own_rows::<H>(),
+        "own-keys" => own_keys::<H>(),
+        "put-key" => forever(|| ignore(H::put_key(b"/hostile/own", b"x", 0))),
+        "put-row" => forever(|| ignore(H::put_row(b"own", b"x"))),
+        "long-key" => long_key::<H>(),
+        "long-lines" => long_lines::<H>(),
+        "lines" => forever(|| H::info("x")),
         _ => return None,
     }
     Some(Ok(Vec::new()))
@@ -49,16 +49,16 @@ fn forever(mut step: impl FnMut()) {
 /// Discards a result, so that the loop continues after an error.
 fn ignore<T>(_: T) {}
 
-fn prepare_rows() -> Result<Vec<u8>, Rejection> {
+fn prepare_rows<H: Host>() -> Result<Vec<u8>, H::Rejection> {
     for number in 0..ROWS {
-        store::put(number.to_be_bytes(), vec![b'v'; ROW_BYTES])?;
+        H::put_row(&number.to_be_bytes(), &vec![b'v'; ROW_BYTES])?;
     }
     Ok(Vec::new())
 }
 
-fn prepare_keys() -> Result<Vec<u8>, Rejection> {
+fn prepare_keys<H: Host>() -> Result<Vec<u8>, H::Rejection> {
     for number in 0..ROWS {
-        kv::put(format!("/hostile/key/{number:08}"), vec![b'v'; ROW_BYTES])?;
+        H::put_key(format!("/hostile/key/{number:08}").as_bytes(), &vec![b'v'; ROW_BYTES], 0)?;
     }
     Ok(Vec::new())
 }
@@ -156,26 +156,26 @@ fn grow() {
 }
 
 /// Makes the host merge the call's pending writes into every scan.
-fn own_rows() {
+fn own_rows<H: Host>() {
     for number in 0..ROWS {
-        ignore(store::put(number.to_be_bytes(), "x"));
+        ignore(H::put_row(&number.to_be_bytes(), b"x"));
     }
-    forever(|| drop(store::scan([], [], 1)));
+    forever(|| H::scan_rows(1));
 }
 
-fn own_keys() {
+fn own_keys<H: Host>() {
     for number in 0..ROWS {
-        ignore(kv::put(format!("/hostile/own/{number}"), "x"));
+        ignore(H::put_key(format!("/hostile/own/{number}").as_bytes(), b"x", 0));
     }
-    forever(|| drop(kv::range("/hostile/", "/hostile0", 1)));
+    forever(|| drop(H::range_keys("/hostile/", "/hostile0", 1)));
 }
 
-fn long_key() {
+fn long_key<H: Host>() {
     let key = vec![b'k'; 2 << 20];
-    forever(|| drop(store::get(&key)));
+    forever(|| drop(H::get_row(&key)));
 }
 
-fn long_lines() {
+fn long_lines<H: Host>() {
     let line = "x".repeat(2 << 20);
-    forever(|| log::info(&line));
+    forever(|| H::info(&line));
 }
