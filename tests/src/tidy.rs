@@ -228,6 +228,17 @@ fn code_has_no_todo_markers() {
     expect_none("unfinished code", &broken);
 }
 
+/// A file that two crates compile has two meanings, and tools find only one of them.
+#[test]
+fn modules_have_no_path_attribute() {
+    let has_one = |source: &Source| {
+        let code: String = source.code.split_whitespace().collect();
+        code.contains(concat!("#[", "path="))
+    };
+    let broken: Vec<String> = sources().into_iter().filter(has_one).map(|it| it.path).collect();
+    expect_none("a `path` attribute; use an ordinary module or a shared crate", &broken);
+}
+
 #[test]
 fn unsafe_code_is_only_in_listed_files() {
     let allowed = |path: &str| UNSAFE_FILES.iter().any(|(file, _)| *file == path);

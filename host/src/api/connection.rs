@@ -249,7 +249,7 @@ async fn serve_http2<C: Backend>(
     let mut stopped = pin!(has_stopped(&mut stopping));
     let mut is_stopping = false;
     let mut gate = PollGate::default();
-    let backlog = Arc::new(SendBacklog::new());
+    let backlog = Arc::new(SendBacklog::default());
     let mut large_request = pin!(backlog.large_request.notified());
     loop {
         let interrupted = poll_fn(|cx| {

@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, watch};
 
 use super::auth::passwords::Passwords;
 use super::auth::tokens::Tokens;
-use super::backend::Backend;
+use super::backend::MemberBackend;
 use super::grpc::otel::Spans;
 use super::grpc::wire::{Frame, ResponseHeader};
 use super::settings::Settings;
@@ -47,7 +47,7 @@ pub(crate) struct Service<C> {
     pub(crate) acceptor: Option<Arc<Acceptor>>,
 }
 
-impl<C: Backend> Service<C> {
+impl<C: MemberBackend> Service<C> {
     /// The header of a response at `revision`.
     pub(crate) fn header(&self, revision: u64) -> ResponseHeader {
         ResponseHeader {

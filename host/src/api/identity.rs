@@ -19,7 +19,7 @@ use proto::instar::kv::auth_check::Right;
 use proto::instar::kv::request::Kind;
 
 use super::auth::tokens::Cluster;
-use super::backend::{Backend, RequestError};
+use super::backend::{IdentityBackend, ProcedureBackend, RequestError};
 use super::context::Service;
 use super::grpc::status::{Code, Status};
 use crate::apply::{Standby, internal_identity, internal_request};
@@ -101,7 +101,7 @@ enum Authority<'a> {
 }
 
 impl Authority<'_> {
-    fn query_local<C: Backend>(
+    fn query_local<C: IdentityBackend>(
         self,
         service: &Service<C>,
         request: &[u8],
@@ -122,14 +122,14 @@ impl Authority<'_> {
 ///
 /// # Errors
 /// The token is invalid or expired.
-pub(crate) async fn principal<C: Backend>(
+pub(crate) async fn principal<C: IdentityBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
 ) -> Result<Principal, Status> {
     principal_by(service, Authority::Active, caller).await
 }
 
-async fn principal_by<C: Backend>(
+async fn principal_by<C: IdentityBackend>(
     service: &Service<C>,
     by: Authority<'_>,
     caller: Caller<'_>,
@@ -142,7 +142,7 @@ async fn principal_by<C: Backend>(
     }
 }
 
-async fn by_token<C: Backend>(
+async fn by_token<C: IdentityBackend>(
     service: &Service<C>,
     by: Authority<'_>,
     token: &HeaderValue,
@@ -163,7 +163,7 @@ async fn by_token<C: Backend>(
 }
 
 /// Verifies a token against this member's state. Returns `None` if it is invalid.
-fn verify_token<C: Backend>(
+fn verify_token<C: IdentityBackend>(
     service: &Service<C>,
     by: Authority<'_>,
     token: &str,
@@ -178,7 +178,7 @@ fn verify_token<C: Backend>(
     Ok(identity.map(Principal::user))
 }
 
-fn by_common_name<C: Backend>(
+fn by_common_name<C: IdentityBackend>(
     service: &Service<C>,
     by: Authority<'_>,
     name: &str,
@@ -190,7 +190,7 @@ fn by_common_name<C: Backend>(
 
 /// The record to check a password against. While a state machine is on probation, the previous one
 /// decides for its administrators, so that they can always log in to roll back.
-pub(crate) async fn login_record<C: Backend>(
+pub(crate) async fn login_record<C: IdentityBackend>(
     service: &Service<C>,
     name: &str,
 ) -> Result<kv::AuthUser, RequestError> {
@@ -208,14 +208,14 @@ pub(crate) async fn login_record<C: Backend>(
 }
 
 /// The active state machine's record of a user, which also says whether authentication is enabled.
-pub(crate) fn user<C: Backend>(
+pub(crate) fn user<C: IdentityBackend>(
     service: &Service<C>,
     name: &str,
 ) -> Result<kv::AuthUser, RequestError> {
     user_by(service, Authority::Active, name)
 }
 
-fn user_by<C: Backend>(
+fn user_by<C: IdentityBackend>(
     service: &Service<C>,
     by: Authority<'_>,
     name: &str,
@@ -235,7 +235,7 @@ fn user_by<C: Backend>(
 }
 
 /// The cluster's signing key and clock, for issuing and verifying tokens.
-pub(crate) fn cluster<C: Backend>(service: &Service<C>) -> Result<Cluster, RequestError> {
+pub(crate) fn cluster<C: IdentityBackend>(service: &Service<C>) -> Result<Cluster, RequestError> {
     let key = match service.tokens.need_key() {
         true => service.backend.token_key()?,
         false => None,
@@ -244,7 +244,7 @@ pub(crate) fn cluster<C: Backend>(service: &Service<C>) -> Result<Cluster, Reque
 }
 
 /// Checks that the caller has a permission. For calls that the host serves itself.
-pub(crate) async fn require<C: Backend>(
+pub(crate) async fn require<C: IdentityBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     right: Right,
@@ -256,7 +256,7 @@ pub(crate) async fn require<C: Backend>(
     }
 }
 
-async fn check_with_machine<C: Backend>(
+async fn check_with_machine<C: IdentityBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     right: Right,
@@ -264,7 +264,7 @@ async fn check_with_machine<C: Backend>(
     Ok(check(service, Authority::Active, &principal(service, caller).await?, right)?)
 }
 
-fn check<C: Backend>(
+fn check<C: IdentityBackend>(
     service: &Service<C>,
     by: Authority<'_>,
     principal: &Principal,
@@ -276,7 +276,7 @@ fn check<C: Backend>(
 }
 
 /// Rejects a caller that an inactive state machine would not allow to administer the cluster.
-pub(crate) async fn require_root_by<C: Backend>(
+pub(crate) async fn require_root_by<C: IdentityBackend>(
     service: &Service<C>,
     machine: &Standby,
     caller: Caller<'_>,
@@ -286,7 +286,7 @@ pub(crate) async fn require_root_by<C: Backend>(
 }
 
 /// [`require`] for the permission to administer the cluster.
-pub(crate) async fn require_root<C: Backend>(
+pub(crate) async fn require_root<C: IdentityBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
 ) -> Result<(), Status> {
@@ -294,7 +294,7 @@ pub(crate) async fn require_root<C: Backend>(
 }
 
 /// [`require`] for any authenticated user.
-pub(crate) async fn require_authenticated<C: Backend>(
+pub(crate) async fn require_authenticated<C: IdentityBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
 ) -> Result<(), Status> {
@@ -303,7 +303,7 @@ pub(crate) async fn require_authenticated<C: Backend>(
 
 /// Identifies the caller of a module's procedure, which the module's permissions then admit or not.
 /// Rejects an unauthenticated client while authentication is on, so that it cannot fill the log.
-pub(crate) async fn of_module_caller<C: Backend>(
+pub(crate) async fn of_module_caller<C: ProcedureBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
 ) -> Result<Option<kv::Identity>, Status> {

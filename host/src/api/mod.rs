@@ -8,13 +8,13 @@
 //! request to `http`, or to `router`, which runs a gRPC method of `services`. During a
 //! take-over of etcd, `forward` serves the ports in place of `workers`.
 //!
-//! - The API holds no replicated state. It gets everything from its `Backend`.
+//! - The API holds no replicated state. It gets everything through the traits of `backend`.
 //! - It does not decode requests that the state machine serves. It wraps them, and prepends a
 //!   header to the responses.
 //! - Any client input leads to an error or back-pressure, never to a panic or unbounded memory use.
 
 mod auth;
-mod backend;
+pub mod backend;
 mod connection;
 mod context;
 mod forward;
@@ -22,6 +22,7 @@ mod grpc;
 mod http;
 mod identity;
 mod net;
+pub mod parsers;
 mod router;
 mod services;
 mod settings;
@@ -30,10 +31,6 @@ mod tests;
 mod workers;
 
 pub use auth::tokens::{TokenError, check as check_tokens};
-pub use backend::{
-    Backend, ComponentRequest, MachineRequest, MemberInfo, ModuleRequest, NodeStatus, PeerStatus,
-    Priority, Query, RaftStatus, ReadResponse, RequestError, SnapshotFile, WriteResponse,
-};
 pub use forward::Forwarder;
 pub use net::listener::{BindError, Listeners, Protocols};
 pub use settings::{Build, ConsoleFile, Settings};

@@ -4,7 +4,7 @@
 use prost::encoding::{WireType, decode_key, decode_varint};
 
 /// Iterates over a message's field numbers, with the contents of length-delimited fields.
-pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
+pub struct Fields<'a>(pub &'a [u8]);
 
 impl<'a> Iterator for Fields<'a> {
     type Item = (u32, &'a [u8]);

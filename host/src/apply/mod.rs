@@ -45,9 +45,10 @@ pub use auth_state::{
     is_known_everywhere as is_authentication_known, is_known_to as knows_authentication, token_key,
 };
 pub use digests::DigestComparison;
-pub use events::event::WatchEvent;
+pub use events::event::{REVISION_KEY_BYTES, WatchEvent};
 pub use events::feed::{EventBatch, EventFeed};
 pub use events::prefix_filter::PrefixFilter;
+pub use fields::Fields;
 pub use handles::Handle;
 pub use host_table::{MachineDigest, blobs, component, readiness, slots};
 pub use internal_request::{internal_identity, internal_request};

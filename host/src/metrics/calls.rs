@@ -199,6 +199,11 @@ impl Calls {
         Call { calls: self, counts, method }
     }
 
+    /// The bytes of all request messages so far.
+    pub fn received_bytes(&self) -> u64 {
+        self.threads.iter().map(|thread| thread.received_bytes.load(Ordering::Relaxed)).sum()
+    }
+
     /// Counts a call that passed the header checks. `version` is the client's API version header.
     pub fn checked(&self, thread: usize, shape: Shape, version: &str) {
         let Some(counts) = self.threads.get(thread) else { return };

@@ -25,6 +25,7 @@ mod module;
 #[cfg(any(feature = "native-guest", test))]
 #[cfg_attr(not(feature = "native-guest"), allow(dead_code, reason = "tests use only part of it"))]
 mod native;
+pub mod parsers;
 mod registry;
 mod sandbox;
 #[cfg(test)]

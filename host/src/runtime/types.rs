@@ -19,7 +19,7 @@ pub struct Description {
 
 impl Description {
     /// Returns the kind of a declared table.
-    pub(crate) fn kind(&self, table: TableId) -> Result<TableKind, Fault> {
+    pub fn kind(&self, table: TableId) -> Result<TableKind, Fault> {
         self.tables
             .iter()
             .find(|spec| spec.id == table)

@@ -9,18 +9,14 @@
 //! No input may cause a panic, an arithmetic overflow or a large allocation. Each target has
 //! further checks of its own.
 
-mod host;
 mod input;
 mod libfuzzer;
-mod runtime;
 mod targets;
 
 use std::path::Path;
 use std::process::ExitCode;
 use std::{env, fs, io};
 
-// The server's files name these from the crate's root.
-use host::{self as api, metrics};
 use targets::{TARGETS, Target};
 
 fn main() -> ExitCode {

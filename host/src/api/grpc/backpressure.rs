@@ -14,7 +14,7 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 /// State shared by the calls of one connection.
 #[derive(Debug)]
-pub(crate) struct SendBacklog {
+pub struct SendBacklog {
     light: Unread,
     heavy: Unread,
     /// Limits concurrent queries that may have large responses.
@@ -49,8 +49,8 @@ impl Unread {
     }
 }
 
-impl SendBacklog {
-    pub(crate) fn new() -> SendBacklog {
+impl Default for SendBacklog {
+    fn default() -> SendBacklog {
         SendBacklog {
             light: Unread::default(),
             heavy: Unread::default(),
@@ -58,7 +58,9 @@ impl SendBacklog {
             large_request: Notify::new(),
         }
     }
+}
 
+impl SendBacklog {
     /// Waits until the backlog is small enough to start another call.
     pub(crate) async fn permit(&self) -> SendPermit<'_> {
         let permit = SendPermit { backlog: self, heavy: None };
@@ -135,7 +137,7 @@ mod tests {
     /// When the backlog drains, waiting calls resume one at a time.
     #[tokio::test]
     async fn waiting_calls_resume_one_at_a_time() {
-        let backlog = SendBacklog::new();
+        let backlog = SendBacklog::default();
         let excess = backlog.add(limits::UNREAD_RESPONSES_BYTES + 1, false);
         let (mut first, mut second) = (pin!(backlog.permit()), pin!(backlog.permit()));
         let none = poll_fn(|cx| {
@@ -156,7 +158,7 @@ mod tests {
 
     #[tokio::test]
     async fn unread_heavy_responses_delay_only_heavy_queries() {
-        let backlog = SendBacklog::new();
+        let backlog = SendBacklog::default();
         let list = backlog.add(limits::UNREAD_RESPONSES_BYTES + 1, true);
         let mut permit = backlog.permit().now_or_never().expect("a call starts");
         assert!(permit.wait_for_room(false).now_or_never().is_some());

@@ -36,8 +36,8 @@ const GRPC_STATUS: &str = "grpc-status";
 const GRPC_MESSAGE: &str = "grpc-message";
 
 /// A request message, with its share of the budget for large messages.
-pub(crate) struct Message<'a> {
-    pub(crate) bytes: Bytes,
+pub struct Message<'a> {
+    pub bytes: Bytes,
     _budget: Option<SemaphorePermit<'a>>,
 }
 
@@ -49,11 +49,11 @@ impl<'a> Message<'a> {
 
 /// The resources for receiving a message that exceeds the initial window.
 #[derive(Clone, Copy)]
-pub(crate) struct LargeMessages<'a> {
+pub struct LargeMessages<'a> {
     /// Shared by the whole server, in KiB.
-    pub(crate) budget: &'a Semaphore,
+    pub budget: &'a Semaphore,
     /// The backlog of the call's connection.
-    pub(crate) backlog: &'a SendBacklog,
+    pub backlog: &'a SendBacklog,
 }
 
 impl LargeMessages<'_> {
@@ -69,7 +69,7 @@ impl LargeMessages<'_> {
 ///
 /// # Errors
 /// The message is too long, wrongly compressed or truncated. The texts match grpc-go.
-pub(crate) async fn receive<'a>(
+pub async fn receive<'a>(
     body: &mut RecvStream,
     max_bytes: usize,
     large_messages: LargeMessages<'a>,
@@ -164,7 +164,7 @@ pub(crate) fn check_prefix(
 
 /// The compression of a client's messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Encoding {
+pub enum Encoding {
     Identity,
     Gzip,
 }

@@ -8,7 +8,7 @@ const ENCODED: &AsciiSet = &CONTROLS.add(b'%');
 
 /// The codes that the host produces. The state machine may return others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Code {
+pub enum Code {
     Cancelled = 1,
     Unknown = 2,
     InvalidArgument = 3,
@@ -27,8 +27,8 @@ pub(crate) enum Code {
 
 /// The error of a failed call.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Status {
-    pub(crate) code: u32,
+pub struct Status {
+    pub code: u32,
     pub(crate) message: String,
 }
 

@@ -44,7 +44,7 @@ use crate::metrics::Call;
 const COALESCED_BYTES: usize = 16 << 10;
 
 /// The request messages of one call.
-pub(crate) struct Requests<'a> {
+pub struct Requests<'a> {
     body: RecvStream,
     encoding: Encoding,
     max_bytes: usize,
@@ -66,7 +66,7 @@ pub(crate) struct Requests<'a> {
 }
 
 impl<'a> Requests<'a> {
-    pub(crate) fn new(
+    pub fn new(
         (body, encoding): (RecvStream, Encoding),
         max_bytes: usize,
         large_messages: LargeMessages<'a>,
@@ -93,7 +93,7 @@ impl<'a> Requests<'a> {
     /// # Errors
     /// The message is too long, wrongly compressed or truncated. The call must end with this
     /// status, whose text matches grpc-go.
-    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+    pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         self.gate.woken().await;
         loop {
             if let Some(compressed) = self.compressed.clone() {

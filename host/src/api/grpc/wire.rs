@@ -66,7 +66,7 @@ pub(crate) fn etcd_request(kind: EtcdRequest, message: &[u8]) -> Bytes {
 }
 
 /// Whether a PutRequest has a key and, at most, a value and a lease. Nearly all do.
-pub(crate) fn is_plain_put(mut message: &[u8]) -> bool {
+pub fn is_plain_put(mut message: &[u8]) -> bool {
     const KEY: u32 = 1;
     const VALUE: u32 = 2;
     const LEASE: u32 = 3;

@@ -16,11 +16,11 @@ use super::body::RequestBody;
 use super::client::Client;
 use super::response::HttpResponse;
 use super::{gateway, metrics};
-use crate::api::backend::Backend;
+use crate::api::backend::{IdentityBackend, MetricsBackend};
 use crate::api::grpc::status::Status;
 
 /// Serves a request under /ui.
-pub(crate) async fn serve<C: Backend>(
+pub(crate) async fn serve<C: IdentityBackend + MetricsBackend>(
     client: &Client<C>,
     request: Request<RequestBody>,
 ) -> HttpResponse {
@@ -32,7 +32,7 @@ pub(crate) async fn serve<C: Backend>(
     client.service.console.serve(connection, request.map(BodyExt::boxed_unsync)).await
 }
 
-impl<C: Backend> Member for Client<C> {
+impl<C: IdentityBackend + MetricsBackend> Member for Client<C> {
     fn call_json(
         &self,
         method: &'static str,

@@ -8,7 +8,7 @@ use proto::etcdserverpb::RangeRequest;
 
 use super::query::Query;
 use super::response::{HttpResponse, TEXT, error, reply, text_without_sniffing};
-use crate::api::backend::{Backend, RequestError};
+use crate::api::backend::{KvBackend, RequestError, StatusBackend};
 use crate::api::context::Service;
 use crate::api::grpc::wire::{self, EtcdRequest};
 use crate::api::identity::Principal;
@@ -16,7 +16,10 @@ use crate::metrics::metrics;
 
 /// `/health`: requires no alarm, a leader and a successful read. `?serializable=true` checks only
 /// this member.
-pub(crate) async fn health<C: Backend>(service: &Service<C>, query: &Query) -> HttpResponse {
+pub(crate) async fn health<C: KvBackend + StatusBackend>(
+    service: &Service<C>,
+    query: &Query,
+) -> HttpResponse {
     let serializable = query.first("serializable") == Some("true");
     let status = service.backend.status();
     // Another member's stall does not make this one unhealthy. If this one is stalled, the read
@@ -48,7 +51,10 @@ pub(crate) async fn health<C: Backend>(service: &Service<C>, query: &Query) -> H
 }
 
 /// Reads a key that does not exist.
-async fn read<C: Backend>(service: &Service<C>, serializable: bool) -> Result<(), RequestError> {
+async fn read<C: KvBackend + StatusBackend>(
+    service: &Service<C>,
+    serializable: bool,
+) -> Result<(), RequestError> {
     let range = RangeRequest {
         key: Bytes::from_static(b"\0"),
         limit: 1,
@@ -131,7 +137,10 @@ impl Check {
         metrics().health.checks.with_label_values(&[kind, self.name(), status]).inc();
     }
 
-    async fn run<C: Backend>(self, service: &Service<C>) -> Result<(), CheckError> {
+    async fn run<C: KvBackend + StatusBackend>(
+        self,
+        service: &Service<C>,
+    ) -> Result<(), CheckError> {
         let backend = &service.backend;
         let read = |serializable| read(service, serializable);
         match self {
@@ -159,7 +168,7 @@ impl Check {
     }
 }
 
-pub(crate) async fn run_checks<C: Backend>(
+pub(crate) async fn run_checks<C: KvBackend + StatusBackend>(
     service: &Service<C>,
     path: &str,
     checks: &[Check],

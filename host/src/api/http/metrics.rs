@@ -5,7 +5,7 @@ use instar_config::{ETCD_CLUSTER_VERSION, ETCD_VERSION, PRODUCT_VERSION};
 use serde_json::json;
 
 use super::response::{HttpResponse, error, reply};
-use crate::api::backend::Backend;
+use crate::api::backend::{IdentityBackend, MetricsBackend};
 use crate::api::context::Service;
 use crate::api::identity;
 use crate::api::services::quota::quota_bytes;
@@ -16,7 +16,7 @@ const PROMETHEUS_TEXT: HeaderValue =
     HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8; escaping=underscores");
 const JSON: HeaderValue = HeaderValue::from_static("application/json; charset=utf-8");
 
-pub(crate) fn metrics<C: Backend>(service: &Service<C>) -> HttpResponse {
+pub(crate) fn metrics<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> HttpResponse {
     match metrics::metrics().render(&gauges(service), &service.calls) {
         Ok(text) => reply(StatusCode::OK, PROMETHEUS_TEXT, text),
         Err(failure) => error(
@@ -26,7 +26,7 @@ pub(crate) fn metrics<C: Backend>(service: &Service<C>) -> HttpResponse {
     }
 }
 
-fn gauges<C: Backend>(service: &Service<C>) -> Gauges {
+fn gauges<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> Gauges {
     let backend = &service.backend;
     let status = backend.status();
     let own = service.settings.member_id;
@@ -58,7 +58,7 @@ fn gauges<C: Backend>(service: &Service<C>) -> Gauges {
 }
 
 /// Go's `expvar`, without the variables of the Go runtime.
-pub(crate) fn vars<C: Backend>(service: &Service<C>) -> HttpResponse {
+pub(crate) fn vars<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> HttpResponse {
     let status = service.backend.status();
     let hex = |id: u64| format!("{id:x}");
     let (own, leader) = (service.settings.member_id, status.raft_status.leader);

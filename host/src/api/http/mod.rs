@@ -5,7 +5,7 @@ pub(crate) mod body;
 pub(crate) mod client;
 mod console;
 pub(crate) mod cors;
-mod gateway;
+pub(crate) mod gateway;
 mod health;
 pub(crate) mod http2;
 pub(crate) mod loopback;

@@ -15,7 +15,7 @@ use super::body::RequestBody;
 use super::gateway;
 use super::query::Query;
 use super::response::{HttpResponse, JSON, reply};
-use crate::api::backend::Backend;
+use crate::api::backend::ProcedureBackend;
 use crate::api::context::Service;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::identity::{self, Caller};
@@ -28,7 +28,7 @@ const NEXT_PAGE_TOKEN: HeaderName = HeaderName::from_static("instar-next-page-to
 const EXPOSED: HeaderValue = HeaderValue::from_static("instar-revision, instar-next-page-token");
 
 /// `POST /instar/v1/modules/<name>/<procedure>`.
-pub(crate) async fn call<C: Backend>(
+pub(crate) async fn call<C: ProcedureBackend>(
     service: &Service<C>,
     path: &str,
     request: Request<RequestBody>,
@@ -48,7 +48,7 @@ pub(crate) async fn call<C: Backend>(
 
 /// `POST /instar/v1/queries/<name>/<procedure>?revision=N&serializable=true&page_token=T`. All
 /// parameters are optional. The token of the next page, if there is one, is in a response header.
-pub(crate) async fn query<C: Backend>(
+pub(crate) async fn query<C: ProcedureBackend>(
     service: &Service<C>,
     path: &str,
     request: Request<RequestBody>,
@@ -111,7 +111,10 @@ fn options(parameters: &Query) -> Result<pb::QueryModuleRequest, Status> {
     Ok(request)
 }
 
-async fn argument<C: Backend>(service: &Service<C>, body: RequestBody) -> Result<Bytes, Status> {
+async fn argument<C: ProcedureBackend>(
+    service: &Service<C>,
+    body: RequestBody,
+) -> Result<Bytes, Status> {
     let max_bytes = service.settings.max_request_bytes as usize;
     let body = Limited::new(body, max_bytes).collect();
     match tokio::time::timeout(limits::RECEIVE_STALL, body).await {

@@ -6,7 +6,7 @@ use std::future::pending;
 use http::HeaderMap;
 use tokio::time::sleep;
 
-use crate::api::backend::{Backend, RequestError};
+use crate::api::backend::{MemberBackend, RequestError};
 use crate::api::context::Service;
 use crate::api::grpc::method::Method;
 use crate::api::grpc::status::Status;
@@ -16,7 +16,7 @@ use crate::api::services::checks::requires_leader;
 const MAX_LEADERLESS_CHECKS: u32 = 3;
 
 /// Waits until the stream must be aborted, and returns the status to end it with.
-pub(crate) async fn interrupted<C: Backend>(
+pub(crate) async fn interrupted<C: MemberBackend>(
     service: &Service<C>,
     method: Method,
     headers: &HeaderMap,
@@ -36,7 +36,7 @@ pub(crate) async fn interrupted<C: Backend>(
 
 /// Waits until this member has had no leader for etcd's grace period, which outlasts a normal
 /// election. Never returns unless the client requires a leader.
-async fn leader_lost<C: Backend>(service: &Service<C>, headers: &HeaderMap) {
+async fn leader_lost<C: MemberBackend>(service: &Service<C>, headers: &HeaderMap) {
     if !requires_leader(headers) {
         return pending().await;
     }

@@ -10,7 +10,7 @@ use proto::etcdserverpb as pb;
 use super::checks::check_metadata;
 use super::kv;
 use crate::api::auth::passwords::Passwords;
-use crate::api::backend::Backend;
+use crate::api::backend::AuthBackend;
 use crate::api::context::Service;
 use crate::api::grpc::backpressure::SendPermit;
 use crate::api::grpc::decode::decode;
@@ -19,7 +19,7 @@ use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::{self, EtcdRequest, Frame};
 use crate::api::identity::{self, Caller};
 
-pub(crate) async fn unary<C: Backend>(
+pub(crate) async fn unary<C: AuthBackend>(
     service: &Service<C>,
     method: AuthMethod,
     caller: Caller<'_>,
@@ -71,13 +71,16 @@ pub(crate) async fn unary<C: Backend>(
 
 /// Rejects a non-root caller before spending CPU time on a hash. Catches up first, because the
 /// state machine would also decide on the latest state.
-async fn check_root<C: Backend>(service: &Service<C>, caller: Caller<'_>) -> Result<(), Status> {
+async fn check_root<C: AuthBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+) -> Result<(), Status> {
     service.backend.read_index().await?;
     identity::require_root(service, caller).await
 }
 
 /// Issues a token for a valid password.
-async fn authenticate<C: Backend>(
+async fn authenticate<C: AuthBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,

@@ -3,7 +3,7 @@
 
 use http::HeaderMap;
 
-use crate::api::backend::{Backend, RaftStatus};
+use crate::api::backend::{MemberBackend, RaftStatus};
 use crate::api::context::Service;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::identity::Caller;
@@ -13,7 +13,7 @@ use crate::metrics::Shape;
 /// per call.
 ///
 /// `for_learners` says whether a learner serves the call.
-pub(crate) fn check_metadata<C: Backend>(
+pub(crate) fn check_metadata<C: MemberBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     for_learners: bool,
@@ -22,7 +22,7 @@ pub(crate) fn check_metadata<C: Backend>(
 }
 
 /// [`check_metadata`] for a streaming call.
-pub(crate) fn check_stream_metadata<C: Backend>(
+pub(crate) fn check_stream_metadata<C: MemberBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     for_learners: bool,
@@ -30,7 +30,7 @@ pub(crate) fn check_stream_metadata<C: Backend>(
     check_call(service, caller, for_learners, Shape::Stream)
 }
 
-fn check_call<C: Backend>(
+fn check_call<C: MemberBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     for_learners: bool,

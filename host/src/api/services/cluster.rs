@@ -11,7 +11,7 @@ use prost::Message;
 use proto::etcdserverpb as pb;
 
 use super::checks::check_metadata;
-use crate::api::backend::{Backend, MemberInfo, RequestError};
+use crate::api::backend::{ClusterBackend, MemberInfo, RequestError};
 use crate::api::context::Service;
 use crate::api::grpc::decode::decode;
 use crate::api::grpc::method::Method;
@@ -20,7 +20,7 @@ use crate::api::grpc::wire::Frame;
 use crate::api::identity::{self, Caller};
 use crate::raft::{ChangeRejected, MembershipChange};
 
-pub(crate) async fn member_list<C: Backend>(
+pub(crate) async fn member_list<C: ClusterBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -46,7 +46,7 @@ pub(super) fn member(member: MemberInfo) -> pb::Member {
 }
 
 /// Serves a call that changes the membership or the leader.
-pub(crate) async fn unary<C: Backend>(
+pub(crate) async fn unary<C: ClusterBackend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -91,7 +91,7 @@ pub(crate) async fn unary<C: Backend>(
     }
 }
 
-async fn member_add<C: Backend>(
+async fn member_add<C: ClusterBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -120,7 +120,7 @@ async fn member_add<C: Backend>(
     Ok(respond(service, &response))
 }
 
-async fn change_membership<C: Backend>(
+async fn change_membership<C: ClusterBackend>(
     service: &Service<C>,
     change: MembershipChange,
 ) -> Result<Vec<pb::Member>, Status> {
@@ -129,7 +129,7 @@ async fn change_membership<C: Backend>(
 }
 
 /// These responses carry no revision, as in etcd.
-fn respond<C: Backend>(service: &Service<C>, response: &impl Message) -> Frame {
+fn respond<C: ClusterBackend>(service: &Service<C>, response: &impl Message) -> Frame {
     service.response(0, response)
 }
 
@@ -147,7 +147,7 @@ fn peer_urls(urls: &[String]) -> Result<Vec<Url>, Status> {
 }
 
 /// Only the leader serves it. The response has no header.
-async fn move_leader<C: Backend>(
+async fn move_leader<C: ClusterBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,

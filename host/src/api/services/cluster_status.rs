@@ -16,7 +16,7 @@ use proto::instar::v1::{
 use super::checks::check_metadata;
 use super::cluster;
 use super::maintenance::own_status;
-use crate::api::backend::{Backend, MemberInfo, PeerStatus};
+use crate::api::backend::{ClusterBackend, MemberInfo, PeerStatus};
 use crate::api::context::Service;
 use crate::api::grpc::decode::decode;
 use crate::api::grpc::status::Status;
@@ -25,7 +25,7 @@ use crate::api::identity::{self, Caller};
 
 const UNSUPPORTED: &str = "the member's binary does not report its status to peers: upgrade it";
 
-pub(crate) async fn status<C: Backend>(
+pub(crate) async fn status<C: ClusterBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -38,7 +38,10 @@ pub(crate) async fn status<C: Backend>(
     Ok(service.response(service.backend.revision(), &ClusterStatus { header: None, members }))
 }
 
-async fn member_status<C: Backend>(service: &Service<C>, member: MemberInfo) -> MemberStatus {
+async fn member_status<C: ClusterBackend>(
+    service: &Service<C>,
+    member: MemberInfo,
+) -> MemberStatus {
     let outcome = match member.id == service.settings.member_id {
         true => PeerStatus::Reported(Box::new(own_status(service))),
         false => service.backend.peer_status(member.id).await,
@@ -51,7 +54,7 @@ async fn member_status<C: Backend>(service: &Service<C>, member: MemberInfo) -> 
     MemberStatus { member: Some(cluster::member(member)), status, reachable, error }
 }
 
-pub(crate) async fn transfer_leader<C: Backend>(
+pub(crate) async fn transfer_leader<C: ClusterBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -66,7 +69,7 @@ pub(crate) async fn transfer_leader<C: Backend>(
 }
 
 /// Responds to the status requests of peers, if this thread's backend receives them.
-pub(crate) async fn serve_peers<C: Backend>(service: Arc<Service<C>>) {
+pub(crate) async fn serve_peers<C: ClusterBackend>(service: Arc<Service<C>>) {
     let Some(mut requests) = service.backend.status_requests() else { return };
     while let Some(reply) = requests.recv().await {
         // Sending fails if the peer has stopped waiting.

@@ -18,7 +18,7 @@ use proto::mvccpb::KeyValue;
 use proto::{etcdserverpb as pb, prefix_end};
 
 use super::quota;
-use crate::api::backend::Backend;
+use crate::api::backend::{KvBackend, MemberBackend, WatchBackend};
 use crate::api::context::Service;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::{self, EtcdRequest};
@@ -47,7 +47,7 @@ fn unknown(status: Status) -> Status {
     Status::new(Code::Unknown, status.message)
 }
 
-impl<C: Backend> LocalClient<'_, C> {
+impl<C: KvBackend + WatchBackend> LocalClient<'_, C> {
     async fn request<T: Message + Default>(
         &self,
         kind: EtcdRequest,
@@ -187,7 +187,7 @@ pub(crate) struct ReceivedEvents {
     pub(crate) events: Arc<[Arc<WatchEvent>]>,
 }
 
-impl<C: Backend> LocalWatch<'_, C> {
+impl<C: MemberBackend> LocalWatch<'_, C> {
     /// The next events, or `None` if they have been compacted.
     pub(crate) async fn next(&self) -> Result<Option<ReceivedEvents>, Status> {
         tokio::select! {
@@ -270,12 +270,12 @@ pub(crate) fn found(txn: &pb::TxnResponse, at: usize) -> &[KeyValue] {
 }
 
 /// Deletes a waiter's key if its call fails or is cancelled before it acquires ownership.
-pub(crate) struct ReleaseGuard<C: Backend> {
+pub(crate) struct ReleaseGuard<C: KvBackend> {
     backend: Arc<C>,
     request: Option<Bytes>,
 }
 
-impl<C: Backend> ReleaseGuard<C> {
+impl<C: KvBackend> ReleaseGuard<C> {
     pub(crate) fn new(service: &Service<C>, kind: EtcdRequest, message: &impl Message) -> Self {
         // The caller was permitted to create the key, and deleting it harms no other client.
         let request = Principal::host().attach(wire::etcd_request(kind, &message.encode_to_vec()));
@@ -288,7 +288,7 @@ impl<C: Backend> ReleaseGuard<C> {
     }
 }
 
-impl<C: Backend> Drop for ReleaseGuard<C> {
+impl<C: KvBackend> Drop for ReleaseGuard<C> {
     fn drop(&mut self) {
         let Some(request) = self.request.take() else { return };
         let backend = self.backend.clone();

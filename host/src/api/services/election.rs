@@ -16,7 +16,7 @@ use super::concurrency::{
     LocalClient, LocalWatch, ReleaseGuard, Revisioned, created_in, first_or_last, found, get,
     holder_key, op, put,
 };
-use crate::api::backend::Backend;
+use crate::api::backend::{KvBackend, WatchBackend};
 use crate::api::context::Service;
 use crate::api::grpc::call::Disconnected;
 use crate::api::grpc::decode::decode;
@@ -35,7 +35,7 @@ fn not_leader() -> Status {
     Status::new(Code::Unknown, "election: not leader")
 }
 
-pub(crate) async fn unary<C: Backend>(
+pub(crate) async fn unary<C: KvBackend + WatchBackend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -83,7 +83,7 @@ fn prefix(name: &[u8]) -> Vec<u8> {
 }
 
 /// Waits until the caller is the leader.
-async fn campaign<C: Backend>(
+async fn campaign<C: KvBackend + WatchBackend>(
     client: &LocalClient<'_, C>,
     request: CampaignRequest,
 ) -> Result<Revisioned<CampaignResponse>, Status> {
@@ -115,7 +115,7 @@ async fn campaign<C: Backend>(
 }
 
 /// Sets the leader's value if the key still leads. Returns the header's revision.
-async fn proclaim<C: Backend>(
+async fn proclaim<C: KvBackend + WatchBackend>(
     client: &LocalClient<'_, C>,
     key: &Bytes,
     revision: i64,
@@ -142,7 +142,7 @@ fn resignation(key: &Bytes, revision: i64) -> pb::TxnRequest {
 }
 
 /// The current leader's key, if there is a leader.
-async fn leader<C: Backend>(
+async fn leader<C: KvBackend + WatchBackend>(
     client: &LocalClient<'_, C>,
     name: &[u8],
     serializable: bool,
@@ -154,7 +154,7 @@ async fn leader<C: Backend>(
 
 /// Serves Observe: streams the leader's value, each value it proclaims, and then those of later
 /// leaders.
-pub(crate) async fn observe<C: Backend>(
+pub(crate) async fn observe<C: KvBackend + WatchBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     requests: &mut Requests<'_>,
@@ -188,7 +188,7 @@ pub(crate) async fn observe<C: Backend>(
 }
 
 /// The current leader, or the next one if there is none.
-async fn next_leader<C: Backend>(
+async fn next_leader<C: KvBackend + WatchBackend>(
     client: &LocalClient<'_, C>,
     name: &[u8],
     serializable: bool,
@@ -215,7 +215,7 @@ async fn next_leader<C: Backend>(
 
 /// Sends every value that a leader proclaims until its key is deleted. Returns false if the watch
 /// is lost first.
-async fn follow<C: Backend>(
+async fn follow<C: KvBackend + WatchBackend>(
     service: &Service<C>,
     watch: &LocalWatch<'_, C>,
     responses: &mut Responses<'_, '_>,

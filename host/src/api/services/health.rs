@@ -11,7 +11,7 @@ use proto::grpc::health::v1::{HealthCheckRequest, HealthCheckResponse};
 use tokio::sync::watch;
 
 use super::checks::check_metadata;
-use crate::api::backend::Backend;
+use crate::api::backend::MemberBackend;
 use crate::api::context::Service;
 use crate::api::grpc::call::Disconnected;
 use crate::api::grpc::decode::decode;
@@ -22,7 +22,7 @@ use crate::api::identity::Caller;
 
 /// As in etcd, but also NOT_SERVING while the member is out of service, so that health-checking
 /// clients fail over.
-fn serving_status<C: Backend>(service: &Service<C>) -> ServingStatus {
+fn serving_status<C: MemberBackend>(service: &Service<C>) -> ServingStatus {
     let is_in_service = service.backend.in_service().now_or_never().is_some();
     match is_in_service && !*service.stopping.borrow() {
         true => ServingStatus::Serving,
@@ -36,7 +36,7 @@ fn health_response(status: ServingStatus) -> Frame {
 
 /// Health.Check. Only the service "", meaning all services, is known. As in etcd, a learner rejects
 /// health calls.
-pub(crate) fn check<C: Backend>(
+pub(crate) fn check<C: MemberBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -51,7 +51,7 @@ pub(crate) fn check<C: Backend>(
 
 /// Health.List: a map from "" to its status. Encoded by hand, because the vendored .proto file
 /// predates it.
-pub(crate) fn list<C: Backend>(
+pub(crate) fn list<C: MemberBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -65,7 +65,7 @@ pub(crate) fn list<C: Backend>(
 
 /// Health.Watch: sends the status now and on every change, until the client or the server ends the
 /// call.
-pub(crate) async fn watch<C: Backend>(
+pub(crate) async fn watch<C: MemberBackend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
@@ -97,7 +97,10 @@ pub(crate) async fn watch<C: Backend>(
 }
 
 /// Waits for a status change other than shutdown.
-async fn next_status<C: Backend>(service: &Service<C>, last_sent: ServingStatus) -> ServingStatus {
+async fn next_status<C: MemberBackend>(
+    service: &Service<C>,
+    last_sent: ServingStatus,
+) -> ServingStatus {
     match last_sent {
         ServingStatus::Serving => {
             service.backend.out_of_service().await;

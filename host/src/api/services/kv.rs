@@ -9,7 +9,7 @@ use proto::etcdserverpb::CompactionRequest;
 
 use super::checks::{check_metadata, check_stream_metadata};
 use super::quota;
-use crate::api::backend::{Backend, ReadResponse};
+use crate::api::backend::{KvBackend, ReadResponse};
 use crate::api::context::Service;
 use crate::api::grpc::backpressure::SendPermit;
 use crate::api::grpc::call::{Disconnected, Responder, unless_disconnected};
@@ -22,7 +22,7 @@ use crate::metrics::metrics;
 use crate::runtime::{Admission, Route};
 
 /// Serves a unary call.
-pub(crate) async fn unary<C: Backend>(
+pub(crate) async fn unary<C: KvBackend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -52,7 +52,7 @@ pub(crate) async fn unary<C: Backend>(
 }
 
 /// Serves an admitted request. `message_bytes` is the size of the client's message.
-pub(crate) async fn serve<C: Backend>(
+pub(crate) async fn serve<C: KvBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     (kind, request, message_bytes): (EtcdRequest, Bytes, usize),
@@ -66,7 +66,7 @@ pub(crate) async fn serve<C: Backend>(
 }
 
 /// Serves the unary calls that operators make.
-pub(crate) async fn unary_admin<C: Backend>(
+pub(crate) async fn unary_admin<C: KvBackend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -81,7 +81,7 @@ pub(crate) async fn unary_admin<C: Backend>(
     }
 }
 
-pub(crate) async fn propose<C: Backend>(
+pub(crate) async fn propose<C: KvBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     kind: EtcdRequest,
@@ -99,7 +99,7 @@ pub(crate) async fn propose<C: Backend>(
 
 /// Runs a query once the state is recent enough and the client's backlog is below the limit. The
 /// caller is authenticated only then, because users and permissions may just have changed.
-async fn read<C: Backend>(
+async fn read<C: KvBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     request: Bytes,
@@ -114,7 +114,7 @@ async fn read<C: Backend>(
     Ok(service.backend.query(request, admission.heavy).await?)
 }
 
-pub(crate) async fn query<C: Backend>(
+pub(crate) async fn query<C: KvBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     request: Bytes,
@@ -127,7 +127,7 @@ pub(crate) async fn query<C: Backend>(
 
 /// Responds when the compaction is applied or, if it is `physical`, when this member has removed
 /// the data.
-async fn compact<C: Backend>(
+async fn compact<C: KvBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -143,7 +143,7 @@ async fn compact<C: Backend>(
     Ok(frame)
 }
 
-async fn hash<C: Backend>(
+async fn hash<C: KvBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     kind: InternalRequest,
@@ -163,7 +163,7 @@ async fn hash<C: Backend>(
 
 /// Serves RangeStream. Each message is one query, run only when the client has room for the
 /// response.
-pub(crate) async fn range_stream<C: Backend>(
+pub(crate) async fn range_stream<C: KvBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,

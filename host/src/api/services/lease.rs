@@ -9,7 +9,7 @@ use proto::instar::kv::auth_check::Right;
 use super::checks::check_metadata;
 use super::kv;
 use super::quota;
-use crate::api::backend::{Backend, RequestError};
+use crate::api::backend::{LeaseBackend, RequestError};
 use crate::api::context::Service;
 use crate::api::grpc::backpressure::SendPermit;
 use crate::api::grpc::call::Disconnected;
@@ -24,7 +24,7 @@ use crate::api::identity::{self, Caller};
 const NOT_FOUND_TTL: i64 = -1;
 
 /// Serves a unary call.
-pub(crate) async fn unary<C: Backend>(
+pub(crate) async fn unary<C: LeaseBackend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -52,7 +52,7 @@ pub(crate) async fn unary<C: Backend>(
 
 /// Grants a lease. Picks a random ID if the client gave none, and raises the TTL so that it
 /// outlasts an election.
-async fn grant<C: Backend>(
+async fn grant<C: LeaseBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -74,7 +74,7 @@ async fn grant<C: Backend>(
     kv::propose(service, caller, EtcdRequest::LeaseGrant, request, bytes).await
 }
 
-async fn time_to_live<C: Backend>(
+async fn time_to_live<C: LeaseBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -108,7 +108,7 @@ async fn time_to_live<C: Backend>(
 }
 
 /// The state machine's record of a lease. `None` if it has been revoked in the meantime.
-async fn known<C: Backend>(
+async fn known<C: LeaseBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -128,7 +128,7 @@ async fn known<C: Backend>(
 }
 
 /// Serves LeaseKeepAlive: one response per request, in order.
-pub(crate) async fn keep_alive<C: Backend>(
+pub(crate) async fn keep_alive<C: LeaseBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     requests: &mut Requests<'_>,
@@ -156,7 +156,7 @@ pub(crate) async fn keep_alive<C: Backend>(
 }
 
 /// Serves one request. A lease that does not exist gets a TTL of 0.
-async fn renew<C: Backend>(
+async fn renew<C: LeaseBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,

@@ -10,7 +10,7 @@ use super::checks::check_metadata;
 use super::concurrency::{
     LocalClient, ReleaseGuard, created_in, first_or_last, found, get, holder_key, op, put,
 };
-use crate::api::backend::Backend;
+use crate::api::backend::{KvBackend, WatchBackend};
 use crate::api::context::Service;
 use crate::api::grpc::decode::decode;
 use crate::api::grpc::method::Method;
@@ -18,7 +18,7 @@ use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::{EtcdRequest, Frame};
 use crate::api::identity::Caller;
 
-pub(crate) async fn unary<C: Backend>(
+pub(crate) async fn unary<C: KvBackend + WatchBackend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -43,7 +43,7 @@ pub(crate) async fn unary<C: Backend>(
 }
 
 /// Waits until the caller holds the lock. Returns the header's revision and the owner's key.
-async fn lock<C: Backend>(
+async fn lock<C: KvBackend + WatchBackend>(
     client: &LocalClient<'_, C>,
     request: LockRequest,
 ) -> Result<(u64, Bytes), Status> {

@@ -9,7 +9,7 @@ use proto::instar::v1 as pb;
 
 use super::checks::check_metadata;
 use super::quota;
-use crate::api::backend::{Backend, ComponentRequest, MachineRequest};
+use crate::api::backend::{ComponentBackend, ComponentRequest, MachineBackend, MachineRequest};
 use crate::api::context::Service;
 use crate::api::grpc::call::Disconnected;
 use crate::api::grpc::decode::{decode, decode_streamed};
@@ -31,7 +31,7 @@ pub(crate) fn check_upgrades_allowed<C>(service: &Service<C>) -> Result<(), Stat
     Err(Status::new(Code::PermissionDenied, message))
 }
 
-pub(crate) async fn unary<C: Backend>(
+pub(crate) async fn unary<C: MachineBackend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -70,7 +70,7 @@ pub(crate) async fn unary<C: Backend>(
 
 /// Rejects a caller that is not root, and an activation after which the caller would no longer be
 /// root.
-async fn authorise<C: Backend>(
+async fn authorise<C: MachineBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     request: &MachineRequest,
@@ -104,7 +104,7 @@ async fn authorise<C: Backend>(
     Ok(())
 }
 
-async fn upgrade<C: Backend>(
+async fn upgrade<C: MachineBackend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -119,7 +119,7 @@ async fn upgrade<C: Backend>(
 }
 
 /// Machine.Put: responds once the whole component is stored.
-pub(crate) async fn put<C: Backend>(
+pub(crate) async fn put<C: MachineBackend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
@@ -140,7 +140,7 @@ pub(crate) async fn put<C: Backend>(
 }
 
 /// Machine.Get.
-pub(crate) async fn get<C: Backend>(
+pub(crate) async fn get<C: MachineBackend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
@@ -154,7 +154,7 @@ pub(crate) async fn get<C: Backend>(
 }
 
 /// Sends a component in chunks.
-pub(crate) async fn send<C: Backend>(
+pub(crate) async fn send<C: ComponentBackend>(
     service: &Service<C>,
     request: ComponentRequest,
     responses: &mut Responses<'_, '_>,
@@ -173,7 +173,7 @@ pub(crate) async fn send<C: Backend>(
 
 /// Machine.Shadow: streams progress reports of a shadow run, then its result. The run stops when
 /// the call ends.
-pub(crate) async fn shadow<C: Backend>(
+pub(crate) async fn shadow<C: MachineBackend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
@@ -200,7 +200,7 @@ pub(crate) async fn shadow<C: Backend>(
 }
 
 /// Checks that uploads are allowed, and assembles a component from its chunks.
-pub(crate) async fn receive<C: Backend>(
+pub(crate) async fn receive<C: ComponentBackend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
 ) -> Result<pb::PutModuleRequest, Status> {

@@ -13,7 +13,7 @@ use ring::digest::{Context, SHA256};
 
 use super::checks::{check_metadata, check_stream_metadata};
 use super::quota::quota_bytes;
-use crate::api::backend::{Backend, SnapshotFile};
+use crate::api::backend::{MaintenanceBackend, SnapshotFile, StatusBackend};
 use crate::api::context::Service;
 use crate::api::grpc::call::{Disconnected, Responder, unless_disconnected};
 use crate::api::grpc::decode::{decode, decode_streamed};
@@ -22,7 +22,7 @@ use crate::api::grpc::wire::Frame;
 use crate::api::identity::{self, Caller};
 
 /// Maintenance.Status: this member's local view, which needs no leader.
-pub(crate) async fn status<C: Backend>(
+pub(crate) async fn status<C: MaintenanceBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -33,7 +33,7 @@ pub(crate) async fn status<C: Backend>(
     Ok(Frame::message(&own_status(service)))
 }
 
-pub(super) fn own_status<C: Backend>(service: &Service<C>) -> pb::StatusResponse {
+pub(super) fn own_status<C: StatusBackend>(service: &Service<C>) -> pb::StatusResponse {
     let status = service.backend.status();
     let mut errors = Vec::new();
     if status.raft_status.leader == 0 {
@@ -70,7 +70,7 @@ fn alarm_text(alarm: &Alarm) -> String {
 }
 
 /// Maintenance.Defragment: affects only this member. As in etcd, the response has no header.
-pub(crate) async fn defragment<C: Backend>(
+pub(crate) async fn defragment<C: MaintenanceBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -87,7 +87,7 @@ pub(crate) async fn defragment<C: Backend>(
 
 /// Maintenance.Snapshot: streams a database file in etcd's format, followed by its SHA-256, as etcd
 /// does. Learners serve it too.
-pub(crate) async fn snapshot<C: Backend>(
+pub(crate) async fn snapshot<C: MaintenanceBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -168,7 +168,7 @@ fn snapshot_response(remaining_bytes: u64, blob: Bytes) -> Frame {
 
 /// Maintenance.Downgrade. There is no earlier version to downgrade to, so every target is invalid
 /// and no downgrade is ever in progress. Cancelling succeeds anyway, as in etcd.
-pub(crate) async fn downgrade<C: Backend>(
+pub(crate) async fn downgrade<C: MaintenanceBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,

@@ -7,7 +7,7 @@ use proto::instar::v1 as pb;
 
 use super::checks::check_metadata;
 use super::machine::{check_upgrades_allowed, receive, send};
-use crate::api::backend::{Backend, ComponentRequest, ModuleRequest};
+use crate::api::backend::{ComponentRequest, ModuleBackend, ModuleRequest};
 use crate::api::context::Service;
 use crate::api::grpc::call::Disconnected;
 use crate::api::grpc::decode::decode;
@@ -18,7 +18,7 @@ use crate::api::grpc::wire::Frame;
 use crate::api::identity::{self, Caller};
 use crate::runtime::{Export, Line, Page, Usage};
 
-pub(crate) async fn unary<C: Backend>(
+pub(crate) async fn unary<C: ModuleBackend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -62,7 +62,7 @@ pub(crate) async fn unary<C: Backend>(
 }
 
 /// Module.Put: responds once the whole component is stored.
-pub(crate) async fn put<C: Backend>(
+pub(crate) async fn put<C: ModuleBackend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
@@ -83,7 +83,7 @@ pub(crate) async fn put<C: Backend>(
 }
 
 /// Module.Get.
-pub(crate) async fn get<C: Backend>(
+pub(crate) async fn get<C: ModuleBackend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
@@ -96,7 +96,7 @@ pub(crate) async fn get<C: Backend>(
     }
 }
 
-fn statistics<C: Backend>(service: &Service<C>) -> pb::ModuleStatistics {
+fn statistics<C: ModuleBackend>(service: &Service<C>) -> pb::ModuleStatistics {
     let works = service.backend.module_telemetry().map(|telemetry| telemetry.usage());
     let work = |(name, export, work): (String, Export, Usage)| pb::ModuleWork {
         name,
@@ -110,7 +110,7 @@ fn statistics<C: Backend>(service: &Service<C>) -> pb::ModuleStatistics {
 }
 
 /// Module.Logs: sends the retained lines and, with `follow`, new ones as they arrive.
-pub(crate) async fn logs<C: Backend>(
+pub(crate) async fn logs<C: ModuleBackend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
@@ -151,7 +151,7 @@ pub(crate) async fn logs<C: Backend>(
 
 /// Whether the cluster has no module or component of this name, so that following it would wait
 /// forever. Without a leader that is unknown, and the local log is shown anyway.
-async fn is_unknown<C: Backend>(service: &Service<C>, name: &str) -> bool {
+async fn is_unknown<C: ModuleBackend>(service: &Service<C>, name: &str) -> bool {
     let modules = service.backend.module(ModuleRequest::List).await;
     modules.is_ok_and(|modules| {
         // A component that is still being uploaded has no name yet.

@@ -8,7 +8,7 @@ use proto::instar::v1 as pb;
 
 use super::checks::check_metadata;
 use super::quota;
-use crate::api::backend::Backend;
+use crate::api::backend::ProcedureBackend;
 use crate::api::context::Service;
 use crate::api::grpc::backpressure::SendPermit;
 use crate::api::grpc::decode::decode;
@@ -16,7 +16,7 @@ use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::Frame;
 use crate::api::identity::{self, Caller};
 
-pub(crate) async fn unary_call<C: Backend>(
+pub(crate) async fn unary_call<C: ProcedureBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -26,7 +26,7 @@ pub(crate) async fn unary_call<C: Backend>(
     Ok(Frame::message(&call(service, decode(message)?, identity).await?))
 }
 
-pub(crate) async fn unary_query<C: Backend>(
+pub(crate) async fn unary_query<C: ProcedureBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -40,7 +40,7 @@ pub(crate) async fn unary_query<C: Backend>(
 }
 
 /// Calls a procedure for a caller that [`identity::of_module_caller`] has accepted.
-pub(crate) async fn call<C: Backend>(
+pub(crate) async fn call<C: ProcedureBackend>(
     service: &Service<C>,
     request: pb::CallModuleRequest,
     identity: Option<Identity>,
@@ -52,7 +52,7 @@ pub(crate) async fn call<C: Backend>(
 
 /// Computes one page of a query. The caller is identified only once the state is recent enough,
 /// because users and permissions may just have changed.
-pub(crate) async fn query<C: Backend>(
+pub(crate) async fn query<C: ProcedureBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     request: pb::QueryModuleRequest,

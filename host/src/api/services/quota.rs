@@ -13,7 +13,7 @@ use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request as Op;
 
-use crate::api::backend::Backend;
+use crate::api::backend::{KvBackend, MemberBackend};
 use crate::api::context::Service;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::{self, EtcdRequest};
@@ -37,7 +37,7 @@ pub(crate) fn quota_bytes(settings: &Settings) -> i64 {
 }
 
 /// Rejects a request that would exceed the quota.
-pub(crate) async fn check<C: Backend>(
+pub(crate) async fn check<C: KvBackend>(
     service: &Service<C>,
     kind: EtcdRequest,
     message: &Bytes,
@@ -53,7 +53,7 @@ pub(crate) async fn check<C: Backend>(
 
 /// Call this before a module's procedure. Its writes are unknown in advance and it may free space,
 /// so it always runs. Under the alarm its puts are rejected, both of keys and of its own rows.
-pub(crate) async fn check_procedure<C: Backend>(service: &Service<C>, argument: &Bytes) {
+pub(crate) async fn check_procedure<C: KvBackend>(service: &Service<C>, argument: &Bytes) {
     if !has_room(service, KV_OVERHEAD_BYTES + argument.len() as u64) {
         raise_alarm(service).await;
     }
@@ -61,7 +61,7 @@ pub(crate) async fn check_procedure<C: Backend>(service: &Service<C>, argument: 
 
 /// Rejects a component that would exceed the quota. Raises no alarm, because other writes may still
 /// fit.
-pub(crate) fn check_component<C: Backend>(
+pub(crate) fn check_component<C: MemberBackend>(
     service: &Service<C>,
     component: &Bytes,
 ) -> Result<(), Status> {
@@ -76,12 +76,12 @@ pub(crate) fn check_component<C: Backend>(
     Err(Status::new(Code::ResourceExhausted, message))
 }
 
-fn has_room<C: Backend>(service: &Service<C>, cost: u64) -> bool {
+fn has_room<C: MemberBackend>(service: &Service<C>, cost: u64) -> bool {
     let Ok(quota_bytes) = u64::try_from(quota_bytes(&service.settings)) else { return true };
     cost == 0 || service.backend.db_size_in_use_bytes().saturating_add(cost) < quota_bytes
 }
 
-async fn raise_alarm<C: Backend>(service: &Service<C>) {
+async fn raise_alarm<C: KvBackend>(service: &Service<C>) {
     let alarm = pb::AlarmRequest {
         action: pb::alarm_request::AlarmAction::Activate.into(),
         member_id: service.settings.member_id,

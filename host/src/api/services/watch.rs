@@ -13,7 +13,7 @@ use proto::instar::kv::KeyRange;
 use proto::instar::kv::auth_check::Right;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-use crate::api::backend::Backend;
+use crate::api::backend::WatchBackend;
 use crate::api::context::Service;
 use crate::api::grpc::call::Disconnected;
 use crate::api::grpc::decode::decode_streamed;
@@ -44,7 +44,7 @@ const LOOKUPS_PER_YIELD: usize = 16;
 
 /// Serves a stream until the client cancels it. After a half-close, the client still receives
 /// events.
-pub(crate) async fn serve<C: Backend>(
+pub(crate) async fn serve<C: WatchBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     requests: &mut Requests<'_>,
@@ -122,7 +122,7 @@ struct Direct<C> {
     header: ResponseHeader,
 }
 
-impl<C: Backend> Shortcut for Direct<C> {
+impl<C: WatchBackend> Shortcut for Direct<C> {
     fn send(&mut self, message: &WatchMessage) -> bool {
         // Previous values need queries, which are too slow for the hub. A response that needs
         // fragments exceeds the direct-send limit.
@@ -197,7 +197,7 @@ fn with_jitter(interval: Duration) -> Duration {
 
 /// The reason why the caller may not create this watcher, in the form that etcd's clients match on.
 /// For the first two they get a new token and retry.
-async fn rejection<C: Backend>(
+async fn rejection<C: WatchBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     request: &pb::WatchRequest,
@@ -245,7 +245,7 @@ fn handle_request(stream: &WatchStream<'_>, request: pb::WatchRequest) {
     }
 }
 
-fn send<C: Backend>(
+fn send<C: WatchBackend>(
     service: &Service<C>,
     message: WatchMessage,
     previous: &[Option<Bytes>],

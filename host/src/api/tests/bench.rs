@@ -5,112 +5,6 @@ use std::time::Instant;
 
 use super::*;
 
-/// Responds immediately without decoding the request.
-struct NoopBackend {
-    body: Bytes,
-    watches: FakeHub,
-}
-
-impl Backend for NoopBackend {
-    fn admit(&self, request: &[u8]) -> Result<Admission, RequestError> {
-        // Field 3 of the inner message is a range.
-        let is_range = request.get(2..5).is_some_and(|bytes| bytes.contains(&0x1a));
-        let route = if is_range { Route::Read } else { Route::Write };
-        Ok(Admission { route, heavy: false })
-    }
-
-    async fn propose(&self, _request: Bytes) -> Result<WriteResponse, RequestError> {
-        tokio::task::yield_now().await;
-        Ok(WriteResponse { revision: 1, body: Bytes::new() })
-    }
-
-    async fn query(&self, _: Bytes, _: bool) -> Result<ReadResponse, RequestError> {
-        Ok(ReadResponse { revision: 1, body: self.body.clone(), next: None })
-    }
-
-    async fn read_index(&self) -> Result<(), RequestError> {
-        tokio::task::yield_now().await;
-        Ok(())
-    }
-
-    async fn renew_lease(&self, id: i64) -> Result<Option<i64>, RequestError> {
-        Ok(Some(id))
-    }
-
-    async fn lease_remaining(&self, id: i64) -> Result<Option<i64>, RequestError> {
-        Ok(Some(id))
-    }
-
-    async fn compacted(&self, _revision: i64) -> Result<(), RequestError> {
-        Ok(())
-    }
-
-    fn is_authentication_on(&self) -> Result<bool, RequestError> {
-        Ok(false)
-    }
-
-    fn query_local(&self, _request: &[u8]) -> Result<Bytes, RequestError> {
-        Err(RequestError::Stopped)
-    }
-
-    fn db_size_in_use_bytes(&self) -> u64 {
-        0
-    }
-
-    async fn defragment(&self) -> Result<(), RequestError> {
-        Ok(())
-    }
-
-    async fn snapshot(&self) -> Result<SnapshotFile, RequestError> {
-        Err(RequestError::Stopped)
-    }
-
-    fn raft_status(&self) -> RaftStatus {
-        RaftStatus { raft_term: 2, leader: 1, is_learner: false }
-    }
-
-    fn status(&self) -> NodeStatus {
-        NodeStatus {
-            raft_status: self.raft_status(),
-            revision: 1,
-            raft_index: 1,
-            raft_applied_index: 1,
-            db_size_bytes: 0,
-            db_size_in_use_bytes: 0,
-            state_file_bytes: 0,
-            alarms: Vec::new(),
-            errors: Vec::new(),
-        }
-    }
-
-    fn watches(&self) -> &Hub {
-        &self.watches.0
-    }
-
-    fn previous(&self, _event: &WatchEvent) -> Option<Bytes> {
-        None
-    }
-
-    fn members(&self) -> Vec<MemberInfo> {
-        Vec::new()
-    }
-
-    async fn change_membership(
-        &self,
-        _: MembershipChange,
-    ) -> Result<Vec<MemberInfo>, RequestError> {
-        Ok(Vec::new())
-    }
-
-    async fn machine(&self, _: MachineRequest) -> Result<Machines, RequestError> {
-        Ok(Machines::default())
-    }
-
-    async fn move_leader(&self, _: u64) -> Result<(), RequestError> {
-        Ok(())
-    }
-}
-
 /// The CPU time of the server's threads so far, in microseconds. Threads are identified by name.
 fn server_cpu_us() -> u64 {
     let mut us = 0;
@@ -163,10 +57,8 @@ fn cpu_time_per_call() {
     let body = Bytes::from(response.encode_to_vec());
     let url = Url::parse("http://127.0.0.1:0").unwrap();
     let listeners = Listeners::bind(&[url], "listen-client-urls").unwrap();
-    let backends = (0..2)
-        .map(|_| Arc::new(NoopBackend { body: body.clone(), watches: FakeHub::default() }))
-        .collect();
-    let server = serve(listeners, backends, SETTINGS).unwrap();
+    let backend = || Arc::new(Fake { benchmark_response: Some(body.clone()), ..Fake::default() });
+    let server = serve(listeners, vec![backend(), backend()], SETTINGS).unwrap();
     server.open();
     let address = server.addresses()[0];
     for (name, path, message) in [

@@ -42,7 +42,7 @@ fn numbered(number: usize) -> Frame {
 #[tokio::test]
 async fn direct_sends_exceed_the_window_by_a_bounded_amount() {
     let (client, response) = call().await;
-    let (backlog, calls) = (SendBacklog::new(), Calls::new(Arc::default(), 1, false));
+    let (backlog, calls) = (SendBacklog::default(), Calls::new(Arc::default(), 1, false));
     let mut responder = Responder::new(response, &backlog, calls.begin(0, "/Direct"));
     let mut responses = Responses::new(&mut responder);
     let mut sent = 0;
@@ -72,7 +72,7 @@ async fn direct_sends_exceed_the_window_by_a_bounded_amount() {
 #[tokio::test]
 async fn disconnect_is_detected_while_the_stream_is_shared() {
     let (client, response) = call().await;
-    let (backlog, calls) = (SendBacklog::new(), Calls::new(Arc::default(), 1, false));
+    let (backlog, calls) = (SendBacklog::default(), Calls::new(Arc::default(), 1, false));
     let mut responder = Responder::new(response, &backlog, calls.begin(0, "/Direct"));
     let mut responses = Responses::new(&mut responder);
     responses.push_later(numbered(0));

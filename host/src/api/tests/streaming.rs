@@ -44,7 +44,7 @@ async fn echoing(times: usize) -> SendRequest<Bytes> {
         let mut connection = builder.handshake::<_, Bytes>(far).await.unwrap();
         while let Some(Ok((request, response))) = connection.accept().await {
             tokio::spawn(async move {
-                let (backlog, large) = (SendBacklog::new(), Semaphore::new(4 << 10));
+                let (backlog, large) = (SendBacklog::default(), Semaphore::new(4 << 10));
                 let calls = Calls::new(Arc::default(), 1, false);
                 let meter = calls.begin(0, "/streams");
                 let mut responder = Responder::new(response, &backlog, meter);

@@ -16,7 +16,7 @@ use prost::encoding::{
 use proto::mvccpb::KeyValue;
 
 /// The length of a revision key. A tombstone's key is one byte longer.
-pub(crate) const REVISION_KEY_BYTES: usize = 17;
+pub const REVISION_KEY_BYTES: usize = 17;
 /// The first bytes of an `mvccpb.Event`: its type (omitted for a put) and the tag of `kv`.
 const PUT: &[u8] = &[0x12];
 const DELETE: &[u8] = &[0x08, 1, 0x12];

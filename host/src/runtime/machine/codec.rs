@@ -6,19 +6,19 @@ use super::outcome::UncheckedOutcome;
 use crate::runtime::{Entry, Rejection};
 
 /// Decodes a packed list. Methods return `None` for malformed input.
-pub(crate) struct Decoder<'a> {
+pub struct Decoder<'a> {
     rest: &'a [u8],
 }
 
 /// An entry's changes and outcome.
-pub(crate) struct EndedEntry<'a> {
+pub struct EndedEntry<'a> {
     pub index: u64,
     pub changes: Decoder<'a>,
     pub unchecked: UncheckedOutcome,
 }
 
 /// One change in a `tables.write` call.
-pub(crate) struct Change<'a> {
+pub struct Change<'a> {
     pub table: u32,
     pub key: &'a [u8],
     /// `None` deletes the row.
@@ -111,7 +111,7 @@ pub(crate) fn push_entry(entries: &mut Vec<u8>, Entry { index, time_ms, command 
 /// It is passed as an inverted range of `scan`, which earlier hosts answer with an empty page. An
 /// import of its own would keep them from loading the built-in state machine: a cluster whose first
 /// members run different binaries could then not be rolled back, nor be joined by an older member.
-pub(crate) struct CountAt<'a> {
+pub struct CountAt<'a> {
     pub revision: u64,
     pub start: &'a [u8],
     pub end: &'a [u8],

@@ -16,7 +16,7 @@ use crate::runtime::{Fault, Outcome, Rejection, RowRef};
 const INTERNAL: u32 = 13;
 
 /// An outcome as the guest returned it, before validation.
-pub(crate) struct UncheckedOutcome {
+pub struct UncheckedOutcome {
     pub response: Result<Vec<u8>, Rejection>,
     pub revision: u64,
     pub events: Vec<(TableId, Vec<u8>)>,
@@ -27,7 +27,7 @@ pub(crate) struct UncheckedOutcome {
 /// discard the entry's writes.
 ///
 /// `before` is the revision before the entry. `kind` returns the kind of a declared table.
-pub(crate) fn accept(
+pub fn accept(
     unchecked: UncheckedOutcome,
     overlay: &mut Overlay,
     before: u64,

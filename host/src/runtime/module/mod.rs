@@ -7,9 +7,10 @@
 //! [`Module`] hides which version of the interface (`wit/module/`) the code was written for.
 //!
 //! ```text
-//! v1 | v2 > session, log > telemetry, types
+//! bare > v1 | v2 > session, log > telemetry, types
 //! ```
 
+pub(in crate::runtime) mod bare;
 mod log;
 mod session;
 mod telemetry;

@@ -9,7 +9,7 @@ use proto::instar::log as log_pb;
 use proto::instar::log::host_command::Kind;
 
 use super::shared::Shared;
-use crate::api::RequestError;
+use crate::api::backend::RequestError;
 use crate::apply::{self, Handle, MachineDigest};
 use crate::runtime::{Rejection, RuntimeError};
 

@@ -25,7 +25,7 @@ use instar_storage::backup::{AUTH_BUCKETS, META, Place, TABLE_BUCKETS, place_of_
 use instar_storage::{StorageError, TableId, Tables, View};
 use thiserror::Error;
 
-use crate::api::SnapshotFile;
+use crate::api::backend::SnapshotFile;
 use crate::raft::{self, MemberRecord};
 
 /// etcd's buckets, in the order in which they are written.

@@ -16,7 +16,7 @@ use super::admin::{
 };
 use super::shared::Shared;
 use super::upgrade;
-use crate::api::{MachineRequest, RequestError};
+use crate::api::backend::{MachineRequest, RequestError};
 use crate::apply::{self, Handle, MachineDigest};
 use crate::node::kv_requests;
 use crate::runtime::Fault;

@@ -11,7 +11,7 @@ use super::admin::{
 };
 use super::shared::Shared;
 use super::upgrade;
-use crate::api::{ModuleRequest, RequestError};
+use crate::api::backend::{ModuleRequest, RequestError};
 use crate::apply::{self, Handle, MachineDigest};
 use crate::raft::MemberRecord;
 use crate::runtime::{Fault, Module};

@@ -12,7 +12,7 @@ use proto::instar::v1::QueryModuleResponse;
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use super::query_pool::lower_priority;
-use crate::api::RequestError;
+use crate::api::backend::RequestError;
 use crate::apply::{self, ModuleQuery};
 use crate::panics;
 use crate::runtime::{ComponentRegistry, QueryError};

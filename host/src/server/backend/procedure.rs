@@ -8,7 +8,7 @@ use super::module::{is_uploaded, slot};
 use super::module_queries::ModuleQueries;
 use super::shared::Shared;
 use super::upgrade;
-use crate::api::RequestError;
+use crate::api::backend::RequestError;
 use crate::apply::{Handle, MachineDigest, ModuleQuery};
 use crate::runtime::{OUT_OF_FUEL, QueryError, Rejection};
 

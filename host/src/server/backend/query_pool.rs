@@ -10,7 +10,7 @@ use instar_env::{thread, tunable};
 use instar_storage::View;
 use tokio::sync::{Mutex, mpsc, oneshot};
 
-use crate::api::Priority;
+use crate::api::backend::Priority;
 use crate::metrics::metrics;
 use crate::panics;
 use crate::raft::error::ProposeError;

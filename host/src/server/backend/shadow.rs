@@ -12,7 +12,7 @@ use super::admin::{
     FAILED_PRECONDITION, INVALID_ARGUMENT, POLL_INTERVAL, digest_of, reject, unavailable,
 };
 use super::shared::Shared;
-use crate::api::RequestError;
+use crate::api::backend::RequestError;
 use crate::apply::{self, Handle, ShadowRun};
 
 /// The interval between progress reports.

@@ -8,7 +8,7 @@ use instar_config::limits::QUERY_RESPONSE_BYTES;
 use instar_storage::{StorageError, Views};
 
 use super::admin::reject;
-use crate::api::RequestError;
+use crate::api::backend::RequestError;
 use crate::node::Node;
 use crate::runtime::{CallError, ComponentRegistry, Fault, LocalFailure, QueryError};
 

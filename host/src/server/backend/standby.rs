@@ -5,7 +5,7 @@ use instar_env::thread::spawn_blocking;
 use super::admin::{FAILED_PRECONDITION, digest_of, reject, unavailable};
 use super::machine::check_successor;
 use super::shared::Shared;
-use crate::api::RequestError;
+use crate::api::backend::RequestError;
 use crate::apply::{self, MachineDigest, Standby};
 use crate::runtime::Machine;
 

@@ -7,7 +7,7 @@ use proto::instar::v1 as pb;
 
 use super::admin::{FAILED_PRECONDITION, PERMISSION_DENIED, propose, reject, unavailable};
 use super::shared::Shared;
-use crate::api::RequestError;
+use crate::api::backend::RequestError;
 use crate::apply::{self, Handle};
 
 /// The cluster's environment, according to this member's state.

@@ -20,8 +20,8 @@ mod batch;
 mod correction;
 mod hamming;
 mod index;
-mod layout;
-mod record;
+pub(crate) mod layout;
+pub(crate) mod record;
 mod recovery;
 mod segments;
 

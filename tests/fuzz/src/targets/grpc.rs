@@ -3,25 +3,22 @@
 //! However a body is cut into DATA frames, unary and streaming calls must yield the messages and
 //! the status of a reader that sees it whole. They must not stall, nor keep any budget.
 
-use std::cell::Cell;
 use std::io::{Read, Write};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use h2::RecvStream;
+use host::api::parsers::{self, Code, Encoding, LargeMessages, Requests, SendBacklog, Status};
+use host::metrics::Calls;
 use instar_config::limits::{CALL_WINDOW_BYTES, CONNECTION_WINDOW_BYTES, RECEIVE_STALL};
 use tokio::io::DuplexStream;
 use tokio::sync::Semaphore;
 
 use super::Target;
-use crate::host::grpc::backpressure::SendBacklog;
-use crate::host::grpc::call::{self, Encoding, LargeMessages};
-use crate::host::grpc::status::{Code, Status};
-use crate::host::grpc::streaming::Requests;
 use crate::input::{join, parts, take};
-use crate::metrics::Call;
 
 pub const TARGET: Target = Target { name: "grpc", max_bytes: 512, seeds, check };
 
@@ -122,7 +119,7 @@ async fn serve(socket: DuplexStream, settings: Settings) -> Received {
     let (request, _response) = connection.accept().await.expect("a call").expect("a valid call");
     tokio::spawn(async move { connection.accept().await.is_some() });
 
-    let (budget, backlog) = (Semaphore::new(BUDGET_KIB), SendBacklog::new());
+    let (budget, backlog) = (Semaphore::new(BUDGET_KIB), SendBacklog::default());
     let large_messages = LargeMessages { budget: &budget, backlog: &backlog };
     let mut messages = Vec::new();
     let ended = receive(request.into_body(), settings, large_messages, &mut messages).await;
@@ -137,17 +134,18 @@ async fn receive(
     messages: &mut Vec<Vec<u8>>,
 ) -> Result<(), Status> {
     if !is_streaming {
-        let message = call::receive(&mut body, max_bytes, large_messages, encoding).await?;
+        let message = parsers::receive(&mut body, max_bytes, large_messages, encoding).await?;
         messages.push(message.bytes.to_vec());
         return Ok(());
     }
-    let counted = Cell::new(0);
-    let mut requests = Requests::new((body, encoding), max_bytes, large_messages, Call(&counted));
+    let calls = Calls::new(Arc::default(), 1, false);
+    let mut requests =
+        Requests::new((body, encoding), max_bytes, large_messages, calls.begin(0, ""));
     while let Some(message) = requests.next().await? {
         messages.push(message.to_vec());
     }
     if encoding == Encoding::Identity {
-        assert_eq!(counted.get(), messages.iter().map(Vec::len).sum::<usize>());
+        assert_eq!(calls.received_bytes(), messages.iter().map(Vec::len).sum::<usize>() as u64);
     }
     Ok(())
 }

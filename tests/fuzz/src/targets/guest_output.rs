@@ -6,13 +6,12 @@
 use std::path::Path;
 use std::sync::LazyLock;
 
+use host::runtime::parsers::{Change, CountAt, Decoder, EndedEntry, UncheckedOutcome, accept};
+use host::runtime::{Description, Rejection};
 use instar_config::Environment;
 use instar_storage::{Overlay, State, TableKind, TableSpec, in_memory};
 
 use super::Target;
-use crate::runtime::codec::{Change, CountAt, Decoder, EndedEntry};
-use crate::runtime::outcome::{self, UncheckedOutcome};
-use crate::runtime::{Description, Rejection};
 
 pub const TARGET: Target = Target { name: "guest-output", max_bytes: 512, seeds, check };
 
@@ -73,8 +72,7 @@ fn check(input: &[u8]) -> bool {
         assert_eq!(encode_entry(index, &encoded, &unchecked), rest[..rest.len() - list.len()]);
         let is_valid = is_valid(&unchecked, &written);
         let kind = |table| MACHINE.kind(table);
-        let accepted =
-            outcome::accept(unchecked, &mut overlay, REVISION, Environment::NEWEST, kind);
+        let accepted = accept(unchecked, &mut overlay, REVISION, Environment::NEWEST, kind);
         assert_eq!(accepted.is_ok(), is_valid, "{accepted:?}");
         if !is_valid {
             return false;

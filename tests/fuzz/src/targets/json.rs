@@ -5,11 +5,11 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use host::api::parsers::{Values, decode_json, encode_json};
 use prost_reflect::DescriptorPool;
 use serde_json::{Deserializer, Value};
 
 use super::Target;
-use crate::host::json::{Values, decode, encode};
 use crate::input::take;
 
 pub const TARGET: Target = Target { name: "json", max_bytes: 512, seeds, check };
@@ -47,7 +47,7 @@ fn split<'a>(chunks: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Bytes>, bool) {
     let (mut values, mut objects) = (Values::new(usize::MAX), Vec::new());
     for chunk in chunks {
         values.push(chunk);
-        while let Some(next) = values.next().transpose() {
+        while let Some(next) = values.next_value().transpose() {
             let Ok(object) = next else { return (objects, false) };
             objects.push(object);
         }
@@ -58,9 +58,9 @@ fn split<'a>(chunks: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Bytes>, bool) {
 fn check_conversion(object: &[u8]) {
     for name in REQUESTS {
         let descriptor = || POOL.get_message_by_name(name).expect("a message of etcd");
-        if let Ok(request) = decode(descriptor(), object) {
-            let json = encode(descriptor(), request.clone()).expect("valid protobuf");
-            assert_eq!(decode(descriptor(), &json), Ok(request));
+        if let Ok(request) = decode_json(descriptor(), object) {
+            let json = encode_json(descriptor(), request.clone()).expect("valid protobuf");
+            assert_eq!(decode_json(descriptor(), &json), Ok(request));
         }
     }
 }

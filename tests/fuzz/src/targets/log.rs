@@ -7,12 +7,11 @@ use std::path::Path;
 
 use bytes::Bytes;
 use instar_storage::testing::disk::Disk;
+use instar_storage::testing::{Extent, FILE_HEADER_BYTES, FileHeader, Record, SECTOR_BYTES};
 use instar_storage::{Log, LogBatch, LogState, StorageError};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Target;
-use crate::host::log_layout::{Extent, FILE_HEADER_BYTES, FileHeader, SECTOR_BYTES};
-use crate::host::log_record::Record;
 use crate::input::{join, parts, take};
 
 pub const TARGET: Target = Target { name: "log", max_bytes: 1024, seeds, check };

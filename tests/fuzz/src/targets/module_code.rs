@@ -1,8 +1,11 @@
 //! An uploaded module, which the host validates and instruments. The result must be valid
 //! WebAssembly.
 
+use std::sync::LazyLock;
+
+use host::runtime::parsers::BareEngines;
+
 use super::Target;
-use crate::runtime::module::{prepare, validate_instrumented};
 
 pub const TARGET: Target = Target { name: "module-code", max_bytes: 1_024, seeds, check };
 
@@ -25,6 +28,8 @@ const ITEMS: &str = r#"
         (call_indirect (i32.const 0)))
     (func (export "on-timer"))"#;
 
+static ENGINES: LazyLock<BareEngines> = LazyLock::new(|| BareEngines::new().expect("engines"));
+
 fn seeds() -> Vec<Vec<u8>> {
     let texts = [
         format!("(module {ITEMS})"),
@@ -34,8 +39,8 @@ fn seeds() -> Vec<Vec<u8>> {
 }
 
 fn check(upload: &[u8]) -> bool {
-    let Some(instrumented) = prepare(upload) else { return false };
-    let Err(error) = validate_instrumented(&instrumented) else { return true };
+    let Some(instrumented) = ENGINES.prepare(upload) else { return false };
+    let Err(error) = ENGINES.validate(&instrumented) else { return true };
     let error = format!("{error:#}");
     assert!(CONFLICTS.iter().any(|conflict| error.contains(conflict)), "{error}");
     false

@@ -1,15 +1,14 @@
 //! The functions that read a few fields of a message without decoding it. Each must agree with
 //! prost.
 
+use host::api::parsers::is_plain_put;
+use host::apply::{Fields, REVISION_KEY_BYTES, WatchEvent};
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use proto::etcdserverpb::PutRequest;
 use proto::mvccpb::KeyValue;
 
 use super::Target;
-use crate::host::event::{REVISION_KEY_BYTES, WatchEvent};
-use crate::host::fields::Fields;
-use crate::host::grpc::wire::is_plain_put;
 use crate::input::field;
 
 pub const TARGET: Target = Target { name: "protobuf", max_bytes: 512, seeds, check };

@@ -45,7 +45,7 @@ impl Source {
     /// The next JSON value, or `None` at the end.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            if let Some(value) = self.values.next()? {
+            if let Some(value) = self.values.next_value()? {
                 return Ok(Some(value));
             }
             match self.chunk().await? {

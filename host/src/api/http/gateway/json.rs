@@ -11,7 +11,7 @@ use crate::api::grpc::status::{Code, Status};
 /// Splits a byte stream into JSON objects. It scans each byte once, and only to find where objects
 /// end. `decode` validates them.
 #[derive(Debug)]
-pub(crate) struct Values {
+pub struct Values {
     buffer: BytesMut,
     /// The maximum size of one value.
     max_bytes: usize,
@@ -25,12 +25,12 @@ pub(crate) struct Values {
 }
 
 impl Values {
-    pub(crate) fn new(max_bytes: usize) -> Values {
+    pub fn new(max_bytes: usize) -> Values {
         let buffer = BytesMut::new();
         Values { buffer, max_bytes, scanned: 0, depth: 0, in_string: false, escaped: false }
     }
 
-    pub(crate) fn push(&mut self, bytes: &[u8]) {
+    pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
@@ -38,7 +38,7 @@ impl Values {
     ///
     /// # Errors
     /// The input is not an object, or is too long.
-    pub(crate) fn next(&mut self) -> Result<Option<Bytes>, Status> {
+    pub fn next_value(&mut self) -> Result<Option<Bytes>, Status> {
         if self.scanned == 0 {
             let blank = self.buffer.iter().take_while(|byte| byte.is_ascii_whitespace()).count();
             self.buffer.advance(blank);
@@ -89,7 +89,7 @@ impl Values {
     ///
     /// # Errors
     /// A value is incomplete.
-    pub(crate) fn end(&self) -> Result<(), Status> {
+    pub fn end(&self) -> Result<(), Status> {
         match self.buffer.is_empty() {
             true => Ok(()),
             false => Err(Status::new(Code::InvalidArgument, "unexpected EOF")),
@@ -108,7 +108,7 @@ fn invalid(error: &serde_json::Error) -> Status {
 ///
 /// # Errors
 /// The JSON does not match the message type.
-pub(crate) fn decode(descriptor: MessageDescriptor, value: &[u8]) -> Result<Bytes, Status> {
+pub fn decode(descriptor: MessageDescriptor, value: &[u8]) -> Result<Bytes, Status> {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let mut deserializer = Deserializer::from_slice(value);
     let message = DynamicMessage::deserialize_with_options(descriptor, &mut deserializer, &options)
@@ -120,7 +120,7 @@ pub(crate) fn decode(descriptor: MessageDescriptor, value: &[u8]) -> Result<Byte
 ///
 /// # Errors
 /// The bytes do not match the message type.
-pub(crate) fn encode(descriptor: MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Status> {
+pub fn encode(descriptor: MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Status> {
     let internal = |error: String| Status::new(Code::Internal, error);
     let message =
         DynamicMessage::decode(descriptor, message).map_err(|it| internal(it.to_string()))?;
@@ -235,7 +235,7 @@ mod tests {
             let mut found = Vec::new();
             for chunk in text.as_bytes().chunks(cut) {
                 values.push(chunk);
-                while let Some(value) = values.next().unwrap() {
+                while let Some(value) = values.next_value().unwrap() {
                     found.push(String::from_utf8(value.to_vec()).unwrap().trim().to_owned());
                 }
             }
@@ -244,11 +244,11 @@ mod tests {
         }
         let mut values = Values::new(4);
         values.push(b"{\"a");
-        assert_eq!((values.next(), values.end().unwrap_err().code), (Ok(None), 3));
+        assert_eq!((values.next_value(), values.end().unwrap_err().code), (Ok(None), 3));
         values.push(b"bc");
-        assert_eq!(values.next().unwrap_err().code, 8);
+        assert_eq!(values.next_value().unwrap_err().code, 8);
         let mut values = Values::new(4);
         values.push(b"x");
-        assert_eq!(values.next().unwrap_err().code, 3);
+        assert_eq!(values.next_value().unwrap_err().code, 3);
     }
 }

@@ -11,7 +11,7 @@
 //! apply. The web console makes its calls through the same code, by method name.
 
 mod call;
-mod json;
+pub(crate) mod json;
 mod routes;
 mod websocket;
 
@@ -33,7 +33,7 @@ use super::body::RequestBody;
 use super::client::Client;
 use super::loopback::Loopback;
 use super::response::{BoxedBody, HttpResponse, JSON, reply};
-use crate::api::backend::Backend;
+use crate::api::backend::MemberBackend;
 use crate::api::grpc::call::parse_timeout;
 use crate::api::grpc::status::{Code, Status};
 
@@ -46,7 +46,7 @@ const GRPC_CONTENT_TYPE: (HeaderName, HeaderValue) = (
 );
 
 /// Serves a request to a path under /v3/.
-pub(crate) async fn serve<C: Backend>(
+pub(crate) async fn serve<C: MemberBackend>(
     client: &Arc<Client<C>>,
     path: &str,
     mut request: Request<RequestBody>,

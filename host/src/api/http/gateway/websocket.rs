@@ -23,7 +23,7 @@ use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 use super::call::{GatewayCall, Line, Source};
 use super::json;
 use super::routes::Route;
-use crate::api::backend::Backend;
+use crate::api::backend::MemberBackend;
 use crate::api::grpc::status::Status;
 use crate::api::http::body::RequestBody;
 use crate::api::http::client::Client;
@@ -40,7 +40,7 @@ pub(crate) fn is_upgrade(request: &Request<RequestBody>) -> bool {
 }
 
 /// Accepts the upgrade and serves the stream in a new task.
-pub(crate) fn serve<C: Backend>(
+pub(crate) fn serve<C: MemberBackend>(
     client: Arc<Client<C>>,
     route: &'static Route,
     request: &mut Request<RequestBody>,
@@ -102,7 +102,7 @@ async fn upgraded(upgrade: OnUpgrade, max_bytes: usize) -> Option<Socket> {
     }
 }
 
-async fn relay<C: Backend>(
+async fn relay<C: MemberBackend>(
     client: &Client<C>,
     route: &'static Route,
     metadata: HeaderMap,

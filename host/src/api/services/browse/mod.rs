@@ -26,7 +26,7 @@ use proto::instar::v1::{LevelRequest, MeasureRequest, SearchRequest};
 use self::reader::{Target, has_code};
 use self::scan::{Measure, Scan, Search, Task};
 use super::checks::check_metadata;
-use crate::api::backend::{Backend, Priority};
+use crate::api::backend::{BrowseBackend, Priority};
 use crate::api::context::Service;
 use crate::api::grpc::backpressure::SendPermit;
 use crate::api::grpc::call::Disconnected;
@@ -36,7 +36,7 @@ use crate::api::grpc::streaming::{Requests, Responses};
 use crate::api::grpc::wire::Frame;
 use crate::api::identity::{self, Caller};
 
-pub(crate) async fn level<C: Backend>(
+pub(crate) async fn level<C: BrowseBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -53,7 +53,7 @@ pub(crate) async fn level<C: Backend>(
     Ok(Frame::message(&response.await?))
 }
 
-pub(crate) async fn search<C: Backend>(
+pub(crate) async fn search<C: BrowseBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     requests: &mut Requests<'_>,
@@ -68,7 +68,7 @@ pub(crate) async fn search<C: Backend>(
     stream(service, opening, responses).await
 }
 
-pub(crate) async fn measure<C: Backend>(
+pub(crate) async fn measure<C: BrowseBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     requests: &mut Requests<'_>,
@@ -83,7 +83,7 @@ pub(crate) async fn measure<C: Backend>(
 }
 
 /// Waits until the state is recent enough, and only then identifies the caller, as Range does.
-async fn target<C: Backend>(
+async fn target<C: BrowseBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     (prefix, revision, serializable): (Bytes, i64, bool),
@@ -97,7 +97,7 @@ async fn target<C: Backend>(
     Ok(Target { principal, prefix, revision, page_keys: limits::BROWSE_QUERY_BYTES / row_bytes })
 }
 
-async fn open<C: Backend, T: Task>(
+async fn open<C: BrowseBackend, T: Task>(
     service: &Service<C>,
     target: Target,
     start: Bytes,
@@ -110,7 +110,7 @@ async fn open<C: Backend, T: Task>(
 }
 
 /// Runs a scan. A step starts only while the client is connected and has room for a response.
-async fn stream<C: Backend, T: Task>(
+async fn stream<C: BrowseBackend, T: Task>(
     service: &Service<C>,
     opening: impl Future<Output = Result<Scan<T>, Status>>,
     responses: &mut Responses<'_, '_>,

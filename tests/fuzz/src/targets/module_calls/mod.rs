@@ -10,19 +10,22 @@ mod state;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use host::runtime::parsers::{BareEngines, BareModule};
+use host::runtime::{CallError, Hook, Operation, TouchedKey, Written};
 
 use self::guest::{CALL_WORDS, CALLS, IMPORTS, MEMORY_BYTES};
 use super::Target;
 use crate::input::take;
-use crate::runtime::CallError;
-use crate::runtime::module::Image;
-use crate::runtime::module::types::{Hook, Operation, TouchedKey, Written};
 
 pub const TARGET: Target = Target { name: "module-calls", max_bytes: 512, seeds, check };
 
 const FUEL: u64 = 20_000_000;
 
-static IMAGE: LazyLock<Image> = LazyLock::new(|| Image::new(&guest::module(), MEMORY_BYTES));
+static MODULE: LazyLock<BareModule> = LazyLock::new(|| {
+    let engines = BareEngines::new().expect("engines");
+    let instrumented = engines.prepare(&guest::module()).expect("the module is valid");
+    engines.start(&instrumented, MEMORY_BYTES).expect("it starts")
+});
 
 fn bytes_of(words: &[u32]) -> Vec<u8> {
     words.iter().flat_map(|word| word.to_le_bytes()).collect()
@@ -55,7 +58,7 @@ fn check(mut script: &[u8]) -> bool {
         3 => Hook::Admit(&[Operation::Delete { key, range_end: None }]),
         _ => Hook::React(&[TouchedKey { key, current: None, previous: None }]),
     };
-    let result = IMAGE.run(hook, state::access(), &mut { FUEL });
+    let result = MODULE.run(hook, state::access(), FUEL);
     check_memory_is_reset();
     let written = match result {
         Ok(finished) => finished.written,
@@ -73,7 +76,7 @@ fn check(mut script: &[u8]) -> bool {
 fn check_memory_is_reset() {
     let mut script = bytes_of(&[8, 0, 0, 0, MEMORY_BYTES as u32]);
     let hook = Hook::Call { procedure: "", argument: &script };
-    let finished = IMAGE.run(hook, state::access(), &mut { FUEL }).expect("a valid script");
+    let finished = MODULE.run(hook, state::access(), FUEL).expect("a valid script");
     script.extend_from_slice(&[0; MEMORY_BYTES][script.len()..]);
     assert!(finished.reply.expect("a result").body == script, "a call left data in the memory");
 }

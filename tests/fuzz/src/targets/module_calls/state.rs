@@ -4,10 +4,8 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use host::runtime::{Access, Actor, KeyValue, QueryError, Read, StateReader};
 use instar_storage::{StorageError, TableId, TableKind, Tables};
-
-use crate::runtime::QueryError;
-use crate::runtime::module::types::{Access, Actor, KeyValue, Read, StateReader};
 
 /// The prefix of the module's keys, and of its rows.
 pub const GRANTED: &[u8] = b"b";

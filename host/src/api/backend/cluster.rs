@@ -1,0 +1,58 @@
+//! The operator's requests: membership, leadership and maintenance.
+
+use std::fs::File;
+
+use proto::etcdserverpb::StatusResponse;
+
+use super::error::RequestError;
+use super::identity::IdentityBackend;
+use super::member::{MemberInfo, StatusBackend};
+use crate::node::StatusRequests;
+use crate::raft::MembershipChange;
+
+/// For etcd's Cluster service, and for Instar's.
+pub trait ClusterBackend: StatusBackend + IdentityBackend {
+    /// Changes the membership and returns the resulting members.
+    fn change_membership(
+        &self,
+        change: MembershipChange,
+    ) -> impl Future<Output = Result<Vec<MemberInfo>, RequestError>> + Send;
+
+    /// Transfers leadership to another member. Only the leader can.
+    fn move_leader(&self, to: u64) -> impl Future<Output = Result<(), RequestError>> + Send;
+
+    /// Like `move_leader`, but a follower forwards the request to the leader.
+    fn transfer_leader(&self, to: u64) -> impl Future<Output = Result<(), RequestError>> + Send;
+
+    /// Asks another member for its status, with a short timeout.
+    fn peer_status(&self, id: u64) -> impl Future<Output = PeerStatus> + Send;
+
+    /// The requests of other members for this one's status. Only one backend returns them, once.
+    fn status_requests(&self) -> Option<StatusRequests>;
+}
+
+/// For the Maintenance service.
+pub trait MaintenanceBackend: StatusBackend + IdentityBackend {
+    /// Returns unused database space to the file system.
+    fn defragment(&self) -> impl Future<Output = Result<(), RequestError>> + Send;
+
+    /// Writes this member's state to a file in etcd's database format.
+    fn snapshot(&self) -> impl Future<Output = Result<SnapshotFile, RequestError>> + Send;
+}
+
+/// The outcome of asking another member for its status.
+#[derive(Debug, Clone, PartialEq)]
+pub enum PeerStatus {
+    Reported(Box<StatusResponse>),
+    /// The member responded, but its binary does not know the request.
+    Unsupported,
+    /// With the reason.
+    Unreachable(String),
+}
+
+/// A complete snapshot, positioned at its start. The file is deleted when this is dropped.
+#[derive(Debug)]
+pub struct SnapshotFile {
+    pub file: File,
+    pub size_bytes: u64,
+}

@@ -1,0 +1,97 @@
+//! The services whose data is in the state machine: KV, Browse, Lease and Auth.
+
+use bytes::Bytes;
+
+use super::error::RequestError;
+use super::identity::IdentityBackend;
+use crate::runtime::Admission;
+
+/// Passes requests, which are `instar.kv.Request` messages, to the state machine.
+pub trait KvBackend: IdentityBackend {
+    /// Decides how to route a request, or rejects it. Must not block.
+    fn admit(&self, request: &[u8]) -> Result<Admission, RequestError>;
+
+    /// Replicates a request through the Raft log and applies it.
+    fn propose(
+        &self,
+        request: Bytes,
+    ) -> impl Future<Output = Result<WriteResponse, RequestError>> + Send;
+
+    /// Serves a read from this member's state. For a linearizable read, the caller has already
+    /// awaited `read_index`. A `heavy` query may touch many rows and must run where it blocks no
+    /// other call. Any other query should complete on the first poll.
+    fn query(
+        &self,
+        request: Bytes,
+        heavy: bool,
+    ) -> impl Future<Output = Result<ReadResponse, RequestError>> + Send;
+
+    /// Waits until the compaction up to `revision` is physically complete on this member.
+    fn compacted(&self, revision: i64) -> impl Future<Output = Result<(), RequestError>> + Send;
+}
+
+/// For the Browse service.
+pub trait BrowseBackend: IdentityBackend {
+    /// Runs `work` on a query thread. All queries that it makes read one view of this member's
+    /// state.
+    fn query_many<T: Send + 'static>(
+        &self,
+        priority: Priority,
+        work: impl FnOnce(&mut Query<'_>) -> Result<T, RequestError> + Send + 'static,
+    ) -> impl Future<Output = Result<T, RequestError>> + Send;
+}
+
+/// For the Lease service.
+pub trait LeaseBackend: KvBackend {
+    /// Renews a lease on the leader. Returns its new TTL in seconds, or `None` if the lease does
+    /// not exist.
+    fn renew_lease(
+        &self,
+        id: i64,
+    ) -> impl Future<Output = Result<Option<i64>, RequestError>> + Send;
+
+    /// Returns a lease's remaining TTL in seconds according to the leader, or `None` if the lease
+    /// does not exist. Also catches this member up with the leader's state.
+    fn lease_remaining(
+        &self,
+        id: i64,
+    ) -> impl Future<Output = Result<Option<i64>, RequestError>> + Send;
+}
+
+/// For the Auth service.
+pub trait AuthBackend: KvBackend {
+    /// Proposes a `token_key` and waits until one exists. Another member's proposal may win.
+    fn make_token_key(&self) -> impl Future<Output = Result<(), RequestError>> + Send;
+
+    /// Rejects a request to enable authentication if an automatic rollback could disable it again.
+    fn check_auth_survives_rollback(&self) -> Result<(), RequestError>;
+}
+
+/// The response to an applied proposal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WriteResponse {
+    pub revision: u64,
+    /// The response message without its header.
+    pub body: Bytes,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReadResponse {
+    pub revision: u64,
+    /// The response message without its header.
+    pub body: Bytes,
+    /// The query for the next message of a stream.
+    pub next: Option<Bytes>,
+}
+
+/// Serves an `instar.kv.Request` that only reads.
+pub type Query<'a> = dyn FnMut(&[u8]) -> Result<ReadResponse, RequestError> + 'a;
+
+/// The threads that `BrowseBackend::query_many` uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Priority {
+    /// Those of heavy queries.
+    Normal,
+    /// Separate threads, which get little CPU time while other threads need it.
+    Low,
+}

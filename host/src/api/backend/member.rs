@@ -1,0 +1,87 @@
+//! The state of this member.
+
+use proto::Alarm;
+
+use super::error::RequestError;
+use crate::metrics::MachineGauge;
+
+/// What every service needs: response headers, the checks of a call, and linearizable reads.
+pub trait MemberBackend: Send + Sync + 'static {
+    /// This member's term, leader and role. Called for every call, so it must be cheap.
+    fn raft_status(&self) -> RaftStatus;
+
+    /// The term alone, for every response header. Cheaper than `raft_status`, which reads a clock.
+    fn raft_term(&self) -> u64;
+
+    /// The revision of the latest view. Cheaper than `status`.
+    fn revision(&self) -> u64;
+
+    /// The size that the quota limits. Called for every write, so it must be cheap.
+    fn db_size_in_use_bytes(&self) -> u64;
+
+    /// Waits until this member has applied everything that was committed when the call began.
+    fn read_index(&self) -> impl Future<Output = Result<(), RequestError>> + Send;
+
+    /// Waits until this member is out of service. Returns the error that ends client streams, so
+    /// that the clients fail over to another member.
+    fn out_of_service(&self) -> impl Future<Output = RequestError> + Send;
+
+    /// Waits until this member is in service.
+    fn in_service(&self) -> impl Future<Output = ()> + Send;
+}
+
+/// For the health checks, and the services that report on this member.
+pub trait StatusBackend: MemberBackend {
+    fn status(&self) -> NodeStatus;
+
+    /// The members of the cluster, sorted by ID.
+    fn members(&self) -> Vec<MemberInfo>;
+}
+
+/// For `/metrics`.
+pub trait MetricsBackend: StatusBackend {
+    /// Free space on the database's disk, if known.
+    fn disk_free_bytes(&self) -> Option<u64>;
+
+    /// The metrics that the state machine reports.
+    fn machine_metrics(&self) -> Vec<MachineGauge>;
+
+    /// The number of this member's proposals that await their outcome.
+    fn pending_proposals(&self) -> u64;
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RaftStatus {
+    pub raft_term: u64,
+    /// 0 if no leader is known.
+    pub leader: u64,
+    pub is_learner: bool,
+}
+
+/// The data behind `Maintenance.Status` and the health checks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeStatus {
+    pub raft_status: RaftStatus,
+    /// The key-value store's revision.
+    pub revision: u64,
+    /// The commit index.
+    pub raft_index: u64,
+    pub raft_applied_index: u64,
+    pub db_size_bytes: u64,
+    pub db_size_in_use_bytes: u64,
+    pub state_file_bytes: u64,
+    pub alarms: Vec<Alarm>,
+    /// Other problems of this member, as messages for the operator.
+    pub errors: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberInfo {
+    pub id: u64,
+    /// Empty until the member has published it.
+    pub name: String,
+    pub peer_urls: Vec<String>,
+    /// Empty until the member has published them.
+    pub client_urls: Vec<String>,
+    pub is_learner: bool,
+}

@@ -1,0 +1,53 @@
+//! Everything that the API needs from the rest of the server, as one trait per service.
+//!
+//! A service is generic over the trait that it uses. Only the code that routes a call to any
+//! service takes the whole [`Backend`].
+//!
+//! - Each client runtime (a single thread) has its own backend, and calls it only on that runtime.
+//! - A cancelled call drops its future. That must be safe at any point, and leaves the outcome of a
+//!   proposal unknown.
+//! - The backend enforces timeouts: no future of a request may stay pending forever.
+
+mod cluster;
+mod components;
+mod error;
+mod identity;
+mod kv;
+mod member;
+mod watch;
+
+use std::sync::Arc;
+
+pub use cluster::{ClusterBackend, MaintenanceBackend, PeerStatus, SnapshotFile};
+pub use components::{
+    ComponentBackend, ComponentRequest, MachineBackend, MachineRequest, ModuleBackend,
+    ModuleRequest, ProcedureBackend,
+};
+pub use error::RequestError;
+pub use identity::IdentityBackend;
+pub use kv::{
+    AuthBackend, BrowseBackend, KvBackend, LeaseBackend, Priority, Query, ReadResponse,
+    WriteResponse,
+};
+pub use member::{
+    MemberBackend, MemberInfo, MetricsBackend, NodeStatus, RaftStatus, StatusBackend,
+};
+pub use watch::WatchBackend;
+
+/// Serves all services.
+pub trait Backend:
+    AuthBackend
+    + BrowseBackend
+    + ClusterBackend
+    + LeaseBackend
+    + MachineBackend
+    + MaintenanceBackend
+    + MetricsBackend
+    + ModuleBackend
+    + ProcedureBackend
+    + WatchBackend
+{
+    /// Runs on this backend's runtime for as long as it serves clients. Delivers batches of
+    /// responses from other threads to the waiting calls.
+    fn run(self: Arc<Self>) -> impl Future<Output = ()> + Send;
+}

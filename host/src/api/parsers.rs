@@ -1,0 +1,8 @@
+//! The parsers of what clients send, for the fuzz targets in `tests/fuzz`.
+
+pub use super::grpc::backpressure::SendBacklog;
+pub use super::grpc::call::{Encoding, LargeMessages, receive};
+pub use super::grpc::status::{Code, Status};
+pub use super::grpc::streaming::Requests;
+pub use super::grpc::wire::is_plain_put;
+pub use super::http::gateway::json::{Values, decode as decode_json, encode as encode_json};

@@ -1,0 +1,72 @@
+//! The operator's requests: membership, leadership and maintenance.
+
+use instar_env::thread::spawn_blocking;
+
+use super::member::member_info;
+use crate::api::backend::{
+    ClusterBackend, MaintenanceBackend, MemberInfo, PeerStatus, RequestError, SnapshotFile,
+};
+use crate::metrics::metrics;
+use crate::node::StatusRequests;
+use crate::raft::{ChangeError, MembershipChange};
+use crate::server::backend::backup;
+use crate::server::backend::node_backend::NodeBackend;
+
+impl ClusterBackend for NodeBackend {
+    async fn change_membership(
+        &self,
+        change: MembershipChange,
+    ) -> Result<Vec<MemberInfo>, RequestError> {
+        match self.shared.node.raft.change_membership(change).await {
+            Ok(members) => Ok(members.into_iter().map(member_info).collect()),
+            Err(ChangeError::Rejected(rejected)) => Err(rejected.into()),
+            Err(ChangeError::Request(error)) => Err(error.into()),
+        }
+    }
+
+    async fn move_leader(&self, to: u64) -> Result<(), RequestError> {
+        Ok(self.shared.node.raft.move_leader(to).await?)
+    }
+
+    async fn transfer_leader(&self, to: u64) -> Result<(), RequestError> {
+        Ok(self.shared.node.raft.transfer_leader(to).await?)
+    }
+
+    async fn peer_status(&self, id: u64) -> PeerStatus {
+        match self.shared.node.raft.peer_status(id).await {
+            Ok(Some(status)) => PeerStatus::Reported(Box::new(status)),
+            Ok(None) => PeerStatus::Unsupported,
+            Err(error) => PeerStatus::Unreachable(error.to_string()),
+        }
+    }
+
+    fn status_requests(&self) -> Option<StatusRequests> {
+        self.shared.node.status_requests()
+    }
+}
+
+impl MaintenanceBackend for NodeBackend {
+    async fn defragment(&self) -> Result<(), RequestError> {
+        self.shared
+            .node
+            .defragment()
+            .await
+            .map_err(|error| RequestError::Unavailable(error.to_string()))
+    }
+
+    async fn snapshot(&self) -> Result<SnapshotFile, RequestError> {
+        self.check_service()?;
+        let permit = self.snapshots.clone().try_acquire_owned();
+        let permit = permit.map_err(|_| RequestError::TooManyRequests)?;
+        let view = self.shared.views.latest();
+        let directory = self.shared.snapshot_directory.clone();
+        let first_machine = self.shared.machines.first();
+        let written = spawn_blocking(move || {
+            let _permit = permit;
+            let _timer = metrics().maintenance.snapshot_seconds.start_timer();
+            backup::write_backup(&view, first_machine.as_deref(), &directory)
+        });
+        let written = written.await.map_err(|_| RequestError::Stopped)?;
+        written.map_err(|error| RequestError::Unavailable(error.to_string()))
+    }
+}

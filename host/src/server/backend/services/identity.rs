@@ -1,0 +1,34 @@
+//! Authentication of callers.
+
+use bytes::Bytes;
+
+use crate::api::backend::{IdentityBackend, RequestError};
+use crate::apply::{self, Standby, TokenKey};
+use crate::server::backend::node_backend::NodeBackend;
+use crate::server::backend::standby;
+
+impl IdentityBackend for NodeBackend {
+    fn is_authentication_on(&self) -> Result<bool, RequestError> {
+        let view = self.shared.views.latest();
+        apply::is_authentication_enabled(&view).map_err(|error| self.shared.storage_error(&error))
+    }
+
+    fn query_local(&self, request: &[u8]) -> Result<Bytes, RequestError> {
+        let view = self.shared.views.latest();
+        let reply = self.with_reader(|reader| reader.query(&view, request));
+        Ok(reply.map_err(|error| self.shared.query_error(error))?.body)
+    }
+
+    fn token_key(&self) -> Result<Option<TokenKey>, RequestError> {
+        let view = self.shared.views.latest();
+        apply::token_key(&*view).map_err(|error| self.shared.storage_error(&error))
+    }
+
+    fn time_ms(&self) -> u64 {
+        self.shared.node.raft.time_ms()
+    }
+
+    async fn previous_machine(&self) -> Result<Option<Standby>, RequestError> {
+        standby::previous(&self.shared).await
+    }
+}

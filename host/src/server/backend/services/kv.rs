@@ -1,0 +1,143 @@
+//! The services whose data is in the state machine: KV, Browse, Lease and Auth.
+
+use bytes::Bytes;
+use proto::instar::log as log_pb;
+use proto::instar::log::host_command::Kind;
+
+use crate::api::backend::{
+    AuthBackend, BrowseBackend, KvBackend, LeaseBackend, Priority, Query, ReadResponse,
+    RequestError, WriteResponse,
+};
+use crate::apply::{self, MachineDigest, TokenKey};
+use crate::metrics::metrics;
+use crate::node::kv_requests;
+use crate::runtime::{Admission, QueryResponse};
+use crate::server::backend::admin;
+use crate::server::backend::node_backend::NodeBackend;
+
+impl KvBackend for NodeBackend {
+    fn admit(&self, request: &[u8]) -> Result<Admission, RequestError> {
+        self.with_reader(|reader| reader.admit(request, self.shared.max_txn_ops))
+            .map_err(|error| self.shared.query_error(error))
+    }
+
+    async fn propose(&self, request: Bytes) -> Result<WriteResponse, RequestError> {
+        self.check_service()?;
+        let guard = FailedProposalGuard;
+        let outcome = self.handle.propose(request).await?;
+        std::mem::forget(guard);
+        match outcome.response {
+            Ok(body) => Ok(WriteResponse { revision: outcome.revision, body }),
+            Err(rejection) => Err(RequestError::Rejected(rejection)),
+        }
+    }
+
+    async fn query(&self, request: Bytes, heavy: bool) -> Result<ReadResponse, RequestError> {
+        self.check_service()?;
+        let view = self.shared.views.latest();
+        let reply = if heavy {
+            self.query_pool.query(view.clone(), request.clone()).await?
+        } else {
+            self.with_reader(|reader| reader.query(&view, &request))
+        };
+        self.shared.node.shadows.observe_query(&view, &request, &reply);
+        let reply = reply.map_err(|error| self.shared.query_error(error))?;
+        apply::count_query(&request, &reply.body);
+        Ok(read_response(reply))
+    }
+
+    /// Compaction proceeds in steps through the log, so check again after each applied entry.
+    async fn compacted(&self, revision: i64) -> Result<(), RequestError> {
+        loop {
+            let applied_index = self.shared.node.status.applied_index();
+            if self.finished_compaction()? >= revision {
+                return Ok(());
+            }
+            self.check_service()?;
+            let next = self.shared.node.status.wait_applied(applied_index + 1);
+            tokio::time::timeout(self.shared.request_timeout, next)
+                .await
+                .map_err(|_| RequestError::Timeout)?;
+        }
+    }
+}
+
+impl BrowseBackend for NodeBackend {
+    async fn query_many<T: Send + 'static>(
+        &self,
+        priority: Priority,
+        work: impl FnOnce(&mut Query<'_>) -> Result<T, RequestError> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        self.check_service()?;
+        let pool = if priority == Priority::Low { &self.scan_pool } else { &self.query_pool };
+        let shared = self.shared.clone();
+        let done = pool.run(move |reader| {
+            let view = shared.views.latest();
+            work(&mut |request| {
+                let reply = reader.query(&view, request);
+                reply.map(read_response).map_err(|error| shared.query_error(error))
+            })
+        });
+        done.await?
+    }
+}
+
+impl LeaseBackend for NodeBackend {
+    async fn renew_lease(&self, id: i64) -> Result<Option<i64>, RequestError> {
+        self.check_service()?;
+        Ok(self.leases.renew(id).await?)
+    }
+
+    async fn lease_remaining(&self, id: i64) -> Result<Option<i64>, RequestError> {
+        self.check_service()?;
+        Ok(self.leases.remaining(id).await?)
+    }
+}
+
+impl AuthBackend for NodeBackend {
+    async fn make_token_key(&self) -> Result<(), RequestError> {
+        let key = Bytes::copy_from_slice(&rand::random::<TokenKey>());
+        let command = log_pb::PutTokenKey { key };
+        admin::propose(&self.handle, Kind::PutTokenKey(command)).await
+    }
+
+    fn check_auth_survives_rollback(&self) -> Result<(), RequestError> {
+        let view = self.shared.views.latest();
+        let slots = apply::slots(&*view).map_err(|error| self.shared.storage_error(&error))?;
+        let Ok(previous) = MachineDigest::try_from(&slots.previous[..]) else { return Ok(()) };
+        let is_known = apply::is_authentication_known(&*view, &previous);
+        if is_known.map_err(|error| self.shared.storage_error(&error))? {
+            return Ok(());
+        }
+        let message = "cannot enable authentication while the cluster can roll back to a machine that does not \
+         support it and would serve every client: finalise the active machine first (`instarctl \
+         machine finalise`)";
+        Err(admin::reject(admin::FAILED_PRECONDITION, message))
+    }
+}
+
+impl NodeBackend {
+    /// The revision of the last compaction that has removed all its rows.
+    fn finished_compaction(&self) -> Result<i64, RequestError> {
+        let view = self.shared.views.latest();
+        let query = kv_requests::compaction_progress();
+        let reply = self.with_reader(|reader| reader.query(&view, &query));
+        let body = reply.map_err(|error| self.shared.query_error(error))?.body;
+        kv_requests::finished_compaction(&body).ok_or_else(|| {
+            RequestError::Unavailable("the state machine does not support compaction".to_owned())
+        })
+    }
+}
+
+/// Counts a proposal as failed when dropped. As in etcd, that includes a client that stops waiting.
+struct FailedProposalGuard;
+
+impl Drop for FailedProposalGuard {
+    fn drop(&mut self) {
+        metrics().proposals_failed.inc();
+    }
+}
+
+fn read_response(reply: QueryResponse) -> ReadResponse {
+    ReadResponse { revision: reply.revision, body: reply.body, next: reply.next }
+}

@@ -1,0 +1,134 @@
+//! The state of this member.
+
+use instar_storage::free_bytes;
+use proto::{Alarm, AlarmKind};
+
+use crate::api::backend::{
+    MemberBackend, MemberInfo, MetricsBackend, NodeStatus, RaftStatus, RequestError, StatusBackend,
+};
+use crate::metrics::{MachineGauge, metrics};
+use crate::node::kv_requests;
+use crate::raft::{self, OutOfService};
+use crate::server::backend::node_backend::NodeBackend;
+
+/// The revision of a store that has never been written to, as in etcd.
+const FIRST_REVISION: u64 = 1;
+
+impl MemberBackend for NodeBackend {
+    fn raft_status(&self) -> RaftStatus {
+        RaftStatus {
+            raft_term: self.raft_term(),
+            leader: self.shared.node.raft.leader_id().unwrap_or(0),
+            is_learner: self.shared.node.raft.is_learner(),
+        }
+    }
+
+    fn raft_term(&self) -> u64 {
+        self.shared.node.status.term()
+    }
+
+    fn revision(&self) -> u64 {
+        self.shared.views.latest().applied_state().revision.max(FIRST_REVISION)
+    }
+
+    fn db_size_in_use_bytes(&self) -> u64 {
+        self.shared.views.latest().size().in_use_bytes()
+    }
+
+    async fn read_index(&self) -> Result<(), RequestError> {
+        self.check_service()?;
+        let confirmed = self.handle.read_index().await;
+        Ok(confirmed.inspect_err(|_| metrics().read_indexes_failed.inc())?)
+    }
+
+    async fn out_of_service(&self) -> RequestError {
+        let why = self.shared.node.status.wait_out_of_service().await;
+        RequestError::Unavailable(why.to_string())
+    }
+
+    async fn in_service(&self) {
+        self.shared.node.status.wait_in_service().await;
+    }
+}
+
+impl StatusBackend for NodeBackend {
+    fn status(&self) -> NodeStatus {
+        let view = self.shared.views.latest();
+        NodeStatus {
+            raft_status: self.raft_status(),
+            revision: self.revision(),
+            raft_index: self.shared.node.status.committed_index(),
+            raft_applied_index: self.shared.node.status.applied_index(),
+            db_size_bytes: view.size().peak_bytes(),
+            db_size_in_use_bytes: view.size().in_use_bytes(),
+            state_file_bytes: view.size().file_bytes(),
+            alarms: self.alarms(),
+            errors: match self.shared.node.status.out_of_service() {
+                None | Some(OutOfService::Corrupt) => {
+                    self.shared.node.status.disk.stall().iter().map(ToString::to_string).collect()
+                }
+                Some(why) => vec![why.to_string()],
+            },
+        }
+    }
+
+    fn members(&self) -> Vec<MemberInfo> {
+        self.shared.node.raft.members().into_iter().map(member_info).collect()
+    }
+}
+
+impl MetricsBackend for NodeBackend {
+    fn disk_free_bytes(&self) -> Option<u64> {
+        free_bytes(&self.shared.files).ok()
+    }
+
+    fn machine_metrics(&self) -> Vec<MachineGauge> {
+        let view = self.shared.views.latest();
+        let figures = self.with_reader(|reader| reader.figures(&view));
+        figures.map_err(|error| self.shared.query_error(error)).unwrap_or_else(|error| {
+            tracing::warn!(error = %error, "cannot read the state machine's metrics");
+            Vec::new()
+        })
+    }
+
+    fn pending_proposals(&self) -> u64 {
+        let handles = (0..).map_while(|number| self.shared.node.handle(number));
+        handles.map(|handle| handle.pending() as u64).sum()
+    }
+}
+
+impl NodeBackend {
+    /// The alarms in this member's state, plus its own if it is out of service and so cannot apply
+    /// that alarm.
+    fn alarms(&self) -> Vec<Alarm> {
+        let view = self.shared.views.latest();
+        let query = kv_requests::list_alarms();
+        let reply = self.with_reader(|reader| reader.query(&view, &query));
+        let mut alarms = match reply.map_err(|error| self.shared.query_error(error)) {
+            Ok(reply) => kv_requests::alarms(&reply.body),
+            Err(error) => {
+                tracing::warn!(error = %error, "cannot read the alarms");
+                Vec::new()
+            }
+        };
+        let own = self.shared.node.status.out_of_service().map(|why| Alarm {
+            member_id: self.shared.node.member_id(),
+            kind: match why {
+                OutOfService::Corrupt => AlarmKind::Corrupt,
+                OutOfService::Damaged(_) | OutOfService::Stalled(_) => AlarmKind::Stalled,
+            },
+        });
+        alarms.extend(own.filter(|own| !alarms.contains(own)));
+        alarms
+    }
+}
+
+pub(super) fn member_info(member: raft::MemberRecord) -> MemberInfo {
+    MemberInfo {
+        id: member.id,
+        name: member.name,
+        peer_urls: member.peer_urls,
+        client_urls: member.client_urls,
+        is_learner: member.is_learner,
+    }
+}

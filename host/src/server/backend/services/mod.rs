@@ -1,0 +1,25 @@
+//! Implements the API's traits for [`NodeBackend`], in files named as in `api/backend`.
+
+mod cluster;
+mod components;
+mod error;
+mod identity;
+mod kv;
+mod member;
+mod watch;
+
+use std::sync::Arc;
+
+use super::node_backend::NodeBackend;
+use crate::api::backend::Backend;
+use crate::panics;
+
+impl Backend for NodeBackend {
+    async fn run(self: Arc<Self>) {
+        // Separate tasks, so that waking one does not poll the others.
+        let (for_leases, for_watches) = (self.clone(), self.clone());
+        tokio::spawn(panics::lasting(async move { for_leases.leases.run().await }));
+        tokio::spawn(panics::lasting(async move { for_watches.watches.run(&*for_watches).await }));
+        self.handle.run().await;
+    }
+}
