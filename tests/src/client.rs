@@ -1,4 +1,7 @@
-//! A thin etcd API client for tests: one connection to one member, no retries.
+//! A thin gRPC client for tests: one connection to one member, no retries.
+
+mod concurrency;
+mod instar;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -11,6 +14,7 @@ use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::grpc::health::v1::health_client::HealthClient;
+use tokio::task::JoinSet;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -90,6 +94,7 @@ pub struct Client {
     pub cluster: ClusterClient<Service>,
     pub health: HealthClient<Service>,
     channel: Channel,
+    token: Token,
 }
 
 impl Client {
@@ -100,7 +105,7 @@ impl Client {
     }
 
     pub fn from_channel(channel: Channel, token: Token) -> Self {
-        let service = InterceptedService::new(channel.clone(), token);
+        let service = InterceptedService::new(channel.clone(), token.clone());
         Self {
             kv: KvClient::new(service.clone())
                 .max_decoding_message_size(usize::MAX)
@@ -112,7 +117,12 @@ impl Client {
             cluster: ClusterClient::new(service.clone()),
             health: HealthClient::new(service),
             channel,
+            token,
         }
+    }
+
+    fn service(&self) -> Service {
+        InterceptedService::new(self.channel.clone(), self.token.clone())
     }
 
     /// The same connection, authenticated with `token`. Panics if the token is not a valid header
@@ -138,6 +148,18 @@ impl Client {
         Ok(self.with_token(&self.authenticate(user, password).await?))
     }
 
+    /// Adds a user, and a role of the same name that the user has.
+    pub async fn add_user(&self, name: &str, password: &str) -> Result<(), Status> {
+        let (mut auth, name, password) =
+            (self.auth.clone(), || name.to_owned(), password.to_owned());
+        auth.user_add(pb::AuthUserAddRequest { name: name(), password, ..Default::default() })
+            .await?;
+        auth.role_add(pb::AuthRoleAddRequest { name: name() }).await?;
+        auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: name(), role: name() })
+            .await
+            .map(drop)
+    }
+
     /// Puts a key.
     pub async fn put(&self, key: &str, value: &str) -> Result<pb::PutResponse, Status> {
         let (key, value) = (key.to_owned().into(), value.to_owned().into());
@@ -159,6 +181,46 @@ impl Client {
     pub async fn get_serializable(&self, key: &str) -> Result<pb::RangeResponse, Status> {
         let key = key.to_owned().into();
         self.range(pb::RangeRequest { key, serializable: true, ..Default::default() }).await
+    }
+
+    /// Has `writers` concurrent clients each put a key of its own under `prefix`, `times` times.
+    pub async fn put_concurrently(
+        &self,
+        prefix: &str,
+        writers: usize,
+        times: usize,
+    ) -> Result<(), Status> {
+        let write = |writer| {
+            let (client, key) = (self.clone(), format!("{prefix}{writer}"));
+            async move {
+                for number in 0..times {
+                    client.put(&key, &number.to_string()).await?;
+                }
+                Ok(())
+            }
+        };
+        (0..writers).map(write).collect::<JoinSet<_>>().join_all().await.into_iter().collect()
+    }
+
+    /// Deletes the keys from `key` up to `end`, or only `key` if `end` is empty.
+    pub async fn delete(&self, key: &str, end: &str) -> Result<pb::DeleteRangeResponse, Status> {
+        let (key, range_end) = (key.to_owned().into(), end.to_owned().into());
+        self.delete_range(pb::RangeRequest { key, range_end, ..Default::default() }).await
+    }
+
+    /// Deletes the keys of a range, such as `prefix` returns.
+    pub async fn delete_range(
+        &self,
+        range: pb::RangeRequest,
+    ) -> Result<pb::DeleteRangeResponse, Status> {
+        let pb::RangeRequest { key, range_end, .. } = range;
+        let request = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
+        Ok(self.kv.clone().delete_range(request).await?.into_inner())
+    }
+
+    /// Compacts, and waits until the old revisions are removed.
+    pub async fn compact(&self, revision: i64) -> Result<(), Status> {
+        self.kv.clone().compact(pb::CompactionRequest { revision, physical: true }).await.map(drop)
     }
 
     /// Puts a key that is attached to a lease.
@@ -206,6 +268,16 @@ impl Client {
     /// Runs a transaction.
     pub async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
         Ok(self.kv.clone().txn(request).await?.into_inner())
+    }
+
+    /// Runs a transaction without conditions.
+    pub async fn txn_of(&self, success: Vec<pb::RequestOp>) -> Result<pb::TxnResponse, Status> {
+        self.txn(pb::TxnRequest { success, ..Default::default() }).await
+    }
+
+    /// The active alarms.
+    pub async fn alarms(&self) -> Result<Vec<pb::AlarmMember>, Status> {
+        Ok(self.maintenance.clone().alarm(pb::AlarmRequest::default()).await?.into_inner().alarms)
     }
 
     /// This member's status.
@@ -264,13 +336,17 @@ impl Client {
     }
 }
 
-/// A range over every key that starts with `prefix`, which must not end in 0xff.
+/// A transaction's operation that puts a key.
+pub fn put_op(key: &str, value: &str) -> pb::RequestOp {
+    let (key, value) = (key.to_owned().into(), value.to_owned().into());
+    let put = pb::PutRequest { key, value, ..Default::default() };
+    pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+}
+
+/// A range over every key that starts with `prefix`.
 pub fn prefix(prefix: &str) -> pb::RangeRequest {
-    let mut end = prefix.as_bytes().to_vec();
-    if let Some(last) = end.last_mut() {
-        *last += 1;
-    }
-    pb::RangeRequest { key: prefix.to_owned().into(), range_end: end.into(), ..Default::default() }
+    let range_end = proto::prefix_end(prefix.as_bytes());
+    pb::RangeRequest { key: prefix.to_owned().into(), range_end, ..Default::default() }
 }
 
 /// A range over all keys.

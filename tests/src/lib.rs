@@ -1,8 +1,10 @@
 //! The end-to-end test harness. The product does not depend on this crate.
 //!
 //! - `case`: runs the cases in `tests/e2e`, each in its own scratch directory.
+//! - `skip`: skips a case that cannot run here.
 //! - `cluster`: starts real server processes: Instar, or etcd as built by `etcd`.
-//! - `client`, `watching`: talk to those servers.
+//! - `client`, `watching`, `ctl`: talk to those servers.
+//! - `wait`: polls for a condition.
 //! - `differential`: sends the same requests to both servers and compares the responses.
 //! - `load`, `check`: record histories of concurrent clients and check them.
 //! - `guests`, `guests_ts`: build the test modules that are written in Go and TypeScript.
@@ -13,11 +15,14 @@ pub mod case;
 pub mod check;
 pub mod client;
 pub mod cluster;
+pub mod ctl;
 pub mod differential;
 pub mod etcd;
 pub mod load;
+pub mod skip;
 #[cfg(test)]
 mod tidy;
+pub mod wait;
 pub mod watching;
 
 pub use modules::{guests, guests_ts};

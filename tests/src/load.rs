@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
-use crate::cluster::POLL_INTERVAL;
+use crate::wait::Wait;
 
 /// How long clients may take to make the expected progress after a fault.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,12 +42,13 @@ impl Control {
     /// Waits until `more` additional requests have been acknowledged.
     async fn wait_progress(&self, more: u64) -> Result<()> {
         let before = self.acknowledged.load(Ordering::Relaxed);
-        let started = std::time::Instant::now();
-        while self.acknowledged.load(Ordering::Relaxed) < before + more {
-            let waited = started.elapsed();
-            ensure!(waited < PROGRESS_TIMEOUT, "no progress within {} s", waited.as_secs());
-            tokio::time::sleep(POLL_INTERVAL).await;
+        let wait = Wait::new("the clients make progress").at_most(PROGRESS_TIMEOUT);
+        loop {
+            let done = self.acknowledged.load(Ordering::Relaxed) - before;
+            if done >= more {
+                return Ok(());
+            }
+            wait.pause(&format!("{done} of {more} requests were acknowledged")).await?;
         }
-        Ok(())
     }
 }

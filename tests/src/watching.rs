@@ -11,9 +11,8 @@ use proto::mvccpb::Event;
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
 
-use crate::client::{Client, Token};
+use crate::client::Client;
 
 /// How long to wait for a response on a busy host.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -99,33 +98,16 @@ impl Drop for WatchStream {
     }
 }
 
-/// A lazily connected channel to the member at `address`.
-pub fn channel(address: &str) -> Channel {
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("a valid address");
-    endpoint.connect_timeout(Duration::from_secs(2)).connect_lazy()
-}
-
 impl WatchStream {
     /// Opens a stream and creates its first watcher. The server may hold back the gRPC headers
     /// until the first response.
-    pub async fn open(channel: Channel, first: pb::WatchCreateRequest) -> Result<Self, Status> {
-        Self::open_with(channel, first, false, false).await
+    pub async fn open(client: &Client, first: pb::WatchCreateRequest) -> Result<Self, Status> {
+        Self::open_with(client, first, false, false).await
     }
 
     /// Like `open`. `keep_responses` records the raw responses, and `require_leader` sets the
     /// `hasleader` metadata.
     pub async fn open_with(
-        channel: Channel,
-        first: pb::WatchCreateRequest,
-        keep_responses: bool,
-        require_leader: bool,
-    ) -> Result<Self, Status> {
-        let client = Client::from_channel(channel, Token::default());
-        Self::open_as(&client, first, keep_responses, require_leader).await
-    }
-
-    /// Like `open_with`, with a client's connection and auth token.
-    pub async fn open_as(
         client: &Client,
         first: pb::WatchCreateRequest,
         keep_responses: bool,

@@ -63,7 +63,7 @@ async fn use_every_service(client: &Client) -> Result<(), Status> {
     let start_revision = client.put(KEY, "").await?.header.unwrap_or_default().revision;
     client.get(KEY).await?;
     let watch = pb::WatchCreateRequest { key: KEY.into(), start_revision, ..Default::default() };
-    let stream = WatchStream::open_as(client, watch, false, true).await?;
+    let stream = WatchStream::open_with(client, watch, false, true).await?;
     let event = stream.wait("an event", |log| log.events(0) > 0).await;
     event.map_err(|error| Status::unavailable(error.to_string()))
 }

@@ -1,11 +1,12 @@
 //! Membership changes in a running cluster.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
-use super::{Cluster, POLL_INTERVAL, READY_TIMEOUT};
+use super::{Cluster, READY_TIMEOUT};
 use crate::client::within;
+use crate::wait::Wait;
 
 /// The timeout of one attempt to change the membership.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -24,21 +25,19 @@ impl Cluster {
         let mut new_member = self.new_member(&name)?;
         let url = new_member.peer_url();
         let client = self.client(through);
-        let started = Instant::now();
+        let wait = Wait::new("a member is added").at_most(READY_TIMEOUT);
         let members = loop {
-            match within(CHANGE_TIMEOUT, client.member_add(&url, is_learner)).await {
+            let status = match within(CHANGE_TIMEOUT, client.member_add(&url, is_learner)).await {
                 Ok(added) => break added.members,
-                Err(status) => {
-                    ensure!(started.elapsed() < READY_TIMEOUT, "cannot add a member: {status}");
-                }
-            }
+                Err(status) => status,
+            };
             // The request may have succeeded despite the error.
             if let Ok(members) = within(CHANGE_TIMEOUT, client.members()).await
                 && members.iter().any(|member| member.peer_ur_ls.contains(&url))
             {
                 break members;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            wait.pause(&status.to_string()).await?;
         };
         new_member.set_initial_cluster(&members);
         self.members.push(new_member);
@@ -73,7 +72,7 @@ impl Cluster {
     /// Removes the member with this ID, retrying on errors.
     pub async fn remove(&self, through: usize, id: u64) -> Result<()> {
         let client = self.client(through);
-        let started = Instant::now();
+        let wait = Wait::new(&format!("{id:x} is removed")).at_most(READY_TIMEOUT);
         loop {
             let Err(status) = within(CHANGE_TIMEOUT, client.member_remove(id)).await else {
                 return Ok(());
@@ -83,10 +82,7 @@ impl Cluster {
             {
                 return Ok(());
             }
-            if started.elapsed() > READY_TIMEOUT {
-                bail!("cannot remove {id:x}: {status}");
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            wait.pause(&status.to_string()).await?;
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use tempfile::TempDir;
@@ -12,6 +12,7 @@ use super::auth::AuthCall;
 use super::generator::{MAX_REQUEST_BYTES, MAX_TXN_OPS};
 use super::revisions::RevisionState;
 use super::{Call, Reply};
+use crate::wait::Wait;
 use tonic::Code;
 
 use crate::client::Client;
@@ -28,7 +29,6 @@ const DISCONNECT_CODES: [Code; 3] = [Code::Unavailable, Code::Unknown, Code::Can
 const TRANSPORT_ERROR: &str = "transport error";
 /// How long the process may still appear to run after its connection dropped.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
-const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The minimum bcrypt cost.
 const BCRYPT_COST: u32 = 4;
@@ -174,12 +174,11 @@ impl Running {
     /// Whether etcd has exited. After a dropped connection this waits, because the client notices
     /// before the exit status is available.
     async fn etcd_has_exited(&mut self, is_disconnected: bool) -> Result<bool> {
-        let deadline = Instant::now() + EXIT_TIMEOUT;
+        let wait = Wait::new("etcd exits").at_most(EXIT_TIMEOUT);
         while self.etcd.cluster.members[0].ended()?.is_none() {
-            if !is_disconnected || Instant::now() >= deadline {
+            if !is_disconnected || wait.pause("it is running").await.is_err() {
                 return Ok(false);
             }
-            tokio::time::sleep(EXIT_POLL_INTERVAL).await;
         }
         Ok(true)
     }

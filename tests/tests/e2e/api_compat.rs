@@ -9,8 +9,9 @@ use proto::etcdserverpb::request_op::Request;
 use proto::grpc::health::v1::HealthCheckRequest;
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Cluster, ClusterSpec, Member, Program, etcd_programs};
+use tests::cluster::{Cluster, ClusterSpec, Member, Program};
 use tests::differential::Call;
+use tests::needs_etcd;
 use tonic::Status;
 
 use crate::raw;
@@ -24,21 +25,30 @@ const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 /// internal request ID, whose encoded length varies.
 const ENVELOPE_BYTES_MAX: usize = 64;
 
-/// Starts a single-member etcd and a single-member cluster of the server under test, in that order.
+/// Starts etcd and the server under test at the same time, with the same extra flags.
+pub async fn start_pair(
+    ctx: &TestContext,
+    members: usize,
+    flags: &[String],
+) -> Result<[Cluster; 2]> {
+    let start = |program, name| {
+        let mut spec = ClusterSpec::new(program, members, &ctx.directory.join(name));
+        spec.flags = flags.to_vec();
+        spec.start()
+    };
+    Ok(tokio::try_join!(start(Program::Etcd, "etcd"), start(ctx.subject, "subject"))?.into())
+}
+
+/// Starts one member of each, and waits until both report their final versions.
 pub async fn start_both(ctx: &TestContext) -> Result<[Cluster; 2]> {
-    let start = |program, name| ClusterSpec::new(program, 1, &ctx.directory.join(name)).start();
-    let (etcd, subject) =
-        tokio::try_join!(start(Program::Etcd, "etcd"), start(ctx.subject, "subject"))?;
-    let clusters = [etcd, subject];
+    let clusters = start_pair(ctx, 1, &[]).await?;
     wait_cluster_version(&clusters).await?;
     Ok(clusters)
 }
 
 /// Requests at and beyond each limit get the same responses as from etcd.
 pub async fn limits_match_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let clusters = start_both(&ctx).await?;
     let [etcd, subject] = clusters.each_ref().map(|cluster| cluster.client(0));
     let mut calls = Vec::new();
@@ -158,9 +168,7 @@ async fn cluster_view(client: &Client) -> Result<ClusterView> {
 
 /// Status, MemberList and Health match etcd, and so do calls to unknown methods and services.
 pub async fn status_and_members_match_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let clusters = start_both(&ctx).await?;
     let etcd = cluster_view(&clusters[0].client(0)).await.context("etcd")?;
     let subject = cluster_view(&clusters[1].client(0)).await.context("the subject")?;
@@ -196,9 +204,7 @@ pub async fn wait_cluster_version(clusters: &[Cluster]) -> Result<()> {
 
 /// The HTTP endpoints respond like etcd's.
 pub async fn http_endpoints_match_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let clusters = start_both(&ctx).await?;
     let paths = [
         "/version",
@@ -299,12 +305,8 @@ async fn set_alarm(cluster: &Cluster, alarm: pb::AlarmType, action: AlarmAction)
 
 /// Health checks match etcd's on a learner, under each alarm, and without a leader.
 pub async fn health_checks_match_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
-    let start = |program, name| ClusterSpec::new(program, 2, &ctx.directory.join(name)).start();
-    let (mut etcd, mut subject) =
-        tokio::try_join!(start(Program::Etcd, "etcd"), start(ctx.subject, "subject"))?;
+    needs_etcd!();
+    let [mut etcd, mut subject] = start_pair(&ctx, 2, &[]).await?;
     let (learner, other) = tokio::try_join!(etcd.grow(0, true), subject.grow(0, true))?;
     compare_health("a learner", [&etcd.members[learner], &subject.members[other]]).await?;
     for alarm in [pb::AlarmType::Nospace, pb::AlarmType::Corrupt] {

@@ -11,11 +11,13 @@ use proto::authpb::{Permission, UserAddOptions};
 use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Cluster, ClusterSpec, POLL_INTERVAL, READY_TIMEOUT};
+use tests::cluster::{Cluster, ClusterSpec};
 use tests::differential::AuthCall;
+use tests::needs_instar;
+use tests::wait::Wait;
 use tonic::{Code, Status};
 
-use crate::membership::{got_snapshot, wait_until_purged};
+use crate::membership::{got_snapshot, wait_until_purged, with_short_log};
 
 pub use backups::{backups_keep_users, migration_keeps_users};
 pub use commands::cli_output_with_auth_matches_etcd;
@@ -29,11 +31,9 @@ const ROOT: (&str, &str) = ("root", "root's");
 const ALICE: (&str, &str) = ("alice", "alice's");
 /// Has no password, so he cannot get a token.
 const BOB: &str = "bob";
-/// The number of entries that the members' logs keep.
-const SNAPSHOT_COUNT: u64 = 100;
 /// Together, the writers put more entries than the log keeps.
-const MISSED_WRITERS: u64 = 32;
-const MISSED_PUTS: u64 = 200;
+const MISSED_WRITERS: usize = 32;
+const MISSED_PUTS: usize = 200;
 
 fn plan(ctx: &TestContext, members: usize) -> ClusterSpec {
     ClusterSpec::new(ctx.subject, members, &ctx.directory).flag("bcrypt-cost", BCRYPT_COST)
@@ -131,17 +131,14 @@ async fn wait_rejected(cluster: &Cluster, token: &str) -> Result<()> {
     };
     for member in &cluster.members {
         let client = member.client().with_token(token);
-        let rejected = async {
-            loop {
-                match client.get("alice/a").await {
-                    Ok(_) => bail!("{} still accepts the token", member.name),
-                    Err(status) if is_rejected(&status) => return Ok(()),
-                    Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
-                }
+        let wait = Wait::new(&format!("{} reports an invalid token", member.name));
+        loop {
+            match client.get("alice/a").await {
+                Ok(_) => bail!("{} still accepts the token", member.name),
+                Err(status) if is_rejected(&status) => break,
+                Err(status) => wait.pause(&status.to_string()).await?,
             }
-        };
-        let rejected = tokio::time::timeout(READY_TIMEOUT, rejected).await;
-        rejected.with_context(|| format!("{} never reported an invalid token", member.name))??;
+        }
     }
     Ok(())
 }
@@ -150,9 +147,7 @@ async fn wait_rejected(cluster: &Cluster, token: &str) -> Result<()> {
 /// restart. It is invalidated by a password change, by deleting the user, and by disabling
 /// authentication.
 pub async fn tokens_are_valid_cluster_wide(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("an etcd member loses its tokens on restart".into()));
-    }
+    needs_instar!(ctx, "an etcd member loses its tokens on restart");
     let mut cluster = start_with_auth(plan(&ctx, 3)).await?;
     for at in 0..3 {
         let token = cluster.client(at).authenticate(ALICE.0, ALICE.1).await?;
@@ -166,7 +161,7 @@ pub async fn tokens_are_valid_cluster_wide(ctx: TestContext) -> Result<Verdict> 
     let next = (leader + 1) % 3;
     cluster.client(leader).move_leader(cluster.id(leader, next).await?).await?;
     check_permissions_on_all(&cluster, &token).await.context("after a leader change")?;
-    cluster.members.iter_mut().for_each(|member| member.kill());
+    cluster.kill_all();
     cluster.start_all().await?;
     check_permissions_on_all(&cluster, &token).await.context("after a restart")?;
     check_token_invalidation(&cluster, token).await?;
@@ -209,11 +204,7 @@ async fn check_token_invalidation(cluster: &Cluster, first: String) -> Result<()
 /// Users survive `kill -9` of all members, and reach a lagging member and a new member through a
 /// snapshot.
 pub async fn users_survive_restarts_and_snapshots(ctx: TestContext) -> Result<Verdict> {
-    let mut plan = plan(&ctx, 3).flag("snapshot-count", SNAPSHOT_COUNT);
-    if !ctx.is_instar() {
-        plan = plan.flag("snapshot-catchup-entries", SNAPSHOT_COUNT);
-    }
-    let mut cluster = plan.start().await?;
+    let mut cluster = with_short_log(&ctx, 3).flag("bcrypt-cost", BCRYPT_COST).start().await?;
     let lagging = (cluster.leader().await? + 1) % 3;
     let last_index = cluster.client(lagging).status().await?.raft_index;
     cluster.members[lagging].kill();
@@ -221,25 +212,14 @@ pub async fn users_survive_restarts_and_snapshots(ctx: TestContext) -> Result<Ve
     // The stopped member misses all user and role changes.
     enable_auth(&cluster.client(through)).await?;
     let root = cluster.client(through).as_user(ROOT.0, ROOT.1).await?;
-    let writers = (0..MISSED_WRITERS).map(|writer| {
-        let root = root.clone();
-        tokio::spawn(async move {
-            for number in 0..MISSED_PUTS {
-                root.put(&format!("missed/{writer}"), &number.to_string()).await?;
-            }
-            Ok::<(), Status>(())
-        })
-    });
-    for writer in writers.collect::<Vec<_>>() {
-        writer.await??;
-    }
+    root.put_concurrently("missed/", MISSED_WRITERS, MISSED_PUTS).await?;
     wait_until_purged(&cluster, lagging, last_index).await?;
     cluster.members[lagging].start().await?;
     let alice = sign_in(&cluster, lagging, ALICE).await?;
     check_permissions(&cluster.client(lagging), &alice).await.context("after a snapshot")?;
     ensure!(got_snapshot(&cluster.members[lagging].log()), "no snapshot was sent");
 
-    cluster.members.iter_mut().for_each(|member| member.kill());
+    cluster.kill_all();
     cluster.start_all().await?;
     for at in 0..3 {
         let alice = sign_in(&cluster, at, ALICE).await?;

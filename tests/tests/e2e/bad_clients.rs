@@ -13,6 +13,7 @@ use rand::{Rng, RngCore, SeedableRng};
 use tests::case::{TestContext, Verdict};
 use tests::client::{everything, within};
 use tests::cluster::{Cluster, ClusterSpec};
+use tests::needs_instar;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tonic::Code;
@@ -302,9 +303,7 @@ async fn with_short_timeout<T>(future: impl Future<Output = T>) -> Option<T> {
 /// A read whose response is too large fails with a code that clients do not retry, and says what to
 /// do.
 pub async fn oversized_response_is_not_retried(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd does not limit responses".to_owned()));
-    }
+    needs_instar!(ctx, "etcd does not limit responses");
     let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let (client, value) = (cluster.client(0), "v".repeat(MIB as usize));
     for key in ["a", "b", "c", "d", "e"] {

@@ -2,7 +2,6 @@
 //! its pages in a browser.
 
 use std::path::Path;
-use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use base64::Engine as _;
@@ -10,14 +9,15 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tests::case::{Case, TestContext, Verdict};
-use tests::cluster::{ClusterSpec, POLL_INTERVAL, Program, READY_TIMEOUT, free_port, instarctl};
+use tests::cluster::{ClusterSpec, Program, READY_TIMEOUT, free_port};
+use tests::ctl::{Ctl, finish, restore_arguments};
+use tests::needs_program;
+use tests::wait::{Wait, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::process::Command;
 
 use crate::certificates::{Authority, Identity};
 use crate::console;
-use crate::ctl::runner::{finish, prepared};
 use crate::raw::{self, HttpResponse};
 
 pub const CASES: &[Case] = &tests::cases![
@@ -51,20 +51,6 @@ async fn post(address: &str, name: &str, body: &str) -> Result<(String, Value)> 
     let response = raw::http_with(address, "POST", &format!("/ui/api/{name}"), &[], body).await?;
     let json = serde_json::from_str(&response.body).with_context(|| format!("{response:?}"))?;
     Ok((response.status, json))
-}
-
-/// Runs a program that must succeed, and returns its output.
-async fn run(program: impl AsRef<Path>, arguments: &[&str]) -> Result<Vec<u8>> {
-    let mut command = Command::new(program.as_ref());
-    command.args(arguments);
-    let output = finish(prepared(command), b"").await?;
-    ensure!(output.status.success(), "{arguments:?}: {output:?}");
-    Ok(output.stdout)
-}
-
-async fn lacks_curl() -> Option<Verdict> {
-    let is_missing = Command::new("curl").arg("--version").output().await.is_err();
-    is_missing.then(|| Verdict::Skipped("curl is not installed".into()))
 }
 
 /// Checks that the server has every file in a directory of the console's sources.
@@ -119,11 +105,9 @@ pub async fn pages_are_served_only_to_their_own_origin(ctx: TestContext) -> Resu
     let watch = r#"{"create_request":{"key":"YQ==","start_revision":1}}"#;
     let lines = raw::first_lines(address, "/ui/api/etcdserverpb.Watch/Watch", watch, 2).await?;
     ensure!(lines.body.starts_with(r#"{"result":"#) && lines.body.contains("YQ=="), "{lines:?}");
-    let started = Instant::now();
-    while !get(address, "/ui/api/metrics").await?.body.contains("mvcc_watch_stream_total 0\n") {
-        ensure!(started.elapsed() < READY_TIMEOUT, "the watch outlived its request");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let metrics = async || anyhow::Ok(get(address, "/ui/api/metrics").await?.body);
+    until("the watch ends", async || Ok(metrics().await?.contains("mvcc_watch_stream_total 0\n")))
+        .await?;
     Ok(Verdict::Passed)
 }
 
@@ -165,9 +149,7 @@ pub async fn flags_select_listeners_and_read_only_mode(ctx: TestContext) -> Resu
 }
 
 pub async fn certificates_and_tokens_identify_the_user(ctx: TestContext) -> Result<Verdict> {
-    if let Some(skipped) = lacks_curl().await {
-        return Ok(skipped);
-    }
+    needs_program!("curl");
     let authority = Authority::new(&ctx.directory, "authority")?;
     let own = authority.sign("member", |_| {})?;
     let (root, other) = (authority.sign("root", |_| {})?, authority.sign("other", |_| {})?);
@@ -187,8 +169,7 @@ pub async fn certificates_and_tokens_identify_the_user(ctx: TestContext) -> Resu
         let (url, origin) = (format!("{url}{path}"), format!("Origin: {url}"));
         let tls = ["--cacert", &authority.file, "--cert", &client.cert, "--key", &client.key];
         let request = ["-sS", "-w", " %{http_code}", "-H", &origin, "-d", data, &url];
-        let output = run("curl", &[&tls[..], options, &request].concat()).await?;
-        let output = String::from_utf8_lossy(&output).into_owned();
+        let output = Ctl::new("curl").flags(&tls).flags(options).succeeds(&request).await?;
         let (body, status) = output.rsplit_once(' ').context("no status")?;
         anyhow::Ok((status.to_owned(), body.to_owned()))
     };
@@ -232,16 +213,17 @@ pub async fn certificates_and_tokens_identify_the_user(ctx: TestContext) -> Resu
 
 pub async fn only_complete_uploads_are_stored(ctx: TestContext) -> Result<Verdict> {
     const UPLOAD: &str = "instar.v1.Module/Put";
-    if let Some(skipped) = lacks_curl().await {
-        return Ok(skipped);
-    }
+    needs_program!("curl");
     let cluster = one_member(&ctx.directory).start().await?;
     let address = &cluster.members[0].address;
-    let listed = run(instarctl()?, &["module", "install", "-w", "json"]).await?;
+    let listed = Ctl::instarctl()?.json("module install -w json").await?;
     let (_, library) = post(address, "library", "").await?;
-    ensure!(library["modules"] == serde_json::from_slice::<Value>(&listed)?, "{library}");
+    ensure!(library["modules"] == listed, "{library}");
     let download = async |name: &str| {
-        run("curl", &["-sSf", &format!("http://{address}/ui/library/{name}.wasm")]).await
+        let url = format!("http://{address}/ui/library/{name}.wasm");
+        let output = finish(Ctl::new("curl").command(&["-sSf", &url]), b"").await?;
+        ensure!(output.status.success(), "{url}: {output:?}");
+        Ok(output.stdout)
     };
     let values = |module: &[u8]| -> String {
         let value = |chunk| json!({ "data": STANDARD.encode(chunk) }).to_string();
@@ -267,8 +249,7 @@ pub async fn only_complete_uploads_are_stored(ctx: TestContext) -> Result<Verdic
     let (_, stored) = post(address, UPLOAD, &values(&counter)).await?;
     ensure!(stored["digest"] == digest, "{stored}");
     // If instarctl had other bytes, this would add a component.
-    let endpoints = format!("--endpoints={address}");
-    run(instarctl()?, &[&endpoints, "module", "install", "counter", "--grant=/"]).await?;
+    Ctl::instarctl()?.at(address).succeeds("module install counter --grant=/").await?;
     let (_, modules) = post(address, "instar.v1.Module/List", "").await?;
     let components = modules["components"].as_array().context("no components")?;
     ensure!(components.len() == 1 && modules["modules"][0]["digest"] == digest, "{modules}");
@@ -281,23 +262,17 @@ pub async fn only_complete_uploads_are_stored(ctx: TestContext) -> Result<Verdic
 }
 
 pub async fn backup_restores(ctx: TestContext) -> Result<Verdict> {
-    if let Some(skipped) = lacks_curl().await {
-        return Ok(skipped);
-    }
+    needs_program!("curl");
     let mut cluster = one_member(&ctx.directory).start().await?;
     let value = "v".repeat(300_000);
     cluster.client(0).put("k", &value).await?;
     let member = &mut cluster.members[0];
     let file = ctx.directory.join("backup.db").display().to_string();
     let url = format!("http://{}/ui/api/backup", member.address);
-    run("curl", &["-sSf", "-d", "token=", "-o", &file, &url]).await?;
+    Ctl::new("curl").succeeds(&["-sSf", "-d", "token=", "-o", &file, &url]).await?;
     member.kill();
     std::fs::remove_dir_all(&member.data_directory)?;
-    let shared = ["--name=", "--data-dir=", "--initial-cluster=", "--initial-advertise-peer-urls="];
-    let flags = member.flags.iter().map(String::as_str);
-    let flags = flags.filter(|flag| shared.iter().any(|name| flag.starts_with(name)));
-    let arguments: Vec<&str> = ["snapshot", "restore", &file].into_iter().chain(flags).collect();
-    run(instarctl()?, &arguments).await?;
+    Ctl::instarctl()?.succeeds(&restore_arguments(member, Path::new(&file), &[])).await?;
     member.start().await?;
     ensure!(cluster.client(0).get("k").await?.kvs[0].value == value);
     Ok(Verdict::Passed)
@@ -307,14 +282,13 @@ pub async fn findings_need_no_quorum(ctx: TestContext) -> Result<Verdict> {
     let mut cluster = ClusterSpec::new(Program::Instar, 2, &ctx.directory).start().await?;
     let address = cluster.members[0].address.clone();
     let wait_for = async |expected: &[&str]| -> Result<()> {
-        let started = Instant::now();
+        let wait = Wait::new(&format!("the findings include {expected:?}"));
         loop {
             let (_, found) = post(&address, "findings", "").await?;
             if expected.iter().all(|summary| found.to_string().contains(summary)) {
                 return Ok(());
             }
-            ensure!(started.elapsed() < READY_TIMEOUT, "expected {expected:?} in {found}");
-            tokio::time::sleep(POLL_INTERVAL).await;
+            wait.pause(&found.to_string()).await?;
         }
     };
     wait_for(&["m0 is serving", "m1 is serving", "has 2 voters", "state machine kv"]).await?;

@@ -8,13 +8,13 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use nix::sys::resource::{Resource, getrlimit};
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{POLL_INTERVAL, READY_TIMEOUT};
+use tests::wait::{Wait, eventually};
 
 use super::tutorial::{Members, run_tutorial};
 
@@ -133,8 +133,8 @@ impl Containers {
 
     /// Waits until all members agree on a leader, then transfers leadership to `LEADER`.
     async fn set_leader(&self) -> Result<()> {
-        let started = Instant::now();
-        while started.elapsed() < READY_TIMEOUT {
+        let wait = Wait::new("the members agree on a leader");
+        loop {
             let mut statuses = Vec::new();
             for at in 0..NAMES.len() {
                 statuses.extend(Self::member(at).status().await);
@@ -154,10 +154,9 @@ impl Containers {
                     }
                     return Ok(());
                 }
-                _ => tokio::time::sleep(POLL_INTERVAL).await,
+                _ => wait.pause(&format!("{statuses:?}")).await?,
             }
         }
-        bail!("no leader within {} s", READY_TIMEOUT.as_secs())
     }
 }
 
@@ -196,12 +195,11 @@ impl Members for Containers {
         self.engine.run(&["stop", name])?;
         // Wait for a new leader: a member that still follows the stopped one would try to reach it
         // and report the failure.
-        let started = Instant::now();
+        let wait = Wait::new(&format!("no member follows {name}"));
         for other in (0..NAMES.len()).filter(|other| *other != at) {
             let client = Self::member(other);
             while client.status().await.is_ok_and(|status| status.leader == stopped) {
-                ensure!(started.elapsed() < READY_TIMEOUT, "{} still follows {name}", NAMES[other]);
-                tokio::time::sleep(POLL_INTERVAL).await;
+                wait.pause(NAMES[other]).await?;
             }
         }
         Ok(())
@@ -263,21 +261,15 @@ fn check_health(engine: &Engine) -> Result<()> {
 /// A killed container catches up on missed writes soon after it restarts.
 async fn survive_a_kill(engine: &Engine) -> Result<()> {
     engine.run(&["kill", NAMES[0]])?;
-    let put = |at: usize| async move { Containers::member(at).put("killed", "missed").await };
-    let started = Instant::now();
-    while put(1).await.is_err() {
-        ensure!(started.elapsed() < READY_TIMEOUT, "no write succeeded after the kill");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    let put = async || Ok(Containers::member(1).put("killed", "missed").await?);
+    eventually("a write succeeds after the kill", put).await?;
     engine.run(&["start", NAMES[0]])?;
-    loop {
-        let found = Containers::member(0).get_serializable("killed").await;
-        if found.is_ok_and(|found| found.kvs.first().is_some_and(|pair| pair.value == "missed")) {
-            return Ok(());
-        }
-        ensure!(started.elapsed() < READY_TIMEOUT, "the restarted member did not catch up");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    eventually("the restarted member catches up", async || {
+        let found = Containers::member(0).get_serializable("killed").await?.kvs;
+        ensure!(found.first().is_some_and(|pair| pair.value == "missed"), "{found:?}");
+        Ok(())
+    })
+    .await
 }
 
 /// A single container with a new volume. Dropping it removes both.
@@ -310,14 +302,9 @@ pub async fn image_accepts_etcd_commands(ctx: TestContext) -> Result<Verdict> {
     let engine = Engine::new(&ctx.directory)?;
     for (volume, command) in ETCD_COMMANDS {
         let _standalone = Standalone::start(engine.clone(), volume, command)?;
-        let started = Instant::now();
-        while let Err(error) =
-            engine.run(&["exec", STANDALONE, "etcdctl", "put", "greeting", "hello"])
-        {
-            let log = engine.log(STANDALONE);
-            ensure!(started.elapsed() < READY_TIMEOUT, "{command:?}: {error:#}\n{log}");
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        let put = async || engine.run(&["exec", STANDALONE, "etcdctl", "put", "greeting", "hello"]);
+        let served = eventually(&format!("{command:?} serves"), put).await;
+        served.with_context(|| engine.log(STANDALONE))?;
         let files = engine.run(&["exec", STANDALONE, "ls", volume])?;
         ensure!(!files.is_empty(), "{command:?} wrote no data to {volume}");
     }

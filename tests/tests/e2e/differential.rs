@@ -7,8 +7,9 @@ use anyhow::{Result, bail, ensure};
 use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, everything};
-use tests::cluster::{Program, etcd_programs};
+use tests::cluster::Program;
 use tests::differential::{Call, EtcdExited, Generator, Message, Pair, Reply, Users, shrink};
+use tests::needs_etcd;
 
 use crate::api_compat::start_both;
 use crate::raw;
@@ -36,9 +37,7 @@ const PLANTED_CALLS_MAX: usize = 4;
 
 /// Both servers return the same responses to random requests and end up with the same keys.
 pub async fn responses_match_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let directory = ctx.directory.clone();
     let pair = Pair { subject: ctx.subject, directory, injected_bug: None };
     let requests = REQUESTS * ctx.scale;
@@ -65,9 +64,7 @@ pub async fn responses_match_etcd(ctx: TestContext) -> Result<Verdict> {
 
 /// Both servers grant, attach, renew, query and revoke leases in the same way.
 pub async fn leases_match_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let directory = ctx.directory.clone();
     let pair = Pair { subject: ctx.subject, directory, injected_bug: None };
     let requests = LEASE_REQUESTS * ctx.scale;
@@ -83,9 +80,7 @@ pub async fn leases_match_etcd(ctx: TestContext) -> Result<Verdict> {
 /// Both servers change users, roles and permissions in the same way, and then accept or reject the
 /// same reads, writes, watches and maintenance requests.
 pub async fn permissions_match_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let directory = ctx.directory.clone();
     let pair = Pair { subject: ctx.subject, directory, injected_bug: None };
     let pairs = AUTH_PAIRS * ctx.scale;
@@ -101,9 +96,7 @@ pub async fn permissions_match_etcd(ctx: TestContext) -> Result<Verdict> {
 /// HashKV at the revision of a compaction is etcd's, and neither the compaction, a defragmentation
 /// nor a restart changes it. The first round is etcd's `TestVerifyHashKVAfterCompactAndDefrag`.
 pub async fn hash_at_a_compaction_matches_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let mut clusters = start_both(&ctx).await?;
     let hash = async |client: &Client, revision| {
         anyhow::Ok(pb::HashKvResponse { header: None, ..client.hash_kv(revision).await? })
@@ -141,9 +134,7 @@ pub async fn hash_at_a_compaction_matches_etcd(ctx: TestContext) -> Result<Verdi
 /// A `range_end` that is present but empty selects one key. Generated clients omit an empty field,
 /// so these messages are encoded by hand.
 pub async fn empty_range_end_selects_one_key(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     for (cluster, name) in start_both(&ctx).await?.iter().zip(["etcd", "the subject"]) {
         let (client, address) = (cluster.client(0), &cluster.members[0].address);
         for key in ["a", "b", "c", "d"] {
@@ -212,9 +203,7 @@ async fn compare(
 /// Self-test: compares etcd with an etcd whose responses have an injected bug. The harness must
 /// find and shrink the difference.
 pub async fn injected_difference_is_found(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let pair = Pair {
         subject: Program::Etcd,
         directory: ctx.directory.clone(),

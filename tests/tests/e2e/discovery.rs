@@ -1,14 +1,11 @@
 //! v3 discovery: new members find each other through a registry in another cluster instead of
 //! `--initial-cluster`.
 
-use std::process::Command;
-use std::time::Instant;
-
 use anyhow::{Result, ensure};
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{
-    Cluster, ClusterSpec, Member, POLL_INTERVAL, Program, READY_TIMEOUT, etcd_programs, free_port,
-};
+use tests::cluster::{Cluster, ClusterSpec, Member, Program, READY_TIMEOUT, free_port};
+use tests::ctl::Ctl;
+use tests::needs_etcd;
 
 use crate::ctl::Files;
 
@@ -41,12 +38,7 @@ async fn expect_rejection(member: &mut Member) -> Result<String> {
 /// Starts a member and returns once it has registered and is waiting for its peers.
 async fn start_until_waiting(member: &mut Member) -> Result<()> {
     member.spawn()?;
-    let started = Instant::now();
-    while !member.log().contains("waiting for peers from discovery service") {
-        ensure!(started.elapsed() < READY_TIMEOUT, "not waiting for peers: {}", member.log());
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
+    member.wait_logged("waiting for peers from discovery service").await
 }
 
 async fn names(cluster: &Cluster) -> Result<Vec<String>> {
@@ -96,10 +88,7 @@ pub async fn members_form_a_cluster(ctx: TestContext) -> Result<Verdict> {
 /// The registry requires a client certificate and a password. The member must survive the
 /// invalidation of its token while it waits for peers.
 pub async fn works_with_tls_and_auth(ctx: TestContext) -> Result<Verdict> {
-    let programs = match etcd_programs() {
-        Ok(programs) => programs,
-        Err(reason) => return Ok(Verdict::Skipped(reason)),
-    };
+    let programs = needs_etcd!();
     let files = Files::make(&ctx.directory)?;
     let url = format!("https://127.0.0.1:{}", free_port());
     let registry = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("registry"))
@@ -115,11 +104,7 @@ pub async fn works_with_tls_and_auth(ctx: TestContext) -> Result<Verdict> {
         let flags = [("endpoints", &url), ("cacert", authority), ("cert", cert), ("key", key)];
         flags.map(|(name, value)| format!("--{prefix}{name}={value}"))
     };
-    let etcdctl = |args: &[&str]| {
-        let output = Command::new(&programs.etcdctl).args(secured("")).args(args).output()?;
-        ensure!(output.status.success(), "{args:?}: {output:?}");
-        Ok(())
-    };
+    let etcdctl = Ctl::new(&programs.etcdctl).flags(&secured(""));
     for args in [
         &["put", SIZE, "2"][..],
         &["user", "add", "root:secret"],
@@ -127,7 +112,7 @@ pub async fn works_with_tls_and_auth(ctx: TestContext) -> Result<Verdict> {
         &["user", "grant-role", "root", "root"],
         &["auth", "enable"],
     ] {
-        etcdctl(args)?;
+        etcdctl.succeeds(args).await?;
     }
     let mut flags = secured("discovery-").to_vec();
     flags.push("--discovery-user=root".to_owned());
@@ -141,8 +126,8 @@ pub async fn works_with_tls_and_auth(ctx: TestContext) -> Result<Verdict> {
     let mut cluster = prepare_members(&ctx, "cluster", 2, &with_password("secret"))?;
     start_until_waiting(&mut cluster.members[0]).await?;
     // This invalidates all tokens.
-    etcdctl(&["--user=root:secret", "auth", "disable"])?;
-    etcdctl(&["auth", "enable"])?;
+    etcdctl.succeeds(&["--user=root:secret", "auth", "disable"]).await?;
+    etcdctl.succeeds(&["auth", "enable"]).await?;
     cluster.members[1].spawn()?;
     cluster.wait_ready().await?;
     cluster.client(1).put("k", "v").await?;

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{ClusterSpec, Program, etcd_programs, free_port};
+use tests::cluster::{ClusterSpec, Program, free_port};
+use tests::needs_etcd;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
@@ -126,9 +127,7 @@ async fn after_pings(address: &str, pings: usize) -> Result<Vec<u8>> {
 
 /// A client that pings too often gets a GOAWAY, at the same threshold as in etcd.
 pub async fn too_many_pings_cause_goaway(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     for (program, name) in [(Program::Etcd, "etcd"), (ctx.subject, "subject")] {
         let cluster = ClusterSpec::new(program, 1, &ctx.directory.join(name)).start().await?;
         let address = &cluster.members[0].address;

@@ -4,12 +4,11 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs};
-use tokio::io::AsyncWriteExt;
-use tokio::process::{Child, Command};
+use tests::cluster::{Cluster, ClusterSpec};
+use tests::ctl::{Ctl, Output};
+use tests::needs_etcd;
 
-use crate::api_compat::wait_cluster_version;
-use crate::ctl::runner::prepared;
+use crate::api_compat::{start_pair, wait_cluster_version};
 use crate::ctl::scenarios::{interrupt, next_lines, printed};
 
 /// Command lines and their stdin.
@@ -89,21 +88,10 @@ const LOOSE_COMMANDS: [&str; 6] = [
     "member list -w table",
 ];
 
-#[derive(PartialEq, Debug)]
-struct Printed {
-    code: Option<i32>,
-    out: String,
-    error: String,
-}
-
 /// Every command prints the same against both servers, apart from IDs and addresses.
 pub async fn output_matches_etcd(ctx: TestContext) -> Result<Verdict> {
-    let etcdctl = match etcd_programs() {
-        Ok(programs) => programs.etcdctl.clone(),
-        Err(reason) => return Ok(Verdict::Skipped(reason)),
-    };
-    let etcd = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("etcd")).start().await?;
-    let subject = ClusterSpec::new(ctx.subject, 1, &ctx.directory.join("subject")).start().await?;
+    let etcdctl = needs_etcd!().etcdctl.clone();
+    let [etcd, subject] = start_pair(&ctx, 1, &[]).await?;
     for (command, input) in COMMANDS {
         let expected = run(&etcdctl, &etcd, command, input).await?;
         let printed = run(&etcdctl, &subject, command, input).await?;
@@ -117,36 +105,24 @@ pub async fn output_matches_etcd(ctx: TestContext) -> Result<Verdict> {
         let expected = run(&etcdctl, &etcd, command, "").await?;
         let printed = run(&etcdctl, &subject, command, "").await?;
         let is_similar = expected.code == printed.code
-            && expected.out.lines().count() == printed.out.lines().count()
-            && json_keys(&expected.out) == json_keys(&printed.out);
+            && expected.stdout.lines().count() == printed.stdout.lines().count()
+            && json_keys(&expected.stdout) == json_keys(&printed.stdout);
         ensure!(is_similar, "etcdctl {command}\n  etcd: {expected:#?}\n  here: {printed:#?}");
     }
     Ok(Verdict::Passed)
 }
 
-async fn run(etcdctl: &Path, cluster: &Cluster, command: &str, input: &str) -> Result<Printed> {
+async fn run(etcdctl: &Path, cluster: &Cluster, command: &str, input: &str) -> Result<Output> {
     let address = &cluster.members[0].address;
-    let mut child = Command::new(etcdctl)
-        .arg(format!("--endpoints={address}"))
-        .args(command.split(' '))
-        .stdin(std::process::Stdio::piped())
-        .stdout(std::process::Stdio::piped())
-        .stderr(std::process::Stdio::piped())
-        .spawn()
-        .context("start etcdctl")?;
-    let mut stdin = child.stdin.take().context("no stdin")?;
-    // etcdctl may exit without reading.
-    drop(stdin.write_all(input.as_bytes()).await);
-    drop(stdin);
-    let output = child.wait_with_output().await.context("etcdctl")?;
+    let output = Ctl::new(etcdctl).at(address).with_input(input).run(command).await?;
     let header = cluster.client(0).status().await?.header.unwrap_or_default();
     let peer = cluster.members[0]
         .flags
         .iter()
         .find_map(|flag| flag.strip_prefix("--listen-peer-urls="))
         .context("no --listen-peer-urls flag")?;
-    let text = |bytes: &[u8]| {
-        String::from_utf8_lossy(bytes)
+    let text = |printed: &str| {
+        printed
             .replace(address.as_str(), "ADDRESS")
             .replace(peer, "PEER")
             .replace(&header.member_id.to_string(), "MEMBER")
@@ -162,21 +138,18 @@ async fn run(etcdctl: &Path, cluster: &Cluster, command: &str, input: &str) -> R
         Some(_) => error.lines().last().unwrap_or_default().to_owned(),
         None => error,
     };
-    Ok(Printed { code: output.status.code(), out: text(&output.stdout), error })
+    Ok(Output { code: output.code, stdout: text(&output.stdout), stderr: error })
 }
 
 /// Runs etcdctl's lease, lock and election commands, and etcd's `benchmark` tool, against three
 /// members.
 pub async fn leases_locks_and_elections_work(ctx: TestContext) -> Result<Verdict> {
-    let programs = match etcd_programs() {
-        Ok(programs) => programs,
-        Err(reason) => return Ok(Verdict::Skipped(reason)),
-    };
+    let programs = needs_etcd!();
     let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let etcdctl = async |command: &str| {
         let printed = run(&programs.etcdctl, &cluster, command, "").await?;
         ensure!(printed.code == Some(0), "etcdctl {command}: {printed:?}");
-        Ok(printed.out)
+        Ok(printed.stdout)
     };
     let granted = etcdctl("lease grant 100").await?;
     let id = granted.split(' ').nth(1).context("no lease ID")?.to_owned();
@@ -195,26 +168,17 @@ pub async fn leases_locks_and_elections_work(ctx: TestContext) -> Result<Verdict
     ensure!(locked == "inside\n", "{locked}");
     check_across_members(&programs.etcdctl, &cluster).await?;
 
-    let all: Vec<&str> = cluster.members.iter().map(|member| member.address.as_str()).collect();
-    let benchmark = Command::new(&programs.benchmark)
-        .arg(format!("--endpoints={}", all.join(",")))
-        .args(["--clients=10", "--conns=5", "lease-keepalive", "--total=3000"])
-        .output()
-        .await
-        .context("benchmark")?;
-    let out = String::from_utf8_lossy(&benchmark.stdout);
-    ensure!(benchmark.status.success() && !out.contains("Error distribution"), "{out}");
+    let benchmark = Ctl::new(&programs.benchmark).at(&cluster.addresses().join(","));
+    let out = benchmark.succeeds("--clients=10 --conns=5 lease-keepalive --total=3000").await?;
+    ensure!(!out.contains("Error distribution"), "{out}");
     ensure!(out.contains("Requests/sec"), "{out}");
     Ok(Verdict::Passed)
 }
 
 /// Changes made through one member are visible through the others.
 async fn check_across_members(etcdctl: &Path, cluster: &Cluster) -> Result<()> {
-    let start = |at: usize, args: &[&str]| -> Result<Child> {
-        let mut command = Command::new(etcdctl);
-        command.arg(format!("--endpoints={}", cluster.members[at].address)).args(args);
-        prepared(command).spawn().context("start etcdctl")
-    };
+    let start =
+        |at: usize, args: &[&str]| Ctl::new(etcdctl).at(&cluster.members[at].address).spawn(args);
     // Watch from revision 1, so that it does not matter when the watch is registered.
     let mut watch = start(1, &["watch", "watched", "--rev=1"])?;
     let mut events = printed(&mut watch)?;
@@ -231,7 +195,7 @@ async fn check_across_members(etcdctl: &Path, cluster: &Cluster) -> Result<()> {
     ensure!(seen == elected && elected[1] == "second", "{elected:?}, seen as {seen:?}");
     let txn = "version(\"watched\") = \"0\"\n\nput watched yes\nget watched\n\n\n";
     let done = run(etcdctl, cluster, "txn", txn).await?;
-    ensure!(done.out == "SUCCESS\n\nOK\n\nwatched\nyes\n", "{done:?}");
+    ensure!(done.stdout == "SUCCESS\n\nOK\n\nwatched\nyes\n", "{done:?}");
     let event = next_lines(&mut events, 3).await?;
     ensure!(event == ["PUT", "watched", "yes"], "{event:?}");
     Ok(())

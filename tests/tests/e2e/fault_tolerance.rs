@@ -14,11 +14,12 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, within};
-use tests::cluster::{Cluster, ClusterSpec, Program};
+use tests::cluster::{Cluster, ClusterSpec};
 use tests::load::{Ledger, Tally};
+use tests::wait::Wait;
 use tonic::Status;
 
-use crate::membership::{got_snapshot, wait_until_purged};
+use crate::membership::{got_snapshot, wait_until_purged, with_short_log};
 
 const ROUNDS: u64 = 9;
 const WRITERS: usize = 24;
@@ -29,10 +30,6 @@ const PUTS_BETWEEN: u64 = 150;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
 /// The time limit for electing a new leader.
 const ELECTION_LIMIT: Duration = Duration::from_secs(10);
-
-fn addresses(cluster: &Cluster) -> Vec<String> {
-    cluster.members.iter().map(|member| member.address.clone()).collect()
-}
 
 /// Stops the load, checks the acknowledged writes, and waits until all members have the same state.
 async fn settle(ctx: &TestContext, cluster: &Cluster, ledger: Ledger) -> Result<Tally> {
@@ -47,7 +44,7 @@ pub async fn kills_under_load_lose_no_writes(ctx: TestContext) -> Result<Verdict
     let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("snapshot-count", 500);
     let mut cluster = plan.start().await?;
     let mut random = StdRng::seed_from_u64(ctx.seed);
-    let ledger = Ledger::start("kills", &addresses(&cluster), WRITERS);
+    let ledger = Ledger::start("kills", &cluster.addresses(), WRITERS);
     for round in 0..ROUNDS * ctx.scale {
         ledger.wait_progress(PUTS_BETWEEN).await?;
         let victims = match round % 3 {
@@ -72,7 +69,7 @@ pub async fn kills_under_load_lose_no_writes(ctx: TestContext) -> Result<Verdict
 pub async fn single_member_survives_kills(ctx: TestContext) -> Result<Verdict> {
     let plan = ClusterSpec::new(ctx.subject, 1, &ctx.directory).flag("snapshot-count", 500);
     let mut cluster = plan.start().await?;
-    let ledger = Ledger::start("one", &addresses(&cluster), WRITERS);
+    let ledger = Ledger::start("one", &cluster.addresses(), WRITERS);
     for _ in 0..ROUNDS * ctx.scale {
         ledger.wait_progress(PUTS_BETWEEN).await?;
         cluster.members[0].kill();
@@ -86,7 +83,7 @@ pub async fn single_member_survives_kills(ctx: TestContext) -> Result<Verdict> {
 /// A five-member cluster stays available after losing two members, including the leader.
 pub async fn five_members_tolerate_two_failures(ctx: TestContext) -> Result<Verdict> {
     let mut cluster = ClusterSpec::new(ctx.subject, 5, &ctx.directory).start().await?;
-    let ledger = Ledger::start("five", &addresses(&cluster), WRITERS);
+    let ledger = Ledger::start("five", &cluster.addresses(), WRITERS);
     ledger.wait_progress(PUTS_BETWEEN).await?;
     let leader = cluster.leader().await?;
     let victims = [leader, (leader + 1) % 5];
@@ -203,7 +200,7 @@ fn is_quorum_loss_error(status: &Status) -> bool {
 /// resumes.
 pub async fn paused_members_serve_no_stale_reads(ctx: TestContext) -> Result<Verdict> {
     let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
-    let ledger = Ledger::start("paused", &addresses(&cluster), WRITERS);
+    let ledger = Ledger::start("paused", &cluster.addresses(), WRITERS);
     for round in 0..2 * ctx.scale {
         let leader = cluster.leader().await?;
         let at = if round % 2 == 0 { (leader + 1) % 3 } else { leader };
@@ -229,21 +226,15 @@ pub async fn paused_members_serve_no_stale_reads(ctx: TestContext) -> Result<Ver
 
 /// The number of puts that the lagging member misses. The others keep far fewer log entries.
 const MISSED_PUTS: u64 = 8_000;
-const SNAPSHOT_COUNT: u64 = 100;
 
 /// A member that lags beyond the other members' logs receives a snapshot, even under load.
 pub async fn lagging_member_receives_snapshot(ctx: TestContext) -> Result<Verdict> {
-    let mut plan =
-        ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("snapshot-count", SNAPSHOT_COUNT);
-    if ctx.subject == Program::Etcd {
-        plan = plan.flag("snapshot-catchup-entries", SNAPSHOT_COUNT);
-    }
-    let mut cluster = plan.start().await?;
+    let mut cluster = with_short_log(&ctx, 3).start().await?;
     let behind = (cluster.leader().await? + 1) % 3;
     let last_index = cluster.client(behind).status().await?.raft_index;
     cluster.members[behind].kill();
-    let up: Vec<String> =
-        (0..3).filter(|&at| at != behind).map(|at| cluster.members[at].address.clone()).collect();
+    let mut up = cluster.addresses();
+    up.remove(behind);
     let ledger = Ledger::start("missed", &up, 64);
     ledger.wait_progress(MISSED_PUTS).await?;
     wait_until_purged(&cluster, behind, last_index).await?;
@@ -302,10 +293,8 @@ pub async fn member_recovers_from_full_disk(ctx: TestContext) -> Result<Verdict>
     let response =
         within(REQUEST_TIMEOUT, cluster.client(full).put("k", "through the full member")).await;
     ensure!(response.is_err(), "a member that cannot write acknowledged: {response:?}");
-    let elected = Instant::now() + ELECTION_LIMIT;
-    while let Err(error) = others.put("k", "without it").await {
-        ensure!(Instant::now() < elected, "the other members are unavailable: {error}");
-    }
+    let wait = Wait::new("the other members are available").at_most(ELECTION_LIMIT);
+    wait.eventually(async || Ok(others.put("k", "without it").await?)).await?;
     for round in 0..20 {
         others
             .put("k", &format!("without it {round}"))
@@ -377,7 +366,7 @@ pub async fn txn_that_crashes_etcd_is_handled(ctx: TestContext) -> Result<Verdic
     let put = pb::PutRequest { key: "k".into(), ignore_value: true, ..Default::default() };
     let ops = [Request::RequestDeleteRange(delete), Request::RequestPut(put)];
     let success = ops.map(|request| pb::RequestOp { request: Some(request) }).into();
-    let response = client.txn(pb::TxnRequest { success, ..Default::default() }).await;
+    let response = client.txn_of(success).await;
     ctx.note(format!("response: {:?}", response.as_ref().map_err(Status::message)));
     let started = Instant::now();
     client.put("k", "still here").await.context("put after the transaction")?;

@@ -7,7 +7,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs};
+use tests::cluster::{Cluster, ClusterSpec, Program};
+use tests::ctl::Ctl;
+use tests::{needs_etcd, needs_program};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -338,18 +340,14 @@ async fn compare(clusters: &[Cluster; 2], requests: &[HttpRequest]) -> Result<()
 
 /// Every request gets the same response as from etcd.
 pub async fn responses_match_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     compare(&start_both(&ctx).await?, REQUESTS).await?;
     Ok(Verdict::Passed)
 }
 
 /// Creates users and sends requests as them, each with its token in the `Authorization` header.
 pub async fn auth_matches_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let clusters = start_both(&ctx).await?;
     let mut tokens: [BTreeMap<String, String>; 2] = Default::default();
     for UserRequest { user, path, body } in USER_REQUESTS {
@@ -390,9 +388,7 @@ pub async fn every_path_matches_etcd(ctx: TestContext) -> Result<Verdict> {
     let uncovered: Vec<&&str> = paths.iter().filter(is_uncovered).collect();
     ensure!(uncovered.is_empty() && !paths.is_empty(), "never compared: {uncovered:?}");
 
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let clusters = start_both(&ctx).await?;
     compare(&clusters, MORE_REQUESTS).await?;
     for path in paths {
@@ -431,9 +427,7 @@ const BEFORE_STREAMS: [(&str, &str); 6] = [
 /// Streamed lines match etcd: past and live events, rejections, watch cancellation, and election
 /// observation.
 pub async fn streams_match_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let clusters = start_both(&ctx).await?;
     let addresses = [0, 1].map(|at| clusters[at].members[0].address.clone());
     for address in &addresses {
@@ -517,9 +511,7 @@ async fn by_websocket(
 
 /// A watch over a WebSocket, as a browser would open it, gets the same messages as from etcd.
 pub async fn websocket_watch_matches_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let clusters = start_both(&ctx).await?;
     let watch = r#"{"create_request":{"key":"Zm9v","start_revision":"2"}}"#;
     let results = clusters.each_ref().map(|cluster| async move {
@@ -538,15 +530,9 @@ pub async fn websocket_watch_matches_etcd(ctx: TestContext) -> Result<Verdict> {
 pub async fn curl_is_served(ctx: TestContext) -> Result<Verdict> {
     let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let address = cluster.members[0].address.clone();
-    let curl = async |arguments: Vec<String>| -> Result<String> {
-        let output =
-            tokio::process::Command::new("curl").arg("-sS").args(arguments).output().await?;
-        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-    };
-    if tokio::process::Command::new("curl").arg("--version").output().await.is_err() {
-        return Ok(Verdict::Skipped("curl is not installed".into()));
-    }
+    let curl =
+        async |arguments: Vec<String>| Ctl::new("curl").flags("-sS").succeeds(&arguments).await;
+    needs_program!("curl");
     let url = |path: &str| format!("http://{address}{path}");
     let put = r#"{"key":"Zm9v","value":"YmFy"}"#.to_owned();
     let results = curl(vec![url("/v3/kv/put"), "-d".into(), put]).await?;
@@ -576,9 +562,7 @@ pub async fn curl_is_served(ctx: TestContext) -> Result<Verdict> {
 
 /// Unlisted hosts and origins get the same responses as from etcd.
 pub async fn hosts_and_origins_are_checked(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let start = |program, name| {
         let plan = ClusterSpec::new(program, 1, &ctx.directory.join(name));
         plan.flag("cors", "http://a:1").flag("host-whitelist", "localhost,a").start()

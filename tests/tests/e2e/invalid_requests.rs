@@ -8,7 +8,8 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use proto::grpc::health::v1::HealthCheckRequest;
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{Cluster, etcd_programs};
+use tests::cluster::Cluster;
+use tests::needs_etcd;
 
 use crate::api_compat::start_both;
 use crate::raw;
@@ -127,9 +128,7 @@ async fn call_status(
 
 /// Every method responds like etcd to a malformed, empty or missing message.
 pub async fn malformed_messages_match_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let mut comparison = Comparison::start(&ctx).await?;
     for method in METHODS.into_iter().chain(BLOCKING).chain([WATCH]) {
         for message in MALFORMED {
@@ -298,9 +297,7 @@ const LEASE_REQUESTS: [(&str, &[u8]); 11] = [
 
 /// Well-formed but invalid requests get etcd's status codes and messages.
 pub async fn invalid_arguments_match_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let mut comparison = Comparison::start(&ctx).await?;
     for cluster in &comparison.clusters {
         cluster.client(0).put("a", "1").await?;
@@ -318,9 +315,7 @@ pub async fn invalid_arguments_match_etcd(ctx: TestContext) -> Result<Verdict> {
 
 /// Invalid request headers are handled as in etcd, by every service.
 pub async fn invalid_headers_match_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let mut comparison = Comparison::start(&ctx).await?;
     for method in [
         "etcdserverpb.KV/Range",

@@ -9,19 +9,16 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use bytes::Bytes;
-use proto::instar::v1 as machine_pb;
 use rcgen::KeyPair;
 use tests::case::{TestContext, Verdict};
 use tests::cluster::{Cluster, ClusterSpec, free_port};
+use tests::wait::Wait;
 use tokio::process::{Child, Command};
 
-use crate::machines::{machine_service, put};
 use crate::metrics::metric;
 
 pub const PROGRAMS: &str = "INSTAR_KUBERNETES";
-/// The timeout for every wait on Kubernetes.
-const TIMEOUT: Duration = Duration::from_secs(120);
+/// Each attempt runs `kubectl`, which is expensive.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const TOKEN: &str = "of-the-test";
 /// The static token file. It makes the test a cluster administrator.
@@ -49,7 +46,9 @@ impl ControlPlane {
         let port = free_port();
         plane.write_files(port)?;
         plane.start_api_server(port, cluster)?;
-        plane.eventually("readiness", async || plane.kubectl("get --raw /readyz").await).await?;
+        wait("the API server is ready")
+            .eventually(async || plane.kubectl("get --raw /readyz").await)
+            .await?;
         let client = plane.file("client.yaml");
         let controller_flags = [
             format!("--kubeconfig={client}"),
@@ -120,20 +119,6 @@ impl ControlPlane {
         Ok(String::from_utf8(output.stdout)?)
     }
 
-    /// Retries `attempt` until it succeeds or times out.
-    async fn eventually(
-        &self,
-        what: &str,
-        attempt: impl AsyncFn() -> Result<String>,
-    ) -> Result<()> {
-        let started = Instant::now();
-        while let Err(error) = attempt().await {
-            ensure!(started.elapsed() < TIMEOUT, "timed out waiting for {what}: {error:#}");
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
-    }
-
     /// The API server's major and minor version.
     async fn version(&self) -> Result<(u32, u32)> {
         let reply: serde_json::Value =
@@ -160,22 +145,27 @@ impl ControlPlane {
     /// Scales the deployment to `pods` replicas and waits until all are scheduled.
     pub(crate) async fn scale(&self, pods: usize) -> Result<()> {
         let scale = async || self.kubectl(&format!("scale deployment web --replicas={pods}")).await;
-        self.eventually("scaling", scale).await?;
-        self.eventually("scheduling", async || {
-            let nodes = self.kubectl("get pods -o jsonpath={.items[*].spec.nodeName}").await?;
-            let placed = nodes.split_whitespace().count();
-            ensure!(placed == pods, "{placed} of {pods} pods are scheduled");
-            Ok(nodes)
-        })
-        .await
+        wait("the deployment is scaled").eventually(scale).await?;
+        wait("the pods are scheduled")
+            .eventually(async || {
+                let nodes = self.kubectl("get pods -o jsonpath={.items[*].spec.nodeName}").await?;
+                let placed = nodes.split_whitespace().count();
+                ensure!(placed == pods, "{placed} of {pods} pods are scheduled");
+                Ok(())
+            })
+            .await
     }
 }
 
+fn wait(what: &str) -> Wait {
+    Wait::new(what).every(POLL_INTERVAL)
+}
+
 async fn replace_machine(cluster: &Cluster) -> Result<()> {
-    let mut client = machine_service(cluster, 0).await?;
-    let digest = put(&mut client, &Bytes::from_static(machines::KV_1_1)).await?.digest;
-    client.prepare(machine_pb::PrepareRequest { digest: digest.clone() }).await?;
-    client.activate(machine_pb::ActivateRequest { digest, ..Default::default() }).await?;
+    let client = cluster.client(0);
+    let digest = client.put_machine(machines::KV_1_1).await?.digest;
+    client.prepare_machine(&digest).await?;
+    client.activate_machine(&digest, None).await?;
     Ok(())
 }
 

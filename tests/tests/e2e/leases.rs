@@ -15,10 +15,14 @@ use rand::{Rng, SeedableRng};
 use tests::case::{TestContext, Verdict};
 use tests::check::leases::{Health, LeaseHistory, LeaseObservation, LeaseState, check_lease};
 use tests::client::{Client, prefix, within};
-use tests::cluster::{Cluster, ClusterSpec, Fault, Program, etcd_programs};
-use tests::watching::{WatchStream, WatchUpdate, channel};
+use tests::cluster::{Cluster, ClusterSpec, Fault, Program};
+use tests::needs_etcd;
+use tests::wait::Wait;
+use tests::watching::{WatchStream, WatchUpdate};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
+
+use crate::membership::wait_until_purged;
 
 const LEASES: i64 = 24;
 const KEYS_PER_LEASE: usize = 3;
@@ -203,9 +207,7 @@ struct Expiry {
 /// Watchers and clients observe lease expiry as in etcd: all keys of a lease are deleted in one
 /// revision, in key order.
 pub async fn expiry_events_match_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let (etcd, subject) = (ctx.directory.join("etcd"), ctx.directory.join("subject"));
     let (etcd, ours) =
         tokio::try_join!(expiries(Program::Etcd, &etcd), expiries(ctx.subject, &subject))?;
@@ -227,7 +229,7 @@ async fn expiries(program: Program, scratch: &Path) -> Result<Vec<Expiry>> {
         prev_kv: true,
         ..Default::default()
     };
-    let watching = WatchStream::open(channel(&cluster.members[0].address), watch).await?;
+    let watching = WatchStream::open(&cluster.client(0), watch).await?;
     for id in 1..=EXPIRING_LEASES {
         grant_with_keys(&client, id).await?;
     }
@@ -322,6 +324,7 @@ pub async fn expire_on_time_under_faults(ctx: TestContext) -> Result<Verdict> {
 pub async fn survive_restarts_and_snapshots(ctx: TestContext) -> Result<Verdict> {
     let mut cluster = plan(&ctx, 3).flag("snapshot-count", 100).start().await?;
     let lagging = (cluster.leader().await? + 1) % 3;
+    let last_index = cluster.client(lagging).status().await?.raft_index;
     cluster.members[lagging].kill();
     let client = cluster.client((lagging + 1) % 3);
     client.grant(1, 1_000).await?;
@@ -329,32 +332,23 @@ pub async fn survive_restarts_and_snapshots(ctx: TestContext) -> Result<Verdict>
     client.put_leased("one", 1).await?;
     client.put_leased("two", 2).await?;
     // Write enough entries that the stopped member needs a snapshot.
-    for number in 0..8_000 {
-        client.put("filler", &number.to_string()).await?;
-        if number % 500 == 0 {
-            client.keep_alive(2).await?;
-        }
+    for _ in 0..32 {
+        client.put_concurrently("filler/", 50, 5).await?;
+        client.keep_alive(2).await?;
     }
+    wait_until_purged(&cluster, lagging, last_index).await?;
     cluster.members[lagging].start().await?;
     let late = cluster.client(lagging);
     let one = cluster.members[lagging].retry_until_ok(async || late.time_to_live(1).await).await?;
     ensure!(one.granted_ttl == 1_000 && one.keys == ["one"], "from a snapshot: {one:?}");
     ensure!((900..=1_001).contains(&one.ttl), "wrong TTL from a follower: {one:?}");
 
-    for at in 0..3 {
-        cluster.members[at].kill();
-    }
-    for at in 0..3 {
-        cluster.members[at].spawn()?;
-    }
-    cluster.wait_ready().await?;
+    cluster.kill_all();
+    cluster.start_all().await?;
     let one = cluster.members[lagging].retry_until_ok(async || late.time_to_live(1).await).await?;
     ensure!(one.keys == ["one"], "after a restart: {one:?}");
-    let gone = Instant::now();
-    while !late.get("two").await?.kvs.is_empty() {
-        ensure!(gone.elapsed() < Duration::from_secs(10), "lease 2 did not expire");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let wait = Wait::new("lease 2 expires").at_most(Duration::from_secs(10));
+    wait.until(async || Ok(late.get("two").await?.kvs.is_empty())).await?;
     late.revoke(1).await?;
     cluster.wait_equal().await?;
     for at in 0..3 {
@@ -399,6 +393,8 @@ pub async fn mass_expiry_does_not_stall_puts(ctx: TestContext) -> Result<Verdict
     let stop = Arc::new(AtomicBool::new(false));
     let puts = tokio::spawn(put_until(client.clone(), stop.clone()));
     let mut first = None;
+    let wait = Wait::new("all leases expire").at_most(Duration::from_secs(150));
+    let wait = wait.every(Duration::from_millis(500));
     loop {
         let left = client.leases().await?.len() as i64;
         if left < MANY {
@@ -407,8 +403,7 @@ pub async fn mass_expiry_does_not_stall_puts(ctx: TestContext) -> Result<Verdict
         if left == 0 {
             break;
         }
-        ensure!(started.elapsed() < Duration::from_secs(150), "{left} leases did not expire");
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        wait.pause(&format!("{left} are left")).await?;
     }
     let (last, first) = (started.elapsed(), first.unwrap_or_default());
     stop.store(true, Ordering::Relaxed);

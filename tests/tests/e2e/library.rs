@@ -7,18 +7,17 @@ mod rules;
 mod search;
 
 use std::fs;
+use std::ops::Deref;
 use std::path::Path;
-use std::process::Stdio;
-use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{Cluster, ClusterSpec, POLL_INTERVAL, READY_TIMEOUT, instarctl};
-use tokio::process::Command;
+use tests::cluster::{Cluster, ClusterSpec};
+use tests::ctl::{Ctl, ROOT, text};
+use tests::needs_instar;
 
 use crate::backups::fixture::log_in;
-use crate::backups::operator::{Ctl, ROOT, text};
 
 macro_rules! page {
     ($name:literal) => {
@@ -50,49 +49,25 @@ const APP_PREFIXES: [&str; 8] = [
 ];
 
 /// `instarctl`, run as one user.
-struct User {
-    flags: Vec<String>,
+struct User(Ctl);
+
+impl Deref for User {
+    type Target = Ctl;
+
+    fn deref(&self) -> &Ctl {
+        &self.0
+    }
 }
 
 impl User {
-    fn new(cluster: &Cluster, name: &str) -> User {
-        let flags = vec![
-            format!("--endpoints={}", cluster.members[0].address),
-            format!("--user={name}:{}", ROOT.1),
-            "--dial-timeout=60s".to_owned(),
-            "--command-timeout=600s".to_owned(),
-        ];
-        User { flags }
-    }
-
-    /// Returns standard output if the command succeeds, and otherwise standard error.
-    async fn run(&self, arguments: &[&str]) -> Result<Result<String, String>> {
-        let mut command = Command::new(instarctl()?);
-        command.args(&self.flags).args(arguments).stdin(Stdio::null()).kill_on_drop(true);
-        let output = command.output().await?;
-        Ok(match output.status.success() {
-            true => Ok(String::from_utf8(output.stdout)?),
-            false => Err(String::from_utf8(output.stderr)?),
-        })
-    }
-
-    async fn succeeds(&self, arguments: &[&str]) -> Result<String> {
-        let output = self.run(arguments).await?;
-        output.map_err(|error| anyhow::anyhow!("{:.300}: {error}", arguments.join(" ")))
-    }
-
-    async fn fails(&self, arguments: &[&str], expected: &str) -> Result<()> {
-        let output = self.run(arguments).await?;
-        let is_expected = output.as_ref().is_err_and(|error| error.contains(expected));
-        ensure!(is_expected, "{:.300}: expected {expected:?}: {output:?}", arguments.join(" "));
-        Ok(())
+    fn new(cluster: &Cluster, name: &str) -> Result<User> {
+        let ctl = Ctl::instarctl()?.at(&cluster.members[0].address).as_user(name, ROOT.1);
+        Ok(User(ctl.flags("--dial-timeout=60s --command-timeout=600s")))
     }
 
     /// Runs `module WORDS ARGUMENT`, and returns each page.
     async fn pages(&self, words: &str, argument: Value) -> Result<Vec<Value>> {
-        let argument = argument.to_string();
-        let arguments: Vec<&str> = ["module"].into_iter().chain(words.split(' ')).collect();
-        let printed = self.succeeds(&[&arguments[..], &[&argument]].concat()).await?;
+        let printed = self.flags("module").flags(words).succeeds(&[argument.to_string()]).await?;
         printed.lines().map(|page| serde_json::from_str(page).context(page.to_owned())).collect()
     }
 
@@ -112,8 +87,8 @@ struct Users<'a> {
 }
 
 impl Users<'_> {
-    fn of<'a>(cluster: &Cluster, directory: &'a Path) -> Users<'a> {
-        Users { root: User::new(cluster, ROOT.0), app: User::new(cluster, "app"), directory }
+    fn of<'a>(cluster: &Cluster, directory: &'a Path) -> Result<Users<'a>> {
+        Ok(Users { root: User::new(cluster, ROOT.0)?, app: User::new(cluster, "app")?, directory })
     }
 
     /// Writes a configuration, and returns the flag that names it.
@@ -129,23 +104,12 @@ impl Users<'_> {
     }
 }
 
-async fn eventually(what: &str, holds: impl AsyncFn() -> Result<bool>) -> Result<()> {
-    let started = Instant::now();
-    while !holds().await? {
-        ensure!(started.elapsed() < 2 * READY_TIMEOUT, "timed out waiting until {what}");
-        tokio::time::sleep(5 * POLL_INTERVAL).await;
-    }
-    Ok(())
-}
-
 /// Each module installs, serves a role other than root, and keeps its data and settings in a
 /// backup.
 pub async fn standard_modules_work_with_auth_and_after_restore(
     ctx: TestContext,
 ) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
-    }
+    needs_instar!(ctx);
     let plan = |name: &str| {
         let plan = ClusterSpec::new(ctx.subject, 1, &ctx.directory.join(name));
         plan.flag("bcrypt-cost", 4).flag("max-txn-ops", search::KEYS_PER_TXN)
@@ -153,7 +117,7 @@ pub async fn standard_modules_work_with_auth_and_after_restore(
     let mut original = plan("original").start().await?;
     enable_auth(&original).await?;
     log_in(&mut original).await?;
-    let users = Users::of(&original, &ctx.directory);
+    let users = Users::of(&original, &ctx.directory)?;
     rules::write_earlier_keys(&users).await?;
     install(&users).await?;
     rules::before_backup(&users).await?;
@@ -164,10 +128,10 @@ pub async fn standard_modules_work_with_auth_and_after_restore(
     original.members[0].terminate().await?;
 
     let mut restored = plan("restored").prepare()?;
-    Ctl::offline(&instarctl()?).restore(&restored, &backup, &[]).await?;
+    Ctl::instarctl()?.restore(&restored, &backup, &[]).await?;
     restored.start_all().await?;
     log_in(&mut restored).await?;
-    let users = Users::of(&restored, &ctx.directory);
+    let users = Users::of(&restored, &ctx.directory)?;
     rules::after_restore(&users).await?;
     applications::after_restore(&users, job).await?;
     rules::large_document_fits_the_default_budget(&users, &restored.client(0)).await?;
@@ -176,7 +140,7 @@ pub async fn standard_modules_work_with_auth_and_after_restore(
 }
 
 async fn enable_auth(cluster: &Cluster) -> Result<()> {
-    let ctl = Ctl::of(&instarctl()?, &cluster.members[0]);
+    let ctl = Ctl::instarctl()?.of(&cluster.members[0]);
     for (user, role) in [(ROOT.0, "root"), ("app", "apps")] {
         ctl.succeeds(&["user", "add", &format!("{user}:{}", ROOT.1)]).await?;
         ctl.succeeds(&["role", "add", role]).await?;

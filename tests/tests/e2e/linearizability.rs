@@ -21,21 +21,33 @@ const RESPONSES_BETWEEN_FAULTS: u64 = 200;
 /// A history with fewer responses proves too little.
 const MIN_RESPONSES: usize = 1_000;
 
-fn addresses(cluster: &Cluster) -> Vec<String> {
-    cluster.members.iter().map(|member| member.address.clone()).collect()
+/// Records a history while `fault` runs repeatedly for `duration`, and checks it.
+async fn record(
+    ctx: &TestContext,
+    spec: ClusterSpec,
+    duration: Duration,
+    mut fault: impl AsyncFnMut(&mut Cluster, &mut StdRng, &Recorder) -> Result<()>,
+) -> Result<Verdict> {
+    let mut cluster = spec.start().await?;
+    let mut random = StdRng::seed_from_u64(ctx.seed);
+    let recorder = Recorder::start(&cluster.addresses(), CLIENTS, ctx.seed).await?;
+    let (started, mut faults) = (Instant::now(), 0);
+    while started.elapsed() < duration * u32::try_from(ctx.scale)? {
+        recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
+        fault(&mut cluster, &mut random, &recorder).await?;
+        faults += 1;
+    }
+    recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
+    let history = recorder.finish(&cluster.client(0)).await?;
+    // Stop the clients first, because the members are compared one after another.
+    cluster.wait_equal().await?;
+    check_history(ctx, &history, faults)
 }
 
 /// Kills or pauses one of three members at a time, and sometimes kills all three.
 pub async fn under_kills_and_pauses(ctx: TestContext) -> Result<Verdict> {
     let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("snapshot-count", 100);
-    let mut cluster = plan.start().await?;
-    let mut random = StdRng::seed_from_u64(ctx.seed);
-    let recorder = Recorder::start(&addresses(&cluster), CLIENTS, ctx.seed).await?;
-    let started = Instant::now();
-    let duration = KILLS_DURATION * u32::try_from(ctx.scale)?;
-    let mut faults = 0;
-    while started.elapsed() < duration {
-        recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
+    record(&ctx, plan, KILLS_DURATION, async |cluster, random, _| {
         let leader = cluster.leader().await?;
         let at = if random.random_bool(0.5) { leader } else { random.random_range(0..3) };
         let pause = Duration::from_millis(random.random_range(20..1500));
@@ -51,18 +63,13 @@ pub async fn under_kills_and_pauses(ctx: TestContext) -> Result<Verdict> {
                 cluster.members[at].spawn()?;
             }
             _ => {
-                cluster.members.iter_mut().for_each(|member| member.kill());
+                cluster.kill_all();
                 cluster.members.iter_mut().try_for_each(|member| member.spawn())?;
             }
         }
-        cluster.wait_ready().await?;
-        faults += 1;
-    }
-    recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
-    let history = recorder.finish(&cluster.client(0)).await?;
-    // Stop the clients first, because the members are compared one after another.
-    cluster.wait_equal().await?;
-    check_history(&ctx, &history, faults)
+        cluster.wait_ready().await
+    })
+    .await
 }
 
 /// The leader is paused until the others elect a new one. When it resumes, it briefly acts as if it
@@ -75,71 +82,40 @@ pub async fn under_leader_pauses(ctx: TestContext) -> Result<Verdict> {
     let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory)
         .flag("heartbeat-interval", 50)
         .flag("election-timeout", 300);
-    let mut cluster = plan.start().await?;
-    let mut random = StdRng::seed_from_u64(ctx.seed);
-    let recorder = Recorder::start(&addresses(&cluster), CLIENTS, ctx.seed).await?;
-    let started = Instant::now();
-    let duration = PAUSES_DURATION * u32::try_from(ctx.scale)?;
-    let mut faults = 0;
-    while started.elapsed() < duration {
-        recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
+    record(&ctx, plan, PAUSES_DURATION, async |cluster, random, _| {
         let leader = cluster.leader().await?;
         cluster.members[leader].pause()?;
         tokio::time::sleep(Duration::from_millis(random.random_range(200..700))).await;
-        cluster.members[leader].resume()?;
-        faults += 1;
-    }
-    recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
-    let history = recorder.finish(&cluster.client(0)).await?;
-    cluster.wait_equal().await?;
-    check_history(&ctx, &history, faults)
+        cluster.members[leader].resume()
+    })
+    .await
 }
 
 /// One member, usually the leader, is partitioned in one or both directions. The others must make
 /// progress, and the isolated member must not serve stale data.
 pub async fn under_partitions(ctx: TestContext) -> Result<Verdict> {
     let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("snapshot-count", 100);
-    let mut cluster = plan.with_links().start().await?;
-    let mut random = StdRng::seed_from_u64(ctx.seed);
-    let recorder = Recorder::start(&addresses(&cluster), CLIENTS, ctx.seed).await?;
-    let started = Instant::now();
-    let duration = PARTITIONS_DURATION * u32::try_from(ctx.scale)?;
-    let mut faults = 0;
-    while started.elapsed() < duration {
-        recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
+    record(&ctx, plan.with_links(), PARTITIONS_DURATION, async |cluster, random, recorder| {
         let leader = cluster.leader().await?;
         let at = if random.random_bool(0.7) { leader } else { random.random_range(0..3) };
-        let fault = *Fault::PARTITIONS.choose(&mut random).context("a partition")?;
+        let fault = *Fault::PARTITIONS.choose(random).context("a partition")?;
         cluster.inject_fault(at, fault)?;
         tokio::time::sleep(Duration::from_millis(random.random_range(0..1500))).await;
         let progress = recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await;
         progress.with_context(|| format!("no progress with {fault:?} on member {at}"))?;
-        cluster.recover(at, fault).await?;
-        faults += 1;
-    }
-    recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
-    let history = recorder.finish(&cluster.client(0)).await?;
-    cluster.wait_equal().await?;
-    check_history(&ctx, &history, faults)
+        cluster.recover(at, fault).await
+    })
+    .await
 }
 
 /// Kills and restarts a single member repeatedly.
 pub async fn under_single_member_restarts(ctx: TestContext) -> Result<Verdict> {
     let plan = ClusterSpec::new(ctx.subject, 1, &ctx.directory).flag("snapshot-count", 100);
-    let mut cluster = plan.start().await?;
-    let recorder = Recorder::start(&addresses(&cluster), CLIENTS, ctx.seed).await?;
-    let started = Instant::now();
-    let duration = SINGLE_MEMBER_DURATION * u32::try_from(ctx.scale)?;
-    let mut faults = 0;
-    while started.elapsed() < duration {
-        recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
+    record(&ctx, plan, SINGLE_MEMBER_DURATION, async |cluster, _, _| {
         cluster.members[0].kill();
-        cluster.members[0].start().await?;
-        faults += 1;
-    }
-    recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
-    let history = recorder.finish(&cluster.client(0)).await?;
-    check_history(&ctx, &history, faults)
+        cluster.members[0].start().await
+    })
+    .await
 }
 
 fn check_history(ctx: &TestContext, history: &History, faults: usize) -> Result<Verdict> {

@@ -9,79 +9,21 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb::ResponseHeader;
 use proto::v3electionpb as election;
-use proto::v3electionpb::election_client::ElectionClient;
-use proto::v3lockpb as lock;
-use proto::v3lockpb::lock_client::LockClient;
+use tests::needs_etcd;
+
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, prefix};
-use tests::cluster::{Cluster, ClusterSpec, POLL_INTERVAL, Program, etcd_programs};
+use tests::cluster::{Cluster, ClusterSpec};
+use tests::wait::Wait;
 use tokio::task::JoinSet;
 use tonic::Status;
-use tonic::transport::{Channel, Endpoint};
 
+use crate::api_compat::start_pair;
 use crate::metrics::metric;
 
 /// How long a request that must block is observed, to confirm that it does.
 const BLOCKED_FOR: Duration = Duration::from_millis(300);
 const TIMEOUT: Duration = Duration::from_secs(20);
-
-/// Lock and Election clients for one member.
-#[derive(Clone)]
-pub struct Services {
-    lock: LockClient<Channel>,
-    election: ElectionClient<Channel>,
-}
-
-impl Services {
-    pub fn of(cluster: &Cluster, at: usize) -> Result<Self> {
-        let endpoint = Endpoint::from_shared(format!("http://{}", cluster.members[at].address))?;
-        let channel = endpoint.connect_lazy();
-        Ok(Self { lock: LockClient::new(channel.clone()), election: ElectionClient::new(channel) })
-    }
-
-    async fn lock(&self, name: &str, lease: i64) -> Result<lock::LockResponse, Status> {
-        let request = lock::LockRequest { name: name.to_owned().into(), lease };
-        Ok(self.lock.clone().lock(request).await?.into_inner())
-    }
-
-    async fn unlock(&self, key: &[u8]) -> Result<lock::UnlockResponse, Status> {
-        let request = lock::UnlockRequest { key: key.to_vec().into() };
-        Ok(self.lock.clone().unlock(request).await?.into_inner())
-    }
-
-    pub async fn campaign(
-        &self,
-        name: &str,
-        lease: i64,
-        value: &str,
-    ) -> Result<election::CampaignResponse, Status> {
-        let (name, value) = (name.to_owned().into(), value.to_owned().into());
-        let request = election::CampaignRequest { name, lease, value };
-        Ok(self.election.clone().campaign(request).await?.into_inner())
-    }
-
-    pub async fn proclaim(
-        &self,
-        leader: Option<election::LeaderKey>,
-        value: &str,
-    ) -> Result<election::ProclaimResponse, Status> {
-        let request = election::ProclaimRequest { leader, value: value.to_owned().into() };
-        Ok(self.election.clone().proclaim(request).await?.into_inner())
-    }
-
-    async fn leader(&self, name: &str) -> Result<election::LeaderResponse, Status> {
-        let request = election::LeaderRequest { name: name.to_owned().into() };
-        Ok(self.election.clone().leader(request).await?.into_inner())
-    }
-
-    async fn resign(
-        &self,
-        leader: Option<election::LeaderKey>,
-    ) -> Result<election::ResignResponse, Status> {
-        let request = election::ResignRequest { leader };
-        Ok(self.election.clone().resign(request).await?.into_inner())
-    }
-}
 
 /// The responses of each step, without the fields that may differ between servers.
 #[derive(Default)]
@@ -120,29 +62,30 @@ impl Transcript {
     }
 }
 
-async fn locks(log: &mut Transcript, client: &Client, services: &Services) -> Result<()> {
+async fn locks(log: &mut Transcript, client: &Client) -> Result<()> {
     for id in [1, 2, -26] {
         client.grant(id, 1_000).await?;
     }
-    let first = services.lock("door", 1).await;
+    let first = client.lock("door", 1).await;
     let first = log.response("lock", first, |it| &mut it.header).context("lock a free name")?;
-    log.response("again", services.lock("door", 1).await, |it| &mut it.header);
-    log.response("another door", services.lock("gate", -26).await, |it| &mut it.header);
-    log.response("no such lease", services.lock("door", 99).await, |it| &mut it.header);
-    log.response("no name", services.lock("", 1).await, |it| &mut it.header);
+    log.response("again", client.lock("door", 1).await, |it| &mut it.header);
+    log.response("another door", client.lock("gate", -26).await, |it| &mut it.header);
+    log.response("no such lease", client.lock("door", 99).await, |it| &mut it.header);
+    log.response("no name", client.lock("", 1).await, |it| &mut it.header);
 
-    let waiting = services.clone();
+    let waiting = client.clone();
     let second = tokio::spawn(async move { waiting.lock("door", 2).await });
+    wait_count(client, "door/", 2).await?;
     tokio::time::sleep(BLOCKED_FOR).await;
     ensure!(!second.is_finished(), "the lock has two owners");
-    log.response("unlock", services.unlock(&first.key).await, |it| &mut it.header);
+    log.response("unlock", client.unlock(&first.key).await, |it| &mut it.header);
     let second = tokio::time::timeout(TIMEOUT, second).await.context("the waiter is stuck")??;
     log.response("next owner", second, |it| &mut it.header);
-    log.response("unlock missing key", services.unlock(b"door/1").await, |it| &mut it.header);
-    log.response("unlock empty key", services.unlock(b"").await, |it| &mut it.header);
+    log.response("unlock missing key", client.unlock(b"door/1").await, |it| &mut it.header);
+    log.response("unlock empty key", client.unlock(b"").await, |it| &mut it.header);
 
     // A waiter whose lease is revoked does not get the lock.
-    let waiting = services.clone();
+    let waiting = client.clone();
     let third = tokio::spawn(async move { waiting.lock("door", 1).await });
     wait_count(client, "door/", 2).await?;
     client.revoke(1).await?;
@@ -154,49 +97,48 @@ async fn locks(log: &mut Transcript, client: &Client, services: &Services) -> Re
 
 const PROCLAMATIONS: usize = 50;
 
-async fn elections(log: &mut Transcript, client: &Client, services: &Services) -> Result<()> {
+async fn elections(log: &mut Transcript, client: &Client) -> Result<()> {
     for id in [11, 12] {
         client.grant(id, 1_000).await?;
     }
-    log.response("no leader", services.leader("seat").await, |it| &mut it.header);
-    log.response("proclaim, no key", services.proclaim(None, "x").await, |it| &mut it.header);
-    log.response("resign, no key", services.resign(None).await, |it| &mut it.header);
-    let won = services.campaign("seat", 11, "one").await;
+    log.response("no leader", client.election_leader("seat").await, |it| &mut it.header);
+    log.response("proclaim, no key", client.proclaim(None, "x").await, |it| &mut it.header);
+    log.response("resign, no key", client.resign(None).await, |it| &mut it.header);
+    let won = client.campaign("seat", 11, "one").await;
     let won = log.response("campaign", won, |it| &mut it.header).context("win the election")?;
-    log.response("leader", services.leader("seat").await, |it| &mut it.header);
-    let mut observed = services.election.clone();
+    log.response("leader", client.election_leader("seat").await, |it| &mut it.header);
     let request = election::LeaderRequest { name: "seat".into() };
-    let mut observed = observed.observe(request).await?.into_inner();
+    let mut observed = client.election().observe(request).await?.into_inner();
     log.response("observed", next(&mut observed).await, |it| &mut it.header);
-    let proclaimed = services.proclaim(won.leader.clone(), "two").await;
+    let proclaimed = client.proclaim(won.leader.clone(), "two").await;
     log.response("proclaim", proclaimed, |it| &mut it.header);
     log.response("observed", next(&mut observed).await, |it| &mut it.header);
     // An observer receives every proclaimed value, however quickly they follow each other.
     for number in 0..PROCLAMATIONS {
-        services.proclaim(won.leader.clone(), &format!("value {number}")).await?;
+        client.proclaim(won.leader.clone(), &format!("value {number}")).await?;
     }
     for number in 0..PROCLAMATIONS {
         let kv = next(&mut observed).await?.kv.unwrap_or_default();
         ensure!(kv.value == format!("value {number}"), "expected value {number}, got {kv:?}");
     }
-    log.response("again", services.campaign("seat", 11, "three").await, |it| &mut it.header);
+    log.response("again", client.campaign("seat", 11, "three").await, |it| &mut it.header);
     log.response("observed", next(&mut observed).await, |it| &mut it.header);
-    log.response("no lease", services.campaign("seat", 99, "x").await, |it| &mut it.header);
+    log.response("no lease", client.campaign("seat", 99, "x").await, |it| &mut it.header);
 
-    let waiting = services.clone();
+    let waiting = client.clone();
     let second = tokio::spawn(async move { waiting.campaign("seat", 12, "four").await });
     wait_count(client, "seat/", 2).await?;
     tokio::time::sleep(BLOCKED_FOR).await;
     ensure!(!second.is_finished(), "the election has two leaders");
-    log.response("resign", services.resign(won.leader.clone()).await, |it| &mut it.header);
+    log.response("resign", client.resign(won.leader.clone()).await, |it| &mut it.header);
     let second = tokio::time::timeout(TIMEOUT, second).await.context("no new leader")??;
     log.response("next leader", second, |it| &mut it.header);
     log.response("observed", next(&mut observed).await, |it| &mut it.header);
-    let late = services.proclaim(won.leader.clone(), "late").await;
+    let late = client.proclaim(won.leader.clone(), "late").await;
     log.response("proclaim too late", late, |it| &mut it.header);
-    log.response("resign again", services.resign(won.leader).await, |it| &mut it.header);
+    log.response("resign again", client.resign(won.leader).await, |it| &mut it.header);
     client.revoke(12).await?;
-    log.response("revoked lease", services.leader("seat").await, |it| &mut it.header);
+    log.response("revoked lease", client.election_leader("seat").await, |it| &mut it.header);
     Ok(())
 }
 
@@ -210,37 +152,26 @@ async fn next(
 
 /// Waits until exactly `count` keys have the prefix `below`.
 async fn wait_count(client: &Client, below: &str, count: i64) -> Result<()> {
-    let waiting = async {
-        while client.range(prefix(below)).await?.count != count {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        Ok::<_, Status>(())
-    };
-    tokio::time::timeout(TIMEOUT, waiting)
-        .await
-        .with_context(|| format!("timed out waiting for {count} keys under {below}"))??;
-    Ok(())
+    let wait = Wait::new(&format!("{count} keys are under {below}")).at_most(TIMEOUT);
+    wait.until(async || Ok(client.range(prefix(below)).await?.count == count)).await
 }
 
 /// Both servers return the same responses for the same steps, including header revisions and
 /// errors.
 pub async fn responses_match_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
-    let mut transcripts = Vec::new();
-    for (program, directory) in [(Program::Etcd, "etcd"), (ctx.subject, "subject")] {
-        let cluster = ClusterSpec::new(program, 1, &ctx.directory.join(directory)).start().await?;
-        let (client, services) = (cluster.client(0), Services::of(&cluster, 0)?);
-        let mut log = Transcript::default();
-        locks(&mut log, &client, &services).await?;
-        elections(&mut log, &client, &services).await?;
-        transcripts.push(log.0);
-    }
-    for (etcd, subject) in transcripts[0].iter().zip(&transcripts[1]) {
+    needs_etcd!();
+    let transcript = async |cluster: &Cluster| {
+        let (mut log, client) = (Transcript::default(), cluster.client(0));
+        locks(&mut log, &client).await?;
+        elections(&mut log, &client).await?;
+        anyhow::Ok(log.0)
+    };
+    let [etcd, subject] = start_pair(&ctx, 1, &[]).await?;
+    let (etcd, subject) = tokio::try_join!(transcript(&etcd), transcript(&subject))?;
+    for (etcd, subject) in etcd.iter().zip(&subject) {
         ensure!(etcd == subject, "responses differ:\n  etcd: {etcd}\n  here: {subject}");
     }
-    ctx.note(format!("{} steps", transcripts[0].len()));
+    ctx.note(format!("{} steps", etcd.len()));
     Ok(Verdict::Passed)
 }
 
@@ -255,19 +186,19 @@ pub async fn one_owner_at_a_time(ctx: TestContext) -> Result<Verdict> {
     let mut owners = JoinSet::new();
     for owner in 1..=OWNERS {
         let at = owner as usize % 3;
-        let (client, services) = (cluster.client(at), Services::of(&cluster, at)?);
+        let client = cluster.client(at);
         let inside = inside.clone();
         owners.spawn(async move {
             client.grant(owner, 1_000).await?;
             for _ in 0..TURNS {
-                let held = services.lock("one", owner).await?;
+                let held = client.lock("one", owner).await?;
                 let others = inside.fetch_add(1, Ordering::SeqCst);
                 client.put("turn", &owner.to_string()).await?;
                 inside.fetch_sub(1, Ordering::SeqCst);
                 if others != 0 {
                     return Err(Status::internal("the lock has two owners"));
                 }
-                services.unlock(&held.key).await?;
+                client.unlock(&held.key).await?;
             }
             Ok(())
         });
@@ -290,33 +221,28 @@ const BATCH_SIZE: usize = 500;
 ///   rejected, and one rejection deleted the key that all of them shared.
 pub async fn unlock_works_with_thousands_of_waiters(ctx: TestContext) -> Result<Verdict> {
     let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
-    let (client, services) = (cluster.client(0), Services::of(&cluster, 0)?);
+    let client = cluster.client(0);
     for id in [1, 2] {
         client.grant(id, 1_000).await?;
     }
-    let owned = services.lock("door", 1).await?;
+    let owned = client.lock("door", 1).await?;
     let before = cluster.members[0].resident_bytes()?;
     let mut waiting = JoinSet::new();
     while waiting.len() < WAITERS {
         // Start the calls in batches: thousands at once would get "too many requests" errors.
         for _ in 0..BATCH_SIZE {
             // All calls with the same lease share one key.
-            let services = services.clone();
-            waiting.spawn(async move { services.lock("door", 2).await });
+            let client = client.clone();
+            waiting.spawn(async move { client.lock("door", 2).await });
         }
-        let all_wait = async {
-            let watchers = "etcd_debugging_mvcc_watcher_total";
-            while metric(&cluster.members[0].address, watchers).await? < waiting.len() as f64 {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-            anyhow::Ok(())
-        };
-        let waited = tokio::time::timeout(TIMEOUT, all_wait).await;
-        waited.with_context(|| format!("not all of {} calls started waiting", waiting.len()))??;
+        let address = &cluster.members[0].address;
+        let watchers = async || metric(address, "etcd_debugging_mvcc_watcher_total").await;
+        let wait = Wait::new(&format!("{} calls wait", waiting.len())).at_most(TIMEOUT);
+        wait.until(async || Ok(watchers().await? >= waiting.len() as f64)).await?;
     }
     let each = cluster.members[0].resident_bytes()?.saturating_sub(before) / WAITERS as u64;
     ctx.note(format!("{WAITERS} calls wait, {each} bytes each"));
-    tokio::time::timeout(TIMEOUT, services.unlock(&owned.key))
+    tokio::time::timeout(TIMEOUT, client.unlock(&owned.key))
         .await
         .context("Unlock timed out")??;
     while let Some(locked) = waiting.join_next().await {
@@ -329,13 +255,13 @@ pub async fn unlock_works_with_thousands_of_waiters(ctx: TestContext) -> Result<
 /// lease expires.
 pub async fn disconnected_clients_leave_no_keys(ctx: TestContext) -> Result<Verdict> {
     let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
-    let (client, services) = (cluster.client(0), Services::of(&cluster, 0)?);
+    let client = cluster.client(0);
     for (id, ttl) in [(1, 3), (2, 1_000), (3, 1_000)] {
         client.grant(id, ttl).await?;
     }
-    services.lock("door", 1).await?;
-    services.campaign("seat", 1, "one").await?;
-    let (waiting, candidate) = (services.clone(), services.clone());
+    client.lock("door", 1).await?;
+    client.campaign("seat", 1, "one").await?;
+    let (waiting, candidate) = (client.clone(), client.clone());
     let waiting = tokio::spawn(async move { waiting.lock("door", 2).await });
     let candidate = tokio::spawn(async move { candidate.campaign("seat", 2, "two").await });
     wait_count(&client, "door/", 2).await?;
@@ -345,9 +271,9 @@ pub async fn disconnected_clients_leave_no_keys(ctx: TestContext) -> Result<Verd
     wait_count(&client, "door/", 1).await?;
     wait_count(&client, "seat/", 1).await?;
     // The first owner stops renewing, so its lease expires and the next client takes over.
-    let door = tokio::time::timeout(TIMEOUT, services.lock("door", 3)).await;
+    let door = tokio::time::timeout(TIMEOUT, client.lock("door", 3)).await;
     door.context("take the lock of a dead owner")??;
-    let seat = tokio::time::timeout(TIMEOUT, services.campaign("seat", 3, "three")).await;
+    let seat = tokio::time::timeout(TIMEOUT, client.campaign("seat", 3, "three")).await;
     seat.context("succeed a dead leader")??;
     Ok(Verdict::Passed)
 }

@@ -3,16 +3,16 @@
 
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
-use proto::instar::v1 as pb;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{Cluster, ClusterSpec, POLL_INTERVAL};
-use tonic::{Code, Status};
+use tests::cluster::{Cluster, ClusterSpec};
+use tests::needs_instar;
+use tests::wait::{Wait, until};
+use tonic::Code;
 
 use super::fault_tolerance::{Mount, fill, logs_disk_full};
 use super::machine_kills::{Step, complete_step};
-use super::machines::{machine_service, put};
 
 /// Attempts, in case the member becomes ready before the partition takes effect.
 const ATTEMPTS: u8 = 5;
@@ -36,17 +36,15 @@ fn padded(padding: &[u8]) -> Bytes {
 async fn check_active(cluster: &Cluster, digest: &Bytes) -> Result<()> {
     cluster.wait_equal().await?;
     for at in 0..cluster.members.len() {
-        let listed = machine_service(cluster, at).await?.list(pb::ListRequest {}).await?;
-        ensure!(listed.into_inner().active == digest, "member {at} runs the wrong machine");
+        let listed = cluster.client(at).machines().await?;
+        ensure!(listed.active == digest, "member {at} runs the wrong machine");
     }
     Ok(())
 }
 
 /// A member is partitioned after the last chunk of an upload, before it reports that it is ready.
 pub async fn activation_waits_for_partitioned_member(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
-    }
+    needs_instar!(ctx);
     let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory)
         .without_shared_cache()
         .with_links()
@@ -63,12 +61,9 @@ async fn partition_once(cluster: &Cluster, isolated: usize, round: u64) -> Resul
     let through = (isolated + 1) % 3;
     let id = cluster.id(through, isolated).await?;
     let digest = upload_and_isolate(cluster, isolated, through, round).await?;
-    let activate = async || {
-        let request = pb::ActivateRequest { digest: digest.clone(), ..Default::default() };
-        match machine_service(cluster, through).await.map_err(internal)?.activate(request).await {
-            Err(rejected) if rejected.code() == Code::FailedPrecondition => Ok(Some(rejected)),
-            other => other.map(|_| None),
-        }
+    let activate = async || match cluster.client(through).activate_machine(&digest, None).await {
+        Err(rejected) if rejected.code() == Code::FailedPrecondition => Ok(Some(rejected)),
+        other => other.map(|_| None),
     };
     // If the isolated member was the leader, retry until there is a new one.
     let Some(rejected) = cluster.members[through].retry_until_ok(activate).await? else {
@@ -92,20 +87,21 @@ async fn upload_and_isolate(
     round: u64,
 ) -> Result<Bytes> {
     let id = cluster.id(through, isolated).await?;
-    let mut client = machine_service(cluster, through).await?;
+    let client = cluster.client(through);
     for attempt in 0..ATTEMPTS {
         let component = padded(&[&round.to_le_bytes()[..], &[attempt]].concat());
-        let digest = put(&mut client, &component).await?.digest;
+        let digest = client.put_machine(&component).await?.digest;
         cluster.isolate(isolated)?;
+        let wait = Wait::new("the connected members are ready");
         loop {
-            let machines = client.list(pb::ListRequest {}).await?.into_inner();
+            let machines = client.machines().await?;
             let component = machines.components.iter().find(|it| it.digest == digest);
             let voters = component.into_iter().flat_map(|it| &it.voters);
             let not_ready = voters.filter(|it| !it.ready).map(|it| it.member_id);
             match not_ready.collect::<Vec<u64>>()[..] {
                 [only] if only == id => return Ok(digest),
                 [] => break,
-                _ => tokio::time::sleep(POLL_INTERVAL).await,
+                _ => wait.pause(&format!("{component:?}")).await?,
             }
         }
         cluster.heal()?;
@@ -113,16 +109,10 @@ async fn upload_and_isolate(
     bail!("the member was always ready before the partition")
 }
 
-fn internal(error: anyhow::Error) -> Status {
-    Status::internal(error.to_string())
-}
-
 /// One member's disk has no space for the state machine. That member stops and logs the reason, and
 /// catches up once space is freed.
 pub async fn member_catches_up_after_full_disk(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
-    }
+    needs_instar!(ctx);
     let mut random = StdRng::seed_from_u64(ctx.seed);
     for round in 0..ctx.scale {
         let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory.join(round.to_string()));
@@ -150,9 +140,7 @@ async fn run_with_full_disk(plan: ClusterSpec, full: usize) -> Result<Verdict> {
     let component = padded(&vec![7; COMPONENT_BYTES]);
     let digest = Bytes::copy_from_slice(&hostile::digest(&component));
     complete_step(&cluster, Step::Put, &component, &digest).await?;
-    while !logs_disk_full(&cluster.members[full].log()) {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    until("the disk is full", async || Ok(logs_disk_full(&cluster.members[full].log()))).await?;
     ensure!(cluster.client(full).put("k", "v").await.is_err(), "a put succeeded on a full disk");
     let other = cluster.client((full + 1) % 3);
     cluster.members[(full + 1) % 3].retry_until_ok(async || other.put("k", "v").await).await?;

@@ -9,8 +9,8 @@ use host::runtime::BUILT_IN;
 use proto::instar::v1 as pb;
 use tests::case::{TestContext, Verdict};
 use tests::cluster::{Cluster, ClusterSpec};
-
-use super::machines::{machine_service, put};
+use tests::needs_instar;
+use tests::wait::Wait;
 
 const MIB: usize = 1 << 20;
 
@@ -77,27 +77,24 @@ const RUNTIME_FAULTS: [&str; 10] = [
 ];
 
 pub async fn invalid_machines_are_rejected(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
-    }
+    needs_instar!(ctx);
     let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
-    let mut client = machine_service(&cluster, 0).await?;
-    let before = client.list(pb::ListRequest {}).await?.into_inner();
+    let client = cluster.client(0);
+    let before = client.machines().await?;
     for (what, component, fragment) in rejected_at_upload() {
-        let status = put(&mut client, &component.into()).await.err();
+        let status = client.put_machine(&component).await.err();
         let status = status.with_context(|| format!("{what} was accepted"))?;
         ensure!(status.message().contains(fragment), "{what}: {status}");
         cluster.client(1).put("faults/still", what).await?;
     }
-    let after = client.list(pb::ListRequest {}).await?.into_inner();
+    let after = client.machines().await?;
     ensure!(after == before, "a rejected upload changed the state: {after:?}");
     for (what, component, fragment) in rejected_at_prepare() {
-        let digest = put(&mut client, &component.into()).await?.digest;
-        let prepared = client.prepare(pb::PrepareRequest { digest: digest.clone() }).await;
+        let digest = client.put_machine(&component).await?.digest;
+        let prepared = client.prepare_machine(&digest).await;
         let status = prepared.err().with_context(|| format!("{what} was prepared"))?;
         ensure!(status.message().contains(fragment), "{what}: {status}");
-        let request = pb::ActivateRequest { digest, ..Default::default() };
-        let status = client.activate(request).await.err();
+        let status = client.activate_machine(&digest, None).await.err();
         let status = status.with_context(|| format!("{what} was activated"))?;
         // The error names the first voter that cannot run the state machine or has not yet reported
         // on it.
@@ -108,9 +105,7 @@ pub async fn invalid_machines_are_rejected(ctx: TestContext) -> Result<Verdict> 
 }
 
 pub async fn apply_fault_triggers_rollback(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
-    }
+    needs_instar!(ctx);
     // The put that triggers a fault takes seconds of CPU time, and cannot be repeated. A request
     // times out after 5 s plus two election timeouts, so its member gets the longest that is
     // allowed. The other two can elect a leader without it.
@@ -135,8 +130,7 @@ pub async fn apply_fault_triggers_rollback(ctx: TestContext) -> Result<Verdict> 
             let value = member.retry_until_ok(async || client.get("faults/provoke").await).await?;
             let value = value.kvs.into_iter().next().map(|kv| kv.value);
             ensure!(value.as_deref() == Some(mode.as_bytes()), "{mode}: {at} has {value:?}");
-            let listed = machine_service(&cluster, at).await?.list(pb::ListRequest {}).await?;
-            let listed = listed.into_inner();
+            let listed = cluster.client(at).machines().await?;
             ensure!(listed.active == before, "{mode}: still active on member {at}");
             ensure!(!listed.on_probation && listed.previous.is_empty(), "{mode}: {listed:?}");
         }
@@ -150,12 +144,11 @@ pub async fn apply_fault_triggers_rollback(ctx: TestContext) -> Result<Verdict> 
 /// Uploads and activates a state machine with this fault mode. Returns its digest and the previous
 /// digest.
 async fn activate(cluster: &Cluster, at: usize, mode: &str) -> Result<(Bytes, Bytes)> {
-    let mut client = machine_service(cluster, at).await?;
-    let response = put(&mut client, &Bytes::from(hostile::kv(mode))).await?;
+    let client = cluster.client(at);
+    let response = client.put_machine(&hostile::kv(mode)).await?;
     let (digest, before) = (response.digest, response.machines.context("machines")?.active);
-    client.prepare(pb::PrepareRequest { digest: digest.clone() }).await?;
-    let request = pb::ActivateRequest { digest: digest.clone(), expected_active: before.clone() };
-    let active = client.activate(request).await?.into_inner().active;
+    client.prepare_machine(&digest).await?;
+    let active = client.activate_machine(&digest, Some(&before)).await?.active;
     ensure!(active == digest, "{mode}: not active");
     Ok((digest, before))
 }
@@ -163,22 +156,19 @@ async fn activate(cluster: &Cluster, at: usize, mode: &str) -> Result<(Bytes, By
 /// If a state machine fails on a query, the read still succeeds and all members soon roll the state
 /// machine back.
 pub async fn query_fault_triggers_rollback(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
-    }
+    needs_instar!(ctx);
     let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     for (at, mode) in ["query", "query-loop"].into_iter().enumerate() {
         cluster.client(0).put("faults/provoke", mode).await?;
         let (_, before) = activate(&cluster, at, mode).await?;
         let mut listed = pb::Machines::default();
-        let deadline = Instant::now() + Duration::from_secs(20);
+        let wait = Wait::new(&format!("{mode} is rolled back")).at_most(Duration::from_secs(20));
         while listed.active != before {
-            ensure!(Instant::now() < deadline, "{mode}: still active: {listed:?}");
+            wait.pause(&format!("{listed:?}")).await?;
             let value = cluster.client(at + 1).get("faults/provoke").await.context("a read")?;
             let value = value.kvs.into_iter().next().map(|kv| kv.value);
             ensure!(value.as_deref() == Some(mode.as_bytes()), "{mode}: {value:?}");
-            listed =
-                machine_service(&cluster, 2).await?.list(pb::ListRequest {}).await?.into_inner();
+            listed = cluster.client(2).machines().await?;
         }
         ensure!(!listed.on_probation && listed.previous.is_empty(), "{mode}: {listed:?}");
     }

@@ -4,20 +4,21 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use proto::instar::v1 as pb;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, within};
 use tests::cluster::{Cluster, ClusterSpec, Fault};
+use tests::needs_instar;
+use tests::wait::Wait;
 use tonic::Status;
 
-use super::machines::{machine_service, put, twin};
+use super::machines::twin;
 use super::membership::{got_snapshot, wait_until_purged};
 
 /// Rounds of all steps, multiplied by `INSTAR_CAMPAIGN`.
@@ -95,33 +96,24 @@ impl Load {
 
 /// Makes one attempt at a step through one member.
 async fn request_step(
-    cluster_address: &str,
+    client: &Client,
     step: Step,
     component: &Bytes,
     digest: &Bytes,
 ) -> Result<(), Status> {
-    let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{cluster_address}"))
-        .map_err(|error| Status::internal(error.to_string()))?;
-    let channel =
-        endpoint.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
-    let mut client = pb::machine_client::MachineClient::new(channel);
-    let digest = digest.clone();
     match step {
-        Step::Put => put(&mut client, component).await.map(drop),
-        Step::Prepare => client.prepare(pb::PrepareRequest { digest }).await.map(drop),
+        Step::Put => client.put_machine(component).await.map(drop),
+        Step::Prepare => client.prepare_machine(digest).await.map(drop),
         Step::Activate => {
-            let request = pb::ActivateRequest { digest, ..Default::default() };
-            match client.activate(request).await {
+            match client.activate_machine(digest, None).await {
                 // An earlier attempt succeeded, but its response was lost.
                 Err(status) if status.message().contains("is active already") => Ok(()),
                 other => other.map(drop),
             }
         }
-        Step::TriggerFault => {
-            Client::new(cluster_address).put("kills/provoke", "x").await.map(drop)
-        }
+        Step::TriggerFault => client.put("kills/provoke", "x").await.map(drop),
         Step::RollBack => {
-            match client.rollback(pb::RollbackRequest::default()).await {
+            match client.roll_back_machine(None).await {
                 // An earlier attempt succeeded, or the fault triggered an automatic rollback.
                 Err(status) if status.message().contains("no previous machine") => Ok(()),
                 other => other.map(drop),
@@ -137,15 +129,12 @@ pub(super) async fn complete_step(
     component: &Bytes,
     digest: &Bytes,
 ) -> Result<()> {
-    let started = Instant::now();
+    let wait = Wait::new(&format!("{step:?} succeeds")).at_most(STEP_TIMEOUT);
     for at in (0..cluster.members.len()).cycle() {
-        let request = request_step(&cluster.members[at].address, step, component, digest);
-        match within(REQUEST_TIMEOUT, request).await {
+        let client = cluster.client(at);
+        match within(REQUEST_TIMEOUT, request_step(&client, step, component, digest)).await {
             Ok(()) => return Ok(()),
-            Err(status) if started.elapsed() > STEP_TIMEOUT => {
-                bail!("{step:?} timed out: {status}")
-            }
-            Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+            Err(status) => wait.pause(&status.to_string()).await?,
         }
     }
     unreachable!("a cycle does not end")
@@ -160,10 +149,10 @@ async fn run_step_with_fault(
     (component, digest): (&Bytes, &Bytes),
 ) -> Result<()> {
     let (victim, through) = (random.random_range(0..3), random.random_range(0..3));
-    let address = cluster.members[through].address.clone();
+    let client = cluster.client(through);
     let (component_copy, digest_copy) = (component.clone(), digest.clone());
     let attempt = tokio::spawn(async move {
-        within(REQUEST_TIMEOUT, request_step(&address, step, &component_copy, &digest_copy)).await
+        within(REQUEST_TIMEOUT, request_step(&client, step, &component_copy, &digest_copy)).await
     });
     tokio::time::sleep(Duration::from_millis(random.random_range(0..MAX_FAULT_DELAY_MS))).await;
     let fault = *FAULTS.choose(random).context("no faults")?;
@@ -177,9 +166,7 @@ async fn run_step_with_fault(
 }
 
 pub async fn upgrade_survives_faults_at_every_step(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
-    }
+    needs_instar!(ctx);
     ctx.note(format!("INSTAR_SEED={}", ctx.seed));
     let mut random = StdRng::seed_from_u64(ctx.seed);
     let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory);
@@ -203,8 +190,7 @@ pub async fn upgrade_survives_faults_at_every_step(ctx: TestContext) -> Result<V
     let revision = cluster.wait_equal().await?;
     let mut active = Vec::new();
     for at in 0..3 {
-        let listed =
-            machine_service(&cluster, at).await?.list(pb::ListRequest {}).await?.into_inner();
+        let listed = cluster.client(at).machines().await?;
         active.push((listed.active, listed.previous, listed.on_probation));
         for key in acknowledged.iter().step_by(7) {
             let found = cluster.client(at).get_serializable(key).await?;
@@ -227,22 +213,18 @@ async fn concurrent_activations(cluster: &Cluster, components: &[Bytes; 2]) -> R
         complete_step(cluster, Step::Prepare, component, &digest).await?;
         digests.push(digest);
     }
-    let mut clients = (machine_service(cluster, 0).await?, machine_service(cluster, 1).await?);
-    let expected_active = clients.0.list(pb::ListRequest {}).await?.into_inner().active;
-    let request = |digest: &Bytes| pb::ActivateRequest {
-        digest: digest.clone(),
-        expected_active: expected_active.clone(),
-    };
+    let clients = (cluster.client(0), cluster.client(1));
+    let active = clients.0.machines().await?.active;
     let (first, second) = tokio::join!(
-        clients.0.activate(request(&digests[0])),
-        clients.1.activate(request(&digests[1])),
+        clients.0.activate_machine(&digests[0], Some(&active)),
+        clients.1.activate_machine(&digests[1], Some(&active)),
     );
     let lost = match (first, second) {
         (Ok(_), Err(status)) | (Err(status), Ok(_)) => status,
         other => bail!("expected exactly one activation to succeed: {other:?}"),
     };
     ensure!(lost.message().contains("not the machine that was expected"), "{lost}");
-    clients.0.rollback(pb::RollbackRequest::default()).await?;
+    clients.0.roll_back_machine(None).await?;
     Ok(())
 }
 
@@ -255,27 +237,16 @@ async fn catch_up_across_switch(cluster: &mut Cluster, random: &mut StdRng) -> R
     let component = twin();
     let digest = Bytes::copy_from_slice(&hostile::digest(&component));
     complete_step(cluster, Step::Activate, &component, &digest).await?;
-    let writers = (0..MISSED_WRITERS).map(|writer| {
-        let client = cluster.client((lagging + 1 + writer % 2) % 3);
-        tokio::spawn(async move {
-            for number in 0..MISSED_PUTS {
-                let key = format!("kills/far/{writer}");
-                let put = client.put(&key, if number == 0 { "first" } else { "later" });
-                within(REQUEST_TIMEOUT, put).await?;
-            }
-            Ok::<(), Status>(())
-        })
-    });
-    for writer in writers.collect::<Vec<_>>() {
-        writer.await?.context("write with one member down")?;
-    }
+    let [first, second] = [1, 2].map(|offset| cluster.client((lagging + offset) % 3));
+    let [first, second] = [&first, &second]
+        .map(|it| it.put_concurrently("kills/far/", MISSED_WRITERS / 2, MISSED_PUTS));
+    tokio::try_join!(first, second).context("write with one member down")?;
     wait_until_purged(cluster, lagging, last_index).await?;
     cluster.members[lagging].start().await?;
     let member = &cluster.members[lagging];
     member.retry_until_ok(async || member.client().get("kills/far/0").await).await?;
     ensure!(got_snapshot(&member.log()), "no snapshot was needed");
-    let listed =
-        machine_service(cluster, lagging).await?.list(pb::ListRequest {}).await?.into_inner();
+    let listed = cluster.client(lagging).machines().await?;
     ensure!(listed.active == digest, "the member runs a different machine than the cluster");
     Ok(())
 }

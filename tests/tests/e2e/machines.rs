@@ -11,14 +11,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
-use proto::etcdserverpb::watch_client::WatchClient;
 use proto::instar::v1 as machine_pb;
-use proto::instar::v1::machine_client::MachineClient;
 use tests::case::{TestContext, Verdict};
-use tests::client::Client;
+use tests::client::{Client, put_op};
 use tests::cluster::{Cluster, ClusterSpec};
+use tests::needs_instar;
 use tonic::codegen::tokio_stream;
-use tonic::transport::{Channel, Endpoint};
 
 pub use commands::upgrade_with_instarctl;
 pub use schemas::schema_migrates_under_load;
@@ -31,7 +29,6 @@ const WRITERS: usize = 12;
 const SWITCHES: u64 = 10;
 /// The time under load between two switches.
 const SWITCH_INTERVAL: Duration = Duration::from_millis(100);
-const CHUNK_BYTES: usize = 256 << 10;
 const PREFIX: &[u8] = b"machines/";
 
 /// Returns the built-in state machine with an ignored custom section: the same behaviour under a
@@ -40,24 +37,6 @@ pub(super) fn twin() -> Bytes {
     let mut component = host::runtime::BUILT_IN.to_vec();
     component.extend_from_slice(&[0, 6, 4, b't', b'w', b'i', b'n', 1]);
     component.into()
-}
-
-pub(super) async fn machine_service(
-    cluster: &Cluster,
-    at: usize,
-) -> Result<MachineClient<Channel>> {
-    let endpoint = Endpoint::from_shared(format!("http://{}", cluster.members[at].address))?;
-    Ok(MachineClient::new(endpoint.connect().await?))
-}
-
-pub(super) async fn put(
-    client: &mut MachineClient<Channel>,
-    component: &Bytes,
-) -> Result<machine_pb::PutResponse, tonic::Status> {
-    let chunks = component.chunks(CHUNK_BYTES);
-    let requests: Vec<_> =
-        chunks.map(|chunk| machine_pb::PutRequest { data: component.slice_ref(chunk) }).collect();
-    Ok(client.put(tokio_stream::iter(requests)).await?.into_inner())
 }
 
 /// The start and end time of every client request.
@@ -75,10 +54,7 @@ pub(super) async fn write(
         let key = format!("machines/{writer}/{}", writes % 50);
         let started = Instant::now();
         if writes % 3 == 2 {
-            let put = pb::PutRequest { key: key.into(), value: "txn".into(), ..Default::default() };
-            let request = pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) };
-            let txn = pb::TxnRequest { success: vec![request], ..Default::default() };
-            client.kv.clone().txn(txn).await.context("a transaction failed")?;
+            client.txn_of(vec![put_op(&key, "txn")]).await.context("a transaction failed")?;
         } else {
             client.put(&key, &writes.to_string()).await.context("a put failed")?;
         }
@@ -89,9 +65,7 @@ pub(super) async fn write(
 }
 
 /// Counts events until it has seen the total that arrives on `wanted`.
-async fn watch(address: String, wanted: tokio::sync::oneshot::Receiver<u64>) -> Result<()> {
-    let mut client =
-        WatchClient::new(Endpoint::from_shared(format!("http://{address}"))?.connect().await?);
+async fn watch(mut client: Client, wanted: tokio::sync::oneshot::Receiver<u64>) -> Result<()> {
     let create = pb::WatchCreateRequest {
         key: PREFIX.into(),
         range_end: b"machines0".to_vec().into(),
@@ -101,7 +75,7 @@ async fn watch(address: String, wanted: tokio::sync::oneshot::Receiver<u64>) -> 
     let union = pb::watch_request::RequestUnion::CreateRequest(create);
     let first = tokio_stream::once(pb::WatchRequest { request_union: Some(union) });
     let requests = tokio_stream::StreamExt::chain(first, tokio_stream::pending());
-    let mut responses = client.watch(requests).await?.into_inner();
+    let mut responses = client.watch.watch(requests).await?.into_inner();
     let (mut seen, mut last, mut wanted, mut target) = (0, 0, wanted, None);
     while target != Some(seen) {
         tokio::select! {
@@ -151,9 +125,7 @@ fn check_dry_runs_match(prepared: &machine_pb::Machines, digest: &Bytes) -> Resu
 /// Alternates activations and rollbacks under load. No request fails, no event is missed, and all
 /// members stay consistent.
 pub async fn switch_under_load_fails_no_request(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
-    }
+    needs_instar!(ctx);
     let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let stop = Arc::new(AtomicBool::new(false));
     let timings = Timings::default();
@@ -164,12 +136,11 @@ pub async fn switch_under_load_fails_no_request(ctx: TestContext) -> Result<Verd
         })
         .collect();
     let (total, wanted) = tokio::sync::oneshot::channel();
-    let watcher = tokio::spawn(watch(cluster.members[1].address.clone(), wanted));
+    let watcher = tokio::spawn(watch(cluster.client(1), wanted));
 
-    let mut client = machine_service(&cluster, 0).await?;
-    let twin = put(&mut client, &twin()).await?.digest;
-    let request = machine_pb::PrepareRequest { digest: twin.clone() };
-    let before = client.prepare(request).await?.into_inner();
+    let client = cluster.client(0);
+    let twin = client.put_machine(&twin()).await?.digest;
+    let before = client.prepare_machine(&twin).await?;
     check_dry_runs_match(&before, &twin)?;
     let (mut quiet, mut pauses) = (Vec::new(), Vec::new());
     for switch in 0..SWITCHES * ctx.scale {
@@ -177,16 +148,11 @@ pub async fn switch_under_load_fails_no_request(ctx: TestContext) -> Result<Verd
         tokio::time::sleep(SWITCH_INTERVAL / 2).await;
         quiet.push(pause_ms(&timings, started, Instant::now()));
         let started = Instant::now();
-        let mut client = machine_service(&cluster, switch as usize % 3).await?;
+        let client = cluster.client(switch as usize % 3);
         let after = if switch % 2 == 0 {
-            let request = machine_pb::ActivateRequest {
-                digest: twin.clone(),
-                expected_active: before.active.clone(),
-            };
-            client.activate(request).await?.into_inner()
+            client.activate_machine(&twin, Some(&before.active)).await?
         } else {
-            let request = machine_pb::RollbackRequest { expected_active: twin.clone() };
-            client.rollback(request).await?.into_inner()
+            client.roll_back_machine(Some(&twin)).await?
         };
         let expected = if switch % 2 == 0 { &twin } else { &before.active };
         ensure!(after.active == *expected, "switch {switch} succeeded but had no effect");
@@ -220,19 +186,13 @@ pub async fn switch_under_load_fails_no_request(ctx: TestContext) -> Result<Verd
 
 /// After a restart, members run the state machine that the replicated state names.
 async fn check_restart(cluster: &mut Cluster, twin: &Bytes) -> Result<()> {
-    let request = machine_pb::ActivateRequest { digest: twin.clone(), ..Default::default() };
-    machine_service(cluster, 0).await?.activate(request).await?;
-    for member in &mut cluster.members {
-        member.kill();
-    }
-    for member in &mut cluster.members {
-        member.spawn()?;
-    }
-    cluster.wait_ready().await?;
+    cluster.client(0).activate_machine(twin, None).await?;
+    cluster.kill_all();
+    cluster.start_all().await?;
     cluster.client(2).put("machines/after", "restart").await?;
     for at in 0..3 {
-        let listed = machine_service(cluster, at).await?.list(machine_pb::ListRequest {}).await?;
-        ensure!(listed.into_inner().active == *twin, "member {at} runs the wrong machine");
+        let listed = cluster.client(at).machines().await?;
+        ensure!(listed.active == *twin, "member {at} runs the wrong machine");
     }
     cluster.wait_equal().await?;
     Ok(())
@@ -241,27 +201,21 @@ async fn check_restart(cluster: &mut Cluster, twin: &Bytes) -> Result<()> {
 /// A state machine built for the previous WIT version replaces a current one, serves requests, and
 /// is rolled back.
 pub async fn previous_wit_version_still_runs(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
-    }
+    needs_instar!(ctx);
     let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     cluster.client(0).put("contracts/2", "before").await?;
-    let mut client = machine_service(&cluster, 0).await?;
-    let old = Bytes::from_static(machines::KV_WIT_V1);
-    let response = put(&mut client, &old).await?;
+    let client = cluster.client(0);
+    let response = client.put_machine(machines::KV_WIT_V1).await?;
     let (digest, before) = (response.digest, response.machines.context("machines")?.active);
-    client.prepare(machine_pb::PrepareRequest { digest: digest.clone() }).await?;
-    let request =
-        machine_pb::ActivateRequest { digest: digest.clone(), expected_active: before.clone() };
-    let listed = client.activate(request).await?.into_inner();
+    client.prepare_machine(&digest).await?;
+    let listed = client.activate_machine(&digest, Some(&before)).await?;
     ensure!(listed.active == digest, "the old machine is not active: {listed:?}");
     cluster.client(1).put("contracts/1", "written").await?;
     let keys_total = "etcd_debugging_mvcc_keys_total 2";
     let metrics =
         async || anyhow::Ok(raw::http(&cluster.members[0].address, "GET", "/metrics").await?.body);
     ensure!(!metrics().await?.contains(keys_total), "the old machine reported a metric");
-    let request = machine_pb::RollbackRequest { expected_active: digest };
-    let listed = client.rollback(request).await?.into_inner();
+    let listed = client.roll_back_machine(Some(&digest)).await?;
     ensure!(listed.active == before, "the old machine is still active: {listed:?}");
     for (key, value) in [("contracts/1", "written"), ("contracts/2", "before")] {
         let found = cluster.client(2).get(key).await?.kvs.into_iter().next().map(|kv| kv.value);

@@ -9,14 +9,15 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, everything};
-use tests::cluster::{Cluster, ClusterSpec, POLL_INTERVAL, Program, READY_TIMEOUT, etcd_programs};
+use tests::cluster::{Cluster, ClusterSpec, Program, READY_TIMEOUT};
+use tests::ctl::Ctl;
 use tests::load::Ledger;
-use tests::watching::{WatchStream, channel};
-use tokio::process::Command;
+use tests::wait::{eventually, until};
+use tests::watching::WatchStream;
+use tests::{needs_etcd, needs_instar};
 use tonic::Status;
 
-use crate::api_compat::wait_cluster_version;
-use crate::locks::Services;
+use crate::api_compat::{start_pair, wait_cluster_version};
 
 /// Long enough that no lease expires during a test.
 const LEASE_TTL_S: i64 = 600;
@@ -48,16 +49,6 @@ pub(super) async fn alarm(
 ) -> Result<pb::AlarmResponse, Status> {
     let request = pb::AlarmRequest { action, member_id, alarm: kind };
     Ok(client.maintenance.clone().alarm(request).await?.into_inner())
-}
-
-async fn delete(client: &Client, key: &str) -> Result<i64, Status> {
-    let request = pb::DeleteRangeRequest { key: key.to_owned().into(), ..Default::default() };
-    Ok(client.kv.clone().delete_range(request).await?.into_inner().deleted)
-}
-
-pub(super) async fn compact(client: &Client, revision: i64) -> Result<(), Status> {
-    let request = pb::CompactionRequest { revision, physical: true };
-    client.kv.clone().compact(request).await.map(|_| ())
 }
 
 async fn defragment(client: &Client) -> Result<(), Status> {
@@ -112,8 +103,8 @@ async fn responses_under_alarms(client: &Client) -> Result<Vec<String>> {
         responses.push(describe(id, client.get("a").await.map(|response| response.kvs)));
         responses
             .push(describe(id, client.get_serializable("a").await.map(|response| response.kvs)));
-        responses.push(describe(id, delete(client, "a").await));
-        responses.push(describe(id, compact(client, revision).await));
+        responses.push(describe(id, client.delete("a", "").await.map(|it| it.deleted)));
+        responses.push(describe(id, client.compact(revision).await));
         responses.push(describe(id, client.grant(2, LEASE_TTL_S).await.map(|_| ())));
         responses.push(describe(id, client.revoke(1).await.map(|_| ())));
         responses.push(describe(id, client.hash_kv(0).await.map(|hash| hash.compact_revision)));
@@ -148,12 +139,7 @@ async fn responses_under_alarms(client: &Client) -> Result<Vec<String>> {
 }
 
 async fn start_both(ctx: &TestContext, flag: &str, value: &str) -> Result<[Cluster; 2]> {
-    let start = |program, name| {
-        ClusterSpec::new(program, 1, &ctx.directory.join(name)).flag(flag, value).start()
-    };
-    let (etcd, subject) =
-        tokio::try_join!(start(Program::Etcd, "etcd"), start(ctx.subject, "subject"))?;
-    let clusters = [etcd, subject];
+    let clusters = start_pair(ctx, 1, &[format!("--{flag}={value}")]).await?;
     wait_cluster_version(&clusters).await?;
     Ok(clusters)
 }
@@ -161,9 +147,7 @@ async fn start_both(ctx: &TestContext, flag: &str, value: &str) -> Result<[Clust
 /// Alarm requests, requests rejected under an alarm, and downgrades get the same responses as from
 /// etcd.
 pub async fn alarms_match_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let [etcd, subject] = start_both(&ctx, "quota-backend-bytes", "0").await?;
     let expected = responses_under_alarms(&etcd.client(0)).await?;
     let actual = responses_under_alarms(&subject.client(0)).await?;
@@ -211,10 +195,8 @@ async fn fill_and_recover(client: &Client) -> Result<Filled> {
     ensure!(status.db_size > QUOTA_BYTES / 2, "the size is {}", status.db_size);
     ensure!(status.db_size_in_use <= status.db_size, "{status:?}");
     ensure!(status.db_size_quota == QUOTA_BYTES, "{status:?}");
-    let all = everything();
-    let request = pb::DeleteRangeRequest { key: all.key, range_end: all.range_end, prev_kv: false };
-    let deleted = client.kv.clone().delete_range(request).await?.into_inner();
-    compact(client, deleted.header.unwrap_or_default().revision).await?;
+    let deleted = client.delete_range(everything()).await?;
+    client.compact(deleted.header.unwrap_or_default().revision).await?;
     defragment(client).await?;
     let after = client.status().await?;
     ensure!(after.db_size < status.db_size / 4, "from {} to {}", status.db_size, after.db_size);
@@ -227,12 +209,12 @@ async fn fill_and_recover(client: &Client) -> Result<Filled> {
 
 /// Fills a store with Proclaim calls, and returns the first rejection.
 async fn fill_with_proclaim(cluster: &Cluster) -> Result<String> {
-    let services = Services::of(cluster, 0)?;
-    cluster.client(0).grant(7, LEASE_TTL_S).await?;
-    let leader = services.campaign("seat", 7, "").await?.leader;
+    let client = cluster.client(0);
+    client.grant(7, LEASE_TTL_S).await?;
+    let leader = client.campaign("seat", 7, "").await?.leader;
     let value = "v".repeat(VALUE_BYTES);
     for _ in 0..4 * QUOTA_BYTES as usize / VALUE_BYTES {
-        if let Err(status) = services.proclaim(leader.clone(), &value).await {
+        if let Err(status) = client.proclaim(leader.clone(), &value).await {
             return Ok(describe::<()>(0, Err(status)));
         }
     }
@@ -242,9 +224,7 @@ async fn fill_with_proclaim(cluster: &Cluster) -> Result<String> {
 /// A full database rejects writes as etcd does, and accepts them again once space is freed and the
 /// alarm is disarmed.
 pub async fn quota_matches_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let [etcd, subject] = start_both(&ctx, "quota-backend-bytes", &QUOTA_BYTES.to_string()).await?;
     let expected = fill_and_recover(&etcd.client(0)).await?;
     let Filled { responses, fitted, deleted } = fill_and_recover(&subject.client(0)).await?;
@@ -289,7 +269,7 @@ pub async fn new_database_is_small(ctx: TestContext) -> Result<Verdict> {
 /// affect the other members.
 pub async fn kills_during_defragment_lose_no_writes(ctx: TestContext) -> Result<Verdict> {
     let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
-    let addresses: Vec<String> = cluster.members.iter().map(|it| it.address.clone()).collect();
+    let addresses = cluster.addresses();
     let client = cluster.client(0);
     let value = "v".repeat(20_000);
     for number in 0..400 {
@@ -319,22 +299,10 @@ pub async fn kills_during_defragment_lose_no_writes(ctx: TestContext) -> Result<
     Ok(Verdict::Passed)
 }
 
-async fn run(program: &Path, arguments: &[&str]) -> Result<String> {
-    let output = Command::new(program).args(arguments).output().await;
-    let output = output.with_context(|| format!("run {}", program.display()))?;
-    let out = String::from_utf8_lossy(&output.stdout).into_owned();
-    let error = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{} {arguments:?}: {out}{error}", program.display());
-    Ok(out)
-}
-
 /// A backup taken under load is a valid etcd database: etcd's tools accept it, and etcd serves its
 /// content.
 pub async fn backup_restores_into_etcd(ctx: TestContext) -> Result<Verdict> {
-    let programs = match etcd_programs() {
-        Ok(programs) => programs,
-        Err(reason) => return Ok(Verdict::Skipped(reason)),
-    };
+    let programs = needs_etcd!();
     let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory.join("here")).start().await?;
     let client = cluster.client(0);
     for number in 0..2_000 {
@@ -344,42 +312,25 @@ pub async fn backup_restores_into_etcd(ctx: TestContext) -> Result<Verdict> {
         client.grant(id, LEASE_TTL_S).await?;
     }
     client.put_leased("leased", 1).await?;
-    delete(&client, "key/5").await?;
-    compact(&client, 900).await?;
+    client.delete("key/5", "").await?;
+    client.compact(900).await?;
     let addresses = [cluster.members[0].address.clone()];
     let ledger = Ledger::start("backup", &addresses, 8);
     ledger.wait_progress(200).await?;
     let file = ctx.directory.join("backup.db");
     let path = file.to_str().context("a path in UTF-8")?;
-    let endpoint = format!("--endpoints={}", addresses[0]);
-    run(&programs.etcdctl, &[&endpoint, "snapshot", "save", path]).await?;
+    Ctl::new(&programs.etcdctl).at(&addresses[0]).save(&file).await?;
     ledger.wait_progress(200).await?;
     ledger.stop_and_audit(&client).await?;
 
-    let status = run(&programs.etcdutl, &["snapshot", "status", path, "-w", "json"]).await?;
-    let status: serde_json::Value = serde_json::from_str(&status)?;
+    let etcdutl = Ctl::new(&programs.etcdutl);
+    let status = etcdutl.json(&["snapshot", "status", path, "-w", "json"]).await?;
     ctx.note(format!("the backup: {status}"));
     let revision = status["revision"].as_i64().context("a revision")?;
     ensure!(revision > 2_200 && status["version"] == "3.7.0", "{status}");
 
-    let restored = ctx.directory.join("restored");
-    let data = restored.to_str().context("a path in UTF-8")?;
     let mut plan = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("there")).prepare()?;
-    let member = &mut plan.members[0];
-    let flag = |name: &str| {
-        let prefix = format!("--{name}=");
-        member.flags.iter().find(|flag| flag.starts_with(&prefix)).cloned()
-    };
-    let names = ["name", "initial-cluster", "initial-advertise-peer-urls"];
-    let kept: Vec<String> = names.iter().filter_map(|name| flag(name)).collect();
-    let mut arguments = vec!["snapshot", "restore", path, "--data-dir", data];
-    arguments.extend(kept.iter().map(String::as_str));
-    run(&programs.etcdutl, &arguments).await?;
-    for flag in &mut member.flags {
-        if flag.starts_with("--data-dir=") {
-            *flag = format!("--data-dir={data}");
-        }
-    }
+    etcdutl.restore(&plan, &file, &[]).await?;
     plan.start_all().await?;
     let etcd_client = plan.client(0);
     let hash = etcd_client.hash_kv(revision).await?;
@@ -401,18 +352,10 @@ pub async fn backup_restores_into_etcd(ctx: TestContext) -> Result<Verdict> {
 
 /// etcdctl's `alarm`, `defrag` and `endpoint` commands work.
 pub async fn etcdctl_commands_work(ctx: TestContext) -> Result<Verdict> {
-    let etcdctl = match etcd_programs() {
-        Ok(programs) => &programs.etcdctl,
-        Err(reason) => return Ok(Verdict::Skipped(reason)),
-    };
+    let etcdctl = &needs_etcd!().etcdctl;
     let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
-    let endpoints: Vec<&str> = cluster.members.iter().map(|it| it.address.as_str()).collect();
-    let endpoints = format!("--endpoints={}", endpoints.join(","));
-    let ctl = async |line: &str| {
-        let arguments: Vec<&str> =
-            std::iter::once(endpoints.as_str()).chain(line.split(' ')).collect();
-        run(etcdctl, &arguments).await
-    };
+    let etcdctl = Ctl::new(etcdctl).at(&cluster.addresses().join(","));
+    let ctl = async |line: &str| etcdctl.succeeds(line).await;
     ensure!(ctl("alarm list").await?.is_empty(), "unexpected alarm");
     let client = cluster.client(1);
     let id = client.status().await?.header.unwrap_or_default().member_id;
@@ -464,28 +407,10 @@ pub fn corrupt(directory: &Path) -> Result<()> {
     Ok(())
 }
 
-async fn wait_until(
-    what: &str,
-    mut condition: impl AsyncFnMut() -> Result<bool, Status>,
-) -> Result<()> {
-    let started = Instant::now();
-    loop {
-        if let Ok(true) = condition().await {
-            return Ok(());
-        }
-        if started.elapsed() > READY_TIMEOUT {
-            bail!("timed out waiting until {what}");
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
 /// A diverged member detects it, stops serving, and adopts the leader's state once the alarm is
 /// disarmed.
 pub async fn diverged_member_is_detected_and_repaired(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd detects corruption differently".to_owned()));
-    }
+    needs_instar!(ctx, "etcd detects corruption differently");
     let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let leader = cluster.leader().await?;
     let (diverged, healthy) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -496,18 +421,18 @@ pub async fn diverged_member_is_detected_and_repaired(ctx: TestContext) -> Resul
     cluster.members[diverged].start().await?;
     let client = cluster.client(healthy);
     let watch = async || {
-        let channel = channel(&cluster.members[diverged].address);
         let request = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
-        WatchStream::open(channel, request).await
+        WatchStream::open(&cluster.client(diverged), request).await
     };
     let watching = watch().await?;
     // From here on the members differ.
     client.put("a", "2").await?;
     let diverged_client = cluster.client(diverged);
     let id = diverged_client.status().await?.header.unwrap_or_default().member_id;
-    wait_until("the alarm is raised", async || {
+    eventually("the alarm is raised", async || {
         let alarms = alarm(&client, 0, 0, 0).await?.alarms;
-        Ok(alarms == [pb::AlarmMember { member_id: id, alarm: 2 }])
+        ensure!(alarms == [pb::AlarmMember { member_id: id, alarm: 2 }], "{alarms:?}");
+        Ok(())
     })
     .await?;
     let rejected = diverged_client
@@ -528,17 +453,14 @@ pub async fn diverged_member_is_detected_and_repaired(ctx: TestContext) -> Resul
     ensure!(rejected.code() == tonic::Code::DataLoss, "{rejected}");
     ensure!(client.get("a").await?.kvs[0].value == "2", "a healthy member returned a wrong value");
 
-    let log_line = "raised the CORRUPT alarm for this member";
-    wait_until("the member logs the alarm", async || {
-        Ok(cluster.members[diverged].log().contains(log_line))
+    until("the member logs the alarm", async || {
+        Ok(cluster.members[diverged].log().contains("raised the CORRUPT alarm for this member"))
     })
     .await?;
     alarm(&client, 2, id, 2).await?;
     client.put("a", "4").await?;
-    wait_until("the member serves again", async || {
-        Ok(diverged_client.get("a").await?.kvs[0].value == "4")
-    })
-    .await?;
+    let serves = async || Ok(diverged_client.get("a").await.is_ok_and(|it| it.kvs[0].value == "4"));
+    until("the member serves again", serves).await?;
     let watching = watch().await?;
     client.put("a", "5").await?;
     watching.wait("the event of the new put", |log| log.events(0) == 1).await?;
@@ -557,9 +479,7 @@ pub async fn diverged_member_is_detected_and_repaired(ctx: TestContext) -> Resul
 pub async fn damaged_pages_cause_no_panic(ctx: TestContext) -> Result<Verdict> {
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("specific to Instar's database file".to_owned()));
-    }
+    needs_instar!(ctx, "specific to Instar's database file");
     let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let client = cluster.client(0);
     for number in 0..300 {
@@ -608,12 +528,12 @@ pub async fn periodic_auto_compaction_works(ctx: TestContext) -> Result<Verdict>
     let client = cluster.client(0);
     let revision = client.put("a", "1").await?.header.unwrap_or_default().revision;
     let started = Instant::now();
-    wait_until("the revision is compacted", async || {
+    eventually("the revision is compacted", async || {
         client.put("a", "2").await?;
         let request = pb::RangeRequest { key: "a".into(), revision, ..Default::default() };
         match client.range(request).await {
-            Err(status) if status.message().contains("has been compacted") => Ok(true),
-            _ => Ok(false),
+            Err(status) if status.message().contains("has been compacted") => Ok(()),
+            other => bail!("{other:?}"),
         }
     })
     .await?;

@@ -10,8 +10,9 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Cluster, ClusterSpec, Fault, POLL_INTERVAL, Program};
+use tests::cluster::{Cluster, ClusterSpec, Fault};
 use tests::load::Ledger;
+use tests::wait::Wait;
 use tonic::{Code, Status};
 
 use crate::raw;
@@ -22,7 +23,6 @@ const SNAPSHOT_COUNT: u64 = 100;
 /// The number of rounds in the cases that repeat.
 const ROUNDS: u64 = 6;
 const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
-const PURGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The log lines with which Instar and etcd report an installed snapshot.
 const SNAPSHOT_APPLIED: [&str; 2] = ["applied a snapshot", "applied snapshot"];
 
@@ -32,7 +32,7 @@ const SNAPSHOT_APPLIED: [&str; 2] = ["applied a snapshot", "applied snapshot"];
 /// Under load, Instar's log may be thousands of entries over its target length. etcd compacts its
 /// log at once and has no metric for it.
 pub async fn wait_until_purged(cluster: &Cluster, behind: usize, last_index: u64) -> Result<()> {
-    let deadline = Instant::now() + PURGE_TIMEOUT;
+    let wait = Wait::new(&format!("entry {} is purged", last_index + 1));
     for member in (0..cluster.members.len()).filter(|at| *at != behind) {
         loop {
             let page = raw::http(&cluster.members[member].address, "GET", "/metrics").await?.body;
@@ -41,14 +41,17 @@ pub async fn wait_until_purged(cluster: &Cluster, behind: usize, last_index: u64
             if first.parse::<u64>()? > last_index + 1 {
                 break;
             }
-            ensure!(
-                Instant::now() < deadline,
-                "the log of member {member} still starts at {first}"
-            );
-            tokio::time::sleep(POLL_INTERVAL).await;
+            wait.pause(&format!("the log of member {member} starts at {first}")).await?;
         }
     }
     Ok(())
+}
+
+/// A cluster whose members keep few log entries, so that one that lags needs a snapshot.
+pub fn with_short_log(ctx: &TestContext, members: usize) -> ClusterSpec {
+    let spec = ClusterSpec::new(ctx.subject, members, &ctx.directory);
+    let spec = spec.flag("snapshot-count", SNAPSHOT_COUNT);
+    if ctx.is_instar() { spec } else { spec.flag("snapshot-catchup-entries", SNAPSHOT_COUNT) }
 }
 
 /// Whether the log of a member's current run reports an installed snapshot.
@@ -135,12 +138,7 @@ pub async fn member_with_lost_data_is_replaced(ctx: TestContext) -> Result<Verdi
 
 /// A member that joins after the log was purged receives a snapshot.
 pub async fn new_member_receives_snapshot(ctx: TestContext) -> Result<Verdict> {
-    let mut plan =
-        ClusterSpec::new(ctx.subject, 1, &ctx.directory).flag("snapshot-count", SNAPSHOT_COUNT);
-    if ctx.subject == Program::Etcd {
-        plan = plan.flag("snapshot-catchup-entries", SNAPSHOT_COUNT);
-    }
-    let mut cluster = plan.start().await?;
+    let mut cluster = with_short_log(&ctx, 1).start().await?;
     let ledger = Ledger::start("before", &[cluster.members[0].address.clone()], WRITERS);
     ledger.wait_progress(3_000).await?;
     let new_member = cluster.grow(0, false).await?;
@@ -221,13 +219,13 @@ pub async fn force_new_cluster_recovers_from_quorum_loss(ctx: TestContext) -> Re
     let plan =
         ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("snapshot-count", SNAPSHOT_COUNT);
     let mut cluster = plan.start().await?;
-    let addresses: Vec<String> = cluster.members.iter().map(|m| m.address.clone()).collect();
+    let addresses = cluster.addresses();
     let ledger = Ledger::start("forced", &addresses, WRITERS);
     ledger.wait_progress(1_000).await?;
     ledger.stop_and_audit(&cluster.client(0)).await?;
     let before = cluster.wait_equal().await?;
     let id = cluster.id(0, 0).await?;
-    cluster.members.iter_mut().for_each(|member| member.kill());
+    cluster.kill_all();
     let mut lost = cluster.members.split_off(1);
 
     cluster.members[0].flags.push("--force-new-cluster".into());
@@ -319,7 +317,7 @@ pub async fn promotion_survives_restarts(ctx: TestContext) -> Result<Verdict> {
     let id = cluster.id(0, at).await?;
     cluster.members[0].retry_until_ok(async || client.member_promote(id).await).await?;
     for round in 0..3 {
-        cluster.members.iter_mut().for_each(|member| member.kill());
+        cluster.kill_all();
         cluster.start_all().await?;
         let listed = members(&cluster, at).await?;
         ensure!(listed.iter().all(|member| !member.is_learner), "round {round}: {listed:?}");

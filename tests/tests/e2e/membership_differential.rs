@@ -2,16 +2,16 @@
 
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{
-    Cluster, ClusterSpec, POLL_INTERVAL, Program, READY_TIMEOUT, etcd_programs, instarctl,
-};
-use tokio::process::Command;
+use tests::cluster::{Cluster, ClusterSpec, Program, instarctl};
+use tests::ctl::Ctl;
+use tests::needs_etcd;
+use tests::wait::Wait;
 use tonic::{Code, Status};
 
 use super::maintenance::alarm;
@@ -121,14 +121,13 @@ async fn single_member(cluster: &Cluster) -> Result<Vec<(&'static str, Outcome)>
 
 /// Retries a request until the response is not the error `not_yet`.
 async fn until_settled(mut send: impl AsyncFnMut() -> Outcome, not_yet: &str) -> Result<Outcome> {
-    let started = Instant::now();
+    let wait = Wait::new("the response changes");
     loop {
         let response = send().await;
         if response.as_ref().err().is_none_or(|(_, text)| text != not_yet) {
             return Ok(response);
         }
-        ensure!(started.elapsed() < READY_TIMEOUT, "still {not_yet:?}");
-        tokio::time::sleep(POLL_INTERVAL).await;
+        wait.pause(not_yet).await?;
     }
 }
 
@@ -181,21 +180,20 @@ fn compare(etcd: &[(&'static str, Outcome)], subject: &[(&'static str, Outcome)]
 
 /// Invalid membership changes, and some valid ones, get the same responses as from etcd.
 pub async fn rejections_match_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
-    let mut responses = Vec::new();
-    for (program, name) in [(Program::Etcd, "etcd"), (ctx.subject, "subject")] {
-        let (directory, started) = (ctx.directory.join(name), Instant::now());
+    needs_etcd!();
+    let responses = async |program, name: &'static str| {
+        let directory = ctx.directory.join(name);
         let single = ClusterSpec::new(program, 1, &directory.join("one")).start().await?;
-        let mut all = single_member(&single).await.with_context(|| name.to_owned())?;
+        let mut all = single_member(&single).await.context(name)?;
+        drop(single);
         let mut three = ClusterSpec::new(program, 3, &directory.join("three")).start().await?;
-        all.extend(one_down(&mut three).await.with_context(|| name.to_owned())?);
-        ctx.note(format!("{name}: {:?}", started.elapsed()));
-        responses.push(all);
-    }
-    compare(&responses[0], &responses[1])?;
-    ctx.note(format!("{} changes", responses[0].len()));
+        all.extend(one_down(&mut three).await.context(name)?);
+        anyhow::Ok(all)
+    };
+    let (etcd, subject) =
+        tokio::try_join!(responses(Program::Etcd, "etcd"), responses(ctx.subject, "subject"))?;
+    compare(&etcd, &subject)?;
+    ctx.note(format!("{} changes", etcd.len()));
     Ok(Verdict::Passed)
 }
 
@@ -217,17 +215,11 @@ impl Transcript<'_> {
             .replace("LATEST", &format!("{latest:x}"))
             .replace("FIRST", &format!("{first:x}"))
             .replace("OWN", &own_url);
-        let output = Command::new(self.etcdctl)
-            .arg(format!("--endpoints={}", self.addresses(command)))
-            .args(filled.split(' '))
-            .output()
-            .await
-            .context("etcdctl")?;
-        let error = String::from_utf8_lossy(&output.stderr).into_owned();
+        let output = Ctl::new(self.etcdctl).at(&self.addresses(command)).run(&filled).await?;
         // Skip etcdctl's log lines and instarctl's hints.
         let is_message = |line: &&str| !line.starts_with('{') && !line.starts_with("Hint: ");
-        let error = error.lines().rfind(is_message).unwrap_or_default();
-        let out = String::from_utf8_lossy(&output.stdout).into_owned();
+        let error = output.stderr.lines().rfind(is_message).unwrap_or_default();
+
         // Record the ID of any member that this command added.
         let known = self.cluster.client(0).cluster.clone();
         let list = known.clone().member_list(pb::MemberListRequest { linearizable: false }).await?;
@@ -238,7 +230,7 @@ impl Transcript<'_> {
             }
         }
         let header = list.header.unwrap_or_default();
-        let text = format!("{:?}\n{out}\n{error}", output.status.code());
+        let text = format!("{:?}\n{}\n{error}", output.code, output.stdout);
         self.lines.push((command.to_owned(), self.normalize(&text, &header)));
         Ok(())
     }
@@ -338,10 +330,7 @@ async fn run_commands(
 /// The `member`, `alarm` and `move-leader` commands of etcdctl print the same for both servers, and
 /// instarctl prints the same as etcdctl.
 pub async fn etcdctl_output_matches(ctx: TestContext) -> Result<Verdict> {
-    let etcdctl = match etcd_programs() {
-        Ok(programs) => programs.etcdctl.clone(),
-        Err(reason) => return Ok(Verdict::Skipped(reason)),
-    };
+    let etcdctl = needs_etcd!().etcdctl.clone();
     let ours = ctx.directory.join("etcdctl");
     symlink(instarctl()?, &ours).context("link instarctl")?;
     let [first, second, third] =

@@ -7,8 +7,10 @@ use anyhow::{Context, Result, ensure};
 use host::metrics::MISSING;
 use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{Cluster, ClusterSpec, POLL_INTERVAL, Program, READY_TIMEOUT, etcd_programs};
-use tests::watching::{WatchStream, channel};
+use tests::cluster::{Cluster, ClusterSpec, Program};
+use tests::needs_etcd;
+use tests::wait::{Wait, eventually, until};
+use tests::watching::WatchStream;
 
 use crate::raw;
 
@@ -41,6 +43,7 @@ const DASHBOARD: [&str; 25] = [
     "process_resident_memory_bytes",
 ];
 
+const ROUND_TRIPS: &str = "etcd_network_peer_round_trip_time_seconds_count";
 const SENT_FAILURES: &str = "etcd_network_peer_sent_failures_total";
 const FAILED_PROPOSALS: &str = "etcd_server_proposals_failed_total";
 
@@ -107,9 +110,7 @@ pub async fn metric(address: &str, start: &str) -> Result<f64> {
 
 /// Names, types, help texts and labels match etcd, and all metrics of etcd's dashboard exist.
 pub async fn names_match_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let start = async |program, name| {
         let plan =
             ClusterSpec::new(program, 3, &ctx.directory.join(name)).flag("metrics", "extensive");
@@ -120,8 +121,8 @@ pub async fn names_match_etcd(ctx: TestContext) -> Result<Verdict> {
         }
         anyhow::Ok(cluster)
     };
-    let etcd = start(Program::Etcd, "etcd").await?;
-    let subject = start(ctx.subject, "subject").await?;
+    let (etcd, subject) =
+        tokio::try_join!(start(Program::Etcd, "etcd"), start(ctx.subject, "subject"))?;
     for at in 0..3 {
         let wanted = Scrape::of(&etcd.members[at].address).await?;
         compare(&wanted, &Scrape::of(&subject.members[at].address).await?)?;
@@ -130,15 +131,12 @@ pub async fn names_match_etcd(ctx: TestContext) -> Result<Verdict> {
     wanted.extend(DASHBOARD.into_iter().filter(|name| is_peer_metric(name)).map(str::to_owned));
     wanted.retain(|name| !is_excepted(name));
     // Round-trip times are only sampled periodically.
-    let waited = std::time::Instant::now();
-    loop {
+    eventually("all peer metrics are exported", async || {
         let missing = &wanted - &peer_metrics(&subject).await?;
-        if missing.is_empty() {
-            return Ok(Verdict::Passed);
-        }
-        ensure!(waited.elapsed() < READY_TIMEOUT, "{missing:?} are missing");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        ensure!(missing.is_empty(), "{missing:?} are missing");
+        Ok(Verdict::Passed)
+    })
+    .await
 }
 
 fn is_excepted(name: &str) -> bool {
@@ -202,7 +200,7 @@ pub async fn values_reflect_requests(ctx: TestContext) -> Result<Verdict> {
     let rejected = client.put("", "v").await;
     ensure!(rejected.is_err(), "an empty key was accepted");
     let watched = pb::WatchCreateRequest { key: "watched".into(), ..Default::default() };
-    let watching = WatchStream::open(channel(&cluster.members[0].address), watched).await?;
+    let watching = WatchStream::open(&cluster.client(0), watched).await?;
     cluster.client(1).put("watched", &"v".repeat(WATCHED_BYTES)).await?;
     watching.wait("its event", |log| log.events(0) == 1).await?;
     wait_for_heartbeat(&cluster).await?;
@@ -259,17 +257,14 @@ pub async fn values_reflect_requests(ctx: TestContext) -> Result<Verdict> {
 
 /// Waits until the leader has measured the round-trip time of a heartbeat.
 async fn wait_for_heartbeat(cluster: &Cluster) -> Result<()> {
-    let started = std::time::Instant::now();
-    loop {
+    until("a heartbeat is measured", async || {
+        let mut measured = 0.0;
         for member in &cluster.members {
-            let scrape = Scrape::of(&member.address).await?;
-            if scrape.sum("etcd_network_peer_round_trip_time_seconds_count") > 0.0 {
-                return Ok(());
-            }
+            measured += metric(&member.address, ROUND_TRIPS).await?;
         }
-        ensure!(started.elapsed() < READY_TIMEOUT, "no heartbeat was measured");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        Ok(measured > 0.0)
+    })
+    .await
 }
 
 /// Checks the metrics behind two alerts: `etcdMembersDown` uses the leader's send failures, and
@@ -278,25 +273,13 @@ async fn wait_for_heartbeat(cluster: &Cluster) -> Result<()> {
 async fn check_failure_metrics(mut cluster: Cluster) -> Result<()> {
     let leader = cluster.leader().await?;
     cluster.members[(leader + 1) % 3].kill();
-    let waited = std::time::Instant::now();
-    while metric(&cluster.members[leader].address, SENT_FAILURES).await? == 0.0 {
-        ensure!(
-            waited.elapsed() < READY_TIMEOUT,
-            "no send failure was counted for the dead member"
-        );
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let address = cluster.members[leader].address.clone();
+    let is_counted = async |name: &str| Ok(metric(&address, name).await? > 0.0);
+    until("a send failure is counted", async || is_counted(SENT_FAILURES).await).await?;
     cluster.members[(leader + 2) % 3].kill();
     let client = cluster.client(leader);
     let put = tokio::time::timeout(CLIENT_TIMEOUT, client.put("k", "v")).await;
     ensure!(!matches!(put, Ok(Ok(_))), "a minority accepted a put: {put:?}");
-    let waited = std::time::Instant::now();
-    while metric(&cluster.members[leader].address, FAILED_PROPOSALS).await? == 0.0 {
-        ensure!(
-            waited.elapsed() < CLIENT_TIMEOUT,
-            "the abandoned proposal was not counted as failed"
-        );
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
+    let wait = Wait::new("the abandoned proposal is counted as failed").at_most(CLIENT_TIMEOUT);
+    wait.until(async || is_counted(FAILED_PROPOSALS).await).await
 }

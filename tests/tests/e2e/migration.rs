@@ -12,14 +12,11 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{
-    Cluster, ClusterSpec, Member, POLL_INTERVAL, Program, etcd_programs, free_port, instarctl,
-};
+use tests::cluster::{Cluster, ClusterSpec, Program, free_port};
+use tests::ctl::Ctl;
+use tests::{needs_etcd, needs_instar};
 
-use super::restore::{
-    AS_ROOT, Content, compact, delete, enable_auth, etcdctl, migrate_arguments, restored, run,
-    run_checked, save,
-};
+use super::restore::{AS_ROOT, Content, enable_auth, etcdctl, restored, save, start_migration};
 
 pub use live::live_cluster_is_migrated;
 
@@ -50,7 +47,7 @@ async fn put_all(client: &Client, round: u64, is_selected: impl Fn(u64) -> bool)
             pb::RequestOp { request: Some(Request::RequestPut(put)) }
         };
         let success = batch.iter().map(put).collect();
-        client.txn(pb::TxnRequest { success, ..Default::default() }).await?;
+        client.txn_of(success).await?;
     }
     Ok(())
 }
@@ -63,10 +60,10 @@ async fn write_history(client: &Client) -> Result<i64> {
     }
     put_all(client, 1, |_| true).await?;
     put_all(client, 2, |number| number % 2 == 0).await?;
-    delete(client, "key/0003", "key/0005").await?;
+    client.delete("key/0003", "key/0005").await?;
     let revision = revision(client).await?;
     put_all(client, 3, |number| number % 3 == 0).await?;
-    compact(client, revision - 3).await?;
+    client.compact(revision - 3).await?;
     for id in REVOKED {
         client.revoke(id).await?;
     }
@@ -74,7 +71,7 @@ async fn write_history(client: &Client) -> Result<i64> {
     for number in 0..200 {
         client.put(&key(number % 20 + 1), &format!("{number}")).await?;
     }
-    delete(client, "key/0010", "key/0011").await?;
+    client.delete("key/0010", "key/0011").await?;
     Ok(revision)
 }
 
@@ -98,12 +95,8 @@ impl Steps<'_> {
 /// A large store has the same content after moving from etcd to Instar, by either method, and back
 /// to etcd.
 pub async fn round_trip_preserves_content(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("creates Instar data directories".to_owned()));
-    }
+    needs_etcd!();
+    needs_instar!(ctx, "creates Instar data directories");
     let mut steps = Steps { ctx: &ctx, started: Instant::now() };
     let etcd = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("etcd")).start().await?;
     let old = etcd.client(0);
@@ -135,9 +128,7 @@ pub async fn round_trip_preserves_content(ctx: TestContext) -> Result<Verdict> {
     steps.done("restore an etcd backup into Instar");
 
     let backup = ctx.directory.join("instar.db");
-    let endpoint = format!("--endpoints={}", migrated.members[0].address);
-    let words = [endpoint, "snapshot".into(), "save".into(), backup.display().to_string()];
-    run_checked(&instarctl()?, &words).await?;
+    Ctl::instarctl()?.at(&migrated.members[0].address).save(&backup).await?;
     let back = restored(Program::Etcd, 1, &ctx.directory.join("back"), &backup, &[]).await?;
     Content::of(&back.client(0), past).await?.must_equal(&expected).context("back in etcd")?;
     steps.done("restore an Instar backup into etcd");
@@ -158,30 +149,17 @@ pub(super) async fn migrate(
     write: impl AsyncFnOnce() -> Result<()>,
 ) -> Result<(Cluster, String)> {
     let mut new = ClusterSpec::new(Program::Instar, 1, directory).prepare()?;
-    let (program, mut words) = (instarctl()?, migrate_arguments(old, &new, true));
-    words.extend(flags.iter().map(|flag| (*flag).to_owned()));
-    let migration = tokio::spawn(async move { run(&program, &words).await });
-    let is_created = |member: &Member| member.data_directory.join("member").exists();
-    while !is_created(&new.members[0]) {
-        ensure!(!migration.is_finished(), "{:?}", migration.await??);
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let migration = start_migration(old, &new, flags).await?;
     write().await?;
     new.start_all().await?;
-    let output = migration.await??;
-    ensure!(output.status.success(), "{output:?}");
-    Ok((new, String::from_utf8(output.stdout)?))
+    Ok((new, migration.await??))
 }
 
 /// `migrate --drop-auth` works on a cluster with authentication enabled. It must not try to log in
 /// to the new cluster, which has no users.
 pub async fn drop_auth_omits_users(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("creates Instar data directories".to_owned()));
-    }
+    needs_etcd!();
+    needs_instar!(ctx, "creates Instar data directories");
     let etcd = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("etcd")).start().await?;
     etcd.client(0).put("k", "saved").await?;
     enable_auth(&etcd).await?;
@@ -205,10 +183,8 @@ pub async fn unresponsive_source_is_reported(ctx: TestContext) -> Result<Verdict
             format!("--data-dir={}", data.display()),
             "--command-timeout=300ms".to_owned(),
         ];
-        let output = run(&instarctl()?, &words).await?;
-        let stderr = String::from_utf8_lossy(&output.stderr);
         let expected = format!("the old cluster at {address}: context deadline exceeded");
-        ensure!(!output.status.success() && stderr.contains(&expected), "{stderr}");
+        let stderr = Ctl::instarctl()?.fails(&words, &expected).await?.stderr;
         ensure!(stderr.contains("Hint: ") && !data.exists(), "{stderr}");
     }
     Ok(Verdict::Passed)
@@ -222,7 +198,7 @@ async fn check_further_writes(clients: [&Client; 4], past: i64) -> Result<()> {
         client.revoke(1).await?;
         client.put_leased(&key(1), 2).await?;
         client.put("new", "value").await?;
-        compact(client, revision(client).await? - 2).await?;
+        client.compact(revision(client).await? - 2).await?;
         client.put("new", "value").await?;
         contents.push(Content::of(client, 0).await?);
     }

@@ -9,26 +9,23 @@ mod queue;
 mod timers;
 
 use std::cell::{Cell, RefCell};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use proto::instar::v1 as pb;
-use proto::instar::v1::module_client::ModuleClient;
+use anyhow::{Context, Result, ensure};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::Value;
 use tests::case::{Case, TestContext, Verdict};
-use tests::client::within;
-use tests::cluster::{Cluster, ClusterSpec, Fault, POLL_INTERVAL, instarctl};
-use tests::watching::channel;
+use tests::client::{Client, within};
+use tests::cluster::{Cluster, ClusterSpec, Fault};
+use tests::ctl::{Ctl, text};
+use tests::wait::eventually;
 use tonic::Status;
-use tonic::transport::Channel;
 
 use self::audit::audit_has_one_record_per_change;
 use self::hostile::hostile_module_harms_only_its_own_request;
 use self::queue::queue_completes_each_job_once;
 use self::timers::{restore_repeats_timers_fired_since_the_backup, timers_fire_once_and_not_early};
-use crate::backups::operator::{Ctl, Services, text};
 use crate::module_faults;
 use crate::upgrades::version::{make_leader, must_end_equal};
 
@@ -42,37 +39,20 @@ pub const CASES: &[Case] = &tests::cases![
 
 /// Longer than the server's own request timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
-const WAIT_LIMIT: Duration = Duration::from_secs(180);
 /// Successful requests between two faults.
 const SUCCESSES_BETWEEN: u64 = 30;
 /// The pause after a request. It bounds the amount of data on a fast host.
 const PAUSE: Duration = Duration::from_millis(10);
-
-fn only_instar() -> Result<Verdict> {
-    Ok(Verdict::Skipped("etcd has no modules".to_owned()))
-}
-
-/// Repeats an attempt until it succeeds.
-async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    let started = Instant::now();
-    loop {
-        match attempt().await {
-            Ok(value) => return Ok(value),
-            Err(error) if started.elapsed() > WAIT_LIMIT => bail!("cannot {what}: {error:#}"),
-            Err(_) => tokio::time::sleep(5 * POLL_INTERVAL).await,
-        }
-    }
-}
 
 /// Starts three members, and runs `instarctl module` with these arguments. Snapshots are frequent,
 /// so that a restart does not replay the whole log.
 async fn cluster_after(ctx: &TestContext, arguments: &[&str]) -> Result<Cluster> {
     let spec = ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("snapshot-count", 100);
     let cluster = spec.start().await?;
-    let ctl = Ctl::of(&instarctl()?, &cluster.members[0]);
+    let ctl = Ctl::instarctl()?.of(&cluster.members[0]);
     let arguments = [&["module"], arguments].concat();
     // A busy host can cause an election at any time.
-    eventually("activate the module", async || ctl.succeeds(&arguments).await).await?;
+    eventually("the module is active", async || ctl.succeeds(&arguments).await).await?;
     Ok(cluster)
 }
 
@@ -86,43 +66,22 @@ async fn cluster_with(ctx: &TestContext, component: &[u8], flags: &[&str]) -> Re
 #[derive(Clone)]
 struct Module {
     name: &'static str,
-    client: ModuleClient<Channel>,
+    client: Client,
 }
 
 impl Module {
     fn on_each_member(name: &'static str, cluster: &Cluster) -> [Self; 3] {
-        let client = |at: usize| ModuleClient::new(channel(&cluster.members[at].address));
-        [0, 1, 2].map(|at| Self { name, client: client(at) })
+        [0, 1, 2].map(|at| Self { name, client: cluster.client(at) })
     }
 
     /// Returns the result, or null if that is not JSON.
     async fn call(&self, procedure: &str, argument: Value) -> Result<Value, Status> {
-        let request = pb::CallModuleRequest {
-            name: self.name.to_owned(),
-            procedure: procedure.to_owned(),
-            argument: argument.to_string().into(),
-        };
-        let response = within(REQUEST_TIMEOUT, self.client.clone().call(request)).await?;
-        Ok(serde_json::from_slice(&response.get_ref().result).unwrap_or_default())
+        within(REQUEST_TIMEOUT, self.client.call_json(self.name, procedure, argument)).await
     }
 
     /// Returns all pages.
     async fn query(&self, procedure: &str, argument: Value) -> Result<Vec<Value>, Status> {
-        let mut request = pb::QueryModuleRequest {
-            name: self.name.to_owned(),
-            procedure: procedure.to_owned(),
-            argument: argument.to_string().into(),
-            ..Default::default()
-        };
-        let (mut client, mut pages) = (self.client.clone(), Vec::new());
-        loop {
-            let page = within(REQUEST_TIMEOUT, client.query(request.clone())).await?.into_inner();
-            pages.push(serde_json::from_slice(&page.result).unwrap_or_default());
-            if page.next_page_token.is_empty() {
-                return Ok(pages);
-            }
-            request.page_token = page.next_page_token;
-        }
+        self.client.query_json(self.name, procedure, argument, REQUEST_TIMEOUT).await
     }
 }
 
@@ -163,7 +122,7 @@ impl Load {
 
     async fn wait_progress(&self) -> Result<()> {
         let wanted = self.successes.get() + SUCCESSES_BETWEEN;
-        eventually("make progress", async || {
+        eventually("the clients make progress", async || {
             ensure!(self.successes.get() >= wanted, "last error: {}", self.last_error.borrow());
             Ok(())
         })
@@ -184,10 +143,11 @@ impl Load {
             }
             self.wait_progress().await?;
             let next = (cluster.leader().await? + random.random_range(1..3)) % 3;
-            eventually("transfer leadership", async || make_leader(cluster, next).await).await?;
+            eventually("leadership is transferred", async || make_leader(cluster, next).await)
+                .await?;
 
             self.wait_progress().await?;
-            cluster.members.iter_mut().for_each(|member| member.kill());
+            cluster.kill_all();
             tokio::time::sleep(Duration::from_millis(random.random_range(0..500))).await;
             cluster.start_all().await?;
         }
@@ -201,9 +161,9 @@ impl Load {
 
 /// Checks that the case's module has never failed, and that the members' digests are equal.
 async fn finish(cluster: &mut Cluster) -> Result<Verdict> {
-    let services = Services::of(&cluster.members[0])?;
-    let modules = cluster.members[0].retry_until_ok(async || services.modules().await).await?;
-    let module = modules.first().context("there is no module")?;
+    let client = cluster.client(0);
+    let listed = cluster.members[0].retry_until_ok(async || client.modules().await).await?;
+    let module = listed.modules.first().context("there is no module")?;
     ensure!(module.enabled && module.last_failure.is_empty(), "{module:?}");
     must_end_equal(cluster).await?;
     Ok(Verdict::Passed)

@@ -5,14 +5,15 @@ mod dev;
 mod permissions;
 mod queries;
 
-use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use tests::case::{Case, TestContext, Verdict};
-use tests::cluster::{Cluster, ClusterSpec, POLL_INTERVAL, READY_TIMEOUT, instarctl};
-use tokio::process::Command;
+use tests::cluster::{Cluster, ClusterSpec};
+use tests::ctl::Ctl;
+use tests::needs_instar;
+use tests::wait::until;
 
 use self::dev::dev_reloads_on_save;
 use self::permissions::{
@@ -30,79 +31,36 @@ pub const CASES: &[Case] = &tests::cases![
     module_settings::dev_reloads_on_save,
 ];
 
-fn only_instar() -> Result<Verdict> {
-    Ok(Verdict::Skipped("etcd has no modules".to_owned()))
+/// `instarctl` for one member, in the test's directory.
+fn ctl_at(address: &str, ctx: &TestContext) -> Result<Ctl> {
+    Ok(Ctl::instarctl()?.at(address).with_long_timeouts().in_directory(&ctx.directory))
 }
 
-/// Runs `instarctl` against one member, in the test's directory.
-#[derive(Clone)]
-struct Ctl {
-    flags: Vec<String>,
-    directory: PathBuf,
-}
-
-impl Ctl {
-    fn new(address: &str, directory: &Path) -> Self {
-        let flags = vec![format!("--endpoints={address}"), "--command-timeout=180s".to_owned()];
-        Self { flags, directory: directory.to_owned() }
-    }
-
-    /// Every user's password is its name.
-    fn as_user(&self, user: &str) -> Self {
-        let mut ctl = self.clone();
-        ctl.flags.push(format!("--user={user}:{user}"));
-        ctl
-    }
-
-    /// Returns whether the command succeeded, its stdout and its stderr. No argument may contain a
-    /// space.
-    async fn run(&self, line: &str) -> Result<(bool, String, String)> {
-        let mut command = Command::new(instarctl()?);
-        command.args(&self.flags).args(line.split(' ')).current_dir(&self.directory);
-        let output = command.kill_on_drop(true).output().await?;
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        Ok((output.status.success(), text(&output.stdout), text(&output.stderr)))
-    }
-
-    async fn succeeds(&self, line: &str) -> Result<String> {
-        let (succeeded, stdout, stderr) = self.run(line).await?;
-        ensure!(succeeded, "{line}: {stdout} {stderr}");
-        Ok(stdout)
-    }
-
-    async fn json(&self, line: &str) -> Result<Value> {
-        let printed = self.succeeds(line).await?;
-        serde_json::from_str(&printed).with_context(|| format!("{line}: {printed}"))
-    }
-
-    /// Expects an error with all of these parts, and no other output.
-    async fn fails(&self, line: &str, parts: &[&str]) -> Result<()> {
-        let (succeeded, stdout, stderr) = self.run(line).await?;
-        let is_explained = parts.iter().all(|part| stderr.contains(part));
-        ensure!(
-            !succeeded && is_explained && stdout.is_empty(),
-            "{line} should fail with {parts:?}: {stdout} {stderr}"
-        );
-        Ok(())
-    }
+/// Expects an error with all of these parts, and no other output.
+async fn fails(ctl: &Ctl, line: &str, parts: &[&str]) -> Result<()> {
+    let output = ctl.fails(line, "").await?;
+    let is_explained = parts.iter().all(|part| output.stderr.contains(part));
+    ensure!(
+        is_explained && output.stdout.trim().is_empty(),
+        "{line}: expected {parts:?}: {output:?}"
+    );
+    Ok(())
 }
 
 /// Starts a cluster in which the probe is granted `/p/`.
 async fn with_probe(ctx: &TestContext, members: usize, flags: &str) -> Result<(Cluster, Ctl)> {
     let spec = ClusterSpec::new(ctx.subject, members, &ctx.directory).flag("bcrypt-cost", 4);
     let cluster = spec.start().await?;
-    let ctl = Ctl::new(&cluster.members[0].address, &ctx.directory);
+    let ctl = ctl_at(&cluster.members[0].address, ctx)?;
     std::fs::write(ctx.directory.join("built.wasm"), ::modules::PROBE)?;
     ctl.succeeds(format!("module deploy built.wasm --grant /p/ {flags}").trim_end()).await?;
     Ok((cluster, ctl))
 }
 
 pub async fn settings_are_validated_and_enforced(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return only_instar();
-    }
+    needs_instar!(ctx);
     let (_cluster, ctl) = with_probe(&ctx, 1, "").await?;
-    check_invalid_config_changes_nothing(&ctl).await?;
+    check_invalid_config_changes_nothing(&ctl, &ctx.directory).await?;
     check_warn_only(&ctl).await?;
     check_budgets(&ctl).await?;
     Ok(Verdict::Passed)
@@ -111,11 +69,11 @@ pub async fn settings_are_validated_and_enforced(ctx: TestContext) -> Result<Ver
 /// A configuration under which the probe rejects every write.
 const STRICT: &str = r#"{"admit":[{"op":"reject","message":"closed today"}]}"#;
 
-async fn check_invalid_config_changes_nothing(ctl: &Ctl) -> Result<()> {
+async fn check_invalid_config_changes_nothing(ctl: &Ctl, directory: &Path) -> Result<()> {
     let trapping = r#"{"init":[{"op":"trap"}]}"#;
     for (file, text) in [("strict", STRICT), ("invalid", r#"{"amdit":[]}"#), ("trapping", trapping)]
     {
-        std::fs::write(ctl.directory.join(file), text)?;
+        std::fs::write(directory.join(file), text)?;
     }
     let listed = ctl.succeeds("module configure probe --config strict").await?;
     ensure!(listed.contains("config of 52 bytes") && !listed.contains("closed"), "{listed}");
@@ -124,28 +82,26 @@ async fn check_invalid_config_changes_nothing(ctl: &Ctl) -> Result<()> {
         status[0]["Status"]["raftIndex"].as_u64().context("a Raft index")
     };
     let before = index().await?;
-    ctl.fails("module configure probe --config invalid --warn-only", &["amdit"]).await?;
-    ctl.fails("module activate probe --config invalid", &["amdit"]).await?;
-    ctl.fails("module configure probe --config trapping", &["probe"]).await?;
+    fails(ctl, "module configure probe --config invalid --warn-only", &["amdit"]).await?;
+    fails(ctl, "module activate probe --config invalid", &["amdit"]).await?;
+    fails(ctl, "module configure probe --config trapping", &["probe"]).await?;
     ensure!(index().await? == before, "an invalid configuration entered the log");
-    ctl.fails("module configure other --warn-only", &["NotFound", "other"]).await?;
-    ensure!(ctl.succeeds("module get probe --print-config").await? == STRICT);
+    fails(ctl, "module configure other --warn-only", &["NotFound", "other"]).await?;
+    ensure!(ctl.trimmed("module get probe --print-config").await? == STRICT);
     // Another activation keeps the settings.
     ctl.succeeds("module deploy built.wasm").await?;
-    ctl.fails("put /p/a 1", &["closed today"]).await
+    fails(ctl, "put /p/a 1", &["closed today"]).await
 }
 
 async fn check_warn_only(ctl: &Ctl) -> Result<()> {
     ctl.succeeds("module configure probe --warn-only").await?;
     ctl.succeeds("put /p/a 1").await?;
-    let started = Instant::now();
+
     let is_warning = |line: &str| line.starts_with("WARN") && line.contains("closed today");
-    while !ctl.succeeds("module logs probe").await?.lines().any(is_warning) {
-        ensure!(started.elapsed() < READY_TIMEOUT, "the module's log has no warning");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let has_warning = async || Ok(ctl.succeeds("module logs probe").await?.lines().any(is_warning));
+    until("the module's log has a warning", has_warning).await?;
     ctl.succeeds("module configure probe --warn-only=false").await?;
-    ctl.fails("put /p/a 2", &["closed today"]).await?;
+    fails(ctl, "put /p/a 2", &["closed today"]).await?;
     ctl.succeeds("module configure probe --config /dev/null").await?;
     ctl.succeeds("put /p/a 3").await.map(drop)
 }
@@ -157,26 +113,24 @@ async fn check_budgets(ctl: &Ctl) -> Result<()> {
     let settings = &listed["modules"][0]["settings"];
     let found = json!([settings["fuel"], settings["query_fuel"], settings["memory_bytes"]]);
     ensure!(found == json!([3_000_000, 4_000_000, 8 << 20]), "{listed}");
-    ctl.fails(r#"module call probe run [{"op":"spin"}]"#, &["3000000", "--fuel"]).await?;
-    ctl.fails(r#"module query probe run [{"op":"spin"}]"#, &["4000000", "--query-fuel"]).await?;
+    fails(ctl, r#"module call probe run [{"op":"spin"}]"#, &["3000000", "--fuel"]).await?;
+    fails(ctl, r#"module query probe run [{"op":"spin"}]"#, &["4000000", "--query-fuel"]).await?;
     ctl.succeeds("module configure probe --fuel 0").await?;
     let grow = r#"module call probe run [{"op":"grow","mib":9}]"#;
-    ctl.fails(grow, &["8 MiB", "--memory"]).await?;
+    fails(ctl, grow, &["8 MiB", "--memory"]).await?;
     ctl.succeeds("module configure probe --memory 16MiB").await?;
     ctl.succeeds(grow).await?;
-    ctl.fails("module configure probe --fuel 999999999999", &["InvalidArgument", "fuel"]).await?;
-    ctl.fails("module configure probe --memory 2GiB", &["InvalidArgument", "memory"]).await
+    fails(ctl, "module configure probe --fuel 999999999999", &["InvalidArgument", "fuel"]).await?;
+    fails(ctl, "module configure probe --memory 2GiB", &["InvalidArgument", "memory"]).await
 }
 
 pub async fn components_can_be_downloaded(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return only_instar();
-    }
+    needs_instar!(ctx);
     let (_cluster, ctl) = with_probe(&ctx, 1, "").await?;
     let read = |file: &str| std::fs::read(ctx.directory.join(file));
     let module = ctl.json("module get probe -w json").await?;
     ensure!(read("probe.wasm")? == ::modules::PROBE, "the download differs");
-    ctl.fails("module get probe", &["probe.wasm already exists"]).await?;
+    fails(&ctl, "module get probe", &["probe.wasm already exists"]).await?;
     // The state of a new cluster does not hold its state machine.
     let machine = ctl.json("machine get -w json").await?;
     ensure!(read("machine.wasm")? == host::runtime::BUILT_IN, "the download differs");
@@ -192,7 +146,7 @@ pub async fn components_can_be_downloaded(ctx: TestContext) -> Result<Verdict> {
         format!("module get probe --digest {machine}"),
         format!("machine get {module}"),
     ] {
-        ctl.fails(&missing, &["NotFound"]).await?;
+        fails(&ctl, &missing, &["NotFound"]).await?;
     }
     Ok(Verdict::Passed)
 }

@@ -4,6 +4,7 @@
 mod activation;
 mod guide;
 mod leases;
+pub mod project;
 mod removal;
 mod validation;
 mod watches;
@@ -14,14 +15,12 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
 use proto::instar::v1 as module_pb;
-use proto::instar::v1::module_client::ModuleClient;
 use tests::case::{TestContext, Verdict};
-use tests::client::Client;
-use tests::cluster::{Cluster, ClusterSpec, etcd_programs, instarctl};
+use tests::client::{Client, prefix, put_op};
+use tests::cluster::{Cluster, ClusterSpec};
+use tests::ctl::Ctl;
+use tests::needs_instar;
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::Command;
-use tonic::codegen::tokio_stream;
-use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 pub use activation::activation_waits_for_all_voters;
@@ -33,69 +32,30 @@ pub use watches::writes_reach_watchers;
 
 use crate::raw;
 
-const CHUNK_BYTES: usize = 256 << 10;
-
-struct Modules(ModuleClient<Channel>);
-
-impl Modules {
-    async fn of(cluster: &Cluster, at: usize) -> Result<Self> {
-        let endpoint = Endpoint::from_shared(format!("http://{}", cluster.members[at].address))?;
-        Ok(Self(ModuleClient::new(endpoint.connect().await?)))
-    }
-
-    async fn put(&mut self, component: &[u8]) -> Result<Bytes, Status> {
-        let request = |chunk| module_pb::PutModuleRequest {
-            data: Bytes::copy_from_slice(chunk),
-            ..Default::default()
-        };
-        let requests: Vec<_> = component.chunks(CHUNK_BYTES).map(request).collect();
-        Ok(self.0.put(tokio_stream::iter(requests)).await?.into_inner().digest)
-    }
-
-    async fn activate(
-        &mut self,
-        name: &str,
-        grants: &[&str],
-    ) -> Result<module_pb::Modules, Status> {
-        let request = module_pb::ActivateModuleRequest {
-            name: name.to_owned(),
-            digest: Bytes::new(),
-            grants: grants.iter().map(|grant| Bytes::copy_from_slice(grant.as_bytes())).collect(),
-            // `safeguards` tests the other policies.
-            failure_policy: module_pb::FailurePolicy::Disable.into(),
-            settings: None,
-        };
-        Ok(self.0.activate(request).await?.into_inner())
-    }
-
-    async fn call(
-        &mut self,
-        name: &str,
-        procedure: &str,
-        argument: &str,
-    ) -> Result<module_pb::CallModuleResponse, Status> {
-        let request = module_pb::CallModuleRequest {
-            name: name.to_owned(),
-            procedure: procedure.to_owned(),
-            argument: Bytes::copy_from_slice(argument.as_bytes()),
-        };
-        Ok(self.0.call(request).await?.into_inner())
-    }
-
-    async fn status(&mut self, name: &str) -> Result<module_pb::ModuleStatus> {
-        let listed = self.0.list(module_pb::ListModulesRequest {}).await?.into_inner();
-        listed.modules.into_iter().find(|it| it.name == name).context("there is no such module")
-    }
+async fn activate(
+    client: &Client,
+    name: &str,
+    grants: &[&str],
+) -> Result<module_pb::Modules, Status> {
+    let request = module_pb::ActivateModuleRequest {
+        name: name.to_owned(),
+        digest: Bytes::new(),
+        grants: grants.iter().map(|grant| Bytes::copy_from_slice(grant.as_bytes())).collect(),
+        // `safeguards` tests the other policies.
+        failure_policy: module_pb::FailurePolicy::Disable.into(),
+        settings: None,
+    };
+    Ok(client.module().activate(request).await?.into_inner())
 }
 
-/// Runs `instarctl module` against the second member. Returns whether it succeeded, its stdout and
-/// its stderr.
-async fn module_command(cluster: &Cluster, arguments: &[&str]) -> Result<(bool, String, String)> {
-    let endpoints = format!("--endpoints={}", cluster.members[1].address);
-    let mut command = Command::new(instarctl()?);
-    let output = command.arg(endpoints).arg("module").args(arguments).output().await?;
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-    Ok((output.status.success(), text(&output.stdout), text(&output.stderr)))
+async fn status(client: &Client, name: &str) -> Result<module_pb::ModuleStatus> {
+    let listed = client.modules().await?;
+    listed.modules.into_iter().find(|it| it.name == name).context("there is no such module")
+}
+
+/// `instarctl module`, connected to the second member.
+fn module_command(cluster: &Cluster) -> Result<Ctl> {
+    Ok(Ctl::instarctl()?.at(&cluster.members[1].address).flags("module"))
 }
 
 fn expect(
@@ -114,11 +74,11 @@ async fn cluster_with(
     component: &'static [u8],
     name: &str,
     grants: &[&str],
-) -> Result<(Cluster, Modules)> {
+) -> Result<(Cluster, Client)> {
     let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
-    let mut modules = Modules::of(&cluster, 0).await?;
-    modules.put(component).await?;
-    let activated = modules.activate(name, grants).await?;
+    let modules = cluster.client(0);
+    modules.put_module(component).await?;
+    let activated = activate(&modules, name, grants).await?;
     let is_active = activated.modules.iter().any(|it| it.name == name && it.enabled);
     ensure!(is_active, "the module is not enabled after activation: {activated:?}");
     Ok((cluster, modules))
@@ -127,11 +87,9 @@ async fn cluster_with(
 /// A rate limiter can be called through every member. Its state is the same on all of them and
 /// survives a restart.
 pub async fn calls_are_replicated_and_durable(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
-    }
+    needs_instar!(ctx);
     let grants = ["/limits/"];
-    let (mut cluster, mut modules) =
+    let (mut cluster, modules) =
         cluster_with(&ctx, ::modules::RATE_LIMIT, "rate-limit", &grants).await?;
     let take = r#"{"key":"api","n":1}"#;
     expect(modules.call("rate-limit", "take", take).await, Code::NotFound, "no bucket")?;
@@ -139,7 +97,7 @@ pub async fn calls_are_replicated_and_durable(ctx: TestContext) -> Result<Verdic
     let put = cluster.client(1).put("/limits/api", r#"{"capacity":3,"per_second":0}"#).await?;
     let revision = put.header.context("a header")?.revision;
     for (at, left) in [(0, 2), (1, 1), (2, 0)] {
-        let taken = Modules::of(&cluster, at).await?.call("rate-limit", "take", take).await?;
+        let taken = cluster.client(at).call("rate-limit", "take", take).await?;
         let expected = format!(r#"{{"allowed":true,"left":{left},"retry_after_ms":0}}"#);
         ensure!(taken.result == expected, "{:?}", taken.result);
         ensure!(taken.revision == revision, "a write to private state created a revision");
@@ -155,20 +113,15 @@ pub async fn calls_are_replicated_and_durable(ctx: TestContext) -> Result<Verdic
     ensure!(got.kvs[0].value == r#"{"capacity":1,"per_second":1}"#, "{got:?}");
     cluster.wait_equal().await?;
 
-    for member in &mut cluster.members {
-        member.kill();
-    }
-    for member in &mut cluster.members {
-        member.spawn()?;
-    }
-    cluster.wait_ready().await?;
+    cluster.kill_all();
+    cluster.start_all().await?;
     for at in 0..3 {
-        let taken = Modules::of(&cluster, at).await?.call("rate-limit", "take", take).await?;
+        let taken = cluster.client(at).call("rate-limit", "take", take).await?;
         ensure!(taken.result == empty, "member {at} lost the state: {:?}", taken.result);
     }
     let started = Instant::now();
     const CALLS: u32 = 500;
-    let mut modules = Modules::of(&cluster, 0).await?;
+    let modules = cluster.client(0);
     for _ in 0..CALLS {
         modules.call("rate-limit", "take", take).await?;
     }
@@ -179,11 +132,9 @@ pub async fn calls_are_replicated_and_durable(ctx: TestContext) -> Result<Verdic
 /// A module failure affects only its own request, identically on every member. Repeated failures
 /// disable the module.
 pub async fn failing_calls_are_isolated(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
-    }
+    needs_instar!(ctx);
     let grants = ["/hostile/"];
-    let (cluster, mut modules) = cluster_with(&ctx, ::modules::HOSTILE, "hostile", &grants).await?;
+    let (cluster, modules) = cluster_with(&ctx, ::modules::HOSTILE, "hostile", &grants).await?;
     let mut longest = Duration::ZERO;
     for (procedure, code, part) in [
         ("loop", Code::Internal, "limit on computing; parsing and writing JSON"),
@@ -209,28 +160,28 @@ pub async fn failing_calls_are_isolated(ctx: TestContext) -> Result<Verdict> {
         let at = longest.subsec_nanos() as usize % 3;
         cluster.client(at).put("/elsewhere", procedure).await.context("an unrelated put")?;
         // A successful call resets the failure count.
-        let half = Modules::of(&cluster, at).await?.call("hostile", "half", "").await?;
+        let half = cluster.client(at).call("hostile", "half", "").await?;
         ensure!(half.result == "nothing", "{procedure} left something behind");
         ensure!(cluster.client(at).get("/hostile/half").await?.kvs.is_empty(), "{procedure}");
         ensure!(cluster.client(at).get("/foreign").await?.kvs.is_empty(), "{procedure}");
     }
     for at in 0..3 {
-        let remembered = Modules::of(&cluster, at).await?.call("hostile", "remember", "").await?;
+        let remembered = cluster.client(at).call("hostile", "remember", "").await?;
         ensure!(remembered.result == "0", "an instance outlived its call");
     }
     ctx.note(format!("the longest of them took {longest:?}"));
     ensure!(
-        modules.status("hostile").await?.failures == 0,
+        status(&modules, "hostile").await?.failures == 0,
         "a successful call did not reset the failure count"
     );
     for _ in 0..10 {
         expect(modules.call("hostile", "panic", "").await, Code::Internal, "it panicked")?;
     }
     for at in 0..3 {
-        let mut modules = Modules::of(&cluster, at).await?;
+        let modules = cluster.client(at);
         let rejected = modules.call("hostile", "echo", "").await;
         expect(rejected, Code::FailedPrecondition, "failed 10 times in a row: it panicked")?;
-        ensure!(!modules.status("hostile").await?.enabled, "the module is still enabled");
+        ensure!(!status(&modules, "hostile").await?.enabled, "the module is still enabled");
     }
     // Writes to its prefix no longer run the module.
     cluster.client(1).put("/hostile/key", "admit:panic").await?;
@@ -238,29 +189,8 @@ pub async fn failing_calls_are_isolated(ctx: TestContext) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-fn put_op(key: &str, value: &str) -> pb::RequestOp {
-    let (key, value) = (key.to_owned().into(), value.to_owned().into());
-    let put = pb::PutRequest { key, value, ..Default::default() };
-    pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
-}
-
-async fn txn(client: &Client, success: Vec<pb::RequestOp>) -> Result<pb::TxnResponse, Status> {
-    let request = pb::TxnRequest { success, ..Default::default() };
-    Ok(client.kv.clone().txn(request).await?.into_inner())
-}
-
-async fn delete(client: &Client, key: &str, range_end: &str) -> Result<i64, Status> {
-    let (key, range_end) = (key.to_owned().into(), range_end.to_owned().into());
-    let request = pb::DeleteRangeRequest { key, range_end, ..Default::default() };
-    Ok(client.kv.clone().delete_range(request).await?.into_inner().deleted)
-}
-
-async fn keys(client: &Client, prefix: &str) -> Result<Vec<(String, i64)>> {
-    let mut end = prefix.as_bytes().to_vec();
-    *end.last_mut().context("a prefix")? += 1;
-    let key = Bytes::copy_from_slice(prefix.as_bytes());
-    let request = pb::RangeRequest { key, range_end: end.into(), ..Default::default() };
-    let kvs = client.range(request).await?.kvs;
+async fn keys(client: &Client, below: &str) -> Result<Vec<(String, i64)>> {
+    let kvs = client.range(prefix(below)).await?.kvs;
     Ok(kvs
         .iter()
         .map(|kv| (String::from_utf8_lossy(&kv.key).into_owned(), kv.mod_revision))
@@ -269,11 +199,9 @@ async fn keys(client: &Client, prefix: &str) -> Result<Vec<(String, i64)>> {
 
 /// An admission module enforces a quota on unmodified etcd clients.
 pub async fn admit_hook_enforces_quota(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
-    }
+    needs_instar!(ctx);
     let grants = ["/tenants/"];
-    let (cluster, mut modules) =
+    let (cluster, modules) =
         cluster_with(&ctx, ::modules::PREFIX_QUOTA, "prefix-quota", &grants).await?;
     let client = cluster.client(1);
     client.put("/tenants/a/.quota", "2").await?;
@@ -295,19 +223,17 @@ pub async fn admit_hook_enforces_quota(ctx: TestContext) -> Result<Verdict> {
     }
     ensure!(admitted == 2, "{admitted} keys were admitted with a quota of 2");
     let two = vec![put_op("/elsewhere", "x"), put_op("/tenants/a/txn", "x")];
-    ensure!(txn(&client, two).await.is_err(), "a transaction bypassed the quota");
+    ensure!(client.txn_of(two).await.is_err(), "a transaction bypassed the quota");
     ensure!(client.get("/elsewhere").await?.kvs.is_empty(), "the transaction was partly applied");
-    let endpoint = format!("--endpoints={}", cluster.members[2].address);
-    let etcdctl = &etcd_programs().map_err(anyhow::Error::msg)?.etcdctl;
-    let arguments = [endpoint.as_str(), "put", "/tenants/a/more", "x"];
-    let put = Command::new(etcdctl).args(arguments).output().await?;
-    let output = String::from_utf8_lossy(&put.stderr).into_owned();
-    ensure!(!put.status.success() && output.contains("has 2 keys, of 2"), "{output}");
-    ensure!(delete(&client, "/tenants/a/0", "/tenants/a/:").await? == 2);
+    Ctl::etcdctl()?
+        .at(&cluster.members[2].address)
+        .fails("put /tenants/a/more x", "has 2 keys, of 2")
+        .await?;
+    ensure!(client.delete("/tenants/a/0", "/tenants/a/:").await?.deleted == 2);
     client.put("/tenants/a/again", "x").await?;
-    ensure!(modules.status("prefix-quota").await?.failures == 0);
+    ensure!(status(&modules, "prefix-quota").await?.failures == 0);
     let disable = module_pb::DisableModuleRequest { name: "prefix-quota".to_owned() };
-    modules.0.disable(disable).await?;
+    modules.module().disable(disable).await?;
     for number in 0..5 {
         client.put(&format!("/tenants/a/{number}"), "x").await?;
     }
@@ -317,9 +243,7 @@ pub async fn admit_hook_enforces_quota(ctx: TestContext) -> Result<Verdict> {
 
 /// A reacting module updates an index in the same revision as the client's write, on every member.
 pub async fn react_hook_maintains_index(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
-    }
+    needs_instar!(ctx);
     let grants = ["/users/", "/users-by-email/"];
     let (cluster, _modules) =
         cluster_with(&ctx, ::modules::SECONDARY_INDEX, "secondary-index", &grants).await?;
@@ -332,12 +256,12 @@ pub async fn react_hook_maintains_index(ctx: TestContext) -> Result<Verdict> {
     );
     let moved =
         vec![put_op("/users/7", r#"{"email":"c@d"}"#), put_op("/users/8", r#"{"email":"c@d"}"#)];
-    let moved = txn(&client, moved).await?;
+    let moved = client.txn_of(moved).await?;
     ensure!(moved.responses.len() == 2, "the response includes the module's writes: {moved:?}");
     let revision = revision + 1;
     let indexed = |id| (format!("/users-by-email/c@d/{id}"), revision);
     ensure!(keys(&cluster.client(0), "/users-by-email/").await? == [indexed(7), indexed(8)]);
-    ensure!(delete(&client, "/users/7", "").await? == 1);
+    ensure!(client.delete("/users/7", "").await?.deleted == 1);
     ensure!(keys(&client, "/users-by-email/").await? == [indexed(8)]);
     // A key that is deleted with its lease is removed from the index too.
     let lease = client.grant(0, 60).await?.id;
@@ -358,11 +282,9 @@ pub async fn react_hook_maintains_index(ctx: TestContext) -> Result<Verdict> {
 /// A failing `admit` or `react` hook rejects each request until the module is disabled. The rules
 /// for writes also apply to reactions.
 pub async fn failing_hooks_reject_requests(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
-    }
+    needs_instar!(ctx);
     let grants = ["/hostile/"];
-    let (cluster, mut modules) = cluster_with(&ctx, ::modules::HOSTILE, "hostile", &grants).await?;
+    let (cluster, modules) = cluster_with(&ctx, ::modules::HOSTILE, "hostile", &grants).await?;
     for (value, part) in [
         ("admit:panic", "it panicked"),
         ("admit:loop", "limit on computing"),
@@ -385,7 +307,7 @@ pub async fn failing_hooks_reject_requests(ctx: TestContext) -> Result<Verdict> 
         let rejected = cluster.client(0).put("/hostile/key", "admit:panic").await;
         ensure!(rejected.is_err(), "the put succeeded although the module panics");
     }
-    ensure!(!modules.status("hostile").await?.enabled, "the module is still enabled");
+    ensure!(!status(&modules, "hostile").await?.enabled, "the module is still enabled");
     cluster.client(1).put("/hostile/key", "admit:panic").await?;
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)
@@ -393,40 +315,34 @@ pub async fn failing_hooks_reject_requests(ctx: TestContext) -> Result<Verdict> 
 
 /// A queue module can be used through `instarctl` and HTTP.
 pub async fn calls_work_via_cli_and_http(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
-    }
+    needs_instar!(ctx);
     let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
     let file = ctx.directory.join("fenced-queue.wasm");
     std::fs::write(&file, ::modules::FENCED_QUEUE)?;
-    let run = async |arguments: &[&str]| module_command(&cluster, arguments).await;
+    let module = module_command(&cluster)?;
     let file = file.to_str().context("a path")?;
-    let (succeeded, digest, stderr) = run(&["put", file, "--grant", "/queue/"]).await?;
-    ensure!(succeeded && digest.starts_with("sha256:"), "{digest} {stderr}");
+    let digest = module.trimmed(&["put", file, "--grant", "/queue/"]).await?;
+    ensure!(digest.starts_with("sha256:"), "{digest}");
     ensure!(digest.ends_with("\nNext: instarctl module activate fenced-queue"), "{digest}");
-    let early = run(&["call", "fenced-queue", "take", "{}"]).await?;
-    ensure!(early.2.contains("`instarctl module activate fenced-queue`"), "{early:?}");
-    let (succeeded, output, stderr) = run(&["activate", "fenced-queue"]).await?;
-    ensure!(succeeded && output.contains("active, granted /queue/"), "{output} {stderr}");
+    module.fails("call fenced-queue take {}", "`instarctl module activate fenced-queue`").await?;
+    let output = module.succeeds("activate fenced-queue").await?;
+    ensure!(output.contains("active, granted /queue/"), "{output}");
     // The upload is idempotent, and its JSON output contains the digest.
-    let (_, again, stderr) = run(&["put", file, "-w", "json"]).await?;
-    let again: serde_json::Value = serde_json::from_str(&again).context(stderr)?;
+    let again = module.json(&["put", file, "-w", "json"]).await?;
     ensure!(again["digest"].as_str() == digest.lines().next(), "{again} does not match {digest}");
-    let (succeeded, output, stderr) = run(&["activate", "fenced-queue"]).await?;
-    ensure!(succeeded && output.contains("active, granted /queue/"), "{output} {stderr}");
-    let pushed = run(&["call", "fenced-queue", "push", r#"{"queue":"q","item":"work"}"#]).await?;
-    ensure!(pushed.1 == r#"{"id":"00000000000000000001"}"#, "{pushed:?}");
-    let taken = r#"{"queue":"empty","for_ms":1}"#;
-    let taken = run(&["call", "fenced-queue", "take", taken, "-w", "json"]).await?;
-    ensure!(taken.1 == "null", "a JSON result must be printed unchanged: {taken:?}");
-    let (_, listed, _) = run(&["list", "-w", "json"]).await?;
-    let listed: serde_json::Value = serde_json::from_str(&listed)?;
+    let output = module.succeeds("activate fenced-queue").await?;
+    ensure!(output.contains("active, granted /queue/"), "{output}");
+
+    let pushed = module.trimmed(r#"call fenced-queue push {"queue":"q","item":"work"}"#).await?;
+    ensure!(pushed == r#"{"id":"00000000000000000001"}"#, "{pushed:?}");
+    let taken =
+        module.trimmed(r#"call fenced-queue take {"queue":"empty","for_ms":1} -w json"#).await?;
+    ensure!(taken == "null", "a JSON result must be printed unchanged: {taken:?}");
+    let listed = module.json("list -w json").await?;
     ensure!(listed["modules"][0]["name"] == "fenced-queue", "{listed}");
-    let rejected = run(&["call", "fenced-queue", "nothing", "{}"]).await?;
-    ensure!(!rejected.0 && rejected.2.contains("there is no procedure"), "{rejected:?}");
+    module.fails("call fenced-queue nothing {}", "there is no procedure").await?;
     // Following the logs of an unknown module must fail rather than hang.
-    let (succeeded, _, stderr) = run(&["logs", "-f", "fenced-queu"]).await?;
-    ensure!(!succeeded && stderr.contains("there is no module \"fenced-queu\""), "{stderr}");
+    module.fails("logs -f fenced-queu", "there is no module \"fenced-queu\"").await?;
 
     let address = &cluster.members[2].address;
     let post = async |procedure: &str, body: &str| {
@@ -444,8 +360,8 @@ pub async fn calls_work_via_cli_and_http(ctx: TestContext) -> Result<Verdict> {
     let finished = post("f%69nish", &finish(token)).await?;
     ensure!(finished.status == "200", "{}", finished.body);
     ensure!(cluster.client(0).get("/queue/q/00000000000000000001").await?.kvs.is_empty());
-    let (succeeded, output, stderr) = run(&["disable", "fenced-queue"]).await?;
-    ensure!(succeeded && output.contains("disabled"), "{output} {stderr}");
+    let output = module.succeeds("disable fenced-queue").await?;
+    ensure!(output.contains("disabled"), "{output}");
     let rejected = post("take", "{}").await?;
     ensure!(rejected.status == "400" && rejected.body.contains("is disabled"), "{}", rejected.body);
     Ok(Verdict::Passed)
@@ -453,22 +369,12 @@ pub async fn calls_work_via_cli_and_http(ctx: TestContext) -> Result<Verdict> {
 
 /// A module's logs and resource usage are available on every member.
 pub async fn logs_and_statistics_are_available(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
-    }
-    let (cluster, mut modules) =
+    needs_instar!(ctx);
+    let (cluster, modules) =
         cluster_with(&ctx, ::modules::HOSTILE, "hostile", &["/hostile/"]).await?;
     modules.call("hostile", "log", "before").await?;
-    let endpoints = format!("--endpoints={}", cluster.members[1].address);
-    let module = |arguments: &[&str]| -> Result<Command> {
-        let mut command = Command::new(instarctl()?);
-        command.args([&endpoints, "module"]).args(arguments);
-        Ok(command)
-    };
-    let mut following = module(&["logs", "-f", "hostile"])?
-        .stdout(std::process::Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()?;
+    let module = module_command(&cluster)?;
+    let mut following = module.spawn("logs -f hostile")?;
     let mut lines = BufReader::new(following.stdout.take().context("its output")?).lines();
     ensure!(lines.next_line().await?.as_deref() == Some("INFO  before"), "the earlier line");
     modules.call("hostile", "log", "after").await?;
@@ -482,8 +388,7 @@ pub async fn logs_and_statistics_are_available(ctx: TestContext) -> Result<Verdi
     }
     ensure!(flood == 16, "{flood} lines of one call");
     following.kill().await?;
-    let last = module(&["logs", "hostile", "--tail", "2", "-w", "json"])?.output().await?;
-    let last = String::from_utf8(last.stdout)?;
+    let last = module.succeeds("logs hostile --tail 2 -w json").await?;
     let texts: Result<Vec<_>> = last
         .lines()
         .map(|line| Ok(serde_json::from_str::<serde_json::Value>(line)?["text"].to_string()))
@@ -491,12 +396,11 @@ pub async fn logs_and_statistics_are_available(ctx: TestContext) -> Result<Verdi
     ensure!(texts? == [r#""flood 15""#, r#""end""#], "{last}");
 
     // Every member executes every call.
-    let statistics = modules.0.statistics(module_pb::ModuleStatisticsRequest {}).await?;
+    let statistics = modules.module().statistics(module_pb::ModuleStatisticsRequest {}).await?;
     let [work] = &statistics.get_ref().works[..] else { bail!("{statistics:?}") };
     ensure!((work.export.as_str(), work.runs, work.failures) == ("call", 4, 0), "{work:?}");
     ensure!(work.fuel > 0 && work.time_us > 0, "{work:?}");
-    let shown = module(&["top", "--count", "1", "--interval", "100ms"])?.output().await?;
-    let shown = String::from_utf8(shown.stdout)?;
+    let shown = module.succeeds("top --count 1 --interval 100ms").await?;
     ensure!(shown.contains("FUEL/RUN") && shown.contains("hostile"), "{shown}");
     let metrics = raw::http(&cluster.members[2].address, "GET", "/metrics").await?.body;
     let expected = r#"instar_module_runs_total{export="call",module="hostile"} 4"#;

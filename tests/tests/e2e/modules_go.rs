@@ -1,76 +1,15 @@
 //! Tests of modules in Go: the guide (docs/modules-go.md), the example, and the SDK's bindings.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{Cluster, ClusterSpec, instarctl};
+use tests::ctl::Ctl;
 use tests::guests;
-use tokio::process::Command;
 
-const WAIT_LIMIT: Duration = Duration::from_secs(120);
-
-/// Runs `instarctl` in a directory, against a cluster of one member.
-struct Cli {
-    cluster: Cluster,
-    directory: PathBuf,
-}
-
-impl Cli {
-    async fn start(ctx: &TestContext, name: &str) -> Result<Self> {
-        let directory = ctx.directory.join(name);
-        std::fs::create_dir(&directory)?;
-        let cluster = ClusterSpec::new(ctx.subject, 1, &directory).start().await?;
-        Ok(Cli { cluster, directory })
-    }
-
-    /// Returns standard output if the command succeeds, and else both outputs.
-    async fn attempt(&self, arguments: &[&str]) -> Result<Result<String, String>> {
-        let mut command = Command::new("nice");
-        command.arg(instarctl()?).arg(format!("--endpoints={}", self.cluster.members[0].address));
-        command.arg("--command-timeout=300s").current_dir(&self.directory);
-        let output = command.args(arguments).output().await?;
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        Ok(match output.status.success() {
-            true => Ok(text(&output.stdout)),
-            false => Err(text(&[output.stdout, output.stderr].concat())),
-        })
-    }
-
-    /// Runs a command whose arguments are separated by spaces.
-    async fn run(&self, command: &str) -> Result<String> {
-        let arguments: Vec<_> = command.split(' ').collect();
-        self.attempt(&arguments).await?.map_err(|error| anyhow::anyhow!("{command}: {error}"))
-    }
-
-    async fn expect(&self, command: &str, expected: &str) -> Result<()> {
-        let output = self.run(command).await?;
-        ensure!(output == expected, "{command}: expected {expected}, got {output}");
-        Ok(())
-    }
-
-    async fn expect_error(&self, command: &str, part: &str) -> Result<()> {
-        let result = self.run(command).await;
-        let has_part = result.as_ref().is_err_and(|error| error.to_string().contains(part));
-        ensure!(has_part, "{command}: expected an error with {part:?}, got {result:?}");
-        Ok(())
-    }
-
-    async fn wait_for(&self, command: &str, is_done: impl Fn(&str) -> bool) -> Result<()> {
-        let started = Instant::now();
-        loop {
-            let output = self.run(command).await?;
-            if is_done(&output) {
-                return Ok(());
-            }
-            ensure!(started.elapsed() < WAIT_LIMIT, "{command} still prints {output:?}");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    }
-}
+use crate::modules::project::Project;
 
 fn reason_to_skip(ctx: &TestContext) -> Option<Verdict> {
     match ctx.is_instar() {
@@ -84,7 +23,7 @@ pub async fn guide_works(ctx: TestContext) -> Result<Verdict> {
     if let Some(skipped) = reason_to_skip(&ctx) {
         return Ok(skipped);
     }
-    let mut cli = Cli::start(&ctx, "guide").await?;
+    let mut cli = Project::start(&ctx, "guide").await?;
     cli.run("module new limiter --lang go").await?;
     cli.directory.push("limiter");
     cli.expect("module test -w json", r#"{"passed":true}"#).await?;
@@ -115,16 +54,13 @@ async fn check_toolchain_errors(ctx: &TestContext, project: &Path) -> Result<()>
     let path = ctx.directory.join("path");
     std::fs::create_dir(&path)?;
     for problem in ["go is not installed", "Go 1.21 is too old"] {
-        let mut build = Command::new(instarctl()?);
-        build.args(["module", "build"]).current_dir(project).env("PATH", &path);
-        let error = String::from_utf8(build.output().await?.stderr)?;
+        let build = Ctl::instarctl()?.in_directory(project).env("PATH", &path);
+        let error = build.run("module build").await?.stderr;
         let advice = "install Go 1.26 or later from https://go.dev/dl/";
         ensure!(error == format!("Error: {problem}: {advice}\n"), "{error}");
         // Another process writes the script: one that this process has open cannot be run.
         let write = "printf '#!/bin/sh\\necho go version go1.21.13 linux/amd64\\n' > go";
-        ensure!(
-            Command::new("sh").args(["-c", write]).current_dir(&path).status().await?.success()
-        );
+        Ctl::new("sh").in_directory(&path).succeeds(&["-c", write]).await?;
         std::fs::set_permissions(path.join("go"), std::fs::Permissions::from_mode(0o755))?;
     }
     Ok(())
@@ -135,7 +71,7 @@ pub async fn example_works(ctx: TestContext) -> Result<Verdict> {
     if let Some(skipped) = reason_to_skip(&ctx) {
         return Ok(skipped);
     }
-    let mut cli = Cli::start(&ctx, "example").await?;
+    let mut cli = Project::start(&ctx, "example").await?;
     cli.run("module new limiter-go --lang go").await?;
     cli.directory.push("limiter-go");
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/limiter-go");
@@ -146,7 +82,7 @@ pub async fn example_works(ctx: TestContext) -> Result<Verdict> {
         ("slow.json", json!({"capacity": 2, "per_second": 0.0001})),
         ("invalid.json", json!({"capacity": 0})),
     ] {
-        std::fs::write(cli.directory.join(file), config.to_string())?;
+        cli.write(file, config.to_string())?;
     }
     let take = r#"module call limiter-go take {"key":"api"}"#;
     cli.run("module deploy --grant /limits/ --config config.json").await?;
@@ -171,7 +107,8 @@ pub async fn bindings_match_rust(ctx: TestContext) -> Result<Verdict> {
         return Ok(skipped);
     }
     let go = tokio::task::spawn_blocking(guests::probe_go).await??;
-    let (rust_cli, go_cli) = (Cli::start(&ctx, "rust").await?, Cli::start(&ctx, "go").await?);
+    let (rust_cli, go_cli) =
+        (Project::start(&ctx, "rust").await?, Project::start(&ctx, "go").await?);
     let (expected, actual) =
         tokio::try_join!(transcript(&rust_cli, ::modules::PROBE), transcript(&go_cli, go))?;
     for (expected, actual) in expected.iter().zip(&actual) {
@@ -213,10 +150,10 @@ fn data_steps() -> Value {
 }
 
 /// Deploys a probe, and returns the output of commands that reach each of its hooks.
-async fn transcript(cli: &Cli, module: &[u8]) -> Result<Vec<String>> {
+async fn transcript(cli: &Project, module: &[u8]) -> Result<Vec<String>> {
     let config = json!({"init": [{"op": "log", "message": "init"}], "record": "seen"});
-    std::fs::write(cli.directory.join("probe.wasm"), module)?;
-    std::fs::write(cli.directory.join("config.json"), config.to_string())?;
+    cli.write("probe.wasm", module)?;
+    cli.write("config.json", config.to_string())?;
     cli.run("module deploy probe.wasm --grant /p/ --config config.json").await?;
     let on_timer = json!([{"op": "caller"}, {"op": "input"}, {"op": "put", "key": "/p/fired"}]);
     cli.run(&call(&json!([{"op": "timer_set", "name": "t", "payload": on_timer}]))).await?;
@@ -237,8 +174,7 @@ async fn transcript(cli: &Cli, module: &[u8]) -> Result<Vec<String>> {
         lines.push(cli.run(command).await?);
     }
     let report = json!({"admit": [{"op": "input"}, {"op": "reject"}]});
-    let rejected = cli.attempt(&["put", "/p/a", &format!("steps:{report}")]).await?;
-    lines.push(rejected.err().context("the put was admitted")?);
+    lines.push(cli.error(&format!("put /p/a steps:{report}")).await?);
 
     let leased = json!([
         {"op": "grant", "ttl": 600}, {"op": "put", "key": "/p/l", "lease": "granted"},
@@ -255,11 +191,10 @@ async fn transcript(cli: &Cli, module: &[u8]) -> Result<Vec<String>> {
     lines.push(cli.run(&call(&json!([{"op": "revoke", "lease": results[0]}]))).await?);
     cli.expect("get /p/l", "").await?;
 
-    std::fs::write(cli.directory.join("config.json"), report.to_string())?;
+    cli.write("config.json", report.to_string())?;
     cli.run("module configure probe --config config.json").await?;
-    for command in [&["del", "/p/a"][..], &["del", "/p/a", "/p/c"], &["del", "--from-key", "/p/a"]]
-    {
-        lines.push(cli.attempt(command).await?.err().context("the delete was admitted")?);
+    for command in ["del /p/a", "del /p/a /p/c", "del --from-key /p/a"] {
+        lines.push(cli.error(command).await?);
     }
     for command in ["user add root:secret", "user grant-role root root", "auth enable"] {
         cli.run(command).await?;
@@ -273,7 +208,7 @@ async fn transcript(cli: &Cli, module: &[u8]) -> Result<Vec<String>> {
 }
 
 /// Checks what depends on Go's runtime: garbage collection inside imports, and panics.
-async fn check_runtime(cli: &Cli) -> Result<()> {
+async fn check_runtime(cli: &Project) -> Result<()> {
     let value = "v".repeat(50_000);
     let put = json!({"op": "row_put", "key": "large/{i}", "value": value});
     cli.run(&call(&json!([{"op": "repeat", "times": 4, "steps": [put]}]))).await?;

@@ -1,83 +1,21 @@
 //! Tests of modules in TypeScript: the guide (docs/modules-typescript.md), the example, the
 //! JavaScript runtime, and the SDK's bindings.
 
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::time::Instant;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{Cluster, ClusterSpec, instarctl};
+use tests::ctl::Ctl;
 use tests::guests_ts;
-use tokio::process::Command;
 
-const WAIT_LIMIT: Duration = Duration::from_secs(120);
+use crate::modules::project::Project;
 
-/// A user with a working directory and a cluster of one member.
-struct User {
-    cluster: Cluster,
-    directory: PathBuf,
-}
-
-impl User {
-    async fn start(ctx: &TestContext, name: &str) -> Result<Self> {
-        let directory = ctx.directory.join(name);
-        std::fs::create_dir(&directory)?;
-        let cluster = ClusterSpec::new(ctx.subject, 1, &directory).start().await?;
-        Ok(User { cluster, directory })
-    }
-
-    /// Runs `instarctl` with arguments that are separated by spaces. An error has all its output.
-    async fn run(&self, arguments: &str) -> Result<String> {
-        let mut command = Command::new("nice");
-        command.arg(instarctl()?).arg(format!("--endpoints={}", self.cluster.members[0].address));
-        command.arg("--command-timeout=300s").current_dir(&self.directory);
-        let output = command.args(arguments.split(' ')).output().await?;
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        match output.status.success() {
-            true => Ok(text(&output.stdout)),
-            false => Err(anyhow!(text(&[output.stdout, output.stderr].concat()))),
-        }
-    }
-
-    async fn expect(&self, arguments: &str, expected: &str) -> Result<()> {
-        let output = self.run(arguments).await.context(arguments.to_owned())?;
-        ensure!(output == expected, "{arguments}: expected {expected}, got {output}");
-        Ok(())
-    }
-
-    async fn error(&self, arguments: &str) -> Result<String> {
-        let error = self.run(arguments).await.err();
-        Ok(error.with_context(|| format!("{arguments} succeeded"))?.to_string())
-    }
-
-    async fn expect_error(&self, arguments: &str, part: &str) -> Result<()> {
-        let error = self.error(arguments).await?;
-        ensure!(error.contains(part), "{arguments}: expected {part:?}, got {error}");
-        Ok(())
-    }
-
-    async fn wait_for(&self, arguments: &str, part: &str) -> Result<()> {
-        let started = Instant::now();
-        loop {
-            let output = self.run(arguments).await?;
-            if output.contains(part) {
-                return Ok(());
-            }
-            ensure!(started.elapsed() < WAIT_LIMIT, "{arguments}: no {part:?} in {output}");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    }
-
-    fn write(&self, file: &str, contents: impl AsRef<[u8]>) -> Result<()> {
-        Ok(std::fs::write(self.directory.join(file), contents)?)
-    }
-
-    /// Replaces the project's module with the one in a directory of this repository.
-    fn copy_module(&self, directory: &str) -> Result<()> {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        self.write("src/index.ts", std::fs::read(root.join(directory).join("src/index.ts"))?)
-    }
+/// Replaces the project's module with the one in a directory of this repository.
+fn copy_module(user: &Project, directory: &str) -> Result<()> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    user.write("src/index.ts", std::fs::read(root.join(directory).join("src/index.ts"))?)
 }
 
 fn reason_to_skip(ctx: &TestContext) -> Option<Verdict> {
@@ -94,7 +32,7 @@ pub async fn guide_and_example_work(ctx: TestContext) -> Result<Verdict> {
         return Ok(skipped);
     }
     let started = Instant::now();
-    let mut user = User::start(&ctx, "guide").await?;
+    let mut user = Project::start(&ctx, "guide").await?;
     user.run("module new counter --lang ts").await?;
     user.directory.push("counter");
     check_missing_program(&user, "npm").await?;
@@ -115,16 +53,15 @@ pub async fn guide_and_example_work(ctx: TestContext) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-async fn check_missing_program(user: &User, program: &str) -> Result<()> {
-    let mut build = Command::new(instarctl()?);
-    build.args(["module", "build"]).current_dir(&user.directory).env("PATH", &user.directory);
-    let error = String::from_utf8(build.output().await?.stderr)?;
+async fn check_missing_program(user: &Project, program: &str) -> Result<()> {
+    let build = Ctl::instarctl()?.in_directory(&user.directory).env("PATH", &user.directory);
+    let error = build.run("module build").await?.stderr;
     let expected = format!("Error: {program} is not installed: install Node.js 20 or later");
     ensure!(error.starts_with(&expected) && error.lines().count() == 1, "{error}");
     Ok(())
 }
 
-async fn check_build_errors(user: &User) -> Result<()> {
+async fn check_build_errors(user: &Project) -> Result<()> {
     let source = std::fs::read_to_string(user.directory.join("src/index.ts"))?;
     user.write("src/index.ts", source.replace("count() + by", "count() - by"))?;
     user.expect_error("module test", "a test failed").await?;
@@ -138,8 +75,8 @@ async fn check_build_errors(user: &User) -> Result<()> {
     Ok(())
 }
 
-async fn check_example(user: &User) -> Result<()> {
-    user.copy_module("examples/rollout-ts")?;
+async fn check_example(user: &Project) -> Result<()> {
+    copy_module(user, "examples/rollout-ts")?;
     user.write("config.json", r#"{"step": 40}"#)?;
     user.run("module deploy --grant /flags/ --config config.json").await?;
     user.write("config.json", r#"{"step": 0}"#)?;
@@ -147,17 +84,18 @@ async fn check_example(user: &User) -> Result<()> {
 
     user.expect_error("put /flags/a many", "/flags/a must be an integer from 0 to 100").await?;
     user.run("put /flags/a 50").await?;
-    user.wait_for("module logs rollout", "/flags/a jumps from 0% to 50%").await?;
+    user.wait_for("module logs rollout", |it| it.contains("/flags/a jumps from 0% to 50%")).await?;
     user.run("put /flags/a 0").await?;
     user.run(r#"module call rollout start {"flag":"b","everyMs":10}"#).await?;
-    user.wait_for("module logs rollout", "the rollout of /flags/b ended at 2").await?;
+    user.wait_for("module logs rollout", |it| it.contains("the rollout of /flags/b ended at 2"))
+        .await?;
     // The key was created at 0, and raised to 40, 80 and 100.
-    user.wait_for("get /flags/b -w json", r#""version":4"#).await?;
+    user.wait_for("get /flags/b -w json", |it| it.contains(r#""version":4"#)).await?;
     user.expect("module query rollout enabled alice", r#"["b"]"#).await
 }
 
-async fn check_runtime(user: &User) -> Result<()> {
-    user.copy_module("tests/modules/runtime-ts")?;
+async fn check_runtime(user: &Project) -> Result<()> {
+    copy_module(user, "tests/modules/runtime-ts")?;
     user.run("module deploy").await?;
     user.expect("module call runtime clock", "true").await?;
     let mut numbers = Vec::new();
@@ -177,9 +115,9 @@ async fn check_runtime(user: &User) -> Result<()> {
     let error = user.error("module call runtime reject").await?;
     ensure!(error.contains(&"€".repeat(1365)) && !error.contains(&"€".repeat(1366)), "{error}");
     user.expect_error("module call runtime fail", "runtime").await?;
-    user.wait_for("module logs runtime", r#"about to fail {"times":1}"#).await?;
+    user.wait_for("module logs runtime", |it| it.contains(r#"about to fail {"times":1}"#)).await?;
     let stack = "uncaught TypeError: on demand at fail (bundle.js:";
-    user.wait_for("module logs runtime", stack).await?;
+    user.wait_for("module logs runtime", |it| it.contains(stack)).await?;
     user.run("module call runtime fill").await?;
     user.expect("module query runtime collect", "128").await
 }
@@ -191,8 +129,9 @@ pub async fn bindings_match_rust(ctx: TestContext) -> Result<Verdict> {
         return Ok(skipped);
     }
     let probe = tokio::task::spawn_blocking(guests_ts::probe_ts).await??;
-    let expected = transcript(&User::start(&ctx, "rust").await?, ::modules::PROBE).await?;
-    let actual = transcript(&User::start(&ctx, "typescript").await?, probe).await?;
+    let (rust, ts) = (Project::start(&ctx, "rust").await?, Project::start(&ctx, "ts").await?);
+    let (expected, actual) =
+        tokio::try_join!(transcript(&rust, ::modules::PROBE), transcript(&ts, probe))?;
     for (expected, actual) in expected.iter().zip(&actual) {
         ensure!(expected == actual, "Rust:       {expected}\nTypeScript: {actual}");
     }
@@ -200,7 +139,7 @@ pub async fn bindings_match_rust(ctx: TestContext) -> Result<Verdict> {
 }
 
 /// Deploys a probe, and returns the output of commands that reach each of its hooks.
-async fn transcript(user: &User, module: &[u8]) -> Result<Vec<String>> {
+async fn transcript(user: &Project, module: &[u8]) -> Result<Vec<String>> {
     let report = json!([{"op": "caller"}, {"op": "input"}, {"op": "put", "key": "/p/fired"}]);
     user.write("probe.wasm", module)?;
     user.write("config", r#"{"react": [{"op": "caller"}], "record": "seen"}"#)?;
@@ -208,7 +147,7 @@ async fn transcript(user: &User, module: &[u8]) -> Result<Vec<String>> {
     let call = |script: Value| format!("module call probe run {script}");
     let query = |script: Value| format!("module query probe run {script}");
     user.run(&call(json!([{"op": "timer_set", "name": "t", "payload": report}]))).await?;
-    user.wait_for("get /p/fired", "timer").await?;
+    user.wait_for("get /p/fired", |it| it.contains("timer")).await?;
 
     let seen = query(json!([{"op": "row_get", "key": "seen"}]));
     let pages = query(json!([{"op": "page", "of": 3}, {"op": "input"}, {"op": "grant", "ttl": 5}]));

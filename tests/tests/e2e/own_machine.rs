@@ -2,34 +2,28 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tests::cargo::THROWAWAY_BUILD;
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{ClusterSpec, instarctl};
-use tokio::process::Command;
+use tests::cluster::ClusterSpec;
+use tests::ctl::{Ctl, Output};
+use tests::needs_instar;
 
-fn skipped() -> Result<Verdict> {
-    Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()))
-}
-
-/// Runs `instarctl machine`. Returns its exit code, its output and its errors.
-async fn machine(directory: &Path, arguments: &[&str]) -> Result<(Option<i32>, String, String)> {
-    let mut command = Command::new("nice");
-    command.arg(instarctl()?).arg("machine").args(arguments).current_dir(directory);
+/// `instarctl machine`, in a directory.
+fn machine(directory: &Path) -> Result<Ctl> {
+    let ctl = Ctl::instarctl()?.nice().flags("machine").in_directory(directory);
     // The workspace's build has downloaded every dependency. Full optimisation is slow.
-    command.env("CARGO_NET_OFFLINE", "true").env_remove("CARGO_TARGET_DIR");
-    command.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1").env("CARGO_PROFILE_RELEASE_LTO", "off");
-    command.envs(THROWAWAY_BUILD);
-    let output = command.stdin(Stdio::null()).kill_on_drop(true).output().await?;
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Ok((output.status.code(), text(&output.stdout), text(&output.stderr)))
+    let ctl = ctl.env("CARGO_NET_OFFLINE", "true").env_remove("CARGO_TARGET_DIR");
+    let ctl =
+        ctl.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1").env("CARGO_PROFILE_RELEASE_LTO", "off");
+    Ok(THROWAWAY_BUILD.iter().fold(ctl, |ctl, (name, value)| ctl.env(name, value)))
 }
 
 async fn succeeding(directory: &Path, arguments: &[&str]) -> Result<String> {
-    let (code, output, errors) = machine(directory, arguments).await?;
+    let Output { code, stdout: output, stderr: errors } =
+        machine(directory)?.run(arguments).await?;
     ensure!(code == Some(0), "{arguments:?} failed: {output}{errors}");
     ensure!(!errors.contains("warning"), "{arguments:?} warned: {errors}");
     Ok(output)
@@ -37,9 +31,7 @@ async fn succeeding(directory: &Path, arguments: &[&str]) -> Result<String> {
 
 /// A new project passes its tests. Once it is active its rule applies, until it is rolled back.
 pub async fn new_project_is_tested_built_and_activated(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return skipped();
-    }
+    needs_instar!(ctx);
     // Outside the checkout, so that the project cannot depend on it.
     let outside = tempfile::tempdir()?;
     succeeding(outside.path(), &["new", "mine"]).await?;
@@ -71,14 +63,13 @@ pub async fn new_project_is_tested_built_and_activated(ctx: TestContext) -> Resu
 
 /// A faulty component fails the check for its fault, and bad arguments are explained.
 pub async fn faulty_machine_fails_its_check(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return skipped();
-    }
+    needs_instar!(ctx);
     let directory = &ctx.directory;
     fs::create_dir_all(directory)?;
     fs::write(directory.join("hidden.wasm"), hostile::kv("hidden"))?;
     let arguments = ["test", "hidden.wasm", "--prefix", "/provoke/", "-w", "json"];
-    let (code, output, errors) = machine(directory, &arguments).await?;
+    let Output { code, stdout: output, stderr: errors } =
+        machine(directory)?.run(&arguments).await?;
     ensure!(code == Some(1) && errors.contains("Error: 1 of "), "{code:?}: {output}{errors}");
     let report: Value = serde_json::from_str(&output)?;
     let mut checks = report["checks"].as_array().context("checks")?.iter();
@@ -96,8 +87,7 @@ pub async fn faulty_machine_fails_its_check(ctx: TestContext) -> Result<Verdict>
         (&["test", "hidden.wasm", "--server", "true"], "true cannot run the checks"),
         (&["new", "Mine"], "invalid name"),
     ] {
-        let (code, _, errors) = machine(directory, arguments).await?;
-        ensure!(code != Some(0) && errors.contains(expected), "{arguments:?}: {errors}");
+        machine(directory)?.fails(arguments, expected).await?;
     }
     Ok(Verdict::Passed)
 }

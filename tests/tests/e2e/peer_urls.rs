@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
 use tests::cluster::{ClusterSpec, Member};
+use tests::needs_instar;
 use tonic::Status;
 
 use crate::certificates::Authority;
@@ -17,9 +18,7 @@ fn set(member: &mut Member, flag: &str, value: &str) {
 /// Members form a cluster over Unix sockets, with and without TLS. One is added later, and gets
 /// two URLs of which only the second works.
 pub async fn unix_sockets_connect_peers(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd's peer sockets have no absolute paths or TLS".into()));
-    }
+    needs_instar!(ctx, "etcd's peer sockets have no absolute paths or TLS");
     let authority = Authority::new(&ctx.directory, "authority")?;
     let own = authority.sign("member", |_| {})?;
     let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory)

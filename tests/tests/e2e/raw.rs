@@ -45,12 +45,7 @@ pub async fn http(address: &str, method: &str, path: &str) -> Result<Http> {
     let request =
         format!("{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     let response = exchange(address, request.as_bytes(), RESPONSE_TIMEOUT).await?;
-    let text = String::from_utf8_lossy(&response).into_owned();
-    let (head, body) = text.split_once("\r\n\r\n").context("incomplete response header")?;
-    let status = head.split_whitespace().nth(1).context("no status")?;
-    let chunked = head.to_lowercase().contains("transfer-encoding: chunked");
-    let body = if chunked { unchunk(body) } else { body.to_owned() };
-    Ok(Http { status: status.to_owned(), body })
+    headed(&response).map(|HttpResponse { status, body, .. }| Http { status, body })
 }
 
 /// An HTTP/1.1 response with its headers. Header names are lower case.

@@ -3,16 +3,18 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
 use proto::mvccpb::KeyValue;
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, everything};
-use tests::cluster::{Cluster, ClusterSpec, Member, Program, etcd_programs, instarctl};
+use tests::cluster::{Cluster, ClusterSpec, Member, Program, etcd_programs};
+use tests::ctl::{Ctl, restore_arguments, text};
+use tests::wait::Wait;
+use tests::{needs_etcd, needs_instar};
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::Command;
+use tokio::task::JoinHandle;
 
 /// Long enough that no lease expires during a test.
 const LEASE_TTL_S: i64 = 600;
@@ -33,27 +35,14 @@ async fn write_history(client: &Client) -> Result<()> {
         client.put(&format!("key/{:03}", number % 400), &format!("value {number}")).await?;
         match number {
             300 => client.put_leased("leased/a", LEASES[0]).await.map(drop)?,
-            600 => delete(client, "key/", "key/05").await?,
+            600 => client.delete("key/", "key/05").await.map(drop)?,
             800 => client.put_leased("leased/b", LEASES[0]).await.map(drop)?,
-            900 => compact(client, 700).await?,
-            1_000 => delete(client, "key/2", "key/3").await?,
+            900 => client.compact(700).await?,
+            1_000 => client.delete("key/2", "key/3").await.map(drop)?,
             _ => {}
         }
     }
     client.put_leased("key/000", LEASES[2]).await?;
-    Ok(())
-}
-
-pub(super) async fn delete(client: &Client, from: &str, to: &str) -> Result<()> {
-    let (key, range_end) = (from.to_owned().into(), to.to_owned().into());
-    let request = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
-    client.kv.clone().delete_range(request).await?;
-    Ok(())
-}
-
-pub(super) async fn compact(client: &Client, revision: i64) -> Result<()> {
-    let request = pb::CompactionRequest { revision, physical: true };
-    client.kv.clone().compact(request).await?;
     Ok(())
 }
 
@@ -113,36 +102,9 @@ impl Content {
     }
 }
 
-pub(super) async fn run(program: &Path, arguments: &[String]) -> Result<std::process::Output> {
-    let output = Command::new(program).args(arguments).output().await;
-    output.with_context(|| format!("run {}", program.display()))
-}
-
-pub(super) async fn run_checked(program: &Path, arguments: &[String]) -> Result<()> {
-    let output = run(program, arguments).await?;
-    let error = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{} {arguments:?}: {error}", program.display());
-    Ok(())
-}
-
-/// The tool that restores data directories for the given server.
-fn restorer(program: Program) -> Result<PathBuf> {
-    match program {
-        Program::Instar => instarctl(),
-        Program::Etcd => Ok(etcd_programs().map_err(anyhow::Error::msg)?.etcdutl.clone()),
-    }
-}
-
 /// Runs etcd's etcdctl against a cluster, and returns its output.
 pub(super) async fn etcdctl(cluster: &Cluster, words: &[&str]) -> Result<String> {
-    let programs = etcd_programs().map_err(anyhow::Error::msg)?;
-    let endpoints = format!("--endpoints={}", cluster.members[0].address);
-    let words = words.iter().map(|word| (*word).to_owned());
-    let arguments: Vec<String> = [endpoints].into_iter().chain(words).collect();
-    let output = run(&programs.etcdctl, &arguments).await?;
-    let error = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "etcdctl {arguments:?}: {error}");
-    Ok(String::from_utf8(output.stdout)?)
+    Ctl::etcdctl()?.of(&cluster.members[0]).succeeds(words).await
 }
 
 pub(super) async fn save(cluster: &Cluster, path: &Path) -> Result<()> {
@@ -155,15 +117,6 @@ pub(super) async fn enable_auth(cluster: &Cluster) -> Result<()> {
     etcdctl(cluster, &["auth", "enable"]).await.map(drop)
 }
 
-/// The arguments of `snapshot restore` for a member, derived from its server flags.
-pub(super) fn restore_arguments(member: &Member, backup: &Path, more: &[&str]) -> Vec<String> {
-    let kept = ["--name=", "--data-dir=", "--initial-cluster=", "--initial-advertise-peer-urls="];
-    let flags = member.flags.iter().filter(|flag| kept.iter().any(|name| flag.starts_with(name)));
-    let words = ["snapshot", "restore", &backup.display().to_string()].map(str::to_owned);
-    let more = more.iter().map(|word| (*word).to_owned());
-    words.into_iter().chain(flags.cloned()).chain(more).collect()
-}
-
 /// Starts a cluster restored from a backup.
 pub(super) async fn restored(
     program: Program,
@@ -173,8 +126,9 @@ pub(super) async fn restored(
     more: &[&str],
 ) -> Result<Cluster> {
     let mut cluster = ClusterSpec::new(program, members, directory).prepare()?;
+    let ctl = if program == Program::Etcd { Ctl::etcdutl()? } else { Ctl::instarctl()? };
+    ctl.restore(&cluster, backup, more).await?;
     for member in &mut cluster.members {
-        run_checked(&restorer(program)?, &restore_arguments(member, backup, more)).await?;
         // The restored data directory already records the membership.
         member.flags.retain(|flag| !flag.starts_with("--initial-cluster="));
     }
@@ -193,9 +147,7 @@ async fn etcd_with_backup(ctx: &TestContext) -> Result<(Cluster, PathBuf)> {
 
 /// An etcd backup restores into a three-member cluster that serves the same data and can grow.
 pub async fn etcd_backup_restores_into_cluster(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let (etcd, backup) = etcd_with_backup(&ctx).await?;
     let past = 1_100;
     let expected = Content::of(&etcd.client(0), past).await?;
@@ -213,9 +165,7 @@ pub async fn etcd_backup_restores_into_cluster(ctx: TestContext) -> Result<Verdi
     client.revoke(LEASES[0]).await?;
     ensure!(client.get("leased/a").await?.kvs.is_empty(), "the keys outlived their lease");
     // Members restart from their data directories alone.
-    for member in &mut cluster.members {
-        member.kill();
-    }
+    cluster.kill_all();
     cluster.start_all().await?;
     // The restored data is in no log entry, so a new member needs a snapshot.
     cluster.grow(0, false).await?;
@@ -253,9 +203,7 @@ pub async fn older_etcd_backups_restore(ctx: TestContext) -> Result<Verdict> {
 
 /// `--bump-revision` raises the revision and marks all earlier ones as compacted, as in etcd.
 pub async fn bump_revision_matches_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let (_etcd, backup) = etcd_with_backup(&ctx).await?;
     let bump = ["--bump-revision=1000000", "--mark-compacted"];
     let (etcd, subject) = (ctx.directory.join("etcd2"), ctx.directory.join("subject"));
@@ -270,7 +218,7 @@ pub async fn bump_revision_matches_etcd(ctx: TestContext) -> Result<Verdict> {
         let revision = put.header.unwrap_or_default().revision;
         ensure!(revision > 1_000_000, "the revision is {revision}");
         // A physical compaction returns only after the old revisions are removed.
-        compact(&client, revision).await?;
+        client.compact(revision).await?;
         // Advance the revision: at the compacted revision, etcd returns a hash from before the
         // compaction.
         client.put("next", "2").await?;
@@ -282,12 +230,8 @@ pub async fn bump_revision_matches_etcd(ctx: TestContext) -> Result<Verdict> {
 
 /// A damaged backup is rejected, and leaves no data directory that a server would accept.
 pub async fn damaged_backup_is_rejected(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd detects fewer kinds of damage".to_owned()));
-    }
+    needs_etcd!();
+    needs_instar!(ctx, "etcd detects fewer kinds of damage");
     let (_etcd, backup) = etcd_with_backup(&ctx).await?;
     let intact = fs::read(&backup)?;
     let member = &ClusterSpec::new(ctx.subject, 1, &ctx.directory).prepare()?.members[0];
@@ -321,31 +265,22 @@ pub async fn damaged_backup_is_rejected(ctx: TestContext) -> Result<Verdict> {
             "--bump-revision is too high",
         ),
     ];
+    let ctl = Ctl::instarctl()?;
     for (name, bytes, flags, reason) in cases {
         fs::write(&file, bytes)?;
-        let output = run(&instarctl()?, &restore_arguments(member, &file, flags)).await?;
-        let error = String::from_utf8_lossy(&output.stderr);
-        ensure!(!output.status.success() && error.contains(reason), "{name}: {error}");
+        ctl.fails(&restore_arguments(member, &file, flags), reason).await.context(name)?;
         ensure!(!member.data_directory.join("member").exists(), "{name} left a member");
     }
-    let flags = ["--skip-hash-check", "--drop-auth", "--data-dir=", "--name=open"];
-    let flags = flags.map(|flag| match flag {
-        "--data-dir=" => format!("--data-dir={}", ctx.directory.join("open").display()),
-        flag => flag.to_owned(),
-    });
     fs::write(&file, AUTHENTICATED)?;
-    let words = ["snapshot".to_owned(), "restore".to_owned(), file.display().to_string()];
-    let described = "--initial-cluster=open=http://localhost:2380".to_owned();
-    let words: Vec<String> = words.into_iter().chain(flags).chain([described]).collect();
-    let output = run(&instarctl()?, &words).await?;
-    let printed = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success() && printed.contains("users and roles dropped"), "{printed}");
+    let open =
+        ctl.flags(&["snapshot", "restore", &text(&file), "--skip-hash-check", "--drop-auth"]);
+    let open = open.flags("--name=open --initial-cluster=open=http://localhost:2380");
+    let output = open.run(&["--data-dir", &text(&ctx.directory.join("open"))]).await?;
+    ensure!(output.succeeded() && output.stderr.contains("users and roles dropped"), "{output:?}");
     // After the failed attempts, the directory still accepts one restore, but not a second.
     let arguments = restore_arguments(member, &backup, &[]);
-    run_checked(&instarctl()?, &arguments).await?;
-    let again = run(&instarctl()?, &arguments).await?;
-    let error = String::from_utf8_lossy(&again.stderr);
-    ensure!(error.contains("not empty or could not be read"), "{error}");
+    ctl.succeeds(&arguments).await?;
+    ctl.fails(&arguments, "not empty or could not be read").await?;
     Ok(Verdict::Passed)
 }
 
@@ -361,42 +296,47 @@ pub(super) fn migrate_arguments(old: &Cluster, new: &Cluster, creates: bool) -> 
     words.chain(more.filter(|_| creates)).collect()
 }
 
+/// Starts `instarctl migrate`, and waits until it has created the new cluster's data directories.
+/// The task returns the command's output.
+pub(super) async fn start_migration(
+    old: &Cluster,
+    new: &Cluster,
+    flags: &[&str],
+) -> Result<JoinHandle<Result<String>>> {
+    let ctl = Ctl::instarctl()?.flags(&migrate_arguments(old, new, true)).flags(flags);
+    let migration = tokio::spawn(async move { ctl.succeeds(&[""; 0]).await });
+    let wait = Wait::new("the data directories exist");
+    while !new.members.iter().all(|member| member.data_directory.join("member").exists()) {
+        ensure!(!migration.is_finished(), "{:?}", migration.await??);
+        wait.pause("migrate is running").await?;
+    }
+    Ok(migration)
+}
+
 /// A running etcd is migrated to a three-member cluster while clients write, and both end up with
 /// the same content.
 pub async fn migration_replays_later_writes(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("creates Instar data directories".to_owned()));
-    }
+    needs_etcd!();
+    needs_instar!(ctx, "creates Instar data directories");
     let etcd = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("etcd")).start().await?;
     let old = etcd.client(0);
     write_history(&old).await?;
     let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory.join("there")).prepare()?;
-    let (first, again) =
-        (migrate_arguments(&etcd, &cluster, true), migrate_arguments(&etcd, &cluster, false));
-    let program = instarctl()?;
-    let migration = tokio::spawn(async move { run(&program, &first).await });
-    let is_created = |member: &Member| member.data_directory.join("member").exists();
-    while !cluster.members.iter().all(is_created) {
-        ensure!(!migration.is_finished(), "{:?}", migration.await??);
-        tokio::time::sleep(tests::cluster::POLL_INTERVAL).await;
-    }
+    let (ctl, again) = (Ctl::instarctl()?, migrate_arguments(&etcd, &cluster, false));
+    let migration = start_migration(&etcd, &cluster, &[]).await?;
     // These writes come after the snapshot, so they must be replayed.
     old.grant(9, LEASE_TTL_S).await?;
     old.put_leased("later/a", 9).await?;
     old.revoke(LEASES[0]).await?;
     old.revoke(LEASES[1]).await?;
-    delete(&old, "key/1", "key/11").await?;
-    compact(&old, 1_150).await?;
+    old.delete("key/1", "key/11").await?;
+    old.compact(1_150).await?;
     cluster.start_all().await?;
-    let output = migration.await??;
-    ensure!(output.status.success(), "{output:?}");
+    migration.await??;
     for round in 0..20 {
         old.put(&format!("key/{round:03}"), "last").await?;
     }
-    run_checked(&instarctl()?, &again).await?;
+    ctl.succeeds(&again).await?;
     cluster.wait_equal().await?;
     let expected = Content::of(&old, 1_180).await?;
     Content::of(&cluster.client(2), 1_180).await?.must_equal(&expected)?;
@@ -404,28 +344,20 @@ pub async fn migration_replays_later_writes(ctx: TestContext) -> Result<Verdict>
     // Divergent writes to the two clusters are detected.
     cluster.client(0).put("own", "1").await?;
     old.put("other", "1").await?;
-    let rejected = run(&instarctl()?, &again).await?;
-    let error = String::from_utf8_lossy(&rejected.stderr);
-    ensure!(!rejected.status.success() && error.contains("the clusters have diverged"), "{error}");
+    ctl.fails(&again, "the clusters have diverged").await?;
     Ok(Verdict::Passed)
 }
 
 /// The offline `hashkv` and `defrag` commands work on a stopped member, and give the hash that it
 /// served.
 async fn check_offline_commands(cluster: &mut Cluster) -> Result<()> {
-    let program = instarctl()?;
+    let ctl = Ctl::instarctl()?;
     let client = cluster.client(2);
     let served = client.hash_kv(0).await?;
     let data = cluster.members[2].data_directory.display().to_string();
-    let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
-    let rejected = run(&program, &words(&["hashkv", &data])).await?;
-    ensure!(
-        String::from_utf8_lossy(&rejected.stderr).contains("in use by another"),
-        "{rejected:?}"
-    );
-    let endpoint = format!("--endpoints={}", cluster.members[2].address);
-    let doctor = run(&program, &words(&["doctor", &endpoint, "--data-dir=/nowhere"])).await?;
-    let printed = String::from_utf8_lossy(&doctor.stdout);
+    ctl.fails(&["hashkv", &data], "in use by another").await?;
+    let doctor = ctl.at(&cluster.members[2].address).run("doctor --data-dir=/nowhere").await?;
+    let printed = &doctor.stdout;
     ensure!(
         printed.contains("is serving: version 3.7.5") && printed.contains("MEND  disk"),
         "{doctor:?}"
@@ -433,9 +365,7 @@ async fn check_offline_commands(cluster: &mut Cluster) -> Result<()> {
     check_defrag_waits_for_stop(&mut cluster.members[2]).await?;
     let expected = format!("{}, {}", served.hash, served.hash_revision);
     for command in [&["hashkv", &data][..], &["defrag", "--data-dir", &data], &["hashkv", &data]] {
-        let output = run(&program, &words(command)).await?;
-        ensure!(output.status.success(), "{output:?}");
-        let out = String::from_utf8_lossy(&output.stdout);
+        let out = ctl.succeeds(command).await?;
         let is_right =
             if command[0] == "defrag" { out.is_empty() } else { out.starts_with(&expected) };
         ensure!(is_right, "{command:?}: {out} where {expected} was served");
@@ -448,11 +378,9 @@ async fn check_offline_commands(cluster: &mut Cluster) -> Result<()> {
 /// `etcdutl defrag` waits for a running member to release its data directory, as `--timeout`
 /// specifies.
 async fn check_defrag_waits_for_stop(member: &mut Member) -> Result<()> {
-    let mut command = Command::new(instarctl()?);
-    command.arg0("etcdutl").arg("defrag").arg("--data-dir").arg(&member.data_directory);
     // No timeout: stopping a member can be slow on a busy host.
-    command.arg("--timeout=0").stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut waiting = command.kill_on_drop(true).spawn().context("start etcdutl")?;
+    let defrag = ["defrag", "--timeout=0", "--data-dir", &text(&member.data_directory)];
+    let mut waiting = Ctl::instarctl()?.command(&defrag).arg0("etcdutl").spawn()?;
     let mut log = BufReader::new(waiting.stderr.take().context("standard error")?).lines();
     let printed = log.next_line().await?.context("etcdutl exited early")?;
     ensure!(printed.contains("waiting for a data directory in use"), "{printed}");

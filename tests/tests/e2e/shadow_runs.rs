@@ -1,25 +1,22 @@
 //! Tests of shadow runs (`instarctl machine prepare --shadow`): a candidate state machine runs in
 //! parallel with the active one, and the differences are reported.
 
-use std::process::{Output, Stdio};
+use std::process::Output;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, bail, ensure};
-use bytes::Bytes;
 use serde_json::Value;
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{Cluster, ClusterSpec, instarctl};
+use tests::cluster::{Cluster, ClusterSpec};
+use tests::ctl::Ctl;
+use tests::needs_instar;
 use tokio::process::Command;
 use tokio::task::JoinHandle;
 
-use super::machines::{Timings, machine_service, put, twin, write};
+use super::machines::{Timings, twin, write};
 
 const WRITERS: usize = 6;
-
-fn skipped() -> Result<Verdict> {
-    Ok(Verdict::Skipped("etcd has no shadow runs".to_owned()))
-}
 
 /// Clients that write to all members until stopped.
 struct Load {
@@ -52,15 +49,8 @@ impl Load {
 /// Builds the `instarctl machine prepare --shadow` command for one member.
 fn shadow_command(cluster: &Cluster, at: usize, digest: &[u8], time: &str) -> Result<Command> {
     let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-    let mut command = Command::new(instarctl()?);
-    command
-        .args(["--endpoints", &cluster.members[at].address, "-w", "json"])
-        .args(["machine", "prepare", &format!("sha256:{hex}"), "--shadow", time])
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true);
-    Ok(command)
+    let ctl = Ctl::instarctl()?.at(&cluster.members[at].address);
+    Ok(ctl.command(&format!("-w json machine prepare sha256:{hex} --shadow {time}")))
 }
 
 fn report(output: &Output) -> Result<Value> {
@@ -85,11 +75,9 @@ async fn report_of_enough_entries(cluster: &Cluster, at: usize, digest: &[u8]) -
 /// An equivalent state machine shows no differences, on the leader or a follower, and no client
 /// request fails.
 pub async fn equivalent_machine_shows_no_differences(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return skipped();
-    }
+    needs_instar!(ctx);
     let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
-    let digest = put(&mut machine_service(&cluster, 0).await?, &twin()).await?.digest;
+    let digest = cluster.client(0).put_machine(&twin()).await?.digest;
     let load = Load::start(&cluster);
     let (leader, mut compared) = (cluster.leader().await?, 0);
     for at in [leader, (leader + 1) % 3] {
@@ -117,17 +105,15 @@ pub async fn equivalent_machine_shows_no_differences(ctx: TestContext) -> Result
 /// A state machine that responds differently to one request is detected. The report shows the entry
 /// and both responses.
 pub async fn different_machine_is_reported(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return skipped();
-    }
+    needs_instar!(ctx);
     let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
-    let mut client = machine_service(&cluster, 0).await?;
-    let before = put(&mut client, &twin()).await?.machines.context("machines")?.active;
-    let digest = put(&mut client, &Bytes::from(hostile::kv("answer"))).await?.digest;
-    let trap = put(&mut client, &Bytes::from(hostile::kv("trap"))).await?.digest;
+    let client = cluster.client(0);
+    let before = client.put_machine(&twin()).await?.machines.context("machines")?.active;
+    let digest = client.put_machine(&hostile::kv("answer")).await?.digest;
+    let trap = client.put_machine(&hostile::kv("trap")).await?.digest;
     // This one writes to a table of its new schema before finalisation, so it would fail once
     // active.
-    let early = put(&mut client, &Bytes::from(hostile::kv("early"))).await?.digest;
+    let early = client.put_machine(&hostile::kv("early")).await?.digest;
     let failed = "failed on this request";
     for (digest, side) in [(&digest, "answered"), (&trap, failed), (&early, failed)] {
         let load = Load::start(&cluster);
@@ -163,7 +149,7 @@ pub async fn different_machine_is_reported(ctx: TestContext) -> Result<Verdict> 
         ensure!(first["active"].as_str().is_some_and(|it| it.starts_with("answered")), "{first}");
         ensure!(first["shadow"].as_str().is_some_and(|it| it.contains(side)), "{first}");
     }
-    let listed = client.list(proto::instar::v1::ListRequest {}).await?.into_inner();
+    let listed = client.machines().await?;
     ensure!(listed.active == before, "the shadow run changed the active machine");
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)
@@ -172,13 +158,11 @@ pub async fn different_machine_is_reported(ctx: TestContext) -> Result<Verdict> 
 /// Reads are compared too. One that differs is reported decoded, and its client gets the response
 /// of the active state machine.
 pub async fn different_read_is_reported(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return skipped();
-    }
+    needs_instar!(ctx);
     let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
-    let (client, mut service) = (cluster.client(0), machine_service(&cluster, 0).await?);
+    let client = cluster.client(0);
     client.put("provoke", "value").await?;
-    let digest = put(&mut service, &Bytes::from(hostile::kv("query-memory"))).await?.digest;
+    let digest = client.put_machine(&hostile::kv("query-memory")).await?.digest;
     // The start time of the run is unknown, so a run may end before it has seen the reads.
     let (output, report) = loop {
         let child = shadow_command(&cluster, 0, &digest, "1s")?.spawn()?;
@@ -212,20 +196,18 @@ pub async fn different_read_is_reported(ctx: TestContext) -> Result<Verdict> {
 
 /// Only one shadow run is allowed at a time, and it ends when its caller disconnects.
 pub async fn run_is_exclusive_and_ends_with_caller(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return skipped();
-    }
+    needs_instar!(ctx);
     let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
-    let mut client = machine_service(&cluster, 0).await?;
-    let response = put(&mut client, &twin()).await?;
+    let client = cluster.client(0);
+    let response = client.put_machine(&twin()).await?;
     let (digest, active) = (response.digest, response.machines.context("machines")?.active);
     let output = shadow_command(&cluster, 0, &active, "1s")?.output().await?;
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(error.contains("is active already"), "the active machine was shadowed: {error}");
 
     let request = proto::instar::v1::ShadowRequest { digest: digest.clone(), duration_ms: 600_000 };
-    client.prepare(proto::instar::v1::PrepareRequest { digest: digest.clone() }).await?;
-    let mut reports = client.shadow(request.clone()).await?.into_inner();
+    client.prepare_machine(&digest).await?;
+    let mut reports = client.machine().shadow(request.clone()).await?.into_inner();
     reports.message().await?.context("a report")?;
     let output = shadow_command(&cluster, 0, &digest, "1s")?.output().await?;
     let error = String::from_utf8_lossy(&output.stderr);
@@ -236,14 +218,12 @@ pub async fn run_is_exclusive_and_ends_with_caller(ctx: TestContext) -> Result<V
 
     drop(reports);
     let member = &cluster.members[0];
-    let again = member.retry_until_ok(async || {
-        machine_service(&cluster, 0).await.map_err(status)?.shadow(request.clone()).await
-    });
+    let again =
+        member.retry_until_ok(async || cluster.client(0).machine().shadow(request.clone()).await);
     let mut reports = again.await?.into_inner();
 
     // Activation aborts the shadow run, and the last report says why.
-    let request = proto::instar::v1::ActivateRequest { digest, ..Default::default() };
-    client.activate(request).await?;
+    client.activate_machine(&digest, None).await?;
     let last = loop {
         let report = reports.message().await?.context("the last report")?;
         if report.finished {
@@ -252,8 +232,4 @@ pub async fn run_is_exclusive_and_ends_with_caller(ctx: TestContext) -> Result<V
     };
     ensure!(last.aborted.contains("another machine became active"), "{last:?}");
     Ok(Verdict::Passed)
-}
-
-fn status(error: anyhow::Error) -> tonic::Status {
-    tonic::Status::unavailable(error.to_string())
 }

@@ -7,10 +7,10 @@ use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{ClusterSpec, Program, Proxy, Shape, etcd_programs};
-use tokio::process::Command;
+use tests::cluster::{ClusterSpec, Program, Proxy, Shape};
+use tests::ctl::Ctl;
+use tests::needs_etcd;
 
-use crate::ctl::runner::prepared;
 use crate::raw;
 
 const VALUE_BYTES: usize = 1_000_000;
@@ -42,19 +42,14 @@ pub async fn deadline_mid_message_resets_the_stream(ctx: TestContext) -> Result<
 
 /// The same with the real Go client, on a link that needs ten seconds for the value.
 pub async fn go_client_sees_deadline_exceeded(ctx: TestContext) -> Result<Verdict> {
-    let etcdctl = match etcd_programs() {
-        Ok(programs) => &programs.etcdctl,
-        Err(reason) => return Ok(Verdict::Skipped(reason)),
-    };
+    let etcdctl = &needs_etcd!().etcdctl;
     let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     cluster.client(0).put("key", &"v".repeat(VALUE_BYTES)).await?;
     let link =
         Proxy::start(&cluster.members[0].address, Shape::throttled(VALUE_BYTES as u64 / 10))?;
     for options in [&[][..], &["--stream"]] {
-        let mut get = prepared(Command::new(etcdctl));
-        get.args(["--endpoints", &link.address, "--command-timeout=1s", "get", "key"]);
-        let stderr = get.args(options).output().await?.stderr;
-        let stderr = String::from_utf8_lossy(&stderr);
+        let get = Ctl::new(etcdctl).at(&link.address).flags("--command-timeout=1s get key");
+        let stderr = get.run(options).await?.stderr;
         let error = stderr.lines().find(|line| line.starts_with("Error:")).unwrap_or_default();
         let is_deadline =
             ["context deadline exceeded", "DeadlineExceeded"].map(|it| error.contains(it));

@@ -14,8 +14,10 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{Cluster, ClusterSpec, Member, POLL_INTERVAL, READY_TIMEOUT, free_port};
+use tests::cluster::{Cluster, ClusterSpec, Member, READY_TIMEOUT, free_port};
 use tests::load::Ledger;
+use tests::needs_instar;
+use tests::wait::until;
 
 /// The time limit for a failing start to exit.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -183,12 +185,9 @@ pub async fn data_from_misconfigured_start_is_reported(ctx: TestContext) -> Resu
     let correct_flags = member.flags.clone();
     member.flags.push("--initial-cluster-token=mistaken".to_owned());
     member.spawn()?;
-    let deadline = Instant::now() + READY_TIMEOUT;
     // This is the last part of the data directory that a start creates.
-    while !member.data_directory.join("member/machine").exists() {
-        ensure!(Instant::now() < deadline, "no data directory was created: {}", member.log());
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let last = member.data_directory.join("member/machine");
+    until("the data directory is created", async || Ok(last.exists())).await?;
     member.kill();
     let before = contents(&member.data_directory)?;
     expect_one_line_error(&ctx, &fails(&ctx, &correct_flags)?, "--initial-cluster-token")?;
@@ -455,7 +454,7 @@ pub async fn sigterm_transfers_leadership(ctx: TestContext) -> Result<Verdict> {
         ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("election-timeout", ELECTION_MS);
     let mut cluster = plan.start().await?;
     let leader = cluster.leader().await?;
-    let addresses: Vec<String> = cluster.members.iter().map(|m| m.address.clone()).collect();
+    let addresses = cluster.addresses();
     let ledger = Ledger::start("sigterm", &addresses, 8);
     ledger.wait_progress(100).await?;
     let exit = cluster.members[leader].terminate().await?;
@@ -500,9 +499,7 @@ pub async fn warm_start_is_fast(ctx: TestContext) -> Result<Verdict> {
 /// After `--precompile`, a new member neither compiles it nor needs that cache.
 pub async fn built_in_machine_is_compiled_once(ctx: TestContext) -> Result<Verdict> {
     const COMPILING: &str = "compiling the built-in state machine";
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no state machine to compile".to_owned()));
-    }
+    needs_instar!(ctx, "etcd has no state machine to compile");
     let binary = ctx.directory.join("instar");
     // A file that this process has open for writing cannot be run by the children of other cases.
     ensure!(Command::new("cp").arg(ctx.subject.binary()?).arg(&binary).status()?.success());

@@ -1,20 +1,16 @@
 //! The state file of a running server: the space that it takes, and the index that it holds.
 
 use std::os::unix::fs::MetadataExt;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, prefix};
 use tests::cluster::{ClusterSpec, Member, POLL_INTERVAL};
-
-use crate::maintenance::compact;
+use tests::wait::Wait;
 
 /// Just above a power of two.
 const VALUE_BYTES: usize = 33_000;
-/// The server first waits to see whether new writes reuse the space.
-const RECLAIM_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub fn file_bytes(member: &Member) -> Result<u64> {
     Ok(member.data_directory.join("member/state.redb").metadata()?.blocks() * 512)
@@ -42,13 +38,13 @@ pub async fn must_hold_large(client: &Client, under: &str, count: usize) -> Resu
 
 /// Keeps writing until the state file has shrunk to `most_bytes`. No write may fail or be lost.
 pub async fn write_until_shrunk(member: &Member, most_bytes: u64) -> Result<()> {
-    let (client, started) = (member.client(), Instant::now());
+    let client = member.client();
+    let wait = Wait::new("the state file shrinks").every(POLL_INTERVAL);
     let mut written = 0;
     while file_bytes(member)? > most_bytes {
-        ensure!(started.elapsed() < RECLAIM_TIMEOUT, "{} bytes remain", file_bytes(member)?);
         client.put(&format!("meanwhile/{written}"), "").await?;
         written += 1;
-        tokio::time::sleep(POLL_INTERVAL).await;
+        wait.pause(&format!("{} bytes remain", file_bytes(member)?)).await?;
     }
     let count = client.range(prefix("meanwhile/")).await?.count;
     ensure!(count == written, "{count} of {written} keys are left");
@@ -61,10 +57,8 @@ pub async fn space_is_returned_without_a_defragment_request(ctx: TestContext) ->
     let kept_bytes = put_large(&client, "kept/", 100).await?;
     put_large(&client, "deleted/", 1_000).await?;
     ensure!(file_bytes(member)? > 4 * kept_bytes, "the values are not in the file");
-    let pb::RangeRequest { key, range_end, .. } = prefix("deleted/");
-    let request = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
-    let deleted = client.kv.clone().delete_range(request).await?.into_inner();
-    compact(&client, deleted.header.context("no header")?.revision).await?;
+    let deleted = client.delete_range(prefix("deleted/")).await?;
+    client.compact(deleted.header.context("no header")?.revision).await?;
     write_until_shrunk(member, 2 * kept_bytes).await?;
     must_hold_large(&client, "kept/", 100).await?;
     Ok(Verdict::Passed)
@@ -83,7 +77,7 @@ pub async fn restart_loads_the_saved_index(ctx: TestContext) -> Result<Verdict> 
             let put = client.put_leased(&key, number % 2).await?;
             revision = put.header.context("no header")?.revision;
         }
-        compact(&client, revision - 40).await?;
+        client.compact(revision - 40).await?;
         let read = async |client: Client| {
             let past = pb::RangeRequest { revision: revision - 30, ..prefix("key/") };
             let (past, now) = (client.range(past).await?, client.range(prefix("key/")).await?);

@@ -1,8 +1,6 @@
 //! Tests of client and peer TLS, with certificates generated for each case.
 
 use std::convert::Infallible;
-use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use instar_config::ClientTls;
@@ -11,15 +9,13 @@ use proto::etcdserverpb::PutRequest;
 use proto::etcdserverpb::kv_client::KvClient;
 use rcgen::date_time_ymd;
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{
-    Cluster, ClusterSpec, Member, POLL_INTERVAL, Program, READY_TIMEOUT, etcd_programs, free_port,
-    instarctl,
-};
-use tokio::process::Command;
+use tests::cluster::{Cluster, ClusterSpec, Member, Program, free_port};
+use tests::ctl::Ctl;
+use tests::wait::until;
+use tests::{needs_etcd, needs_program};
 use tonic::transport::Endpoint;
 
 use crate::certificates::{Authority, CLIENT, Identity, REVOKED, write};
-use crate::ctl::runner::{finish, prepared};
 use crate::ctl::scenarios::{next_lines, printed};
 
 /// The log line with which a member reports reloaded certificates.
@@ -32,25 +28,14 @@ fn secure(cluster: &mut Cluster) {
     }
 }
 
-/// Builds an etcdctl command. `flags` select the client's TLS identity.
-fn command(program: &Path, member: &Member, flags: &[String], arguments: &str) -> Command {
-    let mut command = Command::new(program);
-    command.arg(format!("--endpoints=https://{}", member.address));
-    command.args(flags).args(arguments.split(' '));
-    prepared(command)
-}
-
-/// Runs a command that must succeed, and returns its stdout.
-async fn run(program: &Path, member: &Member, flags: &[String], arguments: &str) -> Result<String> {
-    let output = finish(command(program, member, flags, arguments), b"").await?;
-    ensure!(output.status.success(), "{arguments}: {output:?}; {}", member.log());
-    Ok(String::from_utf8(output.stdout)?)
+/// Connects a client to a member. `flags` select the client's TLS identity.
+fn connect(ctl: &Ctl, member: &Member, flags: &[String]) -> Ctl {
+    ctl.at(&format!("https://{}", member.address)).flags(flags)
 }
 
 /// `instarctl`, and etcd's etcdctl if it is installed.
-fn programs() -> Result<Vec<PathBuf>> {
-    let etcdctl = etcd_programs().ok().map(|programs| programs.etcdctl.clone());
-    Ok([instarctl()?].into_iter().chain(etcdctl).collect())
+fn programs() -> Result<Vec<Ctl>> {
+    Ok([Ctl::instarctl()?].into_iter().chain(Ctl::etcdctl().ok()).collect())
 }
 
 /// Three members and their clients use mutual TLS. Certificates are rotated while clients write.
@@ -74,12 +59,13 @@ pub async fn mutual_tls_with_certificate_rotation(ctx: TestContext) -> Result<Ve
         unreachable!("the cluster has three members")
     };
     for program in programs()? {
-        let mut watch = command(&program, second, &flags, "watch k --rev=1").spawn()?;
-        run(&program, first, &flags, "put k v").await?;
-        ensure!(run(&program, third, &flags, "get k").await? == "k\nv\n");
+        let mut watch = connect(&program, second, &flags).spawn("watch k --rev=1")?;
+        connect(&program, first, &flags).succeeds("put k v").await?;
+        ensure!(connect(&program, third, &flags).succeeds("get k").await? == "k\nv\n");
         ensure!(next_lines(&mut printed(&mut watch)?, 3).await? == ["PUT", "k", "v"]);
         watch.kill().await?;
-        let status = run(&program, first, &flags, "endpoint status --cluster -w json").await?;
+        let status =
+            connect(&program, first, &flags).succeeds("endpoint status --cluster -w json").await?;
         ensure!(status.matches("\"leader\"").count() == 3, "{status}");
     }
     if ctx.is_instar() {
@@ -90,7 +76,7 @@ pub async fn mutual_tls_with_certificate_rotation(ctx: TestContext) -> Result<Ve
     }
     cluster.members[0].kill();
     cluster.members[0].start().await?;
-    run(&instarctl()?, &cluster.members[0], &flags, "put k again").await?;
+    connect(&Ctl::instarctl()?, &cluster.members[0], &flags).succeeds("put k again").await?;
     Ok(Verdict::Passed)
 }
 
@@ -119,13 +105,9 @@ async fn write_continuously(
 /// Replaces the members' certificate, first with an invalid file and then with a valid one, and
 /// waits until all members have reloaded it.
 async fn rotate_certificate(cluster: &Cluster, authority: &Authority) -> Result<()> {
-    let wait_for = async |line: &str| -> Result<()> {
-        let started = Instant::now();
-        while !cluster.members.iter().all(|member| member.log().contains(line)) {
-            ensure!(started.elapsed() < READY_TIMEOUT, "not every member logged {line:?}");
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
+    let wait_for = async |line: &str| {
+        let has_line = async || Ok(cluster.members.iter().all(|it| it.log().contains(line)));
+        until(&format!("every member logs {line:?}"), has_line).await
     };
     write(authority.directory.join("member.cert"), "broken")?;
     wait_for("failed to reload TLS certificates").await?;
@@ -135,10 +117,7 @@ async fn rotate_certificate(cluster: &Cluster, authority: &Authority) -> Result<
 
 /// Clients with missing or invalid certificates are rejected, as by etcd.
 pub async fn invalid_client_certificates_are_rejected(ctx: TestContext) -> Result<Verdict> {
-    let etcdctl = match etcd_programs() {
-        Ok(programs) => programs.etcdctl.clone(),
-        Err(reason) => return Ok(Verdict::Skipped(reason)),
-    };
+    let etcdctl = Ctl::new(&needs_etcd!().etcdctl);
     let authority = Authority::new(&ctx.directory, "authority")?;
     let other = Authority::new(&ctx.directory, "other")?;
     let own = authority.sign("member", |_| {})?;
@@ -157,12 +136,13 @@ pub async fn invalid_client_certificates_are_rejected(ctx: TestContext) -> Resul
         ("with a certificate for another host", authority.flags(&wrong_host)),
         ("trusting another CA", distrustful),
     ];
-    for (program, name) in [(Program::Etcd, "etcd"), (ctx.subject, "subject")] {
+    let revocations = authority.revocations()?;
+    let check = async |program, name: &str| {
         let mut cluster = ClusterSpec::new(program, 1, &ctx.directory.join(name))
             .flag("cert-file", &own.cert)
             .flag("key-file", &own.key)
             .flag("trusted-ca-file", &authority.file)
-            .flag("client-crl-file", authority.revocations()?)
+            .flag("client-crl-file", &revocations)
             .flag("client-cert-allowed-hostname", CLIENT)
             .prepare()?;
         for flag in &mut cluster.members[0].flags {
@@ -176,14 +156,16 @@ pub async fn invalid_client_certificates_are_rejected(ctx: TestContext) -> Resul
         for (client, flags) in &clients {
             let is_good = *client == "good";
             let arguments = if is_good { "get k" } else { "get k --command-timeout=500ms" };
-            let output = finish(command(&etcdctl, member, flags, arguments), b"").await?;
-            ensure!(output.status.success() == is_good, "{name}: {client}: {output:?}");
+            let output = connect(&etcdctl, member, flags).run(arguments).await?;
+            ensure!(output.succeeded() == is_good, "{name}: {client}: {output:?}");
         }
         let plain = member.client().get("k").await;
         ensure!(plain.is_err(), "{name}: without TLS: {plain:?}");
         // The rejected clients have not affected valid ones.
-        run(&etcdctl, member, &good, "put k v").await?;
-    }
+        connect(&etcdctl, member, &good).succeeds("put k v").await
+    };
+    // At the same time, because a rejected client keeps trying until its timeout.
+    tokio::try_join!(check(Program::Etcd, "etcd"), check(ctx.subject, "subject"))?;
     Ok(Verdict::Passed)
 }
 
@@ -196,14 +178,17 @@ pub async fn auto_tls_cluster_works(ctx: TestContext) -> Result<Verdict> {
     let skip_verify =
         ["--insecure-transport=false", "--insecure-skip-tls-verify"].map(str::to_owned);
     for program in programs()? {
-        run(&program, &cluster.members[0], &skip_verify, "put k v").await?;
-        ensure!(run(&program, &cluster.members[1], &skip_verify, "get k").await? == "k\nv\n");
+        connect(&program, &cluster.members[0], &skip_verify).succeeds("put k v").await?;
+        ensure!(
+            connect(&program, &cluster.members[1], &skip_verify).succeeds("get k").await?
+                == "k\nv\n"
+        );
     }
     if ctx.is_instar() {
         let own = cluster.members[2].data_directory.join("fixtures/client/cert.pem");
         let trusting = [format!("--cacert={}", own.display())];
         for program in programs()? {
-            run(&program, &cluster.members[2], &trusting, "get k").await?;
+            connect(&program, &cluster.members[2], &trusting).succeeds("get k").await?;
         }
     }
     Ok(Verdict::Passed)
@@ -212,9 +197,7 @@ pub async fn auto_tls_cluster_works(ctx: TestContext) -> Result<Verdict> {
 /// The HTTP endpoints, gateway and metrics work over https with HTTP/1.1 and HTTP/2. The same port
 /// also accepts plaintext.
 pub async fn http_endpoints_work_over_https(ctx: TestContext) -> Result<Verdict> {
-    if Command::new("curl").arg("--version").output().await.is_err() {
-        return Ok(Verdict::Skipped("curl is not installed".into()));
-    }
+    needs_program!("curl");
     let authority = Authority::new(&ctx.directory, "authority")?;
     let own = authority.sign("member", |_| {})?;
     let metrics = format!("https://127.0.0.1:{}", free_port());
@@ -230,12 +213,10 @@ pub async fn http_endpoints_work_over_https(ctx: TestContext) -> Result<Verdict>
     cluster.members[0].flags.push(format!("--listen-client-urls={both}"));
     cluster.start_all().await?;
     let curl = async |version: &str, url: &str, data: Option<&str>| -> Result<String> {
-        let mut command = Command::new("curl");
-        command.args(["-sS", version, "--cacert", &authority.file, "-w", " %{http_code}", url]);
-        command.args(data.iter().flat_map(|data| ["-d", data]));
-        let output = finish(prepared(command), b"").await?;
-        ensure!(output.status.success(), "{url}: {output:?}; {}", cluster.members[0].log());
-        Ok(String::from_utf8(output.stdout)?)
+        let mut arguments =
+            vec!["-sS", version, "--cacert", &authority.file, "-w", " %{http_code}", url];
+        arguments.extend(data.iter().flat_map(|data| ["-d", data]));
+        Ctl::new("curl").succeeds(&arguments).await
     };
     let url = format!("https://{address}");
     for version in ["--http1.1", "--http2"] {

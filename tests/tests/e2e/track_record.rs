@@ -6,36 +6,30 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{ClusterSpec, Member, Program};
+use tests::cluster::{ClusterSpec, Member};
 use tests::load::Ledger;
-use tests::watching::{WatchStream, WatchUpdate, channel};
+use tests::wait::until;
+use tests::watching::{WatchStream, WatchUpdate};
 use tonic::Code;
 
-use crate::membership::got_snapshot;
-use crate::slow::until;
+use crate::membership::{got_snapshot, with_short_log};
 
-/// The number of log entries that members keep, the puts that a paused member misses in the first
-/// round, and the limit on rounds. Each round doubles the missed puts.
-const SNAPSHOT_COUNT: u64 = 100;
+/// The puts that a paused member misses in the first round, and the limit on rounds. Each round
+/// doubles the missed puts.
 const MISSED_PUTS: u64 = 16_000;
 const MAX_ROUNDS: u32 = 5;
 const WATCHED_PUTS: usize = 20;
 
 /// In etcd, a partitioned member that received a snapshot sent its watchers duplicate events.
 pub async fn watch_continues_across_snapshot_15271(ctx: TestContext) -> Result<Verdict> {
-    let mut plan =
-        ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("snapshot-count", SNAPSHOT_COUNT);
-    if ctx.subject == Program::Etcd {
-        plan = plan.flag("snapshot-catchup-entries", SNAPSHOT_COUNT);
-    }
-    let mut cluster = plan.start().await?;
+    let mut cluster = with_short_log(&ctx, 3).start().await?;
     let behind = (cluster.leader().await? + 1) % 3;
     let writer = cluster.client((behind + 1) % 3);
-    let up: Vec<String> =
-        (0..3).filter(|&at| at != behind).map(|at| cluster.members[at].address.clone()).collect();
+    let mut up = cluster.addresses();
+    up.remove(behind);
     let request =
         pb::WatchCreateRequest { key: "w".into(), start_revision: 1, ..Default::default() };
-    let watcher = WatchStream::open(channel(&cluster.members[behind].address), request).await?;
+    let watcher = WatchStream::open(&cluster.client(behind), request).await?;
     let mut expected = put_some(&writer).await?;
     watcher.wait("the initial events", |log| log.events(0) == expected.len()).await?;
 
@@ -103,8 +97,7 @@ pub async fn revision_survives_crash_after_compaction_17780(ctx: TestContext) ->
         for _ in 0..DEAD_REVISIONS {
             client.put("k", "v").await?;
         }
-        let request = pb::DeleteRangeRequest { key: "k".into(), ..Default::default() };
-        let deleted = client.kv.clone().delete_range(request).await?.into_inner();
+        let deleted = client.delete("k", "").await?;
         let revision = deleted.header.unwrap_or_default().revision;
         let request = pb::CompactionRequest { revision, physical: round % 2 == 0 };
         client.kv.clone().compact(request).await?;

@@ -20,12 +20,14 @@ mod servers;
 use std::fmt::Write as _;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Cluster, ClusterSpec, POLL_INTERVAL, etcd_programs, instarctl};
+use tests::cluster::{Cluster, ClusterSpec, instarctl};
+use tests::wait::Wait;
+use tests::{needs_etcd, needs_program};
 
 pub use self::manual::{manual_commands_run, migration_commands_run};
 use super::terminal::{PROMPTS, Terminal};
@@ -323,18 +325,18 @@ impl<'a, M: Members> Runner<'a, M> {
             _ if step.is_background => return self.start_background(step).await,
             _ => {}
         }
-        let started = Instant::now();
+        let wait = Wait::new("the output matches").at_most(OUTPUT_TIMEOUT);
         loop {
             let (printed, exit) = self.run(step).await?;
             if step.result_matches(&printed, exit) {
                 return Ok(());
             }
             let (expected, errors) = (&step.printed, &step.errors);
-            ensure!(
-                retry && started.elapsed() < OUTPUT_TIMEOUT,
+            let seen = format!(
                 "exited with {exit} and printed:\n{printed}the page has:\n{expected}{errors:?}"
             );
-            tokio::time::sleep(POLL_INTERVAL).await;
+            ensure!(retry, seen);
+            wait.pause(&seen).await?;
         }
     }
 
@@ -392,10 +394,7 @@ fn member_index(name: &str) -> Result<usize> {
 
 /// Every command of the tutorial prints what the page shows, with instarctl and with etcdctl.
 pub async fn tutorial_output_matches_page(ctx: TestContext) -> Result<Verdict> {
-    let etcdctl = match etcd_programs() {
-        Ok(programs) => programs.etcdctl.clone(),
-        Err(reason) => return Ok(Verdict::Skipped(reason)),
-    };
+    let etcdctl = needs_etcd!().etcdctl.clone();
     let instarctl = instarctl()?;
     // Run both at once: most of the time goes into waiting for a lease to expire.
     tokio::try_join!(
@@ -407,18 +406,14 @@ pub async fn tutorial_output_matches_page(ctx: TestContext) -> Result<Verdict> {
 
 /// The same for `docs/authentication.md`.
 pub async fn authentication_output_matches_page(ctx: TestContext) -> Result<Verdict> {
-    let etcdctl = match etcd_programs() {
-        Ok(programs) => programs.etcdctl.clone(),
-        Err(reason) => return Ok(Verdict::Skipped(reason)),
-    };
-    if tokio::process::Command::new("curl").arg("--version").output().await.is_err() {
-        return Ok(Verdict::Skipped("curl is not installed".into()));
-    }
-    for (name, program) in [("instarctl", instarctl()?), ("etcdctl", etcdctl)] {
+    let etcdctl = needs_etcd!().etcdctl.clone();
+    needs_program!("curl");
+    let run = async |name: &str, program: PathBuf| {
         let mut members = Processes::start(&ctx, name, &program).await?;
         let result = run_page(&mut members, AUTH_PAGE, MIN_AUTH_COMMANDS).await;
-        result.with_context(|| format!("with {name}"))?;
-    }
+        result.with_context(|| format!("with {name}"))
+    };
+    tokio::try_join!(run("instarctl", instarctl()?), run("etcdctl", etcdctl))?;
     Ok(Verdict::Passed)
 }
 

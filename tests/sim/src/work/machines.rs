@@ -50,7 +50,7 @@ pub async fn run(actor: Actor) -> Result<()> {
 
 impl Operator {
     fn client(&mut self) -> MachineClient<Service> {
-        MachineClient::new(self.actor.any_service())
+        self.actor.any_client().machine()
     }
 
     fn note_switch<T>(&mut self, result: &Result<T, Status>) {

@@ -23,7 +23,7 @@ use hyper_util::rt::TokioIo;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 use rand::{Rng, SeedableRng};
-use tests::client::{Client, Service, Token, within};
+use tests::client::{Client, Token, within};
 use tokio::time::sleep;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
@@ -130,12 +130,6 @@ impl Actor {
     pub fn any_client(&mut self) -> Client {
         let host = self.any_host();
         self.client(host)
-    }
-
-    /// A connection to a random member, for the services that `Client` lacks.
-    pub fn any_service(&mut self) -> Service {
-        let host = self.any_host();
-        Service::new(self.shared.channels[host].clone(), self.shared.token.clone())
     }
 
     /// The host of a member that says that it leads.

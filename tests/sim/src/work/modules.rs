@@ -35,7 +35,7 @@ struct Moment {
 }
 
 fn client(actor: &mut Actor) -> ModuleClient<Service> {
-    ModuleClient::new(actor.any_service())
+    actor.any_client().module()
 }
 
 pub async fn run(mut actor: Actor) -> Result<()> {

@@ -7,7 +7,8 @@ use proto::authpb::Permission;
 use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs};
+use tests::cluster::{Cluster, ClusterSpec, Program};
+use tests::{needs_etcd, needs_instar};
 
 use super::{ALICE, ROOT, check_permissions, enable_auth, user_add};
 use crate::migration::migrate;
@@ -68,9 +69,7 @@ async fn back_up_and_restore(
 /// With authentication on, restores etcd's backup as Instar, Instar's backup as etcd, and that
 /// cluster's backup as Instar again.
 pub async fn backups_keep_users(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let directory = |name: &str| ctx.directory.join(name);
     let etcd = ClusterSpec::new(Program::Etcd, 1, &directory("etcd")).start().await?;
     enable_auth(&etcd.client(0)).await?;
@@ -93,12 +92,8 @@ pub async fn backups_keep_users(ctx: TestContext) -> Result<Verdict> {
 /// A migration copies users. A user added during the migration is not copied, and the command warns
 /// about it.
 pub async fn migration_keeps_users(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("migration creates Instar data directories".to_owned()));
-    }
+    needs_etcd!();
+    needs_instar!(ctx, "migration creates Instar data directories");
     let etcd = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("etcd")).start().await?;
     enable_auth(&etcd.client(0)).await?;
     let root = etcd.client(0).as_user(ROOT.0, ROOT.1).await?;

@@ -3,6 +3,7 @@
 
 use anyhow::{Context, Result, ensure};
 use tests::case::{TestContext, Verdict};
+use tests::needs_etcd;
 
 use crate::ctl::runner::{Side, sides_with};
 use crate::ctl::scenarios::{interrupt, next_lines, printed, text};
@@ -72,7 +73,7 @@ async fn transcript(side: &Side, args: &[&str], lease: &str) -> Result<String> {
 /// Starts a long-running command and interrupts it. Returns its first lines, with the lease ID
 /// masked, and its exit code.
 async fn long_running(side: &Side, args: &[&str], lines: usize) -> Result<String> {
-    let mut child = side.start(args)?;
+    let mut child = side.ctl().spawn(args)?;
     let mut out = printed(&mut child)?;
     let read = next_lines(&mut out, lines).await?;
     let read = read.iter().map(|line| match line.rsplit_once('/') {
@@ -106,10 +107,8 @@ async fn run_all(side: &Side) -> Result<Vec<String>> {
 }
 
 pub async fn cli_output_with_auth_matches_etcd(ctx: TestContext) -> Result<Verdict> {
-    let [etcd, subject, ours] = match sides_with(ctx.subject, &ctx.directory).await? {
-        Ok(sides) => sides,
-        Err(reason) => return Ok(Verdict::Skipped(reason)),
-    };
+    needs_etcd!();
+    let [etcd, subject, ours] = sides_with(ctx.subject, &ctx.directory).await?;
     let (expected, etcdctl, ours) =
         tokio::try_join!(run_all(&etcd), run_all(&subject), run_all(&ours))?;
     for ((expected, etcdctl), ours) in expected.iter().zip(&etcdctl).zip(&ours) {

@@ -5,7 +5,8 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs};
+use tests::cluster::{Cluster, ClusterSpec, Program};
+use tests::needs_etcd;
 
 use super::{ALICE, ROOT, check_permissions, enable_auth, user_add};
 
@@ -38,9 +39,7 @@ async fn start_with_auth(program: Program, directory: &Path, flag: &str) -> Resu
 
 /// etcd and Instar accept each other's tokens. Any change to the users invalidates them.
 pub async fn jwts_interoperate_with_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     for (at, flag) in token_flags(&ctx.directory)?.iter().enumerate() {
         let directory = |name: &str| ctx.directory.join(format!("{name}{at}"));
         let (etcd, subject) = (directory("etcd"), directory("subject"));

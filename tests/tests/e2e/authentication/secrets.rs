@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use tests::case::{TestContext, Verdict};
+use tests::needs_instar;
 
 use super::{ALICE, ENABLE, change_password, grant_role, plan, user_add};
 use crate::raw::http_with;
@@ -32,9 +33,7 @@ fn find_secrets(directory: &Path, secrets: &[&str], into: &mut Vec<String>) -> R
 }
 
 pub async fn secrets_are_never_written_to_disk(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("only Instar guarantees this".into()));
-    }
+    needs_instar!(ctx, "only Instar guarantees this");
     let [first, root, second, wrong] = PASSWORDS;
     let mut cluster = plan(&ctx, 3).flag("log-level", "debug").start().await?;
     let client = cluster.client(0);

@@ -13,10 +13,10 @@ use proto::etcdserverpb as pb;
 use serde_json::json;
 use tests::client::{Client, prefix};
 use tests::cluster::{Cluster, Member};
+use tests::ctl::{Ctl, ROOT};
 use tonic::{Code, Status};
 
-use super::operator::{Ctl, ROOT, Services};
-use crate::restore::{Content, compact, delete};
+use crate::restore::Content;
 
 /// May read and write under `alice/`.
 pub const ALICE: (&str, &str) = ("alice", "hers");
@@ -44,7 +44,7 @@ pub struct Populated {
 /// users, then enables authentication. `components` is the directory with the modules and
 /// `kv-1.1.0.wasm`.
 pub async fn populate(cluster: &mut Cluster, ctl: &Path, components: &Path) -> Result<Populated> {
-    let (ctl, client) = (Ctl::of(ctl, &cluster.members[0]), cluster.client(0));
+    let (ctl, client) = (Ctl::new(ctl).of(&cluster.members[0]), cluster.client(0));
     write_history(&client).await?;
     ctl.activate_machine(&components.join("kv-1.1.0.wasm")).await?;
     ctl.succeeds(&["machine", "finalise", "--wait"]).await?;
@@ -53,11 +53,11 @@ pub async fn populate(cluster: &mut Cluster, ctl: &Path, components: &Path) -> R
         client.put(&format!("/tenants/full/{key}"), value).await?;
     }
     ctl.activate_module(components, QUEUE, "/queue/").await?;
-    let services = Services::of(&cluster.members[0])?;
+
     for item in ["first", "second"] {
-        services.call(QUEUE, "push", json!({ "queue": "jobs", "item": item })).await?;
+        client.call_json(QUEUE, "push", json!({ "queue": "jobs", "item": item })).await?;
     }
-    let (_, token) = take(&services, "jobs").await?;
+    let (_, token) = take(&client, "jobs").await?;
     for args in [
         &["user", "add", &format!("{}:{}", ROOT.0, ROOT.1)][..],
         &["user", "add", &format!("{}:{}", ALICE.0, ALICE.1)],
@@ -76,8 +76,8 @@ async fn write_history(client: &Client) -> Result<()> {
     for number in 0..90 {
         client.put(&format!("dir/{:02}", number % 30), &format!("value {number}")).await?;
     }
-    delete(client, "dir/10", "dir/20").await?;
-    compact(client, COMPACTED).await?;
+    client.delete("dir/10", "dir/20").await?;
+    client.compact(COMPACTED).await?;
     for id in [LEASE, i64::MAX] {
         client.grant(id, LEASE_TTL_S).await?;
     }
@@ -97,8 +97,9 @@ pub async fn log_in(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Claims the first free item of a queue. Returns its ID and the fencing token.
-pub async fn take(services: &Services, queue: &str) -> Result<(u64, u64)> {
-    let taken = services.call(QUEUE, "take", json!({ "queue": queue, "for_ms": CLAIM_MS })).await?;
+pub async fn take(client: &Client, queue: &str) -> Result<(u64, u64)> {
+    let taken =
+        client.call_json(QUEUE, "take", json!({ "queue": queue, "for_ms": CLAIM_MS })).await?;
     let id = taken["id"].as_str().with_context(|| format!("no item was claimed: {taken}"))?;
     Ok((id.parse()?, taken["token"].as_u64().context("no token")?))
 }
@@ -115,11 +116,11 @@ pub struct Contents {
 impl Contents {
     pub async fn of(member: &Member) -> Result<Self> {
         // The first read is linearizable, so the later reads are at least as recent.
-        let keys = Content::of(&member.client(), PAST).await?;
-        let services = Services::of(member)?;
-        let modules = services.modules().await?.into_iter();
+        let client = member.client();
+        let keys = Content::of(&client, PAST).await?;
+        let modules = client.modules().await?.modules.into_iter();
         let modules = modules.map(|it| (it.name, it.digest, it.grants, it.enabled)).collect();
-        let machines = services.machines().await?;
+        let machines = client.machines().await?;
         let machines = (machines.active, machines.previous, machines.schema_version);
         Ok(Self { keys, modules, machines })
     }
@@ -143,14 +144,15 @@ pub async fn must_behave(member: &Member, populated: Populated) -> Result<()> {
     must_keep_users(&client).await?;
     must_count(&client).await?;
     must_fail(client.put(OVER_QUOTA, "").await, Code::FailedPrecondition).context("the quota")?;
-    let services = Services::of(member)?;
-    let pushed = services.call(QUEUE, "push", json!({ "queue": "jobs", "item": "third" })).await?;
+
+    let pushed =
+        client.call_json(QUEUE, "push", json!({ "queue": "jobs", "item": "third" })).await?;
     ensure!(pushed["id"] == format!("{:020}", 3), "the queue reused an item ID: {pushed}");
-    let (id, token) = take(&services, "jobs").await?;
+    let (id, token) = take(&client, "jobs").await?;
     ensure!(id == 2, "expected to claim item 2, got item {id}");
     ensure!(token > populated.token, "fencing token {token} is not above {}", populated.token);
     let held = json!({ "queue": "jobs", "id": format!("{:020}", 1), "token": populated.token });
-    services.call(QUEUE, "finish", held).await.context("finish the claimed item")?;
+    client.call_json(QUEUE, "finish", held).await.context("finish the claimed item")?;
     client.revoke(LEASE).await?;
     ensure!(client.get("leased").await?.kvs.is_empty(), "a key outlived its lease");
     Ok(())
@@ -170,7 +172,7 @@ async fn must_count(client: &Client) -> Result<()> {
         counted.map(|range| range.count)
     };
     let before = count().await?;
-    delete(client, "dir/00", "dir/01").await?;
+    client.delete("dir/00", "dir/01").await?;
     let counts = (before, count().await?);
     ensure!(counts == (KEYS, KEYS - 1), "wrong key counts: {counts:?}");
     Ok(())

@@ -1,7 +1,6 @@
 //! Backups contain all replicated state.
 
 pub mod fixture;
-pub mod operator;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,11 +10,12 @@ use anyhow::{Context, Result, ensure};
 use instar_storage::OfflineState;
 use serde_json::json;
 use tests::case::{Case, TestContext, Verdict};
-use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs, instarctl};
+use tests::cluster::{Cluster, ClusterSpec, Program, instarctl};
+use tests::ctl::{Ctl, text};
+use tests::{needs_etcd, needs_instar};
 use tonic::Code;
 
 use self::fixture::{CLAIM_MS, Contents, OVER_QUOTA, Populated, QUEUE};
-use self::operator::{Ctl, Services, text};
 use crate::backups;
 use crate::restore::{Content, restored};
 
@@ -25,8 +25,6 @@ pub const CASES: &[Case] = &tests::cases![
     backups::etcd_preserves_extra_buckets,
     backups::restore_keeps_active_and_previous_machine,
 ];
-
-const NOT_FOR_ETCD: &str = "etcd has no modules or replaceable state machines";
 
 fn plan(ctx: &TestContext, members: usize, name: &str) -> ClusterSpec {
     let plan = ClusterSpec::new(Program::Instar, members, &ctx.directory.join(name));
@@ -49,7 +47,7 @@ fn components(ctx: &TestContext) -> Result<&Path> {
 
 async fn save(ctx: &TestContext, cluster: &Cluster, name: &str) -> Result<PathBuf> {
     let backup = ctx.directory.join(format!("{name}.db"));
-    Ctl::of(&instarctl()?, &cluster.members[0]).save(&backup).await?;
+    Ctl::instarctl()?.of(&cluster.members[0]).save(&backup).await?;
     Ok(backup)
 }
 
@@ -64,22 +62,20 @@ async fn original(ctx: &TestContext) -> Result<(Cluster, Populated, PathBuf)> {
 /// Restores and starts a cluster. Also returns the log of the restore.
 async fn restore(plan: ClusterSpec, backup: &Path, flags: &[&str]) -> Result<(Cluster, String)> {
     let mut cluster = plan.prepare()?;
-    let log = Ctl::offline(&instarctl()?).restore(&cluster, backup, flags).await?;
+    let log = Ctl::instarctl()?.restore(&cluster, backup, flags).await?;
     cluster.start_all().await?;
     Ok((cluster, log))
 }
 
 async fn listing(backup: &Path) -> Result<serde_json::Value> {
-    let args = ["snapshot", "status", &text(backup), "--list-extra-buckets"];
-    Ctl::offline(&instarctl()?).json(&args).await
+    let args = ["snapshot", "status", &text(backup), "--list-extra-buckets", "-w", "json"];
+    Ctl::instarctl()?.json(&args).await
 }
 
 /// Three restored members and a fourth that joins have the modules, rows and state machine. Old
 /// tokens are invalid.
 async fn restored_cluster_behaves_like_the_original(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped(NOT_FOR_ETCD.to_owned()));
-    }
+    needs_instar!(ctx);
     let (mut original, populated, backup) = original(&ctx).await?;
     let expected = Contents::of(&original.members[0]).await?;
     let old_token = original.members[0].token.clone().context("no token")?;
@@ -104,25 +100,23 @@ async fn restored_cluster_behaves_like_the_original(ctx: TestContext) -> Result<
 /// An expired claim stays expired and a live claim stays live. A revision bump skips past every
 /// token and claim issued after the backup.
 async fn log_index_and_time_continue_after_restore(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped(NOT_FOR_ETCD.to_owned()));
-    }
+    needs_instar!(ctx);
     let original = plan(&ctx, 1, "original").start().await?;
-    let ctl = Ctl::of(&instarctl()?, &original.members[0]);
+    let ctl = Ctl::instarctl()?.of(&original.members[0]);
     ctl.activate_module(components(&ctx)?, QUEUE, "/queue/").await?;
-    let services = Services::of(&original.members[0])?;
+    let client = original.client(0);
     for item in ["held", "expired"] {
-        services.call(QUEUE, "push", json!({ "queue": "q", "item": item })).await?;
+        client.call_json(QUEUE, "push", json!({ "queue": "q", "item": item })).await?;
     }
-    fixture::take(&services, "q").await?;
+    fixture::take(&client, "q").await?;
     // Restore once with a bump, so that the time in the next backup is far from a new cluster's
     // start time.
     let first = save(&ctx, &original, "first").await?;
     let half = format!("--bump-revision={}", CLAIM_MS / 2);
     let (second, _) =
         restore(plan(&ctx, 1, "second"), &first, &[&half, "--mark-compacted"]).await?;
-    let services = Services::of(&second.members[0])?;
-    let taken = services.call(QUEUE, "take", json!({ "queue": "q", "for_ms": 1 })).await?;
+    let client = second.client(0);
+    let taken = client.call_json(QUEUE, "take", json!({ "queue": "q", "for_ms": 1 })).await?;
     let token = taken["token"].as_u64().context("no token")?;
     ensure!(taken["item"] == "expired" && token > CLAIM_MS / 2, "after a bump: {taken}");
     tokio::time::sleep(Duration::from_millis(10)).await;
@@ -130,11 +124,11 @@ async fn log_index_and_time_continue_after_restore(ctx: TestContext) -> Result<V
     let backup = save(&ctx, &second, "second").await?;
 
     let (same, _) = restore(plan(&ctx, 1, "same"), &backup, &[]).await?;
-    let (id, next) = fixture::take(&Services::of(&same.members[0])?, "q").await?;
+    let (id, next) = fixture::take(&same.client(0), "q").await?;
     ensure!(id == 2 && next > token, "item {id} with token {next} after token {token}");
     let (bumped, _) =
         restore(plan(&ctx, 1, "bumped"), &backup, &[&half, "--mark-compacted"]).await?;
-    let (id, next) = fixture::take(&Services::of(&bumped.members[0])?, "q").await?;
+    let (id, next) = fixture::take(&bumped.client(0), "q").await?;
     ensure!(id == 1 && next > token + CLAIM_MS / 2, "item {id} with token {next} after {token}");
     Ok(Verdict::Passed)
 }
@@ -142,17 +136,12 @@ async fn log_index_and_time_continue_after_restore(ctx: TestContext) -> Result<V
 /// etcd restores the file and keeps the extra buckets. They become stale once etcd changes a key,
 /// and are then restored only with `--extra-buckets`.
 async fn etcd_preserves_extra_buckets(ctx: TestContext) -> Result<Verdict> {
-    let programs = match etcd_programs() {
-        Ok(programs) => programs,
-        Err(reason) => return Ok(Verdict::Skipped(reason)),
-    };
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped(NOT_FOR_ETCD.to_owned()));
-    }
+    let programs = needs_etcd!();
+    needs_instar!(ctx);
     let (original, populated, backup) = original(&ctx).await?;
     let expected = Contents::of(&original.members[0]).await?;
-    let status = ["snapshot", "status", &text(&backup)];
-    let (ours, etcds) = (Ctl::offline(&instarctl()?), Ctl::offline(&programs.etcdutl));
+    let status = ["snapshot", "status", &text(&backup), "-w", "json"];
+    let (ours, etcds) = (Ctl::instarctl()?, Ctl::new(&programs.etcdutl));
     ensure!(ours.json(&status).await? == etcds.json(&status).await?, "the statuses differ");
     let listed = listing(&backup).await?;
     let tables: Vec<_> = (0..4).map(|at| listed["buckets"][at]["table"].clone()).collect();
@@ -162,7 +151,7 @@ async fn etcd_preserves_extra_buckets(ctx: TestContext) -> Result<Verdict> {
     let mut etcd = restored(Program::Etcd, 1, &ctx.directory.join("etcd"), &backup, &[]).await?;
     fixture::log_in(&mut etcd).await?;
     Content::of(&etcd.client(0), fixture::PAST).await?.must_equal(&expected.keys)?;
-    Ctl::of(&programs.etcdctl, &etcd.members[0]).succeeds(&["defrag"]).await?;
+    Ctl::new(&programs.etcdctl).of(&etcd.members[0]).succeeds(&["defrag"]).await?;
     let untouched = save(&ctx, &etcd, "untouched").await?;
     let (mut back, _) = restore(plan(&ctx, 1, "back"), &untouched, &[]).await?;
     fixture::log_in(&mut back).await?;
@@ -171,7 +160,7 @@ async fn etcd_preserves_extra_buckets(ctx: TestContext) -> Result<Verdict> {
 
     etcd.client(0).put("written by etcd", "").await?;
     let stale = save(&ctx, &etcd, "stale").await?;
-    let (output, _) =
+    let output =
         ours.succeeds(&["snapshot", "status", &text(&stale), "--list-extra-buckets"]).await?;
     ensure!(
         output.contains("stale: the keys are at") && output.contains("module fenced-queue"),
@@ -212,23 +201,21 @@ async fn stale_buckets_need_a_flag(
 /// A restore keeps the cluster's first state machine even if the server has a different built-in
 /// one. A state machine on probation can still be rolled back.
 async fn restore_keeps_active_and_previous_machine(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped(NOT_FOR_ETCD.to_owned()));
-    }
+    needs_instar!(ctx);
     let machines = async |cluster: &Cluster| {
-        let machines = Services::of(&cluster.members[0])?.machines().await?;
+        let machines = cluster.client(0).machines().await?;
         anyhow::Ok((machines.active, machines.previous, machines.on_probation))
     };
     let mut original = plan(&ctx, 1, "original").start().await?;
     original.client(0).put("dir/key", "").await?;
     let built_in = machines(&original).await?.0;
-    let ctl = Ctl::of(&instarctl()?, &original.members[0]);
+    let ctl = Ctl::instarctl()?.of(&original.members[0]);
     ctl.activate_machine(&components(&ctx)?.join("kv-1.1.0.wasm")).await?;
     let on_probation = machines(&original).await?;
     let backup = save(&ctx, &original, "on-probation").await?;
     let (cluster, _) = restore(plan(&ctx, 1, "on-probation"), &backup, &[]).await?;
     ensure!(on_probation.2 && machines(&cluster).await? == on_probation, "wrong slots");
-    Ctl::of(&instarctl()?, &cluster.members[0]).succeeds(&["machine", "rollback"]).await?;
+    Ctl::instarctl()?.of(&cluster.members[0]).succeeds(&["machine", "rollback"]).await?;
     ensure!(machines(&cluster).await?.0 == built_in, "wrong machine after rollback");
     ensure!(cluster.client(0).get("dir/key").await?.count == 1, "the key is lost");
 

@@ -1,20 +1,20 @@
 //! Cluster.Status and Cluster.TransferLeader, as members fail or run the released binary.
 
 use anyhow::{Context, Result, ensure};
-use proto::instar::v1::cluster_client::ClusterClient;
 use proto::instar::v1::{ClusterStatusRequest, LevelRequest, MemberStatus, TransferLeaderRequest};
 use tests::case::{TestContext, Verdict};
 use tests::cluster::Member;
+use tests::needs_instar;
 use tonic::{Code, Status};
 
 use super::model::check_new_keys;
-use super::{add_user, browser, connect, enable_auth, must_fail, only_instar, spec};
+use super::{connect, enable_auth, must_fail, spec};
 use crate::upgrades::version::{Version, make_leader, plan};
 
 /// The status of all members by name, once `reachable` of them respond. On a busy host a peer can
 /// miss the timeout.
 async fn cluster_status(member: &Member, reachable: usize) -> Result<Vec<MemberStatus>> {
-    let client = ClusterClient::new(connect(member, member.token.as_deref()));
+    let client = member.client().instar_cluster();
     let attempt = async || {
         let mut all = client.clone().status(ClusterStatusRequest {}).await?.into_inner().members;
         all.sort_by_key(|it| it.member.clone().unwrap_or_default().name);
@@ -27,25 +27,23 @@ async fn cluster_status(member: &Member, reachable: usize) -> Result<Vec<MemberS
 }
 
 async fn transfer(member: &Member, token: Option<&str>, target_id: u64) -> Result<(), Status> {
-    let mut client = ClusterClient::new(connect(member, token));
+    let mut client = connect(member, token).instar_cluster();
     client.transfer_leader(TransferLeaderRequest { target_id }).await.map(drop)
 }
 
 pub async fn any_member_reports_status_and_transfers_leadership(
     ctx: TestContext,
 ) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return only_instar();
-    }
+    needs_instar!(ctx);
     // A long election timeout, so that a busy host does not change the leader.
     let mut cluster = spec(&ctx, 3).flag("election-timeout", 4000).start().await?;
     let leader = cluster.leader().await?;
     let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let client = cluster.client(follower);
-    add_user(&client, "user").await?;
+    client.add_user("user", "user").await?;
     let root = enable_auth(&client).await?;
     let user = client.authenticate("user", "user").await?;
-    let mut anonymous = ClusterClient::new(connect(&cluster.members[follower], None));
+    let mut anonymous = connect(&cluster.members[follower], None).instar_cluster();
     let denied = anonymous.status(ClusterStatusRequest {}).await;
     must_fail(denied, Code::InvalidArgument, "user name is empty")?;
     cluster.members.iter_mut().for_each(|member| member.token = Some(user.clone()));
@@ -80,7 +78,7 @@ pub async fn any_member_reports_status_and_transfers_leadership(
     let all = cluster_status(&cluster.members[follower], 1).await?;
     ensure!(all[follower].status.is_some() && all[other].error.contains("no response"), "{all:?}");
     let local = LevelRequest { serializable: true, ..Default::default() };
-    browser(&cluster.members[follower], Some(&root)).level(local).await?;
+    connect(&cluster.members[follower], Some(&root)).browse().level(local).await?;
     Ok(Verdict::Passed)
 }
 

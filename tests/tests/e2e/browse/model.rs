@@ -18,9 +18,10 @@ use rand::{Rng, SeedableRng};
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, Service, everything};
 use tests::cluster::Member;
+use tests::needs_instar;
 use tonic::Code;
 
-use super::{add_user, browser, collect, enable_auth, must_fail, only_instar, spec};
+use super::{collect, connect, enable_auth, must_fail, spec};
 
 const ALPHABET: &[u8] = b"//aaAb\0\xff";
 const LEASE: i64 = 7;
@@ -42,12 +43,10 @@ struct Model {
 }
 
 pub async fn results_match_a_model(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return only_instar();
-    }
+    needs_instar!(ctx);
     let cluster = spec(&ctx, 1).start().await?;
     let (member, mut random) = (&cluster.members[0], SmallRng::seed_from_u64(ctx.seed));
-    let (client, mut anonymous) = (member.client(), browser(member, None));
+    let (client, mut anonymous) = (member.client(), connect(member, None).browse());
     Model::read(&client, 0).await?.check(&mut anonymous, &mut random, 1).await.context("empty")?;
     client.grant(LEASE, 3_600).await?;
     let old = write(&client, &mut random).await?;
@@ -60,13 +59,13 @@ pub async fn results_match_a_model(ctx: TestContext) -> Result<Verdict> {
     let token = enable_auth(&client).await?;
     let denied = client.range(everything()).await.err().context("auth is off")?;
     must_all_fail(&mut anonymous, 0, denied.code(), denied.message()).await?;
-    let (root, mut as_root) = (client.with_token(&token), browser(member, Some(&token)));
+    let (root, mut as_root) = (client.with_token(&token), connect(member, Some(&token)).browse());
     Model::read(&root, 0).await?.check(&mut as_root, &mut random, CHECKS).await.context("root")?;
     for number in 0..USERS * ctx.scale {
         let name = format!("user-{number}");
-        add_user(&root, &name).await?;
+        root.add_user(&name, &name).await?;
         let permissions = grant(&root, &name, number % USERS * 3, &mut random).await?;
-        let mut as_user = browser(member, Some(&client.authenticate(&name, &name).await?));
+        let mut as_user = connect(member, Some(&client.authenticate(&name, &name).await?)).browse();
         for revision in [0, old] {
             let mut model = Model::read(&root, revision).await?;
             model.rows.retain(|row| permissions.iter().any(|it| allows(it, &row.key)));
@@ -93,7 +92,7 @@ pub async fn check_new_keys(member: &Member, seed: u64) -> Result<()> {
     write(&client, &mut random).await?;
     for revision in [0, old] {
         let model = Model::read(&client, revision).await?;
-        model.check(&mut browser(member, None), &mut random, CHECKS).await?;
+        model.check(&mut connect(member, None).browse(), &mut random, CHECKS).await?;
     }
     Ok(())
 }

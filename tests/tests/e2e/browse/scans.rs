@@ -5,14 +5,14 @@
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
-use proto::instar::v1::browse_client::BrowseClient;
 use proto::instar::v1::{SearchRequest, SearchResponse};
 use tests::case::{TestContext, Verdict};
-use tests::client::prefix;
+use tests::client::{Client, Token, prefix};
 use tests::cluster::Member;
+use tests::needs_instar;
 use tonic::{Code, Response, Streaming};
 
-use super::{browser, collect, enable_auth, must_fail, only_instar, spec};
+use super::{collect, connect, enable_auth, must_fail, spec};
 use crate::metrics::metric;
 
 const KEYS: usize = 100;
@@ -26,14 +26,16 @@ fn request() -> SearchRequest {
 /// Starts a search that matches every key, and reads its first response.
 async fn begin(member: &Member) -> Result<(SearchResponse, Streaming<SearchResponse>)> {
     let channel = member.target().endpoint.initial_stream_window_size(WINDOW_BYTES).connect_lazy();
-    let mut stream = BrowseClient::new(channel).search(request()).await?.into_inner();
+    let mut stream = Client::from_channel(channel, Token::default())
+        .browse()
+        .search(request())
+        .await?
+        .into_inner();
     Ok((stream.message().await?.context("a response")?, stream))
 }
 
 pub async fn scans_wait_for_the_client_and_end_with_it(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return only_instar();
-    }
+    needs_instar!(ctx);
     let cluster = spec(&ctx, 1).start().await?;
     let member = &cluster.members[0];
     let client = member.client();
@@ -46,15 +48,13 @@ pub async fn scans_wait_for_the_client_and_end_with_it(ctx: TestContext) -> Resu
     let before = sent().await?;
     let (cancelled, (first, unread)) = (begin(member).await?, begin(member).await?);
     drop(cancelled);
-    collect(browser(member, None).search(request()).await).await?;
+    collect(connect(member, None).browse().search(request()).await).await?;
     let searches = (sent().await? - before) / (KEYS * KEY_BYTES) as f64;
     ensure!((1.0..1.9).contains(&searches), "the matches of {searches} searches were sent");
 
     // The waiting search continues at its revision.
     let ((_, compacted), (_, denied)) = (begin(member).await?, begin(member).await?);
-    let pb::RangeRequest { key, range_end, .. } = prefix("/k05");
-    let delete = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
-    let deleted = client.kv.clone().delete_range(delete).await?.into_inner();
+    let deleted = client.delete_range(prefix("/k05")).await?;
     let rest = collect(Ok(Response::new(unread))).await?;
     let matches: usize = rest.iter().chain([&first]).map(|it| it.matches.len()).sum();
     ensure!(matches == KEYS, "{matches} matches");

@@ -4,18 +4,16 @@ use std::net::TcpListener;
 
 use anyhow::{Result, ensure};
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{ClusterSpec, free_port, instarctl};
-use tokio::process::Command;
+use tests::cluster::{ClusterSpec, free_port};
+use tests::ctl::Ctl;
 
 /// For endpoints that do not respond.
 const SHORT_TIMEOUT: &str = "--command-timeout=300ms";
 const LONG_TIMEOUT: &str = "--command-timeout=10s";
 
 async fn doctor(address: &str, timeout: &str) -> Result<String> {
-    let mut command = Command::new(instarctl()?);
-    command.args(["doctor", timeout, "--endpoints", address]);
-    let output = command.current_dir(std::env::temp_dir()).output().await?;
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    let ctl = Ctl::instarctl()?.at(address).in_directory(&std::env::temp_dir());
+    Ok(ctl.run(&["doctor", timeout]).await?.stdout)
 }
 
 /// Covers a free port, a port held by another process, a healthy server (clock and disk), a member

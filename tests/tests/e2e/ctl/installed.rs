@@ -2,10 +2,7 @@
 
 use anyhow::{Result, ensure};
 use tests::case::{TestContext, Verdict};
-use tests::cluster::instarctl;
-use tokio::process::Command;
-
-use super::runner::{finish, prepared};
+use tests::ctl::{Ctl, finish};
 
 /// The names that `instarctl` runs under, each with one of its subcommands.
 const PROGRAMS: [(&str, &str); 3] =
@@ -13,9 +10,9 @@ const PROGRAMS: [(&str, &str); 3] =
 const SHELLS: [&str; 4] = ["bash", "zsh", "fish", "powershell"];
 
 async fn printed(program: &str, args: &[&str]) -> Result<String> {
-    let mut command = Command::new(instarctl()?);
-    command.arg0(program).args(args);
-    let output = finish(prepared(command), b"").await?;
+    let mut command = Ctl::instarctl()?.command(args);
+    command.arg0(program);
+    let output = finish(command, b"").await?;
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success() && error.is_empty(), "{program} {args:?}: {error}");
     Ok(String::from_utf8(output.stdout)?)
@@ -28,10 +25,8 @@ pub async fn completions_and_man_pages_are_generated(_: TestContext) -> Result<V
             let is_complete = script.contains(program) && script.contains(subcommand);
             ensure!(is_complete, "{program} for {shell}: {script}");
             if shell == "bash" {
-                let mut bash = Command::new("bash");
-                bash.arg("-n");
-                let checked = finish(prepared(bash), script.as_bytes()).await?;
-                ensure!(checked.status.success() && checked.stderr.is_empty(), "{checked:?}");
+                let checked = Ctl::new("bash").with_input(&script).run("-n").await?;
+                ensure!(checked.succeeded() && checked.stderr.is_empty(), "{checked:?}");
             }
         }
         let page = printed(program, &["help", "--man"]).await?;

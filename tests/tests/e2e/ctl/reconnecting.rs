@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{
-    Cluster, ClusterSpec, POLL_INTERVAL, Program, etcd_programs, free_port, instarctl,
-};
+use tests::cluster::{Cluster, ClusterSpec, Program, free_port};
+use tests::ctl::Ctl;
+use tests::needs_etcd;
+use tests::wait::until;
 use tokio::io::{AsyncBufReadExt, BufReader, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Child;
 use tokio::task::JoinSet;
 
-use super::runner::{finish, prepared};
 use super::scenarios::{next_lines, printed};
 use crate::raw::http;
 use crate::restore::{AS_ROOT, enable_auth, etcdctl};
@@ -58,15 +58,14 @@ pub async fn watch_resumes_without_missing_events(ctx: TestContext) -> Result<Ve
     let mut proxy = Proxy { address: format!("127.0.0.1:{}", free_port()), task: JoinSet::new() };
     proxy.open(&server).await?;
     cluster.client(0).put("w", "before").await?;
-    let mut command = tokio::process::Command::new(instarctl()?);
-    command.args(["watch", "w", "--endpoints", &proxy.address]);
-    let mut watch = prepared(command).spawn().context("start instarctl")?;
+    let mut watch = Ctl::instarctl()?.at(&proxy.address).spawn("watch w")?;
     let mut lines = printed(&mut watch)?;
     let one_watcher = "\netcd_debugging_mvcc_watcher_total 1\n";
-    while !http(&server, "GET", "/metrics").await?.body.contains(one_watcher) {
+    until("the watch is registered", async || {
         ensure!(watch.try_wait()?.is_none(), "the watch exited");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        Ok(http(&server, "GET", "/metrics").await?.body.contains(one_watcher))
+    })
+    .await?;
     // Disconnect before the first event (graceful shutdown) and after it (kill).
     for (round, value) in ["first", "second"].into_iter().enumerate() {
         proxy.close().await;
@@ -92,9 +91,7 @@ pub async fn watch_resumes_without_missing_events(ctx: TestContext) -> Result<Ve
 /// after its lease had expired and another client could take the lock.
 pub async fn lock_exits_when_its_lease_expires(ctx: TestContext) -> Result<Verdict> {
     let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
-    let mut command = tokio::process::Command::new(instarctl()?);
-    command.args(["lock", "door", "--ttl=2", "--endpoints", &cluster.members[0].address]);
-    let mut lock = prepared(command).spawn().context("start instarctl")?;
+    let mut lock = Ctl::instarctl()?.at(&cluster.members[0].address).spawn("lock door --ttl=2")?;
     let mut lines = printed(&mut lock)?;
     let key = next_lines(&mut lines, 1).await?;
     ensure!(key[0].starts_with("door/"), "{key:?}");
@@ -112,18 +109,13 @@ pub async fn learner_endpoint_is_skipped(ctx: TestContext) -> Result<Verdict> {
     let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let learner = cluster.grow(0, true).await?;
     let [voter, learner] = [0, learner].map(|at| cluster.members[at].address.clone());
-    let put = async |endpoints: &str| {
-        let mut command = tokio::process::Command::new(instarctl()?);
-        command.args(["put", "a", "b", "--endpoints", endpoints]);
-        finish(prepared(command), b"").await
-    };
+    let put = async |endpoints: &str| Ctl::instarctl()?.at(endpoints).run("put a b").await;
     // The first endpoint is chosen at random.
     for _ in 0..10 {
         let output = put(&format!("{voter},{learner}")).await?;
-        ensure!(output.stdout == b"OK\n", "{output:?}");
+        ensure!(output.stdout == "OK\n", "{output:?}");
     }
-    let output = put(&learner).await?;
-    let error = String::from_utf8_lossy(&output.stderr);
+    let error = put(&learner).await?.stderr;
     ensure!(error.contains("etcdserver: rpc not supported for learner"), "{error}");
     Ok(Verdict::Passed)
 }
@@ -154,28 +146,22 @@ pub async fn old_auth_revision_is_retried(_: TestContext) -> Result<Verdict> {
         while connection.accept().await.is_some() {}
         anyhow::Ok(())
     });
-    let mut command = tokio::process::Command::new(instarctl()?);
-    command.args(["put", "a", "b", "--endpoints", &address]);
-    let output = finish(prepared(command), b"").await?;
-    ensure!(output.stdout == b"OK\n", "{output:?}");
+    let output = Ctl::instarctl()?.at(&address).run("put a b").await?;
+    ensure!(output.stdout == "OK\n", "{output:?}");
     Ok(Verdict::Passed)
 }
 
 /// Regression test: `instarctl make-mirror` exited if the destination was restarting during a
 /// write, and never renewed an invalid token.
 pub async fn mirror_survives_restarts_and_token_loss(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     let etcd = |name: &str| ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join(name)).start();
     let (mut source, mut target) = tokio::try_join!(etcd("source"), etcd("target"))?;
     for cluster in [&source, &target] {
         enable_auth(cluster).await?;
     }
-    let mut command = tokio::process::Command::new(instarctl()?);
-    command.args(["make-mirror", &target.members[0].address, "--dest-user=root:secret", AS_ROOT]);
-    command.args(["--endpoints", &source.members[0].address]);
-    let mut mirror = prepared(command).spawn().context("start instarctl")?;
+    let mirror = ["make-mirror", &target.members[0].address, "--dest-user=root:secret", AS_ROOT];
+    let mut mirror = Ctl::instarctl()?.at(&source.members[0].address).spawn(&mirror)?;
     put(&source, "first").await?;
     wait_mirrored(&mut mirror, &target, "first").await?;
     for cluster in [&source, &target] {
@@ -204,20 +190,18 @@ async fn put(cluster: &Cluster, value: &str) -> Result<()> {
 
 async fn wait_mirrored(mirror: &mut Child, target: &Cluster, value: &str) -> Result<()> {
     let get = ["get", "mirrored", "--print-value-only", AS_ROOT];
-    while etcdctl(target, &get).await?.trim_end() != value {
+    until(&format!("{value} is mirrored"), async || {
         ensure!(mirror.try_wait()?.is_none(), "the mirror exited before it copied {value}");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
+        Ok(etcdctl(target, &get).await?.trim_end() == value)
+    })
+    .await
 }
 
 /// Regression test: commands without a timeout waited silently for an unreachable server.
 pub async fn unreachable_server_is_reported(ctx: TestContext) -> Result<Verdict> {
     let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).prepare()?;
     let address = cluster.members[0].address.clone();
-    let mut command = tokio::process::Command::new(instarctl()?);
-    command.args(["lease", "list", "--dial-timeout=300ms", "--endpoints", &address]);
-    let mut list = prepared(command).spawn().context("start instarctl")?;
+    let mut list = Ctl::instarctl()?.at(&address).spawn("lease list --dial-timeout=300ms")?;
     let error = list.stderr.take().context("standard error")?;
     let hint = next_lines(&mut BufReader::new(error).lines(), 1).await?;
     ensure!(hint[0].starts_with(&format!("Hint: cannot connect to {address}: ")), "{hint:?}");

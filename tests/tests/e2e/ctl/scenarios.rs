@@ -4,14 +4,17 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::process::Output;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bolt::{Database, Writer};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tests::case::{TestContext, Verdict};
+use tests::client::Client;
 use tests::cluster::ClusterSpec;
+use tests::needs_etcd;
+use tests::wait::{Wait, until};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
 
@@ -19,15 +22,6 @@ use super::runner::{Side, finish, sides};
 
 /// The timeout for one line of output.
 const LINE_TIMEOUT: Duration = Duration::from_secs(15);
-
-macro_rules! both {
-    ($ctx:expr) => {
-        match sides(&$ctx.directory).await? {
-            Ok(sides) => sides,
-            Err(reason) => return Ok(Verdict::Skipped(reason)),
-        }
-    };
-}
 
 pub fn text(output: &Output) -> String {
     let error = String::from_utf8_lossy(&output.stderr);
@@ -68,21 +62,18 @@ pub async fn interrupt(mut child: Child) -> Result<Option<i32>> {
 /// etcd records its storage version a few seconds after startup, and only then reports it with a
 /// snapshot.
 async fn wait_for_storage_version(side: &Side) -> Result<()> {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
-        let status = side.run(&["endpoint", "status", "-w", "json"]).await?;
-        if text(&status).contains("\"storageVersion\":\"3.7.0\"") {
-            return Ok(());
-        }
-        ensure!(Instant::now() < deadline, "{status:?}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let client = side.cluster.client(0);
+    until("etcd has a storage version", async || {
+        Ok(client.status().await?.storage_version == "3.7.0")
+    })
+    .await
 }
 
 /// `--endpoints` accepts a trailing comma, a quoted endpoint, and a port without a host, as in
 /// etcdctl.
 pub async fn endpoint_parsing_matches_etcdctl(ctx: TestContext) -> Result<Verdict> {
-    let [etcd, ours] = both!(ctx);
+    needs_etcd!();
+    let [etcd, ours] = sides(&ctx.directory).await?;
     for side in [&etcd, &ours] {
         let address = side.address();
         let port = address.rsplit(':').next().context("no port")?;
@@ -94,7 +85,7 @@ pub async fn endpoint_parsing_matches_etcdctl(ctx: TestContext) -> Result<Verdic
         ] {
             // The first endpoint is chosen at random.
             for _ in 0..5 {
-                let put = side.bare_command(&["put", "k", "v", "--endpoints", &endpoints]);
+                let put = side.etcdctl.command(&["put", "k", "v", "--endpoints", &endpoints]);
                 let put = finish(put, b"").await?;
                 ensure!(put.status.success(), "{:?} {endpoints}: {}", side.etcdctl, text(&put));
             }
@@ -106,14 +97,14 @@ pub async fn endpoint_parsing_matches_etcdctl(ctx: TestContext) -> Result<Verdic
 /// Both sets of tools report the same about an etcd snapshot, as saved by `instarctl` and as
 /// rewritten by `bolt`. etcdutl can restore the rewritten file.
 pub async fn snapshot_commands_match_etcdutl(ctx: TestContext) -> Result<Verdict> {
-    let [etcd, ours] = both!(ctx);
-    for side in [&etcd, &ours] {
-        for n in 0..300 {
-            side.run(&["put", &format!("key/{n}"), &"v".repeat(n * 7)]).await?;
-        }
-        side.run(&["del", "key/7"]).await?;
-        side.run(&["compaction", "100"]).await?;
-        side.run(&["del", "key/8"]).await?;
+    needs_etcd!();
+    let [etcd, ours] = sides(&ctx.directory).await?;
+    let client = ours.cluster.client(0);
+    for n in 0..300 {
+        client.put(&format!("key/{n}"), &"v".repeat(n * 7)).await?;
+    }
+    for line in ["del key/7", "compaction 100", "del key/8"] {
+        ours.ctl().succeeds(line).await?;
     }
     wait_for_storage_version(&ours).await?;
     let path = ctx.directory.join("saved.db");
@@ -144,9 +135,7 @@ pub async fn snapshot_commands_match_etcdutl(ctx: TestContext) -> Result<Verdict
             &["snapshot", "status"],
         ] {
             let command = [command, &["-w", format]].concat();
-            let expected = text(&etcd.run_on_files(&command).await?);
-            let printed = text(&ours.run_on_files(&command).await?);
-            ensure!(expected == printed, "etcdutl {command:?}\n{expected}\n---\n{printed}");
+            compare_on_files(&etcd, &ours, &command).await?;
         }
     }
     for invalid in [
@@ -155,9 +144,7 @@ pub async fn snapshot_commands_match_etcdutl(ctx: TestContext) -> Result<Verdict
         &["migrate", "--data-dir", missing, "--target-version=3.4"],
         &["migrate", "--data-dir", missing, "--target-version=x.y"],
     ] {
-        let expected = text(&etcd.run_on_files(invalid).await?);
-        let printed = text(&ours.run_on_files(invalid).await?);
-        ensure!(expected == printed, "etcdutl {invalid:?}\n{expected}\n---\n{printed}");
+        compare_on_files(&etcd, &ours, invalid).await?;
     }
     let restored = ctx.directory.join("restored");
     let restored = restored.to_str().context("a path")?;
@@ -170,9 +157,17 @@ pub async fn snapshot_commands_match_etcdutl(ctx: TestContext) -> Result<Verdict
     Ok(Verdict::Passed)
 }
 
+async fn compare_on_files(etcd: &Side, ours: &Side, command: &[&str]) -> Result<()> {
+    let expected = text(&etcd.run_on_files(command).await?);
+    let printed = text(&ours.run_on_files(command).await?);
+    ensure!(expected == printed, "etcdutl {command:?}\n{expected}\n---\n{printed}");
+    Ok(())
+}
+
 /// Keys in command-line arguments may be arbitrary bytes, not only UTF-8.
 pub async fn arguments_may_be_non_utf8(ctx: TestContext) -> Result<Verdict> {
-    let [etcd, ours] = both!(ctx);
+    needs_etcd!();
+    let [etcd, ours] = sides(&ctx.directory).await?;
     let lines: [&[&[u8]]; 8] = [
         &[b"put", b"\xff", b"v\x80\xc3"],
         &[b"put", b"\xff\xff", b"\xf0\x9f"],
@@ -186,7 +181,7 @@ pub async fn arguments_may_be_non_utf8(ctx: TestContext) -> Result<Verdict> {
     for line in lines {
         let mut printed = Vec::new();
         for side in [&etcd, &ours] {
-            let mut command = side.command(&[]);
+            let mut command = side.ctl().command(&[""; 0]);
             command.args(line.iter().map(|arg| OsStr::from_bytes(arg)));
             printed.push(finish(command, b"").await?);
         }
@@ -241,7 +236,7 @@ fn rewrite(from: &str, to: &str) -> Result<()> {
 }
 
 async fn watched(side: &Side, flags: &[&str], lines: usize) -> Result<Vec<String>> {
-    let mut watch = side.start(&[&["watch"], flags].concat())?;
+    let mut watch = side.ctl().spawn(&[&["watch"], flags].concat())?;
     let mut out = printed(&mut watch)?;
     let read = next_lines(&mut out, lines).await;
     watch.kill().await?;
@@ -250,7 +245,8 @@ async fn watched(side: &Side, flags: &[&str], lines: usize) -> Result<Vec<String
 
 /// The watches start at a past revision, so their output does not depend on timing.
 pub async fn watch_output_matches_etcdctl(ctx: TestContext) -> Result<Verdict> {
-    let sides = both!(ctx);
+    needs_etcd!();
+    let sides = sides(&ctx.directory).await?;
     let mut seen = Vec::new();
     for side in &sides {
         for (key, value) in [("w/1", "a"), ("w/2", "b"), ("w/1", "c")] {
@@ -281,7 +277,7 @@ pub async fn watch_output_matches_etcdctl(ctx: TestContext) -> Result<Verdict> {
 }
 
 async fn interactive(side: &Side) -> Result<Vec<String>> {
-    let mut watch = side.start(&["watch", "--interactive"])?;
+    let mut watch = side.ctl().spawn(&["watch", "--interactive"])?;
     let mut stdin = watch.stdin.take().context("standard input")?;
     let mut out = printed(&mut watch)?;
     stdin.write_all(b"watch w/1 --rev=2\n").await?;
@@ -296,23 +292,21 @@ async fn interactive(side: &Side) -> Result<Vec<String>> {
 
 /// etcdctl and instarctl exclude each other on a lock and in an election, whichever comes first.
 pub async fn locks_and_elections_interoperate(ctx: TestContext) -> Result<Verdict> {
-    let [etcd, ours] = both!(ctx);
+    needs_etcd!();
+    let [etcd, ours] = sides(&ctx.directory).await?;
     // Both use the same server.
-    let start_ours = |args: &[&str]| {
-        let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
-        ours.command_at(etcd.address(), &args).spawn().context("start etcdctl")
-    };
+    let start_ours = |args: &[&str]| ours.etcdctl.at(etcd.address()).spawn(args);
     for command in [&["lock", "name"][..], &["elect", "name", "proposal"]] {
         for etcd_first in [true, false] {
             let (mut first, mut second) = match etcd_first {
-                true => (etcd.start(command)?, None),
+                true => (etcd.ctl().spawn(command)?, None),
                 false => (start_ours(command)?, Some(())),
             };
             let mut first_out = printed(&mut first)?;
             let held = next_lines(&mut first_out, 2).await?;
             let mut other = match second.take() {
                 None => start_ours(command)?,
-                Some(()) => etcd.start(command)?,
+                Some(()) => etcd.ctl().spawn(command)?,
             };
             let mut other_out = printed(&mut other)?;
             let queued = etcd.run(&["get", "name/", "--prefix", "--keys-only"]).await?;
@@ -329,7 +323,7 @@ pub async fn locks_and_elections_interoperate(ctx: TestContext) -> Result<Verdic
     next_lines(&mut leader_out, 2).await?;
     let mut observed = Vec::new();
     for mut observer in
-        [etcd.start(&["elect", "observed", "-l"])?, start_ours(&["elect", "observed", "-l"])?]
+        [etcd.ctl().spawn(&["elect", "observed", "-l"])?, start_ours(&["elect", "observed", "-l"])?]
     {
         let mut out = printed(&mut observer)?;
         observed.push(next_lines(&mut out, 2).await?);
@@ -342,7 +336,8 @@ pub async fn locks_and_elections_interoperate(ctx: TestContext) -> Result<Verdic
 
 /// Scripts pipe passwords into etcdctl, so the password prompt must work without a terminal.
 pub async fn passwords_are_read_from_a_pipe(ctx: TestContext) -> Result<Verdict> {
-    let sides = both!(ctx);
+    needs_etcd!();
+    let sides = sides(&ctx.directory).await?;
     let lines: [(&[&str], &[u8]); 6] = [
         (&["user", "add", "alice"], b"secret\nsecret\n"),
         (&["user", "add", "bob"], b"secret\nother\n"),
@@ -354,8 +349,7 @@ pub async fn passwords_are_read_from_a_pipe(ctx: TestContext) -> Result<Verdict>
     for (args, input) in lines {
         let mut printed = Vec::new();
         for side in &sides {
-            let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
-            let output = finish(side.command(&args), input).await?;
+            let output = finish(side.ctl().command(args), input).await?;
             printed.push((output.status.code(), String::from_utf8(output.stdout)?));
         }
         ensure!(printed[0] == printed[1], "{args:?}: {printed:?}");
@@ -366,7 +360,8 @@ pub async fn passwords_are_read_from_a_pipe(ctx: TestContext) -> Result<Verdict>
 /// `make-mirror` copies keys and later changes from etcd to Instar, and from Instar to a second
 /// etcd.
 pub async fn mirror_copies_keys_and_changes(ctx: TestContext) -> Result<Verdict> {
-    let [etcd, ours] = both!(ctx);
+    needs_etcd!();
+    let [etcd, ours] = sides(&ctx.directory).await?;
     let between = ClusterSpec::new(ctx.subject, 1, &ctx.directory.join("between")).start().await?;
     let between = &between.members[0].address;
     for (from, to) in [(etcd.address(), between.as_str()), (between, ours.address())] {
@@ -377,30 +372,29 @@ pub async fn mirror_copies_keys_and_changes(ctx: TestContext) -> Result<Verdict>
 
 async fn check_mirror(side: &Side, from: &str, to: &str) -> Result<()> {
     let at = async |address: &str, args: &[&str]| {
-        let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
-        finish(side.command_at(address, &args), b"").await
+        finish(side.etcdctl.at(address).command(args), b"").await
     };
+    let source = Client::new(from);
     for n in 0..50 {
-        at(from, &["put", &format!("m/{n}"), "base"]).await?;
+        source.put(&format!("m/{n}"), "base").await?;
     }
     let args = ["make-mirror", "--prefix=m/", "--dest-prefix=copy/", to];
-    let args = args.map(str::to_owned);
-    let mut mirror = side.command_at(from, &args).spawn().context("start make-mirror")?;
+    let mut mirror = side.etcdctl.at(from).spawn(&args)?;
     let mut expect_count = async |count: usize| {
         let expected = format!("\"Count\" : {count}\n");
         let args = ["get", "copy/", "--prefix", "--count-only", "-w", "fields"];
-        while !text(&at(to, &args).await?).contains(&expected) {
+        let wait = Wait::new(&format!("{count} keys are mirrored")).at_most(LINE_TIMEOUT);
+        wait.until(async || {
             ensure!(mirror.try_wait()?.is_none(), "the mirror exited");
-        }
-        Ok::<(), anyhow::Error>(())
+            Ok(text(&at(to, &args).await?).contains(&expected))
+        })
+        .await
     };
-    let arrived = tokio::time::timeout(LINE_TIMEOUT, expect_count(50)).await;
-    arrived.context("the keys were not mirrored")??;
+    expect_count(50).await?;
     at(from, &["put", "m/new", "later"]).await?;
     at(from, &["del", "m/1"]).await?;
     at(from, &["del", "m/2"]).await?;
-    let arrived = tokio::time::timeout(LINE_TIMEOUT, expect_count(49)).await;
-    arrived.context("the changes were not mirrored")??;
+    expect_count(49).await?;
     let got = at(to, &["get", "copy/new", "--print-value-only"]).await?;
     ensure!(got.stdout == b"later\n", "{got:?}");
     mirror.kill().await?;

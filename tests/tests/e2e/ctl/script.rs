@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use tests::case::{TestContext, Verdict};
+use tests::needs_etcd;
 
 use super::runner::{Side, finish, sides, sides_with};
 
@@ -122,7 +123,7 @@ async fn run(side: &Side, line: &Line, leases: &mut Leases) -> Result<Printed> {
     let filled = line.words.iter().map(|word| {
         leases.iter().fold(word.clone(), |word, (name, id)| word.replace(&format!("${name}"), id))
     });
-    let mut command = side.command(&filled.collect::<Vec<_>>());
+    let mut command = side.ctl().command(&filled.collect::<Vec<_>>());
     command.envs(line.variables.iter().cloned());
     let output = finish(command, line.input.as_bytes()).await?;
     let mut out = escaped(&output.stdout);
@@ -206,17 +207,17 @@ fn shape(text: &str) -> String {
 
 /// Every line of the script produces the same output on both sides.
 pub async fn output_matches_etcdctl(ctx: TestContext) -> Result<Verdict> {
-    let [etcd, ours] = match sides(&ctx.directory).await? {
-        Ok(sides) => sides,
-        Err(reason) => return Ok(Verdict::Skipped(reason)),
-    };
+    needs_etcd!();
+    let [etcd, ours] = sides(&ctx.directory).await?;
     let lines = lines();
     ensure!(lines.len() >= MIN_LINES, "the script has only {} lines", lines.len());
     let (mut etcd_leases, mut our_leases) = (Leases::new(), Leases::new());
     let mut different = Vec::new();
     for line in &lines {
-        let expected = run(&etcd, line, &mut etcd_leases).await?;
-        let printed = run(&ours, line, &mut our_leases).await?;
+        let (expected, printed) = tokio::try_join!(
+            run(&etcd, line, &mut etcd_leases),
+            run(&ours, line, &mut our_leases)
+        )?;
         if (expected == printed) == (line.comparison == Comparison::Differs) {
             let text = line.text;
             different.push(format!("{text}\n  etcd: {expected:#?}\n  ours: {printed:#?}"));
@@ -230,10 +231,8 @@ pub async fn output_matches_etcdctl(ctx: TestContext) -> Result<Verdict> {
 /// The authentication section produces the same output against Instar, with etcdctl and with
 /// instarctl.
 pub async fn auth_output_matches_etcdctl(ctx: TestContext) -> Result<Verdict> {
-    let sides = match sides_with(ctx.subject, &ctx.directory).await? {
-        Ok(sides) => sides,
-        Err(reason) => return Ok(Verdict::Skipped(reason)),
-    };
+    needs_etcd!();
+    let sides = sides_with(ctx.subject, &ctx.directory).await?;
     let [begin, end] = AUTH_SECTION;
     let mut lines = lines();
     let position = |lines: &[Line], text: &str| lines.iter().position(|line| line.text == text);

@@ -3,9 +3,11 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{ClusterSpec, POLL_INTERVAL, Program, free_port};
+use tests::cluster::{ClusterSpec, Program, free_port};
+use tests::needs_etcd;
+use tests::wait::until;
 
 use super::runner::{Side, finish, sides};
 use super::scenarios::{next_lines, printed, text};
@@ -78,16 +80,14 @@ async fn run_line(side: &Side, line: &str) -> Result<String> {
     let mut args: Vec<&str> = line.split(' ').collect();
     let count = args.iter().take_while(|arg| arg.starts_with("ETCDCTL_")).count();
     let variables: Vec<&str> = args.drain(..count).collect();
-    let mut command = side.bare_command(&args);
+    let mut command = side.etcdctl.command(&args);
     command.envs(variables.iter().filter_map(|variable| variable.split_once('=')));
     Ok(text(&finish(command, b"").await?))
 }
 
 pub async fn tls_flags_and_variables_match_etcdctl(ctx: TestContext) -> Result<Verdict> {
-    let [etcd, ours] = match sides(&ctx.directory).await? {
-        Ok(sides) => sides,
-        Err(reason) => return Ok(Verdict::Skipped(reason)),
-    };
+    needs_etcd!();
+    let [etcd, ours] = sides(&ctx.directory).await?;
     let files = Files::make(&ctx.directory)?;
     let server = format!("127.0.0.1:{}", free_port());
     let secure = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("secure"))
@@ -118,8 +118,7 @@ pub async fn tls_flags_and_variables_match_etcdctl(ctx: TestContext) -> Result<V
 async fn metrics(ours: &Side, files: &Files, server: &str) -> Result<()> {
     let args = "check datascale --endpoints=SERVER --cacert=AUTHORITY --cert=CERT --key=KEY";
     let args = files.expand(args, server);
-    let mut command = ours.bare_command(&args.split(' ').collect::<Vec<_>>());
-    let mut check = command.spawn().context("start a check")?;
+    let mut check = ours.etcdctl.spawn(&args)?;
     let first = next_lines(&mut printed(&mut check)?, 1).await?;
     ensure!(first[0].starts_with("Start data scale check for work load [10000 "), "{first:?}");
     // `checks.rs` runs a check to completion.
@@ -132,14 +131,14 @@ async fn mirror(ours: &Side, files: &Files, server: &str) -> Result<()> {
     ours.run(&["put", "mirrored", "yes"]).await?;
     let args = "make-mirror SERVER --dest-cacert=AUTHORITY --dest-cert=CERT --dest-key=KEY";
     let args = files.expand(args, server).replace("SERVER", server);
-    let mut mirror =
-        ours.start(&args.split(' ').collect::<Vec<_>>()).context("start make-mirror")?;
+    let mut mirror = ours.ctl().spawn(&args)?;
     let get = "get mirrored --endpoints=SERVER --cacert=AUTHORITY --cert=CERT --key=KEY";
     let get = files.expand(get, server);
-    while !run_line(ours, &get).await?.contains("yes") {
+    until("the key is mirrored", async || {
         ensure!(mirror.try_wait()?.is_none(), "the mirror exited");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        Ok(run_line(ours, &get).await?.contains("yes"))
+    })
+    .await?;
     mirror.kill().await?;
     Ok(())
 }

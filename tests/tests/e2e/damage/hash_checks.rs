@@ -7,8 +7,9 @@ use anyhow::{Result, ensure};
 use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
 use tests::cluster::{Cluster, ClusterSpec};
+use tests::wait::until;
 
-use super::{KEY, VALUE, alarms, check_healthy, expect_exit_with, file, wait_until};
+use super::{KEY, VALUE, alarms, check_healthy, expect_exit_with, file};
 use crate::maintenance::corrupt;
 
 /// Returns a cluster with a stopped follower whose rows were altered, and that follower's index and
@@ -39,7 +40,7 @@ async fn replace_state(cluster: &mut Cluster, at: usize) -> Result<()> {
 async fn wait_for_alarm(cluster: &Cluster, wrong: usize, member_id: u64) -> Result<()> {
     let expected = [pb::AlarmMember { member_id, alarm: pb::AlarmType::Corrupt.into() }];
     let other = &cluster.members[(wrong + 1) % 3];
-    wait_until("the alarm is raised", async || Ok(alarms(other).await? == expected)).await
+    until("the alarm is raised", async || Ok(alarms(other).await? == expected)).await
 }
 
 pub async fn initial_check_stops_diverged_member(ctx: TestContext) -> Result<Verdict> {

@@ -8,13 +8,12 @@ mod state;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
 use tests::case::Case;
 use tests::cases;
-use tests::cluster::{Cluster, Member, POLL_INTERVAL, READY_TIMEOUT};
+use tests::cluster::{Cluster, Member, READY_TIMEOUT};
 
 use self::flips::random_bit_flips_are_never_served;
 use self::hash_checks::{
@@ -71,15 +70,6 @@ fn flip_value(path: &Path) -> Result<()> {
     value_offsets.into_iter().try_for_each(|at| flip(path, at + "balance=".len(), 3))
 }
 
-async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
-    let started = Instant::now();
-    while !condition().await? {
-        ensure!(started.elapsed() < READY_TIMEOUT, "timed out waiting until {what}");
-        tokio::time::sleep(5 * POLL_INTERVAL).await;
-    }
-    Ok(())
-}
-
 /// Checks that the member's first successful response has the correct value.
 async fn check_value(member: &Member) -> Result<()> {
     let client = member.client();
@@ -91,8 +81,7 @@ async fn check_value(member: &Member) -> Result<()> {
 
 async fn alarms(member: &Member) -> Result<Vec<pb::AlarmMember>> {
     let client = member.client();
-    let list = async || client.maintenance.clone().alarm(pb::AlarmRequest::default()).await;
-    Ok(member.retry_until_ok(list).await?.into_inner().alarms)
+    member.retry_until_ok(async || client.alarms().await).await
 }
 
 /// Checks that all members serve the value, have the same keys, and report no alarm.

@@ -7,10 +7,11 @@ use instar_storage::{State, files};
 use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
 use tests::cluster::{Cluster, ClusterSpec, Member};
+use tests::wait::until;
 
 use super::{
     KEY, REPAIRED, VALUE, check_healthy, check_value, expect_exit_with, file, flip, flip_value,
-    value_offsets, wait_until,
+    value_offsets,
 };
 use crate::raw;
 
@@ -34,7 +35,7 @@ async fn filled(ctx: &TestContext, members: usize) -> Result<Cluster> {
             let is_last = |found: &[u8]| found == b"the last filler";
             Ok(fs::read(&path)?.windows(15).any(is_last) && !value_offsets(&path)?.is_empty())
         };
-        wait_until("the state file has the keys", has_all).await?;
+        until("the state file has the keys", has_all).await?;
     }
     Ok(cluster)
 }
@@ -58,7 +59,7 @@ pub async fn scrub_detects_damage_and_leader_is_repaired(ctx: TestContext) -> Re
     let (damaged, healthy) = (&cluster.members[leader], &cluster.members[(leader + 1) % 3]);
     flip_value(&file(damaged, STATE))?;
     let (client, mut written) = (healthy.client(), 0);
-    wait_until("the member is repaired", async || {
+    until("the member is repaired", async || {
         written += 1;
         let key = format!("written/{written}");
         healthy.retry_until_ok(async || client.put(&key, "v").await).await?;
@@ -105,7 +106,7 @@ pub async fn damage_is_not_served_applied_or_backed_up(ctx: TestContext) -> Resu
         match reader {
             "a client" => check_value(damaged).await?,
             "a backup" => {
-                wait_until("there is a backup", async || sends_a_backup(damaged).await).await?
+                until("there is a backup", async || sends_a_backup(damaged).await).await?
             }
             _ => {
                 // This put copies the stored value. The following puts make Raft request a snapshot
@@ -120,7 +121,7 @@ pub async fn damage_is_not_served_applied_or_backed_up(ctx: TestContext) -> Resu
             }
         }
         let is_repaired = async || Ok(damaged.log().matches(REPAIRED).count() == repairs as usize);
-        wait_until(&format!("the damage found by {reader} is repaired"), is_repaired).await?;
+        until(&format!("the damage found by {reader} is repaired"), is_repaired).await?;
         check_healthy(&cluster).await?;
         check_repair_metrics(damaged, repairs).await?;
     }
@@ -172,7 +173,7 @@ pub async fn two_damaged_members_are_repaired_from_third(ctx: TestContext) -> Re
     let damaged = [&cluster.members[leader], &cluster.members[(leader + 1) % 3]];
     damaged.iter().try_for_each(|member| flip_value(&file(member, STATE)))?;
     let are_repaired = async || Ok(damaged.iter().all(|member| member.log().contains(REPAIRED)));
-    wait_until("both are repaired", are_repaired).await?;
+    until("both are repaired", are_repaired).await?;
     check_healthy(&cluster).await?;
     Ok(Verdict::Passed)
 }

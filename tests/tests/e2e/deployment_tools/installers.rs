@@ -6,15 +6,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{ClusterSpec, Member, free_port, instarctl};
+use tests::cluster::{ClusterSpec, Member, free_port};
+use tests::ctl::Ctl;
+use tests::needs_instar;
+use tests::wait::{eventually, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::process::Command;
 
-use super::TIMEOUTS;
 use crate::certificates::{Authority, Identity};
-use crate::ctl::runner::{finish, prepared};
-use crate::slow::until;
 
 /// The flags that kubeadm and Talos have in common.
 const FLAGS: &str = "
@@ -152,40 +151,32 @@ impl Host<'_> {
         self.member.start().await.with_context(|| self.member.log())
     }
 
-    /// Runs `instarctl` against this member. Returns its stdout if it succeeds.
-    async fn try_ctl(&self, arguments: &str) -> Result<Result<String, String>> {
-        let mut command = Command::new(instarctl()?);
-        command.arg(format!("--endpoints=https://{}", self.member.address)).args(TIMEOUTS);
-        command.args(self.authority.flags(self.identity)).args(arguments.split(' '));
-        let output = finish(prepared(command), b"").await?;
-        Ok(match output.status.success() {
-            true => Ok(String::from_utf8(output.stdout)?),
-            false => Err(String::from_utf8(output.stderr)?),
-        })
-    }
-
-    async fn ctl(&self, arguments: &str) -> Result<String> {
-        self.try_ctl(arguments).await?.map_err(|error| anyhow::anyhow!("{arguments}: {error}"))
+    /// `instarctl`, connected to this member. Its timeout leaves time for another attempt.
+    fn ctl(&self) -> Result<Ctl> {
+        let ctl = Ctl::instarctl()?.at(&format!("https://{}", self.member.address));
+        Ok(ctl
+            .flags("--dial-timeout=20s --command-timeout=20s")
+            .flags(&self.authority.flags(self.identity)))
     }
 
     /// Adds `other` as a learner, starts it and promotes it. Returns its `--initial-cluster`.
     async fn admit(&self, other: &mut Host<'_>) -> Result<String> {
         let add = format!("member add {} --learner --peer-urls={}", other.member.name, other.peer);
-        self.ctl(&add).await?;
+        self.ctl()?.succeeds(&add).await?;
         let cluster = format!("{},{}", self.pair(), other.pair());
         other.start(&cluster, "existing").await?;
         let promote = format!("member promote {}", self.id_of(other).await?);
         until("the learner is promoted", async || {
             // An earlier attempt may have succeeded despite its error.
-            let promoted = self.try_ctl(&promote).await?;
-            Ok(promoted.err().is_none_or(|error| error.trim_end().ends_with("a learner member")))
+            let promoted = self.ctl()?.run(&promote).await?;
+            Ok(promoted.succeeded() || promoted.stderr.trim_end().ends_with("a learner member"))
         })
         .await?;
         Ok(cluster)
     }
 
     async fn id_of(&self, other: &Host<'_>) -> Result<String> {
-        let members = self.ctl("member list").await?;
+        let members = self.ctl()?.succeeds("member list").await?;
         let line = members.lines().find(|line| line.contains(&format!(" {},", other.peer)));
         Ok(line.and_then(|line| line.split(',').next()).context(members.clone())?.to_owned())
     }
@@ -219,7 +210,7 @@ fn hosts<'a>(
 
 async fn install(first: &mut Host<'_>, second: &mut Host<'_>) -> Result<()> {
     first.start(&first.pair(), "new").await?;
-    first.ctl("put k v").await?;
+    first.ctl()?.succeeds("put k v").await?;
     let cluster = first.admit(second).await?;
     second.member.kill();
     match second.tool.restart {
@@ -230,8 +221,8 @@ async fn install(first: &mut Host<'_>, second: &mut Host<'_>) -> Result<()> {
     for path in ["/livez", "/readyz", "/health", "/health?serializable=true"] {
         until(path, async || second.answers(path).await).await?;
     }
-    ensure!(second.ctl("get k").await? == "k\nv\n");
-    second.ctl("endpoint --cluster status").await?;
+    ensure!(second.ctl()?.succeeds("get k").await? == "k\nv\n");
+    second.ctl()?.succeeds("endpoint --cluster status").await?;
     ensure!(second.member.data_directory.join("member/wal").is_dir(), "member/wal is missing");
     let log = second.member.log();
     ensure!(log.contains("initial corruption checking passed"), "the check is off: {log}");
@@ -241,24 +232,24 @@ async fn install(first: &mut Host<'_>, second: &mut Host<'_>) -> Result<()> {
 
 /// With each tool's settings, a member founds a cluster, and a second one joins and restarts.
 pub async fn installers_form_clusters(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd 3.7 rejects the older settings".into()));
-    }
+    needs_instar!(ctx, "etcd 3.7 rejects the older settings");
     let authority = Authority::new(&ctx.directory, "authority")?;
     let identity = authority.sign("member", |_| {})?;
-    for (name, settings, restart) in [
-        ("kubeadm-for-3.5", Settings::Flags(KUBEADM_FOR_ETCD_3_5), Restart::OnlyItself),
-        ("kubeadm", Settings::Flags(KUBEADM), Restart::OnlyItself),
-        ("talos-for-3.5", Settings::Flags(TALOS_FOR_ETCD_3_5), Restart::Omitted),
-        ("talos", Settings::Flags(TALOS), Restart::Omitted),
-        ("kubespray", Settings::Variables(KUBESPRAY), Restart::Unchanged),
-        ("rke2", Settings::File(RKE2), Restart::Unchanged),
-    ] {
+    let run = async |name: &'static str, settings, restart| {
         let tool = Tool { settings, restart };
         let mut hosts = hosts(&ctx, &tool, &ctx.directory.join(name), (&authority, &identity))?;
         let [first, second] = &mut hosts[..] else { unreachable!("there are two hosts") };
-        install(first, second).await.context(name)?;
-    }
+        install(first, second).await.context(name)
+    };
+    // At the same time, because most of the time goes into the tools' long election timeouts.
+    tokio::try_join!(
+        run("kubeadm-for-3.5", Settings::Flags(KUBEADM_FOR_ETCD_3_5), Restart::OnlyItself),
+        run("talos-for-3.5", Settings::Flags(TALOS_FOR_ETCD_3_5), Restart::Omitted),
+        run("kubeadm", Settings::Flags(KUBEADM), Restart::OnlyItself),
+        run("talos", Settings::Flags(TALOS), Restart::Omitted),
+        run("kubespray", Settings::Variables(KUBESPRAY), Restart::Unchanged),
+        run("rke2", Settings::File(RKE2), Restart::Unchanged),
+    )?;
     Ok(Verdict::Passed)
 }
 
@@ -275,16 +266,16 @@ pub async fn kubeadm_upgrades_a_founder_that_rejoined(ctx: TestContext) -> Resul
     founder.admit(other).await?;
     let remove = format!("member remove {}", other.id_of(founder).await?);
     until("the founder is removed", async || {
-        let removed = other.try_ctl(&remove).await?;
-        Ok(removed.err().is_none_or(|error| error.contains("member not found")))
+        let removed = other.ctl()?.run(&remove).await?;
+        Ok(removed.succeeded() || removed.stderr.contains("member not found"))
     })
     .await?;
     founder.member.kill();
     fs::remove_dir_all(&founder.member.data_directory)?;
-    until("the other member leads", async || Ok(other.try_ctl("put k v").await?.is_ok())).await?;
+    eventually("the other member leads", async || other.ctl()?.succeeds("put k v").await).await?;
     other.admit(founder).await?;
     founder.member.kill();
     founder.start(&founder.pair(), "new").await?;
-    ensure!(founder.ctl("get k").await? == "k\nv\n");
+    ensure!(founder.ctl()?.succeeds("get k").await? == "k\nv\n");
     Ok(Verdict::Passed)
 }

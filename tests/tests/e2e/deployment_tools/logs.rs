@@ -2,16 +2,12 @@
 
 use std::fs;
 use std::os::unix::fs::symlink;
-use std::path::Path;
 
 use anyhow::{Result, ensure};
 use tests::case::{TestContext, Verdict};
 use tests::cluster::{ClusterSpec, Member, free_port, instarctl};
-use tokio::process::Command;
-
-use super::TIMEOUTS;
-use crate::ctl::runner::{finish, prepared};
-use crate::slow::until;
+use tests::ctl::Ctl;
+use tests::wait::until;
 
 const CONNECTED: &str = "established TCP streaming connection with remote peer";
 const REMOVED: &str = "the member has been permanently removed from the cluster";
@@ -28,17 +24,6 @@ async fn expect_only(member: &Member, text: &str) -> Result<()> {
         ensure!(other == text || !log.contains(other), "{other} beside {text}: {log}");
     }
     Ok(())
-}
-
-/// Runs a command that must succeed, and returns its stdout.
-async fn run(program: &Path, member: &Member, arguments: &str, input: &str) -> Result<String> {
-    let mut command = Command::new(program);
-    command.arg(format!("--endpoints={}", member.address));
-    command.args(TIMEOUTS).args(arguments.split(' '));
-    command.current_dir(member.log_path.with_file_name(""));
-    let output = finish(prepared(command), input.as_bytes()).await?;
-    ensure!(output.status.success(), "{arguments}: {output:?}");
-    Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Before each start on an existing volume, Bitnami's entrypoint runs the server until it logs
@@ -114,10 +99,11 @@ pub async fn changes_are_logged(ctx: TestContext) -> Result<Verdict> {
     symlink(instarctl()?, &etcdctl)?;
     let member = &cluster.members[0];
     let is_logged = async |text: &str| until(text, async || Ok(member.log().contains(text))).await;
+    let etcdctl = Ctl::new(etcdctl).of(member).in_directory(&member.log_path.with_file_name(""));
     member.client().put("k", "v").await?;
     let mut user = "";
     for (command, line) in CHANGES {
-        run(&etcdctl, member, &format!("{user}{command}"), "s3cret\n").await?;
+        etcdctl.with_input("s3cret\n").succeeds(&format!("{user}{command}")).await?;
         is_logged(line).await?;
         match *command {
             "auth enable" => user = "--user=root:s3cret ",
@@ -125,10 +111,10 @@ pub async fn changes_are_logged(ctx: TestContext) -> Result<Verdict> {
             _ => {}
         }
     }
-    ensure!(run(&etcdctl, member, "user delete nobody", "").await.is_err());
+    ensure!(!etcdctl.run("user delete nobody").await?.succeeded());
     is_logged("saved snapshot").await?;
     // Bitnami and kubespray restore with etcdctl, as etcd 3.5 allowed.
-    run(&etcdctl, member, "snapshot restore backup.db --data-dir restored", "").await?;
+    etcdctl.succeeds("snapshot restore backup.db --data-dir restored").await?;
 
     let learner = cluster.grow(0, true).await?;
     let (id, client) = (cluster.id(0, learner).await?, cluster.client(0));

@@ -6,6 +6,3 @@ mod logs;
 
 pub use installers::*;
 pub use logs::*;
-
-/// For `instarctl`, whose defaults of 2 s and 5 s are too short for a busy host.
-const TIMEOUTS: [&str; 2] = ["--dial-timeout=20s", "--command-timeout=20s"];

@@ -73,7 +73,7 @@ async fn keys_by_revision(client: &Client, id: i64) -> Result<Vec<(i64, usize)>>
     let pb::RangeRequest { key, range_end, .. } = prefix(&directory(id));
     let request =
         pb::WatchCreateRequest { key, range_end, start_revision: 1, ..Default::default() };
-    let watching = WatchStream::open_as(client, request, false, false).await?;
+    let watching = WatchStream::open(client, request).await?;
     watching
         .wait("the deletion of a lease's keys", |log| log.events(0) >= 2 * KEYS_PER_LEASE)
         .await?;
@@ -110,7 +110,7 @@ impl Holder {
             pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
         };
         let success = (0..KEYS_PER_LEASE).map(put).collect();
-        client.txn(pb::TxnRequest { success, ..Default::default() }).await?;
+        client.txn_of(success).await?;
         Ok(())
     }
 

@@ -4,12 +4,13 @@
 //! Only a member whose files were damaged may exit. If it cannot start, its error message must say
 //! how to recover.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
 use tests::client::within;
 use tests::cluster::{Cluster, Member};
+use tests::wait::Wait;
 
 use super::fault_log::FaultLog;
 use crate::raw;
@@ -62,12 +63,12 @@ impl<'r> Operator<'r> {
 
     /// Waits until every member is ready, has no alarm, and serves a write and a linearizable read.
     pub async fn wait_full_service(&mut self) -> Result<()> {
-        self.query_all("full service", check_serving).await.map(drop)
+        self.query_all("all members serve", check_serving).await.map(drop)
     }
 
     /// Checks that all members have the same history. No client may be writing.
     pub async fn check_equal(&mut self) -> Result<()> {
-        let hashes = self.query_all("HashKV", async |member| {
+        let hashes = self.query_all("all members report their HashKV", async |member| {
             let client = member.client();
             client.get("any").await?;
             let hash = client.hash_kv(0).await?;
@@ -86,7 +87,7 @@ impl<'r> Operator<'r> {
         what: &str,
         query: impl AsyncFn(&Member) -> Result<T>,
     ) -> Result<Vec<T>> {
-        let started = Instant::now();
+        let wait = Wait::new(what).at_most(RECOVERY_TIMEOUT).every(RETRY_DELAY);
         loop {
             for at in 0..self.members.len() {
                 self.supervise(at).await?;
@@ -102,10 +103,7 @@ impl<'r> Operator<'r> {
             };
             match round.await {
                 Ok(responses) => return Ok(responses),
-                Err(error) if started.elapsed() > RECOVERY_TIMEOUT => {
-                    bail!("no {what} within {RECOVERY_TIMEOUT:?}: {error:#}")
-                }
-                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
+                Err(error) => wait.pause(&format!("{error:#}")).await?,
             }
         }
     }
@@ -181,8 +179,7 @@ async fn check_serving(member: &Member) -> Result<()> {
     let client = member.client();
     client.put("service", "").await?;
     client.get("service").await?;
-    let alarms = client.maintenance.clone().alarm(pb::AlarmRequest::default()).await?;
-    let alarms = alarms.into_inner().alarms;
+    let alarms = client.alarms().await?;
     ensure!(alarms.is_empty(), "alarms: {alarms:?}");
     Ok(())
 }

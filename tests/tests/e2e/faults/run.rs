@@ -53,7 +53,7 @@ async fn run(ctx: &TestContext, size: usize) -> Result<Verdict> {
         .flag("snapshot-catchup-entries", 100);
     let mut cluster = plan.with_links().with_disks().start().await?;
     let fault_log = FaultLog::create(&ctx.directory)?;
-    let addresses: Vec<String> = cluster.members.iter().map(|it| it.address.clone()).collect();
+    let addresses = cluster.addresses();
     let mut ids = Vec::new();
     for at in 0..size {
         ids.push(cluster.id(0, at).await?);

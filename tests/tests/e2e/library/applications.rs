@@ -2,8 +2,9 @@
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
+use tests::wait::until;
 
-use super::{Users, eventually};
+use super::Users;
 
 /// No token is added while the test runs.
 const LIMITS: &str = "{buckets: [{rate: 2, per: 100d, per_user: true}], \
@@ -46,7 +47,7 @@ pub async fn after_restore(users: &Users<'_>, held: Value) -> Result<()> {
     };
     let jobs = take("1ms").await?;
     ensure!(jobs[0]["body"] == "waiting" && jobs[1].is_null(), "{jobs}");
-    eventually("the job returns", async || Ok(take("1d").await?[0]["attempts"] == 2)).await?;
+    until("the job returns", async || Ok(take("1d").await?[0]["attempts"] == 2)).await?;
     let stale = json!({"queue": "mail", "id": jobs[0]["id"], "token": jobs[0]["token"]});
     app.fails(&["module", "call", "queue", "ack", &stale.to_string()], "delivered again").await?;
     app.module("call queue ack", held).await?;

@@ -3,8 +3,9 @@
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use tests::client::Client;
+use tests::wait::until;
 
-use super::{Users, eventually};
+use super::Users;
 
 const TOO_MANY_REPLICAS: &str = "policy: rule \"replicas\": replicas must be at most 5\n";
 const QUOTAS: &str = "quotas: [{prefix: /teams/, per: child, max_keys: 2}, \
@@ -75,7 +76,7 @@ pub async fn after_restore(users: &Users<'_>) -> Result<()> {
     app.fails(&["del", "--prefix", "/config/"], r#""/config/releases/1" is immutable"#).await?;
 
     let is_gone = async |key| Ok(app.succeeds(&["get", key]).await?.is_empty());
-    eventually("the new key expires", async || is_gone("/sessions/new").await).await?;
+    until("the new key expires", async || is_gone("/sessions/new").await).await?;
     ensure!(!is_gone("/sessions/earlier").await?, "a key expired that was not adopted");
     app.module("call ttl adopt", json!({})).await?;
 
@@ -86,12 +87,12 @@ pub async fn after_restore(users: &Users<'_>) -> Result<()> {
     ensure!(records[0]["revision"] == deleted["header"]["revision"], "{records} after {deleted}");
 
     let usage = async || app.module("query quota usage", json!({})).await;
-    eventually("the keys are counted", async || Ok(usage().await?["counted"] == true)).await?;
+    until("the keys are counted", async || Ok(usage().await?["counted"] == true)).await?;
     let usage = usage().await?;
     ensure!(usage["usage"][2]["name"] == "red" && usage["usage"][2]["keys"] == 2, "{usage}");
     app.fails(&["put", "/teams/blue/2", "x"], r#"user "app" would have 3 keys"#).await?;
     users.root.succeeds(&["put", "/teams/blue/2", "x"]).await?;
-    eventually("the adopted key expires", async || is_gone("/sessions/earlier").await).await
+    until("the adopted key expires", async || is_gone("/sessions/earlier").await).await
 }
 
 pub async fn large_document_fits_the_default_budget(

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use proto::etcdserverpb as pb;
 use serde_json::{Value, json};
-use tests::client::Client;
+use tests::client::{Client, put_op};
 
 use super::Users;
 
@@ -20,8 +20,7 @@ fn key(at: usize) -> String {
 fn put(at: usize) -> pb::RequestOp {
     let status = if at.is_multiple_of(UNHEALTHY) { "unhealthy" } else { "healthy" };
     let value = json!({"port": at, "status": status}).to_string();
-    let put = pb::PutRequest { key: key(at).into(), value: value.into(), ..Default::default() };
-    pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+    put_op(&key(at), &value)
 }
 
 fn keys(pages: &[Value]) -> Vec<&str> {
@@ -32,7 +31,7 @@ fn keys(pages: &[Value]) -> Vec<&str> {
 pub async fn many_values_come_in_pages(users: &Users<'_>, root: &Client) -> Result<()> {
     for first in (0..KEYS).step_by(KEYS_PER_TXN) {
         let success = (first..first + KEYS_PER_TXN).map(put).collect();
-        root.txn(pb::TxnRequest { success, ..Default::default() }).await?;
+        root.txn_of(success).await?;
     }
     let app = &users.app;
     let find = |prefix: &str| json!({"prefix": prefix, "where": "status == \"unhealthy\""});

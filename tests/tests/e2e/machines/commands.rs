@@ -3,70 +3,33 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Output;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{ClusterSpec, POLL_INTERVAL, instarctl};
-use tokio::process::Command;
+use tests::cluster::ClusterSpec;
+use tests::ctl::Ctl;
+use tests::needs_instar;
+use tests::wait::until;
 
 use super::{Timings, write};
 
 /// The limit on the wall-clock time of the whole command.
 const MAX_ROLLBACK_TIME: Duration = Duration::from_secs(1);
 const ROLLBACKS: usize = 3;
-const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// A component with a foreign import: `(component (import "evil" (func)))`.
 const FOREIGN: &[u8] = b"\0asm\x0d\0\x01\0\x07\x05\x01\x40\0\x01\0\x0a\x09\x01\0\x04evil\x01\0";
 
-/// Runs `instarctl machine` against one member.
-struct Machine {
-    endpoints: String,
-}
-
-impl Machine {
-    async fn run(&self, args: &[&str]) -> Result<Output> {
-        let mut command = Command::new(instarctl()?);
-        command.arg(&self.endpoints).arg("machine").args(args);
-        command.output().await.context("run instarctl")
-    }
-
-    /// Returns the human-readable output of a command that must succeed.
-    async fn text(&self, args: &[&str]) -> Result<String> {
-        let output = self.run(args).await?;
-        let failure = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{args:?}: {failure}");
-        Ok(String::from_utf8(output.stdout)?)
-    }
-
-    /// Returns the JSON output of a command that must succeed.
-    async fn json(&self, args: &[&str]) -> Result<Value> {
-        let value = self.text(&[args, &["-w", "json"]].concat()).await?;
-        serde_json::from_str(&value).context(value)
-    }
-
-    async fn expect_error(&self, args: &[&str], advice: &str) -> Result<()> {
-        let output = self.run(args).await?;
-        let failure = String::from_utf8_lossy(&output.stderr);
-        ensure!(!output.status.success() && failure.contains(advice), "{args:?}: {failure}");
-        Ok(())
-    }
-}
-
 /// Goes from `list` to `finalise`, after which rollback is impossible, while a client writes.
 pub async fn upgrade_with_instarctl(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
-    }
+    needs_instar!(ctx);
     let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
-    let machine = Machine { endpoints: format!("--endpoints={}", cluster.members[1].address) };
-    let value = machine.json(&["list"]).await?;
+    let machine = Ctl::instarctl()?.at(&cluster.members[1].address).flags("machine");
+    let value = machine.json(&["list", "-w", "json"]).await?;
     let old = value["active"].as_str().context("no machine is active")?;
-    let output = machine.text(&["list"]).await?;
+    let output = machine.succeeds(&["list"]).await?;
     ensure!(output == format!("kv 1.0.2  {old}  active on 3 of 3\nprevious: none\n"), "{output}");
     check_errors(&machine, &ctx.directory).await?;
 
@@ -79,38 +42,30 @@ pub async fn upgrade_with_instarctl(ctx: TestContext) -> Result<Verdict> {
     // CPU.
     ensure!(fastest < MAX_ROLLBACK_TIME, "no rollback was faster than {fastest:?}");
 
-    machine.text(&["activate", &new]).await?;
-    let value = machine.json(&["finalise"]).await?;
+    machine.succeeds(&["activate", &new]).await?;
+    let value = machine.json(&["finalise", "-w", "json"]).await?;
     ensure!(value["schema_version"] == 2 && value["previous"].is_null(), "{value}");
-    let output = machine.text(&["finalise", "--wait"]).await?;
+    let output = machine.succeeds(&["finalise", "--wait"]).await?;
     ensure!(output.ends_with("previous: none\nschema: 2\n"), "{output}");
-    wait_removed(&machine, old).await?;
+    // A state machine that can never run again is removed from the state.
+    let is_removed = async || Ok(!machine.succeeds(&["list"]).await?.contains(old));
+    until("the old machine is removed", is_removed).await?;
     let advice = "`instarctl machine activate` takes any whose schema is that of the rows";
-    machine.expect_error(&["rollback"], advice).await?;
+    machine.fails(&["rollback"], advice).await?;
     stop.store(true, Ordering::Relaxed);
     writer.await??;
     cluster.wait_equal().await?;
 
     let leader = cluster.leader().await?;
     cluster.members[if leader == 0 { 2 } else { 0 }].kill();
-    let output = machine.text(&["list"]).await?;
+    let output = machine.succeeds(&["list"]).await?;
     let status = format!("kv 1.1.2  {new}  active on 2 of 3\n");
     ensure!(output.starts_with(&status) && output.contains(": it does not answer\n"), "{output}");
     Ok(Verdict::Passed)
 }
 
-/// Waits until a state machine that can never run again is removed from the state.
-async fn wait_removed(machine: &Machine, old: &str) -> Result<()> {
-    let started = Instant::now();
-    while machine.text(&["list"]).await?.contains(old) {
-        ensure!(started.elapsed() < REMOVAL_TIMEOUT, "{old} was not removed");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
-}
-
 /// Checks the errors for invalid components, unknown digests, and commands given out of order.
-async fn check_errors(machine: &Machine, directory: &Path) -> Result<()> {
+async fn check_errors(machine: &Ctl, directory: &Path) -> Result<()> {
     let file = |name: &str, content: &[u8]| -> Result<String> {
         let path = directory.join(name);
         fs::write(&path, content)?;
@@ -118,47 +73,45 @@ async fn check_errors(machine: &Machine, directory: &Path) -> Result<()> {
     };
     let (text, foreign) = (file("text.wasm", b"text")?, file("foreign.wasm", FOREIGN)?);
     let unknown = format!("sha256:{}", "07".repeat(32));
-    machine.expect_error(&["put", &text], "is not a WebAssembly component").await?;
+    machine.fails(&["put", &text], "is not a WebAssembly component").await?;
     // A core module, which compilers emit, gets its own message instead of wasmtime's.
     let core = file("core.wasm", b"\0asm\x01\0\0\0")?;
-    machine.expect_error(&["put", &core], "is a core module, not a component").await?;
-    machine.expect_error(&["put", &foreign], "`evil`").await?;
-    machine.expect_error(&["prepare", &unknown], "put it first").await?;
-    machine.expect_error(&["activate", &unknown], "put it first").await?;
-    machine
-        .expect_error(&["activate"], "`machine put` and `machine list` print the digest")
-        .await?;
-    machine.expect_error(&["rollback"], "there is no previous machine").await?;
-    machine.expect_error(&["finalise"], "no machine was activated").await
+    machine.fails(&["put", &core], "is a core module, not a component").await?;
+    machine.fails(&["put", &foreign], "`evil`").await?;
+    machine.fails(&["prepare", &unknown], "put it first").await?;
+    machine.fails(&["activate", &unknown], "put it first").await?;
+    machine.fails(&["activate"], "`machine put` and `machine list` print the digest").await?;
+    machine.fails(&["rollback"], "there is no previous machine").await?;
+    machine.fails(&["finalise"], "no machine was activated").await.map(drop)
 }
 
 /// Uploads the next state machine, prepares it and does a shadow run. Returns its digest in the
 /// form that the commands accept.
-async fn put_and_prepare(machine: &Machine, directory: &Path, old: &str) -> Result<String> {
+async fn put_and_prepare(machine: &Ctl, directory: &Path, old: &str) -> Result<String> {
     let file = directory.join("kv-1.1.2.wasm");
     fs::write(&file, machines::KV_1_1)?;
     let file = file.to_str().context("non-UTF-8 path")?;
     // The built-in state machine is active, so the output must not suggest `prepare`, which would
     // be rejected.
-    let output = machine.text(&["put", "--built-in"]).await?;
+    let output = machine.succeeds(&["put", "--built-in"]).await?;
     let expected = format!("{old}\nThis state machine is already active: nothing to do.\n");
     ensure!(output == expected, "{output}");
-    let output = machine.text(&["put", file]).await?;
+    let output = machine.succeeds(&["put", file]).await?;
     let new = output.lines().next().context("no digest in the output")?;
     ensure!(output == format!("{new}\nNext: instarctl machine prepare {new}\n"), "{output}");
     // The upload is idempotent.
-    let value = machine.json(&["put", file]).await?;
+    let value = machine.json(&["put", file, "-w", "json"]).await?;
     ensure!(value["digest"] == new, "{value}");
 
-    let value = machine.json(&["prepare", new]).await?;
+    let value = machine.json(&["prepare", new, "-w", "json"]).await?;
     let mut components = value["components"].as_array().into_iter().flatten();
     let is_ready = components.any(|it| it["digest"] == new && it["state"] == "ready");
     ensure!(is_ready, "{value}");
-    let output = machine.text(&["prepare", new]).await?;
+    let output = machine.succeeds(&["prepare", new]).await?;
     ensure!(output.contains(&format!("kv 1.1.2  {new}  ready on 3 of 3\n")), "{output}");
     let next = format!("\nNext: instarctl machine activate {new} --expect {old}\n");
     ensure!(output.ends_with(&next), "{output}");
-    let output = machine.text(&["prepare", new, "--shadow", "500ms"]).await?;
+    let output = machine.succeeds(&["prepare", new, "--shadow", "500ms"]).await?;
     ensure!(output.contains("different: 0 entries, and the rows of 0 batches\n"), "{output}");
     ensure!(output.ends_with(&next), "{output}");
     Ok(new.to_owned())
@@ -166,23 +119,23 @@ async fn put_and_prepare(machine: &Machine, directory: &Path, old: &str) -> Resu
 
 /// Activates the new state machine and rolls it back several times. Returns the time of the fastest
 /// rollback.
-async fn activate_and_roll_back(machine: &Machine, old: &str, new: &str) -> Result<Duration> {
+async fn activate_and_roll_back(machine: &Ctl, old: &str, new: &str) -> Result<Duration> {
     let mut fastest = Duration::MAX;
     for _ in 0..ROLLBACKS {
-        let output = machine.text(&["activate", new]).await?;
+        let output = machine.succeeds(&["activate", new]).await?;
         ensure!(output.contains(&format!("kv 1.1.2  {new}  active on 3 of 3\n")), "{output}");
         let next = format!("Next: instarctl machine finalise --expect {new}  # ");
         ensure!(output.contains(&format!("previous: {old}\nschema: 1\n{next}")), "{output}");
         let started = Instant::now();
-        let output = machine.text(&["rollback"]).await?;
+        let output = machine.succeeds(&["rollback"]).await?;
         fastest = fastest.min(started.elapsed());
         ensure!(output.contains(&format!("kv 1.0.2  {old}  active on 3 of 3\n")), "{output}");
         ensure!(output.ends_with("previous: none\nschema: 1\n"), "{output}");
     }
-    let value = machine.json(&["activate", new, "--expect", old]).await?;
+    let value = machine.json(&["activate", new, "--expect", old, "-w", "json"]).await?;
     ensure!(value["active"] == new && value["previous"] == old, "{value}");
-    machine.expect_error(&["rollback", "--expect", old], "list them, and decide again").await?;
-    let value = machine.json(&["rollback", "--expect", new]).await?;
+    machine.fails(&["rollback", "--expect", old], "list them, and decide again").await?;
+    let value = machine.json(&["rollback", "--expect", new, "-w", "json"]).await?;
     ensure!(value["active"] == old && value["previous"].is_null(), "{value}");
     Ok(fastest)
 }

@@ -3,18 +3,17 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
-use proto::instar::v1 as machine_pb;
 use tests::case::{TestContext, Verdict};
-use tests::client::{Client, prefix};
-use tests::cluster::{Cluster, ClusterSpec, instarctl};
-use tokio::process::Command;
-
-use super::{machine_service, put};
+use tests::client::{Client, prefix, put_op};
+use tests::cluster::{Cluster, ClusterSpec};
+use tests::ctl::Ctl;
+use tests::needs_instar;
+use tests::wait::{eventually, until};
 
 const WRITERS: usize = 6;
 /// Keys written beforehand, enough for the migration to take several steps.
@@ -22,7 +21,6 @@ const KEYS: usize = 12_000;
 const KEYS_PER_TXN: usize = 100;
 /// The prefixes that are counted repeatedly.
 const DIRECTORIES: [&str; 4] = ["seed/", "seed/3/", "busy/1/", "busy/"];
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The stop flag and counters shared by the load tasks.
 #[derive(Default)]
@@ -38,11 +36,7 @@ async fn write(client: Client, writer: usize, load: Arc<Load>) {
     while !load.stop.load(Ordering::Relaxed) {
         let directory = format!("busy/{writer}/{}/", number % 5);
         let done = match number % 11 {
-            10 => {
-                let pb::RangeRequest { key, range_end, .. } = prefix(&directory);
-                let request = pb::DeleteRangeRequest { key, range_end, ..Default::default() };
-                client.kv.clone().delete_range(request).await.is_ok()
-            }
+            10 => client.delete_range(prefix(&directory)).await.is_ok(),
             _ => client.put(&format!("{directory}{}", number % 37), "value").await.is_ok(),
         };
         load.writes.fetch_add(u64::from(done), Ordering::Relaxed);
@@ -90,31 +84,9 @@ async fn count(client: Client, load: Arc<Load>) -> Result<()> {
 
 async fn seed(client: &Client) -> Result<()> {
     for first in (0..KEYS).step_by(KEYS_PER_TXN) {
-        let put = |number: usize| pb::RequestOp {
-            request: Some(pb::request_op::Request::RequestPut(pb::PutRequest {
-                key: format!("seed/{}/{number}", number % 40).into(),
-                ..Default::default()
-            })),
-        };
+        let put = |number: usize| put_op(&format!("seed/{}/{number}", number % 40), "");
         let success = (first..first + KEYS_PER_TXN).map(put).collect();
-        client.txn(pb::TxnRequest { success, ..Default::default() }).await?;
-    }
-    Ok(())
-}
-
-async fn listed(cluster: &Cluster, at: usize) -> Result<machine_pb::Machines> {
-    Ok(machine_service(cluster, at).await?.list(machine_pb::ListRequest {}).await?.into_inner())
-}
-
-/// Waits until `condition` returns true.
-async fn wait<F: Future<Output = Result<bool>>>(
-    what: &str,
-    condition: impl Fn() -> F,
-) -> Result<()> {
-    let started = Instant::now();
-    while !condition().await.unwrap_or(false) {
-        ensure!(started.elapsed() < TIMEOUT, "timed out after {TIMEOUT:?} waiting for {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        client.txn_of(success).await?;
     }
     Ok(())
 }
@@ -122,10 +94,9 @@ async fn wait<F: Future<Output = Result<bool>>>(
 /// Upgrades, rolls back, upgrades again, and restarts a member. Returns the digest of the new state
 /// machine.
 async fn upgrade(cluster: &mut Cluster, load: &Load) -> Result<Bytes> {
-    let mut client = machine_service(cluster, 0).await?;
-    let digest = put(&mut client, &Bytes::from_static(machines::KV_1_1)).await?.digest;
-    let request = machine_pb::PrepareRequest { digest: digest.clone() };
-    let before = client.prepare(request).await?.into_inner();
+    let client = cluster.client(0);
+    let digest = client.put_machine(machines::KV_1_1).await?.digest;
+    let before = client.prepare_machine(&digest).await?;
     let prepared = before
         .components
         .iter()
@@ -141,22 +112,26 @@ async fn upgrade(cluster: &mut Cluster, load: &Load) -> Result<Bytes> {
         let is_same = (dry_run.index, dry_run.written) == (first_voter.index, first_voter.written);
         ensure!(is_same && dry_run.index > 0, "{dry_run:?} vs. {first_voter:?}");
     }
-    let activate = machine_pb::ActivateRequest { digest: digest.clone(), ..Default::default() };
+
     for expected in [&digest, &before.active, &digest] {
         let after = match *expected == digest {
-            true => client.activate(activate.clone()).await?,
-            false => client.rollback(machine_pb::RollbackRequest::default()).await?,
+            true => client.activate_machine(&digest, None).await?,
+            false => client.roll_back_machine(None).await?,
         };
-        let after = after.into_inner();
+
         ensure!(after.active == *expected, "the wrong machine is active");
         ensure!(after.schema_version == 1 && after.migration.is_none(), "{after:?}");
         let counts = load.counts.load(Ordering::Relaxed);
-        wait("counts", async || Ok(load.counts.load(Ordering::Relaxed) > counts + 8)).await?;
+        until("more counts are compared", async || {
+            Ok(load.counts.load(Ordering::Relaxed) > counts + 8)
+        })
+        .await?;
     }
     cluster.members[2].kill();
     cluster.members[2].start().await?;
-    wait("the machine after a restart", async || Ok(listed(cluster, 2).await?.active == digest))
-        .await?;
+    let restarted =
+        async || Ok(cluster.client(2).machines().await.is_ok_and(|it| it.active == digest));
+    until("the restarted member runs the machine", restarted).await?;
     Ok(digest)
 }
 
@@ -164,31 +139,25 @@ async fn upgrade(cluster: &mut Cluster, load: &Load) -> Result<Bytes> {
 async fn finalise(cluster: &mut Cluster) -> Result<u64> {
     let leader = cluster.leader().await?;
     let through = &cluster.members[(leader + 1) % 3].address;
-    let mut command = Command::new(instarctl()?);
-    command.args(["--endpoints", through, "machine", "finalise"]);
-    let output = command.output().await?;
-    let error = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "finalise: {error}");
-    let text = String::from_utf8_lossy(&output.stdout);
+    let text = Ctl::instarctl()?.at(through).succeeds("machine finalise").await?;
     ensure!(text.contains("schema: 2"), "unexpected output: {text}");
-    let steps = listed(cluster, (leader + 1) % 3).await?.migration.map_or(u64::MAX, |it| it.steps);
+    let steps = cluster
+        .client((leader + 1) % 3)
+        .machines()
+        .await?
+        .migration
+        .map_or(u64::MAX, |it| it.steps);
     cluster.members[leader].kill();
     cluster.members[leader].start().await?;
-    let mut command = Command::new(instarctl()?);
-    command.args([
-        "--endpoints",
-        &cluster.members[leader].address,
-        "machine",
-        "finalise",
-        "--wait",
-    ]);
-    let output = command.output().await?;
-    let error = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "finalise --wait: {error}");
+    Ctl::instarctl()?
+        .at(&cluster.members[leader].address)
+        .succeeds("machine finalise --wait")
+        .await?;
     for at in 0..3 {
-        wait("the end of the migration", async || {
-            let machines = listed(cluster, at).await?;
-            Ok(machines.schema_version == 2 && machines.migration.is_none())
+        eventually("the migration ends", async || {
+            let machines = cluster.client(at).machines().await?;
+            ensure!(machines.schema_version == 2 && machines.migration.is_none(), "{machines:?}");
+            Ok(())
         })
         .await?;
     }
@@ -214,9 +183,7 @@ async fn compare_members(cluster: &Cluster) -> Result<i64> {
 }
 
 pub async fn schema_migrates_under_load(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
-    }
+    needs_instar!(ctx);
     let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("snapshot-count", 500);
     let mut cluster = plan.start().await?;
     seed(&cluster.client(0)).await?;
@@ -230,7 +197,11 @@ pub async fn schema_migrates_under_load(ctx: TestContext) -> Result<Verdict> {
     let steps = finalise(&mut cluster).await?;
     let took = begun.elapsed();
     let counts = load.counts.load(Ordering::Relaxed);
-    wait("counts", async || Ok(load.counts.load(Ordering::Relaxed) > counts + 8)).await?;
+    until(
+        "more counts are compared",
+        async || Ok(load.counts.load(Ordering::Relaxed) > counts + 8),
+    )
+    .await?;
     load.stop.store(true, Ordering::Relaxed);
     for writer in writers {
         writer.await?;
@@ -246,30 +217,29 @@ pub async fn schema_migrates_under_load(ctx: TestContext) -> Result<Verdict> {
     };
     ctx.note(format!("migrated in {took:?}, with the leader killed {leader_killed}"));
 
-    let mut client = machine_service(&cluster, 1).await?;
-    let rejected = client.rollback(machine_pb::RollbackRequest::default()).await;
+    let client = cluster.client(1);
+    let rejected = client.roll_back_machine(None).await;
     let status = rejected.expect_err("rollback must fail after finalise");
     ensure!(status.message().contains("no previous machine"), "{status}");
-    wait("removal of the previous machine", async || {
-        Ok(listed(&cluster, 1).await?.components.iter().all(|it| it.digest == digest))
+    eventually("the previous machine is removed", async || {
+        let components = cluster.client(1).machines().await?.components;
+        ensure!(components.iter().all(|it| it.digest == digest), "{components:?}");
+        Ok(())
     })
     .await?;
-    let built_in = put(&mut client, &Bytes::new()).await?.digest;
-    let prepare = machine_pb::PrepareRequest { digest: built_in };
-    let status = client.prepare(prepare).await.expect_err("the old schema must be rejected");
+    let built_in = client.put_machine(&[]).await?.digest;
+    let status =
+        client.prepare_machine(&built_in).await.expect_err("the old schema must be rejected");
     ensure!(status.message().contains("there is no way back"), "{status}");
 
     // The log is purged 1,000 entries at a time, and a slow host may not have written that many
     // yet.
-    let filler = cluster.client(1);
-    for number in 0..1_500 {
-        filler.put("busy/0/filling", &number.to_string()).await?;
-    }
+    cluster.client(1).put_concurrently("busy/0/filling", 10, 150).await?;
     let new_member = cluster.grow(0, false).await?;
     let log = cluster.members[new_member].log();
     ensure!(log.contains("applied a snapshot"), "the new member got no snapshot");
     ensure!(
-        listed(&cluster, new_member).await?.active == digest,
+        cluster.client(new_member).machines().await?.active == digest,
         "the new member runs the wrong machine"
     );
     cluster.client(new_member).put("busy/1/after", "all").await?;

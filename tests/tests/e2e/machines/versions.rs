@@ -3,19 +3,19 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use bytes::Bytes;
 use host::runtime::{BUILT_IN, BUILT_IN_VERSION};
 use instar_config::InitialCluster;
 use instar_storage::{DataDir, Identity};
-use proto::etcdserverpb::{AlarmMember, AlarmRequest};
-use proto::instar::v1 as pb;
+use proto::etcdserverpb::AlarmMember;
 use sha2::{Digest, Sha256};
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{Cluster, ClusterSpec, Member, instarctl};
-use tonic::{Code, Status};
+use tests::cluster::{Cluster, ClusterSpec, Member};
+use tests::ctl::Ctl;
+use tests::needs_instar;
+use tests::wait::eventually;
+use tonic::Code;
 
-use super::{machine_service, put, twin};
-use crate::backups::operator::Ctl;
+use super::twin;
 
 /// The number of the alarm that a member raises when it cannot run the cluster's state machine.
 const STALLED: i32 = 1_000;
@@ -36,19 +36,10 @@ fn init_data_dirs(members: &[Member], machine: &[u8]) -> Result<()> {
 async fn expect_active(cluster: &Cluster, machine: &[u8]) -> Result<()> {
     let wanted = Sha256::digest(machine);
     for at in 0..cluster.members.len() {
-        let listed =
-            machine_service(cluster, at).await?.list(pb::ListRequest {}).await?.into_inner();
+        let listed = cluster.client(at).machines().await?;
         ensure!(listed.active == wanted.as_slice(), "member {at} runs the wrong machine");
     }
     cluster.wait_equal().await?;
-    Ok(())
-}
-
-/// Ignores the exit code, which also depends on the test host.
-async fn doctor_says(cluster: &Cluster, part: &str) -> Result<()> {
-    let output = Ctl::of(&instarctl()?, &cluster.members[0]).run(&["doctor"]).await?;
-    let printed = String::from_utf8(output.stdout)?;
-    ensure!(printed.contains(part), "{printed}");
     Ok(())
 }
 
@@ -56,9 +47,7 @@ async fn doctor_says(cluster: &Cluster, part: &str) -> Result<()> {
 /// the built-in one, as `doctor` suggests. Regression test: a newer version silently ran its own
 /// state machine on an older version's log.
 pub async fn new_binary_keeps_the_active_machine(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
-    }
+    needs_instar!(ctx);
     let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).prepare()?;
     let older = hostile::replaced(BUILT_IN, BUILT_IN_VERSION.as_bytes(), b"1.0.0");
     init_data_dirs(&cluster.members, &older)?;
@@ -77,40 +66,38 @@ pub async fn new_binary_keeps_the_active_machine(ctx: TestContext) -> Result<Ver
         "the member would send the wrong first machine to new members"
     );
 
+    let ctl = Ctl::instarctl()?.of(&cluster.members[0]);
     let suggestion = format!(
         "MEND  state machine kv 1.0.0 is active, and all members have kv {BUILT_IN_VERSION} built \
          in\n      run `instarctl machine put --built-in`"
     );
-    doctor_says(&cluster, &suggestion).await?;
+    ctl.doctor_says(&suggestion).await?;
 
     // An empty upload selects the server's built-in state machine.
-    let mut client = machine_service(&cluster, 1).await?;
-    let digest = put(&mut client, &Bytes::new()).await?.digest;
-    client.prepare(pb::PrepareRequest { digest: digest.clone() }).await?;
-    client.activate(pb::ActivateRequest { digest, ..Default::default() }).await?;
+    let client = cluster.client(1);
+    let digest = client.put_machine(&[]).await?.digest;
+    client.prepare_machine(&digest).await?;
+    client.activate_machine(&digest, None).await?;
     cluster.client(2).put("versions/c", "1").await?;
     expect_active(&cluster, BUILT_IN).await?;
-    doctor_says(&cluster, &format!("ok    state machine kv {BUILT_IN_VERSION} is active")).await?;
+    ctl.doctor_says(&format!("ok    state machine kv {BUILT_IN_VERSION} is active")).await?;
     Ok(Verdict::Passed)
 }
 
 /// Waits until a member reports exactly these alarms.
 async fn wait_alarms(member: &Member, expected: &[AlarmMember]) -> Result<()> {
     let client = member.client();
-    let check = async || {
-        let response = client.maintenance.clone().alarm(AlarmRequest::default()).await?;
-        let alarms = response.into_inner().alarms;
-        match alarms == expected {
-            true => Ok(()),
-            false => Err(Status::failed_precondition(format!("unexpected alarms: {alarms:?}"))),
-        }
-    };
-    member.retry_until_ok(check).await
+    eventually(&format!("the alarms are {expected:?}"), async || {
+        let alarms = client.alarms().await?;
+        ensure!(alarms == expected, "{alarms:?}");
+        Ok(())
+    })
+    .await
 }
 
 /// Returns the number of members that run the active state machine, according to member 0.
 async fn count_running(cluster: &Cluster) -> Result<usize> {
-    let listed = machine_service(cluster, 0).await?.list(pb::ListRequest {}).await?.into_inner();
+    let listed = cluster.client(0).machines().await?;
     let active = listed.components.iter().find(|it| it.digest == listed.active);
     let active = active.context("the active machine is not listed")?;
     ensure!(active.name == "kv" && !active.version.is_empty(), "{active:?}");
@@ -120,9 +107,7 @@ async fn count_running(cluster: &Cluster) -> Result<usize> {
 /// A member that has lost its cluster's state machine keeps replicating the log, serves no
 /// requests, and raises an alarm. It clears the alarm once the state machine is back.
 pub async fn missing_machine_stalls_the_member(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no replaceable state machine".to_owned()));
-    }
+    needs_instar!(ctx);
     let mut cluster = ClusterSpec::new(ctx.subject, 2, &ctx.directory).prepare()?;
     init_data_dirs(&cluster.members, &twin())?;
     cluster.start_all().await?;

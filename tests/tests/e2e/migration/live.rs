@@ -16,12 +16,15 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Cluster, ClusterSpec, POLL_INTERVAL, Program, etcd_programs, instarctl};
+use tests::cluster::{Cluster, ClusterSpec, Program};
+use tests::ctl::Ctl;
+use tests::wait::until;
+use tests::{needs_etcd, needs_instar};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
-use tokio::process::{Child, ChildStdout, Command};
+use tokio::process::{Child, ChildStdout};
 use tokio::task::JoinHandle;
 
-use crate::restore::{Content, delete, migrate_arguments, run};
+use crate::restore::{Content, migrate_arguments};
 
 const LEASE_TTL_S: i64 = 5;
 const KEYS: u64 = 1_000;
@@ -83,11 +86,9 @@ struct Migration {
 
 impl Migration {
     fn start(old: &Cluster, new: &Cluster) -> Result<Self> {
-        let words = migrate_arguments(old, new, true);
-        let mut command = Command::new(instarctl()?);
-        command.args(words.iter().filter(|word| *word != "--until-level"));
-        command.stdout(std::process::Stdio::piped()).stderr(std::process::Stdio::piped());
-        let mut child = command.kill_on_drop(true).spawn()?;
+        let mut words = migrate_arguments(old, new, true);
+        words.retain(|word| word != "--until-level");
+        let mut child = Ctl::instarctl()?.spawn(&words)?;
         let lines = BufReader::new(child.stdout.take().context("standard output")?).lines();
         Ok(Self { child, lines })
     }
@@ -140,12 +141,8 @@ async fn write_keys(client: &Client) -> Result<()> {
 }
 
 pub async fn live_cluster_is_migrated(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("creates Instar data directories".to_owned()));
-    }
+    needs_etcd!();
+    needs_instar!(ctx, "creates Instar data directories");
     let etcd = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("etcd")).start().await?;
     let old = etcd.client(0);
     write_keys(&old).await?;
@@ -162,14 +159,12 @@ pub async fn live_cluster_is_migrated(ctx: TestContext) -> Result<Verdict> {
     let synced_at = Instant::now();
     abandoned.abort();
     old.revoke(REVOKED).await?;
-    delete(&old, "whole/", "whole0").await?;
+    old.delete("whole/", "whole0").await?;
     // Wait for longer than the lease TTL, and until the abandoned lease has expired on the old
     // cluster.
-    while synced_at.elapsed() < Duration::from_secs(LEASE_TTL_S as u64 + 1)
-        || old.time_to_live(ABANDONED).await?.ttl >= 0
-    {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    tokio::time::sleep_until((synced_at + Duration::from_secs(LEASE_TTL_S as u64 + 1)).into())
+        .await;
+    until("the lease expires", async || Ok(old.time_to_live(ABANDONED).await?.ttl < 0)).await?;
     migration.interrupt()?;
     migration.expect_line("The old cluster is still receiving writes").await?;
     writer.stop().await?;
@@ -191,8 +186,7 @@ pub async fn live_cluster_is_migrated(ctx: TestContext) -> Result<Verdict> {
     // A second run detects writes that went only to the new cluster.
     cluster.client(0).put("own", "1").await?;
     cluster.client(0).put("own", "2").await?;
-    let again = run(&instarctl()?, &migrate_arguments(&etcd, &cluster, false)).await?;
-    let error = String::from_utf8_lossy(&again.stderr);
-    ensure!(!again.status.success() && error.contains("the new cluster is at revision"), "{error}");
+    let again = migrate_arguments(&etcd, &cluster, false);
+    Ctl::instarctl()?.fails(&again, "the new cluster is at revision").await?;
     Ok(Verdict::Passed)
 }

@@ -3,14 +3,15 @@
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
-use proto::etcdserverpb::request_op::Request;
 use serde_json::{Value, json};
 use tests::case::{TestContext, Verdict};
-use tests::client::{Client, prefix, within};
-use tests::watching::{Log, WatchStream, WatchUpdate, channel};
+use tests::client::{Client, prefix, put_op, within};
+use tests::needs_instar;
+use tests::wait::eventually;
+use tests::watching::{Log, WatchStream, WatchUpdate};
 use tonic::Status;
 
-use super::{Load, Module, REQUEST_TIMEOUT, cluster_after, eventually, finish, only_instar};
+use super::{Load, Module, REQUEST_TIMEOUT, cluster_after, finish};
 
 const PREFIX: &str = "/prod/";
 const KEYS: u64 = 11;
@@ -22,24 +23,13 @@ type Change = (i64, String, String);
 /// Changes keys in one of the ways that a client can.
 async fn change_keys(client: &Client, number: u64) -> Result<(), Status> {
     let key = |number: u64| format!("{PREFIX}keys/{}", number % KEYS);
-    let put = |key: String| {
-        let put = pb::PutRequest { key: key.into(), value: "txn".into(), ..Default::default() };
-        pb::RequestOp { request: Some(Request::RequestPut(put)) }
-    };
-    let delete = async |key, range_end| {
-        let request = pb::DeleteRangeRequest { key, range_end, ..Default::default() };
-        client.kv.clone().delete_range(request).await.map(drop)
-    };
-    // The modulus is coprime to the number of clients, so each client does all of these.
+    let put = |key: String| put_op(&key, "txn");
     match number % 10 {
-        0 => delete(key(number).into(), Default::default()).await,
-        1 => {
-            let all = prefix(&format!("{PREFIX}keys/"));
-            delete(all.key, all.range_end).await
-        }
+        0 => client.delete(&key(number), "").await.map(drop),
+        1 => client.delete_range(prefix(&format!("{PREFIX}keys/"))).await.map(drop),
         2 | 3 => {
             let success = vec![put(key(number)), put(key(number + 1)), put("/elsewhere".into())];
-            client.txn(pb::TxnRequest { success, ..Default::default() }).await.map(drop)
+            client.txn_of(success).await.map(drop)
         }
         kind @ (4 | 5) => {
             let lease = client.grant(0, 1).await?.id;
@@ -66,10 +56,10 @@ fn changes_in(log: &Log) -> Vec<Change> {
 }
 
 /// All changes under the prefix, up to `revision`, at which there must be one.
-async fn history(address: &str, revision: i64) -> Result<Vec<Change>> {
+async fn history(client: &Client, revision: i64) -> Result<Vec<Change>> {
     let pb::RangeRequest { key, range_end, .. } = prefix(PREFIX);
     let watch = pb::WatchCreateRequest { key, range_end, start_revision: 1, ..Default::default() };
-    let stream = WatchStream::open(channel(address), watch).await?;
+    let stream = WatchStream::open(client, watch).await?;
     let is_complete = |log: &Log| changes_in(log).last().is_some_and(|last| last.0 >= revision);
     stream.wait("the whole history", is_complete).await?;
     let mut changes = stream.log(|log| changes_in(log));
@@ -93,9 +83,7 @@ fn recorded(pages: &[Value]) -> Result<Vec<Change>> {
 
 /// Every member has exactly one record for each change.
 pub async fn audit_has_one_record_per_change(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return only_instar();
-    }
+    needs_instar!(ctx);
     let mut cluster = cluster_after(&ctx, &["install", "audit", "--grant", PREFIX]).await?;
     let (clients, load) = ([0, 1, 2].map(|at| cluster.client(at)), Load::default());
     let writers = load.run(async |at, number| {
@@ -105,16 +93,16 @@ pub async fn audit_has_one_record_per_change(ctx: TestContext) -> Result<Verdict
     });
     tokio::try_join!(writers, load.inject_faults(&ctx, &mut cluster))?;
 
-    let last = eventually("write after all leases have expired", async || {
+    let last = eventually("all leases have expired", async || {
         let leases = clients[0].leases().await?;
         ensure!(leases.is_empty(), "{} leases are left", leases.len());
         Ok(clients[0].put(LAST_KEY, "").await?.header.context("a header")?.revision)
     });
     let last = last.await?;
-    let changes = history(&cluster.members[0].address, last).await?;
+    let changes = history(&cluster.client(0), last).await?;
     for (at, audit) in Module::on_each_member("audit", &cluster).iter().enumerate() {
         let list = async || Ok(audit.query("list", json!({})).await?);
-        let records = recorded(&eventually("list the records", list).await?)?;
+        let records = recorded(&eventually("the records are listed", list).await?)?;
         let difference = changes.iter().zip(&records).find(|(change, record)| change != record);
         let (changed, listed) = (changes.len(), records.len());
         ensure!(

@@ -6,9 +6,11 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, prefix, within};
+use tests::needs_instar;
+use tests::wait::eventually;
 use tonic::{Code, Status};
 
-use super::{Load, Module, REQUEST_TIMEOUT, cluster_with, eventually, only_instar};
+use super::{Load, Module, REQUEST_TIMEOUT, cluster_with};
 use crate::upgrades::version::must_end_equal;
 
 /// Budgets below the defaults, so that exhausting them is quick.
@@ -47,7 +49,7 @@ async fn provoke(module: &Module, client: &Client, hook: Hook, trick: &str) -> R
         let value = format!("{hook}:{trick}");
         within(REQUEST_TIMEOUT, client.put("/hostile/trigger", &value)).await.map(drop)
     };
-    let error = eventually("get a response", async || {
+    let error = eventually("there is a response", async || {
         let response = match hook {
             Hook::Call => module.call(trick, json!(0)).await.map(drop),
             Hook::Query => module.query(trick, json!(0)).await.map(drop),
@@ -65,9 +67,7 @@ async fn provoke(module: &Module, client: &Client, hook: Hook, trick: &str) -> R
 /// Endless loops, exhausted memory, stack overflows and oversized results fail only their own
 /// request, and leave nothing behind. A member that applies them later reaches the same state.
 pub async fn hostile_module_harms_only_its_own_request(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return only_instar();
-    }
+    needs_instar!(ctx);
     let mut cluster = cluster_with(&ctx, ::modules::HOSTILE_V2, &FLAGS).await?;
     let modules = Module::on_each_member("hostile", &cluster);
     let clients = [0, 1, 2].map(|at| cluster.client(at));
@@ -92,7 +92,7 @@ pub async fn hostile_module_harms_only_its_own_request(ctx: TestContext) -> Resu
                 ensure!(error.message().contains(part), "{trick} in {hook:?}: {error}");
             }
             let remember = async || Ok(module.call("remember", json!(0)).await?);
-            let earlier_calls = eventually("call the module", remember).await?;
+            let earlier_calls = eventually("a call succeeds", remember).await?;
             ensure!(earlier_calls == 0, "memory survived a call after {trick}");
         }
         load.wait_progress().await?;
@@ -103,7 +103,7 @@ pub async fn hostile_module_harms_only_its_own_request(ctx: TestContext) -> Resu
 
     cluster.members[2].start().await?;
     let read = async || Ok(clients[2].range(prefix("/hostile/")).await?.kvs);
-    let kvs = eventually("read the keys", read).await?;
+    let kvs = eventually("the keys are read", read).await?;
     let left = kvs.iter().find(|kv| kv.value != "harmless");
     ensure!(left.is_none(), "a failed request wrote {left:?}");
     let lost = written.take().into_iter().find(|key| kvs.iter().all(|kv| kv.key != key));

@@ -6,9 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use tests::case::{TestContext, Verdict};
+use tests::needs_instar;
+use tests::wait::eventually;
 use tonic::Code;
 
-use super::{Load, Module, cluster_after, eventually, finish, only_instar};
+use super::{Load, Module, cluster_after, finish};
 
 /// A worker abandons the first delivery of one in this many jobs, as if it had crashed.
 const ABANDONED_EVERY: u64 = 5;
@@ -79,9 +81,7 @@ async fn work(queue: &Module, load: &Load, seen: &RefCell<Seen>) -> Result<()> {
 
 /// No job is lost after its push succeeded, and none is completed twice or delivered after that.
 pub async fn queue_completes_each_job_once(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return only_instar();
-    }
+    needs_instar!(ctx);
     let mut cluster = cluster_after(&ctx, &["install", "queue"]).await?;
     let queues = Module::on_each_member("queue", &cluster);
     let (load, seen) = (Load::default(), RefCell::new(Seen::default()));
@@ -95,7 +95,7 @@ pub async fn queue_completes_each_job_once(ctx: TestContext) -> Result<Verdict> 
     let workers = load.run(async |at, _| work(&queues[at], &load, &seen).await);
     tokio::try_join!(producers, workers, load.inject_faults(&ctx, &mut cluster))?;
 
-    eventually("empty the queue", async || {
+    eventually("the queue is empty", async || {
         // A violation ends the wait.
         if let Err(violation) = work(&queues[0], &load, &seen).await {
             return Ok(Err(violation));

@@ -7,10 +7,12 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, prefix, within};
-use tests::cluster::{Cluster, instarctl};
+use tests::cluster::Cluster;
+use tests::ctl::Ctl;
+use tests::needs_instar;
+use tests::wait::eventually;
 
-use super::{Load, Module, REQUEST_TIMEOUT, cluster_with, eventually, finish, only_instar};
-use crate::backups::operator::Ctl;
+use super::{Load, Module, REQUEST_TIMEOUT, cluster_with, finish};
 use crate::restore::restored;
 
 const INTERVAL_MS: u64 = 100;
@@ -65,7 +67,7 @@ impl Records {
     }
 
     async fn once_fired(client: &Client, name: &str) -> Result<Self> {
-        eventually("see the timer fire", async || {
+        eventually("the timer fires", async || {
             let records = Self::read(client).await?;
             ensure!(records.fired.contains_key(name), "{name} has not fired");
             Ok(records)
@@ -91,14 +93,12 @@ async fn with_probe(ctx: &TestContext) -> Result<(Cluster, [Module; 3])> {
 
 /// Runs a script that may be applied more than once.
 async fn run(probe: &Module, script: Value) -> Result<Value> {
-    eventually("run a script", async || Ok(probe.call("run", script.clone()).await?)).await
+    eventually("a script runs", async || Ok(probe.call("run", script.clone()).await?)).await
 }
 
 /// Each one-shot timer fires exactly once, and no timer fires before it is due.
 pub async fn timers_fire_once_and_not_early(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return only_instar();
-    }
+    needs_instar!(ctx);
     let (mut cluster, probes) = with_probe(&ctx).await?;
     run(&probes[0], set_timer("distant", DISTANT_MS)).await?;
     let tick = json!([{"op": "moment"}, {"op": "put", "key": "/t/tick/{index}"}]);
@@ -121,7 +121,7 @@ pub async fn timers_fire_once_and_not_early(ctx: TestContext) -> Result<Verdict>
 
     let client = cluster.client(0);
     let now_ms = run(&probes[0], json!([{"op": "moment"}])).await?[0]["time_ms"].as_u64();
-    let records = eventually("see all timers fire", async || {
+    let records = eventually("all timers fire", async || {
         let records = Records::read(&client).await?;
         let is_pending = |name: &&String| *name != "distant" && !records.fired.contains_key(*name);
         let pending: Vec<_> = records.set.keys().filter(is_pending).collect();
@@ -149,7 +149,7 @@ pub async fn timers_fire_once_and_not_early(ctx: TestContext) -> Result<Verdict>
 /// Sets a timer under a new name. A retry under the same name could make it fire twice.
 async fn set_new_timer(probe: &Module, after_ms: u64) -> Result<String> {
     let mut attempt = 0;
-    eventually("set a timer", async || {
+    eventually("a timer is set", async || {
         attempt += 1;
         let name = format!("{after_ms}-{attempt}");
         probe.call("run", set_timer(&name, after_ms)).await?;
@@ -161,11 +161,9 @@ async fn set_new_timer(probe: &Module, after_ms: u64) -> Result<String> {
 /// A timer that was pending in a backup fires again in the restored cluster. One that had fired
 /// does not.
 pub async fn restore_repeats_timers_fired_since_the_backup(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return only_instar();
-    }
+    needs_instar!(ctx);
     let (original, probes) = with_probe(&ctx).await?;
-    let (client, ctl) = (original.client(0), Ctl::of(&instarctl()?, &original.members[0]));
+    let (client, ctl) = (original.client(0), Ctl::instarctl()?.of(&original.members[0]));
     let earlier = set_new_timer(&probes[0], 0).await?;
     let fired_earlier = Records::once_fired(&client, &earlier).await?.fired[&earlier];
 
@@ -174,8 +172,9 @@ pub async fn restore_repeats_timers_fired_since_the_backup(ctx: TestContext) -> 
     let pending = loop {
         after_ms *= 2;
         let name = set_new_timer(&probes[0], after_ms).await?;
-        eventually("save a backup", async || ctl.save(&backup).await).await?;
-        let records = eventually("read the keys", async || Records::read(&client).await).await?;
+        eventually("a backup is saved", async || ctl.save(&backup).await).await?;
+        let records =
+            eventually("the keys are read", async || Records::read(&client).await).await?;
         if !records.fired.contains_key(&name) {
             break name;
         }

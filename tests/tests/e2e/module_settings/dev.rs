@@ -2,16 +2,20 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{POLL_INTERVAL, free_port, instarctl};
-use tokio::process::{Child, Command};
+use tests::cluster::free_port;
+use tests::ctl::Ctl;
+use tests::needs_instar;
+use tests::skip::is_installed;
+use tests::wait::Wait;
+use tokio::process::Child;
 
-use super::{Ctl, only_instar};
+use super::{ctl_at, fails};
 
 /// Long enough for a busy host to compile the state machine, or the module.
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -37,8 +41,8 @@ impl Dev {
     fn start(ctx: &TestContext, project: &Path, temporary: &Path, port: u16) -> Result<Self> {
         let output = ctx.directory.join("dev.log");
         let file = std::fs::File::create(&output)?;
-        let mut command = Command::new(instarctl()?);
-        command.args(["module", "dev", "--config=../maximum", &format!("--port={port}")]);
+        let mut command =
+            Ctl::instarctl()?.command(&format!("module dev --config=../maximum --port={port}"));
         command.arg("--server").arg(ctx.subject.binary()?);
         command.current_dir(project).env("TMPDIR", temporary).process_group(0);
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
@@ -51,15 +55,14 @@ impl Dev {
 
     /// Waits until it has printed `part` that many times.
     async fn printed(&mut self, part: &str, times: usize) -> Result<()> {
-        let started = Instant::now();
+        let wait = Wait::new(&format!("`module dev` prints {part:?}")).at_most(TIMEOUT);
         loop {
             let output = std::fs::read_to_string(&self.output)?;
             if output.matches(part).count() >= times {
                 return Ok(());
             }
-            let is_running = self.process.try_wait()?.is_none();
-            ensure!(is_running && started.elapsed() < TIMEOUT, "no {part:?} in: {output}");
-            tokio::time::sleep(POLL_INTERVAL).await;
+            ensure!(self.process.try_wait()?.is_none(), "it exited without {part:?}: {output}");
+            wait.pause(&output).await?;
         }
     }
 }
@@ -72,12 +75,10 @@ fn save(path: &Path, text: &str) -> Result<()> {
 }
 
 pub async fn dev_reloads_on_save(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return only_instar();
-    }
+    needs_instar!(ctx);
     let port = free_port();
     let address = format!("127.0.0.1:{port}");
-    let ctl = Ctl::new(&address, &ctx.directory);
+    let ctl = ctl_at(&address, &ctx)?;
     ctl.succeeds("module new mine --lang c").await?;
     let (project, temporary) = (ctx.directory.join("mine"), ctx.directory.join("temporary"));
     std::fs::create_dir(&temporary)?;
@@ -89,7 +90,7 @@ pub async fn dev_reloads_on_save(ctx: TestContext) -> Result<Verdict> {
     let mut dev = Dev::start(&ctx, &project, &temporary, port)?;
     dev.printed("Waiting for a file to change", 1).await?;
     ctl.succeeds("put /mine/count 1").await?;
-    let is_installed = |name| std::process::Command::new(name).arg("--version").output().is_ok();
+
     match is_installed("clang") && is_installed("wasm-ld") {
         true => edit(&mut dev, &ctl, &source, &template).await?,
         false => ctx.note("clang not found, so no module was loaded"),
@@ -106,19 +107,19 @@ pub async fn dev_reloads_on_save(ctx: TestContext) -> Result<Verdict> {
 async fn edit(dev: &mut Dev, ctl: &Ctl, source: &Path, template: &str) -> Result<()> {
     save(source, template)?;
     dev.printed("Loaded mine", 1).await?;
-    ensure!(ctl.succeeds("module call mine add 2").await? == "3");
+    ensure!(ctl.trimmed("module call mine add 2").await? == "3");
 
     save(source, "not C")?;
     dev.printed("Still serving the previous version", 1).await?;
-    ensure!(ctl.succeeds("module query mine get").await? == "3");
+    ensure!(ctl.trimmed("module query mine get").await? == "3");
 
     let edited = template.replace("before + by", "before + 10 * by");
     save(source, &edited.replacen("(void)moment;", &format!("(void)moment; {LOG}"), 1))?;
     dev.printed("Loaded mine", 2).await?;
-    ensure!(ctl.succeeds("module call mine add 2").await? == "23");
+    ensure!(ctl.trimmed("module call mine add 2").await? == "23");
     dev.printed("INFO  add", 1).await?;
 
-    save(&ctl.directory.join("maximum"), "23")?;
+    save(&source.with_file_name("../maximum"), "23")?;
     dev.printed("Loaded mine", 3).await?;
-    ctl.fails("module call mine add 1", &["exceed the maximum"]).await
+    fails(ctl, "module call mine add 1", &["exceed the maximum"]).await
 }

@@ -1,19 +1,20 @@
 //! Who may call and query a module, and what a query may return to them.
 
 use anyhow::{Result, ensure};
-use proto::instar::v1 as pb;
-use proto::instar::v1::module_client::ModuleClient;
 use serde_json::json;
 use tests::case::{TestContext, Verdict};
-use tonic::transport::Endpoint;
-use tonic::{Code, Request};
+use tests::client::Client;
+use tests::cluster::READY_TIMEOUT;
+use tests::ctl::Ctl;
+use tests::needs_instar;
+use tonic::Code;
 
-use super::{Ctl, only_instar, with_probe};
+use super::{fails, with_probe};
 use crate::raw;
 
 const DENIED: &[&str] = &["permission denied"];
 
-/// Turns authentication on, with one user per role. Each is named after its role.
+/// Turns authentication on, with one user per role. Its name and password are the role.
 async fn enable_auth(ctl: &Ctl, roles: &[&str]) -> Result<()> {
     for name in roles.iter().chain(&["root"]) {
         ctl.succeeds(&format!("role add {name}")).await?;
@@ -23,19 +24,11 @@ async fn enable_auth(ctl: &Ctl, roles: &[&str]) -> Result<()> {
     ctl.succeeds("auth enable").await.map(drop)
 }
 
-fn with_token<T>(message: T, token: Option<&str>) -> Result<Request<T>> {
-    let mut request = Request::new(message);
-    if let Some(token) = token {
-        request.metadata_mut().insert("token", token.parse()?);
-    }
-    Ok(request)
-}
-
 /// Calls and queries a procedure through gRPC and HTTP, and expects the same outcome from each.
 async fn expect(address: &str, token: Option<&str>, procedure: &str, code: Code) -> Result<()> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
-    let mut modules = ModuleClient::new(endpoint.connect().await?);
-    let (name, procedure) = ("probe".to_owned(), procedure.to_owned());
+    let client = Client::new(address);
+    let client = token.map_or_else(|| client.clone(), |token| client.with_token(token));
+
     let headers: Vec<_> = token.iter().map(|token| ("Authorization", *token)).collect();
     let status = match code {
         Code::Ok => "200",
@@ -43,15 +36,12 @@ async fn expect(address: &str, token: Option<&str>, procedure: &str, code: Code)
         _ => "400",
     };
     for route in ["modules", "queries"] {
-        let path = format!("/instar/v1/{route}/{name}/{procedure}");
+        let path = format!("/instar/v1/{route}/probe/{procedure}");
         let response = raw::http_with(address, "POST", &path, &headers, "[]").await?;
         ensure!(response.status == status, "{path}: expected {status}: {response:?}");
     }
-    let call = pb::CallModuleRequest { name, procedure, argument: "[]".into() };
-    let pb::CallModuleRequest { name, procedure, argument } = call.clone();
-    let query = pb::QueryModuleRequest { name, procedure, argument, ..Default::default() };
-    let called = modules.call(with_token(call, token)?).await.map(drop);
-    let queried = modules.query(with_token(query, token)?).await.map(drop);
+    let called = client.call("probe", procedure, "[]").await.map(drop);
+    let queried = client.query_json("probe", procedure, json!([]), READY_TIMEOUT).await.map(drop);
     for result in [called, queried] {
         let found = result.as_ref().map_or_else(|status| status.code(), |()| Code::Ok);
         ensure!(found == code, "expected {code:?}: {result:?}");
@@ -60,9 +50,7 @@ async fn expect(address: &str, token: Option<&str>, procedure: &str, code: Code)
 }
 
 pub async fn permissions_apply_per_role_and_procedure(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return only_instar();
-    }
+    needs_instar!(ctx);
     let (cluster, ctl) = with_probe(&ctx, 1, "--allow-role app:run1,run2 --allow-role ops").await?;
     enable_auth(&ctl, &["app", "ops", "guest"]).await?;
     let (address, client) = (&cluster.members[0].address, cluster.client(0));
@@ -80,40 +68,39 @@ pub async fn permissions_apply_per_role_and_procedure(ctx: TestContext) -> Resul
         checked.map_err(|error| error.context(format!("{user} running {procedure}")))?;
     }
 
-    let (app, root) = (ctl.as_user("app"), ctl.as_user("root"));
+    let (app, root) = (ctl.as_user("app", "app"), ctl.as_user("root", "root"));
     for command in ["call", "query"] {
         let caller =
             app.json(&format!(r#"module {command} probe run1 [{{"op":"caller"}}]"#)).await?;
         ensure!(caller == json!([{"user": {"name": "app", "roles": ["app"]}}]), "{caller}");
-        app.fails(&format!("module {command} probe run3 []"), DENIED).await?;
-        ctl.fails(&format!("module {command} probe run1 []"), &["--user"]).await?;
+        fails(&app, &format!("module {command} probe run3 []"), DENIED).await?;
+        fails(&ctl, &format!("module {command} probe run1 []"), &["--user"]).await?;
     }
     // A call acts with the module's grants, although its caller may not write any key.
     app.succeeds(r#"module call probe run1 [{"op":"put","key":"/p/a","value":"1"}]"#).await?;
-    ensure!(root.succeeds("get /p/a --print-value-only").await? == "1");
+    ensure!(root.trimmed("get /p/a --print-value-only").await? == "1");
     for admin in ["module configure probe --allow-role app", "module get probe", "machine get"] {
-        app.fails(admin, DENIED).await?;
+        fails(&app, admin, DENIED).await?;
     }
 
     let listed = root.succeeds("module list").await?;
     ensure!(listed.contains("allowed roles: app (run1, run2), ops"), "{listed}");
     root.succeeds("user revoke-role app app").await?;
-    app.fails("module call probe run1 []", DENIED).await?;
+    fails(&app, "module call probe run1 []", DENIED).await?;
     root.succeeds("module configure probe --root-only").await?;
-    ctl.as_user("ops").fails("module query probe run1 []", DENIED).await?;
+    fails(&ctl.as_user("ops", "ops"), "module query probe run1 []", DENIED).await?;
     Ok(Verdict::Passed)
 }
 
 pub async fn queries_respect_read_permissions(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return only_instar();
-    }
+    needs_instar!(ctx);
     let (_cluster, ctl) = with_probe(&ctx, 1, "--allow-role some --allow-role all").await?;
     ctl.succeeds("put /p/open/a public").await?;
     ctl.succeeds("put /p/shut/a hidden").await?;
     ctl.succeeds(r#"module call probe run [{"op":"row_put","key":"r","value":"hidden"}]"#).await?;
     enable_auth(&ctl, &["some", "all"]).await?;
-    let (some, all, root) = (ctl.as_user("some"), ctl.as_user("all"), ctl.as_user("root"));
+    let (some, all, root) =
+        (ctl.as_user("some", "some"), ctl.as_user("all", "all"), ctl.as_user("root", "root"));
     root.succeeds("role grant-permission some read /p/open/ --prefix").await?;
     root.succeeds("role grant-permission all read /p/ --prefix").await?;
 
@@ -128,7 +115,7 @@ pub async fn queries_respect_read_permissions(ctx: TestContext) -> Result<Verdic
     ]
     .map(query);
     for line in &restricted {
-        some.fails(line, DENIED).await?;
+        fails(&some, line, DENIED).await?;
         ensure!(all.succeeds(line).await?.contains("hidden"), "{line}");
     }
     root.succeeds("module configure probe --unrestricted-queries").await?;

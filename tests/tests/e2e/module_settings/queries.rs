@@ -4,8 +4,10 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
+use tests::ctl::{Ctl, Output};
+use tests::needs_instar;
 
-use super::{Ctl, only_instar, with_probe};
+use super::{ctl_at, fails, with_probe};
 use crate::raw;
 
 const GET: &str = r#"module query probe run [{"op":"get","key":"/p/a"}]"#;
@@ -30,28 +32,26 @@ fn pages(printed: &str) -> Result<Vec<String>> {
 }
 
 pub async fn queries_are_consistent_and_paged(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return only_instar();
-    }
+    needs_instar!(ctx);
     let (mut cluster, _) = with_probe(&ctx, 3, "").await?;
     let leader = cluster.leader().await?;
     let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let (client, address) = (cluster.client(leader), cluster.members[follower].address.clone());
-    let ctl = Ctl::new(&address, &ctx.directory);
+    let ctl = ctl_at(&address, &ctx)?;
 
     let first = put(&client, "old").await?;
     ensure!(value(&ctl, "").await? == "old");
     let second = put(&client, "new").await?;
     ensure!(value(&ctl, "").await? == "new");
     ensure!(value(&ctl, &format!("--rev={first}")).await? == "old");
-    ctl.fails(&format!("{GET} --rev=1000"), &["future revision"]).await?;
+    fails(&ctl, &format!("{GET} --rev=1000"), &["future revision"]).await?;
     let written = ctl.json(r#"module query probe run [{"op":"delete","key":"/p/a"}]"#).await?;
     ensure!(written[0]["refusal"] == "read-only", "{written}");
 
     check_pages(&ctl, &client).await?;
     check_pages_over_http(&address, &client).await?;
     ctl.succeeds(&format!("compaction {second}")).await?;
-    ctl.fails(&format!("{GET} --rev={first}"), &["compacted"]).await?;
+    fails(&ctl, &format!("{GET} --rev={first}"), &["compacted"]).await?;
 
     // Without a quorum, only a serializable query is answered.
     put(&client, "last").await?;
@@ -59,8 +59,8 @@ pub async fn queries_are_consistent_and_paged(ctx: TestContext) -> Result<Verdic
     cluster.members[leader].kill();
     cluster.members[other].kill();
     ensure!(value(&ctl, "--consistency=s").await? == "last");
-    let (succeeded, stdout, _) = ctl.run(&format!("{GET} --command-timeout=1s")).await?;
-    ensure!(!succeeded, "a linearizable query needs no quorum: {stdout}");
+    let output = ctl.run(&format!("{GET} --command-timeout=1s")).await?;
+    ensure!(!output.succeeded(), "a linearizable query needs no quorum: {output:?}");
     Ok(Verdict::Passed)
 }
 
@@ -68,13 +68,13 @@ pub async fn queries_are_consistent_and_paged(ctx: TestContext) -> Result<Verdic
 async fn check_pages(ctl: &Ctl, client: &Client) -> Result<()> {
     let query = format!("module query probe run {PAGED}");
     ensure!(pages(&ctl.succeeds(&query).await?)? == ["0=new", "1=new", "2=new"]);
-    let (_, stdout, stderr) = ctl.run(&format!("{query} --pages=1")).await?;
+    let Output { stdout, stderr, .. } = ctl.run(&format!("{query} --pages=1")).await?;
     ensure!(pages(&stdout)? == ["0=new"], "{stdout} {stderr}");
-    let token = stderr.split(' ').find(|word| word.starts_with("--page-token="));
+    let token = stderr.split_whitespace().find(|word| word.starts_with("--page-token="));
     let token = token.with_context(|| format!("no token in: {stderr}"))?;
     put(client, "newer").await?;
     ensure!(pages(&ctl.succeeds(&format!("{query} {token}")).await?)? == ["1=new", "2=new"]);
-    ctl.fails(&format!("{query} --page-token=____"), &["InvalidArgument", "token"]).await
+    fails(ctl, &format!("{query} --page-token=____"), &["InvalidArgument", "token"]).await
 }
 
 async fn check_pages_over_http(address: &str, client: &Client) -> Result<()> {

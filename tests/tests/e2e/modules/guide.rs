@@ -4,21 +4,20 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use proto::etcdserverpb as pb;
 use tests::cargo::THROWAWAY_BUILD;
 use tests::case::{TestContext, Verdict};
-use tests::client::Client;
-use tests::cluster::{ClusterSpec, instarctl};
-use tokio::process::Command;
+use tests::client::{Client, put_op};
+use tests::cluster::{Cluster, ClusterSpec};
+use tests::ctl::Ctl;
+use tests::needs_instar;
+use tests::skip::is_installed;
 use tonic::Code;
 
 /// A module that wrongly keeps its state in a `static`. Each procedure is idempotent, so calling it
 /// twice does not expose the mistake.
 const FORGETFUL: &str = r#"//! Remembers.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 
-use instar_sdk::{Module, Moment, Rejection, Served, export, json};
 
 static LAST: AtomicU64 = AtomicU64::new(0);
 
@@ -56,22 +55,10 @@ fn sdk() -> Result<String> {
     Ok(root().join("sdk").to_str().context("a path")?.to_owned())
 }
 
-/// Runs `instarctl` against one endpoint.
-struct Cli<'a> {
-    endpoint: &'a str,
-}
-
-impl Cli<'_> {
-    /// Runs `instarctl module` in a directory, and returns its standard output.
-    async fn module(&self, directory: &Path, arguments: &[&str]) -> Result<String> {
-        let mut command = Command::new(instarctl()?);
-        command.current_dir(directory).arg(format!("--endpoints={}", self.endpoint)).arg("module");
-        let output = command.args(arguments).envs(THROWAWAY_BUILD).output().await?;
-        let stdout = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        ensure!(output.status.success(), "{arguments:?}: {stdout} {stderr}");
-        Ok(stdout)
-    }
+/// `instarctl module`, connected to the first member.
+fn module_command(cluster: &Cluster) -> Result<Ctl> {
+    let ctl = Ctl::instarctl()?.at(&cluster.members[0].address).flags("module");
+    Ok(THROWAWAY_BUILD.iter().fold(ctl, |ctl, (name, value)| ctl.env(name, value)))
 }
 
 async fn value(client: &Client, key: &str) -> Result<Option<String>> {
@@ -97,11 +84,9 @@ async fn expect_rejected(
 /// Follows the guide from an empty directory to a serving module, edits and redeploys it, and then
 /// deploys each template unchanged.
 pub async fn guide_works_in_rust(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
-    }
+    needs_instar!(ctx);
     let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
-    let cli = Cli { endpoint: &cluster.members[0].address };
+    let cli = module_command(&cluster)?.in_directory(&ctx.directory);
     // Share one target directory, so that dependencies are built once.
     let built = ctx.directory.join("target");
     std::fs::create_dir(&built)?;
@@ -110,9 +95,9 @@ pub async fn guide_works_in_rust(ctx: TestContext) -> Result<Verdict> {
     check_static_state_is_detected(&ctx, &cli, &built).await?;
 
     let client = cluster.client(2);
-    ensure!(cli.module(&ctx.directory, &["call", "call", "add", "5"]).await? == "5");
+    ensure!(cli.trimmed(&["call", "call", "add", "5"]).await? == "5");
     ensure!(value(&client, "/call/count").await?.as_deref() == Some("5"));
-    let status = cli.module(&ctx.directory, &["query", "call", "get"]).await?;
+    let status = cli.trimmed(&["query", "call", "get"]).await?;
     ensure!(status == r#"{"count":5,"added_by_you":5}"#, "{status}");
     client.put("/admit/a", "7").await?;
     let reason = "/admit/a takes numbers only";
@@ -126,24 +111,25 @@ pub async fn guide_works_in_rust(ctx: TestContext) -> Result<Verdict> {
 }
 
 /// Builds the guide's counter without Instar's sources, which a user of the binary does not have.
-async fn deploy_counter(ctx: &TestContext, cli: &Cli<'_>, built: &Path) -> Result<()> {
+async fn deploy_counter(ctx: &TestContext, cli: &Ctl, built: &Path) -> Result<()> {
     let started = Instant::now();
-    cli.module(&ctx.directory, &["new", "counter", "--template", "call"]).await?;
+    cli.trimmed(&["new", "counter", "--template", "call"]).await?;
     let directory = ctx.directory.join("counter");
+    let project = cli.in_directory(&directory);
     std::os::unix::fs::symlink(built, directory.join("target"))?;
-    let tested = cli.module(&directory, &["test"]).await?;
+    let tested = project.trimmed(&["test"]).await?;
     ensure!(tested.contains("1 passed"), "{tested}");
-    let tested = cli.module(&directory, &["test", "-w", "json"]).await?;
+    let tested = project.trimmed(&["test", "-w", "json"]).await?;
     ensure!(tested == r#"{"passed":true}"#, "{tested}");
-    cli.module(&directory, &["build"]).await?;
+    project.trimmed(&["build"]).await?;
     let load =
         ["bench", "--call", "add", "--argument", "1", "--prefix", "/counter/", "--time", "300ms"];
-    let measured = cli.module(&directory, &load).await?;
+    let measured = project.trimmed(&load).await?;
     ensure!(measured.contains("calls of add") && !measured.contains("failed:"), "{measured}");
     ctx.note(measured);
-    cli.module(&directory, &["put", "counter.wasm", "--grant", "/counter/"]).await?;
-    cli.module(&directory, &["activate", "counter"]).await?;
-    ensure!(cli.module(&directory, &["call", "counter", "add", "2"]).await? == "2");
+    project.trimmed(&["put", "counter.wasm", "--grant", "/counter/"]).await?;
+    project.trimmed(&["activate", "counter"]).await?;
+    ensure!(project.trimmed(&["call", "counter", "add", "2"]).await? == "2");
     ctx.note(format!("first deployment: {:?}", started.elapsed()));
 
     std::fs::copy(directory.join("counter.wasm"), directory.join("first.wasm"))?;
@@ -151,22 +137,22 @@ async fn deploy_counter(ctx: &TestContext, cli: &Cli<'_>, built: &Path) -> Resul
     let source = directory.join("src/lib.rs");
     let edited = std::fs::read_to_string(&source)?.replace("before + by", "before + 10 * by");
     std::fs::write(&source, edited)?;
-    cli.module(&directory, &["build"]).await?;
-    cli.module(&directory, &["put", "counter.wasm"]).await?;
+    project.trimmed(&["build"]).await?;
+    project.trimmed(&["put", "counter.wasm"]).await?;
     // The module keeps its grants.
-    cli.module(&directory, &["activate", "counter"]).await?;
-    ensure!(cli.module(&directory, &["call", "counter", "add", "3"]).await? == "32");
+    project.trimmed(&["activate", "counter"]).await?;
+    ensure!(project.trimmed(&["call", "counter", "add", "3"]).await? == "32");
     ctx.note(format!("redeployment: {:?}", started.elapsed()));
 
     // Roll back to the previous version, which is already uploaded.
-    cli.module(&directory, &["put", "first.wasm"]).await?;
-    cli.module(&directory, &["activate", "counter"]).await?;
-    ensure!(cli.module(&directory, &["call", "counter", "add", "1"]).await? == "33");
+    project.trimmed(&["put", "first.wasm"]).await?;
+    project.trimmed(&["activate", "counter"]).await?;
+    ensure!(project.trimmed(&["call", "counter", "add", "1"]).await? == "33");
     Ok(())
 }
 
 /// Each template passes its own tests and can be deployed unchanged.
-async fn deploy_templates(ctx: &TestContext, cli: &Cli<'_>, built: &Path) -> Result<()> {
+async fn deploy_templates(ctx: &TestContext, cli: &Ctl, built: &Path) -> Result<()> {
     for (template, grants) in [
         ("call", &["--grant", "/call/"][..]),
         ("admit", &["--grant", "/admit/"]),
@@ -174,21 +160,22 @@ async fn deploy_templates(ctx: &TestContext, cli: &Cli<'_>, built: &Path) -> Res
     ] {
         let started = Instant::now();
         let new = ["new", template, "--template", template, "--sdk", &sdk()?];
-        cli.module(&ctx.directory, &new).await?;
+        cli.trimmed(&new).await?;
         let directory = ctx.directory.join(template);
+        let project = cli.in_directory(&directory);
         std::os::unix::fs::symlink(built, directory.join("target"))?;
-        let tested = cli.module(&directory, &["test"]).await?;
+        let tested = project.trimmed(&["test"]).await?;
         ensure!(tested.contains("1 passed"), "{tested}");
-        cli.module(&directory, &["build"]).await?;
+        project.trimmed(&["build"]).await?;
         if template == "admit" {
             // The benchmark must put numbers, or it would only measure rejections.
             let load = ["bench", "--prefix", "/admit/", "--time", "100ms", "-w", "json"];
-            let measured = cli.module(&directory, &load).await?;
+            let measured = project.trimmed(&load).await?;
             let measured: serde_json::Value = serde_json::from_str(&measured)?;
             ensure!(measured["loads"][1]["failures"] == 0, "{measured}");
         }
-        cli.module(&directory, &["put", &format!("{template}.wasm")]).await?;
-        cli.module(&directory, &[&["activate", template], grants].concat()).await?;
+        project.trimmed(&["put", &format!("{template}.wasm")]).await?;
+        project.trimmed(&[&["activate", template], grants].concat()).await?;
         ctx.note(format!(
             "{template}: created, tested, built and deployed in {:?}",
             started.elapsed()
@@ -199,16 +186,13 @@ async fn deploy_templates(ctx: &TestContext, cli: &Cli<'_>, built: &Path) -> Res
 
 /// `module test` detects a module that keeps state in a `static`. Native tests share one process,
 /// so the value survives between calls there, but not on a cluster.
-async fn check_static_state_is_detected(
-    ctx: &TestContext,
-    cli: &Cli<'_>,
-    built: &Path,
-) -> Result<()> {
-    cli.module(&ctx.directory, &["new", "forgetful", "--sdk", &sdk()?]).await?;
+async fn check_static_state_is_detected(ctx: &TestContext, cli: &Ctl, built: &Path) -> Result<()> {
+    cli.trimmed(&["new", "forgetful", "--sdk", &sdk()?]).await?;
     let directory = ctx.directory.join("forgetful");
+    let project = cli.in_directory(&directory);
     std::os::unix::fs::symlink(built, directory.join("target"))?;
     std::fs::write(directory.join("src/lib.rs"), FORGETFUL)?;
-    let tested = cli.module(&directory, &["test"]).await;
+    let tested = project.trimmed(&["test"]).await;
     let failure = tested.err().context("the module passed its tests")?.to_string();
     let difference = r#"the call behaves differently on a cluster: it returned "0" instead of "7""#;
     ensure!(failure.contains(difference), "{failure}");
@@ -218,12 +202,11 @@ async fn check_static_state_is_detected(
 /// A module written in C works, because the interface is WIT. Its tests need only `cc`. The
 /// component is built if clang is installed; otherwise the checked-in component is used.
 pub async fn guide_works_in_c(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
-    }
+    needs_instar!(ctx);
     let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
-    let cli = Cli { endpoint: &cluster.members[0].address };
+    let cli = module_command(&cluster)?.in_directory(&ctx.directory);
     let directory = ctx.directory.join("json-shape");
+    let project = cli.in_directory(&directory);
     std::fs::create_dir(&directory)?;
     for file in std::fs::read_dir(root().join("examples/json-shape"))? {
         let path = file?.path();
@@ -231,17 +214,17 @@ pub async fn guide_works_in_c(ctx: TestContext) -> Result<Verdict> {
             std::fs::copy(&path, directory.join(path.file_name().context("a name")?))?;
         }
     }
-    let tested = cli.module(&directory, &["test"]).await?;
+    let tested = project.trimmed(&["test"]).await?;
     ensure!(tested.contains("0 failed"), "{tested}");
     if has_clang() {
         std::fs::remove_file(directory.join("json-shape.wasm"))?;
-        cli.module(&directory, &["build"]).await?;
+        project.trimmed(&["build"]).await?;
         ctx.note("tested with cc, built with clang");
     } else {
         ctx.note("tested with cc; clang not found, using the checked-in json-shape.wasm");
     }
-    cli.module(&directory, &["put", "json-shape.wasm"]).await?;
-    cli.module(&directory, &["activate", "json-shape", "--grant", "/config/"]).await?;
+    project.trimmed(&["put", "json-shape.wasm"]).await?;
+    project.trimmed(&["activate", "json-shape", "--grant", "/config/"]).await?;
 
     let client = cluster.client(1);
     client.put("/config/db/main", "anything, as long as there is no shape").await?;
@@ -261,18 +244,14 @@ pub async fn guide_works_in_c(ctx: TestContext) -> Result<Verdict> {
         let reason = format!("{}: {reason}", key.replace('\u{e9}', "??"));
         expect_rejected(&client, key, value, Code::InvalidArgument, &reason).await?;
     }
-    let txn = pb::TxnRequest {
-        success: [("/elsewhere", "x"), ("/config/db/main", "{}")].map(put_operation).into(),
-        ..Default::default()
-    };
-    let status = client.kv.clone().txn(txn).await.err().context("an invalid value was accepted")?;
+    let txn = vec![put_op("/elsewhere", "x"), put_op("/config/db/main", "{}")];
+    let status = client.txn_of(txn).await.err().context("an invalid value was accepted")?;
     ensure!(status.message() == r#"/config/db/main: the field "host" is missing"#, "{status}");
     ensure!(value(&client, "/elsewhere").await?.is_none(), "the transaction was partly applied");
     // The nearest shape applies, and a deleted shape no longer does.
     client.put("/config/db/deep/.shape", r#"{"n":"number"}"#).await?;
     client.put("/config/db/deep/er", r#"{"n":1e3}"#).await?;
-    let delete = pb::DeleteRangeRequest { key: "/config/db/.shape".into(), ..Default::default() };
-    client.kv.clone().delete_range(delete).await?;
+    client.delete("/config/db/.shape", "").await?;
     client.put("/config/db/main", "anything again").await?;
     check_c_templates(&ctx, &cli, &client).await?;
     cluster.wait_equal().await?;
@@ -280,13 +259,12 @@ pub async fn guide_works_in_c(ctx: TestContext) -> Result<Verdict> {
 }
 
 fn has_clang() -> bool {
-    let runs = |program| std::process::Command::new(program).arg("--version").output().is_ok();
-    runs("clang") && runs("wasm-ld")
+    is_installed("clang") && is_installed("wasm-ld")
 }
 
 /// Each template passes its own test and, if clang is installed, serves unchanged. The templates
 /// use version 2 of the interface, and the example version 1.
-async fn check_c_templates(ctx: &TestContext, cli: &Cli<'_>, client: &Client) -> Result<()> {
+async fn check_c_templates(ctx: &TestContext, cli: &Ctl, client: &Client) -> Result<()> {
     let config = ctx.directory.join("maximum");
     std::fs::write(&config, "10\n")?;
     for (template, flags) in [
@@ -295,21 +273,22 @@ async fn check_c_templates(ctx: &TestContext, cli: &Cli<'_>, client: &Client) ->
         ("react", &["--grant", "/react/", "--grant", "/react-before/"]),
     ] {
         let new = ["new", template, "--lang", "c", "--template", template];
-        cli.module(&ctx.directory, &new).await?;
+        cli.trimmed(&new).await?;
         let directory = ctx.directory.join(template);
-        cli.module(&directory, &["test"]).await?;
+        let project = cli.in_directory(&directory);
+        project.trimmed(&["test"]).await?;
         if has_clang() {
-            cli.module(&directory, &[&["deploy"], flags].concat()).await?;
+            project.trimmed(&[&["deploy"], flags].concat()).await?;
         }
     }
     if !has_clang() {
         return Ok(());
     }
-    ensure!(cli.module(&ctx.directory, &["call", "call", "add", "7"]).await? == "7");
-    let added = cli.module(&ctx.directory, &["call", "call", "add", "4"]).await;
+    ensure!(cli.trimmed(&["call", "call", "add", "7"]).await? == "7");
+    let added = cli.trimmed(&["call", "call", "add", "4"]).await;
     let error = added.err().context("the configured maximum was ignored")?.to_string();
     ensure!(error.contains("would exceed the maximum"), "{error}");
-    ensure!(cli.module(&ctx.directory, &["query", "call", "get"]).await? == "7");
+    ensure!(cli.trimmed(&["query", "call", "get"]).await? == "7");
     client.put("/admit/a", "7").await?;
     let reason = "this key takes whole numbers only";
     expect_rejected(client, "/admit/a", "seven", Code::FailedPrecondition, reason).await?;
@@ -317,9 +296,4 @@ async fn check_c_templates(ctx: &TestContext, cli: &Cli<'_>, client: &Client) ->
     client.put("/react/a", "2").await?;
     ensure!(value(client, "/react-before/a").await?.as_deref() == Some("1"));
     Ok(())
-}
-
-fn put_operation((key, value): (&'static str, &'static str)) -> pb::RequestOp {
-    let put = pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() };
-    pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
 }

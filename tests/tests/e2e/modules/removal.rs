@@ -2,46 +2,40 @@
 
 use anyhow::{Context, Result, ensure};
 use tests::case::{TestContext, Verdict};
+use tests::needs_instar;
 
-use super::{Modules, cluster_with, module_command, module_pb};
+use super::{activate, cluster_with, module_command, module_pb};
 
 const PUSH: [&str; 4] = ["call", "fenced-queue", "push", r#"{"queue":"q","item":"work"}"#];
 
 /// A removed module leaves no state on any member, and a new module of the same name starts empty.
 pub async fn removal_deletes_all_state(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
-    }
+    needs_instar!(ctx);
     let queue = ::modules::FENCED_QUEUE;
     let (mut cluster, _) = cluster_with(&ctx, queue, "fenced-queue", &["/queue/"]).await?;
-    let first = module_command(&cluster, &PUSH).await?;
-    let (removed, _, stderr) = module_command(&cluster, &["remove", "fenced-queue"]).await?;
-    ensure!(!removed && stderr.contains("`instarctl module disable fenced-queue`"), "{stderr}");
-    module_command(&cluster, &["disable", "fenced-queue"]).await?;
-    let (called, _, stderr) = module_command(&cluster, &PUSH).await?;
-    ensure!(!called && stderr.contains("`instarctl module activate fenced-queue`"), "{stderr}");
-    let remove = ["remove", "fenced-queue", "-w", "json"];
-    let (removed, left, stderr) = module_command(&cluster, &remove).await?;
-    ensure!(removed && left == r#"{"modules":[],"components":[]}"#, "{left} {stderr}");
-    let (removed, _, stderr) = module_command(&cluster, &remove).await?;
-    ensure!(!removed && stderr.contains("there is no module"), "{stderr}");
+    let module = module_command(&cluster)?;
+    let first = module.succeeds(&PUSH).await?;
+    module.fails("remove fenced-queue", "`instarctl module disable fenced-queue`").await?;
+    module.succeeds("disable fenced-queue").await?;
+    module.fails(&PUSH, "`instarctl module activate fenced-queue`").await?;
+    let left = module.trimmed("remove fenced-queue -w json").await?;
+    ensure!(left == r#"{"modules":[],"components":[]}"#, "{left}");
+    module.fails("remove fenced-queue -w json", "there is no module").await?;
     cluster.wait_equal().await?;
-    for member in &mut cluster.members {
-        member.kill();
-    }
+    cluster.kill_all();
     cluster.start_all().await?;
-    let (_, left, _) = module_command(&cluster, &["list"]).await?;
+    let left = module.trimmed("list").await?;
     ensure!(left == "no modules", "after a restart: {left}");
 
-    let mut modules = Modules::of(&cluster, 0).await?;
-    modules.put(queue).await?;
+    let modules = cluster.client(0);
+    modules.put_module(queue).await?;
     // A module that was never activated can be removed too.
     let unused = module_pb::RemoveModuleRequest { name: "fenced-queue".to_owned() };
-    let left = modules.0.remove(unused).await?.into_inner();
+    let left = modules.module().remove(unused).await?.into_inner();
     ensure!(left == module_pb::Modules::default(), "{left:?}");
-    modules.put(queue).await?;
-    modules.activate("fenced-queue", &["/queue/"]).await?;
-    let again = module_command(&cluster, &PUSH).await?;
+    modules.put_module(queue).await?;
+    activate(&modules, "fenced-queue", &["/queue/"]).await?;
+    let again = module.succeeds(&PUSH).await?;
     ensure!(again == first, "state survived the removal: {again:?} after {first:?}");
     cluster.wait_equal().await.context("after reusing the name")?;
     Ok(Verdict::Passed)

@@ -6,9 +6,8 @@ use instar_config::limits::COMPONENT_BYTES;
 use proto::instar::v1 as module_pb;
 use tests::case::{TestContext, Verdict};
 use tests::cluster::ClusterSpec;
+use tests::needs_instar;
 use tonic::Code;
-
-use super::Modules;
 
 /// Invalid components, each with the part of the error that names the import, export or limit at
 /// fault.
@@ -39,18 +38,16 @@ fn invalid_components() -> [(&'static str, Vec<u8>, &'static str); 7] {
 
 /// An invalid component is rejected with an explanation, and leaves nothing in the cluster.
 pub async fn invalid_components_are_rejected(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
-    }
+    needs_instar!(ctx);
     let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
-    let mut modules = Modules::of(&cluster, 0).await?;
+    let modules = cluster.client(0);
     for (what, component, part) in invalid_components() {
-        let status = modules.put(&component).await.err();
+        let status = modules.put_module(&component).await.err();
         let status = status.with_context(|| format!("{what} was accepted"))?;
         let is_explained =
             status.code() == Code::InvalidArgument && status.message().contains(part);
         ensure!(is_explained, "{what}: {status}");
-        let listed = modules.0.list(module_pb::ListModulesRequest {}).await?.into_inner();
+        let listed = modules.modules().await?;
         ensure!(listed == module_pb::Modules::default(), "{what} left state behind: {listed:?}");
     }
     Ok(Verdict::Passed)

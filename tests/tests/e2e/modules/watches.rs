@@ -4,9 +4,10 @@ use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
 use proto::mvccpb::event::EventType;
 use tests::case::{TestContext, Verdict};
-use tests::watching::{WatchStream, channel};
+use tests::needs_instar;
+use tests::watching::WatchStream;
 
-use super::cluster_with;
+use super::{activate, cluster_with};
 
 /// The revision of a change, its key, and whether it is a put.
 type Change = (i64, String, bool);
@@ -14,21 +15,18 @@ type Change = (i64, String, bool);
 /// A prefix watch receives a call's writes, and those that another module adds, in one response and
 /// one revision. The same holds for a client's put.
 pub async fn writes_reach_watchers(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Skipped("etcd has no modules".to_owned()));
-    }
+    needs_instar!(ctx);
     let grants = ["/users/", "/users-by-email/"];
-    let (cluster, mut modules) =
+    let (cluster, modules) =
         cluster_with(&ctx, ::modules::SECONDARY_INDEX, "secondary-index", &grants).await?;
-    modules.put(::modules::HOSTILE).await?;
-    modules.activate("hostile", &["/users/"]).await?;
+    modules.put_module(::modules::HOSTILE).await?;
+    activate(&modules, "hostile", &["/users/"]).await?;
     let users = pb::WatchCreateRequest {
         key: "/users".into(),
         range_end: "/usert".into(),
         ..Default::default()
     };
-    let channel = channel(&cluster.members[2].address);
-    let watching = WatchStream::open_with(channel, users, true, false).await?;
+    let watching = WatchStream::open_with(&cluster.client(2), users, true, false).await?;
 
     let email = r#"{"email":"a@b"}"#;
     let revision = modules.call("hostile", "put-users", email).await?.revision;

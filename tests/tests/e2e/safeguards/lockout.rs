@@ -3,8 +3,10 @@
 use anyhow::{Context, Result, ensure};
 use tests::case::{TestContext, Verdict};
 use tests::cluster::ClusterSpec;
+use tests::ctl::Ctl;
+use tests::needs_instar;
 
-use super::{Ctl, component_file, only_instar};
+use super::component_file;
 
 /// Uploads and prepares one mode of the hostile KV state machine, and returns its digest.
 async fn prepared(ctx: &TestContext, ctl: &Ctl, mode: &str) -> Result<String> {
@@ -20,13 +22,11 @@ async fn prepared(ctx: &TestContext, ctl: &Ctl, mode: &str) -> Result<String> {
 /// earlier, only root can roll it back, even though the state machine itself would reject root's
 /// login.
 pub async fn root_is_never_locked_out(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return only_instar();
-    }
+    needs_instar!(ctx);
     let plan = ClusterSpec::new(ctx.subject, 1, &ctx.directory).flag("bcrypt-cost", 4);
     let mut cluster = plan.start().await?;
-    let anonymous = Ctl::of(&cluster.members[0]);
-    let (root, app) = (anonymous.as_user("root:r"), anonymous.as_user("app:a"));
+    let anonymous = Ctl::instarctl()?.of(&cluster.members[0]);
+    let (root, app) = (anonymous.as_user("root", "r"), anonymous.as_user("app", "a"));
     anonymous.succeeds(&["user", "add", "app:a"]).await?;
     anonymous.succeeds(&["user", "add", "root:r"]).await?;
     anonymous.succeeds(&["user", "grant-role", "root", "root"]).await?;
@@ -36,6 +36,7 @@ pub async fn root_is_never_locked_out(ctx: TestContext) -> Result<Verdict> {
     anonymous.succeeds(&["machine", "activate", &no_users]).await?;
     anonymous.succeeds(&["auth", "enable"]).await?;
     let rejection = root.fails(&["machine", "finalise"], "nobody may").await?;
+    let rejection = rejection.stdout + &rejection.stderr;
     ensure!(!rejection.contains("\nError: forged"), "{rejection}");
     // After a restart, the previous state machine must be compiled again.
     cluster.members[0].kill();

@@ -4,8 +4,10 @@ use anyhow::{Result, ensure};
 use instar_config::limits::MODULE_FAILURES;
 use tests::case::{TestContext, Verdict};
 use tests::cluster::{Cluster, ClusterSpec};
+use tests::ctl::Ctl;
+use tests::needs_instar;
 
-use super::{Ctl, component_file, only_instar, wait_for_log};
+use super::component_file;
 use crate::metrics::metric;
 
 const KEY: &str = "/hostile/key";
@@ -13,7 +15,7 @@ const KEY: &str = "/hostile/key";
 async fn with_hostile_module(plan: ClusterSpec) -> Result<(Cluster, Ctl)> {
     let module = component_file(&plan.directory, "hostile", ::modules::HOSTILE)?;
     let cluster = plan.start().await?;
-    let ctl = Ctl::of(&cluster.members[0]);
+    let ctl = Ctl::instarctl()?.of(&cluster.members[0]);
     ctl.succeeds(&["module", "put", &module, "--grant", "/hostile/"]).await?;
     ctl.succeeds(&["module", "activate", "hostile"]).await?;
     Ok((cluster, ctl))
@@ -27,9 +29,7 @@ async fn gauges(cluster: &Cluster) -> Result<(f64, f64)> {
 }
 
 pub async fn failing_module_stays_active_and_is_reported(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return only_instar();
-    }
+    needs_instar!(ctx);
     let (mut cluster, ctl) =
         with_hostile_module(ClusterSpec::new(ctx.subject, 1, &ctx.directory)).await?;
     let client = cluster.client(0);
@@ -55,22 +55,21 @@ pub async fn failing_module_stays_active_and_is_reported(ctx: TestContext) -> Re
     ctl.doctor_says("MEND  module hostile was disabled because it failed 10 times").await?;
     cluster.members[0].terminate().await?;
     cluster.members[0].start().await?;
-    wait_for_log(&cluster.members[0], "is disabled because it kept failing: it panicked").await?;
+    cluster.members[0].wait_logged("is disabled because it kept failing: it panicked").await?;
     ensure!(gauges(&cluster).await? == (0.0, f64::from(MODULE_FAILURES)));
     Ok(Verdict::Passed)
 }
 
 pub async fn module_cannot_forge_log_lines(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return only_instar();
-    }
+    needs_instar!(ctx);
     let plan = ClusterSpec::new(ctx.subject, 1, &ctx.directory);
     let plan = plan.flag("log-format", "console").flag("log-level", "debug");
-    let (cluster, ctl) = with_hostile_module(plan).await?;
+    let (mut cluster, ctl) = with_hostile_module(plan).await?;
     ctl.succeeds(&["module", "call", "hostile", "log", "a\nERROR forged\r\u{1b}[2J"]).await?;
     let escaped = r"a\nERROR forged\r\u{1b}[2J";
-    let logs = ctl.succeeds(&["module", "logs", "hostile"]).await?;
-    ensure!(logs == format!("INFO  {escaped}\n"), "{logs:?}");
-    wait_for_log(&cluster.members[0], escaped).await?;
+    let logs = ctl.run("module logs hostile").await?;
+    let is_escaped = logs.stdout == format!("INFO  {escaped}\n") && logs.stderr.is_empty();
+    ensure!(logs.succeeded() && is_escaped, "{logs:?}");
+    cluster.members[0].wait_logged(escaped).await?;
     Ok(Verdict::Passed)
 }

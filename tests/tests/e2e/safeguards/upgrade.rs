@@ -3,34 +3,32 @@
 use std::net::TcpListener;
 
 use anyhow::{Result, ensure};
-use serde_json::Value;
 use tests::case::{TestContext, Verdict};
 use tests::cluster::ClusterSpec;
+use tests::ctl::Ctl;
+use tests::needs_instar;
 
-use super::{Ctl, component_file, only_instar, wait_for_log};
+use super::component_file;
 use crate::metrics::metric;
 
 /// A majority of a new cluster finalises before it serves its first client. The last member catches
 /// up later.
 pub async fn new_cluster_starts_finalised(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return only_instar();
-    }
+    needs_instar!(ctx);
     let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).prepare()?;
     for member in &mut cluster.members[..2] {
         member.spawn()?;
     }
     cluster.wait_ready().await?;
-    let ctl = Ctl::of(&cluster.members[0]);
-    let status: Value =
-        serde_json::from_str(&ctl.succeeds(&["upgrade", "status", "-w", "json"]).await?)?;
+    let ctl = Ctl::instarctl()?.of(&cluster.members[0]);
+    let status = ctl.json("upgrade status -w json").await?;
     ensure!(status["environment"] == "wasmtime-48/6" && status["finalised"] == true, "{status}");
     ensure!(status["architecture"] == std::env::consts::ARCH, "{status}");
     let mut members = status["members"].as_array().into_iter().flatten();
     ensure!(members.any(|it| it["name"] == "m2" && it["reachable"] == false), "{status}");
 
     cluster.members[2].start().await?;
-    let late = Ctl::of(&cluster.members[2]);
+    let late = Ctl::instarctl()?.of(&cluster.members[2]);
     let again = late.succeeds(&["upgrade", "finalise"]).await?;
     ensure!(again.starts_with("environment: wasmtime-48/6, finalised"), "{again}");
     late.doctor_says("ok    the upgrade to wasmtime-48/6 is finalised").await?;
@@ -43,9 +41,7 @@ pub async fn new_cluster_starts_finalised(ctx: TestContext) -> Result<Verdict> {
 const MAPPED_LOOPBACK: &str = "[::ffff:127.0.0.1]";
 
 pub async fn loopback_member_does_not_enable_uploads(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return only_instar();
-    }
+    needs_instar!(ctx);
     if let Err(error) = TcpListener::bind(format!("{MAPPED_LOOPBACK}:0")) {
         return Ok(Verdict::Skipped(format!("IPv6 is not available: {error}")));
     }
@@ -56,12 +52,12 @@ pub async fn loopback_member_does_not_enable_uploads(ctx: TestContext) -> Result
     }
     cluster.start_all().await?;
     let module = component_file(&ctx.directory, "hostile", ::modules::HOSTILE)?;
-    let ctl = Ctl::of(&cluster.members[0]);
+    let ctl = Ctl::instarctl()?.of(&cluster.members[0]);
     ctl.fails(&["module", "put", &module], "denied by m1").await?;
     ctl.fails(&["machine", "put", "--built-in"], "denied by m1").await?;
     ctl.doctor_says("MEND  members disagree about uploads").await?;
-    for member in &cluster.members {
-        wait_for_log(member, "members disagree about uploads").await?;
+    for member in &mut cluster.members {
+        member.wait_logged("members disagree about uploads").await?;
         ensure!(metric(&member.address, "instar_upload_disagreement").await? == 1.0);
     }
 

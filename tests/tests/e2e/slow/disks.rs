@@ -6,9 +6,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tests::case::{TestContext, Verdict};
 use tests::cluster::{Fsync, READY_TIMEOUT};
+use tests::wait::until;
 use tonic::Code;
 
-use super::{plan, roles, until, with_short_log, write_until_purged};
+use super::{plan, roles, with_short_log, write_until_purged};
 use crate::metrics::metric;
 use crate::raw::http;
 
@@ -91,7 +92,7 @@ pub async fn force_new_cluster_accepts_state_ahead_of_log(ctx: TestContext) -> R
     cluster.members[0].start().await?;
     cluster.client(0).put("key", "acknowledged").await?;
     cluster.members[0].terminate().await?;
-    cluster.members.iter_mut().for_each(|member| member.kill());
+    cluster.kill_all();
     std::fs::copy(&earlier_log, &log)?;
 
     cluster.members[0].flags.push("--force-new-cluster".into());

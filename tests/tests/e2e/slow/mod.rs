@@ -6,12 +6,12 @@ mod links;
 mod outages;
 mod snapshots;
 
-use std::time::Instant;
+use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use tests::case::{Case, TestContext};
-use tests::cluster::{Cluster, ClusterSpec, POLL_INTERVAL, Program, READY_TIMEOUT};
-use tokio::task::JoinSet;
+use tests::cluster::{Cluster, ClusterSpec, Program};
+use tests::wait::Wait;
 
 use crate::metrics::metric;
 
@@ -47,36 +47,22 @@ async fn roles(cluster: &Cluster) -> Result<[usize; 3]> {
     Ok([0, 1, 2].map(|offset| (leader + offset) % 3))
 }
 
-pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
-    let deadline = Instant::now() + READY_TIMEOUT;
-    while !condition().await? {
-        ensure!(Instant::now() < deadline, "timed out waiting until {what}");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
-}
-
 async fn first_log_index(cluster: &Cluster, at: usize) -> Result<u64> {
     Ok(metric(&cluster.members[at].address, "instar_log_first_index").await? as u64)
 }
 
 /// Sends a hundred small puts concurrently.
 async fn burst(cluster: &Cluster, at: usize) -> Result<()> {
-    let client = cluster.client(at);
-    let mut puts = JoinSet::new();
-    for number in 0..100 {
-        let client = client.clone();
-        puts.spawn(async move { client.put(&format!("burst/{number}"), "v").await });
-    }
-    puts.join_all().await.into_iter().try_for_each(|put| put.map(drop))?;
-    Ok(())
+    Ok(cluster.client(at).put_concurrently("burst/", 100, 1).await?)
 }
 
 /// Writes until the member has purged the entry at `index`.
 async fn write_until_purged(cluster: &Cluster, at: usize, index: u64) -> Result<()> {
-    until("the log is purged", async || {
-        burst(cluster, at).await?;
-        Ok(first_log_index(cluster, at).await? > index)
-    })
-    .await
+    Wait::new("the log is purged")
+        .every(Duration::ZERO)
+        .until(async || {
+            burst(cluster, at).await?;
+            Ok(first_log_index(cluster, at).await? > index)
+        })
+        .await
 }

@@ -8,10 +8,11 @@ use anyhow::{Result, ensure};
 use tests::case::{TestContext, Verdict};
 use tests::client::within;
 use tests::cluster::Cluster;
+use tests::wait::until;
 use tokio::task::JoinSet;
 use tonic::Status;
 
-use super::{plan, roles, until};
+use super::{plan, roles};
 
 const TTL: Duration = Duration::from_secs(3);
 

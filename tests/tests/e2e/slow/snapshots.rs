@@ -5,8 +5,9 @@ use rand::distr::{Alphanumeric, SampleString};
 use tests::case::{TestContext, Verdict};
 use tests::client::within;
 use tests::cluster::{POLL_INTERVAL, Shape};
+use tests::wait::until;
 
-use super::{burst, roles, until, with_short_log, write_until_purged};
+use super::{burst, roles, with_short_log, write_until_purged};
 use crate::metrics::metric;
 
 const STATE_MEGABYTES: usize = 6;

@@ -7,15 +7,15 @@ use anyhow::{Context, Result};
 use instar_config::ClientTls;
 use instar_net::discovery::Tls;
 use proto::etcdserverpb as pb;
-use tests::client::{Client, Target, Token, within};
+use tests::client::{Target, Token, within};
 use tests::cluster::{Cluster, ClusterSpec, Member};
+use tests::ctl::ROOT;
 use tokio::task::JoinSet;
 use tonic::transport::Endpoint;
 
 use crate::certificates::{Authority, Identity};
 use crate::watch::REQUEST_TIMEOUT;
 
-pub const ROOT: (&str, &str) = ("root", "secret");
 /// How often the tokens are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(150);
 
@@ -65,16 +65,6 @@ impl Certificates {
     }
 }
 
-/// Adds a user that has a role of the same name.
-pub async fn add_user(client: &Client, (name, password): (&str, &str)) -> Result<()> {
-    let (mut auth, name, password) = (client.auth.clone(), name.to_owned(), password.to_owned());
-    auth.user_add(pb::AuthUserAddRequest { name: name.clone(), password, ..Default::default() })
-        .await?;
-    auth.role_add(pb::AuthRoleAddRequest { name: name.clone() }).await?;
-    auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: name.clone(), role: name }).await?;
-    Ok(())
-}
-
 /// Keeps the clients of every member authenticated as root until it is dropped. A simple token
 /// survives neither a restart of etcd nor the take-over, and etcd's client then authenticates again
 /// too.
@@ -86,7 +76,7 @@ impl Sessions {
     /// Adds the root user, and enables authentication.
     pub async fn enable(cluster: &mut Cluster) -> Result<Self> {
         let mut client = cluster.client(0);
-        add_user(&client, ROOT).await?;
+        client.add_user(ROOT.0, ROOT.1).await?;
         client.auth.auth_enable(pb::AuthEnableRequest {}).await?;
         let sessions = Self::start(cluster);
         for member in &mut cluster.members {

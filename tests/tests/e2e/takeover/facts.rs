@@ -1,20 +1,18 @@
 //! Writes every kind of state that etcd has, and compares it before and after a take-over.
 
-use std::time::Instant;
-
 use anyhow::{Context, Result, ensure};
 use proto::authpb::{Permission, permission};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::mvccpb::Event;
 use tests::client::{Client, everything, prefix};
-use tests::cluster::{Cluster, Member, POLL_INTERVAL, READY_TIMEOUT};
+use tests::cluster::{Cluster, Member};
+use tests::ctl::ROOT;
+use tests::wait::eventually;
 use tests::watching::{Log, WatchStream, WatchUpdate};
-use tokio::time::sleep;
 use tonic::Code;
 
-use super::access::{ROOT, add_user};
-use crate::restore::{Content, compact, delete};
+use crate::restore::Content;
 
 /// May read and write under `alice/`.
 pub const ALICE: (&str, &str) = ("alice", "hers");
@@ -31,15 +29,15 @@ pub async fn populate(client: &Client) -> Result<()> {
     for number in 0..40 {
         client.put(&format!("dir/{:02}", number % 15), &format!("value {number}")).await?;
     }
-    delete(client, "dir/05", "dir/10").await?;
-    compact(client, COMPACTED).await?;
+    client.delete("dir/05", "dir/10").await?;
+    client.compact(COMPACTED).await?;
     for (id, key) in [(LEASE, "leased"), (LEASE + 1, "revoked")] {
         client.grant(id, LEASE_TTL_S).await?;
         client.put_leased(key, id).await?;
     }
     client.revoke(LEASE + 1).await?;
     client.grant(i64::MAX, LEASE_TTL_S + 1).await?;
-    add_user(client, ALICE).await?;
+    client.add_user(ALICE.0, ALICE.1).await?;
     let pb::RangeRequest { key, range_end, .. } = prefix("alice/");
     let perm = Some(Permission { perm_type: permission::Type::Readwrite.into(), key, range_end });
     let grant = pb::AuthRoleGrantPermissionRequest { name: ALICE.0.to_owned(), perm };
@@ -85,14 +83,10 @@ impl Facts {
     /// Reads them from a voter, once it serves requests.
     pub async fn of(member: &mut Member) -> Result<Self> {
         super::is_forwarded(member).await?;
-        let (client, started) = (member.client(), Instant::now());
-        loop {
-            // The reads can fail in an election, which a busy host may cause at any time.
-            match Self::read(&client).await {
-                Err(_) if started.elapsed() < READY_TIMEOUT => sleep(POLL_INTERVAL).await,
-                read => return read.with_context(|| format!("read from {}", member.name)),
-            }
-        }
+        let client = member.client();
+        // The reads can fail in an election, which a busy host may cause at any time.
+        eventually(&format!("{} serves reads", member.name), async || Self::read(&client).await)
+            .await
     }
 
     async fn read(client: &Client) -> Result<Self> {
@@ -112,7 +106,7 @@ impl Facts {
             roles.push((role, permissions));
         }
         let status = auth.auth_status(pb::AuthStatusRequest {}).await?.into_inner();
-        let alarms = client.maintenance.clone().alarm(pb::AlarmRequest::default()).await?;
+
         Ok(Self {
             cluster_id: status.header.unwrap_or_default().cluster_id,
             members,
@@ -121,7 +115,7 @@ impl Facts {
             users,
             roles,
             auth: (status.enabled, status.auth_revision),
-            alarms: alarms.into_inner().alarms,
+            alarms: client.alarms().await?,
         })
     }
 
@@ -183,7 +177,7 @@ pub async fn watch(client: &Client, start_revision: i64) -> Result<WatchStream> 
         prev_kv: true,
         ..Default::default()
     };
-    Ok(WatchStream::open_as(client, request, false, false).await?)
+    Ok(WatchStream::open(client, request).await?)
 }
 
 /// Waits for the event at revision `last`, and returns all events so far.

@@ -4,8 +4,9 @@ use anyhow::{Result, ensure};
 use tests::case::{TestContext, Verdict};
 use tests::client::within;
 use tests::cluster::{Member, free_port};
+use tests::ctl::Ctl;
 use tests::etcd::Release;
-use tokio::process::Command;
+use tests::needs_program;
 use tonic::{Code, Status};
 
 use super::access::{Certificates, Sessions};
@@ -109,9 +110,7 @@ pub async fn certificate_callers_are_not_forwarded(ctx: TestContext) -> Result<V
     if let Some(skipped) = without_etcd() {
         return Ok(skipped);
     }
-    if Command::new("curl").arg("--version").output().await.is_err() {
-        return Ok(Verdict::Skipped("curl is not installed".into()));
-    }
+    needs_program!("curl");
     let certificates = Certificates::new(&ctx.directory)?;
     let mut cluster = certificates.start(etcd(Release::V3_7, 3, &ctx.directory)?).await?;
     populate(&cluster.client(0)).await?;
@@ -158,10 +157,9 @@ pub async fn certificate_callers_are_not_forwarded(ctx: TestContext) -> Result<V
 
 /// The HTTP status of a range through the JSON gateway.
 async fn gateway_status(member: &Member, all: &Certificates, own: &Identity) -> Result<String> {
-    let mut curl = Command::new("curl");
-    curl.args(["-sS", "-o", "/dev/null", "-w", "%{http_code}", "-d", RANGE]);
-    curl.args(["--cacert", &all.authority.file, "--cert", &own.cert, "--key", &own.key]);
-    let output = curl.arg(format!("https://{}/v3/kv/range", member.address)).output().await?;
-    ensure!(output.status.success(), "{output:?}");
-    Ok(String::from_utf8(output.stdout)?)
+    let curl =
+        Ctl::new("curl").flags(&["-sS", "-o", "/dev/null", "-w", "%{http_code}", "-d", RANGE]);
+    let curl =
+        curl.flags(&["--cacert", &all.authority.file, "--cert", &own.cert, "--key", &own.key]);
+    curl.succeeds(&format!("https://{}/v3/kv/range", member.address)).await
 }

@@ -8,9 +8,10 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{Cluster, Member, POLL_INTERVAL, READY_TIMEOUT};
+use tests::cluster::{Cluster, Member};
 use tests::etcd::Release;
 use tests::load::Recorder;
+use tests::wait::until;
 use tokio::time::sleep;
 
 use super::access::{Certificates, Sessions};
@@ -134,12 +135,8 @@ async fn kill_at_a_random_step(members: &mut [Member], random: &mut StdRng) -> R
 
 /// A member that was killed after its take-over does not log it again, so this asks it.
 async fn wait_taken_over(member: &mut Member) -> Result<()> {
-    let started = Instant::now();
-    while is_forwarded(member).await? {
-        ensure!(started.elapsed() < READY_TIMEOUT, "{} still forwards", member.name);
-        sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
+    let what = format!("{} stops forwarding", member.name);
+    until(&what, async || Ok(!is_forwarded(member).await?)).await
 }
 
 async fn must_be_equal(cluster: &mut Cluster) -> Result<()> {

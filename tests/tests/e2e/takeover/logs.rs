@@ -14,7 +14,7 @@ use tests::cluster::{Cluster, Member, READY_TIMEOUT, free_port};
 use tests::etcd::Release;
 use tokio::task::JoinSet;
 
-use super::access::{Sessions, add_user};
+use super::access::Sessions;
 use super::facts::{ALICE, Facts, alice_must_be_confined, populate, set_alarm};
 use super::{
     Files, REFUSAL_TIMEOUT, TOOK_OVER, etcd, put, replace, replace_all, replace_the_rest,
@@ -37,10 +37,12 @@ pub async fn every_kind_of_entry_is_replayed(ctx: TestContext) -> Result<Verdict
     if let Some(skipped) = without_etcd() {
         return Ok(skipped);
     }
-    for release in Release::ALL {
-        let directory = ctx.directory.join(format!("{release:?}"));
-        replay(release, &directory).await.with_context(|| format!("{release:?}"))?;
-    }
+    let replay = async |release: Release| {
+        let name = format!("{release:?}");
+        replay(release, &ctx.directory.join(&name)).await.context(name)
+    };
+    let [first, second, third] = Release::ALL.map(&replay);
+    tokio::try_join!(first, second, third)?;
     Ok(Verdict::Passed)
 }
 
@@ -80,8 +82,8 @@ async fn replay(release: Release, directory: &Path) -> Result<()> {
 
 async fn change_users(client: &Client) -> Result<()> {
     let (mut auth, bob) = (client.auth.clone(), || "bob".to_owned());
-    add_user(client, ("bob", "his")).await?;
-    add_user(client, ("carol", "hers")).await?;
+    client.add_user("bob", "his").await?;
+    client.add_user("carol", "hers").await?;
     auth.user_revoke_role(pb::AuthUserRevokeRoleRequest { name: bob(), role: bob() }).await?;
     auth.user_delete(pb::AuthUserDeleteRequest { name: bob() }).await?;
     auth.role_delete(pb::AuthRoleDeleteRequest { role: "carol".to_owned() }).await?;
@@ -116,7 +118,7 @@ pub async fn lagging_member_loses_no_write(ctx: TestContext) -> Result<Verdict> 
     write_many(&cluster.members[0], "second").await?;
     let before = Facts::of(&mut cluster.members[0]).await?;
 
-    cluster.members.iter_mut().for_each(Member::kill);
+    cluster.kill_all();
     take_over_with(&mut cluster, [1, 2]).await?;
     before.must_be_on(&mut cluster.members[1]).await?;
     replace_the_rest(&mut cluster).await?;
@@ -154,7 +156,7 @@ pub async fn uncommitted_entries_of_an_old_leader_are_dropped(ctx: TestContext) 
     others.iter().try_for_each(|&at| cluster.members[at].spawn())?;
     put(&cluster.members[others[0]], "committed", "").await?;
     let before = Facts::of(&mut cluster.members[others[0]]).await?;
-    cluster.members.iter_mut().for_each(Member::kill);
+    cluster.kill_all();
     take_over_with(&mut cluster, [old, others[1]]).await?;
     replace_the_rest(&mut cluster).await?;
     before.must_be_in(&mut cluster).await?;

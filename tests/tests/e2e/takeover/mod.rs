@@ -15,16 +15,16 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use proto::etcdserverpb as pb;
 use tests::case::{Case, TestContext, Verdict};
 use tests::client::within;
-use tests::cluster::{
-    Cluster, ClusterSpec, Member, POLL_INTERVAL, Program, READY_TIMEOUT, instarctl,
-};
+use tests::cluster::{Cluster, ClusterSpec, Member, Program, READY_TIMEOUT};
+use tests::ctl::Ctl;
 use tests::etcd::Release;
+use tests::wait::Wait;
 
 pub use self::control_plane::control_plane_keeps_running;
 use self::forwarding::{certificate_callers_are_not_forwarded, member_forwards_until_the_majority};
@@ -42,7 +42,6 @@ use self::state::{
     etcd_3_5_is_taken_over_and_put_back, etcd_3_6_is_taken_over_and_put_back,
     etcd_3_7_is_taken_over_and_put_back, restored_directories_are_taken_over,
 };
-use crate::restore::run;
 use crate::takeover;
 use crate::watch::REQUEST_TIMEOUT;
 
@@ -88,8 +87,7 @@ async fn older_etcd_releases_build(_: TestContext) -> Result<Verdict> {
         return Ok(skipped);
     }
     for (release, version) in [(Release::V3_5, "3.5."), (Release::V3_6, "3.6.")] {
-        let printed = run(&server(release)?, &["--version".to_owned()]).await?.stdout;
-        let printed = String::from_utf8(printed)?;
+        let printed = Ctl::new(server(release)?).succeeds("--version").await?;
         ensure!(printed.starts_with(&format!("etcd Version: {version}")), "{printed}");
     }
     Ok(Verdict::Passed)
@@ -140,14 +138,15 @@ async fn replace_the_rest(cluster: &mut Cluster) -> Result<()> {
 
 /// Stops all members, starts Instar on each, and waits until all have taken over.
 async fn replace_all(cluster: &mut Cluster) -> Result<()> {
-    cluster.members.iter_mut().for_each(Member::kill);
+    cluster.kill_all();
     cluster.members.iter_mut().try_for_each(replace)?;
     replace_the_rest(cluster).await
 }
 
 /// Waits until the member serves a linearizable read, and returns whether it forwarded it.
 async fn is_forwarded(member: &mut Member) -> Result<bool> {
-    let (started, mut client) = (Instant::now(), member.client());
+    let wait = Wait::new(&format!("{} serves a read", member.name)).at_most(READY_TIMEOUT);
+    let mut client = member.client();
     loop {
         let range = client.kv.range(pb::RangeRequest { key: "any".into(), ..Default::default() });
         let status = match within(REQUEST_TIMEOUT, range).await {
@@ -157,8 +156,7 @@ async fn is_forwarded(member: &mut Member) -> Result<bool> {
         if let Some(exit) = member.ended()? {
             bail!("{} exited: {exit}", member.name);
         }
-        ensure!(started.elapsed() < READY_TIMEOUT, "{} serves no read: {status}", member.name);
-        tokio::time::sleep(POLL_INTERVAL).await;
+        wait.pause(&status.to_string()).await?;
     }
 }
 
@@ -205,14 +203,9 @@ impl Files {
 /// Runs `instarctl doctor` on one member, and checks that it prints each of `expected`.
 async fn doctor_prints(member: &Member, flags: &[String], expected: &[&str]) -> Result<String> {
     let directory = member.data_directory.parent().context("no cluster directory")?;
-    let own = [
-        "doctor".to_owned(),
-        "--command-timeout=30s".to_owned(),
-        format!("--endpoints={}", member.address),
-        format!("--data-dir={}", directory.display()),
-    ];
-    let output = run(&instarctl()?, &[&own, flags].concat()).await?;
-    let printed = String::from_utf8(output.stdout)?;
+    let ctl = Ctl::instarctl()?.at(&member.address).flags("doctor --command-timeout=30s");
+    let ctl = ctl.flags(&[format!("--data-dir={}", directory.display())]);
+    let printed = ctl.run(flags).await?.stdout;
     for text in expected {
         ensure!(printed.contains(text), "doctor does not print {text:?}:\n{printed}");
     }

@@ -76,7 +76,7 @@ async fn fill(client: Client, writer: usize, keys: usize, value_bytes: usize) ->
             pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
         };
         let success = (0..PUTS_PER_TXN).map(put).collect();
-        client.txn(pb::TxnRequest { success, ..Default::default() }).await?;
+        client.txn_of(success).await?;
     }
     Ok(())
 }

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{Cluster, Member, Program, READY_TIMEOUT, etcd_programs, instarctl};
+use tests::cluster::{Cluster, Member, Program, READY_TIMEOUT};
+use tests::ctl::Ctl;
 use tests::etcd::Release;
 use tonic::{Code, Status};
 
@@ -15,7 +16,7 @@ use super::facts::{Facts, LEASE, alice_must_be_confined, populate, set_alarm, wa
 use super::{
     BACKUP, etcd, put, replace_all, replace_and_forward, replace_the_rest, server, without_etcd,
 };
-use crate::restore::{AS_ROOT, restore_arguments, run_checked};
+use crate::restore::AS_ROOT;
 
 pub async fn etcd_3_5_is_taken_over_and_put_back(ctx: TestContext) -> Result<Verdict> {
     take_over_and_put_back(&ctx, Release::V3_5).await
@@ -62,7 +63,7 @@ async fn take_over_and_put_back(ctx: &TestContext, release: Release) -> Result<V
     ensure!(client.get("leased").await?.kvs.is_empty(), "a key outlived its lease");
     let after = Facts::of(&mut cluster.members[2]).await?;
 
-    cluster.members.iter_mut().for_each(Member::kill);
+    cluster.kill_all();
     for member in &mut cluster.members[..2] {
         etcd_must_exit(member).await?;
     }
@@ -148,21 +149,17 @@ async fn take_over_and_save(ctx: &TestContext) -> Result<(PathBuf, Facts)> {
     };
     member.retry_until_ok(expired).await?;
     let backup = ctx.directory.join("backup.db");
-    let endpoints = format!("--endpoints={}", member.address);
-    let save = [&endpoints, AS_ROOT, "snapshot", "save", &backup.display().to_string()];
-    run_checked(&instarctl()?, &save.map(str::to_owned)).await?;
+    Ctl::instarctl()?.at(&member.address).flags(AS_ROOT).save(&backup).await?;
     Ok((backup, Facts::of(member).await?))
 }
 
 /// Stops the members, and replaces their directories by those of etcd's own `etcdutl`.
 async fn restore(cluster: &mut Cluster, backup: &Path) -> Result<()> {
-    let etcdutl = &etcd_programs().map_err(anyhow::Error::msg)?.etcdutl;
     for member in &mut cluster.members {
         member.kill();
         if member.data_directory.exists() {
             fs::remove_dir_all(&member.data_directory)?;
         }
-        run_checked(etcdutl, &restore_arguments(member, backup, &[])).await?;
     }
-    Ok(())
+    Ctl::etcdutl()?.restore(cluster, backup, &[]).await.map(drop)
 }

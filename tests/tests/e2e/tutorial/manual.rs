@@ -12,7 +12,9 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{POLL_INTERVAL, Program, READY_TIMEOUT, etcd_programs, instarctl};
+use tests::cluster::{Program, READY_TIMEOUT, instarctl};
+use tests::wait::Wait;
+use tests::{needs_etcd, needs_program};
 
 use super::page::{self, Action, Mode};
 use super::servers::{Ports, Servers};
@@ -55,23 +57,16 @@ const DEFAULT_ENDPOINT: &str = r#"instarctl() {
 
 /// Every command of the README and of the operator's pages gives the result that the page shows.
 pub async fn manual_commands_run(ctx: TestContext) -> Result<Verdict> {
-    for (tool, argument) in [("curl", "--version"), ("openssl", "version")] {
-        if tokio::process::Command::new(tool).arg(argument).output().await.is_err() {
-            return Ok(Verdict::Skipped(format!("{tool} is not installed")));
-        }
-    }
+    needs_program!("curl");
+    needs_program!("openssl");
     run_pages(&ctx, &PAGES, &[]).await
 }
 
 /// The same for the migration pages, which need the real etcd.
 pub async fn migration_commands_run(ctx: TestContext) -> Result<Verdict> {
-    match etcd_programs() {
-        Ok(etcd) => {
-            let programs = [("etcd", etcd.server.clone()), ("etcdutl", etcd.etcdutl.clone())];
-            run_pages(&ctx, &MIGRATION_PAGES, &programs).await
-        }
-        Err(reason) => Ok(Verdict::Skipped(reason)),
-    }
+    let etcd = needs_etcd!();
+    let programs = [("etcd", etcd.server.clone()), ("etcdutl", etcd.etcdutl.clone())];
+    run_pages(&ctx, &MIGRATION_PAGES, &programs).await
 }
 
 async fn run_pages(
@@ -206,7 +201,7 @@ impl Runner {
         let must_fail = expected.lines().any(|line| line.starts_with("Error: "));
         let pattern = if expected.is_empty() { "…" } else { expected };
         let local_command = self.localize(command);
-        let started = Instant::now();
+        let wait = Wait::new("the output matches").at_most(READY_TIMEOUT);
         loop {
             self.terminal.enter(&local_command).await?;
             let (output, exit) =
@@ -220,11 +215,11 @@ impl Runner {
                 self.placeholders.extend(values);
                 return Ok(());
             }
-            ensure!(
-                mode == Mode::Retry && started.elapsed() < READY_TIMEOUT,
+            let seen = format!(
                 "`{command}` exited with {exit:?} and printed:\n{output}the page has:\n{expected}"
             );
-            tokio::time::sleep(POLL_INTERVAL).await;
+            ensure!(mode == Mode::Retry, seen);
+            wait.pause(&seen).await?;
         }
     }
 

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tests::cluster::{POLL_INTERVAL, READY_TIMEOUT, free_port};
+use tests::cluster::{READY_TIMEOUT, free_port};
+use tests::wait::Wait;
 use tokio::process::{Child, Command};
 
 /// The line that Instar and etcd log once they serve.
@@ -111,15 +111,14 @@ impl Servers {
 
     /// Waits until every running server has been ready once since its start.
     pub async fn wait_ready(&mut self) -> Result<()> {
-        let started = Instant::now();
+        let wait = Wait::new("the servers are ready").at_most(READY_TIMEOUT);
         for (name, server) in &mut self.by_name {
             let Some(process) = &mut server.process else { continue };
             while !String::from_utf8_lossy(&fs::read(&server.log)?).contains(READY) {
                 if let Some(status) = process.try_wait()? {
                     bail!("{name} exited before it was ready: {status}");
                 }
-                ensure!(started.elapsed() < READY_TIMEOUT, "{name} did not become ready");
-                tokio::time::sleep(POLL_INTERVAL).await;
+                wait.pause(&format!("{name} is not")).await?;
             }
         }
         Ok(())

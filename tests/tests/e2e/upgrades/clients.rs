@@ -10,7 +10,6 @@ use tonic::Code;
 use super::version::Version::{Current, Released};
 use super::version::{is_finalised, plan, released};
 use crate::backups::fixture::{self, must_fail};
-use crate::backups::operator::Services;
 
 /// Commands whose JSON output is stable on an idle cluster.
 const COMMANDS: [&[&str]; 10] = [
@@ -39,7 +38,8 @@ pub async fn released_clients_and_components_work(ctx: TestContext) -> Result<Ve
     use_examples(member).await?;
     let (old, new) = (Released.ctl(member)?, Current.ctl(member)?);
     for arguments in COMMANDS {
-        let (before, now) = (old.json(arguments).await?, new.json(arguments).await?);
+        let arguments = [arguments, &["-w", "json"]].concat();
+        let (before, now) = (old.json(&arguments).await?, new.json(&arguments).await?);
         ensure!(includes(&now, &before), "{arguments:?} printed {before}, and now prints {now}");
     }
     old.succeeds(&["module", "disable", "rate-limit"]).await?;
@@ -58,7 +58,7 @@ async fn use_examples(member: &Member) -> Result<()> {
     client.put("/limits/api", r#"{"capacity":2,"per_second":0}"#).await?;
     let take = json!({ "key": "api", "n": 1 });
     ctl.succeeds(&["module", "call", "rate-limit", "take", &take.to_string()]).await?;
-    let taken = Services::of(member)?.call("rate-limit", "take", take).await?;
+    let taken = client.call_json("rate-limit", "take", take).await?;
     ensure!(taken["allowed"] == true && taken["left"] == 0, "rate-limit returned {taken}");
     client.put("/users/1", r#"{"email":"a@b"}"#).await?;
     ensure!(client.get("/users-by-email/a@b/1").await?.count == 1, "the user is not indexed");

@@ -12,15 +12,13 @@ use anyhow::{Context, Result, bail, ensure};
 use proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 use tests::client::{Client, prefix};
-use tests::cluster::{Cluster, Member, POLL_INTERVAL};
+use tests::cluster::{Cluster, POLL_INTERVAL};
 use tokio::sync::RwLock;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
 use super::version::{HOSTILE, Version};
 use crate::backups::fixture::{self, ALICE, LEASE, OVER_QUOTA, QUEUE, must_fail};
-use crate::backups::operator::Services;
-use crate::restore::delete;
 
 /// The pause between a client's rounds, which leaves CPU time for starting members.
 const PAUSE: Duration = Duration::from_millis(25);
@@ -41,20 +39,9 @@ enum Work {
 const WORKLOADS: [Work; 5] =
     [Work::Keys, Work::Leases, Work::Queue, Work::Rejections, Work::Faults];
 
-struct Connection {
-    client: Client,
-    services: Services,
-}
-
-impl Connection {
-    fn to(member: &Member) -> Result<Self> {
-        Ok(Self { client: member.client(), services: Services::of(member)? })
-    }
-}
-
 struct Shared {
     /// One per member. A client holds the read lock for a round; the write lock drains the member.
-    connections: Vec<RwLock<Connection>>,
+    connections: Vec<RwLock<Client>>,
     alice_token: String,
     /// Completed rounds of each `Work`.
     rounds: [AtomicU64; WORKLOADS.len()],
@@ -72,9 +59,9 @@ impl Load {
     /// Needs the state of `version::released_cluster`. Tokens are issued once, and must be valid
     /// under every version.
     pub async fn start(cluster: &Cluster) -> Result<Self> {
-        let connections = cluster.members.iter().map(|it| Connection::to(it).map(RwLock::new));
+        let connections = cluster.members.iter().map(|it| RwLock::new(it.client()));
         let shared = Arc::new(Shared {
-            connections: connections.collect::<Result<_>>()?,
+            connections: connections.collect(),
             alice_token: cluster.client(0).without_token().authenticate(ALICE.0, ALICE.1).await?,
             rounds: Default::default(),
             last_fencing_token: AtomicU64::new(0),
@@ -105,7 +92,7 @@ impl Load {
     pub async fn restart(&self, cluster: &mut Cluster, at: usize, version: Version) -> Result<()> {
         let mut connection = self.shared.connections[at].write().await;
         version.restart(&mut cluster.members[at]).await?;
-        *connection = Connection::to(&cluster.members[at])?;
+        *connection = cluster.client(at);
         Ok(())
     }
 
@@ -138,9 +125,9 @@ async fn run(shared: Arc<Shared>, work: Work) -> Result<()> {
         let at = turn % shared.connections.len();
         let Ok(connection) = shared.connections[at].try_read() else { continue };
         let done = match work {
-            Work::Keys => keys(&connection.client, round).await,
-            Work::Leases => leases(&connection.client, round).await,
-            Work::Queue => queue(&connection.services, &shared.last_fencing_token).await,
+            Work::Keys => keys(&connection, round).await,
+            Work::Leases => leases(&connection, round).await,
+            Work::Queue => queue(&connection, &shared.last_fencing_token).await,
             Work::Rejections => rejections(&connection, &shared.alice_token).await,
             Work::Faults => faults(&connection, round).await,
         };
@@ -158,7 +145,8 @@ async fn keys(client: &Client, round: u64) -> Result<()> {
     client.put(&format!("load/{round}"), "value").await?;
     // prefix-quota admits these and reacts to them.
     client.put("/tenants/load/key", "value").await?;
-    delete(client, "/tenants/load/", "/tenants/load0").await
+    client.delete("/tenants/load/", "/tenants/load0").await?;
+    Ok(())
 }
 
 async fn leases(client: &Client, round: u64) -> Result<()> {
@@ -171,38 +159,38 @@ async fn leases(client: &Client, round: u64) -> Result<()> {
     Ok(())
 }
 
-async fn queue(services: &Services, last_token: &AtomicU64) -> Result<()> {
-    services.call(QUEUE, "push", json!({ "queue": "load", "item": "" })).await?;
-    let (id, token) = fixture::take(services, "load").await?;
+async fn queue(client: &Client, last_token: &AtomicU64) -> Result<()> {
+    client.call_json(QUEUE, "push", json!({ "queue": "load", "item": "" })).await?;
+    let (id, token) = fixture::take(client, "load").await?;
     ensure!(last_token.swap(token, Ordering::Relaxed) < token, "token {token} is not the highest");
     let held = |token| json!({ "queue": "load", "id": format!("{id:020}"), "token": token });
-    must_fail(services.call(QUEUE, "finish", held(token - 1)).await, Code::Aborted)?;
-    services.call(QUEUE, "finish", held(token)).await?;
+    must_fail(client.call_json(QUEUE, "finish", held(token - 1)).await, Code::Aborted)?;
+    client.call_json(QUEUE, "finish", held(token)).await?;
     Ok(())
 }
 
 /// Requests rejected by the state machine, a module and the host. Each is a log entry whose outcome
 /// is part of the digest.
-async fn rejections(Connection { client, services }: &Connection, alice: &str) -> Result<()> {
+async fn rejections(client: &Client, alice: &str) -> Result<()> {
     must_fail(client.put_leased("rejected", LEASES_FROM - 1).await, Code::NotFound)?;
     must_fail(client.grant(LEASE, 60).await, Code::FailedPrecondition)?;
     let future = pb::CompactionRequest { revision: i64::MAX, physical: false };
     must_fail(client.kv.clone().compact(future).await, Code::OutOfRange)?;
     must_fail(client.with_token(alice).put("rejected", "").await, Code::PermissionDenied)?;
     must_fail(client.put(OVER_QUOTA, "").await, Code::FailedPrecondition)?;
-    must_fail(services.call("absent", "call", Value::Null).await, Code::NotFound)
+    must_fail(client.call_json("absent", "call", Value::Null).await, Code::NotFound)
 }
 
-async fn faults(Connection { client, services }: &Connection, round: u64) -> Result<()> {
+async fn faults(client: &Client, round: u64) -> Result<()> {
     let fault = FAULTS[round as usize % FAULTS.len()];
-    expect_module_failure(services.call(HOSTILE, fault, Value::Null).await.map(drop))?;
+    expect_module_failure(client.call_json(HOSTILE, fault, Value::Null).await.map(drop))?;
     for hook in ["admit", "react"] {
         expect_module_failure(
             client.put("/hostile/key", &format!("{hook}:panic")).await.map(drop),
         )?;
     }
     // A success resets the failure count. Ten consecutive failures would disable the module.
-    let echoed = services.call(HOSTILE, "echo", json!(round)).await?;
+    let echoed = client.call_json(HOSTILE, "echo", json!(round)).await?;
     ensure!(echoed == round, "the module returned {echoed}");
     Ok(())
 }

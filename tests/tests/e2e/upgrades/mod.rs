@@ -11,21 +11,19 @@ pub mod version;
 
 use std::fs;
 use std::path::Path;
-use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb::RangeRequest;
 use tests::case::{Case, TestContext, Verdict};
-use tests::client::Client;
-use tests::cluster::{Cluster, Member, POLL_INTERVAL, READY_TIMEOUT};
-use tokio::task::JoinSet;
+use tests::cluster::{Cluster, Member, READY_TIMEOUT};
+use tests::ctl::Ctl;
+use tests::wait::eventually;
 
 use self::clients::released_clients_and_components_work;
 use self::load::Load;
 use self::version::Version::{self, Current, Released};
 use self::version::{is_finalised, make_leader, must_be_healthy, must_end_equal, plan};
 use crate::backups::fixture::{self, Contents};
-use crate::backups::operator::Ctl;
 use crate::browse::browsing_works_in_a_mixed_cluster;
 use crate::membership::{got_snapshot, wait_until_purged};
 use crate::restore::Content;
@@ -53,7 +51,7 @@ async fn rolling_upgrade_under_load(ctx: TestContext) -> Result<Verdict> {
         roll(&ctx, &mut cluster, &mut load, version).await.context(step)?;
     }
     let ctl = Current.ctl(&cluster.members[0])?;
-    let doctor = async || anyhow::Ok(String::from_utf8(ctl.run(&["doctor"]).await?.stdout)?);
+    let doctor = async || anyhow::Ok(ctl.run("doctor").await?.stdout);
     let output = doctor().await?;
     ensure!(output.contains("upgrade finalise"), "doctor does not suggest finalising: {output}");
     ensure!(!is_finalised(&cluster.members[0]).await?, "the upgrade was finalised automatically");
@@ -91,7 +89,7 @@ async fn roll(
     load.progress(ctx.scale).await.context("one member replaced")?;
     let current = if to == Current { first } else { second };
     let early = Current.ctl(&cluster.members[current])?.run(&["upgrade", "finalise"]).await?;
-    ensure!(!early.status.success(), "an upgrade was finalised with a released member");
+    ensure!(!early.succeeded(), "an upgrade was finalised with a released member");
     make_leader(cluster, first).await?;
     load.progress(ctx.scale).await.context("the replaced member leads")?;
     for at in [second, leader] {
@@ -107,12 +105,7 @@ async fn must_not_serve_as_released(cluster: &mut Cluster) -> Result<()> {
     let member = &mut cluster.members[0];
     Released.install(member)?;
     member.spawn()?;
-    let started = Instant::now();
-    while member.ended()?.is_none() {
-        ensure!(started.elapsed() < READY_TIMEOUT, "the released binary runs on finalised data");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    member.kill();
+    member.wait_exit(READY_TIMEOUT).await.context("the released binary runs on finalised data")?;
     Current.install(member)?;
     cluster.start_all().await?;
     cluster.wait_equal().await.map(drop)
@@ -152,7 +145,7 @@ async fn released_data_opens_without_loss(ctx: TestContext) -> Result<Verdict> {
     fixture::must_behave(&cluster.members[1], populated).await?;
     Current.ctl(&cluster.members[1])?.succeeds(&["defrag"]).await?;
     let expected = Contents::of(&cluster.members[0]).await?;
-    cluster.members.iter_mut().for_each(Member::kill);
+    cluster.kill_all();
 
     cluster.members[0].flags.pop();
     start_all_as(&mut cluster, Released).await.context("rolled back")?;
@@ -173,11 +166,9 @@ async fn released_values_are_packed_after_finalising(ctx: TestContext) -> Result
     let before = state_file::file_bytes(member)?;
     ensure!(before > payload_bytes * 3 / 2, "{before} bytes for {payload_bytes}");
     // The member publishes its new version shortly after it starts to serve.
-    let (ctl, started) = (Current.ctl(member)?, Instant::now());
-    while let Err(error) = ctl.succeeds(&["upgrade", "finalise"]).await {
-        ensure!(started.elapsed() < READY_TIMEOUT, error);
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let ctl = Current.ctl(member)?;
+    let finalise = async || ctl.succeeds(&["upgrade", "finalise"]).await;
+    eventually("the upgrade is finalised", finalise).await?;
     state_file::write_until_shrunk(member, payload_bytes * 115 / 100).await?;
     member.kill();
     member.start().await?;
@@ -231,9 +222,7 @@ async fn leave_behind(cluster: &Cluster, leader: usize, behind: usize) -> Result
     let last_index = client.status().await?.raft_index;
     let write = async || loop {
         // Write concurrently, because the log is purged only every thousand entries.
-        let put = |client: Client| async move { client.put("filler", "").await };
-        let puts: JoinSet<_> = std::iter::repeat_n(client.clone(), 64).map(put).collect();
-        puts.join_all().await.into_iter().try_for_each(|put| put.map(drop))?;
+        client.put_concurrently("filler", 64, 1).await?;
     };
     tokio::select! {
         failed = write() => failed,
@@ -256,7 +245,7 @@ async fn backups_restore_across_versions(ctx: TestContext) -> Result<Verdict> {
         let name =
             format!("{}-{ctl:?}-{server:?}", backup.file_stem().unwrap_or_default().display());
         let mut cluster = server.prepare(&plan(&ctx, 1, &name))?;
-        Ctl::offline(&ctl.instarctl()?).restore(&cluster, backup, &[]).await?;
+        Ctl::new(ctl.instarctl()?).restore(&cluster, backup, &[]).await?;
         cluster.start_all().await.with_context(|| name.clone())?;
         fixture::log_in(&mut cluster).await?;
         let keys = Content::of(&cluster.client(0), fixture::PAST).await?;

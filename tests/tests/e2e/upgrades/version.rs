@@ -5,13 +5,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use instar_storage::{AppliedState, OfflineState};
-use proto::etcdserverpb as pb;
 use tests::case::TestContext;
 use tests::cluster::{Cluster, ClusterSpec, Member, Program, instarctl};
+use tests::ctl::{Ctl, text};
 use tokio::sync::OnceCell;
 
 use crate::backups::fixture::{self, Populated};
-use crate::backups::operator::{Ctl, text};
 
 /// The environment variable that names the directory of the released binaries and components.
 /// `cargo xtask compat` sets it.
@@ -48,7 +47,7 @@ impl Version {
     }
 
     pub fn ctl(self, member: &Member) -> Result<Ctl> {
-        Ok(Ctl::of(&self.instarctl()?, member))
+        Ok(Ctl::new(self.instarctl()?).of(member))
     }
 
     /// Selects this version for the member's next start. A member that caches compiled components
@@ -117,7 +116,7 @@ async fn start_released(plan: &ClusterSpec) -> Result<(Cluster, Populated)> {
 
 /// Whether the cluster has switched to the current version's formats.
 pub async fn is_finalised(member: &Member) -> Result<bool> {
-    let status = Version::Current.ctl(member)?.json(&["upgrade", "status"]).await?;
+    let status = Version::Current.ctl(member)?.json("upgrade status -w json").await?;
     status["finalised"].as_bool().with_context(|| format!("upgrade status printed {status}"))
 }
 
@@ -130,8 +129,7 @@ pub async fn make_leader(cluster: &Cluster, at: usize) -> Result<()> {
 /// Fails if a running member reports an alarm.
 pub async fn must_be_healthy(cluster: &Cluster) -> Result<()> {
     for member in cluster.members.iter().filter(|member| member.is_started()) {
-        let response = member.client().maintenance.alarm(pb::AlarmRequest::default()).await;
-        let alarms = response.with_context(|| member.name.clone())?.into_inner().alarms;
+        let alarms = member.client().alarms().await.with_context(|| member.name.clone())?;
         ensure!(alarms.is_empty(), "{} reports {alarms:?}", member.name);
     }
     Ok(())
@@ -148,7 +146,7 @@ pub async fn applied_state_on_disk(member: &Member) -> Result<AppliedState> {
 }
 
 pub async fn copy_directory(from: &Path, to: &Path) -> Result<()> {
-    crate::restore::run_checked(Path::new("cp"), &["-R".to_owned(), text(from), text(to)]).await
+    Ctl::new("cp").succeeds(&["-R", &text(from), &text(to)]).await.map(drop)
 }
 
 /// Stops an idle cluster and compares the digests on disk. The digest is chained over all entries,

@@ -13,7 +13,7 @@ use rand::{Rng, SeedableRng};
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, prefix};
 use tests::cluster::ClusterSpec;
-use tests::watching::{Log, WatchStream, WatchUpdate, channel};
+use tests::watching::{Log, WatchStream, WatchUpdate};
 
 const ROUNDS: u64 = 12;
 const STREAMS: usize = 3;
@@ -27,7 +27,7 @@ pub async fn backlogs_arrive_on_an_idle_store(ctx: TestContext) -> Result<Verdic
     let mut streams = Vec::new();
     for _ in 0..STREAMS {
         let other = pb::WatchCreateRequest { key: "other".into(), ..Default::default() };
-        streams.push(WatchStream::open(channel(&cluster.members[0].address), other).await?);
+        streams.push(WatchStream::open(&cluster.client(0), other).await?);
     }
     let mut last_id = 0;
     for round in 0..ROUNDS * ctx.scale {

@@ -16,10 +16,10 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs};
-use tests::watching::{Log, WatchStream, WatchUpdate, channel};
+use tests::cluster::{Cluster, ClusterSpec, Program};
+use tests::needs_etcd;
+use tests::watching::{Log, WatchStream, WatchUpdate};
 use tokio::task::JoinSet;
-use tonic::transport::Channel;
 
 /// The number of watch operations (create, cancel, progress request) in CI.
 const OPERATIONS: u64 = 20_000;
@@ -41,7 +41,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 struct Side {
     _cluster: Cluster,
     client: Client,
-    channel: Channel,
+
     streams: Vec<WatchStream>,
 }
 
@@ -96,9 +96,7 @@ fn has_received(log: &Log, id: i64, predicate: impl Fn(&WatchUpdate) -> bool) ->
 }
 
 pub async fn random_streams_match_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
+    needs_etcd!();
     // Run pairs in parallel, because most of the time is spent waiting for etcd to sync lagging
     // watchers.
     let mut runs = JoinSet::new();
@@ -128,9 +126,9 @@ impl Test {
     async fn start(ctx: &TestContext) -> Result<Self> {
         let side = async |program, name: &str| -> Result<Side> {
             let cluster = ClusterSpec::new(program, 1, &ctx.directory.join(name)).start().await?;
-            let channel = channel(&cluster.members[0].address);
+
             let client = cluster.client(0);
-            Ok(Side { _cluster: cluster, client, channel, streams: Vec::new() })
+            Ok(Side { _cluster: cluster, client, streams: Vec::new() })
         };
         let sides = [side(Program::Etcd, "etcd").await?, side(ctx.subject, "subject").await?];
         let mut test = Test {
@@ -170,7 +168,7 @@ impl Test {
         self.compare_streams().await?;
         let request = pb::WatchCreateRequest { key: "k0".into(), ..Default::default() };
         for side in &mut self.sides {
-            let stream = WatchStream::open(side.channel.clone(), request.clone()).await?;
+            let stream = WatchStream::open(&side.client, request.clone()).await?;
             stream.wait("the first watcher", |log| log.created.len() == 1).await?;
             match at < side.streams.len() {
                 true => side.streams[at] = stream,
@@ -447,8 +445,7 @@ impl Test {
         }
         let revision = self.random.random_range(self.compacted + 1..=self.revision);
         for side in &self.sides {
-            let request = pb::CompactionRequest { revision, physical: true };
-            side.client.kv.clone().compact(request).await?;
+            side.client.compact(revision).await?;
         }
         self.compacted = revision;
         Ok(())

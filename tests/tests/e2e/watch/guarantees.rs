@@ -36,7 +36,7 @@ const WRITES_BETWEEN: u64 = 300;
 pub async fn guarantees_hold_under_faults(ctx: TestContext) -> Result<Verdict> {
     let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory).flag("snapshot-count", 500);
     let mut cluster = plan.with_links().start().await?;
-    let addresses: Vec<String> = cluster.members.iter().map(|it| it.address.clone()).collect();
+    let addresses = cluster.addresses();
     let load = WatchLoad::start(&addresses, INTENSITY, ctx.seed);
     let compacted = inject_faults(&ctx, &mut cluster, &load).await?;
     let checked = load.finish(compacted).await.with_context(|| format!("seed {}", ctx.seed))?;
@@ -69,7 +69,7 @@ async fn inject_faults(ctx: &TestContext, cluster: &mut Cluster, load: &WatchLoa
             cluster.recover(at, fault).await?;
         }
         load.wait_written(WRITES_BETWEEN).await?;
-        cluster.members.iter_mut().for_each(|member| member.kill());
+        cluster.kill_all();
         cluster.start_all().await?;
     }
     load.wait_written(WRITES_BETWEEN).await?;

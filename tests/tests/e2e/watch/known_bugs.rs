@@ -8,17 +8,16 @@ use proto::mvccpb::event::EventType;
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
 use tests::cluster::ClusterSpec;
-use tests::watching::{Log, WatchStream, WatchUpdate, channel};
+use tests::watching::{Log, WatchStream, WatchUpdate};
 use tonic::Code;
-use tonic::transport::Channel;
 
 pub async fn known_etcd_bugs_are_absent(ctx: TestContext) -> Result<Verdict> {
     let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
-    let (client, channel) = (cluster.client(0), channel(&cluster.members[0].address));
-    progress_follows_events_15220(&client, &channel).await?;
-    no_progress_before_start_revision_20221(&client, &channel).await?;
-    delete_at_compacted_revision_is_delivered_19179(&client, &channel).await?;
-    compaction_loses_no_delete_18089(&client, &channel).await?;
+    let client = cluster.client(0);
+    progress_follows_events_15220(&client).await?;
+    no_progress_before_start_revision_20221(&client).await?;
+    delete_at_compacted_revision_is_delivered_19179(&client).await?;
+    compaction_loses_no_delete_18089(&client).await?;
     Ok(Verdict::Passed)
 }
 
@@ -30,18 +29,6 @@ async fn put(client: &Client, key: &str) -> Result<i64> {
     Ok(client.put(key, "v").await?.header.unwrap_or_default().revision)
 }
 
-async fn delete(client: &Client, key: &str) -> Result<i64> {
-    let request = pb::DeleteRangeRequest { key: key.to_owned().into(), ..Default::default() };
-    let response = client.kv.clone().delete_range(request).await?.into_inner();
-    Ok(response.header.unwrap_or_default().revision)
-}
-
-async fn compact(client: &Client, revision: i64) -> Result<()> {
-    let request = pb::CompactionRequest { revision, physical: true };
-    client.kv.clone().compact(request).await?;
-    Ok(())
-}
-
 fn revisions(log: &Log) -> Vec<i64> {
     let revision = |update: &WatchUpdate| match update {
         WatchUpdate::Event { event, .. } => event.kv.as_ref().map(|kv| kv.mod_revision),
@@ -51,10 +38,9 @@ fn revisions(log: &Log) -> Vec<i64> {
 }
 
 /// Under concurrent puts, a progress response comes after all events up to its revision.
-async fn progress_follows_events_15220(client: &Client, channel: &Channel) -> Result<()> {
+async fn progress_follows_events_15220(client: &Client) -> Result<()> {
     const PUTS: usize = 2_000;
-    let stream =
-        WatchStream::open_with(channel.clone(), watch_request("p", 0), true, false).await?;
+    let stream = WatchStream::open_with(client, watch_request("p", 0), true, false).await?;
     let writer = client.clone();
     let writing = tokio::spawn(async move {
         let mut revision = 0;
@@ -90,11 +76,11 @@ async fn progress_follows_events_15220(client: &Client, channel: &Channel) -> Re
 }
 
 /// A watcher with a future start revision receives no progress and no events before that revision.
-async fn no_progress_before_start_revision_20221(client: &Client, channel: &Channel) -> Result<()> {
+async fn no_progress_before_start_revision_20221(client: &Client) -> Result<()> {
     let revision = put(client, "f").await?;
     let request =
         pb::WatchCreateRequest { progress_notify: true, ..watch_request("f", revision + 3) };
-    let stream = WatchStream::open(channel.clone(), request).await?;
+    let stream = WatchStream::open(client, request).await?;
     stream.request_progress().await?;
     for _ in 0..4 {
         put(client, "f").await?;
@@ -113,14 +99,11 @@ async fn no_progress_before_start_revision_20221(client: &Client, channel: &Chan
 }
 
 /// A watch that starts at the compacted revision receives a deletion at that revision.
-async fn delete_at_compacted_revision_is_delivered_19179(
-    client: &Client,
-    channel: &Channel,
-) -> Result<()> {
+async fn delete_at_compacted_revision_is_delivered_19179(client: &Client) -> Result<()> {
     put(client, "d").await?;
-    let deleted = delete(client, "d").await?;
-    compact(client, deleted).await?;
-    let stream = WatchStream::open(channel.clone(), watch_request("d", deleted)).await?;
+    let deleted = client.delete("d", "").await?.header.unwrap_or_default().revision;
+    client.compact(deleted).await?;
+    let stream = WatchStream::open(client, watch_request("d", deleted)).await?;
     stream.wait("the deletion", |log| log.events(0) == 1).await?;
     let is_delete = |update: &WatchUpdate| match update {
         WatchUpdate::Event { event, .. } => event.r#type() == EventType::Delete,
@@ -132,15 +115,15 @@ async fn delete_at_compacted_revision_is_delivered_19179(
 }
 
 /// Alternates deletions and compactions, and starts a new watcher at each compacted revision.
-async fn compaction_loses_no_delete_18089(client: &Client, channel: &Channel) -> Result<()> {
+async fn compaction_loses_no_delete_18089(client: &Client) -> Result<()> {
     for _ in 0..20 {
         let first = put(client, "c").await?;
-        let second = delete(client, "c").await?;
+        let second = client.delete("c", "").await?.header.unwrap_or_default().revision;
         put(client, "c").await?;
-        let fourth = delete(client, "c").await?;
+        let fourth = client.delete("c", "").await?.header.unwrap_or_default().revision;
         for start in [first, second] {
-            compact(client, start).await?;
-            let stream = WatchStream::open(channel.clone(), watch_request("c", start)).await?;
+            client.compact(start).await?;
+            let stream = WatchStream::open(client, watch_request("c", start)).await?;
             let expected: Vec<i64> = (start..=fourth).collect();
             stream
                 .wait("all events since the compaction", |log| log.events(0) == expected.len())
@@ -155,20 +138,19 @@ async fn compaction_loses_no_delete_18089(client: &Client, channel: &Channel) ->
 /// A stream that requires a leader ends when the leader is lost. Other streams keep waiting.
 pub async fn leader_loss_ends_require_leader_stream(ctx: TestContext) -> Result<Verdict> {
     let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
-    let channel = channel(&cluster.members[0].address);
+    let client = cluster.client(0);
     let requires_leader =
-        WatchStream::open_with(channel.clone(), watch_request("k", 0), false, true).await?;
-    let plain = WatchStream::open(channel.clone(), watch_request("k", 0)).await?;
+        WatchStream::open_with(&client, watch_request("k", 0), false, true).await?;
+    let plain = WatchStream::open(&client, watch_request("k", 0)).await?;
     cluster.members[1].kill();
     cluster.members[2].kill();
     let end = requires_leader.ended().await?;
     ensure!(end.code() == Code::Unavailable && end.message() == "etcdserver: no leader", "{end}");
-    let rejected = WatchStream::open_with(channel, watch_request("k", 0), false, true).await;
+    let rejected = WatchStream::open_with(&client, watch_request("k", 0), false, true).await;
     let rejected = rejected.err().context("a stream was opened without a leader")?;
     ensure!(rejected.message() == "etcdserver: no leader", "{rejected}");
 
     cluster.members[1].start().await?;
-    let client = cluster.client(0);
     cluster.members[0].retry_until_ok(async || client.put("k", "v").await).await?;
     plain.wait("the put", |log| log.events(0) >= 1).await?;
     Ok(Verdict::Passed)

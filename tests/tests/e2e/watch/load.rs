@@ -13,7 +13,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tests::check::{GroundTruth, Observation, Session, check_watch};
 use tests::client::{Client, Target, connect_all, prefix, within};
-use tests::cluster::POLL_INTERVAL;
+use tests::wait::Wait;
 use tests::watching::WatchStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -103,12 +103,8 @@ impl WatchLoad {
     /// Waits until `more` further transactions have been acknowledged.
     pub async fn wait_written(&self, more: u64) -> Result<()> {
         let goal = self.shared.written.load(Ordering::SeqCst) + more;
-        let waited = async {
-            while self.shared.written.load(Ordering::SeqCst) < goal {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
-        timeout(PROGRESS_TIMEOUT, waited).await.context("the writers are stuck")
+        let wait = Wait::new("the writers make progress").at_most(PROGRESS_TIMEOUT);
+        wait.until(async || Ok(self.shared.written.load(Ordering::SeqCst) >= goal)).await
     }
 
     /// Stops the writers, waits until every watcher has the last event, and checks the histories.
@@ -185,7 +181,7 @@ async fn watch(
             ..Default::default()
         };
         let client = &clients[attempt % clients.len()];
-        let opened = within(REQUEST_TIMEOUT, WatchStream::open_as(client, request, true, true));
+        let opened = within(REQUEST_TIMEOUT, WatchStream::open_with(client, request, true, true));
         let Ok(stream) = opened.await else {
             tokio::time::sleep(poll_every).await;
             continue;

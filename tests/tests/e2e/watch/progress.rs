@@ -1,12 +1,13 @@
 //! Periodic progress notifications, which kube-apiserver relies on.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
 use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs};
-use tests::watching::{WatchStream, channel};
+use tests::wait::Wait;
+use tests::watching::WatchStream;
 
 /// The shortest interval that etcd accepts.
 const INTERVAL: &str = "100ms";
@@ -54,18 +55,17 @@ async fn count_notifications(cluster: &Cluster) -> Result<(usize, usize)> {
         progress_notify: watch_id != UNASKED,
         ..Default::default()
     };
-    let channel = channel(&cluster.members[0].address);
-    let stream = WatchStream::open_with(channel, on(QUIET, "quiet", 0), true, false).await?;
+    let stream =
+        WatchStream::open_with(&cluster.client(0), on(QUIET, "quiet", 0), true, false).await?;
     stream.create(on(BUSY, "busy", 0)).await?;
     stream.create(on(FUTURE, "quiet", first + AHEAD)).await?;
     stream.create(on(UNASKED, "quiet", 0)).await?;
     stream.wait("all watchers", |log| log.created.len() == 4).await?;
     let mut last = first;
-    let started = Instant::now();
+    let wait = Wait::new("enough progress notifications arrive").every(Duration::from_millis(5));
     while stream.log(|log| log.progress.len()) < NOTIFICATIONS {
-        ensure!(started.elapsed() < Duration::from_secs(60), "too few progress notifications");
         last = client.put("busy", "v").await?.header.unwrap_or_default().revision;
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        wait.pause(&format!("the revision is {last}")).await?;
     }
     // Once the puts have stopped, notifications report the last revision.
     stream.wait("the last revision", |log| log.progress.last() == Some(&last)).await?;

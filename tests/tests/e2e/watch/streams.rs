@@ -4,14 +4,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
-use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, prefix};
-use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs};
-use tests::watching::{WatchStream, channel};
+use tests::cluster::{Cluster, ClusterSpec};
+use tests::needs_etcd;
+use tests::watching::WatchStream;
 use tonic::codegen::tokio_stream;
 
+use crate::api_compat::start_pair;
 use crate::metrics::metric;
 
 fn resident_mib(cluster: &Cluster) -> Result<u64> {
@@ -32,15 +33,10 @@ fn normalize(response: &pb::WatchResponse) -> pb::WatchResponse {
 
 /// Fragments, an empty request and a half-closed stream produce the same responses as in etcd.
 pub async fn fragments_and_half_close_match_etcd(ctx: TestContext) -> Result<Verdict> {
-    if let Err(reason) = etcd_programs() {
-        return Ok(Verdict::Skipped(reason));
-    }
-    let mut results = Vec::new();
-    for (program, name) in [(Program::Etcd, "etcd"), (ctx.subject, "subject")] {
-        let cluster = ClusterSpec::new(program, 1, &ctx.directory.join(name)).start().await?;
-        results.push((fragments(&cluster).await?, half_closed(&cluster).await?));
-    }
-    let [etcd, subject] = &results[..] else { unreachable!("two servers") };
+    needs_etcd!();
+    let run = async |it: &Cluster| anyhow::Ok((fragments(it).await?, half_closed(it).await?));
+    let [etcd, subject] = start_pair(&ctx, 1, &[]).await?;
+    let (etcd, subject) = tokio::try_join!(run(&etcd), run(&subject))?;
     let sizes = |responses: &[pb::WatchResponse]| -> Vec<(usize, bool)> {
         responses.iter().map(|it| (it.events.len(), it.fragment)).collect()
     };
@@ -69,11 +65,8 @@ async fn fragments(cluster: &Cluster) -> Result<Vec<pb::WatchResponse>> {
             fragment,
             ..Default::default()
         };
-        let channel = channel(&cluster.members[0].address);
-        let stream = WatchStream::open_with(channel, request, true, false).await?;
-        let (key, range_end) = (range.key.clone(), range.range_end.clone());
-        let delete = pb::DeleteRangeRequest { key, range_end, ..Default::default() };
-        client.kv.clone().delete_range(delete).await?;
+        let stream = WatchStream::open_with(&cluster.client(0), request, true, false).await?;
+        client.delete_range(range.clone()).await?;
         stream.wait("all deletions", |log| log.events(0) == LARGE_KEYS).await?;
         responses.extend(stream.log(|log| log.responses.iter().map(normalize).collect::<Vec<_>>()));
     }
@@ -84,7 +77,7 @@ async fn fragments(cluster: &Cluster) -> Result<Vec<pb::WatchResponse>> {
 async fn half_closed(cluster: &Cluster) -> Result<Vec<pb::WatchResponse>> {
     let requests = [None, Some(RequestUnion::CreateRequest(watch_request("half".into())))];
     let requests = requests.map(|request_union| pb::WatchRequest { request_union });
-    let mut client = WatchClient::new(channel(&cluster.members[0].address));
+    let mut client = cluster.client(0).watch;
     let mut stream = client.watch(tokio_stream::iter(requests)).await?.into_inner();
     let mut responses = Vec::new();
     for round in 0..3 {
@@ -105,10 +98,10 @@ pub async fn ten_thousand_streams_use_bounded_memory(ctx: TestContext) -> Result
     let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let idle_mib = resident_mib(&cluster)?;
     let mut streams = Vec::new();
-    let channels: Vec<_> = (0..CONNECTIONS).map(|_| channel(&cluster.members[0].address)).collect();
+    let clients: Vec<_> = (0..CONNECTIONS).map(|_| cluster.client(0)).collect();
     for number in 0..STREAMS {
-        let channel = channels[number % CONNECTIONS].clone();
-        streams.push(WatchStream::open(channel, watch_request(format!("key/{number}"))).await?);
+        let client = &clients[number % CONNECTIONS];
+        streams.push(WatchStream::open(client, watch_request(format!("key/{number}"))).await?);
     }
     let used_mib = resident_mib(&cluster)?.saturating_sub(idle_mib);
     ctx.note(format!("{STREAMS} streams take {used_mib} MiB"));
@@ -156,13 +149,13 @@ async fn put_time(client: &Client) -> Result<Duration> {
 /// a put does not scan all watchers, and other clients can still watch.
 pub async fn watchers_per_stream_are_limited(ctx: TestContext) -> Result<Verdict> {
     let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
-    let (address, client) = (&cluster.members[0].address, cluster.client(0));
+    let client = cluster.client(0);
     let unwatched = put_time(&client).await?;
     let idle_mib = resident_mib(&cluster)?;
     let started = Instant::now();
     let requests = tokio_stream::iter((0..=WATCHERS).map(create));
     let requests = tokio_stream::StreamExt::chain(requests, tokio_stream::pending());
-    let mut stream = WatchClient::new(channel(address)).watch(requests).await?.into_inner();
+    let mut stream = cluster.client(0).watch.watch(requests).await?.into_inner();
     let mut rejected = 0;
     for _ in 0..=WATCHERS {
         let response = stream.message().await?.context("the stream has ended")?;
@@ -190,9 +183,7 @@ pub async fn watchers_per_stream_are_limited(ctx: TestContext) -> Result<Verdict
 async fn check_others_can_watch(cluster: &Cluster) -> Result<()> {
     for number in 0..std::thread::available_parallelism()?.get() {
         let key = format!("other/{number}");
-        let other =
-            WatchStream::open(channel(&cluster.members[0].address), watch_request(key.clone()))
-                .await?;
+        let other = WatchStream::open(&cluster.client(0), watch_request(key.clone())).await?;
         cluster.client(0).put(&key, "v").await?;
         other.wait("the event of another client", |log| log.events(0) == 1).await?;
     }
@@ -206,9 +197,7 @@ const LONG_KEY_BYTES: usize = 1 << 20;
 /// A stream that watches very long keys is eventually denied more.
 pub async fn key_bytes_per_stream_are_limited(ctx: TestContext) -> Result<Verdict> {
     let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
-    let stream =
-        WatchStream::open(channel(&cluster.members[0].address), watch_request("key".into()))
-            .await?;
+    let stream = WatchStream::open(&cluster.client(0), watch_request("key".into())).await?;
     for number in 0..LONG_KEYS {
         stream.create(watch_request(format!("{number}/{}", "k".repeat(LONG_KEY_BYTES)))).await?;
     }
@@ -231,7 +220,7 @@ const SLOW_EVENTS: usize = 40;
 pub async fn stalled_readers_use_bounded_memory(ctx: TestContext) -> Result<Verdict> {
     let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let address = &cluster.members[0].address;
-    let quick = WatchStream::open(channel(address), watch_request("k".into())).await?;
+    let quick = WatchStream::open(&cluster.client(0), watch_request("k".into())).await?;
     let writer = cluster.client(0);
     let value = "v".repeat(SLOW_VALUE_BYTES);
     let round = async || {
@@ -250,7 +239,7 @@ pub async fn stalled_readers_use_bounded_memory(ctx: TestContext) -> Result<Verd
         };
         let open =
             tokio_stream::StreamExt::chain(tokio_stream::iter([create]), tokio_stream::pending());
-        let mut client = WatchClient::new(channel(address)).max_decoding_message_size(usize::MAX);
+        let mut client = cluster.client(0).watch.max_decoding_message_size(usize::MAX);
         slow.push(client.watch(open).await?.into_inner());
     }
     let used_mib = round().await?.saturating_sub(before_mib);

@@ -2,15 +2,16 @@
 //! completes without errors.
 
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{Cluster, ClusterSpec, Program, etcd_programs};
+use tests::cluster::{Cluster, ClusterSpec};
+use tests::ctl::Ctl;
+use tests::needs_etcd;
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::Command;
+
+use crate::api_compat::start_pair;
 
 /// Watch commands for the changes that `write` makes. The output of each ends with a line that
 /// contains `END`.
@@ -44,12 +45,8 @@ const BENCHMARKS: [&str; 15] = [
 const TOOL_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn etcd_tools_work(ctx: TestContext) -> Result<Verdict> {
-    let programs = match etcd_programs() {
-        Ok(programs) => programs,
-        Err(reason) => return Ok(Verdict::Skipped(reason)),
-    };
-    let etcd = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("etcd")).start().await?;
-    let subject = ClusterSpec::new(ctx.subject, 1, &ctx.directory.join("subject")).start().await?;
+    let programs = needs_etcd!();
+    let [etcd, subject] = start_pair(&ctx, 1, &[]).await?;
     for cluster in [&etcd, &subject] {
         write(cluster).await?;
     }
@@ -60,18 +57,11 @@ pub async fn etcd_tools_work(ctx: TestContext) -> Result<Verdict> {
     }
     drop((etcd, subject));
     let cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory.join("three")).start().await?;
-    let addresses: Vec<&str> = cluster.members.iter().map(|it| it.address.as_str()).collect();
+    let benchmark = Ctl::new(&programs.benchmark).at(&cluster.addresses().join(","));
+    let benchmark = benchmark.flags("--conns=3 --clients=10");
     for arguments in BENCHMARKS {
-        let run = Command::new(&programs.benchmark)
-            .arg(format!("--endpoints={}", addresses.join(",")))
-            .args(["--conns=3", "--clients=10"])
-            .args(arguments.split(' '))
-            .kill_on_drop(true)
-            .output();
-        let output = tokio::time::timeout(TOOL_TIMEOUT, run).await.context(arguments)??;
-        let text = String::from_utf8_lossy(&output.stdout);
-        let error = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "benchmark {arguments}: {text}{error}");
+        let run = tokio::time::timeout(TOOL_TIMEOUT, benchmark.succeeds(arguments));
+        let text = run.await.context(arguments)??;
         ensure!(!text.contains("Error distribution"), "benchmark {arguments}: {text}");
     }
     Ok(Verdict::Passed)
@@ -83,8 +73,7 @@ async fn write(cluster: &Cluster) -> Result<()> {
         for key in ["k1", "k2", "k3"] {
             client.put(key, &format!("{key} {round}")).await?;
         }
-        let delete = pb::DeleteRangeRequest { key: "k2".into(), ..Default::default() };
-        client.kv.clone().delete_range(delete).await?;
+        client.delete("k2", "").await?;
     }
     client.put("k1", "END").await?;
     client.put("k9", "END").await?;
@@ -93,14 +82,7 @@ async fn write(cluster: &Cluster) -> Result<()> {
 
 /// Returns etcdctl's output up to the end marker, with IDs masked.
 async fn watch(etcdctl: &Path, cluster: &Cluster, arguments: &str) -> Result<String> {
-    let mut child = Command::new(etcdctl)
-        .arg(format!("--endpoints={}", cluster.members[0].address))
-        .args(arguments.split(' '))
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .context("start etcdctl")?;
+    let mut child = Ctl::new(etcdctl).at(&cluster.members[0].address).spawn(arguments)?;
     let mut lines = BufReader::new(child.stdout.take().context("its output")?).lines();
     let mut printed = Vec::new();
     let read = async {
