@@ -42,6 +42,11 @@ impl Certificates {
                 .flag(&format!("{prefix}trusted-ca-file"), &self.authority.file)
                 .flag(&format!("{prefix}client-cert-auth"), true);
         }
+        self.start_with_https(spec).await
+    }
+
+    /// Starts a cluster whose flags name its certificates already.
+    pub async fn start_with_https(&self, spec: ClusterSpec) -> Result<Cluster> {
         let mut cluster = spec.prepare()?;
         for member in &mut cluster.members {
             member.flags.iter_mut().for_each(|flag| *flag = flag.replace("=http://", "=https://"));

@@ -1,6 +1,7 @@
 //! A replaced member while etcd still has a quorum.
 
 use anyhow::{Result, ensure};
+use rcgen::ExtendedKeyUsagePurpose;
 use tests::case::{TestContext, Verdict};
 use tests::client::within;
 use tests::cluster::{Member, free_port};
@@ -17,7 +18,7 @@ use super::{
     Files, REFUSAL_TIMEOUT, TOOK_OVER, doctor_prints, etcd, is_forwarded, put, replace,
     replace_and_forward, replace_the_rest, server, without_etcd,
 };
-use crate::certificates::Identity;
+use crate::certificates::{Authority, Identity};
 use crate::raw::{http, http_with};
 use crate::restore::AS_ROOT;
 
@@ -152,6 +153,36 @@ pub async fn certificate_callers_are_not_forwarded(ctx: TestContext) -> Result<V
     first.retry_until_ok(async || alice.put("alice/key", "by certificate").await).await?;
     let denied = alice.get("dir/00").await;
     ensure!(denied.as_ref().is_err_and(|it| it.code() == Code::PermissionDenied), "{denied:?}");
+    Ok(Verdict::Passed)
+}
+
+/// etcd accepts neither of the member's other certificates from a client: one is only for servers,
+/// and the other has the peers' CA.
+pub async fn member_forwards_with_its_client_certificate(ctx: TestContext) -> Result<Verdict> {
+    if let Some(skipped) = without_etcd() {
+        return Ok(skipped);
+    }
+    let certificates = Certificates::new(&ctx.directory)?;
+    let peers = Authority::new(&ctx.directory, "peers")?;
+    let serving = certificates.authority.sign("server", |params| {
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    })?;
+    let mut spec = etcd(Release::V3_7, 3, &ctx.directory)?
+        .flag("trusted-ca-file", &certificates.authority.file)
+        .flag("client-cert-auth", true)
+        .flag("peer-trusted-ca-file", &peers.file);
+    let (client, peer) = (&certificates.client, peers.sign("peer", |_| {})?);
+    for (prefix, Identity { cert, key }) in [("", &serving), ("client-", client), ("peer-", &peer)]
+    {
+        spec = spec.flag(&format!("{prefix}cert-file"), cert);
+        spec = spec.flag(&format!("{prefix}key-file"), key);
+    }
+    let mut cluster = certificates.start_with_https(spec).await?;
+
+    replace_and_forward(&mut cluster.members[0]).await?;
+    put(&cluster.members[0], "key", "forwarded").await?;
+    let stored = cluster.client(1).get("key").await?.kvs;
+    ensure!(stored.first().is_some_and(|kv| kv.value == "forwarded"), "etcd has {stored:?}");
     Ok(Verdict::Passed)
 }
 

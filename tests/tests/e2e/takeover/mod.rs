@@ -27,7 +27,10 @@ use tests::etcd::Release;
 use tests::wait::Wait;
 
 pub use self::control_plane::control_plane_keeps_running;
-use self::forwarding::{certificate_callers_are_not_forwarded, member_forwards_until_the_majority};
+use self::forwarding::{
+    certificate_callers_are_not_forwarded, member_forwards_until_the_majority,
+    member_forwards_with_its_client_certificate,
+};
 use self::load::{
     five_members_under_load, one_member_under_load, three_members_at_once_under_load,
     three_members_under_load,
@@ -52,6 +55,7 @@ pub const CASES: &[Case] = &tests::cases![
     takeover::etcd_3_7_is_taken_over_and_put_back,
     takeover::restored_directories_are_taken_over,
     takeover::member_forwards_until_the_majority,
+    takeover::member_forwards_with_its_client_certificate,
     takeover::certificate_callers_are_not_forwarded,
     takeover::membership_changes_and_learners_are_kept,
     takeover::even_cluster_waits_for_a_majority,
