@@ -11,29 +11,21 @@ use proto::etcdserverpb::{PutResponse, RangeResponse, ResponseHeader, StatusResp
 use proto::mvccpb::KeyValue;
 use tokio::net::{TcpListener, TcpStream};
 
-use super::error::BenchError;
-use super::grpc::{PUT, RANGE, STATUS};
-use super::message::{VALUE_BYTES, framed, key};
+use crate::grpc::{PUT, RANGE, STATUS, framed};
+use crate::message::{VALUE, key};
 
 /// Serves on a port of 127.0.0.1 until the process is killed.
-pub fn serve(port: u16) -> Result<(), BenchError> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(BenchError::io("start a runtime"))?.block_on(async {
-        let listener = TcpListener::bind(("127.0.0.1", port)).await;
-        let listener = listener.map_err(BenchError::io(format!("listen on port {port}")))?;
-        loop {
-            let accepted = listener.accept().await;
-            let (socket, _) = accepted.map_err(BenchError::io("accept a connection"))?;
-            // A connection error affects only that client.
-            tokio::spawn(async move { drop(serve_connection(socket).await) });
-        }
-    })
+pub async fn serve(port: u16) -> anyhow::Result<()> {
+    let listener = TcpListener::bind(("127.0.0.1", port)).await?;
+    loop {
+        let (socket, _) = listener.accept().await?;
+        socket.set_nodelay(true)?;
+        // A connection error affects only that client.
+        tokio::spawn(async move { drop(serve_connection(socket).await) });
+    }
 }
 
 async fn serve_connection(socket: TcpStream) -> Result<(), h2::Error> {
-    if socket.set_nodelay(true).is_err() {
-        return Ok(());
-    }
     let mut connection = h2::server::handshake(socket).await?;
     while let Some(accepted) = connection.accept().await {
         let (request, response) = accepted?;
@@ -73,7 +65,7 @@ fn canned(path: &str) -> Option<Bytes> {
     match path {
         PUT => Some(framed(&PutResponse { header, ..Default::default() })),
         RANGE => {
-            let value = vec![0; VALUE_BYTES].into();
+            let value = Bytes::from_static(&VALUE);
             let kvs = vec![KeyValue { key: key(0), value, ..Default::default() }];
             Some(framed(&RangeResponse { header, kvs, count: 1, ..Default::default() }))
         }

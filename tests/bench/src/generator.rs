@@ -1,412 +1,407 @@
-//! The load generator: minimal `h2` clients on current-thread runtimes.
+//! The load generator: runs clients as tasks, and measures them during a window.
 //!
-//! A load consists of parts, each a group of clients with one role (see `client`). Threads share
-//! only a few atomics, and the clients of a thread share one recorder. The calling thread sleeps,
-//! and samples the CPU time of all processes at the start and end of the measurement window.
+//! A workload connects the clients of a `Load` and gives each its work. They start together, and
+//! share only the phase, some counters and one recorder. The first error of any client, other than
+//! an error response, fails the run.
 
+use std::cell::RefCell;
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::ops::Range;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use tokio::task::JoinSet;
+use anyhow::{Context, Result, ensure};
+use tokio::runtime::Builder;
+use tokio::sync::{mpsc, watch};
+use tokio::task::{JoinSet, LocalSet};
+use tokio::time::{sleep, timeout};
 
-use super::client::{Client, Context, MEASURE, Recorder, Role, STOP, Shared};
-use super::error::BenchError;
-use super::grpc::{self, CallError};
-use super::histogram::Histogram;
-use super::process::{self, Memory};
-use super::workload::ClientGroup;
+use crate::cluster::Cluster;
+use crate::grpc::{Api, Rejected};
+use crate::meter::{Cost, Failures, Histogram, Meter, Sample, now_ns};
+use crate::options::Config;
+use crate::progress::Member;
 
-/// How long requests may stay in flight after a timed run ends before the run fails.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// How much longer a window stays open if it has recorded nothing, and how often that is checked.
+/// How long a client waits before it retries after an error, or asks again whether it may send.
+pub const RETRY_DELAY: Duration = Duration::from_millis(10);
+/// How long clients may take to finish after the window.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// How much longer a window stays open if it has recorded nothing.
 const EXTENSION_MAX: Duration = Duration::from_secs(30);
-const EXTENSION_STEP: Duration = Duration::from_millis(100);
-/// The timeout of a run that is bounded by a request count.
-const COUNTED_RUN_TIMEOUT: Duration = Duration::from_secs(1_800);
-/// The timeout for opening all streams.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout of a load that is bounded by a request count.
+const COUNTED_TIMEOUT: Duration = Duration::from_secs(1_800);
+/// A server that falls this many requests behind a fixed rate cannot sustain it.
+const IN_FLIGHT_MAX: usize = 20_000;
+/// With `may_skip`, the number of requests in flight from which further ones are skipped.
+const SKIPPING_FROM: usize = 32;
+/// The connections of `closed_loop`.
+const CONNECTIONS: usize = 6;
 
-/// When a load ends.
-#[derive(Clone, Copy, Debug)]
-pub enum Bound {
-    /// Warms up, then measures for a fixed time.
-    Time { warm_up: Duration, measured: Duration },
-    /// Measures until every client has finished. Callers send this many requests in total.
-    Requests(u64),
-}
+pub type Tasks = JoinSet<Result<()>>;
 
-/// A group of clients with the same role.
-#[derive(Debug)]
-pub struct Part {
-    pub role: Role,
-    /// The member of each connection.
-    pub connections: Vec<SocketAddr>,
-    /// Clients on each connection.
-    pub streams: usize,
-}
-
-impl Part {
-    /// Assigns the connections of `group` to the members round-robin.
-    pub fn new(role: Role, members: &[SocketAddr], group: ClientGroup) -> Self {
-        let connections = members.iter().copied().cycle().take(group.connections).collect();
-        Self { role, connections, streams: group.streams }
-    }
-}
-
-/// One load on running members.
-#[derive(Debug)]
-pub struct Load<'a> {
-    pub parts: Vec<Part>,
-    pub threads: usize,
-    pub bound: Bound,
-    /// Whether clients wait for the slowest member.
-    pub is_paced: bool,
-    /// The server processes whose CPU time and memory are measured.
-    pub pids: &'a [u32],
-}
-
-/// The results of a load's measurement window.
-pub struct Outcome {
-    pub elapsed: Duration,
-    /// The latencies of unary calls, and of deliveries: watch events, lease renewals, watcher
-    /// catch-ups, lease expiries and filters.
-    pub calls: Histogram,
-    pub deliveries: Histogram,
-    /// For each switch, the longest gap between responses during it (`switched`) and in an equally
-    /// long interval without one (`quiet`).
-    pub switched: Histogram,
-    pub quiet: Histogram,
-    /// The number of error responses, and the first error.
-    pub failures: u64,
-    pub first_failure: Option<String>,
-    /// The servers' memory at the end of the window, with all connections still open.
-    pub memory: Memory,
-    pub servers_cpu: Duration,
-    pub generator_cpu: Duration,
-    /// The CPU time used by everything else on the host: a measure of noise.
-    pub others_cpu: Duration,
-}
-
-enum Report {
-    /// The thread has connected. Holds the path of its CPU clock.
-    Ready(String),
-    Ended(Result<(), BenchError>),
-}
-
-/// Runs a load to completion.
-pub fn run(load: &Load) -> Result<Outcome, BenchError> {
-    let requests_max = match load.bound {
-        Bound::Time { .. } => u64::MAX,
-        Bound::Requests(requests) => requests,
+/// Runs a future, and the tasks that it spawns, on `threads` threads. Local tasks stay on this one.
+pub fn block_on<T>(threads: usize, work: impl Future<Output = Result<T>>) -> Result<T> {
+    let runtime = match threads {
+        1 => Builder::new_current_thread().enable_all().build()?,
+        _ => Builder::new_multi_thread().worker_threads(threads).enable_all().build()?,
     };
-    let shared = Arc::new(Shared::new(requests_max, load.is_paced));
-    let recorders: Vec<Arc<Mutex<Recorder>>> = (0..load.threads).map(|_| Arc::default()).collect();
-    let (report, reports) = channel();
-    std::thread::scope(|scope| {
-        let mut gates = Vec::new();
-        for (index, recorder) in recorders.iter().enumerate() {
-            let (gate, opened) = channel();
-            gates.push(gate);
-            let thread = Thread { load, index, shared: shared.clone(), recorder: recorder.clone() };
-            let report = report.clone();
-            scope.spawn(move || thread.run(&report, &opened));
-        }
-        drop(report);
-        let window = control(load, &shared, &reports, &gates, &recorders);
-        // On success or failure, stop the running threads. Dropping the gates releases the waiting
-        // ones.
-        shared.phase.store(STOP, Ordering::Relaxed);
-        window
-    })
-    .map(|window| merge_recorders(&window, recorders))
+    LocalSet::new().block_on(&runtime, work)
 }
 
-/// The readings at the start and end of the measurement window.
-struct Window {
-    start: Reading,
-    end: Reading,
-    memory: Memory,
+/// Runs a bulk transfer on its own thread and connection, so that receiving it does not delay the
+/// requests whose latency is measured.
+pub async fn in_background<T: Send + 'static>(
+    address: SocketAddr,
+    work: impl AsyncFnOnce(Api) -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let run = move || block_on(1, async { work(Api::connect(address).await?).await });
+    tokio::task::spawn_blocking(run).await?
 }
 
-struct Reading {
-    at: Instant,
-    servers: Duration,
-    generator: Duration,
-    busy: Duration,
-}
-
-fn read(load: &Load, clocks: &[String]) -> Result<Reading, BenchError> {
-    let mut generator = Duration::ZERO;
-    for clock in clocks {
-        generator += process::thread_cpu(clock)?;
-    }
-    let (servers, busy) = (process::cpu_of(load.pids)?, process::host_busy_time()?);
-    Ok(Reading { at: Instant::now(), servers, generator, busy })
-}
-
-/// Starts the threads together, opens and closes the window, and waits until all have finished. A
-/// finished thread stays alive until its gate is dropped, so that its CPU clock remains readable.
-fn control(
-    load: &Load,
-    shared: &Shared,
-    reports: &Receiver<Report>,
-    gates: &[Sender<()>],
-    recorders: &[Arc<Mutex<Recorder>>],
-) -> Result<Window, BenchError> {
-    let mut clocks = Vec::new();
-    while clocks.len() < load.threads {
-        match reports.recv() {
-            Ok(Report::Ready(clock)) => clocks.push(clock),
-            Ok(Report::Ended(result)) => return Err(ended_early(result)),
-            Err(_) => return Err(ended_early(Ok(()))),
-        }
-    }
-    let open = || {
-        for gate in gates {
-            // A thread that has exited has already reported its error.
-            let _ = gate.send(());
-        }
-    };
-    match load.bound {
-        Bound::Time { warm_up, measured } => {
-            open();
-            pause(reports, warm_up)?;
-            let start = read(load, &clocks)?;
-            shared.phase.store(MEASURE, Ordering::Relaxed);
-            pause(reports, measured)?;
-            // One stall of a busy host or its disk can last longer than the whole window.
-            while lacks_results(load, recorders) && start.at.elapsed() < measured + EXTENSION_MAX {
-                pause(reports, EXTENSION_STEP)?;
-            }
-            let end = read(load, &clocks)?;
-            let memory = process::memory_of(load.pids)?;
-            shared.phase.store(STOP, Ordering::Relaxed);
-            wait_for_threads(reports, load.threads)?;
-            Ok(Window { start, end, memory })
-        }
-        Bound::Requests(_) => {
-            shared.phase.store(MEASURE, Ordering::Relaxed);
-            let start = read(load, &clocks)?;
-            open();
-            wait_for_threads(reports, load.threads)?;
-            let (end, memory) = (read(load, &clocks)?, process::memory_of(load.pids)?);
-            Ok(Window { start, end, memory })
+/// Runs `work`, unless one of the tasks fails first.
+pub async fn supervise<T>(tasks: &mut Tasks, work: impl Future<Output = Result<T>>) -> Result<T> {
+    let mut work = pin!(work);
+    loop {
+        tokio::select! {
+            result = &mut work => return result,
+            Some(ended) = tasks.join_next() => ended??,
         }
     }
 }
 
-/// Whether some part of the load has recorded neither a result nor an error yet.
-fn lacks_results(load: &Load, recorders: &[Arc<Mutex<Recorder>>]) -> bool {
-    let has_result = |part: &Part, recorder: &Recorder| match part.role {
-        _ if recorder.failures > 0 => true,
-        Role::Watch { .. } | Role::KeepAlive => recorder.deliveries.count() > 0,
-        _ => recorder.calls.count() > 0,
-    };
-    load.parts.iter().any(|part| {
-        !recorders
-            .iter()
-            .any(|it| has_result(part, &it.lock().unwrap_or_else(PoisonError::into_inner)))
-    })
-}
-
-fn pause(reports: &Receiver<Report>, time: Duration) -> Result<(), BenchError> {
-    match reports.recv_timeout(time) {
-        Err(RecvTimeoutError::Timeout) => Ok(()),
-        Ok(Report::Ended(result)) => Err(ended_early(result)),
-        Ok(Report::Ready(_)) | Err(RecvTimeoutError::Disconnected) => Err(ended_early(Ok(()))),
-    }
-}
-
-fn wait_for_threads(reports: &Receiver<Report>, threads: usize) -> Result<(), BenchError> {
-    for _ in 0..threads {
-        match reports.recv() {
-            Ok(Report::Ended(result)) => result?,
-            Ok(Report::Ready(_)) | Err(_) => return Err(ended_early(Ok(()))),
-        }
+pub async fn join_all(tasks: &mut Tasks) -> Result<()> {
+    while let Some(ended) = tasks.join_next().await {
+        ended??;
     }
     Ok(())
 }
 
-fn ended_early(result: Result<(), BenchError>) -> BenchError {
-    let unexplained = || BenchError::Load("a generator thread exited early".into());
-    result.err().unwrap_or_else(unexplained)
+/// Calls `request` once for each number, with `clients` calls in flight.
+pub async fn closed_loop(
+    members: &[SocketAddr],
+    clients: usize,
+    numbers: Range<usize>,
+    request: impl AsyncFn(&Api, usize) -> Result<()> + 'static,
+) -> Result<()> {
+    let connections = Api::connect_all(members, CONNECTIONS).await?;
+    let (numbers, request) = (Rc::new(RefCell::new(numbers)), Rc::new(request));
+    let mut running = Tasks::new();
+    for api in connections.into_iter().cycle().take(clients) {
+        let (numbers, request) = (numbers.clone(), request.clone());
+        let next = move || numbers.borrow_mut().next();
+        running.spawn_local(async move {
+            while let Some(number) = next() {
+                (*request)(&api, number).await?;
+            }
+            Ok(())
+        });
+    }
+    join_all(&mut running).await
 }
 
-fn merge_recorders(window: &Window, recorders: Vec<Arc<Mutex<Recorder>>>) -> Outcome {
-    let Window { start, end, memory } = window;
-    let servers_cpu = end.servers.saturating_sub(start.servers);
-    let generator_cpu = end.generator.saturating_sub(start.generator);
-    let busy = end.busy.saturating_sub(start.busy);
-    let mut outcome = Outcome {
-        elapsed: end.at - start.at,
-        calls: Histogram::default(),
-        deliveries: Histogram::default(),
-        switched: Histogram::default(),
-        quiet: Histogram::default(),
-        failures: 0,
-        first_failure: None,
-        memory: *memory,
-        servers_cpu,
-        generator_cpu,
-        others_cpu: busy.saturating_sub(servers_cpu + generator_cpu),
-    };
-    for recorder in recorders {
-        let mut recorder = recorder.lock().unwrap_or_else(PoisonError::into_inner);
-        outcome.calls.merge(&recorder.calls);
-        outcome.deliveries.merge(&recorder.deliveries);
-        outcome.switched.merge(&recorder.switched);
-        outcome.quiet.merge(&recorder.quiet);
-        outcome.failures += recorder.failures;
-        outcome.first_failure = outcome.first_failure.or(recorder.first_failure.take());
-    }
-    outcome
-}
-
-/// One generator thread, with its own runtime, recorder and share of the connections.
-struct Thread<'a> {
-    load: &'a Load<'a>,
-    index: usize,
-    shared: Arc<Shared>,
-    recorder: Arc<Mutex<Recorder>>,
-}
-
-impl Thread<'_> {
-    /// Connects, waits for its gate, runs its clients, and stays alive until the gate is dropped.
-    /// If a report cannot be sent, the run has already failed.
-    fn run(&self, report: &Sender<Report>, opened: &Receiver<()>) {
-        let result = self.work(report, opened);
-        if result.is_err() {
-            self.shared.phase.store(STOP, Ordering::Relaxed);
-        }
-        drop(report.send(Report::Ended(result)));
-        while opened.recv().is_ok() {}
-    }
-
-    fn work(&self, report: &Sender<Report>, opened: &Receiver<()>) -> Result<(), BenchError> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(BenchError::io("start a runtime"))?;
-        let clients =
-            runtime.block_on(async { tokio::time::timeout(OPEN_TIMEOUT, self.connect()).await });
-        let clients = clients.map_err(|_| {
-            BenchError::Load(format!("timed out opening streams after {OPEN_TIMEOUT:?}"))
-        })??;
-        drop(report.send(Report::Ready(process::this_thread()?)));
-        if opened.recv().is_err() {
-            return Ok(());
-        }
-        let time_max = match self.load.bound {
-            Bound::Time { warm_up, measured } => warm_up + measured + EXTENSION_MAX + DRAIN_TIMEOUT,
-            Bound::Requests(_) => COUNTED_RUN_TIMEOUT,
-        };
-        let all = async { tokio::time::timeout(time_max, self.run_all(clients)).await };
-        runtime.block_on(all).unwrap_or_else(|_| {
-            Err(BenchError::Load(format!("requests are still in flight after {time_max:?}")))
-        })
-    }
-
-    /// Opens this thread's connections and the streams that must be open before the run. Opens all
-    /// streams first, then waits for their first responses.
-    async fn connect(&self) -> Result<Vec<Client>, BenchError> {
-        let broken = |error: CallError| BenchError::Load(error.to_string());
-        let mut clients = Vec::new();
-        for part in &self.load.parts {
-            let mine = part.connections.iter().enumerate().skip(self.index);
-            for (connection, &address) in mine.step_by(self.load.threads) {
-                let sender = grpc::connect(address).await.map_err(broken)?;
-                let head = grpc::head(address, part.role.path()).map_err(broken)?;
-                let (shared, recorder) = (self.shared.clone(), self.recorder.clone());
-                let context = Context { member: shared.member(address), shared, recorder };
-                for stream in 0..part.streams {
-                    let number = (connection * part.streams + stream) as u64;
-                    let client = Client::open(part.role, number, &sender, &head, &context).await;
-                    clients.push(client.map_err(broken)?);
+/// Starts a `request` with its due time `per_s` times per second, whatever is still in flight,
+/// until `work` has finished. The first precedes the work, so that no phase is empty.
+///
+/// With `may_skip`, the rate drops if the servers cannot sustain it. Otherwise the backlog grows
+/// until requests time out.
+pub async fn open_loop<T, F: Future<Output = Result<()>> + 'static>(
+    per_s: f64,
+    may_skip: bool,
+    mut request: impl FnMut(u64) -> F,
+    work: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    let (mut schedule, mut work, mut in_flight) = (schedule(per_s), pin!(work), Tasks::new());
+    in_flight.spawn_local(request(now_ns()));
+    let result = loop {
+        tokio::select! {
+            result = &mut work => break result?,
+            Some(ended) = in_flight.join_next() => ended??,
+            Some(due_ns) = schedule.recv() => {
+                if !may_skip || in_flight.len() < SKIPPING_FROM {
+                    in_flight.spawn_local(request(due_ns));
                 }
             }
         }
-        for client in &mut clients {
-            client.opened().await?;
+        ensure!(in_flight.len() <= IN_FLIGHT_MAX, "{IN_FLIGHT_MAX} writes are in flight");
+    };
+    join_all(&mut in_flight).await?;
+    Ok(result)
+}
+
+/// Yields each request's due time when it has come, until the receiver is dropped. It uses a thread
+/// because tokio's timers would add a millisecond to every latency.
+fn schedule(per_s: f64) -> mpsc::Receiver<u64> {
+    let (sender, receiver) = mpsc::channel(IN_FLIGHT_MAX);
+    let (mut due_ns, interval_ns) = (now_ns(), (1e9 / per_s) as u64);
+    std::thread::spawn(move || {
+        loop {
+            due_ns += interval_ns;
+            std::thread::sleep(Duration::from_nanos(due_ns.saturating_sub(now_ns())));
+            if sender.blocking_send(due_ns).is_err() {
+                break;
+            }
+        }
+    });
+    receiver
+}
+
+/// A number of connections, and the number of clients on each.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Group(pub usize, pub usize);
+
+impl Group {
+    pub const ONE: Self = Self(1, 1);
+
+    pub fn clients(self) -> u64 {
+        (self.0 * self.1) as u64
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, PartialOrd, Debug)]
+pub enum Phase {
+    Connect,
+    WarmUp,
+    Measure,
+    Stop,
+}
+
+/// What the clients have measured.
+#[derive(Default)]
+pub struct Recorder {
+    /// The latencies of unary calls.
+    pub calls: Histogram,
+    /// Those of anything else: watch events, lease renewals, catch-ups and filters.
+    pub deliveries: Histogram,
+    pub failures: Failures,
+}
+
+/// The state that all clients of a load share.
+pub struct Shared {
+    phase: watch::Sender<Phase>,
+    /// The numbers of the requests that are still to be sent.
+    next: AtomicU64,
+    end: AtomicU64,
+    /// Whether clients wait for the slowest member.
+    is_paced: bool,
+    /// The number of successful responses so far.
+    pub acknowledged: AtomicU64,
+    members: Vec<Arc<Member>>,
+    recorder: Mutex<Recorder>,
+}
+
+impl Shared {
+    pub fn is_stopped(&self) -> bool {
+        *self.phase.borrow() == Phase::Stop
+    }
+
+    pub async fn reached(&self, phase: Phase) {
+        // It fails only without a sender, and `self` is one.
+        drop(self.phase.subscribe().wait_for(|&at| at >= phase).await);
+    }
+
+    pub fn recorder(&self) -> MutexGuard<'_, Recorder> {
+        self.recorder.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The recorder, but only during the window.
+    fn measuring(&self) -> Option<MutexGuard<'_, Recorder>> {
+        (*self.phase.borrow() == Phase::Measure).then(|| self.recorder())
+    }
+
+    /// The longest gap between responses from any one member since the previous call.
+    pub fn take_longest_pause_ns(&self) -> u64 {
+        let now_ns = now_ns();
+        self.members.iter().map(|member| member.take_longest_pause_ns(now_ns)).max().unwrap_or(0)
+    }
+}
+
+/// One client of a load.
+#[derive(Clone)]
+pub struct Client {
+    pub api: Api,
+    /// Its position in its group.
+    pub number: u64,
+    pub shared: Arc<Shared>,
+    pub member: Arc<Member>,
+}
+
+impl Client {
+    /// Whether to hold a request back, so that a member that gets less CPU time can catch up.
+    pub fn must_wait(&self) -> bool {
+        let Shared { is_paced, acknowledged, members, .. } = &*self.shared;
+        *is_paced && self.member.is_too_far_ahead(members, acknowledged.load(Relaxed))
+    }
+
+    /// The number of the next request to send, or `None` at the end of the load.
+    pub async fn next_request(&self) -> Option<u64> {
+        let (shared, end) = (&self.shared, self.shared.end.load(Relaxed));
+        // After the last request, the slowest member reports no more progress.
+        while self.must_wait() && shared.next.load(Relaxed) < end && !shared.is_stopped() {
+            sleep(RETRY_DELAY).await;
+        }
+        Some(shared.next.fetch_add(1, Relaxed)).filter(|&next| next < end && !shared.is_stopped())
+    }
+
+    pub fn record_response(&self, started_ns: u64) {
+        let now_ns = now_ns();
+        self.shared.acknowledged.fetch_add(1, Relaxed);
+        self.member.record_response(now_ns);
+        if let Some(mut recorder) = self.shared.measuring() {
+            recorder.calls.record(now_ns.saturating_sub(started_ns));
+        }
+    }
+
+    pub fn record_delivery(&self, started_ns: u64) {
+        if let Some(mut recorder) = self.shared.measuring() {
+            recorder.deliveries.record_since(started_ns);
+        }
+    }
+
+    /// Counts an error response, and returns `None` for it. Any other error remains one.
+    pub fn tolerate<T>(&self, result: Result<T>) -> Result<Option<T>> {
+        match result {
+            Err(error) if error.is::<Rejected>() => {
+                self.shared.recorder().failures.record(&error);
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+}
+
+/// Clients that are waiting to start.
+pub struct Load {
+    pub shared: Arc<Shared>,
+    pids: Vec<u32>,
+    tasks: Tasks,
+    /// Clients that are cancelled when the others have finished.
+    endless: Tasks,
+}
+
+/// The results of a load's window.
+pub struct Outcome {
+    pub cost: Cost,
+    pub recorded: Recorder,
+}
+
+impl Load {
+    pub fn new(cluster: &Cluster) -> Self {
+        Self::on(&cluster.members(), cluster.pids(), cluster.is_host_busy)
+    }
+
+    pub fn on(members: &[SocketAddr], pids: Vec<u32>, is_paced: bool) -> Self {
+        let shared = Arc::new(Shared {
+            phase: watch::Sender::new(Phase::Connect),
+            next: 0.into(),
+            end: u64::MAX.into(),
+            is_paced,
+            acknowledged: 0.into(),
+            members: members.iter().map(|&member| Member::new(member, now_ns()).into()).collect(),
+            recorder: Mutex::default(),
+        });
+        Self { shared, pids, tasks: Tasks::new(), endless: Tasks::new() }
+    }
+
+    /// Connects a group of clients, to the members in turn.
+    pub async fn connect(&self, members: &[SocketAddr], group: Group) -> Result<Vec<Client>> {
+        let mut clients = Vec::new();
+        for api in Api::connect_all(members, group.0).await? {
+            let member = self.shared.members.iter().find(|member| member.address == api.address);
+            let member = member.context("a client's member is not in the cluster")?;
+            for _ in 0..group.1 {
+                let (api, shared, member) = (api.clone(), self.shared.clone(), member.clone());
+                clients.push(Client { api, number: clients.len() as u64, shared, member });
+            }
         }
         Ok(clients)
     }
 
-    /// Runs finite clients to completion, and endless ones until the run ends.
-    async fn run_all(&self, clients: Vec<Client>) -> Result<(), BenchError> {
-        let failed = |error| BenchError::Load(format!("a client failed: {error}"));
-        let (mut finite, mut endless) = (JoinSet::new(), JoinSet::new());
-        for client in clients {
-            if client.is_endless() { &mut endless } else { &mut finite }.spawn(client.run());
-        }
-        if !endless.is_empty() {
-            let shared = self.shared.clone();
-            finite.spawn(async move {
-                shared.stopped().await;
-                Ok(())
-            });
-        }
-        loop {
-            tokio::select! {
-                Some(ended) = endless.join_next() => ended.map_err(failed)??,
-                ended = finite.join_next() => match ended {
-                    Some(ended) => ended.map_err(failed)??,
-                    None => return Ok(()),
-                },
+    /// Adds a client's work, which must end when the load has stopped.
+    pub fn spawn(&mut self, work: impl Future<Output = Result<()>> + Send + 'static) {
+        self.tasks.spawn(after_start(self.shared.clone(), work));
+    }
+
+    pub fn spawn_local(&mut self, work: impl Future<Output = Result<()>> + 'static) {
+        self.tasks.spawn_local(after_start(self.shared.clone(), work));
+    }
+
+    /// Starts work that only receives, and never ends.
+    pub fn spawn_endless(&mut self, work: impl Future<Output = Result<()>> + Send + 'static) {
+        self.endless.spawn(work);
+    }
+
+    /// Measures until the clients have sent this many requests and finished.
+    pub async fn counted(mut self, requests: u64) -> Result<Outcome> {
+        self.shared.end.store(requests, Relaxed);
+        let meter = Meter::start(&self.pids)?;
+        self.shared.phase.send_replace(Phase::Measure);
+        self.finish(COUNTED_TIMEOUT).await?;
+        let cost = meter.cost(&self.pids)?;
+        Ok(Outcome { cost, recorded: std::mem::take(&mut self.shared.recorder()) })
+    }
+
+    /// Warms up, then measures for the configured time, or until `counted` has an entry: one stall
+    /// of a busy host or its disk can last longer than the whole window.
+    pub async fn timed(
+        self,
+        config: &Config,
+        counted: fn(&Recorder) -> &Histogram,
+    ) -> Result<Outcome> {
+        let shared = self.shared.clone();
+        let is_empty = |it: &Recorder| counted(it).count() + it.failures.count == 0;
+        let window = async {
+            sleep(config.measured).await;
+            let due_at = Instant::now();
+            while is_empty(&shared.recorder()) && due_at.elapsed() < EXTENSION_MAX {
+                sleep(RETRY_DELAY).await;
             }
-        }
+            Ok(())
+        };
+        Ok(self.during(config.warm_up, window).await?.1)
+    }
+
+    /// Warms up, then measures until `work` has finished.
+    pub async fn during<T>(
+        mut self,
+        warm_up: Duration,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<(T, Outcome)> {
+        let (phase, pids) = (&self.shared.phase, &self.pids);
+        let window = async {
+            phase.send_replace(Phase::WarmUp);
+            sleep(warm_up).await;
+            let meter = Meter::start(pids)?;
+            phase.send_replace(Phase::Measure);
+            let result = work.await?;
+            phase.send_replace(Phase::Stop);
+            Ok((result, meter.cost(pids)?))
+        };
+        let (result, cost) =
+            supervise(&mut self.endless, supervise(&mut self.tasks, window)).await?;
+        self.finish(DRAIN_TIMEOUT).await?;
+        Ok((result, Outcome { cost, recorded: std::mem::take(&mut self.shared.recorder()) }))
+    }
+
+    async fn finish(&mut self, limit: Duration) -> Result<()> {
+        let all = timeout(limit, supervise(&mut self.endless, join_all(&mut self.tasks)));
+        all.await.with_context(|| format!("requests are still in flight after {limit:?}"))?
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use std::net::{TcpListener, TcpStream};
+async fn after_start(shared: Arc<Shared>, work: impl Future<Output = Result<()>>) -> Result<()> {
+    shared.reached(Phase::WarmUp).await;
+    work.await
+}
 
-    use super::super::floor;
-    use super::super::workload::Action;
-    use super::*;
-
-    /// Starts the no-op server on a thread that lives until the process exits.
-    fn floor_server() -> SocketAddr {
-        let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
-        let address = free.expect("a free port");
-        std::thread::spawn(move || floor::serve(address.port()).expect("the server"));
-        while TcpStream::connect(address).is_err() {
-            std::thread::yield_now();
-        }
-        address
-    }
-
-    fn load(action: Action, address: SocketAddr, bound: Bound) -> Load<'static> {
-        let group = ClientGroup { connections: 3, streams: 4 };
-        let parts = vec![Part::new(Role::Call(action), &[address], group)];
-        Load { parts, threads: 2, bound, is_paced: false, pids: &[] }
-    }
-
-    const BRIEF: Bound =
-        Bound::Time { warm_up: Duration::from_millis(20), measured: Duration::from_millis(100) };
-
-    #[test]
-    fn request_bound_is_exact_and_time_bound_is_reached() {
-        let address = floor_server();
-        let counted = run(&load(Action::Put, address, Bound::Requests(500))).expect("puts");
-        assert_eq!((counted.calls.count(), counted.failures), (500, 0));
-        let timed = run(&load(Action::Get { serializable: true }, address, BRIEF)).expect("gets");
-        assert!(timed.calls.count() > 0 && timed.elapsed >= Duration::from_millis(100));
-        assert!(timed.generator_cpu > Duration::ZERO);
-    }
-
-    #[test]
-    fn errors_are_counted_and_connection_failures_fail_the_run() {
-        let rejected = run(&load(Action::Transaction, floor_server(), BRIEF)).expect("a run");
-        assert_eq!(rejected.calls.count(), 0);
-        assert!(rejected.failures > 0);
-        assert!(rejected.first_failure.is_some_and(|failure| failure.contains("code 12")));
-
-        // Accepts connections and closes them at once.
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let address = listener.local_addr().expect("its address");
-        std::thread::spawn(move || listener.incoming().for_each(drop));
-        assert!(run(&load(Action::Put, address, Bound::Requests(1))).is_err());
+impl Outcome {
+    /// The standard figures, per entry of `counted`.
+    pub fn sample(&self, counted: &Histogram) -> Result<Sample> {
+        let failures = self.recorded.failures.clone();
+        let why = failures.first.as_deref().unwrap_or("no errors either");
+        ensure!(counted.count() > 0, "no request succeeded: {why}");
+        Ok(Sample { failures, ..self.cost.sample(counted) })
     }
 }

@@ -1,193 +1,187 @@
-//! Unary and streaming gRPC calls directly on `h2`, without a channel, service stack or codec.
+//! The benchmark's client: gRPC calls directly on `h2`.
+//!
+//! It shares the cores with the servers, so it has no channel, service stack or codec, and can
+//! discard a large response as it arrives.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
 
+use anyhow::{Context, Result, bail, ensure};
 use bytes::{BufMut, Bytes, BytesMut};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Request};
+use prost::Message;
+use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use tokio::net::TcpStream;
-
-use super::message::FRAME_BYTES;
 
 pub const PUT: &str = "/etcdserverpb.KV/Put";
 pub const RANGE: &str = "/etcdserverpb.KV/Range";
 pub const TXN: &str = "/etcdserverpb.KV/Txn";
 pub const WATCH: &str = "/etcdserverpb.Watch/Watch";
 pub const LEASE_GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
-pub const LEASE_KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
-pub const LEASE_TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
-pub const LEASE_LEASES: &str = "/etcdserverpb.Lease/LeaseLeases";
-pub const CALL_MODULE: &str = "/instar.v1.Module/Call";
-pub const QUERY_MODULE: &str = "/instar.v1.Module/Query";
 pub const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 
-/// Flow-control windows large enough that a server never waits for this client. All servers get the
-/// same.
+/// A message's header: a compression flag and a four-byte length.
+pub const FRAME_BYTES: usize = 5;
+/// Flow-control windows large enough that a server never waits for this client.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
-/// Why a call failed.
+/// An error status from the server. Unlike after any other error, the run can go on.
 #[derive(Debug, thiserror::Error)]
-pub enum CallError {
-    /// The server returned an error status. The connection is still usable.
-    #[error("gRPC code {code}: {message}")]
-    Status { code: String, message: String },
-    /// The connection failed, or the server violated the protocol.
-    #[error("connection failed: {0}")]
-    Connection(String),
+#[error("gRPC code {code}: {message}")]
+pub struct Rejected {
+    code: String,
+    pub message: String,
 }
 
-impl From<h2::Error> for CallError {
-    fn from(error: h2::Error) -> Self {
-        Self::Connection(error.to_string())
+/// Encodes a message with its header.
+pub fn framed(message: &impl Message) -> Bytes {
+    let length = message.encoded_len();
+    let mut frame = BytesMut::with_capacity(FRAME_BYTES + length);
+    frame.put_u8(0);
+    frame.put_u32(length as u32);
+    message.encode_raw(&mut frame);
+    frame.freeze()
+}
+
+/// One connection. Clones share it.
+#[derive(Clone)]
+pub struct Api {
+    sender: SendRequest<Bytes>,
+    pub address: SocketAddr,
+}
+
+impl Api {
+    /// A task of the current runtime drives the connection.
+    pub async fn connect(address: SocketAddr) -> Result<Self> {
+        let socket = TcpStream::connect(address).await.context(address)?;
+        socket.set_nodelay(true)?;
+        let (sender, connection) = h2::client::Builder::new()
+            .enable_push(false)
+            .initial_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .handshake(socket)
+            .await?;
+        // A connection error reaches every call on it, so the task's result can be ignored.
+        tokio::spawn(connection);
+        Ok(Self { sender, address })
     }
-}
 
-/// A unary response: the part of the message that the caller asked to keep, and its full length.
-#[derive(Debug)]
-pub struct UnaryResponse {
-    pub message: Bytes,
-    pub bytes: u64,
-}
-
-/// Opens an HTTP/2 connection; a task of the current runtime drives it.
-pub async fn connect(address: SocketAddr) -> Result<SendRequest<Bytes>, CallError> {
-    let broken = |error: std::io::Error| CallError::Connection(format!("{address}: {error}"));
-    let socket = TcpStream::connect(address).await.map_err(broken)?;
-    socket.set_nodelay(true).map_err(broken)?;
-    let (sender, connection) = h2::client::Builder::new()
-        .enable_push(false)
-        .initial_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .handshake(socket)
-        .await?;
-    // A connection error reaches every call on it, so the task's result can be ignored.
-    tokio::spawn(connection);
-    Ok(sender)
-}
-
-/// The request head that all calls of one method to one member share.
-pub fn head(address: SocketAddr, path: &str) -> Result<Request<()>, CallError> {
-    Request::post(format!("http://{address}{path}"))
-        .header("content-type", "application/grpc")
-        .header("te", "trailers")
-        .body(())
-        .map_err(|error| CallError::Connection(error.to_string()))
-}
-
-/// Sends a framed message and reads the response. Keeps at most `kept_bytes` of it, or the first
-/// chunk if that is larger.
-pub async fn call(
-    sender: &mut SendRequest<Bytes>,
-    head: &Request<()>,
-    frame: Bytes,
-    kept_bytes: usize,
-) -> Result<UnaryResponse, CallError> {
-    poll_fn(|context| sender.poll_ready(context)).await?;
-    let (response, mut stream) = sender.send_request(head.clone(), false)?;
-    stream.send_data(frame, true)?;
-    let mut body = response_body(response).await?;
-    let mut kept = Bytes::new();
-    let mut bytes = 0;
-    while let Some(chunk) = body.data().await {
-        let chunk = chunk?;
-        body.flow_control().release_capacity(chunk.len())?;
-        if bytes == 0 {
-            kept = chunk.clone();
-        } else if bytes + chunk.len() <= kept_bytes {
-            let mut joined = BytesMut::from(kept);
-            joined.put_slice(&chunk);
-            kept = joined.freeze();
+    /// Opens `count` connections, to the members in turn.
+    pub async fn connect_all(members: &[SocketAddr], count: usize) -> Result<Vec<Self>> {
+        let mut all = Vec::new();
+        for &member in members.iter().cycle().take(count) {
+            all.push(Self::connect(member).await?);
         }
-        bytes += chunk.len();
+        Ok(all)
     }
-    check_status(&body.trailers().await?.unwrap_or_default())?;
-    unframed(kept, bytes)
+
+    pub fn method(&self, path: &str) -> Result<Method> {
+        let head = Request::post(format!("http://{}{path}", self.address))
+            .header("content-type", "application/grpc")
+            .header("te", "trailers")
+            .body(())?;
+        Ok(Method { sender: self.sender.clone(), head })
+    }
+
+    pub async fn call<T: Message + Default>(
+        &self,
+        path: &str,
+        request: &impl Message,
+    ) -> Result<T> {
+        Ok(T::decode(self.method(path)?.call(framed(request)).await?)?)
+    }
+
+    /// Opens a bidirectional stream with its first message.
+    pub async fn open(&self, path: &str, request: &impl Message) -> Result<Stream> {
+        self.method(path)?.start(framed(request), false).await
+    }
+
+    /// Calls a method that has one request and a stream of responses.
+    pub async fn download(&self, path: &str, request: &impl Message) -> Result<Stream> {
+        self.method(path)?.start(framed(request), true).await
+    }
+
+    pub async fn range(&self, request: &RangeRequest) -> Result<RangeResponse> {
+        self.call(RANGE, request).await
+    }
+
+    /// The current revision, from a linearizable read of a key that does not exist.
+    pub async fn revision(&self) -> Result<i64> {
+        let probe = RangeRequest { key: "/registry".into(), limit: 1, ..Default::default() };
+        Ok(self.range(&probe).await?.header.unwrap_or_default().revision)
+    }
 }
 
-/// Waits for the response head, checks it for errors, and returns the body.
-async fn response_body(response: ResponseFuture) -> Result<RecvStream, CallError> {
-    let response = response.await?;
-    if response.status() != http::StatusCode::OK {
-        return Err(CallError::Connection(format!("HTTP status {}", response.status())));
-    }
-    if response.headers().contains_key("grpc-status") {
-        check_status(response.headers())?;
-    }
-    Ok(response.into_body())
+/// One method on one connection. It saves building the request head for each call.
+#[derive(Clone)]
+pub struct Method {
+    sender: SendRequest<Bytes>,
+    head: Request<()>,
 }
 
-/// A bidirectional stream.
+impl Method {
+    /// Sends framed messages, and returns the only response.
+    pub async fn call(&mut self, frames: Bytes) -> Result<Bytes> {
+        let mut stream = self.start(frames, true).await?;
+        let response = stream.next_message().await?.context("a call has no response")?;
+        ensure!(stream.next_message().await?.is_none(), "a call has two responses");
+        Ok(response)
+    }
+
+    /// Discards the response as it arrives, and returns its length.
+    pub async fn call_and_discard(&mut self, frame: Bytes) -> Result<u64> {
+        let (mut stream, mut bytes) = (self.start(frame, true).await?, 0);
+        while let Some(chunk) = stream.next_chunk().await? {
+            bytes += chunk.len() as u64;
+        }
+        Ok(bytes)
+    }
+
+    async fn start(&mut self, frames: Bytes, is_last: bool) -> Result<Stream> {
+        poll_fn(|context| self.sender.poll_ready(context)).await?;
+        let (response, mut sender) = self.sender.send_request(self.head.clone(), false)?;
+        sender.send_data(frames, is_last)?;
+        Ok(Stream { sender, response, body: None, rest: Bytes::new() })
+    }
+}
+
+/// A call in progress. Waiting for a message is safe to cancel.
 pub struct Stream {
     sender: SendStream<Bytes>,
-    receiver: Receiver,
+    /// A server may hold back the response head until its first message.
+    response: ResponseFuture,
+    body: Option<RecvStream>,
     /// Received bytes that have not yet been returned as messages.
     rest: Bytes,
 }
 
-enum Receiver {
-    /// A server may hold back the response head until its first message.
-    Opening(Option<ResponseFuture>),
-    Open(RecvStream),
-}
-
 impl Stream {
-    /// Opens a stream with its first message.
-    pub async fn open(
-        sender: &mut SendRequest<Bytes>,
-        head: &Request<()>,
-        frame: Bytes,
-    ) -> Result<Self, CallError> {
-        Self::start(sender, head, frame, false).await
-    }
-
-    /// Like `open`. With `is_last`, the client sends no further message.
-    pub async fn start(
-        sender: &mut SendRequest<Bytes>,
-        head: &Request<()>,
-        frame: Bytes,
-        is_last: bool,
-    ) -> Result<Self, CallError> {
-        poll_fn(|context| sender.poll_ready(context)).await?;
-        let (response, mut sender) = sender.send_request(head.clone(), false)?;
-        sender.send_data(frame, is_last)?;
-        Ok(Self { sender, receiver: Receiver::Opening(Some(response)), rest: Bytes::new() })
-    }
-
-    /// Sends one more message.
-    pub fn send(&mut self, frame: Bytes) -> Result<(), CallError> {
+    pub fn send(&mut self, frame: Bytes) -> Result<()> {
         Ok(self.sender.send_data(frame, false)?)
     }
 
     /// The next message of a stream that must not end.
-    pub async fn next(&mut self) -> Result<Bytes, CallError> {
-        let closed = || CallError::Connection("the server closed a stream".into());
-        self.next_or_end().await?.ok_or_else(closed)
+    pub async fn next<T: Message + Default>(&mut self) -> Result<T> {
+        self.next_or_end().await?.context("the server closed a stream")
     }
 
     /// The next message, or `None` if the stream has ended with the status OK.
-    pub async fn next_or_end(&mut self) -> Result<Option<Bytes>, CallError> {
+    pub async fn next_or_end<T: Message + Default>(&mut self) -> Result<Option<T>> {
+        Ok(self.next_message().await?.map(T::decode).transpose()?)
+    }
+
+    async fn next_message(&mut self) -> Result<Option<Bytes>> {
         loop {
             if let Some(message) = take_message(&mut self.rest)? {
                 return Ok(Some(message));
             }
-            let body = match &mut self.receiver {
-                Receiver::Open(body) => body,
-                Receiver::Opening(response) => {
-                    let gone = || CallError::Connection("the stream failed to open".into());
-                    self.receiver =
-                        Receiver::Open(response_body(response.take().ok_or_else(gone)?).await?);
-                    continue;
-                }
-            };
-            let Some(chunk) = body.data().await else {
-                check_status(&body.trailers().await?.unwrap_or_default())?;
+            let Some(chunk) = self.next_chunk().await? else {
+                ensure!(self.rest.is_empty(), "a response ends within a message");
                 return Ok(None);
             };
-            let chunk = chunk?;
-            body.flow_control().release_capacity(chunk.len())?;
             self.rest = if self.rest.is_empty() {
                 chunk
             } else {
@@ -197,47 +191,44 @@ impl Stream {
             };
         }
     }
+
+    async fn next_chunk(&mut self) -> Result<Option<Bytes>> {
+        let body = match &mut self.body {
+            Some(body) => body,
+            none => {
+                let response = (&mut self.response).await?;
+                ensure!(response.status().is_success(), "HTTP status {}", response.status());
+                if response.headers().contains_key("grpc-status") {
+                    check_status(response.headers())?;
+                }
+                none.insert(response.into_body())
+            }
+        };
+        let Some(chunk) = body.data().await.transpose()? else {
+            return check_status(&body.trailers().await?.unwrap_or_default()).map(|()| None);
+        };
+        body.flow_control().release_capacity(chunk.len())?;
+        Ok(Some(chunk))
+    }
 }
 
 /// Removes and returns the first message in `rest`, if it is complete.
-fn take_message(rest: &mut Bytes) -> Result<Option<Bytes>, CallError> {
+fn take_message(rest: &mut Bytes) -> Result<Option<Bytes>> {
     let Some(&[flag, a, b, c, d]) = rest.first_chunk::<FRAME_BYTES>() else { return Ok(None) };
-    if flag != 0 {
-        return Err(CallError::Connection(format!("unexpected compression flag {flag}")));
-    }
+    ensure!(flag == 0, "unexpected compression flag {flag}");
     let end = FRAME_BYTES + u32::from_be_bytes([a, b, c, d]) as usize;
-    if rest.len() < end {
-        return Ok(None);
-    }
-    Ok(Some(rest.split_to(end).split_off(FRAME_BYTES)))
+    Ok((rest.len() >= end).then(|| rest.split_to(end).split_off(FRAME_BYTES)))
 }
 
-fn check_status(headers: &HeaderMap) -> Result<(), CallError> {
+fn check_status(headers: &HeaderMap) -> Result<()> {
     let text = |name: &str| {
         let value = headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
         value.unwrap_or_default().into_owned()
     };
     match headers.get("grpc-status") {
         Some(status) if status.as_bytes() == b"0" => Ok(()),
-        Some(_) => {
-            Err(CallError::Status { code: text("grpc-status"), message: text("grpc-message") })
-        }
-        None => Err(CallError::Connection("a response has no grpc-status".into())),
-    }
-}
-
-/// Strips the gRPC frame header, and checks its length against the bytes received.
-fn unframed(mut kept: Bytes, bytes: usize) -> Result<UnaryResponse, CallError> {
-    let header = kept.get(..FRAME_BYTES).map(|frame| {
-        (frame[0], u32::from_be_bytes([frame[1], frame[2], frame[3], frame[4]]) as usize)
-    });
-    match header {
-        Some((0, length)) if length + FRAME_BYTES == bytes => {
-            Ok(UnaryResponse { message: kept.split_off(FRAME_BYTES), bytes: length as u64 })
-        }
-        other => Err(CallError::Connection(format!(
-            "frame header {other:?} does not match {bytes} bytes"
-        ))),
+        Some(_) => bail!(Rejected { code: text("grpc-status"), message: text("grpc-message") }),
+        None => bail!("a response has no grpc-status"),
     }
 }
 

@@ -4,8 +4,10 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use super::cluster::{Program, Subject};
-use super::error::BenchError;
+use anyhow::{Context, Result, ensure};
+
+use crate::cluster::Subject;
+use crate::options::Program;
 
 /// File systems that keep everything in memory, where an fsync costs nothing.
 const NO_DISK: [&str; 2] = ["tmpfs", "ramfs"];
@@ -13,15 +15,14 @@ const NO_DISK: [&str; 2] = ["tmpfs", "ramfs"];
 /// One line with the CPU, the kernel, the data directory's file system, and the servers' versions.
 ///
 /// Fails if the data directory is not on a disk.
-pub fn describe(directory: &Path, subjects: &[Subject]) -> Result<String, BenchError> {
-    fs::create_dir_all(directory).map_err(BenchError::io("create the data directory"))?;
-    let directory = directory.canonicalize().map_err(BenchError::io("find the data directory"))?;
-    let mounts = fs::read_to_string("/proc/mounts").map_err(BenchError::io("read /proc/mounts"))?;
-    let file_system = file_system_of(&directory, &mounts);
-    if NO_DISK.contains(&file_system) {
-        let kind = file_system.to_owned();
-        return Err(BenchError::NoDisk { path: directory, kind });
-    }
+pub fn describe(directory: &Path, subjects: &[Subject]) -> Result<String> {
+    let mounts = fs::read_to_string("/proc/mounts").context("cannot read /proc/mounts")?;
+    let file_system = file_system_of(directory, &mounts);
+    ensure!(
+        !NO_DISK.contains(&file_system),
+        "{} is on {file_system}, where fsync is a no-op; set --data-dir to a disk",
+        directory.display()
+    );
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = cpuinfo.lines().find_map(|line| line.strip_prefix("model name"));
@@ -45,19 +46,16 @@ fn file_system_of<'a>(path: &Path, mounts: &'a str) -> &'a str {
     mount.max_by_key(|(length, _)| *length).map_or("unknown", |(_, kind)| kind)
 }
 
-fn version(subject: &Subject) -> Result<String, BenchError> {
+fn version(subject: &Subject) -> Result<String> {
     if subject.program == Program::Floor {
         return Ok("(no work)".into());
     }
-    if !subject.binary.exists() {
-        let (label, path) = (subject.label.clone(), subject.binary.clone());
-        return Err(BenchError::NoBinary { label, path });
-    }
-    let output = Command::new(&subject.binary).arg("--version").output();
-    let output = output.map_err(BenchError::io(format!("run {}", subject.binary.display())))?;
+    let output = Command::new(&subject.binary).arg("--version").output().with_context(|| {
+        format!("cannot run {}; `cargo xtask bench` builds it", subject.binary.display())
+    })?;
     let text = String::from_utf8_lossy(&output.stdout);
     let first = text.lines().next().unwrap_or("unknown");
-    Ok(first.rsplit(' ').next().unwrap_or(first).to_owned())
+    Ok(first[first.find(|it: char| it.is_ascii_digit()).unwrap_or(0)..].to_owned())
 }
 
 #[cfg(test)]

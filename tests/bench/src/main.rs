@@ -1,255 +1,190 @@
 //! The benchmark: compares Instar with etcd, or with another Instar build, under one load
-//! generator.
+//! generator. See `--help` and docs/benchmark-method.md.
 //!
-//! `options` parses the command line. For each cluster size, workload and run, the servers take
-//! turns; only one runs at a time. `measure` starts a fresh `cluster`, runs the load (`generator`
-//! over `grpc`, with requests from `workload` and `message`), and reads its cost from `process`.
-//! `report` prints medians and ratios, and `requirements` checks them against the targets. `tools`
-//! measures the command-line tools instead. `module_workload` and `module_client` add the workloads
-//! of modules, and `scenario` those on Kubernetes-sized objects. docs/benchmark-method.md
-//! describes the method.
+//! The servers take turns at each run of a `workload`. A run starts a fresh `cluster`, on which
+//! `generator` runs clients that use `grpc`, while a `meter` reads the cost. `report` prints the
+//! results, and `targets` checks them.
 
-mod client;
+mod api_server;
 mod cluster;
-mod disk;
-mod error;
+mod figure;
 mod floor;
 mod generator;
 mod grpc;
-mod histogram;
 mod host_info;
-mod measure;
-mod member;
 mod message;
-mod module_client;
-mod module_workload;
-mod operator;
+mod meter;
 mod options;
-mod process;
+mod progress;
 mod report;
-mod requirements;
-mod scenario;
-mod tools;
+mod targets;
+mod usage;
 mod workload;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 
-use cluster::{Program, Subject};
-use error::BenchError;
-use module_workload::{Language, ModuleLoad};
-use options::{Action, Format, Options};
-use report::{Comparison, SubjectRuns};
-use requirements::{Against, Verdict};
-use workload::{Shape, Workload};
+use anyhow::{Context, Result};
+use clap::Parser;
+
+use cluster::{Setup, Subject};
+use generator::block_on;
+use options::{Options, Program};
+use report::{Comparison, Runs};
+use workload::{WORKLOADS, Workload};
 
 fn main() -> ExitCode {
-    match run(std::env::args().skip(1)) {
+    match run(&Options::parse()) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            eprintln!("bench: {error}");
+            eprintln!("bench: {error:#}");
             ExitCode::from(2)
         }
     }
 }
 
-/// Runs the benchmark with the given arguments (without the binary name). Returns true if no run
-/// failed and, with `--check`, all targets were met.
-fn run(arguments: impl IntoIterator<Item = String>) -> Result<bool, BenchError> {
-    let options = match options::parse(arguments).unwrap_or_else(|error| error.exit()) {
-        Action::List => {
-            workload::WORKLOADS.iter().for_each(|workload| println!("{}", workload.name));
-            return Ok(true);
-        }
-        Action::ServeFloor(port) => return floor::serve(port).map(|()| true),
-        Action::Measure(options) => options,
+/// Returns true if no run failed and, with `--check`, all targets were met.
+fn run(options: &Options) -> Result<bool> {
+    if let Some(port) = options.serve_floor {
+        return block_on(1, floor::serve(port)).map(|()| true);
+    }
+    if options.list {
+        WORKLOADS.iter().for_each(|workload| println!("{}", workload.name));
+        return Ok(true);
+    }
+    let program = std::env::current_exe().context("cannot locate this binary")?;
+    let subjects = subjects(options, &program)?;
+    let parent = options.data_dir.clone();
+    let parent = parent.unwrap_or_else(|| program.with_file_name("../bench-data"));
+    let create = || {
+        std::fs::create_dir_all(&parent)?;
+        tempfile::tempdir_in(parent.canonicalize()?)
     };
-    let program = std::env::current_exe().map_err(BenchError::io("locate this binary"))?;
-    let binary_dir = program.parent().unwrap_or(Path::new("."));
-    let subjects = subjects(&options, &program, binary_dir)?;
-    let directory = options.data_dir.clone().unwrap_or_else(|| binary_dir.join("../bench-data"));
-    let machine = host_info::describe(&directory, &subjects)?;
+    let directory = create().with_context(|| format!("cannot write to {}", parent.display()))?;
+    let machine = host_info::describe(directory.path(), &subjects)?;
     eprintln!("{machine}");
-    if options.tools {
-        let size = (options.config.keys, options.runs_of(true));
-        let (table, verdicts) = tools::compare(&subjects, size, &directory)?;
-        println!("{machine}\n\n{table}");
-        return Ok(!options.check || all_hold(&verdicts));
-    }
+
     let started_at = Instant::now();
-    let comparisons = measure_all(&options, &subjects, &directory)?;
+    let comparisons = measure_all(options, &subjects, directory.path())?;
     eprintln!("measured in {:.1} minutes", started_at.elapsed().as_secs_f64() / 60.0);
-    match options.format {
-        Format::Text => println!("{}", report::text(&comparisons)),
-        Format::Markdown => println!("{machine}\n\n{}", report::markdown(&comparisons)),
-        Format::Json => println!("{:#}", report::json(&comparisons, &machine)),
+    if options.json {
+        println!("{:#}", report::json(&comparisons, &machine));
+    } else if options.markdown {
+        println!("{machine}\n\n{}", report::tables(&comparisons));
+    } else {
+        println!("{}", report::tables(&comparisons));
     }
-    let complete = comparisons
-        .iter()
-        .all(|comparison| comparison.subjects.iter().all(|runs| runs.failed_runs.is_empty()));
-    Ok(complete && (!options.check || targets_met(&options, &comparisons)))
+    let is_complete = comparisons.iter().flat_map(|it| &it.subjects).all(|it| it.errors.is_empty());
+    Ok(is_complete && (!options.check || targets_met(options, &comparisons)))
 }
 
 /// The servers to measure: one, or the two to compare.
-fn subjects(
-    options: &Options,
-    program: &Path,
-    binary_dir: &Path,
-) -> Result<Vec<Subject>, BenchError> {
-    let subject = |program, label: &str, binary| Subject {
+fn subjects(options: &Options, this: &Path) -> Result<Vec<Subject>> {
+    let subject = |program, label, binary: PathBuf| Subject {
         program,
-        label: label.into(),
+        label,
         binary,
         has_modules: program == Program::Instar,
-        cache: None,
-        quota_bytes: cluster::QUOTA_BYTES,
-        is_host_busy: options.config.is_host_busy,
     };
-    let instar = options.instar.clone().unwrap_or_else(|| binary_dir.join("instar"));
+    let instar = options.instar.clone().unwrap_or_else(|| this.with_file_name("instar"));
     let instar = subject(Program::Instar, "instar", instar);
-    let etcd = || -> Result<Subject, BenchError> {
-        let binary = match &options.etcd {
-            Some(path) => path.clone(),
-            None => tests::etcd::programs()?.server,
-        };
-        Ok(subject(Program::Etcd, "etcd", binary))
+    let etcd = || -> Result<Subject> {
+        let built = || tests::etcd::programs().map(|programs| programs.server);
+        let binary = options.etcd.clone().map_or_else(built, Ok);
+        Ok(subject(Program::Etcd, "etcd", binary.context("etcd is not available")?))
     };
-    Ok(match (options.only, &options.against) {
+    Ok(match (options.program, &options.against) {
         (Some(Program::Instar), _) => vec![instar],
         (Some(Program::Etcd), _) => vec![etcd()?],
-        (Some(Program::Floor), _) => {
-            vec![subject(Program::Floor, "floor", PathBuf::from(program))]
-        }
+        (Some(Program::Floor), _) => vec![subject(Program::Floor, "floor", this.to_owned())],
         (None, Some(path)) => vec![instar, subject(Program::Instar, "against", path.clone())],
         (None, None) => vec![instar, etcd()?],
     })
 }
 
-/// Measures every workload that the options select.
-fn measure_all(
-    options: &Options,
-    subjects: &[Subject],
-    directory: &Path,
-) -> Result<Vec<Comparison>, BenchError> {
-    let cache = tempfile::Builder::new().prefix("cache-").tempdir_in(directory);
-    let cache = cache.map_err(BenchError::io("create a cache directory"))?;
-    let mut comparisons = Vec::new();
-    for (members, workload) in options.plan() {
-        let subjects = subjects_of(workload, subjects, cache.path());
-        if let Some(reason) = reason_to_skip(workload) {
-            eprintln!("{} is skipped: {reason}", workload.name);
-        } else if !subjects.is_empty() {
-            let subjects = run_alternating(options, &subjects, (workload, members), directory);
-            comparisons.push(Comparison { members, workload: workload.name, subjects });
-        }
-    }
-    Ok(comparisons)
-}
-
-/// The servers that run a workload. Module workloads share `cache`, because compiling a module
-/// takes longer than a run.
-fn subjects_of(workload: &Workload, all: &[Subject], cache: &Path) -> Vec<Subject> {
-    let is_instar = |subject: &Subject| subject.program == Program::Instar;
+/// The servers that run a workload.
+fn subjects_of(workload: &Workload, all: &[Subject]) -> Vec<Subject> {
     let mut subjects = all.to_vec();
-    if let Shape::Module(load) = workload.shape {
-        if let [instar, other] = &mut subjects[..]
-            && load.has_baseline()
-            && !is_instar(other)
-        {
-            *other = Subject { label: "no module".into(), has_modules: false, ..instar.clone() };
-        }
-        for subject in &mut subjects {
-            subject.cache = is_instar(subject).then(|| cache.to_owned());
-        }
+    if let [instar, other] = &mut subjects[..]
+        && workload.has_baseline()
+        && !other.is_instar()
+    {
+        *other = Subject { label: "no module", has_modules: false, ..instar.clone() };
     }
-    subjects.retain(|subject| !workload.is_instar_only() || is_instar(subject));
+    subjects.retain(|subject| !workload.is_instar_only() || subject.is_instar());
     subjects.retain(|subject| !workload.is_scenario() || subject.program != Program::Floor);
     subjects
 }
 
-fn reason_to_skip(workload: &Workload) -> Option<String> {
-    let Shape::Module(ModuleLoad::Call(language)) = workload.shape else { return None };
-    if cluster::is_training() && language != Language::Rust {
-        return Some("a release must not depend on which toolchains are installed".to_owned());
+fn measure_all(options: &Options, all: &[Subject], directory: &Path) -> Result<Vec<Comparison>> {
+    let config = &options.config();
+    // The very first start compiles the built-in state machine, which no run should include.
+    for subject in all.iter().filter(|subject| subject.is_instar()) {
+        block_on(1, Setup { subject, members: 1, config, directory }.run(async |_| Ok(())))?;
     }
-    language.missing_toolchain()
-}
-
-/// Performs all runs of a workload, alternating between the servers.
-fn run_alternating(
-    options: &Options,
-    subjects: &[Subject],
-    (workload, members): (&Workload, usize),
-    directory: &Path,
-) -> Vec<SubjectRuns> {
-    let blank = |subject: &Subject| SubjectRuns {
-        label: subject.label.clone(),
-        samples: Vec::new(),
-        failed_runs: Vec::new(),
-    };
-    let mut all: Vec<SubjectRuns> = subjects.iter().map(blank).collect();
-    let is_repeated = !workload.is_scenario() && requirements::has_targets(workload.name);
-    for run in 1..=options.runs_of(is_repeated) {
-        for (subject, runs) in subjects.iter().zip(&mut all) {
-            let prefix = format!("{members} member(s), {}, {}", workload.name, subject.label);
-            let started_at = Instant::now();
-            match measure::measure(subject, workload, members, &options.config, directory) {
-                Ok(sample) if workload.is_scenario() => {
-                    eprintln!("{prefix}, run {run}: took {:.0?}", started_at.elapsed());
-                    runs.samples.push(sample);
-                }
-                Ok(sample) => {
-                    let (rate, cpu) = (sample.requests_per_s, sample.cpu_us);
-                    eprintln!("{prefix}, run {run}: {rate:.0} req/s, {cpu:.1} µs/req");
-                    runs.samples.push(sample);
-                }
-                Err(error) => {
-                    eprintln!("{prefix}, run {run}: {error}");
-                    // The first line is the error. The rest is the members' logs.
-                    let first = error.to_string().lines().next().map(str::to_owned);
-                    runs.failed_runs.push(first.unwrap_or_default());
+    let mut comparisons = Vec::new();
+    for (members, workload) in options.plan() {
+        let subjects = subjects_of(workload, all);
+        if subjects.is_empty() {
+            continue;
+        }
+        if let Some(reason) = workload.reason_to_skip() {
+            eprintln!("{} is skipped: {reason}", workload.name);
+            continue;
+        }
+        let blank = |subject: &Subject| Runs { label: subject.label, ..Runs::default() };
+        let mut results: Vec<Runs> = subjects.iter().map(blank).collect();
+        for run in 1..=options.runs_of(workload) {
+            for (subject, runs) in subjects.iter().zip(&mut results) {
+                let place = format!("{members} member(s), {}, {}", workload.name, subject.label);
+                let (setup, started_at) =
+                    (Setup { subject, members, config, directory }, Instant::now());
+                match block_on(options.threads, workload.measure(&setup)) {
+                    Ok(sample) => {
+                        eprintln!("{place}, run {run}: took {:.0?}", started_at.elapsed());
+                        runs.samples.push(sample);
+                    }
+                    Err(error) => {
+                        let error = format!("{error:#}");
+                        eprintln!("{place}, run {run}: {error}");
+                        // The other lines are the members' logs.
+                        runs.errors.push(error.lines().next().unwrap_or_default().to_owned());
+                    }
                 }
             }
         }
+        comparisons.push(Comparison { members, workload, subjects: results });
     }
-    all
-}
-
-/// Whether all targets of the measured workloads were met.
-fn targets_met(options: &Options, comparisons: &[Comparison]) -> bool {
-    let against = if options.against.is_some() { Against::NativeGuest } else { Against::Etcd };
-    all_hold(&requirements::evaluate(comparisons, against))
+    Ok(comparisons)
 }
 
 /// Prints the verdicts to stderr, apart from the tables. Returns true if there is at least one and
 /// all passed.
-fn all_hold(verdicts: &[Verdict]) -> bool {
-    verdicts.iter().for_each(|verdict| eprintln!("{}", verdict.text));
+fn targets_met(options: &Options, comparisons: &[Comparison]) -> bool {
+    let verdicts = targets::evaluate(comparisons, options.against.is_some());
+    for (is_met, text) in &verdicts {
+        eprintln!("{}: {text}", if *is_met { "met" } else { "MISSED" });
+    }
     if verdicts.is_empty() {
         eprintln!("none of the measured workloads has a target");
     }
-    !verdicts.is_empty() && verdicts.iter().all(|verdict| verdict.holds)
+    !verdicts.is_empty() && verdicts.iter().all(|(is_met, _)| *is_met)
 }
 
 #[cfg(test)]
-mod tests {
+mod subject_tests {
     use super::*;
 
     #[test]
     fn module_workloads_are_compared_with_a_baseline_or_with_etcd() {
         let compared = |name: &str, line: &str| {
-            let Ok(Action::Measure(options)) = options::parse(line.split(' ').map(str::to_owned))
-            else {
-                panic!("{line} is rejected");
-            };
-            let here = Path::new(".");
-            let all = subjects(&options, here, here).expect("no program must be built");
-            let workload = workload::WORKLOADS.iter().find(|it| it.name == name).expect(name);
-            let subjects = subjects_of(workload, &all, here);
+            let options = Options::parse_from(["bench"].into_iter().chain(line.split(' ')));
+            let all = subjects(&options, Path::new("bench")).expect("no program must be built");
+            let workload = WORKLOADS.iter().find(|it| it.name == name).expect(name);
             let describe = |it: &Subject| format!("{} {}", it.label, it.has_modules);
-            subjects.iter().map(describe).collect::<Vec<_>>()
+            subjects_of(workload, &all).iter().map(describe).collect::<Vec<_>>()
         };
         assert_eq!(compared("module-admit", "--etcd e"), ["instar true", "no module false"]);
         assert_eq!(compared("module-policy", "--etcd e"), ["instar true", "etcd false"]);

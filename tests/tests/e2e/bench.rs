@@ -7,7 +7,7 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tests::case::{TestContext, Verdict};
-use tests::cluster::instarctl;
+use tests::cluster::{Program, instarctl};
 use tokio::process::Command;
 
 const WORKLOADS: [&str; 7] = [
@@ -58,11 +58,17 @@ pub async fn scenarios_run_to_completion(ctx: TestContext) -> Result<Verdict> {
 
 /// Runs each workload once, and returns the results of those runs.
 async fn run(ctx: &TestContext, workloads: &[&str], options: &[&str]) -> Result<Vec<Value>> {
-    let output = Command::new(instarctl()?.with_file_name("bench"))
+    // This test runs from `PROFILE/deps`, and the harness builds the binaries in `PROFILE`.
+    let (instar, instarctl) = (Program::Instar.binary()?, instarctl()?);
+    let output = Command::new(std::env::current_exe()?.with_file_name("../bench"))
         .args(["--quick", "--busy-host", "--json"])
         .args(["--program", if ctx.is_instar() { "instar" } else { "etcd" }])
         .args(["--workloads", &workloads.join(",")])
         .args(options)
+        .arg("--instar")
+        .arg(instar)
+        .arg("--instarctl")
+        .arg(instarctl)
         .kill_on_drop(true)
         .output()
         .await

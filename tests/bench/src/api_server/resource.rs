@@ -5,34 +5,28 @@ use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::rc::Rc;
-use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use proto::etcdserverpb::{self as pb, compare, request_op, response_op};
-use tokio::task::JoinSet;
+use anyhow::{Context, Result, ensure};
+use proto::etcdserverpb::{self as pb, request_op};
 
-use super::api::{Api, Listing, joined};
+use super::calls::Listing;
 use super::objects::{Objects, stamp_of};
-use crate::error::BenchError;
-use crate::grpc::{self, CallError};
+use crate::generator::{RETRY_DELAY, closed_loop};
+use crate::grpc::{self, Api, Rejected};
+use crate::message::{conflict, guarded, operation};
+use crate::meter::{Failures, now_ns};
 
-/// The requests in flight in a closed-loop phase, and their connections.
+/// The requests in flight in a closed-loop phase.
 pub const CLIENTS: usize = 64;
-const CONNECTIONS: usize = 6;
+/// The default limit on the operations of a transaction, and how many are in flight.
+const KEYS_PER_TRANSACTION: usize = 128;
+const LOADERS: usize = 4;
 /// A write that gets only errors for this long fails the run.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// An API server attaches at most this many events to one lease.
 const OBJECTS_PER_LEASE: usize = 1_000;
 const LEASE_TTL_S: i64 = 3_600;
-
-/// The epoch of the stamps in values.
-static START: LazyLock<Instant> = LazyLock::new(Instant::now);
-
-/// The current time as a value's stamp, in nanoseconds.
-pub fn now_ns() -> u64 {
-    START.elapsed().as_nanos() as u64
-}
 
 /// A summary of a set of revisions, to compare those written with those that a watcher received.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
@@ -59,7 +53,7 @@ pub struct Resource {
     pub put_bytes: Cell<u64>,
     pub live_bytes: Cell<u64>,
     /// The error responses to writes, which were retried.
-    pub errors: RefCell<Vec<String>>,
+    pub failures: RefCell<Failures>,
 }
 
 impl Resource {
@@ -71,7 +65,7 @@ impl Resource {
             written: Cell::default(),
             put_bytes: Cell::default(),
             live_bytes: Cell::default(),
-            errors: RefCell::default(),
+            failures: RefCell::default(),
         })
     }
 
@@ -86,7 +80,7 @@ impl Resource {
     }
 
     /// Grants leases for about `objects` objects. Later writes share them.
-    pub async fn use_leases(&self, api: &Api, objects: usize) -> Result<(), BenchError> {
+    pub async fn use_leases(&self, api: &Api, objects: usize) -> Result<()> {
         self.leases.set(objects / OBJECTS_PER_LEASE + 1);
         for id in 1..=self.leases.get() as i64 {
             let grant = pb::LeaseGrantRequest { ttl: LEASE_TTL_S, id };
@@ -96,38 +90,47 @@ impl Resource {
     }
 
     /// Creates objects, one per request, until there are `count`.
-    pub async fn grow_to(
-        self: &Rc<Self>,
-        count: usize,
-        members: &[SocketAddr],
-    ) -> Result<(), BenchError> {
+    pub async fn grow_to(self: &Rc<Self>, count: usize, members: &[SocketAddr]) -> Result<()> {
         let resource = self.clone();
         let create = async move |api: &Api, number| resource.write(api, number, now_ns()).await;
         closed_loop(members, CLIENTS, self.count()..count, create).await
     }
 
+    /// Creates objects in transactions, which is faster, until there are `count`.
+    pub async fn load_to(self: &Rc<Self>, count: usize, members: &[SocketAddr]) -> Result<()> {
+        let (first, resource) = (self.count(), self.clone());
+        let transactions = (count - first).div_ceil(KEYS_PER_TRANSACTION);
+        closed_loop(members, LOADERS, 0..transactions, async move |api: &Api, number| {
+            let start = first + number * KEYS_PER_TRANSACTION;
+            resource.put_all(api, start..count.min(start + KEYS_PER_TRANSACTION)).await
+        })
+        .await
+    }
+
     /// Creates or updates an object: `if mod_revision = r then put else get`, until it succeeds.
-    pub async fn write(&self, api: &Api, number: usize, stamp: u64) -> Result<(), BenchError> {
+    pub async fn write(&self, api: &Api, number: usize, stamp: u64) -> Result<()> {
         let deadline = Instant::now() + WRITE_TIMEOUT;
         let mut expected = self.revisions.borrow().get(number).copied().unwrap_or(0);
         let revision = loop {
             let request = guarded(self.put_request(number, stamp), expected);
             match api.call::<pb::TxnResponse>(grpc::TXN, &request).await {
                 Ok(done) if done.succeeded => break done.header.unwrap_or_default().revision,
-                Ok(conflict) => match stored(conflict) {
+                Ok(failed) => {
+                    let lost =
+                        || format!("{:?} lost revision {expected}", self.objects.key(number));
+                    let row = conflict(failed).with_context(lost)?;
                     // An attempt that returned an error was applied after all.
-                    Some((revision, found)) if found == stamp => break revision,
-                    Some((revision, _)) if revision > expected => expected = revision,
-                    _ => {
-                        let key = self.objects.key(number);
-                        return Err(BenchError::Load(format!("{key:?} lost revision {expected}")));
+                    if stamp_of(&row.value) == Some(stamp) {
+                        break row.mod_revision;
                     }
-                },
-                Err(error @ CallError::Status { .. }) if Instant::now() < deadline => {
-                    self.errors.borrow_mut().push(error.to_string());
+                    ensure!(row.mod_revision > expected, lost());
+                    expected = row.mod_revision;
+                }
+                Err(error) if error.is::<Rejected>() && Instant::now() < deadline => {
+                    self.failures.borrow_mut().record(&error);
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(error),
             }
         };
         self.record(number, revision);
@@ -135,7 +138,7 @@ impl Resource {
     }
 
     /// Puts an object unconditionally.
-    pub async fn put(&self, api: &Api, number: usize) -> Result<(), BenchError> {
+    pub async fn put(&self, api: &Api, number: usize) -> Result<()> {
         let request = self.put_request(number, now_ns());
         let response: pb::PutResponse = api.call(grpc::PUT, &request).await?;
         self.record(number, response.header.unwrap_or_default().revision);
@@ -143,7 +146,7 @@ impl Resource {
     }
 
     /// Puts objects in one transaction.
-    pub async fn put_all(&self, api: &Api, numbers: Range<usize>) -> Result<(), BenchError> {
+    async fn put_all(&self, api: &Api, numbers: Range<usize>) -> Result<()> {
         let put = |number| request_op::Request::RequestPut(self.put_request(number, 0));
         let success = numbers.clone().map(|number| operation(put(number))).collect();
         let request = pb::TxnRequest { success, ..Default::default() };
@@ -183,59 +186,4 @@ impl Resource {
 pub fn scattered(turn: usize, count: usize) -> usize {
     const PRIME: usize = 179_424_673;
     turn * PRIME % count
-}
-
-fn operation(request: request_op::Request) -> pb::RequestOp {
-    pb::RequestOp { request: Some(request) }
-}
-
-fn guarded(put: pb::PutRequest, mod_revision: i64) -> pb::TxnRequest {
-    let guard = pb::Compare {
-        result: compare::CompareResult::Equal.into(),
-        target: compare::CompareTarget::Mod.into(),
-        key: put.key.clone(),
-        target_union: Some(compare::TargetUnion::ModRevision(mod_revision)),
-        ..Default::default()
-    };
-    let get = pb::RangeRequest { key: put.key.clone(), ..Default::default() };
-    pb::TxnRequest {
-        compare: vec![guard],
-        success: vec![operation(request_op::Request::RequestPut(put))],
-        failure: vec![operation(request_op::Request::RequestRange(get))],
-    }
-}
-
-/// The mod revision and the stamp that the get of a failed transaction found.
-fn stored(mut conflict: pb::TxnResponse) -> Option<(i64, u64)> {
-    let response_op::Response::ResponseRange(range) = conflict.responses.pop()?.response? else {
-        return None;
-    };
-    let row = range.kvs.first()?;
-    Some((row.mod_revision, stamp_of(&row.value)?))
-}
-
-/// Calls `request` once for each number, with `clients` calls in flight.
-pub async fn closed_loop(
-    members: &[SocketAddr],
-    clients: usize,
-    numbers: Range<usize>,
-    request: impl AsyncFn(&Api, usize) -> Result<(), BenchError> + 'static,
-) -> Result<(), BenchError> {
-    let connections = Api::connect_all(members, CONNECTIONS).await?;
-    let (numbers, request) = (Rc::new(RefCell::new(numbers)), Rc::new(request));
-    let mut running = JoinSet::new();
-    for api in connections.into_iter().cycle().take(clients) {
-        let (numbers, request) = (numbers.clone(), request.clone());
-        let next = move || numbers.borrow_mut().next();
-        running.spawn_local(async move {
-            while let Some(number) = next() {
-                (*request)(&api, number).await?;
-            }
-            Ok(())
-        });
-    }
-    while let Some(result) = running.join_next().await {
-        joined(result)?;
-    }
-    Ok(())
 }

@@ -1,4 +1,25 @@
-//! The names, with units, of the figures that have a target or that several scenarios report.
+//! The names, with units, of the figures that have a target or that several workloads report.
+
+pub const RATE: &str = "req/s";
+pub const MEAN: &str = "mean ms";
+pub const P50: &str = "p50 ms";
+pub const P99: &str = "p99 ms";
+pub const CPU: &str = "CPU µs/req";
+pub const PEAK: &str = "peak MiB";
+pub const RSS: &str = "RSS MiB";
+pub const ANON: &str = "anon MiB";
+pub const GENERATOR: &str = "gen µs/req";
+/// The figures of every measured load. The tables of a scenario show its own figures instead.
+pub const STANDARD: [&str; 9] = [RATE, MEAN, P50, P99, CPU, PEAK, RSS, ANON, GENERATOR];
+
+pub const PUTS_KEPT: &str = "puts kept";
+pub const QUIET_PAUSE: &str = "p99 ms without a switch";
+pub const FILTER: &str = "ms per filter";
+
+pub const RESTORE: &str = "snapshot restore, ms";
+pub const SAVE: &str = "snapshot save, ms";
+pub const GET: &str = "get, ms";
+pub const TOOL_MEMORY: &str = "peak of restore and save / (64 MiB + a fifth of the backup)";
 
 pub const CREATE_CPU: &str = "CPU per create, µs";
 pub const UPDATE_CPU: &str = "CPU per update, µs";

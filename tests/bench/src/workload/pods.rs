@@ -4,15 +4,16 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::api::{Api, in_background};
-use super::meter::{self, DiskMeter, Meter, quantile_ms};
-use super::objects::{Content, Objects};
-use super::resource::Resource;
-use super::traffic::{Flow, Traffic};
-use super::{FLUSH_TIME, figure, members};
+use anyhow::Result;
+
+use crate::api_server::objects::{Content, Objects};
+use crate::api_server::resource::Resource;
+use crate::api_server::traffic::Traffic;
 use crate::cluster::Cluster;
-use crate::error::BenchError;
-use crate::measure::{RunConfig, Sample};
+use crate::figure;
+use crate::generator::in_background;
+use crate::meter::{DiskMeter, Meter, Sample};
+use crate::options::Config;
 
 const UPDATES_PER_S: f64 = 1_000.0;
 const UPDATE_TIME: Duration = Duration::from_secs(10);
@@ -22,21 +23,16 @@ const UPDATES_PER_S_WHILE_LISTING: f64 = 100.0;
 /// Each measurement of lists reads this many times as many keys as there are pods in the end.
 const LISTS: usize = 2;
 
-pub async fn run(
-    cluster: &mut Cluster,
-    content: Content,
-    config: &RunConfig,
-) -> Result<Sample, BenchError> {
+pub async fn run(cluster: &mut Cluster, config: &Config, content: Content) -> Result<Sample> {
     let pods = Resource::new(Objects::new("/registry/pods/", 2_000..=9_000, content));
     let (all, disk) = (config.pods, DiskMeter::start(cluster)?);
-    let flush_time = FLUSH_TIME.min(config.warm_up);
     let mut creating = Duration::ZERO;
     let mut list_us = [0.0; 2];
     for (count, list_us) in [all.div_ceil(4), all].into_iter().zip(&mut list_us) {
-        let meter = Meter::start(cluster)?;
+        let meter = Meter::start(&cluster.pids())?;
         pods.grow_to(count, &cluster.members()).await?;
-        tokio::time::sleep(flush_time).await;
-        creating += meter.cost(cluster)?.cpu;
+        tokio::time::sleep(config.flush_time).await;
+        creating += meter.cost(&cluster.pids())?.cpu;
         *list_us = list(cluster, &pods, LISTS * all).await?;
     }
     let created_disk = disk.per_byte(cluster, pods.put_bytes.get())?;
@@ -49,22 +45,20 @@ pub async fn run(
     sample.add("CPU per listed key, a quarter of the pods, µs", list_us[0]);
     sample.add(figure::LIST_CPU, list_us[1]);
     sample.add(figure::LIST_GROWTH, list_us[1] / list_us[0]);
-    let flows = vec![Flow::updates(&pods, UPDATES_PER_S_WHILE_LISTING)];
-    let may_skip = cluster.is_host_busy();
-    let traffic = Traffic { flows, watches: &[], probe_interval: None, may_skip };
+    let traffic = Traffic::updates(cluster, &pods, UPDATES_PER_S_WHILE_LISTING);
     let (list_us, _) =
         traffic.during(&cluster.members(), list(cluster, &pods, LISTS * all)).await?;
     sample.add(figure::LIST_CPU_WITH_WRITES, list_us);
-    meter::add_footprint(&mut sample, cluster)?;
-    members::add_restarts(&mut sample, cluster, [figure::CRASH_RESTART, figure::RESTART]).await?;
-    meter::add_errors(&mut sample, &pods);
+    sample.add_footprint(cluster)?;
+    sample.add_restarts(cluster).await?;
+    sample.failures.merge(pods.failures.take());
     Ok(sample)
 }
 
 /// Lists all pods repeatedly, until about `keys` keys have been read. Returns the CPU time per key,
 /// in microseconds.
-async fn list(cluster: &Cluster, pods: &Resource, keys: usize) -> Result<f64, BenchError> {
-    let (listing, meter) = (pods.listing(), Meter::start(cluster)?);
+async fn list(cluster: &Cluster, pods: &Resource, keys: usize) -> Result<f64> {
+    let (listing, meter) = (pods.listing(), Meter::start(&cluster.pids())?);
     let lists = keys.div_ceil(listing.keys);
     in_background(cluster.leader(), async move |api| {
         for _ in 0..lists {
@@ -73,20 +67,14 @@ async fn list(cluster: &Cluster, pods: &Resource, keys: usize) -> Result<f64, Be
         Ok(())
     })
     .await?;
-    Ok(meter.cost(cluster)?.cpu_us_per((lists * listing.keys) as u64))
+    Ok(meter.cost(&cluster.pids())?.cpu_us_per((lists * listing.keys) as u64))
 }
 
-async fn update(
-    cluster: &Cluster,
-    pods: &Rc<Resource>,
-    time: Duration,
-) -> Result<Sample, BenchError> {
-    let flows = vec![Flow::updates(pods, UPDATES_PER_S)];
-    let may_skip = cluster.is_host_busy();
-    let traffic = Traffic { flows, watches: &[true], probe_interval: None, may_skip };
-    let api = Api::connect(cluster.leader()).await?;
+async fn update(cluster: &Cluster, pods: &Rc<Resource>, time: Duration) -> Result<Sample> {
+    let traffic = Traffic { watches: &[true], ..Traffic::updates(cluster, pods, UPDATES_PER_S) };
+    let api = cluster.connect().await?;
     let (disk, put_before) = (DiskMeter::start(cluster)?, traffic.put_bytes());
-    let (meter, started_at) = (Meter::start(cluster)?, tokio::time::Instant::now());
+    let (meter, started_at) = (Meter::start(&cluster.pids())?, tokio::time::Instant::now());
     let compactions = async {
         let part = |count| tokio::time::sleep_until(started_at + time * count / (2 * COMPACTIONS));
         let mut compacted = 0;
@@ -105,9 +93,10 @@ async fn update(
     };
     let ((), latencies) = traffic.during(&cluster.members(), compactions).await?;
     let writes = latencies.writes.take();
-    let mut sample = meter.cost(cluster)?.sample(&writes);
-    sample.add(figure::UPDATE_CPU, sample.cpu_us);
-    sample.add("update p99, ms", quantile_ms(&writes, 0.99));
+    let cost = meter.cost(&cluster.pids())?;
+    let mut sample = cost.sample(&writes);
+    sample.add(figure::UPDATE_CPU, cost.cpu_us_per(writes.count()));
+    sample.add("update p99, ms", writes.quantile_ms(0.99));
     sample.add(figure::UPDATE_DISK, disk.per_byte(cluster, traffic.put_bytes() - put_before)?);
     Ok(sample)
 }

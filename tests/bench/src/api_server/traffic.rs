@@ -6,27 +6,22 @@
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use anyhow::Result;
 use rand::distr::weighted::WeightedIndex;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 
-use super::api::{Api, joined};
-use super::resource::{Resource, now_ns, scattered};
+use super::resource::{Resource, scattered};
 use super::watcher::Watcher;
-use crate::error::BenchError;
-use crate::histogram::Histogram;
+use crate::cluster::Cluster;
+use crate::generator::{Tasks, open_loop, supervise};
+use crate::grpc::Api;
+use crate::meter::{Histogram, now_ns};
 
 const API_SERVERS: usize = 3;
-/// A server that falls this many writes behind cannot sustain the rate.
-const IN_FLIGHT_MAX: usize = 20_000;
-/// With `may_skip`, the number of writes in flight from which further ones are skipped.
-const SKIPPING_FROM_WRITES: usize = 32;
 
 /// The writes to one resource.
 pub struct Flow {
@@ -58,12 +53,12 @@ impl Flow {
         api: &Api,
         due_ns: u64,
         latencies: &Rc<Latencies>,
-    ) -> impl Future<Output = Result<(), BenchError>> + use<> {
+    ) -> impl Future<Output = Result<()>> + use<> {
         let (resource, number) = (self.resource.clone(), self.next_object());
         let (api, latencies) = (api.clone(), latencies.clone());
         async move {
             resource.write(&api, number, due_ns).await?;
-            latencies.writes.borrow_mut().record(now_ns().saturating_sub(due_ns));
+            latencies.writes.borrow_mut().record_since(due_ns);
             Ok(())
         }
     }
@@ -75,8 +70,7 @@ pub struct Traffic {
     pub watches: &'static [bool],
     /// The pause between an API server's revision probes, which wait for its first watch.
     pub probe_interval: Option<Duration>,
-    /// Whether the rate drops if the servers cannot sustain it. Otherwise the backlog grows until
-    /// requests time out.
+    /// Whether the rate drops if the servers cannot sustain it.
     pub may_skip: bool,
 }
 
@@ -88,36 +82,39 @@ pub struct Latencies {
     pub probes: RefCell<Histogram>,
 }
 
-type Tasks = JoinSet<Result<(), BenchError>>;
-
 impl Traffic {
+    /// Updates of one resource, without watches.
+    pub fn updates(cluster: &Cluster, resource: &Rc<Resource>, writes_per_s: f64) -> Self {
+        let flows = vec![Flow::updates(resource, writes_per_s)];
+        Self { flows, watches: &[], probe_interval: None, may_skip: cluster.is_host_busy }
+    }
+
     /// Runs the traffic on `members` until `work` has finished.
     pub async fn during<T>(
         &self,
         members: &[SocketAddr],
-        work: impl Future<Output = Result<T, BenchError>>,
-    ) -> Result<(T, Rc<Latencies>), BenchError> {
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<(T, Rc<Latencies>)> {
         let servers = Api::connect_all(members, API_SERVERS).await?;
         let (latencies, mut endless) = (Rc::<Latencies>::default(), Tasks::new());
         let mut watchers = Vec::new();
         for api in &servers {
             watchers.extend(self.watch(api, &latencies, &mut endless).await?);
         }
+        let rates = WeightedIndex::new(self.flows.iter().map(|flow| flow.writes_per_s))?;
+        let mut random = SmallRng::seed_from_u64(1);
+        let write = |due_ns| {
+            let api = &servers[random.random_range(0..servers.len())];
+            self.flows[random.sample(&rates)].write(api, due_ns, &latencies)
+        };
         let phase = async {
-            let result = self.write_during(&servers, &latencies, work).await?;
+            let result = open_loop(rates.total_weight(), self.may_skip, write, work).await?;
             for watcher in &watchers {
                 watcher.check_complete().await?;
             }
-            Ok::<_, BenchError>(result)
+            Ok(result)
         };
-        let result = tokio::select! {
-            result = phase => result?,
-            Some(ended) = endless.join_next() => {
-                joined(ended)?;
-                return Err(BenchError::Load("a watcher stopped early".into()));
-            }
-        };
-        Ok((result, latencies))
+        Ok((supervise(&mut endless, phase).await?, latencies))
     }
 
     /// Starts one API server's watchers and probes.
@@ -126,7 +123,7 @@ impl Traffic {
         api: &Api,
         latencies: &Rc<Latencies>,
         endless: &mut Tasks,
-    ) -> Result<Vec<Rc<Watcher>>, BenchError> {
+    ) -> Result<Vec<Rc<Watcher>>> {
         let (revision, mut watchers) = (api.revision().await?, Vec::new());
         for flow in &self.flows {
             for &has_prev_kv in self.watches {
@@ -143,63 +140,10 @@ impl Traffic {
         Ok(watchers)
     }
 
-    async fn write_during<T>(
-        &self,
-        servers: &[Api],
-        latencies: &Rc<Latencies>,
-        work: impl Future<Output = Result<T, BenchError>>,
-    ) -> Result<T, BenchError> {
-        let rates = WeightedIndex::new(self.flows.iter().map(|flow| flow.writes_per_s));
-        let rates = rates.map_err(|error| BenchError::Load(format!("invalid rates: {error}")))?;
-        let (mut schedule, mut random) =
-            (schedule(rates.total_weight()), SmallRng::seed_from_u64(1));
-        let (mut work, mut in_flight) = (pin!(work), Tasks::new());
-        // The first write precedes the work, so that no phase is empty.
-        in_flight.spawn_local(self.flows[0].write(&servers[0], now_ns(), latencies));
-        let result = loop {
-            tokio::select! {
-                result = &mut work => break result?,
-                Some(ended) = in_flight.join_next() => joined(ended)?,
-                Some(due_ns) = schedule.recv() => {
-                    if self.may_skip && in_flight.len() >= SKIPPING_FROM_WRITES {
-                        continue;
-                    }
-                    let api = &servers[random.random_range(0..servers.len())];
-                    let flow = &self.flows[random.sample(&rates)];
-                    in_flight.spawn_local(flow.write(api, due_ns, latencies));
-                }
-            }
-            if in_flight.len() > IN_FLIGHT_MAX {
-                return Err(BenchError::Load(format!("{IN_FLIGHT_MAX} writes are in flight")));
-            }
-        };
-        while let Some(ended) = in_flight.join_next().await {
-            joined(ended)?;
-        }
-        Ok(result)
-    }
-
     /// The key and value bytes of all writes so far.
     pub fn put_bytes(&self) -> u64 {
         self.flows.iter().map(|flow| flow.resource.put_bytes.get()).sum()
     }
-}
-
-/// Yields each write's due time when it has come, until the receiver is dropped. It uses a thread
-/// because tokio's timers would add a millisecond to every latency.
-fn schedule(per_s: f64) -> mpsc::Receiver<u64> {
-    let (sender, receiver) = mpsc::channel(IN_FLIGHT_MAX);
-    let (mut due_ns, interval_ns) = (now_ns(), (1e9 / per_s) as u64);
-    std::thread::spawn(move || {
-        loop {
-            due_ns += interval_ns;
-            std::thread::sleep(Duration::from_nanos(due_ns.saturating_sub(now_ns())));
-            if sender.blocking_send(due_ns).is_err() {
-                break;
-            }
-        }
-    });
-    receiver
 }
 
 async fn probe(
@@ -207,11 +151,11 @@ async fn probe(
     watcher: Rc<Watcher>,
     interval: Duration,
     latencies: Rc<Latencies>,
-) -> Result<(), BenchError> {
+) -> Result<()> {
     loop {
         tokio::time::sleep(interval).await;
         let started_ns = now_ns();
         watcher.reach(api.revision().await?).await;
-        latencies.probes.borrow_mut().record(now_ns() - started_ns);
+        latencies.probes.borrow_mut().record_since(started_ns);
     }
 }

@@ -5,20 +5,20 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, ensure};
 use proto::instar::v1 as pb;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::api::{Api, decode, in_background};
-use super::meter::{Meter, ms, quantile_ms};
-use super::objects::{Content, Objects};
-use super::resource::Resource;
-use super::traffic::{Flow, Traffic};
-use super::{FLUSH_TIME, figure, scale};
+use crate::api_server::objects::{Content, Objects};
+use crate::api_server::resource::Resource;
+use crate::api_server::traffic::Traffic;
 use crate::cluster::Cluster;
-use crate::error::BenchError;
-use crate::histogram::Histogram;
-use crate::measure::{RunConfig, Sample};
+use crate::figure;
+use crate::generator::in_background;
+use crate::grpc::Api;
+use crate::meter::{Histogram, Meter, Sample, ms};
+use crate::options::Config;
 
 const LEVEL: &str = "/instar.v1.Browse/Level";
 const SEARCH: &str = "/instar.v1.Browse/Search";
@@ -47,17 +47,17 @@ const QUICK_WRITES_PER_S: f64 = 100.0;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const TIME: Duration = Duration::from_secs(20);
 
-pub async fn run(cluster: &mut Cluster, config: &RunConfig) -> Result<Sample, BenchError> {
+pub async fn run(cluster: &mut Cluster, config: &Config) -> Result<Sample> {
     let resource =
         |prefix, bytes| Resource::new(Objects::new(prefix, bytes..=bytes, Content::Random));
     let pods = resource(PREFIX, VALUE_BYTES);
-    scale::load(cluster, &pods, config.keys as usize).await?;
+    pods.load_to(config.keys as usize, &cluster.members()).await?;
     let (address, time) = (cluster.leader(), config.steady.unwrap_or(TIME));
     let (api, large) = (Api::connect(address).await?, resource(LARGE_PREFIX, LARGE_VALUE_BYTES));
     for number in 0..if config.is_quick { QUICK_LARGE_VALUES } else { LARGE_VALUES } {
         large.put(&api, number).await?;
     }
-    tokio::time::sleep(FLUSH_TIME.min(config.warm_up)).await;
+    tokio::time::sleep(config.flush_time).await;
 
     let rate = if config.is_quick { QUICK_WRITES_PER_S } else { WRITES_PER_S };
     let idle = async {
@@ -67,7 +67,7 @@ pub async fn run(cluster: &mut Cluster, config: &RunConfig) -> Result<Sample, Be
     let ((), quiet) = with_writes(cluster, &pods, rate, idle).await?;
     let open = in_background(address, async move |api| console(&api, address, time).await);
     let (slowest_without_search, polled) = with_writes(cluster, &pods, rate, open).await?;
-    let meter = Meter::start(cluster)?;
+    let meter = Meter::start(&cluster.pids())?;
     let searching = in_background(address, async move |api| {
         tokio::select! {
             result = console(&api, address, time) => result,
@@ -75,7 +75,7 @@ pub async fn run(cluster: &mut Cluster, config: &RunConfig) -> Result<Sample, Be
         }
     });
     let (slowest_during_writes, busy) = with_writes(cluster, &pods, rate, searching).await?;
-    let mut sample = meter.cost(cluster)?.sample(&busy);
+    let mut sample = meter.cost(&cluster.pids())?.sample(&busy);
 
     let mut slowest = slowest_during_writes.max(slowest_without_search);
     for (name, prefix, separator) in LEVELS {
@@ -90,18 +90,16 @@ pub async fn run(cluster: &mut Cluster, config: &RunConfig) -> Result<Sample, Be
     sample.add(figure::SLOWEST_LEVEL, ms(slowest));
     sample.add(figure::FIRST_MATCH, ms(search(&api, "APP-AB", 1).await?.1));
     let (keys, took) = search(&api, ABSENT, 0).await?;
-    if keys != pods.count() as u64 {
-        return Err(BenchError::Load(format!("a search read {keys} keys")));
-    }
+    ensure!(keys == pods.count() as u64, "a search read {keys} keys");
     sample.add("search of all keys, ms", ms(took));
-    sample.add("write p50, ms", quantile_ms(&quiet, 0.5));
-    sample.add("write p50 with a console, ms", quantile_ms(&polled, 0.5));
-    sample.add("write p50 during a search, ms", quantile_ms(&busy, 0.5));
-    sample.add("write p99, ms", quantile_ms(&quiet, 0.99));
-    sample.add("write p99 with a console, ms", quantile_ms(&polled, 0.99));
-    sample.add("write p99 during a search, ms", quantile_ms(&busy, 0.99));
-    super::meter::add_footprint(&mut sample, cluster)?;
-    super::meter::add_errors(&mut sample, &pods);
+    sample.add("write p50, ms", quiet.quantile_ms(0.5));
+    sample.add("write p50 with a console, ms", polled.quantile_ms(0.5));
+    sample.add("write p50 during a search, ms", busy.quantile_ms(0.5));
+    sample.add("write p99, ms", quiet.quantile_ms(0.99));
+    sample.add("write p99 with a console, ms", polled.quantile_ms(0.99));
+    sample.add("write p99 during a search, ms", busy.quantile_ms(0.99));
+    sample.add_footprint(cluster)?;
+    sample.failures.merge(pods.failures.take());
     Ok(sample)
 }
 
@@ -110,17 +108,15 @@ async fn with_writes<T>(
     cluster: &Cluster,
     pods: &Rc<Resource>,
     writes_per_s: f64,
-    work: impl Future<Output = Result<T, BenchError>>,
-) -> Result<(T, Histogram), BenchError> {
-    let flows = vec![Flow::updates(pods, writes_per_s)];
-    let may_skip = cluster.is_host_busy();
-    let traffic = Traffic { flows, watches: &[], probe_interval: None, may_skip };
+    work: impl Future<Output = Result<T>>,
+) -> Result<(T, Histogram)> {
+    let traffic = Traffic::updates(cluster, pods, writes_per_s);
     let (result, latencies) = traffic.during(&cluster.members(), work).await?;
     Ok((result, latencies.writes.take()))
 }
 
 /// Polls as a console does, and opens one level each time. Returns the time of the slowest level.
-async fn console(api: &Api, address: SocketAddr, time: Duration) -> Result<Duration, BenchError> {
+async fn console(api: &Api, address: SocketAddr, time: Duration) -> Result<Duration> {
     let (started_at, mut slowest) = (Instant::now(), Duration::ZERO);
     let (mut ticks, mut turn) = (tokio::time::interval(POLL_INTERVAL), 0);
     while started_at.elapsed() < time {
@@ -134,13 +130,13 @@ async fn console(api: &Api, address: SocketAddr, time: Duration) -> Result<Durat
     Ok(slowest)
 }
 
-async fn search_forever<T>(api: &Api) -> Result<T, BenchError> {
+async fn search_forever<T>(api: &Api) -> Result<T> {
     loop {
         search(api, ABSENT, 0).await?;
     }
 }
 
-async fn scrape(address: SocketAddr) -> Result<(), BenchError> {
+async fn scrape(address: SocketAddr) -> Result<()> {
     let mut response = String::new();
     let get = async {
         let mut stream = TcpStream::connect(address).await?;
@@ -148,43 +144,33 @@ async fn scrape(address: SocketAddr) -> Result<(), BenchError> {
         stream.write_all(head.as_bytes()).await?;
         stream.read_to_string(&mut response).await
     };
-    get.await.map_err(BenchError::io("read /metrics"))?;
-    match response.contains("instar_request_duration_seconds_bucket") {
-        true => Ok(()),
-        false => Err(BenchError::Load("/metrics has no request latencies".into())),
-    }
+    get.await.context("cannot read /metrics")?;
+    ensure!(response.contains("instar_request_duration_seconds_bucket"), "/metrics is incomplete");
+    Ok(())
 }
 
 /// Returns the time of a level's first page.
-async fn level(
-    api: &Api,
-    prefix: &'static str,
-    separator: &'static str,
-) -> Result<Duration, BenchError> {
+async fn level(api: &Api, prefix: &'static str, separator: &'static str) -> Result<Duration> {
     let (prefix, separator) = (prefix.into(), separator.into());
     let (request, started_at) =
         (pb::LevelRequest { prefix, separator, ..Default::default() }, Instant::now());
     let page: pb::LevelResponse = api.call(LEVEL, &request).await?;
     let listed: u64 = page.entries.iter().map(|entry| entry.keys).sum();
-    if listed > page.keys || (listed == page.keys) != page.next.is_empty() {
-        return Err(BenchError::Load(format!("{request:?} lists {listed} of {} keys", page.keys)));
-    }
+    let is_right = listed <= page.keys && (listed == page.keys) == page.next.is_empty();
+    ensure!(is_right, "{request:?} lists {listed} of {} keys", page.keys);
     Ok(started_at.elapsed())
 }
 
 /// Searches the pods until `limit` matches. Returns the number of keys searched, and the time.
-async fn search(api: &Api, text: &'static str, limit: u32) -> Result<(u64, Duration), BenchError> {
+async fn search(api: &Api, text: &'static str, limit: u32) -> Result<(u64, Duration)> {
     let (prefix, text) = (PREFIX.into(), text.into());
     let request =
         pb::SearchRequest { prefix, text, ignore_case: true, limit, ..Default::default() };
     let (started_at, mut keys, mut matches) = (Instant::now(), 0, 0);
     let mut stream = api.open(SEARCH, &request).await?;
-    while let Some(message) = stream.next_or_end().await? {
-        let response: pb::SearchResponse = decode(message)?;
+    while let Some(response) = stream.next_or_end::<pb::SearchResponse>().await? {
         (keys, matches) = (response.searched_keys, matches + response.matches.len());
     }
-    match matches == limit as usize {
-        true => Ok((keys, started_at.elapsed())),
-        false => Err(BenchError::Load(format!("{request:?} has {matches} matches"))),
-    }
+    ensure!(matches == limit as usize, "{request:?} has {matches} matches");
+    Ok((keys, started_at.elapsed()))
 }

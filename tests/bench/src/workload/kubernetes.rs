@@ -5,15 +5,18 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use super::api::{Api, Listing, in_background};
-use super::meter::{self, DiskMeter, MIB, Meter, ms, quantile_ms};
-use super::objects::{Content, Objects};
-use super::resource::Resource;
-use super::traffic::{Flow, Traffic};
-use super::{figure, members};
+use anyhow::Result;
+
+use crate::api_server::calls::Listing;
+use crate::api_server::objects::{Content, Objects};
+use crate::api_server::resource::Resource;
+use crate::api_server::traffic::{Flow, Traffic};
 use crate::cluster::Cluster;
-use crate::error::BenchError;
-use crate::measure::{RunConfig, Sample};
+use crate::figure;
+use crate::generator::in_background;
+use crate::grpc::Api;
+use crate::meter::{DiskMeter, MIB, Meter, Sample, ms};
+use crate::options::Config;
 
 /// The cluster size to which the rates in `KINDS` apply.
 const MIX_NODES: f64 = 25_000.0;
@@ -46,34 +49,34 @@ const KINDS: [Kind; 4] = [
 
 pub async fn run(
     cluster: &mut Cluster,
+    config: &Config,
     nodes: usize,
     content: Content,
-    config: &RunConfig,
-) -> Result<Sample, BenchError> {
+) -> Result<Sample> {
     let stored_nodes = if config.is_quick { nodes.div_ceil(QUICK_DIVISOR) } else { nodes };
-    let (meter, mut flows) = (Meter::start(cluster)?, Vec::new());
+    let (meter, mut flows) = (Meter::start(&cluster.pids())?, Vec::new());
     for kind in &KINDS {
         let resource = load(cluster, kind, stored_nodes, content).await?;
         let flow = if kind.is_event { Flow::creates } else { Flow::updates };
         flows.push(flow(&resource, kind.writes_per_s * nodes as f64 / MIX_NODES));
     }
-    let loading = meter.cost(cluster)?;
-    let may_skip = cluster.is_host_busy();
+    let loading = meter.cost(&cluster.pids())?;
+    let may_skip = cluster.is_host_busy;
     let traffic =
         Traffic { flows, watches: &[true, false], probe_interval: Some(PROBE_INTERVAL), may_skip };
     tokio::time::sleep(config.warm_up).await;
     cluster.wait_until_ready().await?;
 
     let mut sample = steady(cluster, &traffic, config.steady.unwrap_or(STEADY_TIME)).await?;
-    meter::add_footprint(&mut sample, cluster)?;
+    sample.add_footprint(cluster)?;
     let payload: u64 = traffic.flows.iter().map(|flow| flow.resource.live_bytes.get()).sum();
     sample.add(figure::SIZE, cluster.database_bytes()? as f64 / payload as f64);
     sample.add("initial load, s", loading.elapsed.as_secs_f64());
     sample.add("initial load: CPU, s", loading.cpu.as_secs_f64());
     back_up(&mut sample, cluster, &traffic).await?;
     replace_member(&mut sample, cluster, &traffic).await?;
-    members::add_restarts(&mut sample, cluster, [figure::CRASH_RESTART, figure::RESTART]).await?;
-    traffic.flows.iter().for_each(|flow| meter::add_errors(&mut sample, &flow.resource));
+    sample.add_restarts(cluster).await?;
+    traffic.flows.iter().for_each(|flow| sample.failures.merge(flow.resource.failures.take()));
     Ok(sample)
 }
 
@@ -82,39 +85,35 @@ async fn load(
     kind: &Kind,
     nodes: usize,
     content: Content,
-) -> Result<Rc<Resource>, BenchError> {
+) -> Result<Rc<Resource>> {
     // The mix gives mean sizes.
     let sizes = kind.value_bytes * 3 / 4..=kind.value_bytes * 5 / 4;
     let resource = Resource::new(Objects::new(kind.prefix, sizes, content));
     let count = (kind.per_node * nodes as f64) as usize;
     if kind.is_event {
-        resource.use_leases(&Api::connect(cluster.leader()).await?, count).await?;
+        resource.use_leases(&cluster.connect().await?, count).await?;
     }
     resource.grow_to(count, &cluster.members()).await?;
     Ok(resource)
 }
 
-async fn steady(
-    cluster: &Cluster,
-    traffic: &Traffic,
-    time: Duration,
-) -> Result<Sample, BenchError> {
+async fn steady(cluster: &Cluster, traffic: &Traffic, time: Duration) -> Result<Sample> {
     let listed = [0, 1].map(|flow| traffic.flows[flow].resource.listing());
     let (disk, put_before) = (DiskMeter::start(cluster)?, traffic.put_bytes());
     let (meter, chores) =
-        (Meter::start(cluster)?, list_and_compact(cluster.leader(), listed, time));
+        (Meter::start(&cluster.pids())?, list_and_compact(cluster.leader(), listed, time));
     let ([paged, streamed], latencies) = traffic.during(&cluster.members(), chores).await?;
-    let cost = meter.cost(cluster)?;
+    let cost = meter.cost(&cluster.pids())?;
     let (writes, events) = (latencies.writes.take(), latencies.events.take());
     let mut sample = cost.sample(&writes);
-    sample.add("writes per s", sample.requests_per_s);
+    sample.add("writes per s", cost.per_s(writes.count()));
     sample.add("CPU, ms per s", ms(cost.cpu) / cost.elapsed.as_secs_f64());
-    sample.add("write p50, ms", quantile_ms(&writes, 0.5));
-    sample.add("write p99, ms", quantile_ms(&writes, 0.99));
-    sample.add("write p99.9, ms", quantile_ms(&writes, 0.999));
-    sample.add("put to event p50, ms", quantile_ms(&events, 0.5));
-    sample.add("put to event p99, ms", quantile_ms(&events, 0.99));
-    sample.add("probe and progress p99, ms", quantile_ms(&latencies.probes.take(), 0.99));
+    sample.add("write p50, ms", writes.quantile_ms(0.5));
+    sample.add("write p99, ms", writes.quantile_ms(0.99));
+    sample.add("write p99.9, ms", writes.quantile_ms(0.999));
+    sample.add("put to event p50, ms", events.quantile_ms(0.5));
+    sample.add("put to event p99, ms", events.quantile_ms(0.99));
+    sample.add("probe and progress p99, ms", latencies.probes.take().quantile_ms(0.99));
     sample.add("list in pages, ms", ms(paged));
     sample.add("list by RangeStream, ms", ms(streamed));
     sample
@@ -128,7 +127,7 @@ async fn list_and_compact(
     member: SocketAddr,
     listed: [Listing; 2],
     time: Duration,
-) -> Result<[Duration; 2], BenchError> {
+) -> Result<[Duration; 2]> {
     let (api, started_at) = (Api::connect(member).await?, tokio::time::Instant::now());
     let eighth = |count: u32| tokio::time::sleep_until(started_at + time * count / 8);
     let (mut times, mut compacted) = ([Duration::ZERO; 2], 0);
@@ -158,19 +157,18 @@ async fn list_and_compact(
     Ok(times)
 }
 
-async fn back_up(
-    sample: &mut Sample,
-    cluster: &Cluster,
-    traffic: &Traffic,
-) -> Result<(), BenchError> {
-    let meter = Meter::start(cluster)?;
+async fn back_up(sample: &mut Sample, cluster: &Cluster, traffic: &Traffic) -> Result<()> {
+    let meter = Meter::start(&cluster.pids())?;
     let backup = in_background(cluster.leader(), async |api| api.back_up().await);
     let (bytes, latencies) = traffic.during(&cluster.members(), backup).await?;
-    let cost = meter.cost(cluster)?;
+    let cost = meter.cost(&cluster.pids())?;
     sample.add("backup, MiB", bytes as f64 / MIB);
     sample.add("backup, s", cost.elapsed.as_secs_f64());
     sample.add("backup: CPU, s", cost.cpu.as_secs_f64());
-    sample.add("backup: write p99, ms", quantile_ms(&latencies.writes.take(), 0.99));
+    let writes = latencies.writes.take();
+    sample.add("backup: writes", writes.count() as f64);
+    sample.add("backup: write p50, ms", writes.quantile_ms(0.5));
+    sample.add("backup: write p99, ms", writes.quantile_ms(0.99));
     Ok(())
 }
 
@@ -180,28 +178,30 @@ async fn replace_member(
     sample: &mut Sample,
     cluster: &mut Cluster,
     traffic: &Traffic,
-) -> Result<(), BenchError> {
+) -> Result<()> {
     cluster.wait_until_ready().await?;
-    let (old, mut staying) = (members::follower(cluster), cluster.members());
-    staying.retain(|&member| Some(member) != old);
+    let (old, mut staying) = (cluster.follower(), cluster.members());
+    if let Some(old) = old {
+        staying.remove(old);
+    }
     let replace = async {
         if let Some(old) = old {
-            members::remove(cluster, old).await?;
+            cluster.remove_member(old).await?;
         }
-        let meter = Meter::start(cluster)?;
-        let new = members::add(cluster).await?;
-        Ok((new, meter.cost(cluster)?))
+        let meter = Meter::start(&cluster.pids())?;
+        let new = cluster.add_member().await?;
+        Ok((new, meter.cost(&cluster.pids())?))
     };
     let ((new, cost), latencies) = traffic.during(&staying, replace).await?;
     sample.add("member replacement, s", cost.elapsed.as_secs_f64());
     sample.add("member replacement: CPU, s", cost.cpu.as_secs_f64());
-    sample.add("member replacement: write p99, ms", quantile_ms(&latencies.writes.take(), 0.99));
-    let api = Api::connect(new).await?;
+    sample.add("member replacement: write p99, ms", latencies.writes.take().quantile_ms(0.99));
+    let api = Api::connect(cluster.members()[new]).await?;
     for flow in &traffic.flows {
         api.list_as_stream(flow.resource.listing(), api.revision().await?).await?;
     }
     if old.is_none() {
-        members::remove(cluster, new).await?;
+        cluster.remove_member(new).await?;
     }
     Ok(())
 }

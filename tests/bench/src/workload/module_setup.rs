@@ -1,63 +1,24 @@
-//! The workloads of version 2 modules: their kinds, their data, and how their modules are built and
-//! installed.
+//! How the modules of the workloads are built, configured and installed.
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use std::sync::LazyLock;
 
-use bytes::Bytes;
-use proto::instar::v1 as pb;
+use ::tests::{guests, guests_ts};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::error::BenchError;
-use super::message::framed;
-use tests::{guests, guests_ts};
+use super::calls::Action;
 
 /// The key that all clients of a counter increment. The C template derives it from its name.
 pub const COUNTER_KEY: &str = "/bench/count";
 pub const COUNTER_PREFIX: &str = "/bench/";
 const C_MODULE: &str = "bench";
-
-/// The values that `module-search` filters, and how many of them are unhealthy.
-pub const HEALTHY: &[u8] =
-    br#"{"status":"healthy","address":"10.0.0.1:8080","zone":"eu-west-1a","weight":100}"#;
-pub const UNHEALTHY: &[u8] =
-    br#"{"status":"unhealthy","address":"10.0.0.2:8080","zone":"eu-west-1b","weight":0}"#;
-pub const UNHEALTHY_VALUES: u64 = 100;
-/// The prefix covers the keys numbered below 100,000.
-pub const FILTER: &str = r#"{"prefix":"bench/00000","where":"status == \"unhealthy\""}"#;
-
+/// An increment by the standard module.
+pub const COUNTER_CALL: Action =
+    Action::Call { module: "counter", procedure: "add", argument: r#"{"key":"/bench/count"}"# };
 const DOCUMENT_BYTES: usize = 1_024;
-
-/// What a module workload measures.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ModuleLoad {
-    /// Puts that an empty `admit` sees.
-    Admit,
-    /// Puts that an empty `react` sees.
-    React,
-    /// Puts of documents that `policy` checks against a schema. etcd does not check them.
-    Policy,
-    /// Puts while `search` filters many values in a loop.
-    Search,
-    /// Increments of one key: calls of `counter`, or a compare-and-swap loop on etcd.
-    Counter,
-    /// Increments of one key by a module in this language.
-    Call(Language),
-}
-
-impl ModuleLoad {
-    /// Whether it is compared with the same server without the module.
-    pub fn has_baseline(self) -> bool {
-        matches!(self, Self::Admit | Self::React | Self::Search)
-    }
-
-    /// Whether it is compared with etcd.
-    pub fn runs_on_etcd(self) -> bool {
-        matches!(self, Self::Policy | Self::Counter)
-    }
-}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Language {
@@ -82,58 +43,32 @@ impl Language {
     }
 
     /// Builds the module that increments [`COUNTER_KEY`].
-    pub fn build(self, instarctl: &Path) -> Result<Vec<u8>, BenchError> {
-        let built = match self {
-            Self::Rust => Ok(modules::PROBE),
-            Self::C => return build_c_template(instarctl),
-            Self::Go => guests::probe_go().map_err(|error| error.to_string()),
-            Self::TypeScript => guests_ts::probe_ts().map_err(|error| error.to_string()),
+    pub fn build(self, instarctl: &Path) -> Result<Vec<u8>> {
+        Ok(match self {
+            Self::Rust => modules::PROBE.to_vec(),
+            Self::C => build_c_template(instarctl)?,
+            Self::Go => guests::probe_go()?.to_vec(),
+            Self::TypeScript => guests_ts::probe_ts()?.to_vec(),
+        })
+    }
+
+    /// The name of that module, and the call.
+    pub fn call(self) -> (&'static str, Action) {
+        let (module, procedure, argument) = match self {
+            Self::C => (C_MODULE, "add", "1"),
+            _ => ("probe", "run", r#"[{"op":"add","key":"/bench/count"}]"#),
         };
-        built.map(<[u8]>::to_vec).map_err(BenchError::Load)
+        (module, Action::Call { module, procedure, argument })
     }
 }
 
-fn build_c_template(instarctl: &Path) -> Result<Vec<u8>, BenchError> {
-    let directory = tempfile::tempdir().map_err(BenchError::io("create a directory"))?;
+fn build_c_template(instarctl: &Path) -> Result<Vec<u8>> {
+    let directory = tempfile::tempdir()?;
     let project = directory.path().join(C_MODULE);
     let new = ["new", C_MODULE, "--lang", "c", "--template", "call"];
     module_command(instarctl, directory.path(), &new)?;
     module_command(instarctl, &project, &["build"])?;
-    let built = std::fs::read(project.join(format!("{C_MODULE}.wasm")));
-    built.map_err(BenchError::io("read the module in C"))
-}
-
-/// A module whose call adds 1 to [`COUNTER_KEY`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Incrementer {
-    /// The standard module `counter`.
-    Counter,
-    Written(Language),
-}
-
-impl Incrementer {
-    /// The module's name.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Counter => "counter",
-            Self::Written(Language::C) => C_MODULE,
-            Self::Written(_) => "probe",
-        }
-    }
-
-    /// The framed call.
-    pub fn request(self) -> Bytes {
-        let (procedure, argument) = match self {
-            Self::Counter => ("add", json!({"key": COUNTER_KEY})),
-            Self::Written(Language::C) => ("add", json!(1)),
-            Self::Written(_) => ("run", json!([{"op": "add", "key": COUNTER_KEY}])),
-        };
-        framed(&pb::CallModuleRequest {
-            name: self.name().to_owned(),
-            procedure: procedure.to_owned(),
-            argument: argument.to_string().into(),
-        })
-    }
+    std::fs::read(project.join(format!("{C_MODULE}.wasm"))).context("cannot read the module in C")
 }
 
 /// A service's configuration of [`DOCUMENT_BYTES`] bytes, which [`policy_rules`] accepts.
@@ -192,27 +127,23 @@ pub fn install(
     member: SocketAddr,
     (name, grant): (&str, &str),
     config: &str,
-) -> Result<(), BenchError> {
-    let directory = tempfile::tempdir().map_err(BenchError::io("create a directory"))?;
-    let written = std::fs::write(directory.path().join("config"), config);
-    written.map_err(BenchError::io("write a module's configuration"))?;
+) -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    std::fs::write(directory.path().join("config"), config)?;
     let endpoints = format!("--endpoints={member}");
     let install = ["install", name, "--grant", grant, "--config", "config"];
     let connection = [&endpoints, "--dial-timeout=60s", "--command-timeout=600s"];
     module_command(instarctl, directory.path(), &[&install[..], &connection].concat())
 }
 
-fn module_command(program: &Path, directory: &Path, arguments: &[&str]) -> Result<(), BenchError> {
+fn module_command(program: &Path, directory: &Path, arguments: &[&str]) -> Result<()> {
     // A relative path would be resolved in `directory`.
-    let missing = |_| BenchError::NoBinary { label: "instarctl".into(), path: program.into() };
-    let mut command = Command::new(program.canonicalize().map_err(missing)?);
-    let output = command.arg("module").args(arguments).current_dir(directory).output();
-    let output = output.map_err(BenchError::io("run instarctl"))?;
-    if output.status.success() {
-        return Ok(());
-    }
+    let missing = || format!("{} is missing; `cargo xtask bench` builds it", program.display());
+    let mut command = Command::new(program.canonicalize().with_context(missing)?);
+    let output = command.arg("module").args(arguments).current_dir(directory).output()?;
     let error = String::from_utf8_lossy(&output.stderr);
-    Err(BenchError::Load(format!("instarctl module {}: {}", arguments.join(" "), error.trim())))
+    ensure!(output.status.success(), "instarctl module {}: {}", arguments.join(" "), error.trim());
+    Ok(())
 }
 
 #[cfg(test)]

@@ -7,17 +7,16 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+use anyhow::{Result, anyhow};
 use proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-use super::api::{Api, decode, prefix_range};
 use super::objects::stamp_of;
-use super::resource::{Resource, Tally, now_ns};
-use crate::error::BenchError;
-use crate::grpc::{self, Stream};
-use crate::histogram::Histogram;
-use crate::message::framed;
+use super::resource::{Resource, Tally};
+use crate::grpc::{Api, Stream, framed};
+use crate::message::{open_watch, prefix_range};
+use crate::meter::Histogram;
 
 /// How often an API server repeats a progress request while a read waits for it.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -41,16 +40,16 @@ impl Watcher {
         resource: &Rc<Resource>,
         has_prev_kv: bool,
         revision: i64,
-    ) -> Result<(Rc<Self>, Stream), BenchError> {
+    ) -> Result<(Rc<Self>, Stream)> {
         let pb::RangeRequest { key, range_end, .. } = prefix_range(resource.objects.prefix);
-        let create = RequestUnion::CreateRequest(pb::WatchCreateRequest {
+        let create = pb::WatchCreateRequest {
             key,
             range_end,
             start_revision: revision + 1,
             prev_kv: has_prev_kv,
             progress_notify: true,
             ..Default::default()
-        });
+        };
         let stream = open_watch(api, create).await?;
         let watcher = Self {
             resource: resource.clone(),
@@ -63,28 +62,20 @@ impl Watcher {
     }
 
     /// Receives events, and records each one's delay since its write was due. Returns only errors.
-    pub async fn run(
-        &self,
-        mut stream: Stream,
-        delays: &RefCell<Histogram>,
-    ) -> Result<(), BenchError> {
+    pub async fn run(&self, mut stream: Stream, delays: &RefCell<Histogram>) -> Result<()> {
         let request_union = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
         let progress = framed(&pb::WatchRequest { request_union });
         loop {
             tokio::select! {
                 message = stream.next() => {
-                    self.accept(&decode(message?)?, &mut delays.borrow_mut())?;
+                    self.accept(&message?, &mut delays.borrow_mut())?;
                 }
                 () = self.progress_wanted.notified() => stream.send(progress.clone())?,
             }
         }
     }
 
-    fn accept(
-        &self,
-        response: &pb::WatchResponse,
-        delays: &mut Histogram,
-    ) -> Result<(), BenchError> {
+    fn accept(&self, response: &pb::WatchResponse, delays: &mut Histogram) -> Result<()> {
         if response.canceled {
             let (reason, compacted) = (&response.cancel_reason, response.compact_revision);
             return Err(self.error(&format!("was cancelled: {reason:?}, compacted {compacted}")));
@@ -105,7 +96,7 @@ impl Watcher {
             }
             revision = row.mod_revision;
             self.received.set(self.received.get().with(revision));
-            delays.record(now_ns().saturating_sub(stamp));
+            delays.record_since(stamp);
         }
         self.revision.send_replace(revision);
         Ok(())
@@ -123,7 +114,7 @@ impl Watcher {
     }
 
     /// Waits for the events of all acknowledged writes. No write may be in flight.
-    pub async fn check_complete(&self) -> Result<(), BenchError> {
+    pub async fn check_complete(&self) -> Result<()> {
         let (written, mut changes) = (self.resource.written.get(), self.revision.subscribe());
         let arrived = changes.wait_for(|_| self.received.get().count >= written.count);
         // After a timeout, the tallies differ.
@@ -134,18 +125,8 @@ impl Watcher {
         }
     }
 
-    fn error(&self, what: &str) -> BenchError {
-        BenchError::Load(format!("a watch of {} {what}", self.resource.objects.prefix))
-    }
-}
-
-/// Opens a stream, and waits until its watch has been created.
-pub async fn open_watch(api: &Api, create: RequestUnion) -> Result<Stream, BenchError> {
-    let request = pb::WatchRequest { request_union: Some(create) };
-    let mut stream = api.open(grpc::WATCH, &request).await?;
-    match decode(stream.next().await?)? {
-        pb::WatchResponse { created: true, canceled: false, .. } => Ok(stream),
-        other => Err(BenchError::Load(format!("a watch was not created: {other:?}"))),
+    fn error(&self, what: &str) -> anyhow::Error {
+        anyhow!("a watch of {} {what}", self.resource.objects.prefix)
     }
 }
 

@@ -3,26 +3,25 @@
 
 use std::rc::Rc;
 
+use anyhow::{Result, ensure};
 use proto::etcdserverpb::RangeRequest;
 
-use super::api::{Api, PAGE_KEYS, prefix_range};
-use super::meter::{self, Meter, quantile_ms};
-use super::objects::{Content, NAME_BYTES, Objects};
-use super::resource::{CLIENTS, Resource, closed_loop, scattered};
-use super::traffic::{Flow, Traffic};
-use super::{FLUSH_TIME, figure, members};
+use crate::api_server::calls::PAGE_KEYS;
+use crate::api_server::objects::{Content, NAME_BYTES, Objects};
+use crate::api_server::resource::{CLIENTS, Resource, scattered};
+use crate::api_server::traffic::Traffic;
 use crate::cluster::Cluster;
-use crate::error::BenchError;
-use crate::measure::{RunConfig, Sample};
-use crate::{disk, process};
+use crate::generator::closed_loop;
+use crate::grpc::Api;
+use crate::message::prefix_range;
+use crate::meter::{MIB, Meter, Sample, ms};
+use crate::options::Config;
+use crate::{figure, usage};
 
 pub const QUOTA_BYTES: u64 = 1 << 40;
 const PREFIX: &str = "/registry/pods/";
 const VALUE_BYTES: usize = 2_000;
 const BASELINE_KEYS: usize = 100_000;
-/// The default limit on the operations of a transaction.
-const KEYS_PER_TRANSACTION: usize = 128;
-const LOADERS: usize = 4;
 /// The keys that gets read, and the pages that lists read. Both fit any cache.
 const HOT_KEYS: usize = 1_000;
 const HOT_PAGES: usize = 10;
@@ -37,7 +36,7 @@ struct Costs {
     anonymous_bytes: f64,
 }
 
-pub async fn run(cluster: &mut Cluster, config: &RunConfig) -> Result<Sample, BenchError> {
+pub async fn run(cluster: &mut Cluster, config: &Config) -> Result<Sample> {
     let keys = (config.scale_keys as usize).max(2);
     let baseline_keys = BASELINE_KEYS.min(keys / 2);
     let pods = Resource::new(Objects::new(PREFIX, VALUE_BYTES..=VALUE_BYTES, Content::Random));
@@ -45,15 +44,16 @@ pub async fn run(cluster: &mut Cluster, config: &RunConfig) -> Result<Sample, Be
     let per_key =
         |growth: f64| growth / (keys - baseline_keys) as f64 - (PREFIX.len() + NAME_BYTES) as f64;
 
-    load(cluster, &pods, baseline_keys).await?;
+    pods.load_to(baseline_keys, &cluster.members()).await?;
     let baseline = costs(cluster, &pods, baseline_keys, config).await?;
-    let names = ["baseline: restart after SIGKILL, ms", "baseline: restart after SIGTERM, ms"];
-    members::add_restarts(&mut sample, cluster, names).await?;
+    let [killed, stopped] = cluster.restart_twice().await?;
+    sample.add("baseline: restart after SIGKILL, ms", ms(killed));
+    sample.add("baseline: restart after SIGTERM, ms", ms(stopped));
     let restarted_bytes = anonymous_bytes(cluster)?;
 
-    let meter = Meter::start(cluster)?;
-    load(cluster, &pods, keys).await?;
-    sample.add("load, s", meter.cost(cluster)?.elapsed.as_secs_f64());
+    let meter = Meter::start(&cluster.pids())?;
+    pods.load_to(keys, &cluster.members()).await?;
+    sample.add("load, s", meter.cost(&cluster.pids())?.elapsed.as_secs_f64());
     let full = costs(cluster, &pods, baseline_keys, config).await?;
     let names = [
         ["baseline: CPU per put, µs", "CPU per put, µs", figure::PUT_GROWTH],
@@ -63,25 +63,14 @@ pub async fn run(cluster: &mut Cluster, config: &RunConfig) -> Result<Sample, Be
     for ((names, few), many) in names.into_iter().zip(baseline.cpu_us).zip(full.cpu_us) {
         names.into_iter().zip([few, many, many / few]).for_each(|(name, it)| sample.add(name, it));
     }
-    meter::add_footprint(&mut sample, cluster)?;
+    sample.add_footprint(cluster)?;
     sample.add(figure::INDEX_BYTES, per_key(full.anonymous_bytes - baseline.anonymous_bytes));
-    members::add_restarts(&mut sample, cluster, [figure::CRASH_RESTART, figure::RESTART]).await?;
+    sample.add_restarts(cluster).await?;
     let growth = anonymous_bytes(cluster)? - restarted_bytes;
     sample.add("memory per key beyond the key after a restart, bytes", per_key(growth));
     join(&mut sample, cluster, &pods).await?;
-    meter::add_errors(&mut sample, &pods);
+    sample.failures.merge(pods.failures.take());
     Ok(sample)
-}
-
-/// Creates keys in transactions until there are `keys`.
-pub async fn load(cluster: &Cluster, pods: &Rc<Resource>, keys: usize) -> Result<(), BenchError> {
-    let (first, pods) = (pods.count(), pods.clone());
-    let transactions = (keys - first).div_ceil(KEYS_PER_TRANSACTION);
-    closed_loop(&cluster.members(), LOADERS, 0..transactions, async move |api: &Api, number| {
-        let start = first + number * KEYS_PER_TRANSACTION;
-        pods.put_all(api, start..keys.min(start + KEYS_PER_TRANSACTION)).await
-    })
-    .await
 }
 
 /// Measures `requests` puts of random keys, as many gets, and a page for every hundred.
@@ -89,15 +78,15 @@ async fn costs(
     cluster: &Cluster,
     pods: &Rc<Resource>,
     requests: usize,
-    config: &RunConfig,
-) -> Result<Costs, BenchError> {
-    let (keys, flush_time) = (pods.count(), FLUSH_TIME.min(config.warm_up));
+    config: &Config,
+) -> Result<Costs> {
+    let (keys, flush_time) = (pods.count(), config.flush_time);
     tokio::time::sleep(flush_time).await;
-    let (meter, written) = (Meter::start(cluster)?, pods.clone());
+    let (meter, written) = (Meter::start(&cluster.pids())?, pods.clone());
     let put = async move |api: &Api, turn| written.put(api, scattered(turn, keys)).await;
     closed_loop(&cluster.members(), CLIENTS, 0..requests, put).await?;
     tokio::time::sleep(flush_time).await;
-    let put_us = meter.cost(cluster)?.cpu_us_per(requests as u64);
+    let put_us = meter.cost(&cluster.pids())?.cpu_us_per(requests as u64);
 
     let key = |turn| pods.objects.key(scattered(turn, keys));
     let get = |turn| RangeRequest { key: key(turn), ..Default::default() };
@@ -121,49 +110,41 @@ async fn read_cached(
     reads: Rc<[RangeRequest]>,
     clients: usize,
     count: usize,
-) -> Result<f64, BenchError> {
+) -> Result<f64> {
     let distinct = reads.len();
     let read = async move |api: &Api, turn: usize| {
         let request = &reads[turn % distinct];
         let response = api.range(request).await?;
-        if response.count > 0 && response.kvs.len() as i64 == response.count.min(PAGE_KEYS) {
-            return Ok(());
-        }
-        Err(BenchError::Load(format!("{request:?} returned {} keys", response.kvs.len())))
+        let (keys, count) = (response.kvs.len() as i64, response.count);
+        ensure!(count > 0 && keys == count.min(PAGE_KEYS), "{request:?} returned {keys} keys");
+        Ok(())
     };
     closed_loop(&[cluster.leader()], clients, 0..distinct, read.clone()).await?;
-    let meter = Meter::start(cluster)?;
+    let meter = Meter::start(&cluster.pids())?;
     closed_loop(&[cluster.leader()], clients, 0..count, read).await?;
-    Ok(meter.cost(cluster)?.cpu_us_per(count as u64))
+    Ok(meter.cost(&cluster.pids())?.cpu_us_per(count as u64))
 }
 
-fn anonymous_bytes(cluster: &Cluster) -> Result<f64, BenchError> {
+fn anonymous_bytes(cluster: &Cluster) -> Result<f64> {
     let pids = cluster.pids();
-    Ok(process::memory_of(&pids)?.anonymous_kib as f64 * 1024.0 / pids.len() as f64)
+    Ok(usage::memory_of(&pids)?.anonymous * MIB / pids.len() as f64)
 }
 
-async fn join(
-    sample: &mut Sample,
-    cluster: &mut Cluster,
-    pods: &Rc<Resource>,
-) -> Result<(), BenchError> {
+async fn join(sample: &mut Sample, cluster: &mut Cluster, pods: &Rc<Resource>) -> Result<()> {
     let needed = (cluster.database_bytes()? as f64 * JOIN_SPACE) as u64;
-    let free = disk::free_bytes(cluster.directory())?;
+    let free = usage::free_bytes(cluster.directory())?;
     if free < needed {
         let (needed, free) = (needed >> 20, free >> 20);
         eprintln!("the new member is skipped: it needs {needed} MiB of disk, and {free} are free");
         return Ok(());
     }
-    let flows = vec![Flow::updates(pods, WRITES_PER_S_WHILE_JOINING)];
-    let may_skip = cluster.is_host_busy();
-    let traffic = Traffic { flows, watches: &[], probe_interval: None, may_skip };
-    let (meter, old) = (Meter::start(cluster)?, cluster.members());
-    let (new, latencies) = traffic.during(&old, members::add(cluster)).await?;
-    sample.add("new member, s", meter.cost(cluster)?.elapsed.as_secs_f64());
-    sample.add("new member: write p99, ms", quantile_ms(&latencies.writes.take(), 0.99));
+    let traffic = Traffic::updates(cluster, pods, WRITES_PER_S_WHILE_JOINING);
+    let (meter, old) = (Meter::start(&cluster.pids())?, cluster.members());
+    let (new, latencies) = traffic.during(&old, cluster.add_member()).await?;
+    sample.add("new member, s", meter.cost(&cluster.pids())?.elapsed.as_secs_f64());
+    sample.add("new member: write p99, ms", latencies.writes.take().quantile_ms(0.99));
     let count = RangeRequest { count_only: true, ..prefix_range(PREFIX) };
-    match Api::connect(new).await?.range(&count).await?.count {
-        found if found == pods.count() as i64 => Ok(()),
-        found => Err(BenchError::Load(format!("the new member has {found} keys"))),
-    }
+    let found = Api::connect(cluster.members()[new]).await?.range(&count).await?.count;
+    ensure!(found == pods.count() as i64, "the new member has {found} keys");
+    Ok(())
 }

@@ -1,0 +1,273 @@
+//! The table of workloads, and the run of one of them.
+//!
+//! A *scenario* has several phases, on the objects of `api_server`, and names its own figures. The
+//! other workloads measure one load of small values. A wrong or missing response fails a run.
+
+mod browse;
+pub mod calls;
+mod delay;
+mod kubernetes;
+mod leases;
+mod machines;
+mod module_setup;
+mod modules;
+mod pods;
+mod scale;
+mod sizes;
+mod tools;
+mod watches;
+
+use anyhow::Result;
+
+use crate::api_server::objects::Content;
+use crate::cluster::{self, Cluster, Setup};
+use crate::figure;
+use crate::generator::Group;
+use crate::meter::{Sample, ms};
+use crate::options::Config;
+use calls::{Action, Target};
+use module_setup::Language;
+use modules::ModuleLoad;
+
+/// How often `start` starts a cluster. It reports the median.
+const STARTS: usize = 5;
+
+/// What a workload does. The function that `measure` calls for it has the details.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Shape {
+    /// The number of nodes, and the content of their objects.
+    Kubernetes(usize, Content),
+    Pods(Content),
+    Sizes,
+    Start,
+    Delay,
+    Scale,
+    Browse,
+    Tools,
+    Calls(Action, Group, Target),
+    Load,
+    Watch {
+        group: Group,
+        keys: u64,
+        puts_per_s: u64,
+    },
+    CatchUp,
+    KeepAlive,
+    Grants,
+    Expiry,
+    Switches,
+    Prepare,
+    /// The number of modules of interface version 1.
+    WithModules(usize),
+    Module(ModuleLoad),
+}
+
+#[derive(Debug)]
+pub struct Workload {
+    /// The workload's kind, followed by its variant.
+    pub name: &'static str,
+    /// The default cluster sizes.
+    pub members: &'static [usize],
+    pub shape: Shape,
+}
+
+const fn on(members: &'static [usize], name: &'static str, shape: Shape) -> Workload {
+    Workload { name, members, shape }
+}
+
+const fn watch(group: Group, keys: u64, puts_per_s: u64) -> Shape {
+    Shape::Watch { group, keys, puts_per_s }
+}
+
+const LINEARIZABLE: Action = Action::Get { serializable: false };
+const SERIALIZABLE: Action = Action::Get { serializable: true };
+const HUNDRED: Group = Group(100, 1);
+const THOUSAND: Group = Group(100, 10);
+
+/// The workloads that run unless others are selected.
+pub const DEFAULT_WORKLOADS: [&str; 5] =
+    ["kubernetes-500", "pods-random", "sizes", "start", "delay"];
+
+/// All workloads, in run order.
+pub static WORKLOADS: &[Workload] = {
+    use Shape::*;
+    use Target::{All, Follower, Leader};
+    &[
+        on(&[3], "kubernetes-5000", Kubernetes(5_000, Content::Realistic)),
+        on(&[3], "kubernetes-5000-random", Kubernetes(5_000, Content::Random)),
+        on(&[3], "kubernetes-500", Kubernetes(500, Content::Realistic)),
+        on(&[3], "kubernetes-500-random", Kubernetes(500, Content::Random)),
+        on(&[1], "pods-realistic", Pods(Content::Realistic)),
+        on(&[1], "pods-random", Pods(Content::Random)),
+        on(&[1], "sizes", Sizes),
+        on(&[1], "start", Start),
+        on(&[1], "delay", Delay),
+        on(&[1], "scale", Scale),
+        on(&[1], "browse", Browse),
+        on(&[1], "tools", Tools),
+        on(&[1, 3], "put-1", Calls(Action::Put, Group::ONE, Leader)),
+        on(&[3], "put-1-follower", Calls(Action::Put, Group::ONE, Follower)),
+        on(&[1, 3], "put-16", Calls(Action::Put, Group(16, 1), All)),
+        on(&[1, 3], "put-1000", Calls(Action::Put, THOUSAND, All)),
+        on(&[1, 3], "get-linearizable-1", Calls(LINEARIZABLE, Group::ONE, Leader)),
+        on(&[3], "get-linearizable-1-follower", Calls(LINEARIZABLE, Group::ONE, Follower)),
+        on(&[1, 3], "get-linearizable-1000", Calls(LINEARIZABLE, THOUSAND, All)),
+        on(&[1, 3], "get-serializable-1", Calls(SERIALIZABLE, Group::ONE, Leader)),
+        on(&[1, 3], "get-serializable-1000", Calls(SERIALIZABLE, THOUSAND, All)),
+        on(&[1, 3], "txn-100", Calls(Action::Transaction, HUNDRED, All)),
+        on(&[1], "list-1", Calls(Action::List, Group::ONE, Leader)),
+        on(&[1, 3], "list-8", Calls(Action::List, Group(8, 1), All)),
+        on(&[1, 3], "watch-latency", watch(Group(10, 10), 1, 100)),
+        on(&[1], "watch-fanout", watch(THOUSAND, 1, 20)),
+        on(&[1, 3], "watch-distinct", watch(Group(100, 100), 10_000, 1_000)),
+        on(&[1], "watch-busy", watch(Group(100, 100), 10_000, 3_000)),
+        on(&[1], "watch-catchup", CatchUp),
+        on(&[1, 3], "lease-keepalive", KeepAlive),
+        on(&[1], "lease-grant", Grants),
+        on(&[1], "lease-expiry", Expiry),
+        on(&[3], "machine-switch", Switches),
+        on(&[1], "machine-prepare", Prepare),
+        on(&[1], "modules-0", WithModules(0)),
+        on(&[1], "modules-1", WithModules(1)),
+        on(&[1], "modules-5", WithModules(5)),
+        on(&[1], "module-admit", Module(ModuleLoad::Admit)),
+        on(&[1], "module-react", Module(ModuleLoad::React)),
+        on(&[1], "module-policy", Module(ModuleLoad::Policy)),
+        on(&[1], "module-search", Module(ModuleLoad::Search)),
+        on(&[1], "module-counter", Module(ModuleLoad::Counter)),
+        on(&[1], "module-call-rust", Module(ModuleLoad::Call(Language::Rust))),
+        on(&[1], "module-call-c", Module(ModuleLoad::Call(Language::C))),
+        on(&[1], "module-call-go", Module(ModuleLoad::Call(Language::Go))),
+        on(&[1], "module-call-ts", Module(ModuleLoad::Call(Language::TypeScript))),
+        on(&[1], "load", Load),
+    ]
+};
+
+impl Workload {
+    /// Whether a filter (a full name, or a kind such as `put`) matches.
+    pub fn is_named(&self, filter: &str) -> bool {
+        self.name == filter || self.name.split('-').next() == Some(filter)
+    }
+
+    /// Whether the workload can run on a cluster of this size.
+    pub fn fits(&self, members: usize) -> bool {
+        members > 1 || !matches!(self.shape, Shape::Calls(_, _, Target::Follower))
+    }
+
+    pub fn is_instar_only(&self) -> bool {
+        use Shape::*;
+        match self.shape {
+            Module(load) => !matches!(load, ModuleLoad::Policy | ModuleLoad::Counter),
+            shape => matches!(shape, Scale | Browse | Switches | Prepare | WithModules(_)),
+        }
+    }
+
+    /// Whether it is compared with the same server without the module, instead of with etcd.
+    pub fn has_baseline(&self) -> bool {
+        use ModuleLoad::{Admit, React, Search};
+        matches!(self.shape, Shape::Module(Admit | React | Search))
+    }
+
+    pub fn is_scenario(&self) -> bool {
+        use Shape::*;
+        let shape = self.shape;
+        matches!(shape, Kubernetes(..) | Pods(_) | Sizes | Start | Delay | Scale | Browse | Tools)
+    }
+
+    /// Whether `--all` leaves it out: it takes very long, or measures more than the server.
+    pub fn runs_only_by_name(&self) -> bool {
+        matches!(self.shape, Shape::Scale | Shape::Tools)
+    }
+
+    pub fn reason_to_skip(&self) -> Option<String> {
+        let Shape::Module(ModuleLoad::Call(language)) = self.shape else { return None };
+        if cluster::is_training() && language != Language::Rust {
+            return Some("a release must not depend on which toolchains are installed".to_owned());
+        }
+        language.missing_toolchain()
+    }
+
+    /// Measures the workload once.
+    pub async fn measure(&self, setup: &Setup<'_>) -> Result<Sample> {
+        let cluster = match self.shape {
+            Shape::Sizes => return sizes::run(setup).await,
+            Shape::Start => return first_start(setup).await,
+            Shape::Tools => return tools::run(setup).await,
+            Shape::Scale => setup.prepare()?.with_flag("quota-backend-bytes", scale::QUOTA_BYTES),
+            // Compiling a module takes longer than a run, so the runs share the compiled code.
+            Shape::Module(_) if setup.subject.is_instar() => {
+                let cache = setup.directory.join("modules");
+                setup.prepare()?.with_flag("machine-cache-dir", cache.display())
+            }
+            _ => setup.prepare()?,
+        };
+        let has_modules = setup.subject.has_modules;
+        cluster.run(async |it| self.measure_on(it, setup.config, has_modules).await).await
+    }
+
+    async fn measure_on(
+        &self,
+        cluster: &mut Cluster,
+        config: &Config,
+        has_modules: bool,
+    ) -> Result<Sample> {
+        use Shape::*;
+        match self.shape {
+            Kubernetes(nodes, content) => kubernetes::run(cluster, config, nodes, content).await,
+            Pods(content) => pods::run(cluster, config, content).await,
+            Delay => delay::run(cluster, config).await,
+            Scale => scale::run(cluster, config).await,
+            Browse => browse::run(cluster, config).await,
+            Calls(action, group, to) => calls::timed(cluster, config, action, group, to).await,
+            Load => calls::bulk(cluster, Action::Put, config.keys).await,
+            Watch { group, keys, puts_per_s } => {
+                watches::live(cluster, config, group, keys, puts_per_s).await
+            }
+            CatchUp => watches::catch_up(cluster, config).await,
+            KeepAlive => leases::keep_alive(cluster, config).await,
+            Grants => calls::bulk(cluster, Action::Grant(leases::LONG_TTL_S), config.leases).await,
+            Expiry => leases::expiry(cluster, config.leases).await,
+            Switches => machines::switches(cluster, config).await,
+            Prepare => machines::prepare(cluster, config.keys).await,
+            WithModules(count) => modules::version_1(cluster, config, count).await,
+            Module(load) => modules::run(cluster, config, load, has_modules).await,
+            Sizes | Start | Tools => unreachable!("they start their own clusters"),
+        }
+    }
+}
+
+async fn first_start(setup: &Setup<'_>) -> Result<Sample> {
+    let mut times = Vec::new();
+    for _ in 0..STARTS {
+        times.push(setup.run(async |cluster| Ok(cluster.started_in)).await?);
+    }
+    times.sort();
+    let mut sample = Sample { requests: STARTS as u64, ..Sample::default() };
+    sample.add(figure::FIRST_START, ms(times[STARTS / 2]));
+    sample.add("slowest first start, ms", ms(times[STARTS - 1]));
+    Ok(sample)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_unique_and_filters_match_kinds() {
+        for (at, workload) in WORKLOADS.iter().enumerate() {
+            assert!(WORKLOADS[..at].iter().all(|earlier| earlier.name != workload.name));
+        }
+        let named = |filter| WORKLOADS.iter().filter(|workload| workload.is_named(filter)).count();
+        assert_eq!((named("put-1"), named("put"), named("pu")), (1, 4, 0));
+        assert_eq!((named("module"), named("modules")), (9, 3));
+    }
+
+    #[test]
+    fn watchers_share_their_keys_evenly() {
+        for workload in WORKLOADS {
+            if let Shape::Watch { group, keys, .. } = workload.shape {
+                assert_eq!(group.clients() % keys, 0, "{}", workload.name);
+            }
+        }
+    }
+}
