@@ -1,9 +1,12 @@
-//! `Command` and `Flag`: the entries of a command table.
+//! `Command`, an entry of a command table, and `Invocation`, which its handler receives.
 
+use std::collections::BTreeMap;
 use std::pin::Pin;
+use std::time::Duration;
 
-use super::Invocation;
+use super::{Flag, Kind, Value};
 use crate::failure::Failure;
+use crate::go;
 
 pub type Future = Pin<Box<dyn std::future::Future<Output = Result<(), Failure>>>>;
 pub type Run = fn(Invocation) -> Future;
@@ -100,41 +103,112 @@ impl Command {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    Bool,
-    Text,
-    Integer,
-    Unsigned,
-    Duration,
-    /// Comma-separated. Repeating the flag appends to the list.
-    List,
-    /// A list with one element for each use of the flag, which may contain commas.
-    Repeated,
+/// A command with its arguments and flags.
+#[derive(Clone, Debug)]
+pub struct Invocation {
+    pub root: &'static Command,
+    pub command: &'static Command,
+    /// The command's path, starting with the program name.
+    pub path: Vec<&'static str>,
+    /// Positional arguments.
+    pub arguments: Vec<String>,
+    /// The number of arguments before `--`, if it was given.
+    pub dash: Option<usize>,
+    pub(super) flags: Vec<&'static Flag>,
+    pub(super) given: BTreeMap<&'static str, Value>,
 }
 
-#[derive(Clone, Copy, Debug)]
-pub struct Flag {
-    pub name: &'static str,
-    pub short: Option<char>,
-    pub kind: Kind,
-    pub default: &'static str,
-    pub about: &'static str,
-}
+impl Invocation {
+    /// The command's path without the program name.
+    pub fn name(&self) -> String {
+        self.path[1..].join(" ")
+    }
 
-/// Defines a flag. `default` must be empty or parse as a `Value` of that kind.
-pub const fn flag(
-    name: &'static str,
-    kind: Kind,
-    default: &'static str,
-    about: &'static str,
-) -> Flag {
-    Flag { name, short: None, kind, default, about }
-}
+    /// Whether the flag was set on the command line or by the environment.
+    pub fn is_given(&self, name: &str) -> bool {
+        self.given.contains_key(name)
+    }
 
-impl Flag {
-    pub const fn short(mut self, short: char) -> Self {
-        self.short = Some(short);
-        self
+    /// The flags inherited from parent commands. Environment variables can set these.
+    pub fn inherited(&self) -> impl Iterator<Item = &'static Flag> {
+        let own = self.command;
+        self.flags.iter().copied().filter(move |flag| {
+            !own.flags.iter().chain(own.shared).any(|other| other.name == flag.name)
+        })
+    }
+
+    pub fn set(&mut self, name: &'static str, value: Value) {
+        match (self.given.get_mut(name), value) {
+            (Some(Value::List(all)), Value::List(more)) => all.extend(more),
+            (_, value) => {
+                self.given.insert(name, value);
+            }
+        }
+    }
+
+    fn value(&self, name: &str) -> Option<Value> {
+        let given = self.given.get(name).cloned();
+        given.or_else(|| {
+            let flag = self.flags.iter().find(|flag| flag.name == name)?;
+            let default = match (flag.kind, flag.default) {
+                (Kind::Repeated, "") => return Some(Value::List(Vec::new())),
+                (Kind::Bool, "") => "false",
+                (Kind::Integer | Kind::Unsigned | Kind::Duration, "") => "0",
+                (_, default) => default,
+            };
+            Value::parse(flag.kind, default).ok()
+        })
+    }
+
+    /// Formats a flag's value as Go does.
+    pub fn shown(&self, name: &str) -> String {
+        match self.value(name) {
+            None => String::new(),
+            Some(Value::Bool(value)) => value.to_string(),
+            Some(Value::Text(text)) => text,
+            Some(Value::Integer(number)) => number.to_string(),
+            Some(Value::Unsigned(number)) => number.to_string(),
+            Some(Value::Duration(duration)) => go::duration(duration),
+            Some(Value::List(list)) => format!("[{}]", list.join(",")),
+        }
+    }
+
+    pub fn flag(&self, name: &str) -> bool {
+        matches!(self.value(name), Some(Value::Bool(true)))
+    }
+
+    pub fn text(&self, name: &str) -> String {
+        match self.value(name) {
+            Some(Value::Text(text)) => text,
+            _ => String::new(),
+        }
+    }
+
+    pub fn integer(&self, name: &str) -> i64 {
+        match self.value(name) {
+            Some(Value::Integer(number)) => number,
+            _ => 0,
+        }
+    }
+
+    pub fn unsigned(&self, name: &str) -> u64 {
+        match self.value(name) {
+            Some(Value::Unsigned(number)) => number,
+            _ => 0,
+        }
+    }
+
+    pub fn duration(&self, name: &str) -> Duration {
+        match self.value(name) {
+            Some(Value::Duration(duration)) => duration,
+            _ => Duration::ZERO,
+        }
+    }
+
+    pub fn list(&self, name: &str) -> Vec<String> {
+        match self.value(name) {
+            Some(Value::List(list)) => list,
+            _ => Vec::new(),
+        }
     }
 }

@@ -5,7 +5,8 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::response_op::Response;
 use proto::mvccpb::KeyValue;
 
-use super::{Failure, Format, Reply, simple, table};
+use super::{Format, Reply, simple, table};
+use crate::failure::Failure;
 use crate::go;
 
 /// Collects lines.

@@ -1,24 +1,14 @@
 //! The `json` format, matching Go's encoding of etcd's types: unquoted numbers, bytes in base64,
 //! and zero values omitted.
 
-use std::fmt::Write as _;
-
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::response_op::Response;
 use proto::mvccpb::{Event, KeyValue};
 
+use super::json_object::{Object, array, base64, string};
 use super::{Reply, digest_name};
 
-/// A JSON object builder.
-pub struct Object(String);
-
 impl Object {
-    pub fn new() -> Self {
-        Self(String::from("{"))
-    }
-
     /// Starts an object with the response header.
     fn with_header(header: &Option<pb::ResponseHeader>) -> Self {
         Self::new().header(header)
@@ -29,19 +19,6 @@ impl Object {
             Some(known) => self.raw("header", header_fields(Self::new(), known).end()),
             None => self,
         }
-    }
-
-    /// Adds a field whose value is already JSON, such as a number.
-    pub fn raw(mut self, name: &str, json: impl std::fmt::Display) -> Self {
-        if self.0.len() > 1 {
-            self.0.push(',');
-        }
-        _ = write!(self.0, "\"{name}\":{json}");
-        self
-    }
-
-    pub fn quoted(self, name: &str, text: &str) -> Self {
-        self.raw(name, string(text.as_bytes()))
     }
 
     // These methods omit zero values.
@@ -72,39 +49,6 @@ impl Object {
     fn texts(self, name: &str, items: &[String]) -> Self {
         self.list(name, items.iter().map(|item| string(item.as_bytes())).collect())
     }
-
-    pub fn end(self) -> String {
-        self.0 + "}"
-    }
-}
-
-pub fn array(items: Vec<String>) -> String {
-    format!("[{}]", items.join(","))
-}
-
-pub(super) fn base64(bytes: &[u8]) -> String {
-    format!("\"{}\"", STANDARD.encode(bytes))
-}
-
-/// Encodes a string. Like Go, escapes HTML characters.
-pub fn string(bytes: &[u8]) -> String {
-    let mut json = String::from("\"");
-    for c in String::from_utf8_lossy(bytes).chars() {
-        _ = match c {
-            '"' => json.write_str("\\\""),
-            '\\' => json.write_str("\\\\"),
-            '\n' => json.write_str("\\n"),
-            '\r' => json.write_str("\\r"),
-            '\t' => json.write_str("\\t"),
-            '\u{8}' => json.write_str("\\b"),
-            '\u{c}' => json.write_str("\\f"),
-            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' | ..' ' => {
-                write!(json, "\\u{:04x}", u32::from(c))
-            }
-            c => json.write_char(c),
-        };
-    }
-    json + "\""
 }
 
 pub fn render(reply: &Reply, hex: bool) -> String {

@@ -2,7 +2,7 @@
 
 use proto::instar::v1::{Component, Machines, Migration, Readiness, Rehearsal};
 
-use super::json::{Object, array};
+use super::json_object::{Object, array};
 
 /// The component's state in the cluster.
 fn role(machines: &Machines, component: &Component) -> &'static str {

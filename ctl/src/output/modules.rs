@@ -5,7 +5,7 @@ use proto::instar::v1::{
 };
 
 use super::digest_name;
-use super::json::{Object, array, base64, string};
+use super::json_object::{Object, array, base64, string};
 
 /// Uploaded components that no module uses.
 fn waiting(modules: &Modules) -> impl Iterator<Item = &ModuleComponent> {

@@ -3,7 +3,8 @@
 use prost::Message;
 use proto::etcdserverpb as pb;
 
-use super::{Failure, Format, Reply};
+use super::{Format, Reply};
+use crate::failure::Failure;
 
 pub fn render(reply: &Reply) -> Result<Vec<u8>, Failure> {
     Ok(match reply {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::instar::v1::{Difference, MachineCost, ShadowReport};
 
-use super::json::{Object, array};
+use super::json_object::{Object, array};
 use crate::go;
 
 /// Whether the two state machines agreed on everything that was compared.

@@ -7,19 +7,25 @@ use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
 use proto::{etcdserverpb as pb, prefix_end};
 
-use super::{Output, Reply, digest_name, table};
+use super::{Reply, digest_name, table};
 
 const ROOT_ROLE: &str = "root";
 const OPEN_END: &[u8] = b"\0";
 
-pub fn render(reply: &Reply, output: &Output) -> Vec<u8> {
+#[derive(Clone, Copy)]
+pub struct Style {
+    pub hex: bool,
+    pub value_only: bool,
+}
+
+pub fn render(reply: &Reply, style: Style) -> Vec<u8> {
     let mut text = Vec::new();
     match reply {
-        Reply::Get(response) => pairs(&response.kvs, output, &mut text),
-        Reply::Put(response) => put(response, output, &mut text),
-        Reply::Delete(response) => delete(response, output, &mut text),
-        Reply::Txn(response) => txn(response, output, &mut text),
-        Reply::Watch(response) => watch(response, output, &mut text),
+        Reply::Get(response) => pairs(&response.kvs, style, &mut text),
+        Reply::Put(response) => put(response, style, &mut text),
+        Reply::Delete(response) => delete(response, style, &mut text),
+        Reply::Txn(response) => txn(response, style, &mut text),
+        Reply::Watch(response) => watch(response, style, &mut text),
         Reply::Health(healths) => healths.iter().for_each(|health| match health.error.as_str() {
             "" => push(
                 &mut text,
@@ -47,50 +53,50 @@ fn push(text: &mut Vec<u8>, line: impl AsRef<[u8]>) {
     text.push(b'\n');
 }
 
-fn pair(pair: &KeyValue, output: &Output, text: &mut Vec<u8>) {
-    let mut write = |bytes: &[u8]| match output.hex {
+fn pair(pair: &KeyValue, style: Style, text: &mut Vec<u8>) {
+    let mut write = |bytes: &[u8]| match style.hex {
         false => push(text, bytes),
         true => push(text, bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect::<String>()),
     };
-    if !output.value_only {
+    if !style.value_only {
         write(&pair.key);
     }
     write(&pair.value);
 }
 
-fn pairs(all: &[KeyValue], output: &Output, text: &mut Vec<u8>) {
-    all.iter().for_each(|one| pair(one, output, text));
+fn pairs(all: &[KeyValue], style: Style, text: &mut Vec<u8>) {
+    all.iter().for_each(|one| pair(one, style, text));
 }
 
-fn put(response: &pb::PutResponse, output: &Output, text: &mut Vec<u8>) {
+fn put(response: &pb::PutResponse, style: Style, text: &mut Vec<u8>) {
     push(text, "OK");
-    response.prev_kv.iter().for_each(|previous| pair(previous, output, text));
+    response.prev_kv.iter().for_each(|previous| pair(previous, style, text));
 }
 
-fn delete(response: &pb::DeleteRangeResponse, output: &Output, text: &mut Vec<u8>) {
+fn delete(response: &pb::DeleteRangeResponse, style: Style, text: &mut Vec<u8>) {
     push(text, response.deleted.to_string());
-    pairs(&response.prev_kvs, output, text);
+    pairs(&response.prev_kvs, style, text);
 }
 
-fn txn(response: &pb::TxnResponse, output: &Output, text: &mut Vec<u8>) {
+fn txn(response: &pb::TxnResponse, style: Style, text: &mut Vec<u8>) {
     push(text, if response.succeeded { "SUCCESS" } else { "FAILURE" });
     for operation in &response.responses {
         push(text, "");
         match &operation.response {
-            Some(Response::ResponseRange(response)) => pairs(&response.kvs, output, text),
-            Some(Response::ResponsePut(response)) => put(response, output, text),
-            Some(Response::ResponseDeleteRange(response)) => delete(response, output, text),
-            Some(Response::ResponseTxn(response)) => txn(response, output, text),
+            Some(Response::ResponseRange(response)) => pairs(&response.kvs, style, text),
+            Some(Response::ResponsePut(response)) => put(response, style, text),
+            Some(Response::ResponseDeleteRange(response)) => delete(response, style, text),
+            Some(Response::ResponseTxn(response)) => txn(response, style, text),
             None => push(text, "unexpected response"),
         }
     }
 }
 
-fn watch(response: &pb::WatchResponse, output: &Output, text: &mut Vec<u8>) {
+fn watch(response: &pb::WatchResponse, style: Style, text: &mut Vec<u8>) {
     for event in &response.events {
         push(text, event_type(event.r#type));
-        event.prev_kv.iter().for_each(|previous| pair(previous, output, text));
-        pair(&event.kv.clone().unwrap_or_default(), output, text);
+        event.prev_kv.iter().for_each(|previous| pair(previous, style, text));
+        pair(&event.kv.clone().unwrap_or_default(), style, text);
     }
 }
 

@@ -4,7 +4,8 @@ use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, TableComponent
 use proto::{AlarmKind, etcdserverpb as pb};
 use unicode_width::UnicodeWidthStr;
 
-use super::{Failure, Format, Health, Reply};
+use super::{Format, Health, Reply};
+use crate::failure::Failure;
 use crate::go;
 
 type Rows = (Vec<&'static str>, Vec<Vec<String>>);

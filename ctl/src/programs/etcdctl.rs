@@ -1,19 +1,19 @@
 //! etcdctl's commands.
 
+use super::common::{COMPLETION, HELP, UTILITY, VERSION, WRITE_OUT};
 use super::etcdutl;
 use crate::command_line::{Command, Flag, Kind, flag};
 use crate::commands::auth::{enable, role, user};
 use crate::commands::cluster::{alarm, defrag, downgrade, endpoint, member, move_leader};
 use crate::commands::concurrency::{elect, lock};
-use crate::commands::kv::definitions::{CONSISTENCY, DEL, GET, KV, PUT, WATCH};
-use crate::commands::kv::{compaction, make_mirror, txn};
-use crate::commands::shell::{completion, help, options, version};
+use crate::commands::kv::definitions::{CONSISTENCY, DEL, GET, KV, PUT};
+use crate::commands::kv::{compaction, make_mirror, txn, watch};
+use crate::commands::shell::options;
 use crate::commands::{check, lease, snapshot};
 
 pub const MAINTENANCE: &str = "Cluster maintenance commands";
 pub const CONCURRENCY: &str = "Concurrency commands";
 pub const AUTHENTICATION: &str = "Authentication commands";
-pub const UTILITY: &str = "Utility commands";
 
 pub static ROOT: Command = Command::new("etcdctl", "", "Command-line client for etcd clusters.")
     .shared(&GLOBAL)
@@ -22,13 +22,7 @@ pub static ROOT: Command = Command::new("etcdctl", "", "Command-line client for 
 pub static GLOBAL: [Flag; 21] = [
     flag("endpoints", Kind::List, "127.0.0.1:2379", "gRPC endpoints, separated by commas"),
     flag("debug", Kind::Bool, "", "enable client-side debug logging"),
-    flag(
-        "write-out",
-        Kind::Text,
-        "simple",
-        "output format: simple, fields, json, protobuf or table",
-    )
-    .short('w'),
+    WRITE_OUT,
     flag("hex", Kind::Bool, "", "print byte strings in hexadecimal"),
     flag("dial-timeout", Kind::Duration, "2s", "timeout for connecting"),
     flag("command-timeout", Kind::Duration, "5s", "timeout for short-running commands"),
@@ -85,7 +79,7 @@ pub const fn commands(defrag: Command) -> [Command; COMMANDS] {
         defrag,
         ENDPOINT,
         MOVE_LEADER,
-        WATCH,
+        watch::WATCH.group(KV),
         VERSION,
         LEASE,
         MEMBER,
@@ -407,23 +401,6 @@ const CHECK: Command = Command::new("check", "<subcommand>", "Runs load tests ag
         .run(|invocation| Box::pin(check::datascale::run(invocation))),
     ]);
 
-pub const VERSION: Command = Command::new("version", "", "Prints the version")
-    .group(UTILITY)
-    .run(|invocation| Box::pin(version::run(invocation)));
-
-pub const COMPLETION: Command = Command::new(
-    "completion",
-    "[bash|zsh|fish|powershell]",
-    "Prints the completion script for a shell",
-)
-.group(UTILITY)
-.run(|invocation| Box::pin(completion::run(invocation)));
-
 const OPTIONS: Command = Command::new("options", "", "Lists the global flags")
     .group(UTILITY)
     .run(|invocation| Box::pin(options::run(invocation)));
-
-pub const HELP: Command = Command::new("help", "[command]", "Prints help for a command")
-    .group(UTILITY)
-    .flags(&[flag("man", Kind::Bool, "", "print a man page of all commands")])
-    .run(|invocation| Box::pin(help::run(invocation)));

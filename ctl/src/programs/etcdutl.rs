@@ -1,6 +1,6 @@
 //! etcdutl's commands, which work on files without a server.
 
-use super::etcdctl;
+use super::common::{COMPLETION, HELP, VERSION, WRITE_OUT};
 use crate::command_line::{Command, Flag, Kind, flag};
 use crate::commands::offline::{data_directory, hashkv};
 use crate::commands::snapshot::{restore, status};
@@ -14,22 +14,16 @@ pub static ROOT: Command =
                 "10s",
                 "how long to wait for a data directory that is in use; 0 to wait indefinitely",
             ),
-            flag(
-                "write-out",
-                Kind::Text,
-                "simple",
-                "output format: simple, fields, json, protobuf or table",
-            )
-            .short('w'),
+            WRITE_OUT,
         ])
         .children(&[
-            etcdctl::COMPLETION.group(""),
+            COMPLETION.group(""),
             DEFRAG,
             HASHKV,
-            etcdctl::HELP.group(""),
+            HELP.group(""),
             MIGRATE,
             SNAPSHOT,
-            etcdctl::VERSION.group(""),
+            VERSION.group(""),
         ]);
 
 const SNAPSHOT: Command =

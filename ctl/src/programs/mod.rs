@@ -1,5 +1,6 @@
 //! The command tables of `etcdctl`, `etcdutl` and `instarctl`: names, flags, help and handlers.
 
+mod common;
 mod etcdctl;
 mod etcdutl;
 mod instarctl;

@@ -22,6 +22,8 @@ const CRATES: [&str; 9] = [
     "ctl/src",
     "guest-kv/src",
 ];
+/// The crates in which not even the files of one folder may form a cycle.
+const ACYCLIC_CRATES: [&str; 1] = ["ctl/src"];
 /// No chain of re-exports is longer.
 const REEXPORTS_MAX: usize = 8;
 
@@ -135,7 +137,8 @@ fn qualified_paths(code: &str) -> Vec<Vec<String>> {
 }
 
 /// The import cycles that include a subfolder. Within each folder, a subfolder counts as one unit,
-/// and so does the folder's own `mod.rs`. Files of one folder may use each other.
+/// and so does the folder's own `mod.rs`. Files of one folder may use each other, except in
+/// `ACYCLIC_CRATES`.
 pub fn cycles(sources: &[Source]) -> Vec<String> {
     let graph = graph(sources);
     let mut found = Vec::new();
@@ -145,17 +148,17 @@ pub fn cycles(sources: &[Source]) -> Vec<String> {
             Some(rest.first().map_or("mod.rs".to_owned(), String::clone))
         };
         let mut edges: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-        let mut subfolders = BTreeSet::new();
+        let mut checked = BTreeSet::new();
         for (module, used) in &graph {
             let Some(from) = unit(module) else { continue };
-            if module.len() > folder.len() + 1 {
-                subfolders.insert(from.clone());
+            if module.len() > folder.len() + 1 || ACYCLIC_CRATES.contains(&&*folder[0]) {
+                checked.insert(from.clone());
             }
             let used = used.iter().filter_map(unit).filter(|to| *to != from);
             edges.entry(from.clone()).or_default().extend(used);
         }
-        for subfolder in &subfolders {
-            let cycle = shortest_cycle(&edges, subfolder);
+        for start in &checked {
+            let cycle = shortest_cycle(&edges, start);
             found.extend(cycle.map(|cycle| format!("{}: {}", folder.join("/"), cycle.join(" > "))));
         }
     }
@@ -210,6 +213,20 @@ mod tests {
         ] {
             assert_eq!(cycles_with(text), ["host/src/raft: log > status > log"], "{text}");
         }
+    }
+
+    #[test]
+    fn cycle_between_files_is_found_only_in_listed_crates() {
+        let files = [
+            ("lib.rs", "mod a;\nmod b;"),
+            ("a.rs", "use super::b::B;"),
+            ("b.rs", "use super::a::A;"),
+        ];
+        let found = |root: &str| {
+            cycles(&files.map(|(path, text)| Source::new(format!("{root}/{path}"), text.into())))
+        };
+        assert_eq!(found("ctl/src"), ["ctl/src: a > b > a", "ctl/src: b > a > b"]);
+        assert_eq!(found("host/src"), [""; 0]);
     }
 
     #[test]

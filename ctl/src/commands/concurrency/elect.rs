@@ -34,21 +34,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let session = Session::new(client, SESSION_TTL_SECONDS).await?;
     let mut entry = session.enqueue(name, proposal).await?;
     let expired = || Failure::error("elect: session expired");
-    tokio::select! {
-        turn = session.wait_for_turn(name, &mut entry) => turn?,
-        () = session.keep_alive() => return Err(expired()),
-        signal = interrupted() => {
-            signal?;
-            session.leave(&entry).await?;
-            return Err(Failure::error("context canceled"));
-        }
-    }
+    session.acquire(name, &mut entry, expired()).await?;
     output.print(&Reply::Get(session.get(entry.key.clone()).await?))?;
-    tokio::select! {
-        signal = interrupted() => {
-            signal?;
-            session.leave(&entry).await
-        }
-        () = session.keep_alive() => Err(expired()),
-    }
+    session.hold(&entry, expired()).await
 }

@@ -4,7 +4,6 @@ use super::session::{QueueEntry, Session};
 use crate::command_line::Invocation;
 use crate::commands::connect_without_deadline;
 use crate::commands::support::child_process;
-use crate::commands::support::interrupts::interrupted;
 use crate::failure::{self, Failure};
 use crate::output::{Output, Reply};
 
@@ -18,15 +17,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let (client, output) = connect_without_deadline(&mut invocation).await?;
     let session = Session::new(client, ttl).await?;
     let mut entry = session.enqueue(name, "").await?;
-    tokio::select! {
-        turn = session.wait_for_turn(name, &mut entry) => turn?,
-        () = session.keep_alive() => return Err(expired()),
-        signal = interrupted() => {
-            signal?;
-            session.leave(&entry).await?;
-            return Err(Failure::error("context canceled"));
-        }
-    }
+    session.acquire(name, &mut entry, expired()).await?;
     match command {
         [] => hold(&session, &entry, &output).await,
         command => run_command(&session, &entry, command).await,
@@ -44,13 +35,7 @@ async fn hold(session: &Session, entry: &QueueEntry, output: &Output) -> Result<
         return Err(Failure::error("lock lost on init"));
     }
     output.print(&Reply::Get(response))?;
-    tokio::select! {
-        signal = interrupted() => {
-            signal?;
-            session.leave(entry).await
-        }
-        () = session.keep_alive() => Err(expired()),
-    }
+    session.hold(entry, expired()).await
 }
 
 /// Holds the lock while a command runs, and exits with the command's status.

@@ -20,6 +20,7 @@ use proto::{etcdserverpb as pb, prefix_end};
 use crate::client::Client;
 use crate::commands::lease::renewal;
 use crate::commands::rpc;
+use crate::commands::support::interrupts::interrupted;
 use crate::commands::support::watch_stream::{WatchStream, key_request};
 use crate::failure::Failure;
 
@@ -104,8 +105,38 @@ impl Session {
         Ok(QueueEntry { key, revision, confirmed_at: now })
     }
 
+    /// Waits for the turn of `entry`. Fails with `expired` if the lease expires first, and leaves
+    /// the queue on an interrupt.
+    pub async fn acquire(
+        &self,
+        name: &str,
+        entry: &mut QueueEntry,
+        expired: Failure,
+    ) -> Result<(), Failure> {
+        tokio::select! {
+            turn = self.wait_for_turn(name, entry) => turn,
+            () = self.keep_alive() => Err(expired),
+            signal = interrupted() => {
+                signal?;
+                self.leave(entry).await?;
+                Err(Failure::error("context canceled"))
+            }
+        }
+    }
+
+    /// Keeps the turn until an interrupt. Fails with `expired` if the lease expires first.
+    pub async fn hold(&self, entry: &QueueEntry, expired: Failure) -> Result<(), Failure> {
+        tokio::select! {
+            signal = interrupted() => {
+                signal?;
+                self.leave(entry).await
+            }
+            () = self.keep_alive() => Err(expired),
+        }
+    }
+
     /// Waits until `entry` is the oldest key under `name`.
-    pub async fn wait_for_turn(&self, name: &str, entry: &mut QueueEntry) -> Result<(), Failure> {
+    async fn wait_for_turn(&self, name: &str, entry: &mut QueueEntry) -> Result<(), Failure> {
         let client = &self.client;
         loop {
             let before = pb::RangeRequest {

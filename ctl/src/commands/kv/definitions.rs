@@ -1,9 +1,8 @@
-//! The command table entries of `get`, `put`, `del` and `watch`.
+//! The command table entries of `get`, `put` and `del`.
 //!
-//! They are defined here instead of in `programs`, because `txn` and `watch -i` parse their input
-//! lines with them.
+//! They are defined here instead of in `programs`, because `txn` parses its input lines with them.
 
-use super::{delete, get, put, watch};
+use super::{delete, get, put};
 use crate::command_line::{Command, Flag, Kind, flag};
 
 pub const KV: &str = "Key-value commands";
@@ -68,19 +67,3 @@ pub const DEL: Command = Command::new(
 ])
 .takes_bytes()
 .run(|invocation| Box::pin(delete::run(invocation)));
-
-pub const WATCH: Command = Command::new(
-    "watch",
-    "[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
-    "Prints changes to keys as they happen, and can run a command for each",
-)
-.group(KV)
-.flags(&[
-    flag("interactive", Kind::Bool, "", "read watch requests from stdin").short('i'),
-    flag("prefix", Kind::Bool, "", "watch all keys with this prefix"),
-    flag("rev", Kind::Integer, "", "start at this revision"),
-    flag("prev-kv", Kind::Bool, "", "print the previous key-value pair"),
-    flag("progress-notify", Kind::Bool, "", "request periodic progress notifications"),
-])
-.takes_bytes()
-.run(|invocation| Box::pin(watch::run(invocation)));

@@ -9,11 +9,10 @@ use std::rc::Rc;
 use proto::etcdserverpb as pb;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-use super::definitions::WATCH;
 use super::get::range;
 use crate::client::Client;
 use crate::command_line::bytes::to_bytes;
-use crate::command_line::{self, Command as Definition, Invocation, Parsed};
+use crate::command_line::{self, Command as Definition, Invocation, Kind, Parsed, flag};
 use crate::commands::connect_without_deadline;
 use crate::commands::support::watch_stream::{Requests, WatchStream, progress_request};
 use crate::commands::support::{child_process, words};
@@ -22,6 +21,22 @@ use crate::go;
 use crate::output::{Output, Reply, line};
 
 const BAD_NUMBER: &str = "bad number of arguments";
+
+/// Defined here instead of in `programs`, because `watch -i` parses its input lines with it.
+pub const WATCH: Definition = Definition::new(
+    "watch",
+    "[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
+    "Prints changes to keys as they happen, and can run a command for each",
+)
+.flags(&[
+    flag("interactive", Kind::Bool, "", "read watch requests from stdin").short('i'),
+    flag("prefix", Kind::Bool, "", "watch all keys with this prefix"),
+    flag("rev", Kind::Integer, "", "start at this revision"),
+    flag("prev-kv", Kind::Bool, "", "print the previous key-value pair"),
+    flag("progress-notify", Kind::Bool, "", "request periodic progress notifications"),
+])
+.takes_bytes()
+.run(|invocation| Box::pin(run(invocation)));
 
 /// A watch request, and the command to run for each event.
 #[derive(Debug)]

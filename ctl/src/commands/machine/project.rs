@@ -1,15 +1,18 @@
 //! `machine new`, `build` and `test`: a crate that uses the built-in state machine as a library.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::{fs, io};
 
 use super::component::{only_file, read_component};
 use super::{conformance, library_files};
 use crate::command_line::Invocation;
 use crate::commands::no_arguments;
+use crate::commands::support::project::{
+    cannot_write, create, output_of_tests, print_result, to_component,
+};
 use crate::failure::Failure;
-use crate::output::{Format, Object, line};
+use crate::output::{Format, line};
 
 const MANIFEST_FILE: &str = "Cargo.toml";
 const TEMPLATES: [(&str, &str); 3] = [
@@ -35,15 +38,8 @@ pub fn new(invocation: &Invocation) -> Result<(), Failure> {
         return Err(Failure::arguments(format!("invalid name {name:?}: {reason}")));
     }
     let format = Format::parse(&invocation.text("write-out"))?;
-    if Path::new(name).exists() {
-        return Err(Failure::error(format!("{name} already exists")));
-    }
     let own = TEMPLATES.map(|(path, text)| (path.to_owned(), text.replace("{name}", name)));
-    for (path, text) in own.into_iter().chain(library_files::files()) {
-        let path = Path::new(name).join(path);
-        let directory = path.parent().map_or(Ok(()), fs::create_dir_all);
-        directory.and_then(|()| fs::write(&path, text)).map_err(cannot_write(&path))?;
-    }
+    create(name, own.into_iter().chain(library_files::files()))?;
     let next = format!("cd {name} && instarctl machine test && instarctl machine build");
     print_result(format, "directory", name, &next)
 }
@@ -90,9 +86,7 @@ pub async fn test(invocation: &Invocation, server: &Path) -> Result<(), Failure>
 /// a file that is ready to be uploaded must not be replaced by one that fails its tests.
 fn test_project(format: Format) -> Result<String, Failure> {
     let file = format!("{BUILD}/{}.wasm", package_name()?);
-    // Standard output is reserved for the JSON result.
-    let output = if format == Format::Json { io::stderr().into() } else { Stdio::inherit() };
-    cargo(Command::new("cargo").arg("test").stdout(output))?;
+    cargo(Command::new("cargo").arg("test").stdout(output_of_tests(format)))?;
     build_component(Path::new(&file))?;
     Ok(file)
 }
@@ -108,11 +102,7 @@ fn build_component(file: &Path) -> Result<(), Failure> {
         Failure::error(format!("cannot read {built}: {error}"))
             .with_hint(r#"[lib] in Cargo.toml needs name = "machine" and crate-type = ["cdylib"]"#)
     })?;
-    let encoder = wit_component::ComponentEncoder::default().validate(true).module(&core);
-    let component = encoder.and_then(|mut encoder| encoder.encode()).map_err(|error| {
-        Failure::error(format!("cannot convert {built} to a component: {error:#}"))
-    })?;
-    fs::write(file, component).map_err(cannot_write(file))
+    fs::write(file, to_component(&built, &core)?).map_err(cannot_write(file))
 }
 
 /// Fails with one line, where the compiler would fail for every dependency. If `rustc` cannot be
@@ -157,18 +147,6 @@ fn cargo(command: &mut Command) -> Result<(), Failure> {
         }
         Err(error) => format!("cannot run cargo: {error}"),
     }))
-}
-
-fn cannot_write(path: &Path) -> impl Fn(io::Error) -> Failure {
-    move |error| Failure::error(format!("cannot write {}: {error}", path.display()))
-}
-
-/// Prints what was created (JSON), or the next command (other formats).
-fn print_result(format: Format, kind: &str, created: &str, next: &str) -> Result<(), Failure> {
-    match format {
-        Format::Json => line(Object::new().quoted(kind, created).end()),
-        _ => line(format!("Next: {next}")),
-    }
 }
 
 #[cfg(test)]

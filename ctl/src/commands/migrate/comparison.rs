@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
 
-use super::START_OVER;
+use super::replay::START_OVER;
 use crate::client::Client;
 use crate::commands::rpc;
 use crate::failure::Failure;

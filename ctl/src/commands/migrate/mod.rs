@@ -33,7 +33,7 @@ use proto::etcdserverpb as pb;
 use tempfile::TempPath;
 
 use self::leases::LeaseMirror;
-use self::replay::Replayer;
+use self::replay::{Replayer, START_OVER};
 use super::rpc;
 use super::snapshot::restore::{self, RestoreOptions};
 use super::snapshot::save::save_to;
@@ -51,8 +51,6 @@ const LAG_MAX: Duration = Duration::from_secs(1);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// The old cluster's clients count as stopped after this long without a write.
 const QUIET_PERIOD: Duration = Duration::from_millis(200);
-
-const START_OVER: &str = "start over with new data directories";
 
 pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let [destination] = invocation.arguments.clone().try_into().map_err(|_| {

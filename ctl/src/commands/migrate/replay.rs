@@ -14,12 +14,14 @@ use proto::mvccpb::Event;
 use proto::mvccpb::event::EventType;
 use tokio::sync::watch;
 
-use super::START_OVER;
 use super::leases::LeaseMirror;
 use crate::client::Client;
 use crate::commands::rpc;
 use crate::commands::support::watch_stream::WatchStream;
 use crate::failure::Failure;
+
+/// The hint for a copy that can no longer equal the original.
+pub const START_OVER: &str = "start over with new data directories";
 
 /// The default `--max-txn-ops`. Nested transactions share this limit.
 const OPERATIONS_MAX: usize = 128;

@@ -14,7 +14,8 @@ use wit_bindgen_c::Opts;
 use wit_bindgen_core::Files;
 use wit_bindgen_core::wit_parser::Resolve;
 
-use super::project::{BUILD, output_of_tests};
+use super::build_output::BUILD;
+use crate::commands::support::project::output_of_tests;
 use crate::failure::Failure;
 use crate::output::Format;
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::{fs, io};
 
-use super::project::output_of_tests;
+use crate::commands::support::project::output_of_tests;
 use crate::failure::Failure;
 use crate::output::Format;
 

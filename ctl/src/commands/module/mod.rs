@@ -2,6 +2,7 @@
 //! on a cluster.
 
 pub mod bench;
+mod build_output;
 mod c_project;
 pub mod deploy;
 pub mod dev;

@@ -1,21 +1,16 @@
 //! `module new`, `build` and `test`, which pass the work to the project's language.
 
 use std::path::Path;
-use std::process::Stdio;
-use std::{fs, io};
 
 use instar_config::limits;
 
+use super::build_output::write_module;
 use super::{c_project, go_project, rust_project, ts_project};
 use crate::command_line::Invocation;
 use crate::commands::no_arguments;
+use crate::commands::support::project::{create, print_result};
 use crate::failure::Failure;
 use crate::output::{Format, Object, line};
-
-/// The build directory.
-pub(crate) const BUILD: &str = "target/module";
-/// Every module for version 1 of the interface has this name in its type section.
-const VERSION_1: &[u8] = b"instar:module/kv@1.0.0";
 
 /// The language of a project.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,30 +121,9 @@ pub fn new(invocation: &Invocation) -> Result<(), Failure> {
     };
     let files = files
         .ok_or_else(|| Failure::arguments("unknown template: expected call, admit or react"))?;
-    if Path::new(name).exists() {
-        return Err(Failure::error(format!("{name} already exists")));
-    }
-    write(Path::new(name), files)
-        .map_err(|error| Failure::error(format!("cannot write {name}: {error}")))?;
+    create(name, files)?;
     let next = format!("cd {name} && instarctl module test && instarctl module dev");
     print_result(format, "directory", name, &next)
-}
-
-fn write(directory: &Path, files: Vec<(String, String)>) -> io::Result<()> {
-    for (path, text) in files {
-        let path = directory.join(path);
-        path.parent().map_or(Ok(()), fs::create_dir_all)?;
-        fs::write(path, text)?;
-    }
-    Ok(())
-}
-
-/// Prints what was created (JSON), or the next command (other formats).
-fn print_result(format: Format, kind: &str, created: &str, next: &str) -> Result<(), Failure> {
-    match format {
-        Format::Json => line(Object::new().quoted(kind, created).end()),
-        _ => line(format!("Next: {next}")),
-    }
 }
 
 /// Runs the tests in the current directory. With `-w json`, prints whether they passed.
@@ -164,11 +138,6 @@ pub fn test(invocation: &Invocation) -> Result<(), Failure> {
     tested
 }
 
-/// Sends test output to stderr if stdout is reserved for JSON.
-pub(crate) fn output_of_tests(format: Format) -> Stdio {
-    if format == Format::Json { io::stderr().into() } else { Stdio::inherit() }
-}
-
 /// Builds the module in the current directory into `<name>.wasm`.
 pub fn build(invocation: &Invocation) -> Result<(), Failure> {
     no_arguments(invocation)?;
@@ -176,21 +145,6 @@ pub fn build(invocation: &Invocation) -> Result<(), Failure> {
     let file = Project::in_current_dir()?.build()?;
     let next = "instarctl module deploy --grant PREFIX, or instarctl module bench";
     print_result(format, "file", &file, next)
-}
-
-/// Writes a compiler's core module to `file` in the form that a server accepts. A project with an
-/// SDK for version 1 of the interface needs a component.
-pub(super) fn write_module(built: &str, file: &Path) -> Result<(), Failure> {
-    let mut module =
-        fs::read(built).map_err(|error| Failure::error(format!("cannot read {built}: {error}")))?;
-    if module.windows(VERSION_1.len()).any(|bytes| bytes == VERSION_1) {
-        let encoder = wit_component::ComponentEncoder::default().validate(true).module(&module);
-        module = encoder.and_then(|mut encoder| encoder.encode()).map_err(|error| {
-            Failure::error(format!("cannot convert {built} to a component: {error:#}"))
-        })?;
-    }
-    fs::write(file, module)
-        .map_err(|error| Failure::error(format!("cannot write {}: {error}", file.display())))
 }
 
 #[cfg(test)]

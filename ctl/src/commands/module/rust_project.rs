@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::{fs, io};
 
+use super::build_output::{BUILD, write_module};
 use super::local_server::server_program;
-use super::project::{BUILD, output_of_tests, write_module};
 use super::sdk_files::SDK;
+use crate::commands::support::project::output_of_tests;
 use crate::failure::Failure;
 use crate::output::Format;
 

@@ -4,5 +4,6 @@ pub mod child_process;
 pub mod interrupts;
 pub mod plain_http;
 pub mod progress;
+pub mod project;
 pub mod watch_stream;
 pub mod words;

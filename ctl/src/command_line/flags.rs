@@ -1,0 +1,105 @@
+//! `Flag` and `Value`: the definition of a flag, and its parsed value.
+
+use std::time::Duration;
+
+use crate::go;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Bool,
+    Text,
+    Integer,
+    Unsigned,
+    Duration,
+    /// Comma-separated. Repeating the flag appends to the list.
+    List,
+    /// A list with one element for each use of the flag, which may contain commas.
+    Repeated,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Flag {
+    pub name: &'static str,
+    pub short: Option<char>,
+    pub kind: Kind,
+    pub default: &'static str,
+    pub about: &'static str,
+}
+
+/// Defines a flag. `default` must be empty or parse as a `Value` of that kind.
+pub const fn flag(
+    name: &'static str,
+    kind: Kind,
+    default: &'static str,
+    about: &'static str,
+) -> Flag {
+    Flag { name, short: None, kind, default, about }
+}
+
+impl Flag {
+    pub const fn short(mut self, short: char) -> Self {
+        self.short = Some(short);
+        self
+    }
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Value {
+    Bool(bool),
+    Text(String),
+    Integer(i64),
+    Unsigned(u64),
+    Duration(Duration),
+    List(Vec<String>),
+}
+
+impl Value {
+    pub fn parse(kind: Kind, text: &str) -> Result<Self, go::ParseError> {
+        Ok(match kind {
+            Kind::Bool => Self::Bool(go::parse_bool(text)?),
+            Kind::Text => Self::Text(text.to_owned()),
+            Kind::Integer => Self::Integer(go::parse_signed(text, 10)?),
+            Kind::Unsigned => Self::Unsigned(go::parse_unsigned(text, 10)?),
+            Kind::Duration => Self::Duration(go::parse_duration(text)?),
+            Kind::Repeated => Self::List(vec![text.to_owned()]),
+            Kind::List => Self::List(match text {
+                "" => Vec::new(),
+                text => fields(text),
+            }),
+        })
+    }
+}
+
+/// Splits a CSV line, which is how etcdctl parses lists. Quotes around a field are removed.
+fn fields(text: &str) -> Vec<String> {
+    let (mut fields, mut field, mut is_quoted) = (Vec::new(), String::new(), false);
+    for character in text.chars() {
+        match character {
+            '"' => is_quoted = !is_quoted,
+            ',' if !is_quoted => fields.push(std::mem::take(&mut field)),
+            character => field.push(character),
+        }
+    }
+    fields.push(field);
+    fields
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A container's env file keeps the quotes around `ETCDCTL_ENDPOINTS`, and etcdctl accepts
+    /// that.
+    #[test]
+    fn lists_are_read_as_csv() {
+        for (text, expected) in [
+            ("a:1,b:1", vec!["a:1", "b:1"]),
+            ("\"a:1\"", vec!["a:1"]),
+            ("\"a:1\",b:1,", vec!["a:1", "b:1", ""]),
+            ("\"a,b\"", vec!["a,b"]),
+        ] {
+            let expected = expected.into_iter().map(str::to_owned).collect();
+            assert_eq!(Value::parse(Kind::List, text), Ok(Value::List(expected)), "{text}");
+        }
+    }
+}
