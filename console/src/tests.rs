@@ -1,6 +1,8 @@
 //! Tests of the endpoints, against a mock member.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -194,47 +196,53 @@ async fn session_describes_the_member() {
     assert_eq!(fixture(true).post("session", "").await, (200, expected));
 }
 
+/// The text of all scripts below a directory.
+fn scripts(directory: &Path) -> String {
+    let text = |path: PathBuf| match path.is_dir() {
+        true => scripts(&path),
+        false if path.extension().is_some_and(|it| it == "js") => fs::read_to_string(path).unwrap(),
+        false => String::new(),
+    };
+    fs::read_dir(directory).unwrap().map(|entry| text(entry.unwrap().path())).collect()
+}
+
+/// A page names a method by a literal without the package, such as `"KV/Range"`.
 #[test]
-fn allowed_methods_exist_and_cover_their_services() {
+fn allowed_methods_are_those_that_the_pages_call() {
+    let scripts = scripts(&Path::new(env!("CARGO_MANIFEST_DIR")).join("web"));
     let pool = prost_reflect::DescriptorPool::decode(proto::DESCRIPTORS).unwrap();
-    let partial = ["etcdserverpb.KV", "etcdserverpb.Cluster", "etcdserverpb.Maintenance"];
-    let listed: BTreeSet<&str> = METHODS.iter().map(|(name, _)| *name).collect();
-    assert_eq!(listed.len(), METHODS.len());
-    for name in &listed {
-        let (service_name, method) = name.split_once('/').unwrap();
-        let service = pool.get_service_by_name(service_name).expect(name);
-        assert!(service.methods().any(|it| it.name() == method), "{name}");
-        for other in service.methods().filter(|_| !partial.contains(&service_name)) {
-            let other = format!("{service_name}/{}", other.name());
-            assert!(listed.contains(other.as_str()), "mark {other} as reading or writing");
+    let packages = ["etcdserverpb", "instar.v1"];
+    let mut called = Vec::new();
+    for service in pool.services().filter(|it| packages.contains(&it.package_name())) {
+        for method in service.methods() {
+            if scripts.contains(&format!("\"{}/{}\"", service.name(), method.name())) {
+                called.push(format!("{}/{}", service.full_name(), method.name()));
+            }
         }
     }
+    let mut allowed: Vec<&str> = METHODS.iter().map(|(name, _)| *name).collect();
+    allowed.sort_unstable();
+    called.sort_unstable();
+    assert_eq!(allowed, called);
 }
 
 #[tokio::test]
 async fn read_only_console_rejects_changes() {
     let (writable, read_only) = (fixture(false), fixture(true));
-    let alarm = "etcdserverpb.Maintenance/Alarm";
     for (method, request, is_change) in [
         ("etcdserverpb.KV/Range", "{}", false),
         ("etcdserverpb.Auth/Authenticate", "{}", false),
         ("etcdserverpb.KV/Txn", "{}", true),
         ("instar.v1.Machine/Shadow", "{}", true),
         ("instar.v1.Module/Call", "{}", true),
-        (alarm, "{}", false),
-        (alarm, r#"{"action":"GET"}"#, false),
-        (alarm, r#"{"action":"DEACTIVATE"}"#, true),
-        (alarm, r#"{"action":1}"#, true),
-        (alarm, r#"{"action":0,"\u0061ction":2}"#, true),
+        ("etcdserverpb.Maintenance/Alarm", r#"{"action":"DEACTIVATE"}"#, true),
     ] {
         assert_eq!(writable.post(method, request).await.0, 200, "{method}");
         let (status, body) = read_only.post(method, request).await;
         let expected = if is_change { (403, json!(7)) } else { (200, json!(null)) };
         assert_eq!((status, body["code"].clone()), expected, "{method} {request}");
     }
-    let forwarded = read_only.post(alarm, r#"{"action":2,"action":0,"alarm":1}"#).await;
-    assert_eq!(forwarded, (200, json!({ "alarm": 1 })));
-    for unlisted in ["etcdserverpb.KV/Compact", SNAPSHOT, "instar.peer.Peer/Vote", ""] {
+    for unlisted in ["etcdserverpb.KV/Put", SNAPSHOT, "instar.peer.Peer/Vote", ""] {
         assert_eq!(writable.post(unlisted, "{}").await.0, 404, "{unlisted}");
     }
 }

@@ -134,11 +134,13 @@ export async function anotherSiteCanNeitherReadNorWrite(browser, cluster) {
   try {
     await page.goto(`http://${host}:12382/`);
     const outcomes = await page.evaluate(async (ui) => {
-      const body = JSON.stringify({ key: btoa("/from-another-site") });
+      const request = { key: btoa("/from-another-site") };
+      const body = JSON.stringify(request);
+      const put = JSON.stringify({ success: [{ request_put: request }] });
       const attempts = [
         fetch(`${ui}api/etcdserverpb.KV/Range`, { method: "POST", body }),
         fetch(`${ui}api/metrics`),
-        fetch(`${ui}api/etcdserverpb.KV/Put`, { method: "POST", body, mode: "no-cors" }),
+        fetch(`${ui}api/etcdserverpb.KV/Txn`, { method: "POST", body: put, mode: "no-cors" }),
       ];
       return (await Promise.allSettled(attempts)).map((outcome) => outcome.status);
     }, `${url}/ui/`);

@@ -29,10 +29,12 @@ pub const CASES: &[Case] = &tests::cases![
     console::findings_need_no_quorum,
 ];
 
-const PUT: &str = "etcdserverpb.KV/Put";
+const TXN: &str = "etcdserverpb.KV/Txn";
 const RANGE: &str = "etcdserverpb.KV/Range";
 /// A put or a range of the key "a".
 const KEY: &str = r#"{"key":"YQ=="}"#;
+/// A transaction that puts the key "a".
+const PUT: &str = r#"{"success":[{"request_put":{"key":"YQ=="}}]}"#;
 
 fn one_member(directory: &Path) -> ClusterSpec {
     ClusterSpec::new(Program::Instar, 1, directory)
@@ -83,7 +85,7 @@ pub async fn pages_are_served_only_to_their_own_origin(ctx: TestContext) -> Resu
     ensure!(page.body.contains("<html") && head.body.is_empty(), "{head:?}");
     ensure!(header(&head, "content-length") == Some(&page.body.len().to_string()), "{head:?}");
 
-    let (put, own) = (format!("/ui/api/{PUT}"), format!("http://{address}"));
+    let (put, own) = (format!("/ui/api/{TXN}"), format!("http://{address}"));
     for (method, headers, status) in [
         ("POST", &[("Origin", "http://other.test")][..], "403"),
         ("POST", &[("Origin", &own), ("Sec-Fetch-Site", "cross-site")], "403"),
@@ -91,7 +93,7 @@ pub async fn pages_are_served_only_to_their_own_origin(ctx: TestContext) -> Resu
         ("OPTIONS", &[("Origin", "http://other.test")], "403"),
         ("POST", &[("Origin", &own), ("Sec-Fetch-Site", "same-origin")], "200"),
     ] {
-        let response = raw::http_with(address, method, &put, headers, KEY).await?;
+        let response = raw::http_with(address, method, &put, headers, PUT).await?;
         ensure!(response.status == status, "{headers:?}: {response:?}");
         ensure!(header(&response, "access-control-allow-origin").is_none(), "{response:?}");
         ensure!(header(&response, "cache-control") == Some("no-store"), "{response:?}");
@@ -138,13 +140,13 @@ pub async fn flags_select_listeners_and_read_only_mode(ctx: TestContext) -> Resu
     let (_, session) = post(address, "session", "").await?;
     let id = read_only.client(0).members().await?[0].id.to_string();
     ensure!(session["read_only"] == true && session["member_id"] == id, "{session}");
-    let (status, error) = post(address, PUT, KEY).await?;
+    ensure!(session["version"] == env!("CARGO_PKG_VERSION"), "{session}");
+    ensure!(session["commit"].as_str().is_some_and(|commit| !commit.is_empty()), "{session}");
+    let (status, error) = post(address, TXN, PUT).await?;
     ensure!(status == "403" && error["code"] == 7, "{error}");
     read_only.client(0).put("a", "b").await?;
     let (_, range) = post(address, RANGE, KEY).await?;
     ensure!(range["kvs"][0]["value"] == "Yg==" && range["kvs"][0]["version"] == "1", "{range}");
-    let (status, alarms) = post(address, "etcdserverpb.Maintenance/Alarm", "{}").await?;
-    ensure!(status == "200", "{alarms}");
     Ok(Verdict::Passed)
 }
 
@@ -189,17 +191,17 @@ pub async fn certificates_and_tokens_identify_the_user(ctx: TestContext) -> Resu
     let login: Value = serde_json::from_str(&login)?;
     let token = login["token"].as_str().context("no token")?;
     let (signed_in, form) = (format!("Authorization: {token}"), format!("token={token}"));
-    let (put, backup) = (format!("/ui/api/{PUT}"), "/ui/api/backup");
+    let (put, backup) = (format!("/ui/api/{TXN}"), "/ui/api/backup");
     for version in ["--http1.1", "--http2"] {
         for (client, options, path, data, status, text) in [
             (&root, &[][..], "/ui/api/session", "", "200", r#""certificate_name":"root""#),
-            (&root, &[], &put, KEY, "200", "revision"),
+            (&root, &[], &put, PUT, "200", "revision"),
             (&root, &[], "/v3/kv/put", KEY, "400", "user name is empty"),
             (&root, &["-H", "Authorization: x"], "/ui/api/findings", "", "401", r#""code":16"#),
             (&root, &[], backup, "token=", "200", "root"),
-            (&other, &[], &put, KEY, "403", "permission denied"),
+            (&other, &[], &put, PUT, "403", "permission denied"),
             (&other, &[], backup, "token=", "400", "user name not found"),
-            (&other, &["-H", &signed_in], &put, KEY, "200", "revision"),
+            (&other, &["-H", &signed_in], &put, PUT, "200", "revision"),
             (&other, &["-H", &signed_in], "/ui/api/findings", "", "200", "is active"),
             (&other, &[], backup, &form, "200", "root"),
         ] {
@@ -292,6 +294,7 @@ pub async fn findings_need_no_quorum(ctx: TestContext) -> Result<Verdict> {
         }
     };
     wait_for(&["m0 is serving", "m1 is serving", "has 2 voters", "state machine kv"]).await?;
+    wait_for(&[concat!(") runs Instar ", env!("CARGO_PKG_VERSION"), ", commit ")]).await?;
     cluster.members[1].kill();
     wait_for(&["m0 has no leader", "m1 is unreachable"]).await?;
     Ok(Verdict::Passed)

@@ -29,12 +29,23 @@ const WARM_START_TARGET: Duration = Duration::from_millis(200);
 /// slows all of them.
 const WARM_STARTS: usize = 25;
 
-/// The first line of `--version` gives the etcd version that the server is compatible with.
+/// The first line of `--version` gives the etcd version that the server is compatible with. Instar
+/// adds its own version, and logs it with the commit.
 pub async fn version_matches_etcd(ctx: TestContext) -> Result<Verdict> {
     let output = Command::new(ctx.subject.binary()?).arg("--version").output()?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     ensure!(output.status.success(), "{output:?}");
     ensure!(text.lines().next() == Some("etcd Version: 3.7.5"), "{text}");
+    if !ctx.is_instar() {
+        return Ok(Verdict::Passed);
+    }
+    let version = env!("CARGO_PKG_VERSION");
+    ensure!(text.ends_with(&format!("\nInstar Version: {version}\n")), "{text}");
+    let commit = text.lines().nth(1).and_then(|line| line.strip_prefix("Git SHA: "));
+    let commit = commit.filter(|commit| !commit.is_empty()).context("no commit")?;
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
+    let log = cluster.members[0].log();
+    ensure!(log.contains(&format!(r#""version":"{version}","commit":"{commit}""#)), "{log}");
     Ok(Verdict::Passed)
 }
 
