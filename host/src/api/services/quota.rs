@@ -103,11 +103,14 @@ fn max_cost(kind: EtcdRequest, message_bytes: u64) -> u64 {
     }
 }
 
-/// A request's cost by etcd's formula. A malformed request costs 0, and is rejected elsewhere.
+/// A request's cost by etcd's formula. One that prost rejects costs as much as a put of its size:
+/// the state machine may still apply it, because it skips fields of the wrong wire type.
 fn cost(kind: EtcdRequest, message: &Bytes) -> u64 {
+    let by_size = max_cost(EtcdRequest::Put, message.len() as u64);
+    let message = message.clone();
     match kind {
-        EtcdRequest::Put => pb::PutRequest::decode(message.clone()).map_or(0, |put| put_cost(&put)),
-        EtcdRequest::Txn => pb::TxnRequest::decode(message.clone()).map_or(0, |txn| txn_cost(&txn)),
+        EtcdRequest::Put => pb::PutRequest::decode(message).map_or(by_size, |put| put_cost(&put)),
+        EtcdRequest::Txn => pb::TxnRequest::decode(message).map_or(by_size, |txn| txn_cost(&txn)),
         EtcdRequest::LeaseGrant => LEASE_OVERHEAD_BYTES,
         _ => 0,
     }
@@ -158,7 +161,9 @@ mod tests {
             (EtcdRequest::Put, Bytes::new(), 256),
             (EtcdRequest::Txn, encoded(&|| outer.encode_to_vec()), 2 * 256 + 3 + 2 + 3 + 3),
             (EtcdRequest::Txn, Bytes::new(), 0),
-            (EtcdRequest::Txn, Bytes::from_static(b"\xff"), 0),
+            // `lease` with the wire type of bytes, and `compare` with that of a number.
+            (EtcdRequest::Put, Bytes::from_static(b"\x0a\x01k\x1a\x00"), 261),
+            (EtcdRequest::Txn, Bytes::from_static(b"\x08\x01\x12\x02\x12\x00"), 262),
             (EtcdRequest::DeleteRange, Bytes::new(), 0),
             (EtcdRequest::LeaseGrant, Bytes::new(), 64),
             (EtcdRequest::LeaseRevoke, Bytes::new(), 0),
