@@ -156,11 +156,10 @@ impl Security {
         data_dir: &Path,
         notices: &mut Vec<Notice>,
     ) -> Result<Security, ConfigError> {
-        let certificate = own_certificate(given, "", &listen_urls.clients, data_dir)?;
         let security = Security {
             clients: TransportSecurity {
-                client_certificate: client_certificate(given, &certificate, notices)?,
-                certificate,
+                client_certificate: client_certificate(given, notices),
+                certificate: own_certificate(given, "", &listen_urls.clients, data_dir)?,
                 crl_file: path(given, "client-crl-file"),
                 allowed_names: allowed_names(given, "client")?,
                 ..TransportSecurity::read(given, "")?
@@ -258,23 +257,16 @@ fn own_certificate(
     }))
 }
 
-/// The certificate to present at the client URLs of other members. Like etcd, a member that serves
-/// no TLS to clients starts with only one of the two flags.
-fn client_certificate(
-    given: &FlagValues,
-    own: &OwnCertificate,
-    notices: &mut Vec<Notice>,
-) -> Result<Option<CertificateFiles>, ConfigError> {
+/// The certificate to present at the client URLs of other members. Half a pair is only a warning,
+/// because the releases that ignore these flags start with it.
+fn client_certificate(given: &FlagValues, notices: &mut Vec<Notice>) -> Option<CertificateFiles> {
     let (cert, key) = ("client-cert-file", "client-key-file");
-    match files(given, cert, key) {
-        Err(_) if *own == OwnCertificate::None => {
-            let flag = if path(given, cert).is_some() { cert } else { key };
-            let reason = "give both --client-cert-file and --client-key-file";
-            notices.push(Notice::WithoutEffect { flag, reason });
-            Ok(None)
-        }
-        pair => pair,
-    }
+    files(given, cert, key).unwrap_or_else(|_| {
+        let flag = if path(given, cert).is_some() { cert } else { key };
+        let reason = "give both --client-cert-file and --client-key-file";
+        notices.push(Notice::WithoutEffect { flag, reason });
+        None
+    })
 }
 
 /// Reads a certificate and key pair. Both flags must be set, or neither.

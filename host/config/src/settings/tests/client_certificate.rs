@@ -15,12 +15,11 @@ fn client_certificate_is_read_from_flags_and_file() {
 }
 
 #[test]
-fn half_a_client_certificate_is_an_error_only_with_tls() {
+fn half_a_client_certificate_is_ignored_with_a_warning() {
     for flag in ["client-cert-file", "client-key-file"] {
-        let half = format!("--{flag}=x");
-        let (message, _) = rejection(&["--cert-file=c", "--key-file=k", &half]);
+        let found = config(&["--cert-file=c", "--key-file=k", &format!("--{flag}=x")]);
         let reason = "give both --client-cert-file and --client-key-file";
-        assert!(message.ends_with(reason), "{message}");
-        assert_eq!(config(&[&half]).notices, [Notice::WithoutEffect { flag, reason }]);
+        assert!(found.notices.contains(&Notice::WithoutEffect { flag, reason }), "{flag}");
+        assert_eq!(found.security.clients.client_certificate, None);
     }
 }
