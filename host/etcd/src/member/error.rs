@@ -23,8 +23,8 @@ pub enum MemberError {
     )]
     Version(String),
     #[error(
-        "etcd's database and its Raft configuration disagree about member {0:x}; run the latest \
-         patch release of etcd 3.5 on this member, which repairs that, and try again"
+        "etcd's database and its Raft configuration disagree about member {0:x}, as etcd \
+         3.5.1 to 3.5.19 can leave them; start etcd again, and use `instarctl migrate` instead"
     )]
     Membership(u64),
     #[error("the member has been permanently removed from the cluster; delete its data directory")]
