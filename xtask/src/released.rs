@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 
 use crate::setup::{self, at};
 
-/// One line per release, oldest first: the commit, and then a description.
+/// One line per release, oldest first: the commit comes first.
 const RELEASES: &str = include_str!("../../tests/releases/list.txt");
 /// Settings of the `dev` profile. Unoptimised, Cranelift takes minutes for one component.
 const PROFILE: [&str; 7] = [

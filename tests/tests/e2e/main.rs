@@ -46,6 +46,7 @@ mod otel_tracing;
 mod own_machine;
 mod peer_urls;
 mod raw;
+mod releases;
 mod restore;
 mod safeguards;
 mod shadow_runs;
@@ -299,6 +300,7 @@ fn main() -> ExitCode {
         faults::CASES,
         module_faults::CASES,
         module_settings::CASES,
+        releases::CASES,
         safeguards::CASES,
         slow::CASES,
         takeover::CASES,
@@ -309,7 +311,8 @@ fn main() -> ExitCode {
         () if is_set(kubernetes::PROGRAMS) => KUBERNETES_CASES,
         () if is_set(takeover::PAUSE) => takeover::PAUSE_CASES,
         // These need the released binaries, which `cargo xtask compat` builds.
-        () if is_set("INSTAR_RELEASED") => upgrades::CASES,
+        () if is_set(releases::RECORD) => releases::RECORD_CASES,
+        () if is_set(upgrades::version::RELEASED) => upgrades::CASES,
         () => &all,
     })
 }

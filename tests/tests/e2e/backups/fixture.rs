@@ -27,6 +27,8 @@ pub const LEASE: i64 = 7;
 /// The lease TTL and the claim duration both outlast every test.
 const LEASE_TTL_S: i64 = 7_200;
 pub const CLAIM_MS: u64 = 7_200_000;
+/// A century. Replicated time follows the wall clock, and `tests/releases` keeps this claim.
+const FIRST_CLAIM_MS: u64 = 100 * 365 * 86_400_000;
 const COMPACTED: i64 = 40;
 /// A revision that has not been compacted.
 pub const PAST: i64 = 50;
@@ -57,7 +59,7 @@ pub async fn populate(cluster: &mut Cluster, ctl: &Path, components: &Path) -> R
     for item in ["first", "second"] {
         client.call_json(QUEUE, "push", json!({ "queue": "jobs", "item": item })).await?;
     }
-    let (_, token) = take(&client, "jobs").await?;
+    let (_, token) = claim(&client, "jobs", FIRST_CLAIM_MS).await?;
     for args in [
         &["user", "add", &format!("{}:{}", ROOT.0, ROOT.1)][..],
         &["user", "add", &format!("{}:{}", ALICE.0, ALICE.1)],
@@ -98,8 +100,12 @@ pub async fn log_in(cluster: &mut Cluster) -> Result<()> {
 
 /// Claims the first free item of a queue. Returns its ID and the fencing token.
 pub async fn take(client: &Client, queue: &str) -> Result<(u64, u64)> {
+    claim(client, queue, CLAIM_MS).await
+}
+
+async fn claim(client: &Client, queue: &str, for_ms: u64) -> Result<(u64, u64)> {
     let taken =
-        client.call_json(QUEUE, "take", json!({ "queue": queue, "for_ms": CLAIM_MS })).await?;
+        client.call_json(QUEUE, "take", json!({ "queue": queue, "for_ms": for_ms })).await?;
     let id = taken["id"].as_str().with_context(|| format!("no item was claimed: {taken}"))?;
     Ok((id.parse()?, taken["token"].as_u64().context("no token")?))
 }

@@ -1,12 +1,12 @@
-//! Compatibility tests against the released binary. `cargo xtask compat` builds it from git history
-//! and runs these cases.
+//! Compatibility tests against a released binary. `cargo xtask compat` builds it from git history
+//! and runs these cases. Finalising is covered if the release has an older environment.
 //!
 //! To cover a new kind of state, extend `backups::fixture`; for a new kind of log entry, `load`;
 //! for a command whose output scripts read, `clients::COMMANDS`. `INSTAR_CAMPAIGN` lengthens the
 //! load at each step.
 
 mod clients;
-mod load;
+pub mod load;
 pub mod version;
 
 use std::fs;
@@ -17,22 +17,20 @@ use proto::etcdserverpb::RangeRequest;
 use tests::case::{Case, TestContext, Verdict};
 use tests::cluster::{Cluster, Member, READY_TIMEOUT};
 use tests::ctl::Ctl;
-use tests::wait::eventually;
 
 use self::clients::released_clients_and_components_work;
 use self::load::Load;
 use self::version::Version::{self, Current, Released};
-use self::version::{is_finalised, make_leader, must_be_healthy, must_end_equal, plan};
+use self::version::{is_finalised, make_leader, must_be_healthy, must_end_equal, plan, release};
 use crate::backups::fixture::{self, Contents};
 use crate::browse::browsing_works_in_a_mixed_cluster;
 use crate::membership::{got_snapshot, wait_until_purged};
 use crate::restore::Content;
-use crate::{state_file, upgrades};
+use crate::upgrades;
 
 pub const CASES: &[Case] = &tests::cases![
     upgrades::rolling_upgrade_under_load,
     upgrades::released_data_opens_without_loss,
-    upgrades::released_values_are_packed_after_finalising,
     upgrades::snapshots_and_joins_work_across_versions,
     upgrades::backups_restore_across_versions,
     upgrades::released_clients_and_components_work,
@@ -53,8 +51,9 @@ async fn rolling_upgrade_under_load(ctx: TestContext) -> Result<Verdict> {
     let ctl = Current.ctl(&cluster.members[0])?;
     let doctor = async || anyhow::Ok(ctl.run("doctor").await?.stdout);
     let output = doctor().await?;
-    ensure!(output.contains("upgrade finalise"), "doctor does not suggest finalising: {output}");
-    ensure!(!is_finalised(&cluster.members[0]).await?, "the upgrade was finalised automatically");
+    let is_suggested = output.contains("upgrade finalise");
+    ensure!(is_suggested == release()?.needs_finalising(), "doctor says: {output}");
+    must_keep_environment(&cluster.members[0]).await?;
     ctl.succeeds(&["upgrade", "finalise"]).await?;
     load.progress(ctx.scale).await.context("finalised")?;
     let output = doctor().await?;
@@ -70,8 +69,17 @@ async fn rolling_upgrade_under_load(ctx: TestContext) -> Result<Verdict> {
     ctx.note(format!("{} rounds of requests", load.stop(&cluster.client(0)).await?));
     fixture::must_behave(&cluster.members[2], populated).await?;
     must_end_equal(&mut cluster).await?;
-    must_not_serve_as_released(&mut cluster).await?;
+    if release()?.needs_finalising() {
+        must_not_serve_as_released(&mut cluster).await?;
+    }
     Ok(Verdict::Passed)
+}
+
+/// Only the operator finalises an upgrade.
+async fn must_keep_environment(member: &Member) -> Result<()> {
+    let is_old = !is_finalised(member).await?;
+    ensure!(is_old == release()?.needs_finalising(), "the environment changed by itself");
+    Ok(())
 }
 
 /// Restarts all members with version `to`, so that each version leads the mixed cluster for a
@@ -87,9 +95,11 @@ async fn roll(
     let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
     load.restart(cluster, first, to).await?;
     load.progress(ctx.scale).await.context("one member replaced")?;
-    let current = if to == Current { first } else { second };
-    let early = Current.ctl(&cluster.members[current])?.run(&["upgrade", "finalise"]).await?;
-    ensure!(!early.succeeded(), "an upgrade was finalised with a released member");
+    if release()?.needs_finalising() {
+        let current = if to == Current { first } else { second };
+        let early = Current.ctl(&cluster.members[current])?.run("upgrade finalise").await?;
+        ensure!(!early.succeeded(), "an upgrade was finalised with a released member");
+    }
     make_leader(cluster, first).await?;
     load.progress(ctx.scale).await.context("the replaced member leads")?;
     for at in [second, leader] {
@@ -141,7 +151,7 @@ async fn released_data_opens_without_loss(ctx: TestContext) -> Result<Verdict> {
 
     start_all_as(&mut cluster, Current).await?;
     expected.must_be_in(&cluster).await?;
-    ensure!(!is_finalised(&cluster.members[0]).await?, "the old data was finalised automatically");
+    must_keep_environment(&cluster.members[0]).await?;
     fixture::must_behave(&cluster.members[1], populated).await?;
     Current.ctl(&cluster.members[1])?.succeeds(&["defrag"]).await?;
     let expected = Contents::of(&cluster.members[0]).await?;
@@ -152,27 +162,6 @@ async fn released_data_opens_without_loss(ctx: TestContext) -> Result<Verdict> {
     expected.must_be_in(&cluster).await.context("rolled back")?;
     cluster.client(1).put("rolled back", "").await?;
     must_end_equal(&mut cluster).await?;
-    Ok(Verdict::Passed)
-}
-
-/// The released binary gives each large value a page of twice its size. After finalising, the
-/// member converts its file while it serves.
-async fn released_values_are_packed_after_finalising(ctx: TestContext) -> Result<Verdict> {
-    let mut cluster = Released.prepare(&plan(&ctx, 1, "cluster"))?;
-    cluster.start_all().await?;
-    let member = &mut cluster.members[0];
-    let payload_bytes = state_file::put_large(&member.client(), "large/", 700).await?;
-    Current.restart(member).await?;
-    let before = state_file::file_bytes(member)?;
-    ensure!(before > payload_bytes * 3 / 2, "{before} bytes for {payload_bytes}");
-    // The member publishes its new version shortly after it starts to serve.
-    let ctl = Current.ctl(member)?;
-    let finalise = async || ctl.succeeds(&["upgrade", "finalise"]).await;
-    eventually("the upgrade is finalised", finalise).await?;
-    state_file::write_until_shrunk(member, payload_bytes * 115 / 100).await?;
-    member.kill();
-    member.start().await?;
-    state_file::must_hold_large(&member.client(), "large/", 700).await?;
     Ok(Verdict::Passed)
 }
 
@@ -252,25 +241,30 @@ async fn backups_restore_across_versions(ctx: TestContext) -> Result<Verdict> {
         keys.must_equal(&expected.keys).context(name)?;
         anyhow::Ok(cluster)
     };
-    // The released backup has no modules, and the released `instarctl` restores none.
+    // The first release neither saves nor restores modules.
     for (backup, ctl, server) in
         [(&old, Current, Current), (&old, Released, Current), (&new, Released, Released)]
     {
-        fixture::must_keep_users(&restore(backup, ctl, server).await?.client(0)).await?;
+        let restored = restore(backup, ctl, server).await?;
+        match release()?.is_first() {
+            true => fixture::must_keep_users(&restored.client(0)).await?,
+            false => fixture::must_behave(&restored.members[0], populated).await?,
+        }
     }
     for server in [Current, Released] {
         let restored = restore(&new, Current, server).await?;
         expected.must_be_in(&restored).await?;
         fixture::must_behave(&restored.members[0], populated).await?;
         if server == Current {
-            ensure!(!is_finalised(&restored.members[0]).await?, "a restore finalised the upgrade");
+            must_keep_environment(&restored.members[0]).await?;
         }
     }
     Ok(Verdict::Passed)
 }
 
 /// The released binary must run the current built-in state machine: a member that was created with
-/// it can be rolled back, and passes it to members that join. It knows no counts at past revisions.
+/// it can be rolled back, and passes it to members that join. The first release knows no counts
+/// at past revisions.
 async fn built_in_machine_runs_on_the_released_binary(ctx: TestContext) -> Result<Verdict> {
     let mut cluster = Released.prepare(&plan(&ctx, 1, "cluster"))?;
     cluster.start_all().await?;

@@ -11,10 +11,11 @@ use tests::ctl::{Ctl, text};
 use tokio::sync::OnceCell;
 
 use crate::backups::fixture::{self, Populated};
+use crate::releases::list::Release;
 
 /// The environment variable that names the directory of the released binaries and components.
 /// `cargo xtask compat` sets it.
-const RELEASED: &str = "INSTAR_RELEASED";
+pub const RELEASED: &str = "INSTAR_RELEASED";
 const CACHE_FLAG: &str = "--machine-cache-dir=";
 /// The test module that misbehaves on demand.
 pub const HOSTILE: &str = "hostile";
@@ -30,6 +31,13 @@ pub enum Version {
 pub fn released() -> Result<PathBuf> {
     let directory = std::env::var_os(RELEASED).map(PathBuf::from);
     directory.with_context(|| format!("{RELEASED} is not set: run `cargo xtask compat`"))
+}
+
+/// The release under test. Its directory is named after its commit.
+pub fn release() -> Result<Release> {
+    let directory = released()?;
+    let found = Release::all()?.into_iter().find(|release| directory.ends_with(&release.commit));
+    found.with_context(|| format!("{} is not a release's directory", directory.display()))
 }
 
 /// The compiled-component cache of released members. The versions need separate caches, because
@@ -104,7 +112,7 @@ pub async fn released_cluster(
     start_released(plan).await
 }
 
-async fn start_released(plan: &ClusterSpec) -> Result<(Cluster, Populated)> {
+pub async fn start_released(plan: &ClusterSpec) -> Result<(Cluster, Populated)> {
     let (mut cluster, components) = (Version::Released.prepare(plan)?, released()?);
     cluster.start_all().await?;
     let ctl = Version::Released.ctl(&cluster.members[0])?;

@@ -1,0 +1,72 @@
+//! The releases in `tests/releases/list.txt`, and the data that each of them wrote.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use instar_config::Environment;
+use serde_json::Value;
+use tests::ctl::{Ctl, text};
+
+const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/releases");
+/// The files in a release's folder.
+pub const ARCHIVE: &str = "data.tar.xz";
+pub const EXPECTED: &str = "expected.json";
+/// The contents of the archive: a data directory, and a backup of the same state.
+pub const DATA: &str = "data";
+pub const BACKUP: &str = "backup.db";
+/// A release's folder is named after this many digits of its commit.
+const FOLDER_DIGITS: usize = 8;
+
+#[derive(Clone, Debug)]
+pub struct Release {
+    pub commit: String,
+    /// The environment of a cluster that this release creates.
+    pub environment: Environment,
+}
+
+impl Release {
+    /// Oldest first. Fails if the current version lacks the environment of any.
+    pub fn all() -> Result<Vec<Self>> {
+        let list = fs::read_to_string(Path::new(DIRECTORY).join("list.txt"))?;
+        let parse = |line: &str| {
+            let mut words = line.split_whitespace();
+            let commit = words.next()?.to_owned();
+            Some(Self { commit, environment: Environment::parse(words.next()?)? })
+        };
+        let lines = list.lines().filter(|line| !line.starts_with('#'));
+        lines.map(|line| parse(line).with_context(|| format!("unsupported: {line}"))).collect()
+    }
+
+    pub fn name(&self) -> &str {
+        self.commit.get(..FOLDER_DIGITS).unwrap_or(&self.commit)
+    }
+
+    pub fn folder(&self) -> PathBuf {
+        Path::new(DIRECTORY).join(self.name())
+    }
+
+    /// Whether an upgrade from this release ends with `upgrade finalise`.
+    pub fn needs_finalising(&self) -> bool {
+        self.environment < Environment::NEWEST
+    }
+
+    /// The first release has no Cluster service, and its backups hold no machines or modules.
+    pub fn is_first(&self) -> bool {
+        self.environment == Environment::OLDEST
+    }
+
+    /// What the release itself reported about its data.
+    pub fn expected(&self) -> Result<Value> {
+        let path = self.folder().join(EXPECTED);
+        let text = fs::read_to_string(&path)
+            .with_context(|| format!("read {}; see tests/releases/README.md", path.display()))?;
+        Ok(serde_json::from_str(&text)?)
+    }
+
+    /// Writes `DATA` and `BACKUP` to a directory.
+    pub async fn unpack(&self, into: &Path) -> Result<()> {
+        let archive = text(&self.folder().join(ARCHIVE));
+        Ctl::new("tar").in_directory(into).succeeds(&["-xJf", &archive]).await.map(drop)
+    }
+}

@@ -1,0 +1,165 @@
+//! The current version opens the data that each release wrote, which is in `tests/releases`.
+
+mod contents;
+pub mod list;
+mod record;
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use instar_config::ARCHITECTURE;
+use serde_json::Value;
+use tests::case::{Case, TestContext, Verdict};
+use tests::cluster::{Cluster, Member};
+use tests::ctl::Ctl;
+use tests::wait::eventually;
+use tests::{needs_instar, needs_program};
+
+use self::list::{BACKUP, DATA, Release};
+use crate::backups::fixture::{self, Populated};
+use crate::upgrades::version::{applied_state_on_disk, is_finalised, plan};
+use crate::{releases, state_file};
+
+pub const CASES: &[Case] = &tests::cases![
+    releases::log_replays_to_the_recorded_digest: early,
+    releases::backups_restore,
+    releases::values_are_packed_after_finalising,
+];
+/// Selects `RECORD_CASES`.
+pub const RECORD: &str = "INSTAR_RECORD";
+pub const RECORD_CASES: &[Case] = &tests::cases![record::release_writes_its_data];
+
+/// The prefix and number of the values that each release stores outside redb's leaf pages.
+const LARGE: &str = "large/";
+const LARGE_VALUES: usize = 3;
+
+/// A member that has not started, and the directory with the release's files.
+async fn prepare(ctx: &TestContext, release: &Release) -> Result<Cluster> {
+    let cluster = plan(ctx, 1, release.name()).prepare()?;
+    release.unpack(files(&cluster.members[0])).await?;
+    Ok(cluster)
+}
+
+fn files(member: &Member) -> &Path {
+    member.data_directory.parent().expect("a data directory is in its cluster's directory")
+}
+
+/// A member on the release's data directory, not started.
+async fn on_old_data(ctx: &TestContext, release: &Release) -> Result<Cluster> {
+    let cluster = prepare(ctx, release).await?;
+    let member = &cluster.members[0];
+    fs::rename(files(member).join(DATA), &member.data_directory)?;
+    Ok(cluster)
+}
+
+async fn log_replays_to_the_recorded_digest(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    needs_program!("xz");
+    for release in Release::all()? {
+        let expected = release.expected()?;
+        // A member refuses a data directory from another architecture.
+        if expected["architecture"] != ARCHITECTURE {
+            return Ok(Verdict::Skipped(format!("the data is for {}", expected["architecture"])));
+        }
+        replay(&ctx, &release, &expected).await.with_context(|| release.name().to_owned())?;
+    }
+    Ok(Verdict::Passed)
+}
+
+async fn replay(ctx: &TestContext, release: &Release, expected: &Value) -> Result<()> {
+    let mut cluster = on_old_data(ctx, release).await?;
+    let member = &mut cluster.members[0];
+    let digest = async |member: &Member| {
+        anyhow::Ok(format!("{:032x}", applied_state_on_disk(member).await?.digest))
+    };
+    ensure!(expected["digest"] != digest(member).await?, "there is nothing to replay");
+    // No client connects, so the member applies no command but those in the old log.
+    member.start().await?;
+    member.terminate().await?;
+    let replayed = digest(member).await?;
+    ensure!(expected["digest"] == replayed, "the replay ended with the digest {replayed}");
+
+    member.start().await?;
+    fixture::log_in(&mut cluster).await?;
+    let member = &mut cluster.members[0];
+    must_have(member, expected, true).await?;
+    let is_old = !is_finalised(member).await?;
+    ensure!(is_old == release.needs_finalising(), "the environment changed by itself");
+    // The rest also works in the newest environment, and after its conversion of the state.
+    finalise(member).await?;
+    member.terminate().await?;
+    member.start().await?;
+    must_have(member, expected, true).await?;
+    fixture::must_behave(member, populated(expected)?).await
+}
+
+async fn backups_restore(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    needs_program!("xz");
+    for release in Release::all()? {
+        restore(&ctx, &release).await.with_context(|| release.name().to_owned())?;
+    }
+    Ok(Verdict::Passed)
+}
+
+async fn restore(ctx: &TestContext, release: &Release) -> Result<()> {
+    let (mut cluster, expected) = (prepare(ctx, release).await?, release.expected()?);
+    Ctl::instarctl()?.restore(&cluster, &files(&cluster.members[0]).join(BACKUP), &[]).await?;
+    cluster.start_all().await?;
+    fixture::log_in(&mut cluster).await?;
+    let member = &cluster.members[0];
+    must_have(member, &expected, !release.is_first()).await?;
+    match release.is_first() {
+        true => fixture::must_keep_users(&member.client()).await,
+        false => fixture::must_behave(member, populated(&expected)?).await,
+    }
+}
+
+/// State format 1 gives each large value a page of twice its size. After finalising, the member
+/// converts its file while it serves.
+async fn values_are_packed_after_finalising(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    needs_program!("xz");
+    let first = Release::all()?.into_iter().next().context("no release")?;
+    let mut cluster = on_old_data(&ctx, &first).await?;
+    cluster.start_all().await?;
+    fixture::log_in(&mut cluster).await?;
+    let member = &mut cluster.members[0];
+    let old_bytes = state_file::file_bytes(member)?;
+    let payload_bytes = state_file::put_large(&member.client(), "more/", 700).await?;
+    member.terminate().await?;
+    member.start().await?;
+    let before = state_file::file_bytes(member)?;
+    ensure!(before > payload_bytes * 3 / 2, "{before} bytes for {payload_bytes}");
+    finalise(member).await?;
+    state_file::write_until_shrunk(member, old_bytes + payload_bytes * 115 / 100).await?;
+    member.kill();
+    member.start().await?;
+    state_file::must_hold_large(&member.client(), "more/", 700).await?;
+    state_file::must_hold_large(&member.client(), LARGE, LARGE_VALUES).await?;
+    Ok(Verdict::Passed)
+}
+
+/// The member publishes its version shortly after it starts to serve, so this retries.
+async fn finalise(member: &Member) -> Result<()> {
+    let ctl = Ctl::instarctl()?.of(member);
+    let attempt = async || ctl.succeeds("upgrade finalise").await;
+    eventually("the upgrade is finalised", attempt).await.map(drop)
+}
+
+async fn must_have(member: &Member, expected: &Value, has_components: bool) -> Result<()> {
+    let client = member.client();
+    let keys = contents::keys(&client).await?;
+    ensure!(keys == expected["keys"], "the keys are {keys}");
+    state_file::must_hold_large(&client, LARGE, LARGE_VALUES).await?;
+    if has_components {
+        let components = contents::components(&client).await?;
+        ensure!(components == expected["components"], "the components are {components}");
+    }
+    Ok(())
+}
+
+fn populated(expected: &Value) -> Result<Populated> {
+    Ok(Populated { token: expected["fencing_token"].as_u64().context("no fencing token")? })
+}

@@ -1,0 +1,59 @@
+//! Has a released binary write its folder in `tests/releases`: `cargo xtask compat --record`.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use instar_config::ARCHITECTURE;
+use serde_json::json;
+use tests::case::{TestContext, Verdict};
+use tests::ctl::Ctl;
+
+use super::list::{ARCHIVE, BACKUP, DATA, EXPECTED};
+use super::{LARGE, LARGE_VALUES, contents};
+use crate::state_file;
+use crate::upgrades::load::Load;
+use crate::upgrades::version::Version::Released;
+use crate::upgrades::version::{applied_state_on_disk, plan, release, start_released};
+
+pub async fn release_writes_its_data(ctx: TestContext) -> Result<Verdict> {
+    let (mut cluster, populated) = start_released(&plan(&ctx, 1, "cluster")).await?;
+    state_file::put_large(&cluster.client(0), LARGE, LARGE_VALUES).await?;
+    // This copy of the state file replaces the later one, as if the power had failed before the
+    // member persisted its state again. The load's entries are then only in the log.
+    let state = cluster.members[0].data_directory.join("member/state.redb");
+    let earlier = ctx.directory.join("earlier.redb");
+    cluster.members[0].terminate().await?;
+    fs::copy(&state, &earlier)?;
+    cluster.start_all().await?;
+    let (mut load, client) = (Load::start(&cluster).await?, cluster.client(0));
+    load.progress(1).await?;
+    load.stop(&client).await?;
+
+    let member = &mut cluster.members[0];
+    let (keys, components) = (contents::keys(&client).await?, contents::components(&client).await?);
+    Released.ctl(member)?.save(&ctx.directory.join(BACKUP)).await?;
+    member.terminate().await?;
+    let last = applied_state_on_disk(member).await?;
+    fs::copy(&earlier, &state)?;
+    let unapplied = last.applied_index() - applied_state_on_disk(member).await?.applied_index();
+    ensure!(unapplied > 100, "only {unapplied} entries are left to apply");
+    let expected = json!({
+        "architecture": ARCHITECTURE,
+        "unapplied_entries": unapplied,
+        "digest": format!("{:032x}", last.digest),
+        "fencing_token": populated.token,
+        "keys": keys,
+        "components": components,
+    });
+
+    let folder = release()?.folder();
+    fs::create_dir_all(&folder)?;
+    fs::write(folder.join(EXPECTED), format!("{expected:#}\n"))?;
+    fs::rename(&member.data_directory, ctx.directory.join(DATA))?;
+    // The log, the state and the backup hold the same components. xz's largest window finds that.
+    let tar = Ctl::new("tar").in_directory(&ctx.directory).env("XZ_OPT", "-9e");
+    let tar = tar.flags("--sort=name --owner=0 --group=0 --numeric-owner --mtime=@0 -cJf");
+    tar.succeeds(&[&tests::ctl::text(&folder.join(ARCHIVE)), DATA, BACKUP]).await?;
+    ctx.note(format!("wrote {}", folder.display()));
+    Ok(Verdict::Passed)
+}
