@@ -14,8 +14,8 @@ use tests::needs_etcd;
 use crate::api_compat::start_both;
 use crate::raw;
 
-/// The number of requests in CI.
-const REQUESTS: u64 = 24_000;
+/// The number of requests, before `INSTAR_CAMPAIGN` multiplies it.
+const REQUESTS: u64 = 6_000;
 /// The servers are replaced after this many requests, because some bugs appear only with little
 /// data.
 const REQUESTS_PER_PAIR: u64 = 6_000;
@@ -25,7 +25,7 @@ const MAX_ETCD_CRASHES: u64 = 2;
 /// part.
 const RETRY_SEED_OFFSET: u64 = 1_000_000;
 /// The number of requests of the lease test in CI. Half of them are lease requests.
-const LEASE_REQUESTS: u64 = 10_000;
+const LEASE_REQUESTS: u64 = 3_000;
 /// The number of server pairs in the permission test, and the requests per pair.
 const AUTH_PAIRS: u64 = 3;
 const AUTH_REQUESTS: u64 = 2_000;

@@ -96,7 +96,6 @@ async fn check_invalid_config_changes_nothing(ctl: &Ctl, directory: &Path) -> Re
 async fn check_warn_only(ctl: &Ctl) -> Result<()> {
     ctl.succeeds("module configure probe --warn-only").await?;
     ctl.succeeds("put /p/a 1").await?;
-
     let is_warning = |line: &str| line.starts_with("WARN") && line.contains("closed today");
     let has_warning = async || Ok(ctl.succeeds("module logs probe").await?.lines().any(is_warning));
     until("the module's log has a warning", has_warning).await?;

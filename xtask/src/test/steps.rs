@@ -67,6 +67,10 @@ pub const STEPS: &[Step] = &[
     step("e2e-slow", (Full, Test), "the slow end-to-end tests", || {
         setup::run(e2e::on_test_build()?.arg("--ignored"))
     }),
+    step("differential", (Full, Test), "four times as many random comparisons with etcd", || {
+        let cases = ["differential::", "watch::random_streams"];
+        setup::run(e2e::on_test_build()?.args(cases).env("INSTAR_CAMPAIGN", "4"))
+    }),
     step("sim-long", (Full, Test), "five minutes of further seeds", || {
         sim::run(&["--from", "1000", "--seconds", "300"])
     }),

@@ -55,7 +55,6 @@ pub async fn populate(cluster: &mut Cluster, ctl: &Path, components: &Path) -> R
         client.put(&format!("/tenants/full/{key}"), value).await?;
     }
     ctl.activate_module(components, QUEUE, "/queue/").await?;
-
     for item in ["first", "second"] {
         client.call_json(QUEUE, "push", json!({ "queue": "jobs", "item": item })).await?;
     }

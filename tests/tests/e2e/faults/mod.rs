@@ -18,5 +18,5 @@ pub use self::run::check_history;
 pub const CASES: &[Case] = &tests::cases![
     harness::disk_and_link_faults_take_effect,
     faults::on_three_members,
-    faults::on_five_members,
+    faults::on_five_members: slow,
 ];

@@ -118,7 +118,6 @@ async fn upgrade(cluster: &mut Cluster, load: &Load) -> Result<Bytes> {
             true => client.activate_machine(&digest, None).await?,
             false => client.roll_back_machine(None).await?,
         };
-
         ensure!(after.active == *expected, "the wrong machine is active");
         ensure!(after.schema_version == 1 && after.migration.is_none(), "{after:?}");
         let counts = load.counts.load(Ordering::Relaxed);

@@ -17,7 +17,9 @@ use tonic::Code;
 /// twice does not expose the mistake.
 const FORGETFUL: &str = r#"//! Remembers.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use instar_sdk::{Module, Moment, Rejection, Served, export, json};
 
 static LAST: AtomicU64 = AtomicU64::new(0);
 

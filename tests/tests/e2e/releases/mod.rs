@@ -24,7 +24,7 @@ use crate::{releases, state_file};
 pub const CASES: &[Case] = &tests::cases![
     releases::log_replays_to_the_recorded_digest: early,
     releases::backups_restore,
-    releases::values_are_packed_after_finalising,
+    releases::values_are_packed_after_finalising: slow,
 ];
 /// Selects `RECORD_CASES`.
 pub const RECORD: &str = "INSTAR_RECORD";

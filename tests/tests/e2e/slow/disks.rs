@@ -71,6 +71,10 @@ pub async fn leader_with_hung_disk_steps_down(ctx: TestContext) -> Result<Verdic
 pub async fn hung_follower_does_not_block_log_purge(ctx: TestContext) -> Result<Verdict> {
     let cluster = with_short_log(&ctx).with_disks().start().await?;
     let [leader, hung, _] = roles(&cluster).await?;
+    // After a fast write, the Raft thread would do the next one itself. If that one hangs, the
+    // member cannot report it in a heartbeat, and the leader notices only after a timeout.
+    cluster.members[hung].set_fsync(Fsync::Slow(Duration::from_millis(10)))?;
+    cluster.client(hung).put("slow", "").await?;
     cluster.members[hung].set_fsync(Fsync::Hung)?;
     let index = cluster.client(leader).status().await?.raft_index;
     write_until_purged(&cluster, leader, index + 3_000).await?;

@@ -106,7 +106,6 @@ impl Facts {
             roles.push((role, permissions));
         }
         let status = auth.auth_status(pb::AuthStatusRequest {}).await?.into_inner();
-
         Ok(Self {
             cluster_id: status.header.unwrap_or_default().cluster_id,
             members,

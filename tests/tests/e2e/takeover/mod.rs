@@ -66,7 +66,7 @@ pub const CASES: &[Case] = &tests::cases![
     takeover::one_member_under_load,
     takeover::three_members_under_load,
     takeover::three_members_at_once_under_load,
-    takeover::five_members_under_load,
+    takeover::five_members_under_load: slow,
 ];
 
 /// Names a directory on a disk, and selects `PAUSE_CASES`, which keep their data there.

@@ -95,11 +95,14 @@ async fn roll(
     let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
     load.restart(cluster, first, to).await?;
     load.progress(ctx.scale).await.context("one member replaced")?;
+    let current = if to == Current { first } else { second };
     if release()?.needs_finalising() {
-        let current = if to == Current { first } else { second };
         let early = Current.ctl(&cluster.members[current])?.run("upgrade finalise").await?;
         ensure!(!early.succeeded(), "an upgrade was finalised with a released member");
     }
+    let doctor = Current.ctl(&cluster.members[current])?.run("doctor").await?.stdout;
+    let version = format!("runs Instar {}", env!("CARGO_PKG_VERSION"));
+    ensure!(doctor.contains(&version), "doctor does not show the new version: {doctor}");
     make_leader(cluster, first).await?;
     load.progress(ctx.scale).await.context("the replaced member leads")?;
     for at in [second, leader] {

@@ -22,7 +22,7 @@ use tests::watching::{Log, WatchStream, WatchUpdate};
 use tokio::task::JoinSet;
 
 /// The number of watch operations (create, cancel, progress request) in CI.
-const OPERATIONS: u64 = 20_000;
+const OPERATIONS: u64 = 5_000;
 /// The number of server pairs compared in parallel. The first pair uses the case's seed.
 const PARALLEL_RUNS: u64 = 5;
 /// The number of concurrent streams.
@@ -41,7 +41,6 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 struct Side {
     _cluster: Cluster,
     client: Client,
-
     streams: Vec<WatchStream>,
 }
 
@@ -126,7 +125,6 @@ impl Test {
     async fn start(ctx: &TestContext) -> Result<Self> {
         let side = async |program, name: &str| -> Result<Side> {
             let cluster = ClusterSpec::new(program, 1, &ctx.directory.join(name)).start().await?;
-
             let client = cluster.client(0);
             Ok(Side { _cluster: cluster, client, streams: Vec::new() })
         };
