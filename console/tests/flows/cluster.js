@@ -27,7 +27,8 @@ export async function clusterPageShowsMembersChartsAndAlarms(tab, cluster) {
   await tab.sees("3 of 3");
   await tab.sees(/State machine kv .* is active/, tab.card("Doctor"));
   await tab.sees(/infra2.* runs Instar \d+\.\d+\.\d+, commit \S+/, tab.card("Doctor"));
-  await tab.sees(/^Instar \d+\.\d+\.\d+ \(\S+\)$/);
+  // On a phone, the version is in the menu, which is closed.
+  await tab.page.getByText(/^Instar \d+\.\d+\.\d+ \(\S+\)$/).waitFor({ state: "attached" });
   await underLoad(cluster, ["/load/a"], async () => {
     for (const chart of ["Requests per second", "Latency", "Log fsync time"]) {
       await tab.sees(/[1-9]/, tab.card(chart).locator(".first dd"));

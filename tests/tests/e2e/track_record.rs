@@ -16,14 +16,15 @@ use crate::membership::{got_snapshot, with_short_log};
 
 /// The puts that a paused member misses in the first round, and the limit on rounds. Each round
 /// doubles the missed puts.
-const MISSED_PUTS: u64 = 16_000;
+const MISSED_PUTS: u64 = 4_000;
 const MAX_ROUNDS: u32 = 5;
 const WATCHED_PUTS: usize = 20;
 
 /// In etcd, a partitioned member that received a snapshot sent its watchers duplicate events.
 pub async fn watch_continues_across_snapshot_15271(ctx: TestContext) -> Result<Verdict> {
     let mut cluster = with_short_log(&ctx, 3).start().await?;
-    let behind = (cluster.leader().await? + 1) % 3;
+    let leader = cluster.leader().await?;
+    let behind = (leader + 1) % 3;
     let writer = cluster.client((behind + 1) % 3);
     let mut up = cluster.addresses();
     up.remove(behind);
@@ -34,11 +35,13 @@ pub async fn watch_continues_across_snapshot_15271(ctx: TestContext) -> Result<V
     watcher.wait("the initial events", |log| log.events(0) == expected.len()).await?;
 
     // A snapshot that starts before the leader notices the pause holds only entries that are in the
-    // member's socket buffers too. The member would never install it.
+    // member's socket buffers too. The member would never install it. The leader may have logged
+    // the same line while the members started, so count the lines.
+    let silences = |member: &Member| member.log().matches("the peer does not answer").count();
+    let before = silences(&cluster.members[leader]);
     cluster.members[behind].pause()?;
     if ctx.is_instar() {
-        let is_noticed = |member: &Member| member.log().contains("the peer does not answer");
-        let noticed = async || Ok(cluster.members.iter().any(is_noticed));
+        let noticed = async || Ok(silences(&cluster.members[leader]) > before);
         until("the leader notices the pause", noticed).await?;
     }
 

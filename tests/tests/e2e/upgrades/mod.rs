@@ -274,10 +274,14 @@ async fn built_in_machine_runs_on_the_released_binary(ctx: TestContext) -> Resul
     let file = ctx.directory.join("built-in.wasm");
     fs::write(&file, host::runtime::BUILT_IN)?;
     let ctl = Released.ctl(&cluster.members[0])?;
-    ctl.activate_machine(&file).await?;
-    // After this, the previous state machine cannot answer in its place.
-    ctl.succeeds(&["machine", "finalise"]).await?;
     let client = cluster.client(0);
+    // The release may have the same one built in.
+    let uploaded = client.put_machine(host::runtime::BUILT_IN).await?;
+    if uploaded.digest != client.machines().await?.active {
+        ctl.activate_machine(&file).await?;
+        // After this, the previous state machine cannot answer in its place.
+        ctl.succeeds(&["machine", "finalise"]).await?;
+    }
     let mut revisions = Vec::new();
     for number in 0..20 {
         let header = client.put(&format!("/pods/{number}"), "").await?.header;
