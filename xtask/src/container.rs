@@ -23,7 +23,7 @@ const FILES: (&str, &str) = ("--from=files /", "");
 /// Where the previous stage creates the directories that the image's user owns.
 const WRITABLE: &str = "/writable/";
 
-/// Builds and tests the image. `--quick` uses the tests' dynamic binaries and their libraries.
+/// Builds and tests the image. `--quick` uses the dynamic release build and its libraries.
 pub fn run(options: &[String]) -> Result<(), String> {
     let engine = engine()?;
     let context = setup::workspace().join("target").join("dist").join("image");
@@ -38,8 +38,9 @@ pub fn run(options: &[String]) -> Result<(), String> {
             dist::install(&programs, &to.join("usr/local/bin"))?;
         }
         [option] if option == "--quick" => {
-            setup::build_for_tests(&["--bins"])?;
-            let programs = dist::Programs { directory: setup::test_directory(), is_static: false };
+            // The test build's binaries would exceed the size limit.
+            let directory = setup::build_release(&["instar", "instarctl"])?;
+            let programs = dist::Programs { directory, is_static: false };
             dist::install(&programs, &to.join("usr/local/bin"))?;
             install_libraries(&programs.directory.join("instar"), &to)?;
         }

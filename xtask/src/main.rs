@@ -41,7 +41,7 @@ usage: cargo xtask COMMAND [ARGUMENTS]
                     --all runs every workload, --pgo measures the profile-guided build
   machines          write this tree's state machines to target/machines
   container         build the image and run the tutorial on compose/compose.yaml (Docker or
-                    Podman); --quick uses the tests' binaries instead of static ones
+                    Podman); --quick uses the release build instead of static binaries
   kubernetes        run the Kubernetes 1.34 control plane on three members; installs it if needed;
                     --newest builds the API server of Kubernetes 1.37 and uses it instead
   fuzz [SECONDS] [TARGET]
