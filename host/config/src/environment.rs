@@ -22,11 +22,12 @@ pub enum Environment {
     V4,
     V5,
     V6,
+    V7,
 }
 
 impl Environment {
     /// Ordered from oldest to newest.
-    pub const ALL: [Self; 4] = [Self::V3, Self::V4, Self::V5, Self::V6];
+    pub const ALL: [Self; 5] = [Self::V3, Self::V4, Self::V5, Self::V6, Self::V7];
     /// Also the environment of a state that names none.
     pub const OLDEST: Self = Self::ALL[0];
     pub const NEWEST: Self = Self::ALL[Self::ALL.len() - 1];
@@ -38,6 +39,7 @@ impl Environment {
             Self::V4 => "wasmtime-48/4",
             Self::V5 => "wasmtime-48/5",
             Self::V6 => "wasmtime-48/6",
+            Self::V7 => "wasmtime-48/7",
         }
     }
 
@@ -81,6 +83,17 @@ impl Environment {
     /// Whether members write state format 2. It changes the result of no entry.
     pub fn has_state_format_2(self) -> bool {
         self >= Self::V6
+    }
+
+    /// Whether fuel bounds a guest's time and the host's memory, and the guest alone decides at
+    /// which depth its stack overflows.
+    pub fn has_bounded_guests(self) -> bool {
+        self >= Self::V7
+    }
+
+    /// Whether one entry can delete any number of keys.
+    pub fn has_unlimited_deletes(self) -> bool {
+        self >= Self::V7
     }
 }
 

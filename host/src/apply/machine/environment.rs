@@ -108,10 +108,10 @@ mod tests {
 
     use super::*;
     use crate::raft::types::{Member, MemberAttributes, Membership};
-    use instar_config::Environment::{V3, V4, V5, V6};
+    use instar_config::Environment::{V3, V4};
 
     const OLD: &[Environment] = &[V3];
-    const NEW: &[Environment] = &[V3, V4, V5, V6];
+    const NEW: &[Environment] = &Environment::ALL;
 
     /// Three voters that have published these environments.
     fn membership(environments: [&[Environment]; 3]) -> StoredMembership {
@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn only_a_new_cluster_gets_the_newest_environment_automatically() {
         let (fresh, upgraded) = (slots("", ""), membership([NEW; 3]));
-        assert_eq!(due(&fresh, &upgraded, true), Some(command(&fresh, V6)));
+        assert_eq!(due(&fresh, &upgraded, true), Some(command(&fresh, Environment::NEWEST)));
         assert_eq!(due(&fresh, &upgraded, false), Some(command(&fresh, V3)));
         assert_eq!(due(&fresh, &membership([NEW, OLD, NEW]), true), Some(command(&fresh, V3)));
         assert_eq!(due(&fresh, &membership([NEW, NEW, &[]]), true), None);
