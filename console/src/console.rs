@@ -44,9 +44,10 @@ pub struct Console {
     tools: Tools,
 }
 
-/// Whether a request with this path is for the console.
-pub fn is_console_path(path: &str) -> bool {
-    path == "/ui" || path.starts_with("/ui/")
+/// Whether a request passes the console's checks of its host name and origin. `host_names` are
+/// those of [`Settings`].
+pub fn is_same_origin(head: &Parts, is_secure: bool, host_names: &[String]) -> bool {
+    guard::check(head, is_secure, host_names).is_ok()
 }
 
 /// The response on a listener that does not serve the console.
@@ -63,7 +64,7 @@ impl Console {
         Console { settings, files: Files::new(files), tools: Tools::new() }
     }
 
-    /// Serves a request for which [`is_console_path`] is true.
+    /// Serves a request for `/ui` or a path below it.
     pub fn serve<'a>(
         &'a self,
         on: Connection<'a>,

@@ -30,7 +30,7 @@ mod methods;
 mod tests;
 mod tools;
 
-pub use console::{Connection, Console, Settings, is_console_path, not_served};
+pub use console::{Connection, Console, Settings, is_same_origin, not_served};
 pub use files::File;
 pub use member::{CallError, Member, Messages};
 pub use message::Body;

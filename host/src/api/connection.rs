@@ -21,7 +21,7 @@ use instar_config::{limits, logging};
 use instar_env::tunable;
 use instar_net::tls::{Acceptor, ServerStream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::backend::Backend;
@@ -33,6 +33,7 @@ use super::http::client::Client;
 use super::http::loopback::Loopback;
 use super::http::{self as endpoints, http2};
 use super::identity::CommonName;
+use super::net::drain::{Draining, Shutdown};
 use super::net::listener::{Port, Protocols, Transport};
 use super::net::ping_policy::PingPolicy;
 use super::net::rewind::Rewind;
@@ -86,8 +87,10 @@ pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientSt
     let is_secure = stream.is_secured();
     let common_name = stream.common_name().map(|name| CommonName(name.into()));
     let io = Rewind::new(prefix, stream);
+    let (open, closed) = oneshot::channel();
     let client = || {
         Arc::new(Client {
+            _open: open,
             service: service.clone(),
             protocols: port.protocols,
             has_console: port.has_console(service.settings.http.console.mode),
@@ -106,7 +109,11 @@ pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientSt
             let windows = Windows::new(Some(service.wide_connections.clone()));
             serve_http2(service, io, (common_name, http_client), windows, stopping).await;
         }
-        (false, _) => serve_http1(client(), io, stopping).await,
+        (false, _) => {
+            serve_http1(client(), io, stopping).await;
+            // A WebSocket continues in a task of its own, which holds the client.
+            let Err(_) = closed.await;
+        }
     }
 }
 
@@ -237,6 +244,8 @@ async fn serve_http2<C: Backend>(
     let settings = service.settings.clone();
     let calls = Arc::new(AtomicUsize::new(0));
     let min_time = settings.grpc.keepalive_min_time;
+    let shutdown = Shutdown::default();
+    let io = Draining::new(io, shutdown.clone(), calls.clone());
     let io =
         PingPolicy::new(CoalescingWriter::new(io), HTTP2_PREFACE.len(), min_time, calls.clone());
     let handshake = http2_settings(&settings).handshake::<_, Bytes>(io);
@@ -247,7 +256,6 @@ async fn serve_http2<C: Backend>(
     };
     let mut keepalive_timeout = pin!(keepalive_timeout(connection.ping_pong(), &settings));
     let mut stopped = pin!(has_stopped(&mut stopping));
-    let mut is_stopping = false;
     let mut gate = PollGate::default();
     let backlog = Arc::new(SendBacklog::default());
     let mut large_request = pin!(backlog.large_request.notified());
@@ -258,7 +266,7 @@ async fn serve_http2<C: Backend>(
                 Poll::Pending if large_request.as_mut().poll(cx).is_ready() => {
                     Poll::Ready(Interruption::LargeRequest)
                 }
-                Poll::Pending if is_stopping => Poll::Pending,
+                Poll::Pending if shutdown.has_begun() => Poll::Pending,
                 Poll::Pending => stopped.as_mut().poll(cx).map(|()| Interruption::Stopping),
             })
         });
@@ -284,7 +292,7 @@ async fn serve_http2<C: Backend>(
                     windows.widen(&mut connection);
                 }
                 Interruption::Stopping => {
-                    is_stopping = true;
+                    shutdown.begin();
                     connection.graceful_shutdown();
                 }
             },

@@ -33,6 +33,8 @@ pub(crate) struct Service<C> {
     pub(crate) stopping: watch::Receiver<bool>,
     /// Calls in flight on this thread.
     pub(crate) open_calls: AtomicUsize,
+    /// Renewals in flight on this thread's keep-alive streams.
+    pub(crate) open_renewals: AtomicUsize,
     /// Call metrics of all threads.
     pub(crate) calls: Arc<Calls>,
     /// `None` if tracing is off.

@@ -104,6 +104,7 @@ pub fn serve<C: Backend>(
             open: is_open.clone(),
             stopping: is_stopping.clone(),
             open_calls: AtomicUsize::new(0),
+            open_renewals: AtomicUsize::new(0),
             calls: calls.clone(),
             spans: server.export.as_ref().map(Export::spans),
             tokens: tokens.clone(),

@@ -277,7 +277,7 @@ impl Lessor {
                     reason = rejection.message,
                     "the state machine rejected a lease expiry"
                 );
-                tokio::time::sleep(limits::LEASES_REJECTED_RETRY).await;
+                tokio::time::sleep(limits::LEASE_RETRY_MIN).await;
                 Ok(true)
             }
             Err(error) => Err(error),

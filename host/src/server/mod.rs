@@ -34,7 +34,7 @@ pub use self::module_test::{ModuleTestError, test_module};
 use self::options::{api_settings, new_lessor, node_options, uploads, urls};
 use self::raft_thread::{RaftStart, RaftThread};
 use self::repair::Repair;
-use crate::api::{self, BindError, Build, Listeners, Protocols};
+use crate::api::{self, Build, Listeners};
 use crate::apply::RecoveredState;
 use crate::lease::{LeaseClient, Lessor, LessorLinks};
 use crate::node::Node;
@@ -48,10 +48,10 @@ const REMOVAL_GRACE: Duration = Duration::from_millis(250);
 pub fn run(mut config: Config, build: Build) -> Result<(), ServerError> {
     raise_file_limit();
     api::check_tokens(&config.auth)?;
-    let clients = listen(&config)?.secured(&config.security.clients, "client")?;
+    let clients = Listeners::for_clients(&config)?.secured(&config.security.clients, "client")?;
     let connector = Arc::new(PeerConnector::new(&config.security.peers, config.local_address)?);
     check_first_start(&config, &connector)?;
-    let peers = listen_for_peers(&config)?.secured(&config.security.peers, "peer")?;
+    let peers = Listeners::for_peers(&config)?.secured(&config.security.peers, "peer")?;
     let mut signals = StopSignals::default();
     if takeover::run(&config, (&clients, &peers), &connector, &mut signals)?.is_break() {
         return Ok(());
@@ -103,11 +103,11 @@ pub fn run(mut config: Config, build: Build) -> Result<(), ServerError> {
     };
     let backends = NodeBackend::for_all_workers(&shared, config.caches.watch_bytes(), leases)?;
     let settings = api_settings(&config, &identity, build);
-    raft.node().upgrade.set_uploads(uploads(&config, &settings));
+    raft.node().upgrade.set_uploads(uploads(&config));
     let server = api::serve(clients, backends, settings)?;
 
     let end = wait_for_exit(raft.node(), &server, &config, &mut signals)?;
-    server.stop(limits::STOP_CLIENTS);
+    server.stop(end.grace(request_timeout));
     raft.stop();
     match end {
         Exit::Signal => Ok(()),
@@ -136,24 +136,6 @@ fn open_state(
         "starting"
     );
     repair.open_replica(log)
-}
-
-/// Binds all client and metrics listeners.
-fn listen(config: &Config) -> Result<Listeners, BindError> {
-    let http = &config.http;
-    let protocols = match http.listen_http_urls.is_empty() {
-        true => Protocols::Everything,
-        false => Protocols::GrpcOnly,
-    };
-    Listeners::none(config.reuse_port)
-        .and(&config.listen_client_urls, "listen-client-urls", protocols)?
-        .and(&http.listen_http_urls, "listen-client-http-urls", Protocols::HttpOnly)?
-        .and(&http.listen_metrics_urls, "listen-metrics-urls", Protocols::MetricsOnly)
-}
-
-fn listen_for_peers(config: &Config) -> Result<Listeners, BindError> {
-    let urls = &config.listen_peer_urls;
-    Listeners::none(config.reuse_port).and(urls, "listen-peer-urls", Protocols::Everything)
 }
 
 /// Raises the open file limit to the hard limit, as Go's runtime does. Each client connection needs
@@ -199,6 +181,16 @@ enum Exit {
     Signal,
     Removed,
     Failed(String),
+}
+
+impl Exit {
+    /// The time that calls in flight get. Raft keeps running meanwhile, so that they can complete.
+    fn grace(&self, request_timeout: Duration) -> Duration {
+        match self {
+            Exit::Signal => request_timeout + limits::STOP_CLIENTS,
+            Exit::Removed | Exit::Failed(_) => limits::STOP_CLIENTS,
+        }
+    }
 }
 
 /// Opens the client API once the member is ready. Returns on a stop signal, on removal, or on a

@@ -29,15 +29,14 @@ pub(super) fn api_settings(
         grpc: config.grpc.clone(),
         auth: config.auth.clone(),
         minimum_lease_ttl_s: minimum_lease_ttl_s(config),
-        machine_upgrades: config.machine_upgrades
-            || config.listen_client_urls.iter().all(Url::is_loopback),
+        machine_upgrades: config.accepts_uploads(),
         build,
     }
 }
 
 /// This member's upload policy, as reported to peers.
-pub(super) fn uploads(config: &Config, settings: &api::Settings) -> Uploads {
-    match (config.machine_upgrades, settings.machine_upgrades) {
+pub(super) fn uploads(config: &Config) -> Uploads {
+    match (config.machine_upgrades, config.is_loopback_only()) {
         (true, _) => Uploads::Allowed,
         (false, true) => Uploads::Loopback,
         (false, false) => Uploads::Denied,
@@ -142,5 +141,6 @@ mod tests {
         assert!(is_allowed(&[]));
         assert!(!is_allowed(&[public, advertised]));
         assert!(is_allowed(&[public, advertised, "--machine-upgrades"]));
+        assert!(!is_allowed(&["--listen-client-http-urls=http://10.0.0.1:2381"]));
     }
 }

@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
-// A graceful shutdown takes at most 1.5 s, as etcd's users expect. The following timeouts run in
-// sequence, and leave the rest of that time for the disk.
+// A graceful shutdown first waits for the calls in flight, up to the request timeout. Apart from
+// that it takes at most 1.5 s, as etcd's users expect. The following timeouts run in sequence.
 
-/// The time for clients to finish their calls.
+/// The time to send responses, after the request timeout has ended their calls. A member that has
+/// failed or was removed completes no call, and waits only this long.
 pub const STOP_CLIENTS: Duration = Duration::from_millis(200);
+/// How long a client may keep a connection open that has no call and no traffic.
+pub const STOP_IDLE: Duration = Duration::from_millis(300);
 /// The time for a leadership transfer.
 pub const STOP_TRANSFER: Duration = Duration::from_millis(900);
 /// The time to forward pending proposals to the new leader.

@@ -443,7 +443,8 @@ pub(super) static FLAGS: &[Flag] = &[
         Origins,
         "*",
         "Comma-separated origins allowed for CORS: http://host:port or https://host:port. Empty \
-         or * allows any.",
+         or * allows any. The routes under /instar/ accept a foreign origin only if this flag is \
+         set, to that origin or to *.",
     ),
     flag(
         "host-whitelist",

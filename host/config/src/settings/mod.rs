@@ -17,6 +17,7 @@ mod feature_gates;
 mod file;
 mod flags;
 mod help;
+mod listeners;
 mod log_rotation;
 mod parse;
 mod security;
@@ -41,6 +42,7 @@ pub use duration::{DurationError, parse_duration};
 pub use error::ConfigError;
 pub use feature_gates::HashChecksConfig;
 pub use help::version_text;
+pub use listeners::ListenerKind;
 pub use log_rotation::LogRotation;
 pub use parse::Notice;
 pub use security::{
@@ -164,11 +166,19 @@ pub struct HttpConfig {
     /// For metrics and health checks only.
     pub listen_metrics_urls: Vec<Url>,
     pub gateway: bool,
-    /// Allowed CORS origins. Empty allows any.
-    pub cors: Vec<String>,
+    pub cors: Cors,
     /// Allowed host names in requests. Empty allows any.
     pub host_whitelist: Vec<String>,
     pub console: ConsoleConfig,
+}
+
+/// The origins of web pages that `--cors` allows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Cors {
+    /// etcd's routes allow any origin, and Instar's own routes no foreign one.
+    Unset,
+    Any,
+    Listed(Vec<String>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -373,11 +383,19 @@ fn http_config(given: &FlagValues) -> Result<HttpConfig, ConfigError> {
         let any = names.contains(&"*");
         names.into_iter().filter(|_| !any).map(str::to_owned).collect()
     };
+    let cors = match list("cors") {
+        // etcd's sample configuration file has the key with an empty value.
+        _ if !given.is_set("cors") || text(given, "cors").split(',').all(str::is_empty) => {
+            Cors::Unset
+        }
+        origins if origins.is_empty() => Cors::Any,
+        origins => Cors::Listed(origins),
+    };
     Ok(HttpConfig {
         listen_http_urls: bindable(given, "listen-client-http-urls")?,
         listen_metrics_urls: bindable(given, "listen-metrics-urls")?,
         gateway: boolean(given, "enable-grpc-gateway"),
-        cors: list("cors"),
+        cors,
         host_whitelist: list("host-whitelist"),
         console: ConsoleConfig::read(given),
     })

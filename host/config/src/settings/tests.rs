@@ -517,7 +517,7 @@ fn invalid_discovery_flags_are_rejected() {
 #[test]
 fn http_and_grpc_flags_parse() {
     let defaults = config(&[]);
-    assert!(defaults.http.gateway && defaults.http.cors.is_empty());
+    assert!(defaults.http.gateway && defaults.http.cors == Cors::Unset);
     assert!(defaults.http.host_whitelist.is_empty() && defaults.http.listen_http_urls.is_empty());
     assert_eq!(defaults.grpc.keepalive_min_time, Duration::from_secs(5));
     assert_eq!(defaults.grpc.keepalive_interval, Duration::from_secs(7_200));
@@ -530,7 +530,9 @@ fn http_and_grpc_flags_parse() {
         "--grpc-keepalive-min-time=0s",
         "--listen-metrics-urls=http://127.0.0.1:1,unix://m.sock",
     ]);
-    assert_eq!(given.http.cors, ["https://a:1", "http://b:2"]);
+    assert_eq!(given.http.cors, Cors::Listed(vec!["https://a:1".into(), "http://b:2".into()]));
+    assert_eq!(config(&["--cors="]).http.cors, Cors::Unset);
+    assert_eq!(config(&["--cors=*"]).http.cors, Cors::Any);
     assert_eq!(given.http.host_whitelist, ["a", "b"]);
     assert!(!given.http.gateway && given.grpc.extensive_metrics);
     assert_eq!(given.grpc.keepalive_min_time, Duration::from_secs(300));

@@ -1,6 +1,9 @@
 //! The per-connection context of the HTTP handlers.
 
+use std::convert::Infallible;
 use std::sync::Arc;
+
+use tokio::sync::oneshot;
 
 use super::loopback::Loopback;
 use crate::api::context::Service;
@@ -20,4 +23,6 @@ pub(crate) struct Client<C> {
     pub(crate) loopback: Loopback,
     /// The console's, on which `common_name` identifies the user.
     pub(crate) console_loopback: Loopback,
+    /// Until it is dropped, the connection counts as open, for the limit and at shutdown.
+    pub(crate) _open: oneshot::Sender<Infallible>,
 }

@@ -3,14 +3,15 @@
 //!
 //! CORS headers only keep a page from reading a response. A browser sends a `text/plain` POST or a
 //! WebSocket handshake to any server without a preflight, so the server itself must reject those
-//! from an origin that is not listed.
+//! from an origin that is not allowed. Browsers name the origin in all such requests.
 
 use http::header::{
     ACCEPT_LANGUAGE, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
     ACCESS_CONTROL_ALLOW_ORIGIN, HOST, ORIGIN, UPGRADE, USER_AGENT,
 };
+use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use instar_config::HttpConfig;
+use instar_config::{Cors, HttpConfig};
 
 use super::response::{HttpResponse, error};
 
@@ -54,21 +55,41 @@ pub(crate) fn check_origin(
 ) -> Option<HttpResponse> {
     let origin = headers.get(ORIGIN)?;
     let only_reads = method.is_safe() && !headers.contains_key(UPGRADE);
-    if only_reads || allowed_origin(http, headers).is_some() {
-        return None;
-    }
+    (!only_reads && allowed_origin(http, headers).is_none()).then(|| not_listed(origin))
+}
+
+/// Rejects a request from a page of another origin, unless the operator has allowed that origin.
+///
+/// After DNS rebinding, a foreign page has the same origin as the request. The console's check of
+/// the host name tells the two apart.
+pub(crate) fn check_own_route(
+    http: &HttpConfig,
+    head: &Parts,
+    is_secure: bool,
+) -> Option<HttpResponse> {
+    let origin = head.headers.get(ORIGIN)?;
+    let is_allowed = http.cors != Cors::Unset && allowed_origin(http, &head.headers).is_some()
+        || instar_console::is_same_origin(head, is_secure, &http.console.host_names);
+    (!is_allowed).then(|| not_listed(origin))
+}
+
+/// Rejects a request from any page.
+pub(crate) fn check_no_origin(headers: &HeaderMap) -> Option<HttpResponse> {
+    let body = "instar: web pages cannot call gRPC methods; use the JSON gateway";
+    headers.contains_key(ORIGIN).then(|| error(StatusCode::FORBIDDEN, body))
+}
+
+fn not_listed(origin: &HeaderValue) -> HttpResponse {
     let origin = String::from_utf8_lossy(origin.as_bytes());
     let body = format!("instar: requests from origin {origin:?} are not allowed; add it to --cors");
-    Some(error(StatusCode::FORBIDDEN, &body))
+    error(StatusCode::FORBIDDEN, &body)
 }
 
 /// The value of `Access-Control-Allow-Origin`: `*`, or the request's origin if it is listed.
 pub(crate) fn allowed_origin(http: &HttpConfig, headers: &HeaderMap) -> Option<HeaderValue> {
-    if http.cors.is_empty() {
-        return Some(HeaderValue::from_static("*"));
-    }
+    let Cors::Listed(origins) = &http.cors else { return Some(HeaderValue::from_static("*")) };
     let origin = headers.get(ORIGIN)?;
-    http.cors.iter().any(|listed| listed.as_bytes() == origin.as_bytes()).then(|| origin.clone())
+    origins.iter().any(|listed| listed.as_bytes() == origin.as_bytes()).then(|| origin.clone())
 }
 
 pub(crate) fn add_cors(headers: &mut HeaderMap, origin: HeaderValue) {
@@ -89,12 +110,13 @@ mod tests {
     use super::*;
 
     fn config(cors: &[&str], hosts: &[&str]) -> HttpConfig {
-        let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
+        let owned =
+            |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
         HttpConfig {
             listen_http_urls: Vec::new(),
             listen_metrics_urls: Vec::new(),
             gateway: true,
-            cors: owned(cors),
+            cors: if cors.is_empty() { Cors::Unset } else { Cors::Listed(owned(cors)) },
             host_whitelist: owned(hosts),
             console: ConsoleConfig {
                 mode: ConsoleMode::Auto,

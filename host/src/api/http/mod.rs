@@ -14,5 +14,6 @@ mod module;
 mod query;
 pub(crate) mod response;
 mod router;
+pub(crate) mod routes;
 
 pub(crate) use self::router::serve;

@@ -4,15 +4,20 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use http::header::ALLOW;
+use http::request::Parts;
 use http::{HeaderValue, Method, Request, StatusCode};
-use instar_config::versions;
+use instar_config::{Cors, versions};
 
 use super::body::RequestBody;
 use super::client::Client;
-use super::cors::{add_cors, allowed_origin, check_host, check_origin, is_browser};
+use super::cors::{
+    add_cors, allowed_origin, check_host, check_no_origin, check_origin, check_own_route,
+    is_browser,
+};
 use super::health::{self, Check};
 use super::query::Query;
 use super::response::{HttpResponse, JSON, error, redirect, reply};
+use super::routes::{Guard, Route};
 use super::{console, gateway, metrics, module};
 use crate::api::backend::Backend;
 use crate::api::net::listener::Protocols;
@@ -22,27 +27,23 @@ pub(crate) async fn serve<C: Backend>(
     client: Arc<Client<C>>,
     request: Request<RequestBody>,
 ) -> Result<HttpResponse, Infallible> {
-    // The console has stricter checks of its own, and no CORS.
-    if instar_console::is_console_path(request.uri().path()) {
-        return Ok(console::serve(&client, request).await);
-    }
-    let (http, headers) = (&client.service.settings.http, request.headers());
-    let is_for_metrics = client.protocols == Protocols::MetricsOnly;
-    // DNS rebinding cannot defeat TLS. Probes and scrapers may address a metrics port by any name,
-    // as in etcd.
-    let checks_host = !client.is_secure && (!is_for_metrics || is_browser(headers));
-    let rejection = if checks_host { check_host(http, headers) } else { None };
-    if let Some(rejection) = rejection.or_else(|| check_origin(http, request.method(), headers)) {
+    let (http, uri) = (&client.service.settings.http, request.uri().clone());
+    let (route, rest) = Route::find(uri.path(), client.protocols, http.gateway);
+    let (head, body) = request.into_parts();
+    if let Some(rejection) = check(&client, route.guard(), &head) {
         return Ok(rejection);
     }
-    if is_for_metrics {
-        return Ok(route(&client, request).await);
-    }
-    let origin = allowed_origin(http, headers);
-    let mut reply = match request.method() == Method::OPTIONS {
+    let has_cors = client.protocols != Protocols::MetricsOnly
+        && match route.guard() {
+            Guard::Etcd => true,
+            Guard::Instar => http.cors != Cors::Unset,
+            Guard::Console | Guard::NoPages => false,
+        };
+    let origin = allowed_origin(http, &head.headers).filter(|_| has_cors);
+    let mut reply = match has_cors && head.method == Method::OPTIONS {
         // A CORS preflight request.
         true => HttpResponse::default(),
-        false => route(&client, request).await,
+        false => dispatch(&client, route, rest, Request::from_parts(head, body)).await,
     };
     if let Some(origin) = origin {
         add_cors(reply.headers_mut(), origin);
@@ -50,50 +51,55 @@ pub(crate) async fn serve<C: Backend>(
     Ok(reply)
 }
 
-async fn route<C: Backend>(client: &Arc<Client<C>>, request: Request<RequestBody>) -> HttpResponse {
+/// Returns the rejection, if the request must not be served.
+fn check<C>(client: &Client<C>, guard: Guard, head: &Parts) -> Option<HttpResponse> {
+    let (http, headers) = (&client.service.settings.http, &head.headers);
+    // DNS rebinding cannot defeat TLS. Probes and scrapers may address a metrics port by any name,
+    // as in etcd.
+    let checks_host =
+        !client.is_secure && (client.protocols != Protocols::MetricsOnly || is_browser(headers));
+    let host = || if checks_host { check_host(http, headers) } else { None };
+    match guard {
+        Guard::Console => None,
+        Guard::Instar => host().or_else(|| check_own_route(http, head, client.is_secure)),
+        Guard::Etcd => host().or_else(|| check_origin(http, &head.method, headers)),
+        Guard::NoPages => host().or_else(|| check_no_origin(headers)),
+    }
+}
+
+/// `rest` is the path after the route's prefix.
+async fn dispatch<C: Backend>(
+    client: &Arc<Client<C>>,
+    route: Route,
+    rest: &str,
+    request: Request<RequestBody>,
+) -> HttpResponse {
     let service = &client.service;
-    let path = request.uri().path();
-    let is_for_metrics = client.protocols == Protocols::MetricsOnly;
-    if !is_for_metrics && service.settings.http.gateway {
-        // The prefix that etcd 3.3 used.
-        let current = path.strip_prefix("/v3beta/").map(|rest| format!("/v3/{rest}"));
-        let path = current.as_deref().unwrap_or(path);
-        if path == "/v3" {
-            return redirect(request.method(), "/v3/");
-        }
-        if path.starts_with("/v3/") {
-            let path = path.to_owned();
-            return gateway::serve(client, &path, request).await;
-        }
-    }
-    if !is_for_metrics && let Some(path) = path.strip_prefix("/instar/v1/modules/") {
-        let path = path.to_owned();
-        return module::call(service, &path, request).await;
-    }
-    if !is_for_metrics && let Some(path) = path.strip_prefix("/instar/v1/queries/") {
-        let path = path.to_owned();
-        return module::query(service, &path, request).await;
-    }
-    let checks = Check::under(path);
-    match path {
-        "/metrics" => return metrics::metrics(service),
-        "/debug/vars" if !is_for_metrics => return metrics::vars(service),
-        "/health" => {}
-        "/version" if !is_for_metrics => {}
-        _ if checks.is_empty() => return error(StatusCode::NOT_FOUND, "404 page not found"),
-        _ => {}
-    }
-    if request.method() != Method::GET {
-        let mut reply = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
-        reply.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
-        return reply;
-    }
+    let not_found = || error(StatusCode::NOT_FOUND, "404 page not found");
     let query = Query::parse(request.uri().query().unwrap_or_default());
-    match path {
-        "/health" => health::health(service, &query).await,
-        "/version" => {
+    let checks = Check::under(request.uri().path());
+    match route {
+        Route::Console => console::serve(client, request).await,
+        Route::GatewayRoot => redirect(request.method(), "/v3/"),
+        Route::Gateway => gateway::serve(client, &format!("/v3/{rest}"), request).await,
+        Route::ModuleCall => module::call(service, rest, request).await,
+        Route::ModuleQuery => module::query(service, rest, request).await,
+        Route::Metrics => metrics::metrics(service),
+        Route::Vars => metrics::vars(service),
+        Route::Grpc | Route::Unknown => not_found(),
+        Route::Checks if checks.is_empty() => not_found(),
+        Route::Version | Route::Health | Route::Checks if request.method() != Method::GET => {
+            let mut reply = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
+            reply.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
+            reply
+        }
+        Route::Version => {
             reply(StatusCode::OK, JSON, versions(service.backend.status().raft_applied_index))
         }
-        _ => health::run_checks(service, path, checks, &query).await,
+        Route::Health => health::health(service, &query).await,
+        Route::Checks => {
+            let path = request.uri().path().to_owned();
+            health::run_checks(service, &path, checks, &query).await
+        }
     }
 }

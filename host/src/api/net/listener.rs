@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-use instar_config::{ConsoleMode, TransportSecurity, Url};
+use instar_config::{Config, ConsoleMode, ListenerKind, TransportSecurity, Url};
 use instar_net::socket::Listening;
 use instar_net::tls::{Acceptor, CertificateError};
 
@@ -52,7 +52,7 @@ pub(crate) struct Port {
 
 impl Port {
     fn new(url: &Url, protocols: Protocols) -> Port {
-        let has_loopback_address = url.bind_address().is_some_and(|it| it.ip().is_loopback());
+        let has_loopback_address = url.is_loopback() && url.socket_path().is_none();
         Port { protocols, transport: Transport::of(url), has_loopback_address }
     }
 
@@ -86,6 +86,33 @@ pub enum BindError {
 }
 
 impl Listeners {
+    /// Binds all listeners but those for peers.
+    ///
+    /// # Errors
+    /// As for `bind`.
+    pub fn for_clients(config: &Config) -> Result<Listeners, BindError> {
+        let has_http_listeners = !config.listen_urls(ListenerKind::ClientHttp).is_empty();
+        ListenerKind::ALL.into_iter().try_fold(Listeners::none(config.reuse_port), |bound, kind| {
+            let protocols = match kind {
+                ListenerKind::Client if has_http_listeners => Protocols::GrpcOnly,
+                ListenerKind::Client => Protocols::Everything,
+                ListenerKind::ClientHttp => Protocols::HttpOnly,
+                ListenerKind::Metrics => Protocols::MetricsOnly,
+                ListenerKind::Peer => return Ok(bound),
+            };
+            bound.and(config.listen_urls(kind), kind.flag(), protocols)
+        })
+    }
+
+    /// Binds the listeners for peers.
+    ///
+    /// # Errors
+    /// As for `bind`.
+    pub fn for_peers(config: &Config) -> Result<Listeners, BindError> {
+        let (urls, flag) = (config.listen_urls(ListenerKind::Peer), ListenerKind::Peer.flag());
+        Listeners::none(config.reuse_port).and(urls, flag, Protocols::Everything)
+    }
+
     /// Binds a socket for each URL. `flag` names their source in errors.
     ///
     /// # Errors

@@ -16,9 +16,10 @@ use proto::instar::kv::KeyRange;
 use proto::instar::kv::auth_check::Right;
 use proto::mvccpb::KeyValue;
 use proto::{etcdserverpb as pb, prefix_end};
+use tokio::sync::watch;
 
 use super::quota;
-use crate::api::backend::{KvBackend, MemberBackend, WatchBackend};
+use crate::api::backend::{KvBackend, MemberBackend, RequestError, WatchBackend};
 use crate::api::context::Service;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::{self, EtcdRequest};
@@ -159,8 +160,13 @@ impl<C: KvBackend + WatchBackend> LocalClient<'_, C> {
                 ..WatchRequest::default()
             });
             let watch = watch.await?;
-            // If the revision has been compacted, query again as well.
-            watch.next().await?;
+            let mut stopping = self.service.stopping.clone();
+            tokio::select! {
+                // If the revision has been compacted, query again as well.
+                next = watch.next() => next?,
+                // The wait has no timeout, so the client must continue it on another member.
+                _ = stopping.wait_for(|stopping| *stopping) => return Err(RequestError::Stopped.into()),
+            };
         }
     }
 
@@ -272,6 +278,7 @@ pub(crate) fn found(txn: &pb::TxnResponse, at: usize) -> &[KeyValue] {
 /// Deletes a waiter's key if its call fails or is cancelled before it acquires ownership.
 pub(crate) struct ReleaseGuard<C: KvBackend> {
     backend: Arc<C>,
+    stopping: watch::Receiver<bool>,
     request: Option<Bytes>,
 }
 
@@ -279,7 +286,11 @@ impl<C: KvBackend> ReleaseGuard<C> {
     pub(crate) fn new(service: &Service<C>, kind: EtcdRequest, message: &impl Message) -> Self {
         // The caller was permitted to create the key, and deleting it harms no other client.
         let request = Principal::host().attach(wire::etcd_request(kind, &message.encode_to_vec()));
-        Self { backend: service.backend.clone(), request: Some(request) }
+        Self {
+            backend: service.backend.clone(),
+            stopping: service.stopping.clone(),
+            request: Some(request),
+        }
     }
 
     /// Keeps the key.
@@ -290,7 +301,11 @@ impl<C: KvBackend> ReleaseGuard<C> {
 
 impl<C: KvBackend> Drop for ReleaseGuard<C> {
     fn drop(&mut self) {
-        let Some(request) = self.request.take() else { return };
+        // After a shutdown the client retries on another member, where it may get the lock with this
+        // key. A late delete would take the lock away unnoticed.
+        let Some(request) = self.request.take().filter(|_| !*self.stopping.borrow()) else {
+            return;
+        };
         let backend = self.backend.clone();
         // Without a runtime the server is shutting down. The key is then deleted when its lease
         // expires.

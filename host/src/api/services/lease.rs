@@ -1,7 +1,12 @@
 //! The Lease service. Grants and revocations go through the log. The leader tracks the remaining
 //! TTLs.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesOrdered;
+use instar_config::limits;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::instar::kv::auth_check::Right;
@@ -128,30 +133,76 @@ async fn known<C: LeaseBackend>(
 }
 
 /// Serves LeaseKeepAlive: one response per request, in order.
+///
+/// A client renews all its leases on one stream. The renewals therefore run concurrently, and share
+/// their quorum checks. The stream ends, whether by an error or a half-close, only after the
+/// responses to all earlier requests.
 pub(crate) async fn keep_alive<C: LeaseBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
 ) -> Result<Result<(), Status>, Disconnected> {
+    let mut renewals = Renewals { open: FuturesOrdered::new(), of_thread: &service.open_renewals };
+    let mut end = None;
     loop {
-        let message = tokio::select! {
-            biased;
-            driven = responses.drive() => {
-                driven?;
-                continue;
-            }
-            message = requests.next(), if responses.has_room() => message,
-        };
-        let message = match message {
-            Ok(Some(message)) => message,
-            Ok(None) => return Ok(Ok(())),
-            Err(status) => return Ok(Err(status)),
-        };
-        match responses.drive_until(renew(service, caller, &message)).await? {
-            Ok(frame) => responses.push(frame),
-            Err(status) => return Ok(Err(status)),
+        if let Some(end) = end.take_if(|_| renewals.is_empty()) {
+            return Ok(end);
         }
+        let reads = end.is_none() && renewals.has_room() && responses.has_room();
+        tokio::select! {
+            biased;
+            // Before `drive`, so that the responses of one batch are sent together.
+            Some(renewed) = renewals.next() => match renewed {
+                Ok(frame) => responses.push_later(frame),
+                Err(status) => return Ok(Err(status)),
+            },
+            driven = responses.drive() => driven?,
+            message = requests.next(), if reads => {
+                let request = |message| decode_streamed::<pb::LeaseKeepAliveRequest>(&message);
+                match message.and_then(|message| message.map(request).transpose()) {
+                    Ok(Some(request)) => renewals.push(renew(service, caller, request.id)),
+                    Ok(None) => end = Some(Ok(())),
+                    Err(status) => end = Some(Err(status)),
+                }
+            }
+        }
+    }
+}
+
+/// The renewals of one stream whose responses are not queued yet.
+struct Renewals<'a, F: Future> {
+    open: FuturesOrdered<F>,
+    /// Counts those of all streams on this thread.
+    of_thread: &'a AtomicUsize,
+}
+
+impl<F: Future> Renewals<'_, F> {
+    fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    fn has_room(&self) -> bool {
+        let others = self.of_thread.load(Ordering::Relaxed) - self.open.len();
+        self.open.len() < limits::fair_share(limits::RENEWALS_PER_WORKER, others, 1)
+    }
+
+    fn push(&mut self, renewal: F) {
+        self.of_thread.fetch_add(1, Ordering::Relaxed);
+        self.open.push_back(renewal);
+    }
+
+    /// The result of the oldest renewal, or `None` if there is none. Cancel-safe.
+    async fn next(&mut self) -> Option<F::Output> {
+        let renewed = self.open.next().await?;
+        self.of_thread.fetch_sub(1, Ordering::Relaxed);
+        Some(renewed)
+    }
+}
+
+impl<F: Future> Drop for Renewals<'_, F> {
+    fn drop(&mut self) {
+        self.of_thread.fetch_sub(self.open.len(), Ordering::Relaxed);
     }
 }
 
@@ -159,19 +210,15 @@ pub(crate) async fn keep_alive<C: LeaseBackend>(
 async fn renew<C: LeaseBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
-    message: &Bytes,
+    id: i64,
 ) -> Result<Frame, Status> {
-    let request = decode_streamed::<pb::LeaseKeepAliveRequest>(message)?;
     // Built before the renewal: a client must not see a lease alive at a revision at which it is
     // revoked.
     let header = service.header(service.backend.revision());
     // As in etcd, this uses the local state, even on a follower.
-    identity::require(service, caller, Right::RenewLease(request.id)).await?;
-    let seconds = service.backend.renew_lease(request.id).await?;
-    let response = pb::LeaseKeepAliveResponse {
-        header: None,
-        id: request.id,
-        ttl: seconds.unwrap_or_default(),
-    };
+    identity::require(service, caller, Right::RenewLease(id)).await?;
+    let seconds = service.backend.renew_lease(id).await?;
+    let response =
+        pb::LeaseKeepAliveResponse { header: None, id, ttl: seconds.unwrap_or_default() };
     Ok(Frame::response(&header, response.encode_to_vec().into()))
 }

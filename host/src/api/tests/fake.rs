@@ -24,6 +24,8 @@ use crate::watch::Hub;
 
 /// `query` and `propose` block on this key until `release` is notified.
 pub(super) const KEY_THAT_WAITS: &str = "wait";
+/// Likewise, a renewal of this lease blocks.
+pub(super) const LEASE_THAT_WAITS: i64 = 1 << 40;
 /// A range of this key returns a value of `limit` bytes.
 pub(super) const KEY_THAT_IS_LARGE: &str = "large";
 
@@ -338,6 +340,9 @@ impl LeaseBackend for Fake {
     /// Leases with even IDs exist, and their TTL equals their ID.
     async fn renew_lease(&self, id: i64) -> Result<Option<i64>, RequestError> {
         self.check_leader()?;
+        if id == LEASE_THAT_WAITS {
+            self.wait().await;
+        }
         Ok((id % 2 == 0).then_some(id))
     }
 

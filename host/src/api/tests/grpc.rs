@@ -1,7 +1,7 @@
 //! Tests of gRPC as clients see it: statuses, headers, limits and deadlines.
 
 use http::HeaderValue;
-use proto::instar::v1::{CallModuleRequest, ListRequest, PutRequest};
+use proto::instar::v1::{CallModuleRequest, PutRequest};
 use proto::v3electionpb::{CampaignRequest, LeaderRequest};
 
 use super::*;
@@ -140,37 +140,6 @@ async fn requests_over_the_quota_are_rejected() {
     let component = PutRequest { data: "component".into() };
     let reply = call(running.address, "/instar.v1.Machine/Put", &component).await;
     assert_eq!((reply.grpc().0, raised()), (8, 0), "{reply:?}");
-    running.server.stop(Duration::ZERO);
-}
-
-/// On public addresses, replacing the state machine needs the operator's permission. Listing does
-/// not.
-#[tokio::test]
-async fn replacing_components_requires_machine_upgrades() {
-    let running = start_with(Settings { machine_upgrades: false, ..SETTINGS });
-    for path in [
-        "/instar.v1.Machine/Put",
-        "/instar.v1.Machine/Shadow",
-        "/instar.v1.Machine/Activate",
-        "/instar.v1.Machine/Rollback",
-        "/instar.v1.Machine/Finalise",
-        "/instar.v1.Module/Put",
-        "/instar.v1.Module/Activate",
-        "/instar.v1.Module/Configure",
-        "/instar.v1.Module/Disable",
-        "/instar.v1.Module/Remove",
-    ] {
-        let reply = call(running.address, path, &ListRequest {}).await;
-        let (code, message) = reply.grpc();
-        assert!(code == 7 && message.contains("--machine-upgrades"), "{path}: {reply:?}");
-    }
-    let reply = call(running.address, "/instar.v1.Machine/List", &ListRequest {}).await;
-    assert_eq!(reply.grpc(), (0, ""));
-    running.server.stop(Duration::ZERO);
-
-    let running = start();
-    let reply = call(running.address, "/instar.v1.Machine/Activate", &ListRequest {}).await;
-    assert_eq!(reply.grpc(), (0, ""));
     running.server.stop(Duration::ZERO);
 }
 

@@ -8,7 +8,9 @@ mod direct_send;
 mod fake;
 mod gateway;
 mod grpc;
+mod guards;
 mod http1;
+mod keep_alive;
 mod reflection;
 mod streaming;
 mod tonic_clients;
@@ -22,7 +24,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use http::{HeaderMap, Method, Request, StatusCode};
 use instar_config::{
-    AuthConfig, AuthToken, ConsoleConfig, ConsoleMode, GrpcConfig, HttpConfig, Url,
+    AuthConfig, AuthToken, ConsoleConfig, ConsoleMode, Cors, GrpcConfig, HttpConfig, Url,
 };
 use prost::Message;
 use proto::instar::kv;
@@ -46,7 +48,7 @@ pub(super) const SETTINGS: Settings = Settings {
         listen_http_urls: Vec::new(),
         listen_metrics_urls: Vec::new(),
         gateway: true,
-        cors: Vec::new(),
+        cors: Cors::Unset,
         host_whitelist: Vec::new(),
         console: ConsoleConfig {
             mode: ConsoleMode::Auto,

@@ -113,7 +113,7 @@ pub fn serve(service: PeerService, listeners: Vec<PeerListener>) -> io::Result<(
 ///
 /// # Errors
 /// See [`serve`].
-pub(super) fn serve_routes(
+pub(crate) fn serve_routes(
     routes: Routes,
     listeners: Vec<PeerListener>,
     failed: impl Fn(String) + Clone + Send + 'static,

@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use proto::etcdserverpb::LeaseKeepAliveRequest;
 use tests::case::{TestContext, Verdict};
 use tests::cluster::Shape;
+use tokio::task::JoinSet;
+use tonic::codegen::tokio_stream;
 
 use super::{plan, roles};
 
@@ -28,5 +31,34 @@ pub async fn high_latency_causes_no_election(ctx: TestContext) -> Result<Verdict
         }
     }
     ensure!(follower.status().await?.raft_term == term, "the latency caused an election");
+    Ok(Verdict::Passed)
+}
+
+/// With a quorum check for each renewal, the last leases would expire before their turn.
+pub async fn one_stream_renews_many_leases(ctx: TestContext) -> Result<Verdict> {
+    const LEASES: i64 = 1_000;
+    const TTL_S: i64 = 60;
+    let cluster = plan(&ctx).with_links().start().await?;
+    let [leader, follower, _] = roles(&cluster).await?;
+    let client = cluster.client(leader);
+    let grant = |id| {
+        let client = client.clone();
+        async move { client.grant(id, TTL_S).await.map(drop) }
+    };
+    let grants: JoinSet<_> = (1..=LEASES).map(grant).collect();
+    grants.join_all().await.into_iter().collect::<Result<(), _>>()?;
+    cluster.shape_all(Shape::round_trip(Duration::from_millis(ROUND_TRIPS_MS[0])))?;
+    // Every tenth request names a lease that does not exist.
+    let ids = || (1..=LEASES).map(|id| if id % 10 == 0 { -id } else { id });
+    for at in [leader, follower] {
+        let requests = tokio_stream::iter(ids().map(|id| LeaseKeepAliveRequest { id }));
+        let mut responses = cluster.client(at).lease.lease_keep_alive(requests).await?.into_inner();
+        for id in ids() {
+            let response = responses.message().await?.context("the stream ended early")?;
+            let expected = (id, if id > 0 { TTL_S } else { 0 });
+            ensure!((response.id, response.ttl) == expected, "{response:?} for lease {id}");
+        }
+        ensure!(responses.message().await?.is_none(), "a response without a request");
+    }
     Ok(Verdict::Passed)
 }

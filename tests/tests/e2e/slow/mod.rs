@@ -4,6 +4,7 @@
 mod disks;
 mod links;
 mod outages;
+mod shutdown;
 mod snapshots;
 
 use std::time::Duration;
@@ -17,6 +18,10 @@ use crate::metrics::metric;
 
 pub const CASES: &[Case] = &tests::cases![
     links::high_latency_causes_no_election,
+    links::one_stream_renews_many_leases,
+    shutdown::follower_and_leader_answer_their_puts,
+    shutdown::member_without_a_quorum_answers_and_exits,
+    shutdown::single_member_answers_puts_lists_and_waiters,
     disks::slow_disks_elect_a_leader,
     disks::leader_with_hung_disk_steps_down,
     disks::hung_follower_does_not_block_log_purge,
