@@ -37,6 +37,8 @@ listed_enum! {
         SnapshotKeepsModules,
         /// The previous state machine applies one more batch after a switch.
         LateMachineSwitch,
+        /// A new leader does not continue a compaction or another task of its predecessor.
+        LeaderTasksNotResumed,
         /// A proposal fires a module's timer even if it is not due.
         TimerFiresEarly,
         /// Leases keep expiring while there is no quorum.

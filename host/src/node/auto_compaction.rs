@@ -1,7 +1,8 @@
 //! Automatic compaction on etcd's schedule (server/etcdserver/api/v3compactor).
 //!
 //! Every member tracks the schedule, so that a new leader knows the earlier revisions. Only the
-//! leader compacts.
+//! leader compacts, and not while a compaction is in progress: a new one restarts the scan of the
+//! history, so with a short period none would ever reach the last keys.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ pub async fn run(config: AutoCompaction, node: Arc<Node>, views: Views) {
     loop {
         schedule.sample(revision(&views));
         tokio::time::sleep(schedule.interval()).await;
-        if !node.status.leads() {
+        if !node.status.leads() || is_compacting(&node, &views) {
             continue;
         }
         let Some(revision) = schedule.due(started.elapsed(), revision(&views)) else { continue };
@@ -46,6 +47,12 @@ pub async fn run(config: AutoCompaction, node: Arc<Node>, views: Views) {
             Err(error) => tracing::warn!(revision, error = %error, "failed auto compaction"),
         }
     }
+}
+
+/// False if the machine cannot tell. A compaction then reports its own failure.
+fn is_compacting(node: &Node, views: &Views) -> bool {
+    let reply = node.machines.reader().query(&views.latest(), &kv_requests::compaction_progress());
+    reply.is_ok_and(|reply| kv_requests::is_compacting(&reply.body))
 }
 
 /// The current revision. An empty store has revision 1.

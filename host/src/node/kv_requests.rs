@@ -72,3 +72,8 @@ pub fn compaction_progress() -> Bytes {
 pub fn finished_compaction(body: &[u8]) -> Option<i64> {
     kv::CompactionProgress::decode(body).ok().map(|status| status.finished_revision)
 }
+
+/// Decodes the response to `compaction_progress`: whether a compaction has rows left to remove.
+pub fn is_compacting(body: &[u8]) -> bool {
+    kv::CompactionProgress::decode(body).is_ok_and(|status| status.pending)
+}

@@ -1,163 +1,111 @@
 //! Background maintenance that the leader proposes step by step: schema migration, module and
 //! component removal, and the machine's own tasks, such as compaction.
 //!
-//! One step is in flight at a time. A step of the machine also waits for the disk, so that
-//! maintenance does not starve client requests.
+//! The state alone determines each task's next step, so a new leader continues where the previous
+//! one stopped. The four tasks run independently: one that fails or waits does not delay the others.
+
+mod pipeline;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use instar_config::logging;
-use instar_storage::{StorageError, Views};
+use instar_env::Bug;
+use instar_storage::{StorageError, View, Views};
 use proto::instar::log::host_command::Kind;
 
+use self::pipeline::StepError;
 use crate::apply::component_gc;
 use crate::apply::handles::Handle;
 use crate::apply::machine::schema;
 use crate::apply::module::removal;
 use crate::raft::status::MemberStatus;
+use crate::raft::types::Command;
 use crate::runtime::{ActiveQuerier, CallError, LocalFailure, QueryError};
 
-/// The poll interval of an idle leader. An outcome with pending work wakes it at once.
+/// The poll interval of an idle leader, and the backoff after a failed step. An outcome with pending
+/// work wakes an idle leader at once.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The longest wait for a checkpoint in progress, during which reads are slow. It is bounded
-/// because the disk is never idle under constant writes.
-const DISK_WAIT: Duration = Duration::from_millis(20);
-/// How many steps may be taken per checkpoint. Each can dirty hundreds of pages, and applying would
-/// block if the disk fell too far behind.
-const MAX_STEPS_PER_CHECKPOINT: u32 = 16;
-
-/// The task that proposes the steps. It runs on the Raft runtime.
+/// Proposes the steps. It runs on the Raft runtime.
 pub struct LeaderTasks {
-    reader: ActiveQuerier,
-    views: Views,
-    status: Arc<MemberStatus>,
+    pub views: Views,
+    pub status: Arc<MemberStatus>,
     /// The node's own handle, on the Raft runtime.
-    handle: Arc<Handle>,
-}
-
-/// Counts the steps since the last checkpoint.
-#[derive(Default)]
-struct DiskThrottle {
-    persisted: u64,
-    steps: u32,
-}
-
-impl DiskThrottle {
-    /// Waits until another step is allowed.
-    async fn step(&mut self, status: &MemberStatus) {
-        let on_disk = status.wait_persisted();
-        match self.steps < MAX_STEPS_PER_CHECKPOINT {
-            true => drop(tokio::time::timeout(DISK_WAIT, on_disk).await),
-            false => on_disk.await,
-        }
-        let persisted = status.persisted();
-        if persisted != self.persisted {
-            *self = Self { persisted, steps: 0 };
-        }
-        self.steps += 1;
-    }
+    pub handle: Arc<Handle>,
 }
 
 impl LeaderTasks {
-    pub fn new(
-        reader: ActiveQuerier,
-        views: Views,
-        status: Arc<MemberStatus>,
-        handle: Arc<Handle>,
-    ) -> Self {
-        Self { reader, views, status, handle }
+    pub async fn run(self, mut reader: ActiveQuerier) {
+        tokio::join!(
+            self.run_task("schema migration", |view| {
+                let slots = crate::apply::slots(&**view);
+                self.host_step(slots.map(|slots| schema::next_step(&slots)), Kind::MigrateStep)
+            }),
+            self.run_task("module removal", |view| {
+                self.host_step(removal::next_step(&**view), Kind::RemoveModuleStep)
+            }),
+            self.run_task("component removal", |view| {
+                self.host_step(component_gc::next_step(&**view), Kind::RemoveComponentStep)
+            }),
+            self.run_task("state machine", |view| self.machine_step(&mut reader, view)),
+        );
     }
 
-    pub async fn run(mut self) {
-        let mut throttle = DiskThrottle::default();
+    /// Proposes the steps that `next_step` returns, whenever this member leads.
+    async fn run_task(&self, task: &str, mut next_step: impl FnMut(&Arc<View>) -> Option<Command>) {
         let mut pending = self.status.subscribe_task_pending();
         loop {
-            // `|` gives removals and the machine's tasks one step each per round, so that none
-            // starves.
-            if self.status.leads()
-                && (self.migrate().await
-                    | self.remove_modules().await
-                    | self.remove_superseded().await
-                    | self.step(&mut throttle).await)
-            {
+            let next = || self.status.leads().then(|| next_step(&self.views.latest())).flatten();
+            if let Err(error) = pipeline::run(next, |step| self.submit(step), &self.status).await {
+                match error {
+                    StepError::Rejected(reason) => {
+                        tracing::warn!(task, reason, "a maintenance step was rejected");
+                    }
+                    StepError::Failed(error) => {
+                        logging::debug!(task, %error, "proposing a maintenance step failed; retrying");
+                    }
+                }
+                // An immediate retry would fail too, and would flood the log.
+                tokio::time::sleep(IDLE_INTERVAL).await;
                 continue;
             }
             tokio::select! {
                 changed = pending.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(IDLE_INTERVAL) => {}
+                () = tokio::time::sleep(IDLE_INTERVAL), if !Bug::LeaderTasksNotResumed.is_planted() => {}
             }
         }
     }
 
-    /// Proposes the next step of a schema migration.
-    async fn migrate(&self) -> bool {
-        let slots = crate::apply::slots(&*self.views.latest());
-        self.propose(slots.map(|slots| schema::next_step(&slots).map(Kind::MigrateStep))).await
-    }
-
-    /// Proposes the next step of a module's removal.
-    async fn remove_modules(&self) -> bool {
-        let step = removal::next_step(&*self.views.latest());
-        self.propose(step.map(|step| step.map(Kind::RemoveModuleStep))).await
-    }
-
-    /// Proposes the next step of removing a superseded component.
-    async fn remove_superseded(&self) -> bool {
-        let step = component_gc::next_step(&*self.views.latest());
-        self.propose(step.map(|step| step.map(Kind::RemoveComponentStep))).await
-    }
-
-    /// Proposes the command, if there is one. Returns true if it succeeded.
-    async fn propose(&self, due: Result<Option<Kind>, StorageError>) -> bool {
-        let command = match due {
-            Ok(Some(command)) => command,
-            Ok(None) => return false,
-            Err(error) => {
-                self.status.storage_failed(&error);
-                return false;
-            }
-        };
-        match self.handle.propose_for_host(command).await {
-            Ok(outcome) => outcome.response.is_ok(),
-            Err(error) => {
-                logging::debug!(%error, "proposing a leader task failed; retrying");
-                false
-            }
+    /// Proposes a step at once. The future returns how long applying it took.
+    fn submit(&self, step: Command) -> impl Future<Output = Result<Duration, StepError>> + use<> {
+        let applied = self.handle.submit_background(step);
+        async move {
+            let (outcome, apply_time) = applied.await.map_err(StepError::Failed)?;
+            let response = outcome.response.map(|_| apply_time);
+            response.map_err(|rejection| StepError::Rejected(rejection.message))
         }
     }
 
-    /// Proposes the machine's next maintenance step. Returns false if there is none or it failed.
-    async fn step(&mut self, throttle: &mut DiskThrottle) -> bool {
-        let command = match self.reader.next_task(&self.views.latest()) {
-            Ok(Some(command)) => command,
-            Ok(None) => return false,
+    fn host_step<S>(
+        &self,
+        step: Result<Option<S>, StorageError>,
+        kind: fn(S) -> Kind,
+    ) -> Option<Command> {
+        let step = step.inspect_err(|error| self.status.storage_failed(error)).ok()??;
+        Some(Command::of_host(kind(step)))
+    }
+
+    fn machine_step(&self, reader: &mut ActiveQuerier, view: &Arc<View>) -> Option<Command> {
+        match reader.next_task(view) {
+            Ok(step) => step.map(|request| Command { request, ..Command::default() }),
             Err(QueryError::Failed(CallError::Local(LocalFailure::Storage(error)))) => {
                 self.status.storage_failed(&error);
-                return false;
+                None
             }
             Err(error) => {
                 tracing::warn!(error = %error, "cannot get the state machine's next maintenance step");
-                return false;
-            }
-        };
-        // If the wait makes the command stale, it is a no-op, as when two leaders propose it.
-        throttle.step(&self.status).await;
-        match self.handle.propose(command).await.map(|outcome| outcome.response) {
-            Ok(Ok(_)) => true,
-            Ok(Err(rejection)) => {
-                tracing::warn!(
-                    reason = rejection.message,
-                    "the state machine rejected a maintenance step"
-                );
-                // Back off: an immediate retry would be rejected too, and would flood the log.
-                tokio::time::sleep(IDLE_INTERVAL).await;
-                false
-            }
-            Err(error) => {
-                logging::debug!(error = %error, "proposing a maintenance step failed; retrying");
-                false
+                None
             }
         }
     }

@@ -51,7 +51,7 @@ use crate::raft::transport::client::PeerError;
 use crate::raft::{
     Consensus, ConsensusBuilder, MemberStatus, PeerListener, RaftOptions, RepairError, StartError,
 };
-use crate::runtime::Outcome;
+use crate::runtime::{ComponentRegistry, Outcome};
 
 /// The configuration of a member.
 pub struct NodeOptions {
@@ -73,6 +73,7 @@ pub struct Node {
     /// Taken when the member stops, which ends the thread.
     apply: Mutex<Option<ApplyThread>>,
     digests: Arc<DigestHistory>,
+    machines: Arc<ComponentRegistry>,
     /// Held while the state is defragmented.
     defragmenting: tokio::sync::Mutex<()>,
     handles: Arc<Handles>,
@@ -128,16 +129,17 @@ impl Node {
         let (leader, timeout) = (raft.leader_client(), raft.request_timeout());
         tokio::spawn(lease_queries::run(leader, timeout, lease_requests));
         let (handle, reader) = (handles.own(), machines.reader());
-        tokio::spawn(auto_rollback::roll_back_on_query_fault(machines, handle.clone()));
+        tokio::spawn(auto_rollback::roll_back_on_query_fault(machines.clone(), handle.clone()));
         tokio::spawn(preparer.run());
         tokio::spawn(module_timers.run());
-        tokio::spawn(LeaderTasks::new(reader, views, status.clone(), handle).run());
+        tokio::spawn(LeaderTasks { views, status: status.clone(), handle }.run(reader));
 
         Ok(Arc::new(Self {
             raft,
             status,
             apply: Mutex::new(Some(apply)),
             digests,
+            machines,
             defragmenting: tokio::sync::Mutex::new(()),
             feed,
             shadows,

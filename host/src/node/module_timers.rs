@@ -2,11 +2,17 @@
 //!
 //! It only decides when to propose. Whether a timer fires is decided when the entry is applied, so
 //! an early, duplicate or lost proposal is harmless.
+//!
+//! Each module's timers are proposed independently, in rounds whose size follows from how long its
+//! handler takes. A module whose timers are slow or rejected therefore does not hold up the others.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use instar_config::limits::MODULE_TIMERS_AT_ONCE;
 use instar_storage::{StorageError, View, Views};
 use proto::instar::log::FireTimer;
@@ -16,11 +22,16 @@ use crate::apply::handles::Handle;
 use crate::apply::module::timers;
 use crate::raft::clock::ReplicatedClock;
 use crate::raft::status::MemberStatus;
+use crate::raft::types::Command;
 
 /// The pause between two looks at the state while entries are being applied.
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
-/// The longest sleep, and the delay after a timer could not be fired.
+/// The longest sleep, and the longest backoff after a timer could not be fired.
 const MAX_INTERVAL: Duration = Duration::from_millis(500);
+/// How long applying one round of a module's timers should take.
+const ROUND_TIME: Duration = Duration::from_millis(20);
+/// The factor by which rounds grow at most, because the first timers say little about later ones.
+const ROUND_GROWTH: usize = 4;
 /// Replicated time resumes from the last entry after a restart. While timers wait, an idle leader
 /// therefore logs the time at this interval, or restarts could postpone them forever.
 const TIME_CHECKPOINT_MS: u64 = 10_000;
@@ -59,35 +70,104 @@ pub(crate) fn plan(view: &View, now_ms: u64) -> Result<Plan, StorageError> {
     Ok(plan)
 }
 
+/// The size of the round after one of `timers`, the first of which took `apply_time`.
+fn next_round(timers: usize, apply_time: Duration) -> usize {
+    let fitting = ROUND_TIME.div_duration_f64(apply_time) as usize;
+    fitting.clamp(1, (timers * ROUND_GROWTH).min(MODULE_TIMERS_AT_ONCE))
+}
+
 impl ModuleTimers {
     pub async fn run(self) {
+        let (mut firing, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
         loop {
-            if !self.status.leads() {
-                tokio::time::sleep(MAX_INTERVAL).await;
-                continue;
-            }
-            let applied_index = self.status.applied_index();
-            let planned = plan(&self.views.latest(), self.clock.now_ms());
-            let Plan { fire, wait_ms } = planned.unwrap_or_else(|error| {
-                self.status.storage_failed(&error);
-                Plan::default()
-            });
+            let (applied_index, leads) = (self.status.applied_index(), self.status.leads());
+            let Plan { fire, wait_ms } = match leads {
+                true => self.checked(plan(&self.views.latest(), self.clock.now_ms())),
+                false => Plan::default(),
+            };
+            let idle_modules = fire.into_iter().filter(|module| busy.insert(module.clone()));
+            firing.extend(idle_modules.map(|module| self.fire_due(module)));
             let wait = wait_ms.map_or(MAX_INTERVAL, Duration::from_millis).min(MAX_INTERVAL);
-            if fire.is_empty() {
-                tokio::time::sleep(MIN_INTERVAL.min(wait)).await;
+            let next_look = async {
+                let pause = if leads { MIN_INTERVAL.min(wait) } else { wait };
+                tokio::time::sleep(pause).await;
                 // Any entry may have set an earlier timer.
                 let changed = self.status.wait_applied(applied_index + 1);
-                drop(tokio::time::timeout(wait.saturating_sub(MIN_INTERVAL), changed).await);
-            } else if !self.fire(fire).await {
-                tokio::time::sleep(wait).await;
+                drop(tokio::time::timeout(wait - pause, changed).await);
+            };
+            tokio::select! {
+                Some(module) = firing.next() => busy.retain(|name| *name != module),
+                () = next_look => {}
             }
         }
     }
 
-    /// Proposes the entries together, and returns whether any timer fired.
-    async fn fire(&self, modules: Vec<String>) -> bool {
-        let propose = |name| self.handle.propose_for_host(Kind::FireTimer(FireTimer { name }));
-        let outcomes = join_all(modules.into_iter().map(propose)).await;
-        outcomes.iter().flatten().any(|outcome| outcome.response.is_ok())
+    /// Proposes a module's timers until none is due, and returns its name.
+    async fn fire_due(&self, module: String) -> String {
+        let (mut timers, mut backoff) = (1, MIN_INTERVAL);
+        while timers > 0 && self.status.leads() {
+            let limit = if let Some(apply_time) = self.fire(&module, timers).await {
+                // A slow handler gets half of the apply thread's time.
+                if apply_time > ROUND_TIME {
+                    tokio::time::sleep(apply_time).await;
+                }
+                backoff = MIN_INTERVAL;
+                next_round(timers, apply_time)
+            } else {
+                // A proposal that has timed out may still be in the log. More would pile up there.
+                self.status.wait_applied(self.status.committed_index()).await;
+                tokio::time::sleep(backoff).await;
+                backoff = (backoff * 2).min(MAX_INTERVAL);
+                1
+            };
+            let earliest = self.checked(timers::earliest(&*self.views.latest(), &module, limit));
+            let now_ms = self.clock.now_ms();
+            timers = earliest.iter().filter(|(due_ms, _)| *due_ms <= now_ms).count();
+            // A disabled module's timers stay due.
+            if timers > 0 && !self.is_enabled(&module) {
+                break;
+            }
+        }
+        module
+    }
+
+    /// Proposes entries for that many timers. Returns how long applying the first took, or `None`
+    /// if it fired no timer.
+    async fn fire(&self, module: &str, timers: usize) -> Option<Duration> {
+        let kind = || Kind::FireTimer(FireTimer { name: module.to_owned() });
+        let first = self.handle.submit_background(Command::of_host(kind()));
+        // If one of these fails, its timer is still due in the next round.
+        join_all((1..timers).map(|_| self.handle.propose_for_host(kind()))).await;
+        let (outcome, apply_time) = first.await.ok()?;
+        outcome.response.is_ok().then_some(apply_time)
+    }
+
+    fn is_enabled(&self, module: &str) -> bool {
+        let modules = self.checked(timers::modules_with_timers(&*self.views.latest()));
+        modules.iter().any(|name| name == module)
+    }
+
+    /// Reports a failed read of the state, and continues as if it had no timers.
+    fn checked<T: Default>(&self, read: Result<T, StorageError>) -> T {
+        read.inspect_err(|error| self.status.storage_failed(error)).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A hundred timers that each used all their fuel were proposed at once, and again after every
+    /// timeout.
+    #[test]
+    fn rounds_grow_only_while_the_handler_is_fast() {
+        let sizes = |apply_time| {
+            let rounds = std::iter::successors(Some(1), |size| Some(next_round(*size, apply_time)));
+            rounds.take(6).collect::<Vec<_>>()
+        };
+        assert_eq!(sizes(Duration::ZERO), [1, 4, 16, 64, 100, 100]);
+        assert_eq!(sizes(Duration::from_millis(3)), [1, 4, 6, 6, 6, 6]);
+        assert_eq!(sizes(Duration::from_secs(4)), [1; 6]);
+        assert_eq!(next_round(100, Duration::from_secs(4)), 1);
     }
 }

@@ -9,8 +9,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use instar_config::limits;
-use prost::Message;
-use proto::instar::log::HostCommand;
 use proto::instar::log::host_command::Kind;
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -83,9 +81,24 @@ impl<R: Send + 'static> RaftHandle<R> {
 
     /// Like [`Self::propose`], for a command that the host executes itself.
     pub async fn propose_for_host(&self, kind: Kind) -> Result<R, ProposeError> {
-        let request = HostCommand { kind: Some(kind) }.encode_to_vec().into();
-        let command = Command { request, for_host: true, ..Command::default() };
-        self.enqueue(command)?.await
+        self.enqueue(Command::of_host(kind))?.await
+    }
+
+    /// Enqueues a command of background work (`background`). The future returns its outcome and how
+    /// long applying it took.
+    ///
+    /// It is not refused under overload, because the work must finish. The caller must limit how
+    /// many are in flight.
+    pub fn submit_background(
+        &self,
+        command: Command,
+    ) -> impl Future<Output = Result<(R, Duration), ProposeError>> + Send + use<R> {
+        let background = &self.channels.status.background;
+        let (receiver, apply_time) = self.push(command, |origin| background.add(origin));
+        async move {
+            let outcome = receiver.await.map_err(|_| ProposeError::Stopped)??;
+            Ok((outcome, apply_time.await.map_err(|_| ProposeError::Stopped)?))
+        }
     }
 
     /// Enqueues a command immediately and returns a future for its outcome.
@@ -113,21 +126,30 @@ impl<R: Send + 'static> RaftHandle<R> {
         if is_lagging || self.waiters.is_full() {
             return Err(ProposeError::TooManyRequests);
         }
-        let receiver = {
-            let mut outbox = lock(&self.outbox);
-            let deadline = Instant::now() + self.channels.request_timeout;
-            let (number, receiver) = self.waiters.register(deadline, command.request.len());
-            let origin = ProposalId {
-                member_id: self.channels.member_id,
-                incarnation: self.channels.incarnation,
-                request_id: (self.number << HANDLE_SHIFT) | number,
-            };
-            let command = Command { origin, ..command };
-            outbox.push(Proposal { command, deadline });
-            receiver
-        };
-        self.outbox_filled.notify_one();
+        let (receiver, ()) = self.push(command, drop);
         Ok(async move { receiver.await.map_err(|_| ProposeError::Stopped)? })
+    }
+
+    /// Registers a waiter and adds the command to the outbox. Calls `identified` with the command's
+    /// ID before it can be sent.
+    fn push<T>(
+        &self,
+        command: Command,
+        identified: impl FnOnce(ProposalId) -> T,
+    ) -> (oneshot::Receiver<Completion<R>>, T) {
+        let mut outbox = lock(&self.outbox);
+        let deadline = Instant::now() + self.channels.request_timeout;
+        let (number, receiver) = self.waiters.register(deadline, command.request.len());
+        let origin = ProposalId {
+            member_id: self.channels.member_id,
+            incarnation: self.channels.incarnation,
+            request_id: (self.number << HANDLE_SHIFT) | number,
+        };
+        let output = identified(origin);
+        outbox.push(Proposal { command: Command { origin, ..command }, deadline });
+        drop(outbox);
+        self.outbox_filled.notify_one();
+        (receiver, output)
     }
 
     /// Fails fast on a follower with a stalled disk, whose clients would otherwise time out.
@@ -357,6 +379,8 @@ mod tests {
         status.set_committed(APPLIED + 5_001);
         assert_eq!(rejection(), Some(ProposeError::TooManyRequests));
         assert_eq!(handle.pending(), 1, "a rejected command has no waiter");
+        drop(handle.submit_background(Command::default()));
+        assert_eq!(handle.pending(), 2, "background work is not refused");
         // An out-of-service member must still be able to propose its alarm.
         status.set_corrupt(true);
         assert_eq!(rejection(), None);

@@ -14,6 +14,7 @@
 //!
 //! Only this module uses openraft. The safety settings in [`config`] must not be changed.
 
+pub(crate) mod background;
 pub(crate) mod builder;
 pub(crate) mod clock;
 pub(crate) mod config;

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt};
@@ -12,14 +13,15 @@ use instar_config::limits;
 use instar_env::tunable;
 use instar_storage::{AppliedState, View, Views};
 use openraft::entry::EntryPayload;
-use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::oneshot;
 
+use super::background::ApplyTimeSender;
 use super::membership::AppliedMembership;
 use super::status::MemberStatus;
 use super::temporary_file::TemporaryFile;
-use super::types::{Entry, LeaderId, LogId, StoredMembership, TypeConfig};
+use super::types::{self, Entry, LeaderId, LogId, StoredMembership, TypeConfig};
 
 /// What consensus needs from the state machine. It makes one call per batch.
 pub trait Apply: Send + Sync + 'static {
@@ -60,9 +62,38 @@ pub struct StateMachine {
     in_flight: Option<oneshot::Receiver<io::Result<()>>>,
 }
 
+/// Entries that are applied together, and the responders of those that this member has proposed.
+#[derive(Default)]
+struct Batch {
+    entries: Vec<Entry>,
+    responders: Vec<ApplyResponder<TypeConfig>>,
+}
+
 impl StateMachine {
     pub fn new(apply: Arc<dyn Apply>, views: Views, status: Arc<MemberStatus>) -> Self {
         Self { apply, views, status, in_flight: None }
+    }
+
+    /// Queues a batch after the previous one is applied. With `apply_time`, waits until it is applied
+    /// too, and reports how long that took.
+    async fn queue(&mut self, batch: Batch, apply_time: Option<ApplyTimeSender>) -> io::Result<()> {
+        let Batch { entries, responders } = batch;
+        if entries.is_empty() {
+            return Ok(());
+        }
+        let is_awaited = !responders.is_empty() && must_await_apply(&entries);
+        self.wait_applied().await?;
+        let timed = apply_time.map(|sender| (sender, Instant::now()));
+        self.in_flight = Some(self.apply.apply(entries)?);
+        if is_awaited || timed.is_some() {
+            self.wait_applied().await?;
+        }
+        if let Some((sender, began)) = timed {
+            // The proposer may have timed out.
+            let _ = sender.send(began.elapsed());
+        }
+        responders.into_iter().for_each(|responder| responder.send(()));
+        Ok(())
     }
 
     /// Waits until all queued entries are applied.
@@ -122,24 +153,23 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let mut batches = entries.ready_chunks(tunable!(limits::APPLY_BATCH_ENTRIES));
-        while let Some(batch) = batches.next().await {
-            let mut entries = Vec::with_capacity(batch.len());
-            let mut responders = Vec::new();
-            for item in batch {
+        let mut chunks = entries.ready_chunks(tunable!(limits::APPLY_BATCH_ENTRIES));
+        while let Some(chunk) = chunks.next().await {
+            let mut batch = Batch { entries: Vec::with_capacity(chunk.len()), ..Batch::default() };
+            for item in chunk {
                 let (entry, responder) = item?;
-                entries.push(entry);
-                responders.extend(responder);
+                let origin = types::command(&entry).map(|command| command.origin);
+                if let Some(apply_time) = origin.and_then(|id| self.status.background.take(id)) {
+                    self.queue(std::mem::take(&mut batch), None).await?;
+                    let alone =
+                        Batch { entries: vec![entry], responders: Vec::from_iter(responder) };
+                    self.queue(alone, Some(apply_time)).await?;
+                } else {
+                    batch.entries.push(entry);
+                    batch.responders.extend(responder);
+                }
             }
-            let is_awaited = !responders.is_empty() && must_await_apply(&entries);
-            self.wait_applied().await?;
-            self.in_flight = Some(self.apply.apply(entries)?);
-            if is_awaited {
-                self.wait_applied().await?;
-            }
-            for responder in responders {
-                responder.send(());
-            }
+            self.queue(batch, None).await?;
         }
         Ok(())
     }

@@ -11,6 +11,7 @@ use arc_swap::ArcSwap;
 use instar_storage::StorageError;
 use tokio::sync::{Notify, watch};
 
+use super::background::BackgroundCommands;
 use super::disk_health::DiskHealth;
 use super::membership::AppliedMembership;
 use super::quorum_clock::QuorumClock;
@@ -87,6 +88,7 @@ impl ServiceBlockers {
 pub struct MemberStatus {
     pub disk: DiskHealth,
     pub quorum_clock: QuorumClock,
+    pub background: BackgroundCommands,
     started: Instant,
     committed_index: AtomicU64,
     term: AtomicU64,
@@ -135,6 +137,7 @@ impl MemberStatus {
         Self {
             disk: DiskHealth::default(),
             quorum_clock: QuorumClock::new(Instant::now()),
+            background: BackgroundCommands::default(),
             started: Instant::now(),
             committed_index: AtomicU64::new(applied_index),
             term: AtomicU64::new(0),

@@ -77,6 +77,14 @@ pub struct Command {
     pub for_host: bool,
 }
 
+impl Command {
+    /// A command that the host executes itself.
+    pub fn of_host(kind: proto::instar::log::host_command::Kind) -> Self {
+        let request = proto::instar::log::HostCommand { kind: Some(kind) }.encode_to_vec().into();
+        Self { request, for_host: true, ..Self::default() }
+    }
+}
+
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "command of {} bytes at {} ms", self.request.len(), self.time_ms)

@@ -44,13 +44,15 @@ async fn rejected_step_is_retried_only_after_a_backoff() {
     let links = RaftChannels { proposals, ..replica.links(status.clone()) };
     let handles = Handles::new(1, &links);
     let (reader, handle) = (replica.machines.reader(), handles.own());
-    let tasks = LeaderTasks::new(reader, views, status, handle.clone());
+    let tasks = LeaderTasks { views, status: status.clone(), handle: handle.clone() };
     let steps = Cell::new(0);
     let rejecting = async {
         while let Some(batch) = proposed.recv().await {
             let is_step = |proposal: &&Proposal| !proposal.command.for_host;
             steps.set(steps.get() + batch.iter().filter(is_step).count());
-            let rejected = |_: &_| {
+            let rejected = |proposal: &Proposal| {
+                let apply_time = status.background.take(proposal.command.origin);
+                apply_time.expect("a background command").send(Duration::ZERO).expect("it waits");
                 let rejection = reject(FAILED_PRECONDITION, "rejected by the test");
                 Ok(Outcome::from_host(
                     Err(rejection),
@@ -70,7 +72,7 @@ async fn rejected_step_is_retried_only_after_a_backoff() {
         tokio::time::sleep(OBSERVATION_TIME).await;
     };
     tokio::select! {
-        _ = async { tokio::join!(handle.run(), tasks.run(), rejecting) } => panic!("the tasks exited early"),
+        _ = async { tokio::join!(handle.run(), tasks.run(reader), rejecting) } => panic!("the tasks exited early"),
         () = long_enough => {}
     }
     assert_eq!(steps.get(), 1);

@@ -128,7 +128,7 @@ impl<R: Send + 'static> Proposer<R> {
             batcher.add(received, now);
             let Some(mut batch) = batcher.take(now) else { continue };
             batch.retain(|proposal| proposal.deadline > now);
-            let in_flight = batcher.sent(batch.len());
+            let in_flight = batcher.sent(batch.len() - self.status.background.count(&batch));
             let unsent = self.route(batch, in_flight, &failures, &forwards).await;
             self.queue_retries(unsent, &mut retries, now);
         }

@@ -1,0 +1,47 @@
+//! The commands of background work that this member has proposed and not yet applied.
+//!
+//! Such a command is applied in a batch of its own, and its proposer learns how long that took, so
+//! that it can leave time for clients. It does not count as in flight when their proposals are
+//! batched. Neither affects the result of an entry.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::types::{Proposal, ProposalId};
+
+/// Takes the time that applying a command took.
+pub type ApplyTimeSender = oneshot::Sender<Duration>;
+
+/// Each task limits its own commands (`limits::BACKGROUND_STEPS`), so the list is short.
+#[derive(Debug, Default)]
+pub struct BackgroundCommands(Mutex<Vec<(ProposalId, ApplyTimeSender)>>);
+
+impl BackgroundCommands {
+    /// Adds a command, and removes those whose proposers no longer wait.
+    pub fn add(&self, origin: ProposalId) -> oneshot::Receiver<Duration> {
+        let (sender, apply_time) = oneshot::channel();
+        let mut commands = self.commands();
+        commands.retain(|(_, sender)| !sender.is_closed());
+        commands.push((origin, sender));
+        apply_time
+    }
+
+    /// Removes a command that is about to be applied. `None` if it is not background work.
+    pub fn take(&self, origin: ProposalId) -> Option<ApplyTimeSender> {
+        let mut commands = self.commands();
+        let position = commands.iter().position(|(id, _)| *id == origin)?;
+        Some(commands.swap_remove(position).1)
+    }
+
+    /// How many of these proposals are background work.
+    pub fn count(&self, proposals: &[Proposal]) -> usize {
+        let is_among = |id: &ProposalId| proposals.iter().any(|it| it.command.origin == *id);
+        self.commands().iter().filter(|(id, _)| is_among(id)).count()
+    }
+
+    fn commands(&self) -> MutexGuard<'_, Vec<(ProposalId, ApplyTimeSender)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
