@@ -31,7 +31,8 @@ mod tests;
 mod workers;
 
 pub use auth::tokens::{TokenError, check as check_tokens};
-pub use forward::Forwarder;
+pub use forward::{EtcdCluster, EtcdPeers, Forwarder};
+pub use grpc::otel::check as check_tracing;
 pub use net::listener::{BindError, Listeners, Protocols};
 pub use settings::{Build, ConsoleFile, Settings};
 pub use workers::{ServeError, Server, serve};

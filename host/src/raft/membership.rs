@@ -52,6 +52,13 @@ impl AppliedMembership {
     pub fn records(&self) -> Vec<MemberRecord> {
         records(self.stored.membership())
     }
+
+    /// The members that have never published a data directory of Instar.
+    pub fn without_data(&self) -> Vec<MemberRecord> {
+        let members =
+            self.stored.nodes().filter(|(_, it)| it.attributes().data_incarnation.is_empty());
+        members.map(|(id, member)| MemberRecord::new(*id, member)).collect()
+    }
 }
 
 /// A member as clients see it.

@@ -1,5 +1,6 @@
 //! A clock that advances only while this member leads with a quorum. Leases expire by this clock,
-//! because clients cannot renew them at any other time.
+//! because clients cannot renew them at any other time. It is also stopped while some clients may
+//! be connected to an etcd member that a take-over has left behind.
 //!
 //! An outage is detected only when it ends, and the clock is then set back by its full length.
 //! Before acting on a reading, take it right after a quorum has responded.
@@ -17,19 +18,25 @@ struct Contacts {
     /// time.
     usual_gap: Duration,
     without_quorum: Duration,
+    is_stopped: bool,
 }
 
 impl QuorumClock {
     pub fn new(now: Instant) -> Self {
         let (usual_gap, without_quorum) = (Duration::ZERO, Duration::ZERO);
-        Self(Mutex::new(Contacts { last: now, usual_gap, without_quorum }))
+        Self(Mutex::new(Contacts { last: now, usual_gap, without_quorum, is_stopped: false }))
+    }
+
+    /// While the clock is stopped, all time counts as an outage.
+    pub fn set_stopped(&self, is_stopped: bool) {
+        self.contacts().is_stopped = is_stopped;
     }
 
     /// Records that a quorum has responded to this member as its leader.
     pub(super) fn contact(&self, now: Instant, election_timeout: Duration) {
         let mut contacts = self.contacts();
         let gap = now.saturating_duration_since(contacts.last);
-        if gap > (election_timeout / 2).max(contacts.usual_gap * 2) {
+        if contacts.is_stopped || gap > (election_timeout / 2).max(contacts.usual_gap * 2) {
             contacts.without_quorum += gap;
         }
         let faded = contacts.usual_gap - contacts.usual_gap / 8;
@@ -71,6 +78,17 @@ mod tests {
         assert_eq!(counted_ms([100, 100, 100]), 300);
         assert_eq!(counted_ms([100, 700, 100]), 200);
         assert_eq!(counted_ms([100, 60_000, 100, 5_000, 100]), 300);
+    }
+
+    #[test]
+    fn time_is_not_counted_while_the_clock_is_stopped() {
+        let (start, gap) = (Instant::now(), Duration::from_millis(100));
+        let clock = QuorumClock::new(start);
+        for (number, is_stopped) in (1..).zip([false, true, true, false]) {
+            clock.set_stopped(is_stopped);
+            clock.contact(start + gap * number, Duration::from_secs(1));
+        }
+        assert_eq!(clock.at(start + gap * 4), start + gap * 2);
     }
 
     #[test]

@@ -43,7 +43,7 @@ pub(super) fn open_files(
     }
     let data = open_data(config, connector)?;
     let log = open_log(config, &data)?;
-    check_cluster(config, &data, &log.1)?;
+    check_cluster(config, data.identity(), !log.1.has_only_bootstrap_entry())?;
     if !data.is_new() && discover(config, Some(&log.1), signals)?.is_break() {
         return Ok(None);
     }
@@ -122,7 +122,11 @@ fn open_data(config: &Config, connector: &Arc<PeerConnector>) -> Result<DataDir,
 /// Checks the cluster flags against the data directory. As in etcd, the data wins, because the
 /// flags may describe an earlier or later membership. The exception is a member that has never seen
 /// a leader: its flags may have been corrected after a failed first start.
-fn check_cluster(config: &Config, data: &DataDir, log: &LogState) -> Result<(), ServerError> {
+pub(super) fn check_cluster(
+    config: &Config,
+    own: &Identity,
+    has_seen_leader: bool,
+) -> Result<(), ServerError> {
     let joins = config.initial_cluster_state == ClusterState::Existing;
     if joins || !config.initial_cluster_is_given {
         return Ok(());
@@ -130,12 +134,10 @@ fn check_cluster(config: &Config, data: &DataDir, log: &LogState) -> Result<(), 
     let described = Identity {
         cluster_id: config.initial_cluster.cluster_id,
         member_id: config.member_id,
-        ..*data.identity()
+        ..*own
     };
-    match data.compare(&described) {
-        Err(DataDirError::OtherCluster { found, expected, .. })
-            if !log.has_only_bootstrap_entry() =>
-        {
+    match own.compare(&described, &config.data_dir) {
+        Err(DataDirError::OtherCluster { found, expected, .. }) if has_seen_leader => {
             tracing::warn!(
                 cluster = format!("{found:x}"),
                 described = format!("{expected:x}"),
@@ -172,20 +174,31 @@ fn open_log(config: &Config, data: &DataDir) -> Result<(Log, LogState), ServerEr
     Ok((log, state))
 }
 
-/// As in etcd, a member may be renamed. Taking the name of another member is an error, because it
-/// suggests the wrong data directory.
+/// Checks `--name` against the members of a state.
 pub(super) fn check_name(config: &Config, own_id: u64, state: &State) -> Result<(), ServerError> {
     let members = raft::recorded_members(state.view().applied_state())?;
-    let own = members.iter().find(|member| member.id == own_id);
-    let Some(own) = own.filter(|own| !own.name.is_empty() && own.name != config.name) else {
-        return Ok(());
-    };
-    let (found, name) = (own.name.clone(), config.name.clone());
-    // Several members may share the default name.
-    if !config.has_default_name() && members.iter().any(|member| member.name == name) {
-        let directory = config.data_dir.display().to_string();
-        return Err(ServerError::OtherName { directory, found, name });
+    let names: Vec<_> = members.iter().map(|member| (member.id, &*member.name)).collect();
+    if let Some(was) = check_name_among(config, own_id, &names)? {
+        tracing::warn!(was, name = config.name, "renaming the member of this data directory");
     }
-    tracing::warn!(was = found, name, "renaming the member of this data directory");
     Ok(())
+}
+
+/// As in etcd, a member may be renamed, and its former name is then returned. Taking the name of
+/// another member is an error, because it suggests the wrong data directory.
+pub(super) fn check_name_among<'a>(
+    config: &Config,
+    own_id: u64,
+    names: &[(u64, &'a str)],
+) -> Result<Option<&'a str>, ServerError> {
+    let own = names.iter().find(|(id, _)| *id == own_id).map(|(_, name)| *name);
+    let Some(found) = own.filter(|own| !own.is_empty() && *own != config.name) else {
+        return Ok(None);
+    };
+    // Several members may share the default name.
+    if !config.has_default_name() && names.iter().any(|(_, name)| *name == config.name) {
+        let (directory, name) = (config.data_dir.display().to_string(), config.name.clone());
+        return Err(ServerError::OtherName { directory, found: found.to_owned(), name });
+    }
+    Ok(Some(found))
 }

@@ -10,8 +10,8 @@ use instar_storage::{Log, LogState, Scrub, Views};
 use tokio::sync::oneshot;
 
 use super::error::ServerError;
-use super::repair;
-use crate::api::Listeners;
+use super::{repair, takeover};
+use crate::api::{EtcdPeers, Listeners};
 use crate::apply::RecoveredState;
 use crate::lease::Lessor;
 use crate::node::integrity::hash_checks::HashChecks;
@@ -54,6 +54,8 @@ impl RaftThread {
                 let RaftStart { options, log, replica, lessor, peers, .. } = start;
                 let (views, reader) = (replica.views(), replica.machines.reader());
                 let peers = peers.into_peer_listeners();
+                let (connector, cluster_id) =
+                    (options.raft.connector.clone(), options.raft.own.cluster_id);
                 let node = Node::start(options, log, replica, vec![lessor], peers).await;
                 let running = node.as_ref().ok().cloned();
                 // `start` waits for exactly this message.
@@ -65,6 +67,12 @@ impl RaftThread {
                         reader,
                     ));
                     tokio::spawn(repair::run(node.clone()));
+                    let etcd = EtcdPeers { connector, cluster_id };
+                    tokio::spawn(takeover::watch_remaining(
+                        node.status.clone(),
+                        views.clone(),
+                        etcd,
+                    ));
                     tokio::spawn(crate::node::integrity::scrub::run(
                         start.scrub,
                         node.status.clone(),

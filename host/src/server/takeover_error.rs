@@ -21,6 +21,13 @@ pub enum TakeoverError {
     #[error("cannot join the members that took over from etcd: {0}")]
     Join(RepairError),
     #[error(
+        "cannot join the members that took over from etcd: they count most of etcd's voters as \
+         learners, so an earlier Instar took over without a majority, and both may have accepted \
+         writes; start etcd here again, stop the members that run Instar, and go back to etcd on \
+         them (see docs/takeover.md)"
+    )]
+    Split,
+    #[error(
         "cannot take over etcd's data: the state machine failed ({0}); check the system's limits \
          on memory and address space"
     )]

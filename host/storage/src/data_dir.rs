@@ -49,6 +49,22 @@ pub struct Identity {
     pub incarnation: [u8; 16],
 }
 
+impl Identity {
+    /// Checks that the data in `path` belongs to the cluster and member that the flags describe.
+    pub fn compare(&self, described: &Self, path: &Path) -> Result<(), DataDirError> {
+        let path = path.to_owned();
+        let (found, expected) = (self.cluster_id, described.cluster_id);
+        if found != expected {
+            return Err(DataDirError::OtherCluster { path, found, expected });
+        }
+        let (found, expected) = (self.member_id, described.member_id);
+        if found != expected {
+            return Err(DataDirError::OtherMember { path, found, expected });
+        }
+        Ok(())
+    }
+}
+
 /// Why a data directory cannot be used. Each message says what to do.
 #[derive(Debug, Error)]
 pub enum DataDirError {
@@ -64,7 +80,8 @@ pub enum DataDirError {
     OtherCluster { path: PathBuf, found: u64, expected: u64 },
     #[error(
         "the data directory {path} belongs to member {found:x} of this cluster, and the flags describe member \
-         {expected:x}; check --name and --initial-advertise-peer-urls, or choose another --data-dir"
+         {expected:x}; check --name and --initial-advertise-peer-urls, or choose another --data-dir; \
+         if the member was added later, set --initial-cluster-state=existing"
     )]
     OtherMember { path: PathBuf, found: u64, expected: u64 },
     #[error("{path} is not Instar's ({reason}); choose another --data-dir")]
@@ -73,6 +90,13 @@ pub enum DataDirError {
     Damaged { path: PathBuf, reason: String },
     #[error("the data directory {0} already contains a member; choose another --data-dir")]
     Taken(PathBuf),
+    #[error(
+        "a take-over cannot move {0} to etcd's backup, because it is a mount point or a relative \
+         link; make it an ordinary directory"
+    )]
+    Unmovable(PathBuf),
+    #[error("{0} has etcd's files from an earlier take-over; move it away")]
+    EarlierBackup(PathBuf),
     #[error("{0}")]
     Source(Box<dyn std::error::Error + Send + Sync>),
     #[error("cannot use the data directory {path}: {error}; check its permissions and the disk")]
@@ -232,20 +256,6 @@ impl DataDir {
 
     pub fn identity(&self) -> &Identity {
         &self.identity
-    }
-
-    /// Checks that the data belongs to the cluster and member that the flags describe.
-    pub fn compare(&self, described: &Identity) -> Result<(), DataDirError> {
-        let path = self.member.parent().unwrap_or(&self.member).to_owned();
-        let (found, expected) = (self.identity.cluster_id, described.cluster_id);
-        if found != expected {
-            return Err(DataDirError::OtherCluster { path, found, expected });
-        }
-        let (found, expected) = (self.identity.member_id, described.member_id);
-        if found != expected {
-            return Err(DataDirError::OtherMember { path, found, expected });
-        }
-        Ok(())
     }
 
     pub fn is_new(&self) -> bool {

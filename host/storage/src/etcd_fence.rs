@@ -24,12 +24,15 @@ pub(crate) fn create(directory: &Path) -> io::Result<()> {
     if path.exists() {
         return Ok(());
     }
-    create_private_directory(directory)?;
+    // The parent of an existing --wal-dir need not be readable.
+    if !directory.exists() {
+        create_private_directory(directory)?;
+        sync_directory(directory)?;
+    }
     let unfinished = directory.join("fence.new");
     let mut file = create_private(&unfinished)?;
     file.write_all(&[&(TEXT.len() as u64).to_le_bytes()[..], TEXT].concat())?;
     file.sync_all()?;
     fs::rename(unfinished, &path)?;
-    sync_directory(&path)?;
-    sync_directory(directory)
+    sync_directory(&path)
 }

@@ -131,6 +131,7 @@ pub(crate) fn remove_if_exists(path: &Path) -> Result<(), StorageError> {
 
 /// Makes a rename durable: `path` is the new name.
 pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
-    let directory = path.parent().unwrap_or_else(|| Path::new("."));
-    File::open(directory)?.sync_all()
+    // The parent of a bare name is empty.
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }

@@ -35,7 +35,12 @@ pub(super) fn tighten(path: &Path) {
 /// Applies `tighten` recursively. Symlinks are skipped, because they may point anywhere.
 pub(super) fn tighten_all(directory: &Path) -> io::Result<()> {
     tighten(directory);
-    for entry in fs::read_dir(directory)? {
+    let entries = match fs::read_dir(directory) {
+        // Such as the `lost+found` of a disk that is mounted for etcd's WAL.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(()),
+        entries => entries?,
+    };
+    for entry in entries {
         let entry = entry?;
         match entry.file_type()? {
             kind if kind.is_dir() => tighten_all(&entry.path())?,

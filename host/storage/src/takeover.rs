@@ -8,6 +8,8 @@
 //!
 //! Invariants:
 //! - At every moment, etcd finds either all of its files or the fence.
+//! - [`TakeoverDir::lock`] tries the kinds of operation that later steps need, so that a directory
+//!   that does not allow them is refused before the fence.
 //! - Each step can be repeated after a crash, and [`TakeoverDir::lock`] finishes an interrupted
 //!   fencing.
 //! - The record exists from just before the fence until the member has an identity file. etcd's
@@ -15,6 +17,7 @@
 
 use std::fs;
 use std::io::{self, Write};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use prost::Message;
@@ -33,6 +36,8 @@ use crate::{DataDir, DataDirError};
 const RECORD: &str = "record";
 const BACKUP: &str = "etcd-backup";
 const SNAP: &str = "snap";
+/// A file that exists only for a moment. etcd ignores this extension.
+const PROBE: &str = "instar-probe.tmp";
 
 /// The locked data directory of an etcd member.
 pub struct TakeoverDir {
@@ -54,23 +59,46 @@ impl TakeoverDir {
 
     /// Locks the directory. `wal_dir` is the value of `--wal-dir`.
     pub fn lock(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, DataDirError> {
-        let member = data_dir.join(MEMBER);
-        let (wal, wal_backup) = match wal_dir {
-            // A rename cannot cross file systems.
-            Some(wal) if wal != member.join(WAL) => (wal.to_owned(), wal.join(BACKUP)),
-            _ => (member.join(WAL), member.join(BACKUP).join(WAL)),
-        };
-        let directory = Self { member, wal, wal_backup, _lock: data_dir::lock(data_dir)? };
-        // Otherwise this would show only in the dry run, when etcd has lost its quorum.
-        for path in [&directory.member, &directory.wal].into_iter().filter(|path| path.exists()) {
-            let writable = rustix::fs::access(path, rustix::fs::Access::WRITE_OK);
-            writable
-                .map_err(|error| DataDirError::Io { path: path.clone(), error: error.into() })?;
-        }
-        if directory.is_fenced() {
-            directory.fence()?;
+        let (member, lock) = (data_dir.join(MEMBER), data_dir::lock(data_dir)?);
+        let default_wal = member.join(WAL);
+        let wal = wal_dir.unwrap_or(&default_wal).to_owned();
+        // A rename cannot cross file systems, and the default directory may be a disk of its own.
+        let is_apart = !can_move(&wal, &member)? || wal != default_wal || wal.join(BACKUP).exists();
+        let wal_backup = if is_apart { wal.join(BACKUP) } else { member.join(BACKUP).join(WAL) };
+        let directory = Self { member, wal, wal_backup, _lock: lock };
+        match directory.is_fenced() {
+            true => directory.fence()?,
+            false => directory.check(wal_dir.is_some())?,
         }
         Ok(directory)
+    }
+
+    /// Fails if the fence could not be completed, or the log not be moved to `--wal-dir`.
+    fn check(&self, moves_log: bool) -> Result<(), DataDirError> {
+        let snap = self.member.join(SNAP);
+        let is_movable = match fs::read_link(&snap) {
+            Ok(target) => target.is_absolute(),
+            Err(_) => can_move(&snap, &self.member)?,
+        };
+        if !is_movable {
+            return Err(DataDirError::Unmovable(snap));
+        }
+        // These get a fence or the backup, and need only be writable.
+        for directory in [&self.member, &self.member.join(WAL), &self.wal_backup] {
+            can_move(directory, &self.member)?;
+        }
+        if fs::read_dir(&self.wal_backup).is_ok_and(|mut files| files.next().is_some()) {
+            return Err(DataDirError::EarlierBackup(self.wal_backup.clone()));
+        }
+        if moves_log {
+            let link = self.member.join(PROBE).with_extension("link");
+            let remove = || ignore_not_found(fs::remove_file(&link));
+            remove()
+                .and_then(|()| symlink(LOG, &link))
+                .and_then(|()| remove())
+                .map_err(self.failed())?;
+        }
+        Ok(())
     }
 
     pub fn is_fenced(&self) -> bool {
@@ -217,6 +245,25 @@ impl Staged {
         let path = self.files().join(FIRST_MACHINE);
         let missing = DataDirError::Damaged { path, reason: "it is missing".to_owned() };
         data_dir::first_machine(&self.files())?.ok_or(missing)
+    }
+}
+
+/// Whether a file can be renamed from one directory, if that exists, into another. Fails unless both
+/// are writable.
+fn can_move(from: &Path, to: &Path) -> Result<bool, DataDirError> {
+    if !from.exists() {
+        return Ok(true);
+    }
+    let failed = |path: &Path, error| DataDirError::Io { path: path.to_owned(), error };
+    let (probe, moved) = (from.join(PROBE), to.join(PROBE));
+    create_private(&probe).map_err(|error| failed(from, error))?;
+    let renamed = fs::rename(&probe, &moved);
+    let removed = fs::remove_file(if renamed.is_ok() { moved } else { probe });
+    removed.map_err(|error| failed(from, error))?;
+    match renamed {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => Ok(false),
+        Err(error) => Err(failed(to, error)),
     }
 }
 

@@ -8,6 +8,7 @@ mod finding;
 mod free_space;
 mod instar_checks;
 mod ports;
+mod servers;
 mod take_over;
 
 use std::fs::{self, File};
@@ -22,7 +23,7 @@ use proto::etcdserverpb as pb;
 use tokio::net::TcpStream;
 
 use self::ports::Port;
-use self::take_over::Observed;
+use self::servers::Servers;
 use super::cluster::endpoint;
 use super::rpc;
 use crate::command_line::Invocation;
@@ -73,6 +74,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     report.add(finding::open_files(&limits))?;
     check_disk(Path::new(&invocation.text("data-dir")), &mut report)?;
     let settings = Settings::read(&mut invocation)?;
+    let servers = Servers { invocation: &invocation, settings: &settings };
     let (mut statuses, mut endpoints, mut serving) = (Vec::new(), Vec::new(), Vec::new());
     for address in &settings.endpoints {
         let request = async {
@@ -82,13 +84,12 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
                 Read,
                 cluster.member_list(pb::MemberListRequest { linearizable: false })
             )?;
-            let observed = Observed::at(&client).await?;
-            Ok::<_, Failure>((client, observed, members.members))
+            let status = rpc!(client, Read, maintenance.status(pb::StatusRequest {}))?;
+            Ok::<_, Failure>((client, status, members.members))
         };
         match request.await {
-            Ok((client, observed, members)) => {
-                let status = observed.status.clone();
-                endpoints.push(observed);
+            Ok((client, status, members)) => {
+                endpoints.push((address.as_str(), status.clone()));
                 report.add_all(instar_doctor::status(address, &status))?;
                 check_clock(address, &mut report).await?;
                 check_disk_space(address, status.db_size, &mut report).await?;
@@ -97,14 +98,16 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
                 }
                 statuses.push((status, members));
             }
-            Err(why) => check_unreachable(address, &why, &mut report).await?,
+            Err(why) => match take_over::explain_failure(servers, address).await {
+                Some(finding) => report.add(finding)?,
+                None => check_unreachable(address, &why, &mut report).await?,
+            },
         }
     }
     check_cluster(&statuses, &mut report).await?;
     let mut found = instar_checks::check(&serving).await;
     if let Some((_, members)) = statuses.first() {
-        let command = (&invocation, &settings);
-        found.extend(take_over::check(command, serving.first(), &endpoints, members).await);
+        found.extend(take_over::check(servers, serving.first(), &endpoints, members).await);
     }
     report.add_all(found)?;
     match report.problems {

@@ -1,28 +1,27 @@
 //! Checks whether Instar can take over an etcd cluster in place, and estimates the write pause.
 //!
-//! The checks also apply halfway, when some members already run Instar and forward to etcd. Such a
-//! member relays an etcd member's status, so only a response header tells it apart.
+//! The checks also apply halfway, when some members already run Instar and forward to etcd, and
+//! afterwards, when some still run etcd. All members are asked, not only the given endpoints.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use instar_config::limits::{TAKEOVER_DISK_PERCENT, TAKEOVER_DISK_RESERVE_BYTES};
-use instar_doctor::Finding;
+use instar_doctor::{Finding, not_checked};
+use instar_etcd::majority::{self, Contradiction, Count, EtcdReport};
+use instar_etcd::member::{EtcdMember, Flags};
+use instar_storage::takeover::TakeoverDir;
 use proto::etcdserverpb as pb;
-use tonic::{Code, Response};
 
-use crate::client::{Client, Retry};
-use crate::command_line::Invocation;
-use crate::commands::cluster::endpoint;
+use super::servers::{Server, Servers, voter_ids};
+use crate::client::Client;
 use crate::commands::rpc;
 use crate::failure::Failure;
 use crate::go;
-use crate::settings::Settings;
 
-/// The header that a member adds to the responses that it forwards from etcd.
-const FORWARDING_HEADER: &str = "instar-forwarding";
 /// The major and minor versions of etcd whose files the server reads.
 const RELEASES: RangeInclusive<(u64, u64)> = (3, 5)..=(3, 7);
 /// The write pause for an empty store, and for each gigabyte in use. Measured with three
@@ -31,127 +30,202 @@ const PAUSE_FIXED: Duration = Duration::from_secs(1);
 const PAUSE_PER_GB: Duration = Duration::from_secs(30);
 const GB: u64 = 1_000_000_000;
 
-/// What serves an endpoint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Server {
-    Etcd,
-    /// Instar on etcd's files, before the take-over.
-    Forwarding,
-    Instar,
-}
+const STOP_ETCD: &str = "stop it now, and start Instar there: it cannot serve its clients";
+const FIX_FORWARDING: &str = "its log says why; if etcd has lost its quorum, replace the remaining \
+    members, and otherwise check their client URLs and this member's certificates";
 
-/// The response of one endpoint.
-#[derive(Clone, Debug)]
-pub struct Observed {
-    pub server: Server,
-    pub status: pb::StatusResponse,
-}
+/// An endpoint that has responded. A member that forwards returns the status of another.
+pub type Endpoint<'a> = (&'a str, pb::StatusResponse);
 
-impl Observed {
-    pub async fn at(client: &Client) -> Result<Self, Failure> {
-        let status = client.call(Retry::Read, |connection| {
-            let mut service = client.maintenance(connection);
-            async move {
-                let response = service.status(pb::StatusRequest {}).await?;
-                let forwards = response.metadata().contains_key(FORWARDING_HEADER);
-                Ok(response.map(|status| (status, forwards)))
-            }
-        });
-        let (status, forwards) = status.await?;
-        let server = match forwards {
-            true => Server::Forwarding,
-            false if lacks_instar_services(client).await => Server::Etcd,
-            false => Server::Instar,
-        };
-        Ok(Self { server, status })
-    }
+/// A member, and the URL at which it has responded and with what; or why it has not.
+type Surveyed<'m> = (&'m pb::Member, Result<(&'m str, Server), String>);
 
-    /// Whether the status is that of `member`. For a forwarding member, this cannot be known.
-    fn describes(&self, member: &pb::Member) -> bool {
-        self.server != Server::Forwarding
-            && self.status.header.as_ref().is_some_and(|header| header.member_id == member.id)
+/// Says why an endpoint fails ordinary requests, if a take-over may be the reason.
+pub async fn explain_failure(servers: Servers<'_>, address: &str) -> Option<Finding> {
+    match servers.identify(address).await.ok()? {
+        Server::Forwarding { has_upstream: false, .. } => Some(cannot_forward(address)),
+        Server::Etcd if !servers.has_quorum(address).await => Some(Finding::Problem(
+            format!("{address} runs etcd, and serves no linearizable read"),
+            "start the other members; if they run Instar, stop this one now and start Instar there",
+        )),
+        _ => None,
     }
 }
 
-/// Instar reports an etcd version, so the version does not tell the two apart.
-async fn lacks_instar_services(client: &Client) -> bool {
-    let lacks = client.call(Retry::Never, |connection| {
-        let mut service = client.machine(connection);
-        async move {
-            let listed = service.list(proto::instar::v1::ListRequest {}).await;
-            Ok(Response::new(listed.is_err_and(|status| status.code() == Code::Unimplemented)))
-        }
-    });
-    // etcd rejects an unknown service at once. Only Instar can wait, for a leader.
-    lacks.await.is_ok_and(|lacks| lacks)
-}
-
-/// A member, and its response or why there is none.
-type Surveyed<'m> = (&'m pb::Member, Result<Observed, String>);
-
-/// Returns nothing if all `endpoints` are served by Instar itself. `client` is connected to a voter
-/// that has a leader.
+/// Returns nothing if every member that responds is served by Instar itself. `client` is connected
+/// to a voter that has a leader.
 pub async fn check(
-    (invocation, settings): (&Invocation, &Settings),
+    servers: Servers<'_>,
     client: Option<&Client>,
-    endpoints: &[Observed],
+    endpoints: &[Endpoint<'_>],
     members: &[pb::Member],
 ) -> Vec<Finding> {
-    if endpoints.iter().all(|endpoint| endpoint.server == Server::Instar) {
+    let surveyed = join_all(members.iter().map(|member| survey(servers, endpoints, member))).await;
+    if responses(&surveyed).all(|(.., server)| *server == Server::Instar) {
         return Vec::new();
     }
-    let uses_tls = members.iter().flat_map(|it| &it.client_ur_ls).any(|it| settings.is_secure(it));
-    let authentication = match client {
-        Some(client) => authentication(has_authentication(client).await, uses_tls),
-        None => Vec::new(),
-    };
-    let mut surveyed = Vec::new();
-    for member in members {
-        let observed = match endpoints.iter().find(|endpoint| endpoint.describes(member)) {
-            Some(known) => Ok(known.clone()),
-            None => observe(invocation, settings, member).await,
+    let on_etcd = responses(&surveyed).filter(|(.., server)| **server == Server::Etcd);
+    let mut reports = join_all(on_etcd.map(|(_, url, _)| servers.report(url))).await;
+    let on_instar = responses(&surveyed).filter(|(.., server)| **server != Server::Etcd);
+    let count = Count::new(voter_ids(members), on_instar.map(|(member, ..)| member.id).collect());
+    if responses(&surveyed).any(|(.., server)| *server == Server::Instar) {
+        // The advice discards writes, so only a quorum of this very cluster may lead to it.
+        reports.retain(|it| it.has_quorum && !it.voters.is_disjoint(&count.voters));
+        return match (Count { takes_over: true, ..count }).contradiction(&reports) {
+            Some(found) => vec![two_clusters(&found)],
+            None => surveyed.iter().filter_map(left_behind).collect(),
         };
-        surveyed.push((member, observed));
     }
-    if servers(&surveyed).any(|server| server == Server::Instar) {
-        return surveyed.iter().filter_map(left_behind).collect();
+    let (mut found, mut statuses) =
+        (Vec::new(), Vec::from_iter(endpoints.iter().map(|it| it.1.clone())));
+    for surveyed in &surveyed {
+        found.push(check_member(servers, surveyed, &mut statuses).await);
+        found.extend(count_of_forwarding(surveyed, &count, &reports));
     }
-    let mut found: Vec<Finding> = surveyed.iter().map(member).collect();
-    let statuses = surveyed.iter().flat_map(|(_, observed)| observed).chain(endpoints);
-    let statuses: Vec<&pb::StatusResponse> = statuses.map(|observed| &observed.status).collect();
+    let statuses: Vec<&pb::StatusResponse> = statuses.iter().collect();
+    let directory = servers.invocation.text("data-dir");
+    let cluster_id = statuses.iter().find_map(|status| Some(status.header.as_ref()?.cluster_id));
+    found.extend(count_of_files(Path::new(&directory), cluster_id, &count, &reports));
     found.extend(obstacles(&statuses));
-    found.push(majority(&surveyed));
-    found.extend(authentication);
+    found.extend(majority(&count, members));
+    if let Some(client) = client {
+        let mut urls = members.iter().flat_map(|member| &member.client_ur_ls);
+        let uses_tls = urls.any(|url| servers.settings.is_secure(url));
+        let is_enabled = has_authentication(client).await;
+        found.extend(authentication(is_enabled, uses_tls));
+    }
     let in_use = statuses.iter().map(|status| status.db_size_in_use).max().unwrap_or(0);
     let in_use = u64::try_from(in_use).unwrap_or(0);
-    let directory = invocation.text("data-dir");
     // The disk check has already reported a directory that cannot be used.
     let free = instar_storage::free_bytes(Path::new(&directory)).ok();
     found.extend([disk_space(in_use, &directory, free), pause(in_use)]);
     found
 }
 
-fn servers(surveyed: &[Surveyed<'_>]) -> impl Iterator<Item = Server> {
-    surveyed.iter().flat_map(|(_, observed)| observed).map(|observed| observed.server)
+fn responses<'a>(
+    surveyed: &'a [Surveyed<'a>],
+) -> impl Iterator<Item = (&'a pb::Member, &'a str, &'a Server)> {
+    surveyed.iter().filter_map(|(member, found)| {
+        found.as_ref().ok().map(|(url, server)| (*member, *url, server))
+    })
 }
 
-/// Queries a member at its advertised client URLs, until one responds.
-async fn observe(
-    invocation: &Invocation,
-    settings: &Settings,
-    member: &pb::Member,
-) -> Result<Observed, String> {
+fn describes(status: &pb::StatusResponse, member: &pb::Member) -> bool {
+    status.header.as_ref().is_some_and(|header| header.member_id == member.id)
+}
+
+/// Tries the endpoints that returned the member's status, and then its advertised client URLs.
+async fn survey<'m>(
+    servers: Servers<'_>,
+    endpoints: &'m [Endpoint<'m>],
+    member: &'m pb::Member,
+) -> Surveyed<'m> {
+    for (url, _) in endpoints.iter().filter(|(_, status)| describes(status, member)) {
+        if let Ok(server @ (Server::Etcd | Server::Instar)) = servers.identify(url).await {
+            return (member, Ok((*url, server)));
+        }
+    }
     let mut why = "it was never started".to_owned();
     for url in &member.client_ur_ls {
-        let observed =
-            async { Observed::at(&endpoint::connect(invocation, settings, url).await?).await };
-        why = match observed.await {
-            Ok(it) if it.server == Server::Forwarding || it.describes(member) => return Ok(it),
+        match servers.identify(url).await {
+            Ok(server) => return (member, Ok((url.as_str(), server))),
+            Err(failure) => why = format!("{url}: {failure}"),
+        }
+    }
+    (member, Err(why))
+}
+
+/// Adds the status of a member that runs etcd to `statuses`.
+async fn check_member(
+    servers: Servers<'_>,
+    (member, found): &Surveyed<'_>,
+    statuses: &mut Vec<pb::StatusResponse>,
+) -> Finding {
+    let name = label(member);
+    let why = match found {
+        Err(why) => why.clone(),
+        Ok((url, Server::Etcd)) => match servers.status(url).await {
+            Ok(status) if describes(&status, member) => {
+                let finding = runs_etcd(member, &status.version);
+                statuses.push(status);
+                return finding;
+            }
             Ok(_) => format!("another member responds at {url}"),
             Err(failure) => format!("{url}: {failure}"),
-        };
+        },
+        Ok((_, Server::Forwarding { has_upstream: false, .. })) => return cannot_forward(&name),
+        Ok(_) => {
+            let role = role(member);
+            return Finding::Ok(format!(
+                "take-over: {name} runs Instar, forwards to etcd and does not vote yet{role}"
+            ));
+        }
+    };
+    Finding::Problem(
+        format!("take-over: {name} cannot be checked ({why})"),
+        "start or remove it, or add it to --endpoints",
+    )
+}
+
+fn cannot_forward(name: &str) -> Finding {
+    let summary = format!("take-over: {name} runs Instar, and can forward to no etcd member");
+    Finding::Problem(summary, FIX_FORWARDING)
+}
+
+fn two_clusters(found: &Contradiction) -> Finding {
+    Finding::Problem(
+        format!("take-over: two clusters may be accepting writes: {found}"),
+        "stop the members that run Instar now, and go back to etcd on them (docs/takeover.md)",
+    )
+}
+
+/// Makes the check that a member makes before the fence, for the voters that it counts.
+fn contradiction(
+    subject: &str,
+    voters: BTreeSet<u64>,
+    count: &Count,
+    reports: &[EtcdReport],
+) -> Option<Finding> {
+    let found = Count::new(voters, count.on_instar.clone()).contradiction(reports)?;
+    Some(Finding::Problem(
+        format!("take-over: etcd contradicts {subject}: {found}"),
+        "run etcd on that member until it has caught up; if this stays, use `instarctl migrate`",
+    ))
+}
+
+fn count_of_forwarding(
+    (member, found): &Surveyed<'_>,
+    count: &Count,
+    reports: &[EtcdReport],
+) -> Option<Finding> {
+    let Ok((_, Server::Forwarding { voters: Some(voters), .. })) = found else { return None };
+    contradiction(&label(member), voters.clone(), count, reports)
+}
+
+/// Counts the voters as the server would, if `directory` is the data directory of an etcd member.
+fn count_of_files(
+    directory: &Path,
+    cluster_id: Option<u64>,
+    count: &Count,
+    reports: &[EtcdReport],
+) -> Option<Finding> {
+    if !TakeoverDir::is_needed(directory) {
+        return None;
     }
-    Err(why)
+    let subject = format!("the files in {}", directory.display());
+    let unchecked = |why: &str| not_checked(&format!("take-over: {subject}"), why);
+    let (snap, wal) = (directory.join("member/snap"), directory.join("member/wal"));
+    // The limit on learners is not known here, and decides nothing about voters.
+    let flags = Flags { max_learners: u32::MAX, force_new_cluster: false };
+    Some(match EtcdMember::read_unlocked(&snap, &wal, flags) {
+        Err(error) => unchecked(&error.to_string()),
+        Ok(etcd) if Some(etcd.cluster_id) != cluster_id => unchecked("they are another cluster's"),
+        Ok(etcd) => {
+            let voters = etcd.members.voter_ids();
+            let summary = format!("take-over: {subject} name {} voters", voters.len());
+            contradiction(&subject, voters, count, reports).unwrap_or(Finding::Ok(summary))
+        }
+    })
 }
 
 async fn has_authentication(client: &Client) -> Result<bool, Failure> {
@@ -163,10 +237,11 @@ async fn has_authentication(client: &Client) -> Result<bool, Failure> {
 }
 
 fn label(member: &pb::Member) -> String {
-    match member.name.as_str() {
-        "" => format!("member {:x}", member.id),
-        name => name.to_owned(),
-    }
+    majority::label(member.id, &member.name)
+}
+
+fn role(member: &pb::Member) -> &'static str {
+    if member.is_learner { "; as a learner it is not part of a majority" } else { "" }
 }
 
 /// Parses the major and minor version.
@@ -176,39 +251,30 @@ fn release(version: &str) -> Option<(u64, u64)> {
 }
 
 /// Reports a member that still has to follow the majority.
-fn left_behind((member, observed): &Surveyed<'_>) -> Option<Finding> {
-    let runs_etcd = observed.as_ref().is_ok_and(|observed| observed.server == Server::Etcd);
-    runs_etcd.then(|| {
-        Finding::Problem(
-            format!("take-over: {} still runs etcd, and the cluster runs Instar", label(member)),
-            "replace its binary with instar: it then rejoins the cluster",
-        )
-    })
+fn left_behind((member, found): &Surveyed<'_>) -> Option<Finding> {
+    let name = label(member);
+    match found {
+        Ok((_, Server::Etcd)) => Some(Finding::Problem(
+            format!("take-over: {name} still runs etcd, and the cluster runs Instar"),
+            STOP_ETCD,
+        )),
+        Ok((_, Server::Forwarding { .. })) => Some(Finding::Problem(
+            format!("take-over: {name} has not joined the members that took over yet"),
+            "it has to copy their state; if this stays, see its log",
+        )),
+        _ => None,
+    }
 }
 
-fn member((member, observed): &Surveyed<'_>) -> Finding {
-    let name = label(member);
-    let role = if member.is_learner { "; as a learner it is not part of a majority" } else { "" };
-    match observed {
-        Err(why) => Finding::Problem(
-            format!("take-over: {name} cannot be checked ({why})"),
-            "start or remove it, or add it to --endpoints; if it forwards and authentication is \
-             on, pass --user",
+fn runs_etcd(member: &pb::Member, version: &str) -> Finding {
+    let summary = format!("take-over: {} runs etcd {version}{}", label(member), role(member));
+    match release(version).is_some_and(|release| RELEASES.contains(&release)) {
+        true => Finding::Ok(summary),
+        false => Finding::Problem(
+            summary,
+            "Instar reads the files of etcd 3.5 to 3.7: change to one of them first, or use \
+             `instarctl migrate`",
         ),
-        Ok(Observed { server: Server::Forwarding, .. }) => Finding::Ok(format!(
-            "take-over: {name} runs Instar, forwards to etcd and does not vote yet{role}"
-        )),
-        Ok(Observed { status, .. }) => {
-            let summary = format!("take-over: {name} runs etcd {}{role}", status.version);
-            match release(&status.version).is_some_and(|release| RELEASES.contains(&release)) {
-                true => Finding::Ok(summary),
-                false => Finding::Problem(
-                    summary,
-                    "Instar reads the files of etcd 3.5 to 3.7: change to one of them first, or \
-                     use `instarctl migrate`",
-                ),
-            }
-        }
     }
 }
 
@@ -247,22 +313,26 @@ fn obstacles(statuses: &[&pb::StatusResponse]) -> Vec<Finding> {
     found
 }
 
-/// Says how many voters must be replaced, and whether etcd keeps its quorum until then.
-fn majority(surveyed: &[Surveyed<'_>]) -> Finding {
-    let voters: Vec<_> = surveyed.iter().filter(|(it, _)| !it.is_learner).cloned().collect();
-    let replaced = servers(&voters).filter(|server| *server == Server::Forwarding).count();
-    let (count, majority) = (voters.len(), voters.len() / 2 + 1);
+/// Says how many voters must be replaced, and which members next.
+fn majority(count: &Count, members: &[pb::Member]) -> Vec<Finding> {
+    let (voters, replaced) = (count.voters.len(), count.replaced());
+    let majority = voters / 2 + 1;
     let summary = format!(
-        "take-over: it starts when {majority} of {count} voters run Instar ({replaced} do)"
+        "take-over: it starts when {majority} of {voters} voters run Instar ({replaced} do)"
     );
-    match count % 2 {
-        1 => Finding::Ok(summary),
-        _ => Finding::Problem(
-            format!("{summary}, but etcd loses its quorum at {}", count / 2),
-            "add or remove a voter first, or replace those two together: nothing is served between \
-             them",
+    let on_etcd = members.iter().filter(|member| !count.on_instar.contains(&member.id));
+    let names: Vec<String> = on_etcd.map(label).collect();
+    let mut found = vec![match replaced > count.replaceable() && !count.takes_over {
+        true => Finding::Problem(
+            format!("{summary}, and etcd has lost its quorum"),
+            "replace the remaining members now: nothing is served until then",
         ),
+        false => Finding::Ok(summary),
+    }];
+    if !names.is_empty() {
+        found.push(Finding::Ok(format!("take-over: next, {}", count.next_step(&names))));
     }
+    found
 }
 
 fn authentication(is_enabled: Result<bool, Failure>, uses_tls: bool) -> Vec<Finding> {
@@ -316,14 +386,10 @@ mod tests {
         pb::StatusResponse { version: version.to_owned(), ..Default::default() }
     }
 
-    fn observed(server: Server, version: &str) -> Result<Observed, String> {
-        Ok(Observed { server, status: status(version) })
-    }
-
     #[test]
     fn only_etcd_3_5_to_3_7_is_supported() {
         let voter = pb::Member { name: "a".to_owned(), ..Default::default() };
-        let verdict = |version| text(&member(&(&voter, observed(Server::Etcd, version))));
+        let verdict = |version| text(&runs_etcd(&voter, version));
         for version in ["3.5.0", "3.6.18", "3.7.0-rc.1"] {
             assert_eq!(verdict(version), format!("ok take-over: a runs etcd {version}"));
         }
@@ -333,20 +399,39 @@ mod tests {
     }
 
     #[test]
-    fn majority_counts_only_voters() {
-        let voter = pb::Member::default();
-        let learner = pb::Member { is_learner: true, ..Default::default() };
-        let mut surveyed = vec![
-            (&voter, observed(Server::Forwarding, "3.6.0")),
-            (&learner, observed(Server::Forwarding, "3.6.0")),
-            (&voter, observed(Server::Etcd, "3.6.0")),
-            (&voter, Err("timed out".to_owned())),
-        ];
-        let odd = text(&majority(&surveyed));
-        assert_eq!(odd, "ok take-over: it starts when 2 of 3 voters run Instar (1 do)");
-        surveyed.push((&voter, observed(Server::Etcd, "3.6.0")));
-        let even = text(&majority(&surveyed));
-        assert!(even.starts_with("MEND") && even.ends_with("loses its quorum at 2"), "{even}");
+    fn next_step_counts_only_voters_and_names_the_members_to_stop() {
+        let member = |id| pb::Member {
+            id,
+            name: format!("m{id}"),
+            is_learner: id == 0,
+            ..Default::default()
+        };
+        let advice = |voters: u64, on_instar: &[u64]| {
+            let members: Vec<_> = (0..=voters).map(member).collect();
+            let count = Count::new(voter_ids(&members), on_instar.iter().copied().collect());
+            majority(&count, &members).iter().map(text).collect::<Vec<_>>()
+        };
+        assert_eq!(
+            advice(3, &[0])[0],
+            "ok take-over: it starts when 2 of 3 voters run Instar (0 do)"
+        );
+        assert!(advice(3, &[0])[1].contains("next, replace one voter"));
+        assert!(advice(3, &[1])[1].contains("stop all remaining etcd members (m0, m2, m3)"));
+        assert!(advice(4, &[0, 1])[1].contains("stop all remaining etcd members (m2, m3, m4)"));
+        assert!(advice(4, &[1, 2])[0].starts_with("MEND"));
+    }
+
+    #[test]
+    fn forwarding_member_is_checked_with_its_own_count() {
+        let (member, url) = (pb::Member { id: 1, ..Default::default() }, "u".to_owned());
+        let reports = [EtcdReport { url, voters: [1, 2, 3].into(), has_quorum: true }];
+        let check = |voters: &[u64]| {
+            let voters = Some(voters.iter().copied().collect());
+            let surveyed = (&member, Ok(("", Server::Forwarding { has_upstream: true, voters })));
+            count_of_forwarding(&surveyed, &Count::new([1, 2, 3].into(), [1].into()), &reports)
+        };
+        assert_eq!(check(&[1, 2, 3]), None);
+        assert!(text(&check(&[1]).unwrap()).contains("has a leader with a quorum"));
     }
 
     #[test]

@@ -18,6 +18,22 @@ pub const TAKEOVER_PEERS: usize = 256;
 pub const TAKEOVER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A peer that has not responded for this long is taken to be down.
 pub const TAKEOVER_PEER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a condition must last before it is logged, because the peers may be starting too.
+pub const TAKEOVER_NOTICE_DELAY: Duration = Duration::from_millis(500);
+/// How often a condition that lasts is logged again.
+pub const TAKEOVER_NOTICE_INTERVAL: Duration = Duration::from_secs(60);
+/// For how long after its start a member keeps leases from expiring while a voter still runs etcd.
+/// It covers one step of a rolling update. Meanwhile, the locks of failed clients are not released.
+pub const TAKEOVER_LEASE_HOLD: Duration = Duration::from_secs(300);
+
+/// The time between two queries of the members that still run etcd.
+pub const ETCD_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The time for a connection to such a member. A host that is gone adds it to the write pause.
+pub const ETCD_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time for it to confirm its quorum. An etcd member that is left running adds it to the pause.
+pub const ETCD_QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
+/// The size of its list of members.
+pub const ETCD_MEMBER_LIST_BYTES: usize = 1 << 20;
 
 /// The time between two checks of the etcd member that clients are forwarded to.
 pub const FORWARD_PROBE_INTERVAL: Duration = Duration::from_millis(250);

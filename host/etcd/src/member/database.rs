@@ -7,46 +7,60 @@ use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 
 use super::error::MemberError;
-use super::log::Position;
+use super::log::{ConfState, Position};
 use super::members::Members;
 use crate::backup::rows::member_id;
 
 /// The minor versions of etcd 3 that can be taken over.
 const MINOR_VERSIONS: std::ops::RangeInclusive<u32> = 5..=7;
 
-/// An open database file. It is locked as etcd locks it, so that etcd cannot use it meanwhile.
+#[derive(Clone, Copy)]
+pub enum Locking {
+    /// As etcd locks the file, so that etcd cannot use it meanwhile.
+    Exclusive,
+    None,
+}
+
+/// An open database file. Only etcd 3.7 relies on its version and members: see `recovery`.
 pub struct Database {
     pub path: PathBuf,
     pub file: File,
     /// The consistent index and its term.
     pub applied: Position,
-    /// The minor version that all members had. `None` before the cluster's first election.
-    pub minor_version: Option<u32>,
+    /// The cluster's version. `None` before its first election.
+    pub version: Option<String>,
+    /// Raft's configuration when etcd last applied a change.
+    pub configuration: Option<ConfState>,
     pub members: Members,
     /// The size of the file's pages, used or free.
     pub bytes: u64,
 }
 
 impl Database {
-    pub fn newest(directory: &Path) -> Result<Self, MemberError> {
+    pub fn newest(directory: &Path, locking: Locking) -> Result<Self, MemberError> {
         let entries = fs::read_dir(directory).and_then(Iterator::collect);
         let entries: Vec<fs::DirEntry> = entries.map_err(MemberError::io(directory))?;
         let current = directory.join("db");
-        let mut newest = current.exists().then(|| Self::open(current.clone())).transpose()?;
+        let mut newest =
+            current.exists().then(|| Self::open(current.clone(), locking)).transpose()?;
         for entry in entries {
             let name = entry.file_name();
             let index = name.to_str().and_then(|name| name.strip_suffix(".snap.db"));
             let index = index.and_then(|index| u64::from_str_radix(index, 16).ok());
             if index > newest.as_ref().map(|newest| newest.applied.index) {
-                newest = Some(Self::open(entry.path())?);
+                newest = Some(Self::open(entry.path(), locking)?);
             }
         }
         newest.ok_or_else(|| MemberError::damaged(current, "it is missing"))
     }
 
-    fn open(path: PathBuf) -> Result<Self, MemberError> {
+    fn open(path: PathBuf, locking: Locking) -> Result<Self, MemberError> {
         let file = File::open(&path).map_err(MemberError::io(&path))?;
-        match file.try_lock() {
+        let locked = match locking {
+            Locking::Exclusive => file.try_lock(),
+            Locking::None => Ok(()),
+        };
+        match locked {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Err(MemberError::InUse(path)),
             Err(TryLockError::Error(error)) => return Err(MemberError::Io { path, error }),
@@ -54,7 +68,8 @@ impl Database {
         let pages = bolt::Database::open(file.try_clone().map_err(MemberError::io(&path))?);
         let pages = pages.map_err(|error| MemberError::damaged(&path, error))?;
         let (applied, members, bytes) = (Position::default(), Members::default(), pages.bytes());
-        let mut database = Self { path, file, applied, minor_version: None, members, bytes };
+        let mut database =
+            Self { path, file, applied, version: None, configuration: None, members, bytes };
         for bucket in ["meta", "cluster", "members", "members_removed"] {
             let path = database.path.clone();
             let damaged = |error| MemberError::damaged(&path, error);
@@ -72,12 +87,15 @@ impl Database {
             MemberError::damaged(&self.path, reason)
         };
         let number = || value.try_into().map(u64::from_be_bytes).map_err(|_| invalid());
-        let version = || minor_version(&String::from_utf8_lossy(value));
+        let text = || String::from_utf8_lossy(value).into_owned();
         match (bucket, key) {
             ("meta", b"consistent_index") => self.applied.index = number()?,
             ("meta", b"term") => self.applied.term = number()?,
-            ("meta", b"storageVersion") => drop(version()?),
-            ("cluster", b"clusterVersion") => self.minor_version = Some(version()?),
+            ("meta", b"storageVersion") => drop(minor_version(&text())?),
+            ("meta", b"confState") => {
+                self.configuration = Some(serde_json::from_slice(value).map_err(|_| invalid())?);
+            }
+            ("cluster", b"clusterVersion") => self.version = Some(text()),
             ("members", _) => {
                 let member = serde_json::from_slice(value).map_err(|_| invalid())?;
                 self.members.insert(member_id(key).map_err(|_| invalid())?, member);

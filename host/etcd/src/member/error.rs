@@ -23,10 +23,10 @@ pub enum MemberError {
     )]
     Version(String),
     #[error(
-        "etcd's database and its Raft configuration disagree about member {0:x}, as etcd \
-         3.5.1 to 3.5.19 can leave them; start etcd again, and use `instarctl migrate` instead"
+        "etcd's Raft configuration has member {0:x}, and its files have no peer URL for it; start \
+         etcd again, and move the data with `instarctl migrate` or a backup instead"
     )]
-    Membership(u64),
+    UnknownMember(u64),
     #[error("the member has been permanently removed from the cluster; delete its data directory")]
     Removed,
     #[error(

@@ -2,12 +2,15 @@
 //!
 //! The WAL is append-only: an entry replaces the one with its index, and all after it.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
 use prost::Message;
+use serde::Deserialize;
 
 use super::error::MemberError;
+use super::request::changes_v2_store;
 use super::wal::{self, Record};
 
 pub const NORMAL: i32 = 0;
@@ -51,20 +54,18 @@ pub struct HardState {
     pub commit: u64,
 }
 
-/// `walpb.Snapshot`.
-#[derive(Clone, PartialEq, Message)]
+/// `walpb.Snapshot`: the position of a `.snap` file.
+#[derive(Clone, Copy, PartialEq, Message)]
 pub struct Snapshot {
     #[prost(uint64, tag = "1")]
     pub index: u64,
     #[prost(uint64, tag = "2")]
     pub term: u64,
-    /// Missing in a record of etcd 3.4.
-    #[prost(message, optional, tag = "3")]
-    pub configuration: Option<ConfState>,
 }
 
-/// `raftpb.ConfState`. etcd uses no joint configurations.
-#[derive(Clone, PartialEq, Message)]
+/// `raftpb.ConfState`, which the database has as JSON. etcd uses no joint configurations.
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default)]
 pub struct ConfState {
     #[prost(uint64, repeated, tag = "1")]
     pub voters: Vec<u64>,
@@ -72,11 +73,19 @@ pub struct ConfState {
     pub learners: Vec<u64>,
 }
 
+impl ConfState {
+    /// Each member's ID, and whether it is a learner.
+    pub fn roles(&self) -> BTreeMap<u64, bool> {
+        let voters = self.voters.iter().map(|id| (*id, false));
+        voters.chain(self.learners.iter().map(|id| (*id, true))).collect()
+    }
+}
+
 #[derive(Default)]
 pub struct Log {
     pub metadata: Metadata,
     pub hard_state: HardState,
-    /// Consecutive entries. Normal ones that the database already has lack their data.
+    /// Consecutive entries. Normal ones whose whole effect is in the database lack their data.
     entries: Vec<Entry>,
     snapshots: Vec<Snapshot>,
 }
@@ -108,7 +117,10 @@ impl Log {
             wal::HARD_STATE => self.hard_state = decode(record.data)?,
             wal::ENTRY => {
                 let mut entry: Entry = decode(record.data)?;
-                if entry.index <= applied_index && entry.kind == NORMAL {
+                if entry.index <= applied_index
+                    && entry.kind == NORMAL
+                    && !changes_v2_store(&entry.data)
+                {
                     entry.data = Bytes::new();
                 }
                 self.truncate_from(entry.index);
@@ -158,9 +170,12 @@ impl Log {
         &self.entries[self.entries.partition_point(|entry| entry.index <= index)..]
     }
 
-    /// The last snapshot at or before `index`.
-    pub fn snapshot(&self, index: u64) -> Option<&Snapshot> {
-        self.snapshots.iter().filter(|it| it.index <= index).max_by_key(|it| it.index)
+    /// The snapshots at or before `index`, the newest first.
+    pub fn snapshots_until(&self, index: u64) -> Vec<Snapshot> {
+        let mut snapshots = self.snapshots.clone();
+        snapshots.retain(|snapshot| snapshot.index <= index);
+        snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.index));
+        snapshots
     }
 
     fn entry(&self, index: u64) -> Option<&Entry> {

@@ -9,7 +9,8 @@ use prost::Message;
 use proto::instar::log as pb;
 use serde::Deserialize;
 
-use super::log::ConfState;
+use super::error::MemberError;
+use super::log::{ConfState, Entry};
 
 pub const ADD_VOTER: i32 = 0;
 pub const REMOVE: i32 = 1;
@@ -28,10 +29,17 @@ pub struct ConfChange {
     pub context: Bytes,
 }
 
-/// A member as etcd stores and logs it. Go writes an empty list as `null`.
+impl ConfChange {
+    pub fn of(entry: &Entry) -> Result<Self, MemberError> {
+        Self::decode(entry.data.clone()).map_err(|error| MemberError::entry(entry.index, error))
+    }
+}
+
+/// A member as etcd stores, logs and lists it. Go writes an empty list as `null`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct JsonMember {
+    id: u64,
     pub name: String,
     #[serde(rename = "peerURLs")]
     peer_urls: Option<Vec<String>>,
@@ -50,6 +58,15 @@ pub struct Members {
 }
 
 impl Members {
+    /// Parses the list that etcd serves to its peers at `/members`.
+    pub fn from_json(list: &[u8]) -> Result<Self, serde_json::Error> {
+        let mut members = Self::default();
+        for json in serde_json::from_slice::<Option<Vec<JsonMember>>>(list)?.unwrap_or_default() {
+            members.insert(json.id, json);
+        }
+        Ok(members)
+    }
+
     pub(super) fn insert(&mut self, id: u64, json: JsonMember) {
         let member = pb::Member {
             id,
@@ -62,9 +79,12 @@ impl Members {
         self.present.insert(id, member);
     }
 
+    pub fn voter_ids(&self) -> BTreeSet<u64> {
+        self.present.values().filter(|member| !member.is_learner).map(|member| member.id).collect()
+    }
+
     pub fn voters(&self) -> pb::membership::Voters {
-        let voters = self.present.values().filter(|member| !member.is_learner);
-        pb::membership::Voters { member_ids: voters.map(|member| member.id).collect() }
+        pb::membership::Voters { member_ids: self.voter_ids().into_iter().collect() }
     }
 
     /// Applies a change, unless etcd would skip it. Fails with the reason if it is malformed.
@@ -116,16 +136,8 @@ impl Members {
             false;
     }
 
-    /// A member whose role differs from that in a snapshot, although no later entry has `changed`
-    /// it. etcd 3.5 does not read the members from its database, so errors there go unnoticed.
-    pub(super) fn disagreement(&self, snapshot: &ConfState, changed: &[u64]) -> Option<u64> {
-        let is_learner = |id: &u64| {
-            let is_learner = snapshot.learners.contains(id);
-            (is_learner || snapshot.voters.contains(id)).then_some(is_learner)
-        };
-        let ids = self.present.keys().chain(&snapshot.voters).chain(&snapshot.learners);
-        ids.filter(|id| !changed.contains(id))
-            .find(|id| is_learner(id) != self.present.get(id).map(|member| member.is_learner))
-            .copied()
+    /// Whether these are the voters and the learners of a Raft configuration.
+    pub(super) fn are(&self, configuration: &ConfState) -> bool {
+        self.present.values().map(|member| (member.id, member.is_learner)).eq(configuration.roles())
     }
 }

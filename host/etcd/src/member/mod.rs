@@ -3,13 +3,16 @@
 //! Invariants:
 //! - The database and the entries together hold everything that the member has acknowledged.
 //!   Entries past the commit index count, because other members may know them to be committed.
+//! - The members are those that etcd would start with, which the database may not have.
 //! - Every entry is decoded when the directory is read, so that a refusal comes early.
 
 mod database;
 mod error;
 mod log;
 mod members;
+mod recovery;
 mod request;
+mod snap;
 #[cfg(test)]
 mod tests;
 mod wal;
@@ -17,15 +20,15 @@ mod wal;
 use std::path::Path;
 
 use guest_kv::tables::LEASE;
-use prost::Message;
 use proto::instar::log::membership::Voters;
 
-use self::database::{Database, minor_version};
+use self::database::{Database, Locking, minor_version};
 pub use self::error::MemberError;
 pub use self::log::Position;
 use self::log::{CONF_CHANGE, Entry, Log, NORMAL};
 use self::members::ConfChange;
 pub use self::members::Members;
+use self::recovery::{Recovered, recover};
 use self::request::Effect;
 pub use self::request::{Replayed, Write};
 use crate::backup::rows::without_checkpoint;
@@ -53,16 +56,35 @@ pub struct EtcdMember {
     pub members: Members,
     /// The entries after the database that the state machine has to apply.
     pub writes: Vec<Write>,
+    /// Whether the v2 API was used to write keys. They are not taken over.
+    pub has_v2_keys: bool,
+    /// The minor version that all members had. `None` before the cluster's first election.
+    minor_version: Option<u32>,
     database: Database,
 }
 
 impl EtcdMember {
     /// Reads etcd's `snap` and WAL directories. Most of the database is read only by `rows`.
     pub fn read(snap: &Path, wal: &Path, flags: Flags) -> Result<Self, MemberError> {
-        let database = Database::newest(snap)?;
+        Self::read_with(snap, wal, flags, Locking::Exclusive)
+    }
+
+    /// Like `read`, while etcd may be running. Its writes can then look like damage.
+    pub fn read_unlocked(snap: &Path, wal: &Path, flags: Flags) -> Result<Self, MemberError> {
+        Self::read_with(snap, wal, flags, Locking::None)
+    }
+
+    fn read_with(
+        snap: &Path,
+        wal: &Path,
+        flags: Flags,
+        locking: Locking,
+    ) -> Result<Self, MemberError> {
+        let database = Database::newest(snap, locking)?;
         let applied = database.applied;
         let log = Log::read(wal, applied)?;
-        check_members(&database, &log)?;
+        let Recovered { members, minor_version, has_v2_keys } =
+            recover(snap, &database, &log, flags.max_learners)?;
         let commit_index = log.hard_state.commit.max(applied.index);
         let last = log.last(applied);
         let mut member = Self {
@@ -71,10 +93,12 @@ impl EtcdMember {
             term: log.hard_state.term.max(last.term),
             last,
             commit_index,
-            configs: vec![database.members.voters()],
+            configs: vec![members.voters()],
             config_index: commit_index,
-            members: database.members.clone(),
+            members,
             writes: Vec::new(),
+            has_v2_keys,
+            minor_version,
             database,
         };
         member.check_not_removed()?;
@@ -95,18 +119,22 @@ impl EtcdMember {
             NORMAL => match request::effect(&entry.data).map_err(refused)? {
                 Effect::None => {}
                 Effect::Write(request) => {
-                    let minor_version = self.database.minor_version.unwrap_or(5);
+                    let minor_version = self.minor_version.unwrap_or(5);
                     self.writes.push(Write { index, request: *request, minor_version });
+                }
+                Effect::WriteV2Key => {
+                    let reason = "it writes a key of the v2 API, which Instar does not have";
+                    return Err(refused(reason.to_owned()));
                 }
                 Effect::Publish { member_id, name, client_urls } => {
                     self.members.publish(member_id, name, client_urls);
                 }
                 Effect::SetVersion(version) => {
-                    self.database.minor_version = Some(minor_version(&version)?);
+                    self.minor_version = Some(minor_version(&version)?);
                 }
             },
             CONF_CHANGE => {
-                self.members.change(&conf_change(entry)?, max_learners).map_err(refused)?;
+                self.members.change(&ConfChange::of(entry)?, max_learners).map_err(refused)?;
                 if index <= self.commit_index {
                     self.check_not_removed()?;
                     self.configs.clear();
@@ -124,6 +152,12 @@ impl EtcdMember {
             true => Err(MemberError::Removed),
             false => Ok(()),
         }
+    }
+
+    /// The peer URLs of the other members, with those that only the database's rows have.
+    pub fn peer_urls(&self) -> Vec<String> {
+        let all = self.members.present.values().chain(self.database.members.present.values());
+        all.filter(|it| it.id != self.member_id).flat_map(|it| it.peer_urls.clone()).collect()
     }
 
     pub fn database_bytes(&self) -> u64 {
@@ -147,26 +181,4 @@ impl EtcdMember {
             Err(error) => Err(MemberError::damaged(path, error)),
         }
     }
-}
-
-fn conf_change(entry: &Entry) -> Result<ConfChange, MemberError> {
-    ConfChange::decode(entry.data.clone()).map_err(|error| MemberError::entry(entry.index, error))
-}
-
-/// Compares the database's members with the Raft configuration of the last snapshot before it.
-fn check_members(database: &Database, log: &Log) -> Result<(), MemberError> {
-    let Some(snapshot) = log.snapshot(database.applied.index) else { return Ok(()) };
-    let Some(configuration) = &snapshot.configuration else { return Ok(()) };
-    let applied = log.after(snapshot.index).iter().filter(|it| it.index <= database.applied.index);
-    // After a crash the log may lack entries that the database has, and any of them may be a change.
-    if applied.clone().count() as u64 != database.applied.index - snapshot.index {
-        return Ok(());
-    }
-    let changes = applied.filter(|entry| entry.kind == CONF_CHANGE);
-    let changed: Result<Vec<u64>, _> =
-        changes.map(|entry| conf_change(entry).map(|change| change.member_id)).collect();
-    database
-        .members
-        .disagreement(configuration, &changed?)
-        .map_or(Ok(()), |id| Err(MemberError::Membership(id)))
 }

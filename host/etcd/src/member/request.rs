@@ -36,6 +36,7 @@ pub enum Effect {
     Write(Box<InternalRaftRequest>),
     Publish { member_id: u64, name: String, client_urls: Vec<String> },
     SetVersion(String),
+    WriteV2Key,
 }
 
 /// Decodes an entry's data. Fails with the reason if it cannot be replayed.
@@ -54,6 +55,11 @@ pub fn effect(data: &Bytes) -> Result<Effect, String> {
     }
 }
 
+/// Whether an entry changes the v2 store, which etcd rebuilds from the log.
+pub fn changes_v2_store(data: &Bytes) -> bool {
+    !matches!(effect(data), Ok(Effect::None | Effect::Write(_)) | Err(_))
+}
+
 fn v2_effect(request: &V2Request) -> Result<Effect, String> {
     let path = String::from_utf8_lossy(&request.path);
     let member = path.strip_prefix("/0/members/").and_then(|it| it.strip_suffix("/attributes"));
@@ -67,7 +73,7 @@ fn v2_effect(request: &V2Request) -> Result<Effect, String> {
         (b"PUT", None) if path == "/0/version" => {
             Ok(Effect::SetVersion(String::from_utf8_lossy(&request.value).into_owned()))
         }
-        _ => Err("it writes a key of the v2 API, which Instar does not have".to_owned()),
+        _ => Ok(Effect::WriteV2Key),
     }
 }
 

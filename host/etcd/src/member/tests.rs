@@ -6,6 +6,7 @@ use std::io::Cursor;
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use prost::Message;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
     AuthUserAddRequest, InternalRaftRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
@@ -13,10 +14,12 @@ use proto::etcdserverpb::{
 };
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use serde_json::{Value, json};
 
 use super::log::{ConfState, HardState, Metadata, Snapshot};
-use super::members::{ADD_LEARNER, ADD_VOTER, REMOVE};
+use super::members::{ADD_LEARNER, ADD_VOTER, REMOVE, UPDATE};
 use super::request::V2Request;
+use super::snap::{RaftSnapshot, SnapFile, SnapshotMetadata};
 use super::*;
 
 const FLAGS: Flags = Flags { max_learners: 1, force_new_cluster: false };
@@ -26,18 +29,59 @@ struct Directory {
     root: tempfile::TempDir,
     wal: Vec<u8>,
     crc: u32,
+    /// The database's `confState`.
+    configuration: Option<Value>,
 }
 
 fn member_json(id: u64, more: &str) -> Vec<u8> {
     format!(r#"{{"id":{id},"peerURLs":["http://m{id}:2380"],"clientURLs":null{more}}}"#).into()
 }
 
+/// A v2 store that records these members as voters.
+fn store(ids: &[u64]) -> Value {
+    let member = |id: &u64| {
+        let raft = json!({"peerURLs": [format!("http://m{id}:2380")]}).to_string();
+        let published = json!({"name": format!("m{id}"), "clientURLs": ["client"]}).to_string();
+        let children =
+            json!({"raftAttributes": {"Value": raft}, "attributes": {"Value": published}});
+        (format!("{id:x}"), json!({"Children": children}))
+    };
+    let members: serde_json::Map<_, _> = ids.iter().map(member).collect();
+    let cluster =
+        json!({"members": {"Children": members}, "removed_members": {"Children": {"f": {}}}});
+    json!({"Root": {"Children": {"0": {"Children": cluster}, "1": {"Children": null}}}})
+}
+
+fn v2(path: &'static str, value: &'static str) -> V2Request {
+    V2Request { method: "PUT".into(), path: path.into(), value: value.into() }
+}
+
 impl Directory {
     fn new(term: u64, index: u64) -> Self {
-        let mut directory = Self { root: tempfile::tempdir().unwrap(), wal: Vec::new(), crc: 0 };
+        let root = tempfile::tempdir().unwrap();
+        let mut directory = Self { root, wal: Vec::new(), crc: 0, configuration: None };
         directory.database("db", term, index, "3.5.0");
         directory.record(wal::METADATA, Metadata { member_id: 1, cluster_id: 9 });
+        directory.snap(0, &[1, 2, 3], &[], &store(&[1, 2, 3]));
         directory
+    }
+
+    /// Writes a `.snap` file of term 2, and its record in the WAL. Returns its path.
+    fn snap(&mut self, index: u64, voters: &[u64], learners: &[u64], store: &Value) -> PathBuf {
+        let configuration = Some(ConfState { voters: voters.into(), learners: learners.into() });
+        let metadata = Some(SnapshotMetadata { configuration });
+        let data = RaftSnapshot { store: store.to_string().into(), metadata }.encode_to_vec();
+        let file = SnapFile { crc: wal::continue_crc(0, &data), data: data.into() };
+        let path = self.root.path().join(format!("{:016x}-{index:016x}.snap", 2));
+        fs::write(&path, file.encode_to_vec()).unwrap();
+        self.record(wal::SNAPSHOT, Snapshot { index, term: 2 });
+        path
+    }
+
+    /// The voters and the learners.
+    fn roles(&self) -> (Vec<u64>, Vec<u64>) {
+        let members = self.read().unwrap().members.present;
+        members.keys().copied().partition(|id| !members[id].is_learner)
     }
 
     fn database(&self, name: &str, term: u64, index: u64, version: &str) {
@@ -49,6 +93,9 @@ impl Directory {
             writer.row(id.to_string().as_bytes(), &member_json(id, "")).unwrap();
         }
         writer.bucket(b"meta").unwrap();
+        if let Some(configuration) = &self.configuration {
+            writer.row(b"confState", configuration.to_string().as_bytes()).unwrap();
+        }
         writer.row(b"consistent_index", &index.to_be_bytes()).unwrap();
         writer.row(b"term", &term.to_be_bytes()).unwrap();
         let file = writer.finish_seeking().unwrap().1.into_inner();
@@ -140,7 +187,7 @@ fn database_decides_the_position_if_it_is_ahead_of_the_wal_or_conflicts_with_it(
 fn pending_database_from_the_leader_is_used() {
     let mut directory = Directory::new(2, 3);
     directory.puts(2, 1..=4);
-    directory.record(wal::SNAPSHOT, Snapshot { index: 0x50, term: 3, configuration: None });
+    directory.snap(0x50, &[1, 2, 3], &[], &store(&[1, 2, 3]));
     directory.puts(3, 0x51..=0x52);
     directory.commit(0x51);
     assert!(directory.refusal().contains("entries after 3"), "{}", directory.refusal());
@@ -208,7 +255,10 @@ fn quorum_is_needed_in_the_applied_and_every_later_configuration() {
     let member = directory.read().unwrap();
     let configs: Vec<_> = member.configs.iter().map(|it| it.member_ids.clone()).collect();
     assert_eq!(configs, [vec![1, 2], vec![1, 2, 4]]);
-    assert_eq!((member.config_index, Vec::from_iter(member.members.removed.clone())), (6, vec![3]));
+    assert_eq!(
+        (member.config_index, Vec::from_iter(member.members.removed.clone())),
+        (6, vec![3, 15])
+    );
     drop(member);
     directory.change(7, REMOVE, 1, "");
     assert!(directory.read().is_ok(), "the removal is not committed");
@@ -217,23 +267,99 @@ fn quorum_is_needed_in_the_applied_and_every_later_configuration() {
 }
 
 #[test]
-fn member_that_only_the_database_has_is_refused() {
+fn members_come_from_the_log_until_3_6_and_from_the_database_in_3_7() {
+    let mut directory = Directory::new(2, 7);
+    directory.snap(1, &[1], &[], &store(&[1]));
+    directory.change(2, ADD_LEARNER, 4, r#","isLearner":true"#);
+    directory.entry(2, 3, v2("/0/members/4/attributes", r#"{"name":"d","clientURLs":["u"]}"#));
+    directory.change(4, ADD_VOTER, 4, r#","isPromote":true"#);
+    directory.change(5, ADD_LEARNER, 5, r#","isLearner":true"#);
+    let context = r#"{"id":5,"peerURLs":["moved"]}"#.into();
+    let data = ConfChange { kind: UPDATE, member_id: 5, context }.encode_to_vec().into();
+    directory.record(wal::ENTRY, Entry { kind: CONF_CHANGE, term: 2, index: 6, data });
+    directory.puts(2, 7..=7);
+    for version in ["3.5.0", "3.6.0"] {
+        directory.database("db", 2, 7, version);
+        assert_eq!(directory.roles(), (vec![1, 4], vec![5]), "{version}");
+        let members = directory.read().unwrap().members.present;
+        let urls = [&members[&1].client_urls, &members[&4].client_urls, &members[&5].peer_urls];
+        assert_eq!(urls.map(|urls| urls.join(",")), ["client", "u", "moved"]);
+    }
+    directory.database("db", 2, 7, "3.7.0");
+    assert_eq!(directory.roles(), (vec![1, 2, 3], vec![]));
+}
+
+#[test]
+fn raft_configuration_overrides_the_v2_store() {
+    let mut directory = Directory::new(2, 3);
+    // The store lacks member 3, has the former member 4, and is ahead with member 5.
+    directory.snap(1, &[1, 3], &[2], &store(&[1, 2, 4, 5]));
+    directory.change(2, ADD_VOTER, 5, "");
+    let data = ConfChange { kind: ADD_VOTER, member_id: 6, context: member_json(4, "").into() };
+    let data = data.encode_to_vec().into();
+    directory.record(wal::ENTRY, Entry { kind: CONF_CHANGE, term: 2, index: 3, data });
+    assert_eq!(directory.roles(), (vec![1, 3, 5], vec![2]), "the URL of member 6 is taken");
+    directory.snap(3, &[1, 7], &[], &store(&[1]));
+    assert!(directory.refusal().contains("has member 7, and its files have no peer URL"));
+}
+
+#[test]
+fn damaged_snap_file_is_skipped_if_the_wal_reaches_back_to_an_older_one() {
+    let mut directory = Directory::new(2, 3);
+    directory.puts(2, 1..=1);
+    directory.change(2, REMOVE, 3, "");
+    directory.puts(2, 3..=3);
+    let damage = |path: PathBuf| {
+        let mut file = fs::read(&path).unwrap();
+        *file.last_mut().unwrap() ^= 4;
+        fs::write(path, file).unwrap();
+    };
+    damage(directory.snap(2, &[1, 2], &[], &store(&[1, 2])));
+    assert_eq!(directory.roles(), (vec![1, 2], vec![]));
+    directory.database("db", 2, 9, "3.5.0");
+    let from_leader = directory.snap(8, &[1], &[], &store(&[1]));
+    directory.puts(2, 9..=9);
+    assert_eq!(directory.roles(), (vec![1], vec![]));
+    damage(from_leader);
+    assert!(directory.refusal().contains("no intact .snap file"));
+}
+
+#[test]
+fn change_that_only_the_database_has_applied_is_refused() {
     let mut directory = Directory::new(2, 4);
-    let configuration = Some(ConfState { voters: vec![1, 2], learners: Vec::new() });
-    directory.record(wal::SNAPSHOT, Snapshot { index: 3, term: 2, configuration });
-    directory.puts(2, 4..=4);
-    assert!(directory.refusal().contains("disagree about member 3"));
-    directory.change(4, ADD_VOTER, 3, "");
-    assert!(directory.read().is_ok());
+    directory.puts(2, 1..=2);
+    directory.configuration = Some(json!({"voters": [1, 2, 3], "auto_leave": false}));
+    directory.database("db", 2, 4, "3.5.0");
+    assert_eq!(directory.roles(), (vec![1, 2, 3], vec![]));
+    directory.configuration = Some(json!({"voters": [1, 2]}));
+    directory.database("db", 2, 4, "3.5.0");
+    assert!(directory.refusal().contains("entry 3 of etcd's log"));
+    directory.change(3, REMOVE, 3, "");
+    assert_eq!(directory.roles(), (vec![1, 2], vec![]));
+}
+
+#[test]
+fn version_and_keys_of_the_v2_store_are_recovered() {
+    let mut directory = Directory::new(2, 2);
+    directory.database("db", 2, 2, "3.4.0");
+    directory.entry(2, 1, v2("/0/version", "3.0.0"));
+    directory.entry(2, 2, v2("/0/version", "3.5.0"));
+    assert!(!directory.read().unwrap().has_v2_keys);
+    directory.entry(2, 1, v2("/1/key", "value"));
+    directory.entry(2, 2, v2("/0/version", "3.5.0"));
+    assert!(directory.read().unwrap().has_v2_keys);
+
+    let mut store = store(&[1, 2, 3]);
+    let deep = (0..100).fold(json!({}), |inner, _| json!({"Children": {"directory": inner}}));
+    store["Root"]["Children"]["1"] = deep;
+    store["Root"]["Children"]["0"]["Children"]["version"] = json!({"Value": "3.5.0"});
+    directory.snap(2, &[1, 2], &[], &store);
+    assert_eq!(directory.roles().0, [1, 2]);
+    assert!(directory.read().unwrap().has_v2_keys);
 }
 
 #[test]
 fn v2_entries_publish_members_and_write_no_keys() {
-    let v2 = |path: &'static str, value: &'static str| V2Request {
-        method: "PUT".into(),
-        path: path.into(),
-        value: value.into(),
-    };
     let mut directory = Directory::new(2, 0);
     directory.entry(2, 1, v2("/0/members/2/attributes", r#"{"name":"b","clientURLs":["u"]}"#));
     let nested = v2("/0/members/3/attributes", r#"{"name":"c"}"#).encode_to_vec().into();

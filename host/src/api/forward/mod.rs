@@ -5,17 +5,23 @@
 //! ignore the certificate's name. A caller that is known only by its own certificate therefore
 //! cannot be forwarded while authentication is on.
 
+mod etcd_peers;
 mod proxy;
 mod upstream;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use instar_config::{Config, Url, limits};
+use http::HeaderValue;
+use instar_config::{Config, limits};
+use instar_etcd::majority::format_ids;
 use instar_net::socket::Accepting;
 use tokio::sync::{mpsc, watch};
 
+pub use self::etcd_peers::EtcdPeers;
 use self::proxy::Proxy;
+pub use self::upstream::EtcdCluster;
 use self::upstream::Upstreams;
 use super::net::listener::Listeners;
 use super::workers::accept_all;
@@ -28,22 +34,24 @@ pub struct Forwarder {
 }
 
 impl Forwarder {
-    /// Forwards to the first of `urls` that serves the cluster. Must be called on the runtime.
+    /// Forwards to the first member of `cluster` that serves it, and reports `voters` to `doctor`.
+    /// Must be called on the runtime.
     ///
     /// # Errors
     /// A listener cannot be registered, or a certificate cannot be loaded.
     pub fn start(
         listeners: Listeners,
-        urls: Vec<Url>,
-        cluster_id: u64,
+        cluster: watch::Receiver<EtcdCluster>,
+        (cluster_id, voters): (u64, &BTreeSet<u64>),
         config: &Config,
     ) -> io::Result<Self> {
         let (is_stopped, stopped) = watch::channel(false);
-        let upstreams =
-            Upstreams::new(urls, cluster_id, &config.security).map_err(io::Error::other)?;
+        let upstreams = Upstreams::new(cluster.clone(), cluster_id, &config.security)
+            .map_err(io::Error::other)?;
         let upstream = upstreams.start(stopped.clone());
         let (acceptor, http) = (listeners.acceptor(), config.http.clone());
-        let proxy = Arc::new(Proxy { acceptor, http, upstream, stopped });
+        let voters = HeaderValue::try_from(format_ids(voters)).map_err(io::Error::other)?;
+        let proxy = Arc::new(Proxy { acceptor, http, cluster, upstream, stopped, voters });
 
         let sockets = listeners.into_listening().into_iter();
         let sockets = sockets.map(|(port, socket)| Ok((port, Accepting::new(socket)?)));

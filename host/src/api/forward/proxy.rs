@@ -15,11 +15,12 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use instar_config::{HttpConfig, limits, logging};
+use instar_etcd::majority::{NO_UPSTREAM, VOTERS_HEADER};
 use instar_net::tls::Acceptor;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
-use super::upstream::{FORWARDING, Sender, Target, Upstream, YES, lacks_user};
+use super::upstream::{EtcdCluster, FORWARDING, Sender, Target, Upstream, YES, lacks_user};
 use crate::api::connection::secure;
 use crate::api::http::cors::{check_host, check_origin};
 use crate::api::http::response::{HttpResponse, JSON, TEXT, error, reply};
@@ -28,7 +29,6 @@ use crate::api::net::listener::{Port, Protocols};
 use crate::api::net::socket::Detached;
 
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
-const NO_UPSTREAM: &str = "instar: this member is taking over from etcd, and no other can serve";
 const CONNECTION_LOST: &str = "instar: the connection to the etcd member was lost";
 const ONLY_CERTIFICATE: &str = "instar: this member forwards to etcd until the take-over, and \
     cannot forward the identity in a client certificate; use another member";
@@ -36,8 +36,11 @@ const ONLY_CERTIFICATE: &str = "instar: this member forwards to etcd until the t
 pub struct Proxy {
     pub acceptor: Option<Arc<Acceptor>>,
     pub http: HttpConfig,
+    pub cluster: watch::Receiver<EtcdCluster>,
     pub upstream: watch::Receiver<Option<Upstream>>,
     pub stopped: watch::Receiver<bool>,
+    /// The voters that this member counts.
+    pub voters: HeaderValue,
 }
 
 struct Client {
@@ -49,6 +52,13 @@ struct Client {
 }
 
 impl Proxy {
+    /// Whether a rolling update should go on. It must if etcd has no quorum, because only the next
+    /// replacement can restore one.
+    fn is_ready(&self) -> bool {
+        let lacks_quorum = self.cluster.borrow().has_quorum == Some(false);
+        !*self.stopped.borrow() && (lacks_quorum || self.upstream.borrow().is_some())
+    }
+
     pub async fn serve(self: Arc<Self>, stream: Detached, port: Port) {
         let mut stopped = self.stopped.clone();
         let was_stopped = *stopped.borrow_and_update();
@@ -63,11 +73,16 @@ impl Proxy {
             has_certificate: stream.common_name().is_some(),
             connection: Mutex::default(),
         });
-        let service = hyper::service::service_fn(move |request| {
+        let service = hyper::service::service_fn(move |request: Request<Incoming>| {
             let client = client.clone();
             async move {
+                // `doctor` calls a service of Instar's to find out what serves an endpoint.
+                let is_for_instar = request.uri().path().starts_with("/instar.");
                 let mut response = client.respond(request).await;
                 response.headers_mut().insert(FORWARDING, YES);
+                if is_for_instar {
+                    response.headers_mut().insert(VOTERS_HEADER, client.proxy.voters.clone());
+                }
                 Ok::<_, Infallible>(response)
             }
         });
@@ -124,8 +139,7 @@ impl Client {
                 reply(StatusCode::SERVICE_UNAVAILABLE, JSON, body)
             }
             path if path.starts_with("/livez") => reply(StatusCode::OK, TEXT, "ok\n"),
-            // Ready also without a quorum: only the next replacement can restore it.
-            path if path.starts_with("/readyz") && !*self.proxy.stopped.borrow() => {
+            path if path.starts_with("/readyz") && self.proxy.is_ready() => {
                 reply(StatusCode::OK, TEXT, "ok\n")
             }
             path if is_api(path)

@@ -19,7 +19,7 @@ use instar_net::tls::{CertificateError, Connector};
 use prost::Message;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::api::identity::FROM_GATEWAY;
 
@@ -33,6 +33,13 @@ const PROBE_RESPONSE_BYTES: usize = 4_096;
 
 pub type Body = UnsyncBoxBody<Bytes, hyper::Error>;
 pub type Sender = http2::SendRequest<Body>;
+
+/// What is known of the members that run etcd.
+pub struct EtcdCluster {
+    pub client_urls: Vec<Url>,
+    /// `None` until they have been asked.
+    pub has_quorum: Option<bool>,
+}
 
 /// A client URL of another member, and the certificate to present there.
 pub struct Target {
@@ -48,28 +55,37 @@ pub struct Upstream {
 }
 
 pub struct Upstreams {
-    targets: Vec<Arc<Target>>,
+    cluster: watch::Receiver<EtcdCluster>,
+    /// With the certificate for clients, and with that for peers.
+    connectors: [Arc<Connector>; 2],
     cluster_id: u64,
 }
 
 impl Upstreams {
-    /// The certificate for clients is tried first, and then the one for peers: either may lack the
-    /// key usage or the CA that the other member requires.
     pub fn new(
-        urls: Vec<Url>,
+        cluster: watch::Receiver<EtcdCluster>,
         cluster_id: u64,
         security: &Security,
     ) -> Result<Self, CertificateError> {
-        let mut targets = Vec::new();
-        for (number, security) in [&security.clients, &security.peers].into_iter().enumerate() {
+        let connector = |security: &TransportSecurity| {
             // The allowed names describe those who connect to this member.
             let allowed_names = AllowedNames::default();
-            let security = TransportSecurity { allowed_names, ..security.clone() };
-            let connector = Arc::new(Connector::new(&security)?);
-            let urls = urls.iter().filter(|url| number == 0 || url.is_secure()).cloned();
-            targets.extend(urls.map(|url| Arc::new(Target { url, connector: connector.clone() })));
+            Connector::new(&TransportSecurity { allowed_names, ..security.clone() }).map(Arc::new)
+        };
+        let connectors = [connector(&security.clients)?, connector(&security.peers)?];
+        Ok(Self { cluster, connectors, cluster_id })
+    }
+
+    /// The certificate for clients is tried first, and then the one for peers: either may lack the
+    /// key usage or the CA that the other member requires.
+    fn targets(&self) -> Vec<Arc<Target>> {
+        let (cluster, mut targets) = (self.cluster.borrow(), Vec::new());
+        for (number, connector) in self.connectors.iter().enumerate() {
+            let urls = cluster.client_urls.iter().filter(|url| number == 0 || url.is_secure());
+            let target = |url: &Url| Target { url: url.clone(), connector: connector.clone() };
+            targets.extend(urls.map(target).map(Arc::new));
         }
-        Ok(Self { targets, cluster_id })
+        targets
     }
 
     /// Keeps the returned value up to date, and sets it to `None` for good once `stopped` is set.
@@ -88,19 +104,25 @@ impl Upstreams {
     }
 
     async fn follow(&self, current: &watch::Sender<Option<Upstream>>) {
-        let mut reported = None;
+        let mut next_warning = Instant::now();
         loop {
+            // Until etcd has been asked, the URLs may be incomplete.
+            let is_complete = self.cluster.borrow().has_quorum.is_some();
             let mut failures = Vec::new();
-            for target in &self.targets {
-                let error = self.follow_target(target, current).await;
+            for target in self.targets() {
+                let error = self.follow_target(&target, current).await;
                 if current.send_replace(None).is_some() {
-                    reported = None;
+                    next_warning = Instant::now();
                 }
                 failures.push(format!("{}: {error}", target.url));
             }
-            if reported.replace(()).is_none() && !failures.is_empty() {
-                let errors = failures.join("; ");
-                tracing::warn!(errors, "no other member can serve this member's clients");
+            if is_complete && next_warning <= Instant::now() {
+                next_warning = Instant::now() + limits::TAKEOVER_NOTICE_INTERVAL;
+                let errors = match failures.is_empty() {
+                    true => "no other voter has a client URL".to_owned(),
+                    false => failures.join("; "),
+                };
+                tracing::warn!(errors, "cannot forward clients to any etcd member");
             }
             sleep(limits::FORWARD_PROBE_INTERVAL).await;
         }
@@ -232,7 +254,7 @@ fn marked(mut request: Request<Body>) -> Request<Body> {
     request
 }
 
-async fn drive(connection: impl Future<Output = hyper::Result<()>>) {
+pub async fn drive(connection: impl Future<Output = hyper::Result<()>>) {
     if let Err(error) = connection.await {
         logging::debug!(%error, "a forwarding connection failed");
     }

@@ -101,6 +101,14 @@ pub enum ExportError {
     Exporter(#[from] ExporterBuildError),
 }
 
+/// Checks that spans could be exported with this configuration.
+///
+/// # Errors
+/// The address is invalid, or a thread cannot be started.
+pub fn check(config: &DistributedTracing) -> Result<(), ExportError> {
+    Export::start(config).map(Export::stop)
+}
+
 /// Sends spans to the collector.
 #[derive(Debug)]
 pub(crate) struct Export {

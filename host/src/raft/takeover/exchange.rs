@@ -2,6 +2,9 @@
 //!
 //! Every peer URL is polled. etcd does not speak the protocol, so only members that run Instar
 //! appear. One that has finished its take-over serves `Peer` instead, and is reported as running.
+//!
+//! A released binary takes part only with peers that report its own platform. A member therefore
+//! reports, and builds its state in, the oldest execution environment that a peer has reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -10,7 +13,7 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 use futures_util::stream::BoxStream;
-use instar_config::{Url, limits, logging};
+use instar_config::{ARCHITECTURE, Environment, Url, limits, logging};
 use instar_storage::Identity;
 use instar_storage::takeover::Staged;
 use proto::instar::peer as pb;
@@ -41,6 +44,8 @@ struct Seen {
     running: BTreeMap<String, RunningPeer>,
     /// The URLs that are polled.
     urls: BTreeSet<String>,
+    /// The member that responded to the last poll of each URL.
+    reached: BTreeMap<String, u64>,
     /// The members that were reported as running on another platform.
     foreign: BTreeSet<u64>,
 }
@@ -64,6 +69,7 @@ impl Exchange {
         listeners: Vec<PeerListener>,
         connector: Arc<PeerConnector>,
     ) -> io::Result<Arc<Self>> {
+        let own = pb::TakeoverStatus { platform: platform(Environment::NEWEST), ..own };
         let (own, seen) = (watch::Sender::new(own), watch::Sender::default());
         let exchange = Arc::new(Self { own, seen, offered: Mutex::default(), connector });
         let routes = Routes::new(TakeoverServer::new(Service(exchange.clone())));
@@ -73,11 +79,30 @@ impl Exchange {
     }
 
     /// Reports a status whose record is on disk. `accepted` is the directory that the record names.
-    pub fn publish(&self, status: pb::TakeoverStatus, accepted: Staged) {
+    pub fn publish(&self, mut status: pb::TakeoverStatus, accepted: Staged) {
         let state = status.record.as_ref().and_then(|record| record.accepted.as_ref());
         *self.offered.lock().unwrap_or_else(PoisonError::into_inner) =
             state.map(|state| (state.term, accepted));
-        self.own.send_if_modified(|own| std::mem::replace(own, status) != *own);
+        self.own.send_if_modified(|own| {
+            status.platform.clone_from(&own.platform);
+            std::mem::replace(own, status) != *own
+        });
+    }
+
+    /// The environment in which all peers so far can run a state.
+    pub fn environment(&self) -> Environment {
+        environment_of(&self.own.borrow().platform).unwrap_or(Environment::NEWEST)
+    }
+
+    /// The peer URLs that any source has named.
+    pub fn urls(&self) -> Vec<String> {
+        self.seen.borrow().urls.iter().cloned().collect()
+    }
+
+    /// Whether a peer responds at a URL from which its state would be copied.
+    pub fn reaches(&self, peer: &pb::TakeoverStatus) -> bool {
+        let seen = self.seen.borrow();
+        peer.peer_urls.iter().any(|url| seen.reached.get(url) == Some(&peer.member_id))
     }
 
     /// The statuses of the peers that have responded recently.
@@ -146,7 +171,8 @@ impl Exchange {
         Ok(client.max_decoding_message_size(limits::PEER_MESSAGE_BYTES))
     }
 
-    fn track(self: &Arc<Self>, urls: &[String]) {
+    /// Polls these URLs too.
+    pub fn track(self: &Arc<Self>, urls: &[String]) {
         let own = self.own.borrow().peer_urls.clone();
         for url in urls.iter().filter(|url| !own.contains(url)) {
             self.seen.send_if_modified(|seen| {
@@ -188,7 +214,9 @@ impl Exchange {
                 let is_gone = gone.and_then(|id| seen.statuses.remove(&id)).is_some();
                 let was_running = seen.running.remove(&url).is_some();
                 seen.running.extend(running.map(|peer| (url.clone(), peer)));
-                is_gone || was_running != seen.running.contains_key(&url)
+                let was_reached = seen.reached.remove(&url);
+                seen.reached.extend(last_id.map(|id| (url.clone(), id)));
+                is_gone || was_reached != last_id || was_running != seen.running.contains_key(&url)
             });
             tokio::select! {
                 _ = own.changed() => {}
@@ -212,12 +240,20 @@ impl Exchange {
             return;
         }
         self.track(&status.peer_urls);
+        let environment = environment_of(&status.platform);
+        self.own.send_if_modified(|own| {
+            let is_older = environment.is_some() && environment < environment_of(&own.platform);
+            if is_older {
+                own.platform.clone_from(&status.platform);
+            }
+            is_older
+        });
         self.seen.send_if_modified(|seen| {
             let known = seen.statuses.len() + seen.foreign.len();
             if known >= limits::TAKEOVER_PEERS && !seen.statuses.contains_key(&id) {
                 return false;
             }
-            if status.platform != own.platform {
+            if environment.is_none() {
                 if seen.foreign.insert(id) {
                     tracing::error!(
                         "member {id:x} runs on {:?} and this one on {:?}, so they cannot take over \
@@ -239,6 +275,16 @@ impl Exchange {
             own => Err(Status::permission_denied(format!("this member is in cluster {own:x}"))),
         }
     }
+}
+
+fn platform(environment: Environment) -> String {
+    format!("{environment} {ARCHITECTURE}")
+}
+
+/// `None` if this binary cannot build a state for that platform.
+fn environment_of(name: &str) -> Option<Environment> {
+    // No earlier release takes over.
+    Environment::ALL.into_iter().find(|it| *it >= Environment::V6 && platform(*it) == name)
 }
 
 struct Service(Arc<Exchange>);

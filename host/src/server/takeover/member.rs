@@ -1,30 +1,31 @@
 //! Carries out one member's steps of a take-over.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use instar_config::{ARCHITECTURE, Config, Environment, Url, check_support, limits};
+use instar_config::{Config, Environment, check_support, limits};
 use instar_env::thread::spawn_blocking;
+use instar_etcd::majority::{Count, label};
 use instar_etcd::member::{EtcdMember, MemberError};
 use instar_storage::takeover::TakeoverDir;
 use instar_storage::{DataDir, Identity, Log, files};
 use proto::instar::peer::takeover_status::Phase;
-use proto::instar::peer::{AcceptedState, TakeoverRecord, TakeoverStatus};
+use proto::instar::peer::{AcceptedState, MembersResponse, TakeoverRecord, TakeoverStatus};
+use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::notice::Notice;
 use super::replay::Replay;
-use crate::api::{Forwarder, Listeners};
+use super::survey::{Survey, client_urls};
+use crate::api::{EtcdCluster, EtcdPeers, Forwarder, Listeners};
 use crate::raft::takeover::{self, Exchange, RunningPeer, Step, TransferError};
 use crate::raft::{PeerConnector, RepairError, StartRepair};
+use crate::server::bootstrap::check_name_among;
 use crate::server::error::ServerError;
 use crate::server::options::{local_identity, minimum_lease_ttl_s, urls};
 use crate::server::systemd;
 use crate::server::takeover_error::TakeoverError;
-
-/// How often a member that waits says so.
-const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a new member waits before it first says so, because the others may be starting too.
-const FIRST_REMINDER: Duration = Duration::from_millis(500);
 
 pub struct Member<'a> {
     config: &'a Config,
@@ -32,12 +33,15 @@ pub struct Member<'a> {
     connector: &'a Arc<PeerConnector>,
     replay: Replay,
     exchange: Arc<Exchange>,
+    survey: Arc<Survey>,
     forwarder: Forwarder,
     phase: Phase,
     record: TakeoverRecord,
-    /// Whether the spare directory holds the replay of this member's log.
-    has_replay: bool,
-    next_reminder: Instant,
+    /// Set if the spare directory holds the replay of this member's log.
+    replayed_in: Option<Environment>,
+    waiting: Notice,
+    unreachable: Notice,
+    contradicted: Notice,
 }
 
 impl<'a> Member<'a> {
@@ -49,20 +53,20 @@ impl<'a> Member<'a> {
         (clients, peers): (Listeners, Listeners),
         connector: &'a Arc<PeerConnector>,
     ) -> Result<Self, ServerError> {
-        let others = || etcd.members.present.values().filter(|it| it.id != etcd.member_id);
         // The flags may name members that were added after this one's last entry.
         let flagged = config.initial_cluster.members.iter().filter(|it| it.name != config.name);
         let mut peer_urls: Vec<String> = flagged.flat_map(|it| urls(&it.peer_urls)).collect();
-        peer_urls.extend(others().flat_map(|member| member.peer_urls.clone()));
-        let voters = others().filter(|member| !member.is_learner);
-        let client_urls = voters.flat_map(|member| &member.client_urls);
-        let upstreams = client_urls.filter_map(|url| Url::parse(url).ok()).collect();
+        peer_urls.extend(etcd.peer_urls());
 
         let (phase, record) = match directory.is_fenced() {
             true => (Phase::Fenced, directory.record()?),
             false => (Phase::Waiting, TakeoverRecord::default()),
         };
-        let forwarder = Forwarder::start(clients, upstreams, etcd.cluster_id, config)?;
+        let (cluster_id, member_id) = (etcd.cluster_id, etcd.member_id);
+        let client_urls = client_urls(&etcd.members, member_id);
+        let (cluster, known) = watch::channel(EtcdCluster { client_urls, has_quorum: None });
+        let voters = etcd.members.voter_ids();
+        let forwarder = Forwarder::start(clients, known, (cluster_id, &voters), config)?;
         if phase == Phase::Fenced {
             forwarder.stop_forwarding();
         }
@@ -73,7 +77,9 @@ impl<'a> Member<'a> {
         };
         let status = status(config, &etcd, phase, &record);
         let exchange = Exchange::start(status, &peer_urls, peers, connector.clone())?;
-        let (cluster_id, member_id) = (etcd.cluster_id, etcd.member_id);
+        let peers = EtcdPeers { connector: connector.clone(), cluster_id };
+        let survey = Arc::new(Survey { peers, exchange: exchange.clone() });
+        tokio::spawn(survey.clone().follow((member_id, etcd.members.clone()), cluster));
         let replay = Replay {
             etcd: Arc::new(etcd),
             identity: Identity { cluster_id, member_id, incarnation: rand::random() },
@@ -81,18 +87,20 @@ impl<'a> Member<'a> {
             caches: config.caches,
             minimum_ttl_s: minimum_lease_ttl_s(config),
         };
-        let (has_replay, next_reminder) = (false, Instant::now() + FIRST_REMINDER);
         Ok(Self {
             config,
             directory,
             connector,
             replay,
             exchange,
+            survey,
             forwarder,
             phase,
             record,
-            has_replay,
-            next_reminder,
+            replayed_in: None,
+            waiting: Notice::default(),
+            unreachable: Notice::default(),
+            contradicted: Notice::default(),
         })
     }
 
@@ -101,8 +109,7 @@ impl<'a> Member<'a> {
         while !self.record.is_chosen {
             let own = self.publish();
             let changed = self.exchange.changed();
-            match (takeover::next_step(&own, &self.exchange.peers()), self.exchange.running_peer())
-            {
+            match (self.next_step(&own), self.exchange.running_peer()) {
                 (Step::Finish, _) => self.finish().await?,
                 (_, Some(peer)) => self.join(peer).await?,
                 (Step::Wait, _) => {
@@ -114,7 +121,11 @@ impl<'a> Member<'a> {
                     self.replay().await?;
                     self.phase = Phase::Checked;
                 }
-                (Step::Fence, _) => self.fence()?,
+                (Step::Fence, _) => {
+                    if !self.is_contradicted(self.count()).await {
+                        self.fence()?;
+                    }
+                }
                 (Step::Vote { term, candidate }, _) => self.vote(term, candidate).await?,
                 (Step::Propose(state), _) => self.propose(state).await?,
                 (Step::Fetch { winner, state }, _) => self.fetch(winner, state).await?,
@@ -129,27 +140,73 @@ impl<'a> Member<'a> {
         own
     }
 
+    fn next_step(&mut self, own: &TakeoverStatus) -> Step {
+        let peers = self.exchange.peers();
+        let step = takeover::next_step(own, &peers);
+        let (reached, others): (Vec<_>, Vec<_>) =
+            peers.into_iter().partition(|peer| self.exchange.reaches(peer));
+        let urls =
+            others.iter().flat_map(|peer| peer.peer_urls.clone()).collect::<Vec<_>>().join(",");
+        if self.unreachable.is_due(&urls) {
+            tracing::warn!(
+                urls,
+                "members that run Instar do not respond at their peer URLs; check the network, the \
+                 certificates and `member list`"
+            );
+        }
+        match step {
+            // Otherwise this member could be fenced, and then be unable to copy the winner's state.
+            Step::DryRun | Step::Fence if takeover::next_step(own, &reached) != step => Step::Wait,
+            step => step,
+        }
+    }
+
+    fn count(&self) -> Count {
+        let peers = self.exchange.peers().into_iter().map(|peer| peer.member_id);
+        let on_instar = peers.chain([self.replay.identity.member_id]).collect();
+        Count::new(self.replay.etcd.members.voter_ids(), on_instar)
+    }
+
+    /// Asks the members that run etcd whether they contradict a count that this member is about to
+    /// act on. If one does, returns after a delay.
+    async fn is_contradicted(&mut self, count: Count) -> bool {
+        let reports = self.survey.reports().await;
+        let Some(found) = Count { takes_over: true, ..count }.contradiction(&reports) else {
+            return false;
+        };
+        if self.contradicted.is_due("contradicted") {
+            tracing::error!(
+                "refusing to take over, because two clusters could accept writes: {found}; replace \
+                 the other members, or start etcd here again"
+            );
+        }
+        self.remind();
+        sleep(limits::ETCD_POLL_INTERVAL).await;
+        true
+    }
+
     fn remind(&mut self) {
-        if Instant::now() < self.next_reminder {
+        let count = self.count();
+        let members = self.replay.etcd.members.present.values();
+        let on_etcd = members.filter(|member| !count.on_instar.contains(&member.id));
+        let names: Vec<String> = on_etcd.map(|member| label(member.id, &member.name)).collect();
+        let condition = match self.phase {
+            Phase::Fenced => "etcd's files are fenced, and this member waits for a majority",
+            _ => "this member does not vote, and etcd can be started here again",
+        };
+        let text = match count.takes_over {
+            true => condition.to_owned(),
+            false => format!("{condition}; to go on, {}", count.next_step(&names)),
+        };
+        if !self.waiting.is_due(&text) {
             return;
         }
-        self.next_reminder = Instant::now() + REMINDER_INTERVAL;
-        let voters = self.replay.etcd.members.voters().member_ids.len();
-        let on_instar = self.exchange.peers().len() + 1;
-        if self.phase == Phase::Fenced {
-            let message =
-                "etcd's files are fenced; waiting for a majority of the voters to run Instar";
-            return tracing::warn!(voters, on_instar, "{message}");
+        tracing::warn!(voters = count.voters.len(), on_instar = count.replaced(), "{text}");
+        if self.phase != Phase::Fenced {
+            // Entrypoint scripts wait for this line of etcd's before they go on.
+            tracing::info!("established TCP streaming connection with remote peer, or forwarding");
+            systemd::notify_ready();
         }
-        tracing::warn!(
-            voters,
-            on_instar,
-            "this member does not vote, and forwards its clients to etcd; replace the other \
-             members, or start etcd here again"
-        );
-        // Entrypoint scripts wait for this line of etcd's before they go on.
-        tracing::info!("established TCP streaming connection with remote peer, or forwarding");
-        systemd::notify_ready();
     }
 
     /// The number of the staged directory that the record does not name.
@@ -158,7 +215,7 @@ impl<'a> Member<'a> {
     }
 
     fn clear_spare(&mut self) -> Result<(), ServerError> {
-        self.has_replay = false;
+        self.replayed_in = None;
         Ok(self.directory.keep_staged(&[self.record.directory])?)
     }
 
@@ -171,11 +228,11 @@ impl<'a> Member<'a> {
     async fn replay(&mut self) -> Result<(), ServerError> {
         self.clear_spare()?;
         let (replay, staged) = (self.replay.clone(), self.directory.staged(self.spare()));
-        let started = Instant::now();
-        let replayed = spawn_blocking(move || replay.run(&staged));
+        let (environment, started) = (self.exchange.environment(), Instant::now());
+        let replayed = spawn_blocking(move || replay.run(&staged, environment));
         replayed.await.map_err(std::io::Error::other)??;
         tracing::info!(took = ?started.elapsed(), "replayed etcd's database and log");
-        self.has_replay = true;
+        self.replayed_in = Some(environment);
         Ok(())
     }
 
@@ -183,7 +240,6 @@ impl<'a> Member<'a> {
         self.forwarder.stop_forwarding();
         self.directory.fence()?;
         self.phase = Phase::Fenced;
-        self.next_reminder = Instant::now() + limits::TAKEOVER_PEER_TIMEOUT;
         tracing::info!(backup = %self.directory.backup().display(), "fenced etcd's files");
         Ok(())
     }
@@ -201,7 +257,7 @@ impl<'a> Member<'a> {
         if self.record.accepted.is_some() {
             return self.save(TakeoverRecord { accepted: Some(state), ..self.record.clone() });
         }
-        if !self.has_replay {
+        if self.replayed_in != Some(self.exchange.environment()) {
             self.replay().await?;
         }
         self.accept_spare(state)
@@ -243,9 +299,15 @@ impl<'a> Member<'a> {
     /// Copies the state of a cluster that is already running, and forwards clients meanwhile.
     async fn join(&mut self, RunningPeer { url, cluster }: RunningPeer) -> Result<(), ServerError> {
         let identity = self.replay.identity;
-        check_support(&cluster.environment, &cluster.architecture).map_err(TakeoverError::from)?;
-        if cluster.members.iter().all(|member| member.id != identity.member_id) {
-            return Err(TakeoverError::from(MemberError::Removed).into());
+        self.check_joinable(&cluster)?;
+        let voters = cluster.members.iter().filter(|member| !member.is_learner);
+        let voters: BTreeSet<u64> = voters.map(|member| member.id).collect();
+        // A voter without data has not run Instar yet, unless it takes part in the exchange.
+        let running = cluster.members.iter().filter(|it| !it.data_incarnation.is_empty());
+        let on_instar = running.map(|member| member.id).chain(self.count().on_instar).collect();
+        if self.phase != Phase::Fenced && self.is_contradicted(Count::new(voters, on_instar)).await
+        {
+            return Ok(());
         }
         self.clear_spare()?;
         let staged = self.directory.staged(self.spare());
@@ -271,6 +333,24 @@ impl<'a> Member<'a> {
         self.fence()?;
         self.save(TakeoverRecord { directory: self.spare(), is_chosen: true, ..Default::default() })
     }
+
+    fn check_joinable(&self, cluster: &MembersResponse) -> Result<(), ServerError> {
+        let own_id = self.replay.identity.member_id;
+        check_support(&cluster.environment, &cluster.architecture).map_err(TakeoverError::from)?;
+        if cluster.members.iter().all(|member| member.id != own_id) {
+            return Err(TakeoverError::from(MemberError::Removed).into());
+        }
+        let names: Vec<_> = cluster.members.iter().map(|it| (it.id, &*it.name)).collect();
+        check_name_among(self.config, own_id, &names)?;
+        // A voter never becomes a learner again. A released binary takes it for one if etcd's
+        // database has missed its promotion, and etcd can then have kept a quorum.
+        let voters = self.replay.etcd.members.voter_ids();
+        let demoted = cluster.members.iter().filter(|it| it.is_learner && voters.contains(&it.id));
+        match demoted.count() > voters.len() / 2 {
+            true => Err(TakeoverError::Split.into()),
+            false => Ok(()),
+        }
+    }
 }
 
 fn status(
@@ -286,7 +366,6 @@ fn status(
             Some(own) => own.peer_urls.clone(),
             None => urls(&config.advertise_peer_urls),
         },
-        platform: format!("{} {ARCHITECTURE}", Environment::NEWEST),
         phase: phase.into(),
         configs: etcd.configs.clone(),
         commit_index: etcd.commit_index,

@@ -4,7 +4,7 @@
 //! waiting   etcd's files are read and checked; clients are forwarded to etcd
 //!    │ a majority of the voters runs Instar
 //! checked   the dry run has built a state from this member's files
-//!    │ a majority has passed the dry run
+//!    │ a majority has passed the dry run, and no member that runs etcd contradicts it
 //! fenced    etcd cannot run here; the members agree on one state (`raft::takeover`)
 //! ```
 //!
@@ -15,29 +15,30 @@
 //! - The record is on disk before a peer learns of it, and names only a complete directory.
 
 mod member;
+mod notice;
+mod preflight;
+mod remaining;
 mod replay;
+mod survey;
 #[cfg(test)]
 mod tests;
 
-use std::io;
 use std::ops::ControlFlow;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use instar_config::{Config, limits};
+use instar_config::Config;
 use instar_env::{Runtime, StopSignals};
 use instar_etcd::member::{EtcdMember, Flags};
 use instar_storage::takeover::TakeoverDir;
 
 use self::member::Member;
+use self::preflight::FreeBytes;
+pub(super) use self::remaining::watch as watch_remaining;
 use super::error::ServerError;
 use super::takeover_error::TakeoverError;
 use crate::api::Listeners;
 use crate::raft::PeerConnector;
-
-/// Returns the free space on a directory's disk.
-type FreeBytes<'a> = &'a dyn Fn(&Path) -> io::Result<u64>;
 
 /// Does nothing unless the data directory is etcd's. Returns `Break` on a stop signal.
 pub(super) fn run(
@@ -90,8 +91,7 @@ fn run_with(
     Ok(ControlFlow::Continue(()))
 }
 
-/// Reads etcd's files. Until they are fenced, also checks all of them and the free disk space, so
-/// that a refusal comes while etcd still has its quorum.
+/// Reads etcd's files. Until they are fenced, also makes the checks of `preflight`.
 fn read(
     config: &Config,
     directory: &TakeoverDir,
@@ -109,24 +109,14 @@ fn read(
         entries_to_replay = etcd.writes.len(),
         "found etcd's data directory"
     );
+    if etcd.has_v2_keys {
+        tracing::warn!("etcd has keys of the v2 API, which are not taken over");
+    }
     if directory.is_fenced() {
         return Ok(etcd);
     }
     // An earlier start may have been killed during its dry run.
     directory.abandon()?;
-    let mut row_bytes = 0;
-    let counted = etcd.rows(&mut |_, key, value| {
-        row_bytes += (key.len() + value.len()) as u64;
-        Ok(())
-    });
-    counted.map_err(TakeoverError::from)?;
-    let needed =
-        row_bytes * limits::TAKEOVER_DISK_PERCENT / 100 + limits::TAKEOVER_DISK_RESERVE_BYTES;
-    match free_bytes(&snap)? {
-        free if free >= needed => Ok(etcd),
-        free => {
-            let (path, needed_mib) = (config.data_dir.clone(), needed.div_ceil(1 << 20));
-            Err(TakeoverError::NoSpace { path, needed_mib, free_mib: free >> 20 }.into())
-        }
-    }
+    preflight::check(config, directory, &etcd, free_bytes)?;
+    Ok(etcd)
 }

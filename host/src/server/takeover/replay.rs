@@ -37,8 +37,8 @@ pub struct Replay {
 
 impl Replay {
     /// Creates a durable staged directory with the state after the last entry.
-    pub fn run(&self, staged: &Staged) -> Result<(), ServerError> {
-        self.convert_database(staged)?;
+    pub fn run(&self, staged: &Staged, environment: Environment) -> Result<(), ServerError> {
+        self.convert_database(staged, environment)?;
         let data = DataDir::open(staged.path(), self.identity)?;
         let RecoveredState { mut state, running, stall, .. } =
             open_state::open(&data, self.machine_cache_dir.clone(), &self.caches)?;
@@ -59,9 +59,13 @@ impl Replay {
         Ok(())
     }
 
-    fn convert_database(&self, staged: &Staged) -> Result<(), ServerError> {
+    fn convert_database(
+        &self,
+        staged: &Staged,
+        environment: Environment,
+    ) -> Result<(), ServerError> {
         let slots = pb::Slots {
-            environment: Environment::NEWEST.to_string(),
+            environment: environment.to_string(),
             architecture: ARCHITECTURE.to_owned(),
             ..pb::Slots::default()
         };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Cursor;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crc::{CRC_32_ISCSI, Crc};
 use instar_config::Invocation;
@@ -23,6 +23,8 @@ fn write_etcd_directory(root: &Path) {
     let row =
         KeyValue { key: "k".into(), value, create_revision, mod_revision, version: 1, lease: 0 };
     let mut database = bolt::Writer::seeking(Cursor::new(Vec::new())).unwrap();
+    database.bucket(b"cluster").unwrap();
+    database.row(b"clusterVersion", b"3.7.0").unwrap();
     database.bucket(b"key").unwrap();
     let revision = [&2_u64.to_be_bytes()[..], b"_", &[0; 8]].concat();
     database.row(&revision, &row.encode_to_vec()).unwrap();

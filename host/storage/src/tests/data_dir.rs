@@ -90,11 +90,15 @@ fn other_cluster_or_member_is_detected() {
     let member = Identity { member_id: 0xa2, ..OURS };
     let data = DataDir::open(directory.path(), cluster).expect("open with another identity");
     assert_eq!(*data.identity(), OURS);
-    let differs = |described| data.compare(&described).expect_err("it differs").to_string();
+    let differs = |described| {
+        data.identity().compare(&described, data.files()).expect_err("it differs").to_string()
+    };
     let expected = "belongs to cluster c1, and the flags describe cluster c2";
     assert!(differs(cluster).contains(expected), "{}", differs(cluster));
     assert!(differs(member).contains("belongs to member a1 of this cluster"));
-    data.compare(&Identity { incarnation: [1; 16], ..OURS }).expect("it is ours");
+    data.identity()
+        .compare(&Identity { incarnation: [1; 16], ..OURS }, data.files())
+        .expect("it is ours");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The steps that turn etcd's data directory into Instar's, each interrupted.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use proto::instar::peer::TakeoverRecord;
@@ -43,6 +44,34 @@ fn interrupted_fencing_is_finished() {
         fs::write(root.path().join("member/snap/db"), "empty").unwrap();
         assert!(has_etcds_files(&lock()));
     }
+}
+
+#[test]
+fn wal_directory_that_links_to_another_file_system_is_fenced() {
+    let root = etcd_directory("unused");
+    // Shared memory is a mount of its own.
+    let disk = tempfile::tempdir_in("/dev/shm").unwrap();
+    fs::write(disk.path().join(WAL_FILE), "").unwrap();
+    symlink(disk.path(), root.path().join("member/wal")).unwrap();
+    TakeoverDir::lock(root.path(), None).unwrap().fence().unwrap();
+    let directory = TakeoverDir::lock(root.path(), None).unwrap();
+    assert!(directory.is_fenced() && has_etcds_files(&directory));
+    assert!(!disk.path().join(WAL_FILE).exists());
+}
+
+#[test]
+fn files_that_the_fence_could_not_move_are_refused() {
+    let root = etcd_directory("wal");
+    let (root, wal) = (root.path(), root.path().join("wal"));
+    let lock = || TakeoverDir::lock(root, Some(&wal)).map(drop);
+    fs::create_dir(wal.join("etcd-backup")).unwrap();
+    lock().expect("a rollback leaves the directory empty");
+    fs::write(wal.join("etcd-backup").join(WAL_FILE), "").unwrap();
+    assert!(matches!(lock(), Err(DataDirError::EarlierBackup(_))));
+    fs::rename(root.join("member/snap"), root.join("elsewhere")).unwrap();
+    symlink("../elsewhere", root.join("member/snap")).unwrap();
+    assert!(matches!(lock(), Err(DataDirError::Unmovable(_))));
+    assert_eq!(fs::read_dir(root.join("member")).unwrap().count(), 1, "a probe was left");
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! The reader of etcd's WAL, on records with valid checksums and any content, next to a fixed
-//! database.
+//! The readers of etcd's WAL and `.snap` files, on records with valid checksums and any content,
+//! next to a fixed database.
 //!
 //! The entries to replay must ascend from the database's position to the log's end. The zeros that
 //! etcd preallocates must make no difference.
@@ -35,6 +35,8 @@ const SHORT_ENTRY: u8 = 6;
 const NEXT_FILE: u8 = 7;
 /// Bytes that are added to the file as they are.
 const RAW: u8 = 8;
+/// The content of the `.snap` file for index 2 of term 2.
+const SNAP_FILE: u8 = 9;
 
 fn member(id: u64, more: &str) -> Vec<u8> {
     format!(r#"{{"id":{id},"peerURLs":["http://m{id}"]{more}}}"#).into()
@@ -66,8 +68,13 @@ fn seeds() -> Vec<Vec<u8>> {
     };
     let (metadata, put) = (numbers(&[1, 9]), field(4, &field(1, b"key")));
     let v2 = [field(2, b"PUT"), field(3, b"/0/members/2/attributes"), field(4, br#"{"name":"b"}"#)];
+    let store = br#"{"Root":{"Children":{"0":{"Children":{"members":{"Children":{"1":{"Children":
+        {"raftAttributes":{"Value":"{\"peerURLs\":[\"u\"]}"}}}}}}}}}}"#;
+    let snap = [field(1, store), field(2, &field(1, &field(1, &[1, 2, 3])))].concat();
+    let first = entry(1, 1, &[numbers(&[0, 0, 1]), field(4, &member(1, ""))].concat());
     vec![
         join(&[
+            (SNAP_FILE, &snap),
             (CRC, b""),
             (METADATA, &metadata),
             (SNAPSHOT, &[numbers(&[2, 2]), field(3, &field(1, &[1, 2, 3]))].concat()),
@@ -81,6 +88,9 @@ fn seeds() -> Vec<Vec<u8>> {
         ]),
         join(&[
             (METADATA, &metadata),
+            (SHORT_ENTRY, &first),
+            (SHORT_ENTRY, &entry(0, 2, b"")),
+            (SHORT_ENTRY, &entry(0, 3, b"")),
             (SHORT_ENTRY, &change(4, 3, r#","isLearner":true"#)),
             (SHORT_ENTRY, &change(5, 0, r#","isPromote":true"#)),
             (SHORT_ENTRY, &change(6, 1, "")),
@@ -93,6 +103,11 @@ fn seeds() -> Vec<Vec<u8>> {
 fn check(input: &[u8]) -> bool {
     let directory = scratch();
     fs::write(directory.path().join("db"), &*DATABASE).expect("write the database");
+    if let Some((_, snap)) = parts(input).find(|(kind, _)| *kind == SNAP_FILE) {
+        let file = [numbers(&[CRC_32C.checksum(snap).into()]), field(2, snap)].concat();
+        let name = "0000000000000002-0000000000000002.snap";
+        fs::write(directory.path().join(name), file).expect("write the snapshot");
+    }
     let mut files = build(input);
     let first = read(directory.path(), &files);
     // Zeros would complete a raw part that is a partial record.
@@ -111,6 +126,7 @@ fn build(input: &[u8]) -> Vec<Vec<u8>> {
                 files.push(std::mem::take(&mut file));
                 continue;
             }
+            SNAP_FILE => continue,
             RAW => {
                 file.extend(part);
                 continue;

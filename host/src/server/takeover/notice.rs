@@ -1,0 +1,28 @@
+//! Decides when to log a condition that lasts: once it has settled, again when it changes, and
+//! otherwise at a long interval.
+
+use instar_config::limits;
+use tokio::time::Instant;
+
+#[derive(Default)]
+pub struct Notice {
+    text: String,
+    /// When `text` is next to be logged.
+    due: Option<Instant>,
+}
+
+impl Notice {
+    /// Call it repeatedly with the description of the present condition. Empty stands for none.
+    pub fn is_due(&mut self, text: &str) -> bool {
+        let now = Instant::now();
+        if self.text != text {
+            text.clone_into(&mut self.text);
+            self.due = (!text.is_empty()).then(|| now + limits::TAKEOVER_NOTICE_DELAY);
+        }
+        let is_due = self.due.is_some_and(|due| due <= now);
+        if is_due {
+            self.due = Some(now + limits::TAKEOVER_NOTICE_INTERVAL);
+        }
+        is_due
+    }
+}

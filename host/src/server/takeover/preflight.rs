@@ -1,0 +1,80 @@
+//! The checks that precede a take-over. They run when the member starts, while etcd usually still
+//! has its quorum.
+//!
+//! Invariant: whatever the start that follows the take-over could refuse is refused here, or by the
+//! dry run. After the fence, only the disk or the operating system can fail. Ports, certificates and
+//! tokens are checked before the data directory, and the fence's own needs by `TakeoverDir::lock`.
+
+use std::io;
+use std::path::Path;
+
+use instar_config::{Config, limits};
+use instar_etcd::member::EtcdMember;
+use instar_storage::Identity;
+use instar_storage::takeover::TakeoverDir;
+
+use crate::api::{self, ServeError};
+use crate::runtime::Runtime;
+use crate::server::bootstrap::{check_cluster, check_name_among};
+use crate::server::error::ServerError;
+use crate::server::lock_memory;
+use crate::server::takeover_error::TakeoverError;
+
+/// Returns the free space on a directory's disk.
+pub type FreeBytes<'a> = &'a dyn Fn(&Path) -> io::Result<u64>;
+
+pub fn check(
+    config: &Config,
+    directory: &TakeoverDir,
+    etcd: &EtcdMember,
+    free_bytes: FreeBytes,
+) -> Result<(), ServerError> {
+    let EtcdMember { cluster_id, member_id, .. } = *etcd;
+    check_cluster(config, &Identity { cluster_id, member_id, incarnation: [0; 16] }, true)?;
+    let names: Vec<_> = etcd.members.present.values().map(|it| (it.id, &*it.name)).collect();
+    check_name_among(config, member_id, &names)?;
+    if let Some(tracing) = &config.grpc.tracing {
+        api::check_tracing(tracing).map_err(ServeError::from)?;
+    }
+    check_memory(config)?;
+    check_rows_and_space(config, directory, etcd, free_bytes)
+}
+
+/// A member that joins a running cluster makes no dry run, which would show this too.
+fn check_memory(config: &Config) -> Result<(), ServerError> {
+    // It reserves its address space, which counts towards the limit on locked memory.
+    let _engine = Runtime::new(None)?;
+    if config.mlock {
+        let tried = lock_memory().and_then(|()| Ok(rustix::mm::munlockall()?));
+        tried.map_err(ServerError::LockMemory)?;
+    }
+    Ok(())
+}
+
+fn check_rows_and_space(
+    config: &Config,
+    directory: &TakeoverDir,
+    etcd: &EtcdMember,
+    free_bytes: FreeBytes,
+) -> Result<(), ServerError> {
+    let mut row_bytes = 0;
+    let counted = etcd.rows(&mut |_, key, value| {
+        row_bytes += (key.len() + value.len()) as u64;
+        Ok(())
+    });
+    counted.map_err(TakeoverError::from)?;
+    let require = |on: &Path, path: &Path, needed: u64| match free_bytes(on)? {
+        free if free >= needed => Ok(()),
+        free => {
+            let (path, needed_mib) = (path.to_owned(), needed.div_ceil(1 << 20));
+            Err(ServerError::from(TakeoverError::NoSpace {
+                path,
+                needed_mib,
+                free_mib: free >> 20,
+            }))
+        }
+    };
+    let (reserve, (snap, _)) = (limits::TAKEOVER_DISK_RESERVE_BYTES, directory.etcd_directories());
+    require(&snap, &config.data_dir, row_bytes * limits::TAKEOVER_DISK_PERCENT / 100 + reserve)?;
+    config.wal_dir.as_deref().map_or(Ok(()), |wal| require(wal, wal, reserve))
+}
