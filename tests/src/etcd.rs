@@ -44,8 +44,11 @@ pub fn programs() -> Result<Programs, EtcdError> {
 }
 
 /// A release of etcd whose clusters Instar takes over.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Release {
+    V3_5_0,
+    /// One of the releases that leave stale members in their database.
+    V3_5_15,
     V3_5,
     V3_6,
     /// The release of `programs`.
@@ -53,12 +56,28 @@ pub enum Release {
 }
 
 impl Release {
+    /// The newest release of each minor version.
     pub const ALL: [Self; 3] = [Self::V3_5, Self::V3_6, Self::V3_7];
+
+    /// The release that a cluster is upgraded to.
+    pub fn next(self) -> Option<Self> {
+        [Self::V3_5_15].into_iter().chain(Self::ALL).find(|release| *release > self)
+    }
+
+    pub fn minor(self) -> u32 {
+        match self {
+            Self::V3_5_0 | Self::V3_5_15 | Self::V3_5 => 5,
+            Self::V3_6 => 6,
+            Self::V3_7 => 7,
+        }
+    }
 
     /// The server's binary, built once per run, or the build error.
     pub fn server(self) -> Result<PathBuf, String> {
-        static BUILT: [OnceLock<Result<PathBuf, String>>; 2] = [const { OnceLock::new() }; 2];
+        static BUILT: [OnceLock<Result<PathBuf, String>>; 4] = [const { OnceLock::new() }; 4];
         let (module, directory) = match self {
+            Self::V3_5_0 => ("etcd-3.5.0", "etcd-3.5.0"),
+            Self::V3_5_15 => ("etcd-3.5.15", "etcd-3.5.15"),
             Self::V3_5 => ("etcd-3.5", "etcd-3.5.37"),
             Self::V3_6 => ("etcd-3.6", "etcd-3.6.18"),
             Self::V3_7 => return crate::cluster::etcd_programs().map(|it| it.server.clone()),
@@ -70,6 +89,17 @@ impl Release {
         });
         built.clone()
     }
+}
+
+/// The `etcdutl` of 3.5.15, built once per run, or the build error.
+pub fn etcdutl_3_5() -> Result<PathBuf, String> {
+    static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
+    let built = BUILT.get_or_init(|| {
+        let (package, name) = PACKAGES[2];
+        let binary = target_dir().join("etcd-3.5.15").join(name);
+        build("etcd-3.5.15", package, &binary).map(|()| binary).map_err(|error| error.to_string())
+    });
+    built.clone()
 }
 
 /// Builds a package of the Go module in the directory `module` of this crate.

@@ -130,7 +130,8 @@ fn build_etcd() -> Result<(), String> {
     if !go::is_installed()? {
         return Ok(());
     }
-    ["tests/etcd", "tests/etcd-3.5", "tests/etcd-3.6"].into_iter().try_for_each(|module| {
+    let modules = ["tests/etcd", "tests/etcd-3.5", "tests/etcd-3.5.15", "tests/etcd-3.6"];
+    modules.into_iter().try_for_each(|module| {
         let mut build = Command::new("go");
         build.args(["build", "-o", "/dev/null", "tool"]);
         setup::run(build.current_dir(setup::workspace().join(module)))

@@ -44,8 +44,10 @@ pub fn next_step(own: &Status, peers: &[Status]) -> Step {
         Phase::Checked if has_majority(own, &all) => Step::Fence,
         Phase::Waiting | Phase::Checked => Step::Wait,
         Phase::Fenced => {
+            let commit_index =
+                all.iter().map(|member| member.commit_index).max().unwrap_or_default();
             let fenced = all.into_iter().filter(|member| member.phase() == Phase::Fenced);
-            fenced_step(own, &fenced.collect::<Vec<_>>())
+            fenced_step(own, &fenced.collect::<Vec<_>>(), commit_index)
         }
     }
 }
@@ -61,7 +63,8 @@ fn has_majority(own: &Status, all: &[&Status]) -> bool {
     })
 }
 
-fn fenced_step(own: &Status, all: &[&Status]) -> Step {
+/// `commit_index` is the highest that any member reports, fenced or not.
+fn fenced_step(own: &Status, all: &[&Status], commit_index: u64) -> Step {
     let (term, voted_for) = vote(own);
     let state = proposal(own);
     if state.term > 0 {
@@ -96,7 +99,7 @@ fn fenced_step(own: &Status, all: &[&Status]) -> Step {
         return Step::Vote { term: newest_term, candidate: candidate.member_id };
     }
     let is_split = all.iter().any(|member| vote(member).0 == term && vote(member) != vote(own));
-    if best_candidate(all) != Some(own.member_id) || is_candidate && !is_split {
+    if best_candidate(all, commit_index) != Some(own.member_id) || is_candidate && !is_split {
         return Step::Wait;
     }
     let etcd_term = all.iter().map(|member| member.etcd_term).max().unwrap_or_default();
@@ -105,10 +108,13 @@ fn fenced_step(own: &Status, all: &[&Status]) -> Step {
 
 /// The member with the latest position among those that can win. Only it campaigns, so that an
 /// election usually takes one round.
-fn best_candidate(all: &[&Status]) -> Option<u64> {
+fn best_candidate(all: &[&Status], commit_index: u64) -> Option<u64> {
     let can_win = |candidate: &&&Status| {
         let configs = proposal(candidate).configs;
-        is_voter(&configs, candidate)
+        // The votes imply this, unless the member's files were rolled back to fewer voters.
+        let has_committed = accepted_term(candidate) > 0 || candidate.last_index >= commit_index;
+        has_committed
+            && is_voter(&configs, candidate)
             && is_quorum(&configs, all, |member| position(member) <= position(candidate))
     };
     let best = all.iter().filter(can_win).max_by_key(|it| (position(it), it.member_id));
@@ -203,6 +209,15 @@ mod tests {
         let current = at(9, member(2, &[&[1, 2, 3, 4, 5]], Phase::Waiting));
         assert_eq!(next_step(&outdated, std::slice::from_ref(&current)), Step::Wait);
         assert_eq!(next_step(&current, &[outdated]), Step::Wait);
+    }
+
+    #[test]
+    fn member_that_lacks_a_committed_entry_does_not_elect_itself() {
+        let alone = Status { last_index: 5, ..member(1, &[&[1]], Phase::Fenced) };
+        let peer =
+            |commit_index| Status { commit_index, ..member(2, &[&[1, 2, 3]], Phase::Checked) };
+        assert_eq!(next_step(&alone, &[peer(5)]), Step::Vote { term: 1, candidate: 1 });
+        assert_eq!(next_step(&alone, &[peer(6)]), Step::Wait);
     }
 
     /// Fenced members that act on partial and outdated statuses.

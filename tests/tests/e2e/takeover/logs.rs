@@ -10,14 +10,14 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, within};
-use tests::cluster::{Cluster, Member, READY_TIMEOUT, free_port};
+use tests::cluster::{Cluster, Member, free_port};
 use tests::etcd::Release;
 use tokio::task::JoinSet;
 
 use super::access::Sessions;
 use super::facts::{ALICE, Facts, alice_must_be_confined, populate, set_alarm};
 use super::{
-    Files, REFUSAL_TIMEOUT, TOOK_OVER, etcd, put, replace, replace_all, replace_the_rest,
+    REFUSAL_TIMEOUT, TOOK_OVER, etcd, must_be_refused, put, replace, replace_all, replace_the_rest,
     without_etcd,
 };
 
@@ -212,16 +212,4 @@ pub async fn damaged_files_are_refused(ctx: TestContext) -> Result<Verdict> {
 fn offsets(bytes: &[u8], text: &str) -> Vec<usize> {
     let windows = bytes.windows(text.len()).enumerate();
     windows.filter(|(_, window)| *window == text.as_bytes()).map(|(at, _)| at).collect()
-}
-
-async fn must_be_refused(member: &mut Member, cause: &str) -> Result<()> {
-    let files = Files::of(member)?;
-    replace(member)?;
-    let status = member.wait_exit(READY_TIMEOUT).await?.status;
-    let log = member.log();
-    ensure!(status.code().is_some_and(|code| code != 0), "{status}");
-    ensure!(!log.contains("panicked"), "{log}");
-    let (_, rest) = log.split_once(cause).with_context(|| format!("no {cause:?} in {log}"))?;
-    ensure!(rest.contains("; "), "the error names no remedy: {log}");
-    files.must_be_unchanged()
 }

@@ -2,13 +2,16 @@
 //! its flags and directories.
 
 mod access;
+mod clients;
 mod control_plane;
 mod facts;
 mod forwarding;
+mod histories;
 mod load;
 mod logs;
 mod pause;
 mod quorum;
+mod refusals;
 mod state;
 
 use std::collections::BTreeMap;
@@ -26,10 +29,19 @@ use tests::ctl::Ctl;
 use tests::etcd::Release;
 use tests::wait::Wait;
 
+use self::clients::{
+    leases_last_while_a_voter_runs_etcd, manual_steps_keep_locks_and_watches,
+    member_that_cannot_forward_says_so,
+};
 pub use self::control_plane::control_plane_keeps_running;
 use self::forwarding::{
     certificate_callers_are_not_forwarded, member_forwards_until_the_majority,
     member_forwards_with_its_client_certificate,
+};
+use self::histories::{
+    history_through_all_releases, oldest_etcd_release_builds, promoted_learners_are_voters,
+    random_history_since_3_5_0, random_history_since_3_5_15, random_history_since_3_6,
+    random_history_since_the_newest_3_5,
 };
 use self::load::{
     five_members_under_load, one_member_under_load, three_members_at_once_under_load,
@@ -40,7 +52,14 @@ use self::logs::{
     uncommitted_entries_of_an_old_leader_are_dropped,
 };
 use self::pause::{pause_with_100_000_keys, pause_with_a_gigabyte};
-use self::quorum::{even_cluster_waits_for_a_majority, membership_changes_and_learners_are_kept};
+use self::quorum::{
+    even_cluster_waits_for_a_majority, membership_changes_and_learners_are_kept,
+    peer_of_the_first_release_lowers_the_environment,
+};
+use self::refusals::{
+    cluster_that_split_from_etcd_is_not_joined, flags_are_refused_before_the_fence,
+    majority_that_etcd_contradicts_is_refused, relative_directories_are_taken_over,
+};
 use self::state::{
     etcd_3_5_is_taken_over_and_put_back, etcd_3_6_is_taken_over_and_put_back,
     etcd_3_7_is_taken_over_and_put_back, restored_directories_are_taken_over,
@@ -63,6 +82,21 @@ pub const CASES: &[Case] = &tests::cases![
     takeover::lagging_member_loses_no_write,
     takeover::uncommitted_entries_of_an_old_leader_are_dropped,
     takeover::damaged_files_are_refused,
+    takeover::oldest_etcd_release_builds: compiling slow,
+    takeover::promoted_learners_are_voters,
+    takeover::history_through_all_releases: slow,
+    takeover::random_history_since_3_5_0: slow,
+    takeover::random_history_since_3_5_15: slow,
+    takeover::random_history_since_the_newest_3_5: slow,
+    takeover::random_history_since_3_6: slow,
+    takeover::majority_that_etcd_contradicts_is_refused,
+    takeover::cluster_that_split_from_etcd_is_not_joined,
+    takeover::flags_are_refused_before_the_fence,
+    takeover::relative_directories_are_taken_over,
+    takeover::manual_steps_keep_locks_and_watches,
+    takeover::leases_last_while_a_voter_runs_etcd,
+    takeover::member_that_cannot_forward_says_so,
+    takeover::peer_of_the_first_release_lowers_the_environment,
     takeover::one_member_under_load,
     takeover::three_members_under_load,
     takeover::three_members_at_once_under_load,
@@ -90,7 +124,9 @@ async fn older_etcd_releases_build(_: TestContext) -> Result<Verdict> {
     if let Some(skipped) = without_etcd() {
         return Ok(skipped);
     }
-    for (release, version) in [(Release::V3_5, "3.5."), (Release::V3_6, "3.6.")] {
+    for (release, version) in
+        [(Release::V3_5_15, "3.5.15"), (Release::V3_5, "3.5."), (Release::V3_6, "3.6.")]
+    {
         let printed = Ctl::new(server(release)?).succeeds("--version").await?;
         ensure!(printed.starts_with(&format!("etcd Version: {version}")), "{printed}");
     }
@@ -138,6 +174,15 @@ async fn replace_the_rest(cluster: &mut Cluster) -> Result<()> {
         member.wait_logged(TOOK_OVER).await?;
     }
     Ok(())
+}
+
+/// Stops all members that still run etcd, and only then starts Instar on them, as the manual says.
+async fn replace_together(cluster: &mut Cluster) -> Result<()> {
+    let instar = Program::Instar.binary()?;
+    let mut rest: Vec<_> = cluster.members.iter_mut().filter(|it| it.binary != instar).collect();
+    rest.iter_mut().for_each(|member| member.kill());
+    rest.into_iter().try_for_each(replace)?;
+    replace_the_rest(cluster).await
 }
 
 /// Stops all members, starts Instar on each, and waits until all have taken over.
@@ -202,6 +247,19 @@ impl Files {
         ensure!(changed.is_none(), "{changed:?} has changed");
         Ok(())
     }
+}
+
+/// Starts Instar on a stopped member, which must exit with a remedy and change no file.
+async fn must_be_refused(member: &mut Member, cause: &str) -> Result<()> {
+    let files = Files::of(member)?;
+    replace(member)?;
+    let status = member.wait_exit(READY_TIMEOUT).await?.status;
+    let log = member.log();
+    ensure!(status.code().is_some_and(|code| code != 0), "{status}");
+    ensure!(!log.contains("panicked"), "{log}");
+    let (_, rest) = log.split_once(cause).with_context(|| format!("no {cause:?} in {log}"))?;
+    ensure!(rest.contains("; "), "the error names no remedy: {log}");
+    files.must_be_unchanged()
 }
 
 /// Runs `instarctl doctor` on one member, and checks that it prints each of `expected`.

@@ -47,6 +47,7 @@ async fn measure(ctx: &TestContext, keys: usize, value_bytes: usize) -> Result<V
     put(&cluster.members[0], "probe", "").await?;
 
     let started = Instant::now();
+    cluster.members[2].kill();
     replace(&mut cluster.members[1])?;
     let clients = [cluster.client(0), cluster.client(1)];
     for client in clients.iter().cycle() {

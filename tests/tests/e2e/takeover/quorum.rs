@@ -1,14 +1,19 @@
 //! Which members count towards the majority that starts a take-over.
 
 use anyhow::{Result, ensure};
+use instar_config::{ARCHITECTURE, Environment};
+use proto::instar::peer::TakeoverStatus;
+use proto::instar::peer::takeover_client::TakeoverClient;
 use tests::case::{TestContext, Verdict};
 use tests::client::within;
+use tests::ctl::Ctl;
 use tests::etcd::Release;
+use tonic::transport::Endpoint;
 
 use super::facts::{Facts, populate};
 use super::{
     DOES_NOT_VOTE, Files, REFUSAL_TIMEOUT, TOOK_OVER, doctor_prints, etcd, is_forwarded, put,
-    replace, replace_and_forward, replace_the_rest, without_etcd,
+    replace, replace_and_forward, replace_the_rest, replace_together, without_etcd,
 };
 
 /// The flags of the first members no longer match the membership: one was added, one removed, and
@@ -58,9 +63,8 @@ pub async fn even_cluster_waits_for_a_majority(ctx: TestContext) -> Result<Verdi
     }
     let mut cluster = etcd(Release::V3_7, 4, &ctx.directory)?.start().await?;
     populate(&cluster.client(0)).await?;
-    let warning = "MEND  take-over: it starts when 3 of 4 voters run Instar (0 do), but etcd loses \
-                   its quorum at 2";
-    doctor_prints(&cluster.members[0], &[], &[warning]).await?;
+    let expected = ["it starts when 3 of 4 voters run Instar (0 do)", "next, replace one voter"];
+    doctor_prints(&cluster.members[0], &[], &expected).await?;
     let before = Facts::of(&mut cluster.members[3]).await?;
 
     let mut files = Vec::new();
@@ -79,8 +83,42 @@ pub async fn even_cluster_waits_for_a_majority(ctx: TestContext) -> Result<Verdi
     ensure!(reads.0.is_err() && reads.1.is_err(), "half of the voters serve: {reads:?}");
     files.iter().try_for_each(Files::must_be_unchanged)?;
     ensure!(cluster.members.iter().all(|it| !it.log().contains(TOOK_OVER)), "half took over");
+    // The log and `doctor` give the same advice.
+    let advice = "stop all remaining etcd members";
+    cluster.members[0].wait_logged(advice).await?;
+    doctor_prints(&cluster.members[3], &[], &["(2 do), and etcd has lost its quorum", advice])
+        .await?;
 
     replace_the_rest(&mut cluster).await?;
     before.must_be_in(&mut cluster).await?;
+    Ok(Verdict::Passed)
+}
+
+/// The first release that takes over ignores a peer with another platform than its own. The test
+/// sends its status.
+pub async fn peer_of_the_first_release_lowers_the_environment(ctx: TestContext) -> Result<Verdict> {
+    if let Some(skipped) = without_etcd() {
+        return Ok(skipped);
+    }
+    let mut cluster = etcd(Release::V3_7, 3, &ctx.directory)?.start().await?;
+    populate(&cluster.client(0)).await?;
+    let before = Facts::of(&mut cluster.members[1]).await?;
+    replace_and_forward(&mut cluster.members[0]).await?;
+    let platform = format!("{} {ARCHITECTURE}", Environment::V6);
+    let status = TakeoverStatus {
+        cluster_id: before.cluster_id,
+        member_id: before.id("m1")?,
+        platform: platform.clone(),
+        ..TakeoverStatus::default()
+    };
+    let channel = Endpoint::from_shared(cluster.members[0].peer_url())?.connect().await?;
+    let response = TakeoverClient::new(channel).exchange(status).await?.into_inner();
+    ensure!(response.platform == platform, "{response:?}");
+
+    replace_together(&mut cluster).await?;
+    before.must_be_in(&mut cluster).await?;
+    let printed = Ctl::instarctl()?.of(&cluster.members[2]).succeeds("upgrade status").await?;
+    let line = printed.lines().find(|line| line.to_lowercase().contains("environment"));
+    ensure!(line.is_some_and(|line| line.contains(Environment::V6.name())), "{printed}");
     Ok(Verdict::Passed)
 }
