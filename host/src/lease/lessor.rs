@@ -4,18 +4,21 @@
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use instar_config::{limits, logging};
 use instar_env::{Bug, RarePath, tunable};
 use instar_storage::{StorageError, TableSpec, View, Views};
 use tokio::sync::{Notify, mpsc, watch};
 
 use super::command;
+use super::retries::Grant;
 use super::row::LeaseTables;
 use super::timers::{Renewal, Timers};
 use crate::apply::{Handle, Observer};
 use crate::metrics::metrics;
 use crate::node::{PeerTtlBatch, Ttl, TtlRequest, Ttls};
 use crate::raft::error::ProposeError;
+use crate::raft::types::Command;
 use crate::raft::{Leadership, MemberStatus};
 use crate::runtime::Outcome;
 
@@ -24,6 +27,14 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Caps the pause after an expiry batch. The pause is as long as the batch took, so client writes
 /// keep half of the time.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// Why an expiry command has not revoked its leases.
+enum Failure {
+    /// Through no fault of theirs.
+    NotApplied(ProposeError),
+    /// With the reason.
+    Rejected(String),
+}
 
 /// Owns the lease timers. Only the leader has any.
 pub struct Lessor {
@@ -193,7 +204,7 @@ impl Lessor {
         self.term.send_replace(0);
     }
 
-    /// Proposes expiries and checkpoints one command at a time, so that a mass expiry does not
+    /// Proposes expiries and checkpoints one round at a time, so that a mass expiry does not
     /// starve client writes.
     async fn propose_due(&self, links: &LessorLinks) {
         let mut is_failing = false;
@@ -244,44 +255,41 @@ impl Lessor {
 
     /// Revokes expired leases. Returns false if there are none.
     async fn expire(&self, now: Instant, links: &LessorLinks) -> Result<bool, ProposeError> {
-        let (expired, term) = {
+        let (commands, term) = {
             let mut timers = self.timers();
             let Some(timers) = timers.as_mut() else { return Ok(false) };
-            (timers.take_expired(now, tunable!(limits::LEASES_PER_EXPIRY)), timers.term)
+            (timers.take_commands(now, tunable!(limits::LEASES_PER_EXPIRY)), timers.term)
         };
-        if expired.is_empty() {
+        let began = Instant::now();
+        let results = join_all(commands.iter().map(|leases| revoke(leases, term, links))).await;
+        let (ended, took) = (self.now(), began.elapsed());
+        let mut timers = self.timers();
+        let Some(timers) = timers.as_mut().filter(|timers| timers.term == term) else {
             return Ok(false);
-        }
-        let outcome = match links.handle.submit(command::expiry(&expired), term) {
-            Ok(outcome) => outcome.await,
-            Err(error) => Err(error),
         };
-        let handled = match &outcome {
-            Ok(outcome) => outcome.response.as_ref().ok().and_then(command::handled).unwrap_or(0),
-            Err(_) => {
-                RarePath::LeaseExpiryFailed.reached();
-                0
+        let (mut done, mut first_failed) = (Ok(!commands.is_empty()), None);
+        for (leases, result) in commands.iter().zip(results) {
+            match result {
+                Ok(handled) => timers.put_back(&leases[handled..], now),
+                Err(Failure::Rejected(reason)) => {
+                    first_failed =
+                        first_failed.or(timers.failed(leases, ended, took).zip(Some(reason)));
+                }
+                Err(Failure::NotApplied(error)) => {
+                    timers.put_back(leases, now);
+                    done = Err(error);
+                }
             }
-        };
-        if let Some(timers) = self.timers().as_mut() {
-            timers.put_back(&expired[handled.min(expired.len())..], now);
         }
-        match outcome.map(|outcome| outcome.response) {
-            Ok(Ok(_)) => {
-                metrics().leases.expired.inc_by(handled as u64);
-                logging::debug!(leases = handled, "revoked expired leases");
-                Ok(true)
-            }
-            Ok(Err(rejection)) => {
-                tracing::warn!(
-                    reason = rejection.message,
-                    "the state machine rejected a lease expiry"
-                );
-                tokio::time::sleep(limits::LEASE_RETRY_MIN).await;
-                Ok(true)
-            }
-            Err(error) => Err(error),
+        if let Some((id, reason)) = first_failed {
+            let lease = format!("{id:016x}");
+            tracing::warn!(
+                lease,
+                reason,
+                "cannot revoke an expired lease; retrying with a backoff"
+            );
         }
+        done
     }
 
     /// Checkpoints the leases that are due for it. Returns false if there are none.
@@ -304,8 +312,11 @@ impl Lessor {
 
     /// Serves renewals and TTL queries. Returns `None` if this member no longer leads in `term`.
     /// `index` must be applied before a lease is reported as unknown.
+    ///
+    /// Later batches wait for this one. So while one entry keeps the apply thread busy, the leases
+    /// that depend on the log are reported as pending, and the others keep being renewed.
     pub async fn times(
-        &self,
+        self: &Arc<Self>,
         requests: &[TtlRequest],
         (term, index): (u64, u64),
         links: &LessorLinks,
@@ -313,28 +324,52 @@ impl Lessor {
         self.wait_for_timers(term, links).await?;
         let mut times = vec![Ttl::Unknown; requests.len()];
         let mut open: Vec<usize> = (0..requests.len()).collect();
-        let mut applied = false;
-        loop {
+        while !open.is_empty() {
+            let is_applied = links.status.applied_index() >= index;
             let (unknown, submitted) = self.resolve(requests, &open, &mut times, term, links)?;
+            // Such a lease may be granted but not yet applied here.
+            open = if is_applied { Vec::new() } else { unknown };
+            let mut clearing = None;
             if let Some((checkpointed, cleared)) = submitted {
-                cleared.await.ok()?;
-                RarePath::LeaseCheckpointCleared.reached();
-                let mut timers = self.timers();
-                let timers = timers.as_mut().filter(|timers| timers.term == term)?;
-                for (position, checkpoint) in &checkpointed {
-                    timers.checkpoint_cleared(requests[*position].id, *checkpoint);
+                open.extend(checkpointed.iter().map(|(position, _)| position));
+                let leases = checkpointed.iter().map(|(at, number)| (requests[*at].id, *number));
+                // In a task of its own, because this batch may not wait for it.
+                clearing = Some(tokio::spawn(self.clone().record_cleared(
+                    leases.collect(),
+                    term,
+                    cleared,
+                )));
+            }
+            let ready = async {
+                if !open.is_empty() {
+                    links.status.wait_applied(index).await;
                 }
-                open = checkpointed.into_iter().map(|(position, _)| position).collect();
-                open.extend(unknown);
-            } else if !applied && !unknown.is_empty() {
-                // The lease may be granted but not yet applied here.
-                links.status.wait_applied(index).await;
-                applied = true;
-                open = unknown;
-            } else {
-                return Some(Ttls { times, applied_index: links.status.applied_index() });
+                match clearing {
+                    Some(clearing) => clearing.await.ok().flatten(),
+                    None => Some(()),
+                }
+            };
+            match while_applying(&links.status, ready).await {
+                Some(is_ready) => is_ready?,
+                None => open.drain(..).for_each(|position| times[position] = Ttl::Pending),
             }
         }
+        Some(Ttls { times, applied_index: links.status.applied_index() })
+    }
+
+    /// Waits for a command that clears these checkpoints. `None` if it fails or the term ends.
+    async fn record_cleared(
+        self: Arc<Self>,
+        checkpoints: Vec<(i64, u64)>,
+        term: u64,
+        cleared: impl Future<Output = Result<Outcome, ProposeError>>,
+    ) -> Option<()> {
+        cleared.await.ok()?;
+        RarePath::LeaseCheckpointCleared.reached();
+        let mut timers = self.timers();
+        let timers = timers.as_mut().filter(|timers| timers.term == term)?;
+        checkpoints.into_iter().for_each(|(id, number)| timers.checkpoint_cleared(id, number));
+        Some(())
     }
 
     /// Fills in the results that are available now. Returns the positions of unknown leases, and of
@@ -350,7 +385,7 @@ impl Lessor {
         Vec<usize>,
         Option<(
             Vec<(usize, u64)>,
-            impl Future<Output = Result<Outcome, ProposeError>> + Send + 'static,
+            impl Future<Output = Result<Outcome, ProposeError>> + Send + use<>,
         )>,
     )> {
         let (mut unknown, mut checkpointed, mut renewed) = (Vec::new(), Vec::new(), 0);
@@ -390,8 +425,14 @@ impl Lessor {
         }
         let leases: Vec<(i64, i64)> =
             checkpointed.iter().map(|(position, _)| (requests[*position].id, 0)).collect();
-        let submitted = links.handle.submit(command::checkpoint(&leases), term).ok()?;
-        Some((unknown, Some((checkpointed, submitted))))
+        let request = command::checkpoint(&leases);
+        // Not refused under overload, or these leases would expire although they are renewed.
+        let submitted = links.handle.submit_background(Command {
+            request,
+            only_in_term: term,
+            ..Command::default()
+        });
+        Some((unknown, Some((checkpointed, async { submitted.await.map(|(outcome, _)| outcome) }))))
     }
 
     /// Waits for the timers of `term`. `None` if that term has ended.
@@ -423,6 +464,42 @@ impl Lessor {
                 // A peer that has timed out retries.
                 drop(reply.send(lessor.times(&requests, (term, index), &links).await));
             });
+        }
+    }
+}
+
+/// Proposes one expiry command. Returns how many of the leases it has handled, at least one.
+async fn revoke(leases: &[Grant], term: u64, links: &LessorLinks) -> Result<usize, Failure> {
+    let command =
+        Command { request: command::expiry(leases), only_in_term: term, ..Command::default() };
+    let outcome = links.handle.submit_background(command).await;
+    let response = match outcome.inspect_err(|_| RarePath::LeaseExpiryFailed.reached()) {
+        Ok((outcome, _)) => outcome.response,
+        // It may still be applied, and fail unseen. Afterwards, revoked leases have no timers.
+        Err(ProposeError::TimedOut) => {
+            links.handle.retry_read_index().await;
+            return Err(Failure::Rejected(ProposeError::TimedOut.to_string()));
+        }
+        Err(error) => return Err(Failure::NotApplied(error)),
+    };
+    let body = response.map_err(|rejection| Failure::Rejected(rejection.message))?;
+    let handled = command::handled(&body).filter(|handled| *handled > 0);
+    let no_progress = || Failure::Rejected("the state machine handled no lease".to_owned());
+    let handled = handled.ok_or_else(no_progress)?.min(leases.len());
+    metrics().leases.expired.inc_by(handled as u64);
+    logging::debug!(leases = handled, "revoked expired leases");
+    Ok(handled)
+}
+
+/// Waits for `work`. Returns `None` once no entry has been applied for `limits::TTL_BATCH_WAIT`.
+async fn while_applying<T>(status: &MemberStatus, work: impl Future<Output = T>) -> Option<T> {
+    let mut work = std::pin::pin!(work);
+    loop {
+        let before = status.applied_index();
+        match tokio::time::timeout(limits::TTL_BATCH_WAIT, &mut work).await {
+            Ok(done) => return Some(done),
+            Err(_) if status.applied_index() == before => return None,
+            Err(_) => {}
         }
     }
 }

@@ -17,12 +17,15 @@
 //!   term, and after any checkpoint of the lease has been cleared through the log.
 //! - Time without a quorum does not count (Raft's quorum clock): nothing expires or is checkpointed
 //!   before a quorum has responded. The wall clock is never read.
+//! - Expiry is never refused under overload, and a lease that cannot be revoked holds up no other
+//!   (`retries`).
 //!
 //! This module writes no state. All its decisions are proposals.
 
 mod client;
 mod command;
 mod lessor;
+mod retries;
 mod row;
 #[cfg(test)]
 mod tests;

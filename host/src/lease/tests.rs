@@ -108,6 +108,81 @@ fn take_expired_respects_its_limit() {
     assert_eq!(taken, (1..=1_000).collect::<Vec<_>>());
 }
 
+/// Runs the leader's rounds until `end`. A command with a lease in `bad` takes `cost` and fails; any
+/// other takes a millisecond. Returns the time spent on failures.
+fn expire_until(
+    timers: &mut Timers,
+    now: &mut Instant,
+    end: Instant,
+    bad: &[i64],
+    cost: Duration,
+) -> Duration {
+    let mut wasted = Duration::ZERO;
+    while *now < end {
+        let commands = timers.take_commands(*now, 500);
+        let fails = |leases: &&Vec<(i64, u64)>| leases.iter().any(|(id, _)| bad.contains(id));
+        let failing = cost * commands.iter().filter(fails).count() as u32;
+        (*now, wasted) = (*now + failing + MS, wasted + failing);
+        for leases in &commands {
+            match fails(&leases) {
+                true => _ = timers.failed(leases, *now, failing + MS),
+                false => leases.iter().for_each(|(id, _)| timers.removed(*id)),
+            }
+        }
+        if !timers.has_due(*now) {
+            *now = timers.next().map_or(end, |next| next.min(end)).max(*now);
+        }
+    }
+    wasted
+}
+
+fn left(timers: &Timers, now: Instant) -> Vec<i64> {
+    (1..=2_000).filter(|id| timers.remaining_s(*id, now).is_some()).collect()
+}
+
+#[test]
+fn lease_that_cannot_be_revoked_holds_up_neither_leases_nor_writes() {
+    let (start, bad, cost) = (Instant::now(), [1, 250, 700], s(1));
+    let (mut now, mut timers) = (start, begin(&[], start));
+    (1..=2_000).for_each(|id| timers.written(&lease(id, 5), start));
+    expire_until(&mut timers, &mut now, start + s(5) + cost * 6, &bad, cost);
+    assert_eq!(left(&timers, now), bad);
+
+    let hour = s(3_600);
+    let wasted = expire_until(&mut timers, &mut now, start + hour, &bad, cost);
+    assert!(wasted > cost * 100 && wasted <= hour / 10 + cost, "{wasted:?}");
+    assert_eq!(timers.renew(1, now), Renewal::Unknown, "its client does not wait forever");
+
+    // For example, an upgrade has made them succeed.
+    expire_until(&mut timers, &mut now, start + hour + s(30), &[], cost);
+    assert!(left(&timers, now).is_empty());
+}
+
+/// An alarm can make the state machine reject every command.
+#[test]
+fn leases_expire_soon_after_all_have_failed() {
+    let (start, all) = (Instant::now(), Vec::from_iter(1..=2_000));
+    let (mut now, mut timers) = (start, begin(&[], start));
+    all.iter().for_each(|id| timers.written(&lease(*id, 5), start));
+    expire_until(&mut timers, &mut now, start + s(60), &all, Duration::ZERO);
+    assert_eq!(left(&timers, now), all);
+    let end = now + instar_config::limits::LEASE_RETRY_MAX + s(1);
+    expire_until(&mut timers, &mut now, end, &[], Duration::ZERO);
+    assert!(left(&timers, now).is_empty());
+}
+
+#[test]
+fn retry_leaves_a_regranted_lease_alone() {
+    let start = Instant::now();
+    let mut timers = begin(&[], start);
+    timers.written(&lease(1, 5), start);
+    let expired = timers.take_expired(start + s(5), 1);
+    assert_eq!(timers.failed(&expired, start + s(5), MS), Some(1));
+    timers.written(&LeaseRow { granted_index: 11, ..lease(1, 60) }, start + s(5));
+    assert!(timers.take_commands(start + s(30), 1).is_empty());
+    assert_eq!(timers.renew(1, start + s(30)), Renewal::Renewed(60));
+}
+
 #[test]
 fn long_unrenewed_leases_are_checkpointed() {
     let start = Instant::now();

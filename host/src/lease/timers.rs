@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 use std::time::{Duration, Instant};
 
+use super::retries::{Grant, Retries};
 use super::row::LeaseRow;
 
 /// A lease is checkpointed after this long without a renewal. The same interval as in etcd.
@@ -20,6 +21,9 @@ const INHERITED_SHARE: f64 = 0.4;
 const SHORTEST_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 /// A heap is rebuilt when its stale entries outnumber the leases by more than this.
 const STALE_ENTRIES: usize = 1024;
+/// After this many failed revocations, a renewal no longer waits for the lease to be revoked. A
+/// single failure may be a lost proposal.
+const FAILURES_UNTIL_UNKNOWN: u32 = 2;
 
 /// The result of renewing a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,8 +43,10 @@ struct Timer {
     granted_index: u64,
     ttl_s: i64,
     deadline: Instant,
-    /// Whether its revocation is in flight.
+    /// Whether its revocation is in flight, or waits for a retry.
     taken: bool,
+    /// How often a command that revoked only this lease has failed.
+    failures: u32,
     /// Whether it was ever taken: a proposal to revoke it may be in the log, so it must not be
     /// renewed.
     has_expired: bool,
@@ -75,6 +81,7 @@ pub struct Timers {
     leases: HashMap<i64, Timer>,
     deadlines: Queue,
     checkpoints: Queue,
+    retries: Retries,
 }
 
 fn seconds(seconds: i64) -> Duration {
@@ -103,6 +110,7 @@ impl Timers {
             leases: HashMap::with_capacity(rows.len()),
             deadlines: BinaryHeap::with_capacity(rows.len()),
             checkpoints: Queue::new(),
+            retries: Retries::default(),
         };
         for row in rows {
             // A lease without a grant index may come from etcd, whose last leader renews leases for
@@ -124,6 +132,7 @@ impl Timers {
             ttl_s,
             deadline,
             taken: false,
+            failures: 0,
             has_expired: false,
             renewed: extension.is_none().then_some(now),
             checkpoints: u64::from(row.remaining_s > 0),
@@ -163,6 +172,9 @@ impl Timers {
 
     pub fn renew(&mut self, id: i64, now: Instant) -> Renewal {
         let Some(timer) = self.leases.get_mut(&id) else { return Renewal::Unknown };
+        if timer.failures >= FAILURES_UNTIL_UNKNOWN {
+            return Renewal::Unknown;
+        }
         if timer.has_expired || timer.deadline <= now {
             return Renewal::Expired;
         }
@@ -192,7 +204,8 @@ impl Timers {
 
     /// Whether a lease has expired or needs a checkpoint.
     pub fn has_due(&mut self, now: Instant) -> bool {
-        self.first_expired(now).or_else(|| self.first_to_checkpoint(now)).is_some()
+        self.retries.has_due(now)
+            || self.first_expired(now).or_else(|| self.first_to_checkpoint(now)).is_some()
     }
 
     /// Returns the first expired lease, updating stale entries at the head of the queue.
@@ -240,7 +253,30 @@ impl Timers {
         expired
     }
 
-    /// Puts back taken leases that could not be revoked.
+    /// Takes the leases of each command to propose now: one for up to `limit` leases that have just
+    /// expired, and one for each lease that is retried.
+    pub fn take_commands(&mut self, now: Instant, limit: usize) -> Vec<Vec<Grant>> {
+        let mut retried = self.retries.take(now, limit);
+        retried
+            .retain(|(id, index)| self.leases.get(id).is_some_and(|it| it.granted_index == *index));
+        let expired = Some(self.take_expired(now, limit)).filter(|leases| !leases.is_empty());
+        expired.into_iter().chain(retried.into_iter().map(|lease| vec![lease])).collect()
+    }
+
+    /// Records that a command has not revoked its leases, in an attempt that `took` this long.
+    /// Returns the ID of a lease that has failed alone for the first time.
+    pub fn failed(&mut self, leases: &[Grant], now: Instant, took: Duration) -> Option<i64> {
+        let [(id, index)] = *leases else {
+            self.retries.add_suspects(leases);
+            return None;
+        };
+        let timer = self.leases.get_mut(&id).filter(|timer| timer.granted_index == index)?;
+        timer.failures = timer.failures.saturating_add(1);
+        self.retries.add_failed((id, index), timer.failures, now, took);
+        (timer.failures == 1).then_some(id)
+    }
+
+    /// Puts back taken leases whose revocation was not attempted.
     pub fn put_back(&mut self, leases: &[(i64, u64)], now: Instant) {
         for (id, granted_index) in leases {
             if let Some(timer) = self.leases.get_mut(id)
@@ -275,6 +311,10 @@ impl Timers {
     /// The earliest time at which something may be due.
     pub fn next(&self) -> Option<Instant> {
         let first = |queue: &Queue| queue.peek().map(|Reverse((time, _))| *time);
-        first(&self.deadlines).into_iter().chain(first(&self.checkpoints)).min()
+        first(&self.deadlines)
+            .into_iter()
+            .chain(first(&self.checkpoints))
+            .chain(self.retries.next())
+            .min()
     }
 }

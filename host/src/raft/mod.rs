@@ -28,6 +28,7 @@ pub(crate) mod handle;
 pub(crate) mod join;
 pub(crate) mod log;
 pub(crate) mod membership;
+pub mod parsers;
 pub(crate) mod peer_service;
 pub(crate) mod proposal;
 mod publish;

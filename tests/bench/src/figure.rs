@@ -40,3 +40,8 @@ pub const PAGE_GROWTH: &str = "CPU per cached page, full size / baseline";
 pub const INDEX_BYTES: &str = "memory per key beyond the key, bytes";
 pub const SLOWEST_LEVEL: &str = "slowest level, ms";
 pub const FIRST_MATCH: &str = "first search result, ms";
+
+pub const LOST_LEASES: &str = "victim's lost leases";
+pub const VICTIM_FAILURES: &str = "victim's failed requests";
+pub const ELECTIONS: &str = "elections";
+pub const VICTIM_P99: &str = "victim's p99, ms";

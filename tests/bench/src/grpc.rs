@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::{BufMut, Bytes, BytesMut};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
-use http::{HeaderMap, Request};
+use http::{HeaderMap, HeaderValue, Request};
 use prost::Message;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use tokio::net::TcpStream;
@@ -20,6 +20,7 @@ pub const RANGE: &str = "/etcdserverpb.KV/Range";
 pub const TXN: &str = "/etcdserverpb.KV/Txn";
 pub const WATCH: &str = "/etcdserverpb.Watch/Watch";
 pub const LEASE_GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
+pub const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 pub const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 
 /// A message's header: a compression flag and a four-byte length.
@@ -51,6 +52,7 @@ pub fn framed(message: &impl Message) -> Bytes {
 pub struct Api {
     sender: SendRequest<Bytes>,
     pub address: SocketAddr,
+    token: Option<HeaderValue>,
 }
 
 impl Api {
@@ -66,7 +68,17 @@ impl Api {
             .await?;
         // A connection error reaches every call on it, so the task's result can be ignored.
         tokio::spawn(connection);
-        Ok(Self { sender, address })
+        Ok(Self { sender, address, token: None })
+    }
+
+    /// The same connection, for the user of this token.
+    pub fn with_token(self, token: &str) -> Result<Self> {
+        Ok(Self { token: Some(token.parse()?), ..self })
+    }
+
+    /// A new connection for the same user.
+    pub async fn connect_to(&self, address: SocketAddr) -> Result<Self> {
+        Ok(Self { token: self.token.clone(), ..Self::connect(address).await? })
     }
 
     /// Opens `count` connections, to the members in turn.
@@ -79,10 +91,13 @@ impl Api {
     }
 
     pub fn method(&self, path: &str) -> Result<Method> {
-        let head = Request::post(format!("http://{}{path}", self.address))
+        let mut head = Request::post(format!("http://{}{path}", self.address))
             .header("content-type", "application/grpc")
             .header("te", "trailers")
             .body(())?;
+        if let Some(token) = &self.token {
+            head.headers_mut().insert("token", token.clone());
+        }
         Ok(Method { sender: self.sender.clone(), head })
     }
 

@@ -27,7 +27,7 @@ pub struct Options {
     /// member, and timeouts are longer. The results are not comparable
     #[arg(long, conflicts_with = "check")]
     busy_host: bool,
-    /// Run every workload except `scale` and `tools`
+    /// Run every workload except `scale`, `tools` and `neighbours`
     #[arg(long, conflicts_with = "workloads")]
     all: bool,
     /// Run only these: names (put-1000) or kinds (put); see --list [default: kubernetes-500,
@@ -57,11 +57,11 @@ pub struct Options {
     #[arg(long, value_name = "N", value_parser = up_to::<usize>(1_000))]
     runs: Option<usize>,
     /// Measured time per run, after a warm-up of 1 s [default: 2; for the steady phase of
-    /// `kubernetes` and `browse` 20, of `pods` 10, of `delay` 5]
+    /// `kubernetes` and `browse` 20, of `pods` 10, of `delay` 5, of `neighbours` at least 4]
     #[arg(long, value_name = "S", value_parser = up_to::<u64>(3_600))]
     seconds: Option<u64>,
     /// Keys of `load`, `browse`, `tools` and `machine-prepare` [default: 1000000], and of `scale`
-    /// [default: 10000000]
+    /// [default: 10000000]. The sizes of `neighbours` are in proportion to it [default: 1000000]
     #[arg(long, value_name = "N", value_parser = up_to::<u64>(100_000_000))]
     keys: Option<u64>,
     /// Pods of the `pods` workloads [default: 40000]

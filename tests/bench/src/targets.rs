@@ -1,6 +1,6 @@
 //! The benchmark's performance targets, and their evaluation.
 
-use Bound::{AtLeast, AtMost, AtMostOr, Near};
+use Bound::{AtLeast, AtMost, AtMostOr, Near, NoFailures};
 
 use crate::figure::*;
 use crate::report::Comparison;
@@ -17,6 +17,8 @@ enum Bound {
     Near(f64),
     /// At most the first number, or at most the second times the subject's own other figure.
     AtMostOr(f64, f64, &'static str),
+    /// Zero, unless the second subject's requests failed too.
+    NoFailures,
 }
 
 /// A bound on a figure. It applies to every cluster size.
@@ -26,16 +28,29 @@ struct Target {
     figure: &'static str,
     bound: Bound,
     is_ratio: bool,
+    /// The beginnings of the names of workloads to which it does not apply.
+    exceptions: &'static [&'static str],
+}
+
+impl Target {
+    const fn except(self, exceptions: &'static [&'static str]) -> Target {
+        Target { exceptions, ..self }
+    }
+
+    fn applies_to(&self, workload: &Workload) -> bool {
+        let is_excepted = self.exceptions.iter().any(|it| workload.name.starts_with(it));
+        workload.is_named(self.workload) && !is_excepted
+    }
 }
 
 /// A bound on the ratio of the first subject's median to the second's.
 const fn ratio(workload: &'static str, figure: &'static str, bound: Bound) -> Target {
-    Target { workload, figure, bound, is_ratio: true }
+    Target { workload, figure, bound, is_ratio: true, exceptions: &[] }
 }
 
 /// A bound on the first subject's median.
 const fn own(workload: &'static str, figure: &'static str, bound: Bound) -> Target {
-    Target { workload, figure, bound, is_ratio: false }
+    Target { workload, figure, bound, is_ratio: false, exceptions: &[] }
 }
 
 /// The second subject is etcd, or the same server without the module.
@@ -65,6 +80,13 @@ const TARGETS: &[Target] = &[
     ratio("tools", SAVE, AtMost(1.0)),
     ratio("tools", GET, AtMost(1.0 / 3.0)),
     own("tools", TOOL_MEMORY, AtMost(1.0)),
+    own("neighbours", LOST_LEASES, AtMost(0.0)),
+    own("neighbours", VICTIM_FAILURES, NoFailures),
+    own("neighbours", ELECTIONS, AtMost(0.0)),
+    // etcd has no modules.
+    ratio("neighbours", VICTIM_P99, AtMost(0.5)).except(&["neighbours-module"]),
+    // Every later request waits for an atomic write.
+    own("neighbours", VICTIM_P99, AtMost(100.0)).except(&["neighbours-lease", "neighbours-delete"]),
     ratio("put-1000", CPU, AtMost(0.4)),
     ratio("put-1000", RATE, AtLeast(2.0)),
     ratio("put-1", MEAN, AtMost(1.0)),
@@ -99,21 +121,27 @@ const TARGETS: &[Target] = &[
 const WASM_TARGETS: &[Target] = &[ratio("put-1000", CPU, AtMost(1.1))];
 
 pub fn has_targets(workload: &Workload) -> bool {
-    TARGETS.iter().any(|target| workload.is_named(target.workload))
+    TARGETS.iter().any(|target| target.applies_to(workload))
 }
 
 /// Whether each target of the measured workloads was met, with a description.
 pub fn evaluate(comparisons: &[Comparison], is_against_native: bool) -> Vec<(bool, String)> {
     let targets = if is_against_native { WASM_TARGETS } else { TARGETS };
     let pairs = comparisons.iter().flat_map(|it| targets.iter().map(move |target| (it, target)));
-    let applicable = pairs.filter(|(it, target)| it.workload.is_named(target.workload));
+    let applicable = pairs.filter(|(it, target)| target.applies_to(it.workload));
     applicable.map(|(comparison, target)| verdict(comparison, target)).collect()
 }
 
-/// A failed run, or any error response from the first subject, misses the target.
+/// A failed run, or any error response from the first subject, misses the target. A victim's errors
+/// do not if it also gets some from the second subject.
 fn verdict(comparison: &Comparison, target: &Target) -> (bool, String) {
     let (first, figure) = (&comparison.subjects[0], target.figure);
+    let other_fails = comparison.subjects.get(1).is_some_and(|it| it.failures().count > 0);
+    let may_fail = comparison.workload.has_victim() && other_fails;
     let (least, most, rule) = match target.bound {
+        NoFailures => {
+            (0.0, if may_fail { f64::MAX } else { 0.0 }, "0, unless etcd's is not".into())
+        }
         AtMost(most) => (f64::MIN, most, format!("at most {most:.2}")),
         AtLeast(least) => (least, f64::MAX, format!("at least {least}")),
         Near(goal) => {
@@ -130,7 +158,7 @@ fn verdict(comparison: &Comparison, target: &Target) -> (bool, String) {
         _ if comparison.subjects.iter().any(|subject| !subject.errors.is_empty()) => {
             (false, "a run failed".to_owned())
         }
-        (_, failures @ 1..) => (false, format!("{failures} requests failed")),
+        (_, failures @ 1..) if !may_fail => (false, format!("{failures} requests failed")),
         (Some(value), _) => ((least..=most).contains(&value), format!("{value:.2}")),
         (None, _) => (false, "no result".to_owned()),
     };
@@ -170,6 +198,19 @@ mod tests {
             let mut switches = comparison("machine-switch", P99, [&[p99_ms], &[]]);
             switches.subjects[0].samples[0].add(QUIET_PAUSE, quiet_ms);
             assert_eq!(is_met(switches), met, "{p99_ms} vs {quiet_ms}");
+        }
+    }
+
+    #[test]
+    fn victim_may_fail_only_where_it_does_on_etcd() {
+        for (failures, met) in [([0, 0], true), ([1, 0], false), ([3, 1], true)] {
+            let mut runs = comparison("neighbours-delete", LOST_LEASES, [&[0.0], &[0.0]]);
+            for (subject, count) in runs.subjects.iter_mut().zip(failures) {
+                subject.samples[0].failures.count = count;
+                subject.samples[0].add(VICTIM_FAILURES, count as f64);
+            }
+            let verdicts = evaluate(&[runs], false);
+            assert_eq!((verdicts.len(), verdicts[1].0), (4, met), "{verdicts:?}");
         }
     }
 

@@ -56,6 +56,18 @@ pub async fn scenarios_run_to_completion(ctx: TestContext) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
+pub async fn neighbours_run_to_completion(ctx: TestContext) -> Result<Verdict> {
+    let aggressors =
+        ["lists", "burst", "puts", "lease", "delete-same-user", "compaction", "backup", "watchers"];
+    let aggressors = aggressors.into_iter().chain(ctx.is_instar().then_some("module"));
+    let workloads: Vec<String> = aggressors.map(|name| format!("neighbours-{name}")).collect();
+    let workloads: Vec<&str> = workloads.iter().map(String::as_str).collect();
+    for run in run(&ctx, &workloads, &["--members", "1", "--keys", "10000"]).await? {
+        ensure!(run["victim's p99, ms"].as_f64().is_some_and(|p99| p99 > 0.0), "{run}");
+    }
+    Ok(Verdict::Passed)
+}
+
 /// Runs each workload once, and returns the results of those runs.
 async fn run(ctx: &TestContext, workloads: &[&str], options: &[&str]) -> Result<Vec<Value>> {
     // This test runs from `PROFILE/deps`, and the harness builds the binaries in `PROFILE`.

@@ -18,7 +18,7 @@ use crate::raft::election::driver::Elections;
 use crate::raft::log::sync_scheduler::SyncScheduler;
 use crate::raft::state_machine::Raft;
 use crate::raft::status::MemberStatus;
-use crate::raft::types::{self, DecodeError, TypeConfig};
+use crate::raft::types::{self, DecodeError, LogId, TypeConfig};
 
 /// Notifies the election driver when a stream ends for any reason.
 struct OpenStream(Arc<Elections>);
@@ -162,8 +162,9 @@ impl AppendService {
     }
 }
 
-/// Decodes a request. Rejects gaps, which openraft checks for in debug builds only.
-fn append_request(
+/// Decodes a request. Rejects what openraft checks for in debug builds only, or not at all: gaps,
+/// falling terms, an index without a successor, and a membership without voters.
+pub fn append_request(
     request: pb::AppendRequest,
 ) -> Result<AppendEntriesRequest<TypeConfig>, DecodeError> {
     let request = AppendEntriesRequest::<TypeConfig> {
@@ -172,17 +173,26 @@ fn append_request(
         entries: request.entries.into_iter().map(types::entry_from_pb).collect::<Result<_, _>>()?,
         leader_commit: types::optional_log_id_from_pb(request.leader_commit)?,
     };
-    let mut expected = request.prev_log_id.map_or(Some(0), |id| id.index.checked_add(1));
+    let after = |id: LogId| {
+        id.index
+            .checked_add(1)
+            .map(|next| (id.leader_id.term, next))
+            .ok_or(DecodeError::Gap(id.index))
+    };
+    let (mut term, mut index) = request.prev_log_id.map_or(Ok((0, 0)), after)?;
     for entry in &request.entries {
-        if expected != Some(entry.log_id.index) {
+        if entry.log_id.index != index || entry.log_id.leader_id.term < term {
             return Err(DecodeError::Gap(entry.log_id.index));
         }
-        expected = entry.log_id.index.checked_add(1);
+        if types::membership(entry).is_some_and(|it| it.get_joint_config().is_empty()) {
+            return Err(DecodeError::Missing("voters"));
+        }
+        (term, index) = after(entry.log_id)?;
     }
     Ok(request)
 }
 
-fn append_response(result: StreamAppendResult<TypeConfig>) -> pb::AppendResponse {
+pub fn append_response(result: StreamAppendResult<TypeConfig>) -> pb::AppendResponse {
     use pb::append_response::{Appended, Result as Outcome};
     let response = match result {
         Ok(log_id) => {
@@ -197,7 +207,7 @@ fn append_response(result: StreamAppendResult<TypeConfig>) -> pb::AppendResponse
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::types::{Command, LeaderId, LogId, Vote};
+    use crate::raft::types::{Command, LeaderId, Vote};
 
     fn is_accepted(previous: Option<u64>, indices: &[u64]) -> bool {
         let id = |index| LogId { leader_id: LeaderId { term: 1, node_id: 1 }, index };
@@ -220,5 +230,7 @@ mod tests {
         assert!(!is_accepted(Some(4), &[6]));
         assert!(!is_accepted(Some(4), &[5, 7]));
         assert!(!is_accepted(Some(u64::MAX), &[0]));
+        assert!(!is_accepted(Some(u64::MAX), &[]));
+        assert!(!is_accepted(Some(u64::MAX - 1), &[u64::MAX]));
     }
 }

@@ -5,7 +5,7 @@
 //! `Members` and `/version` skip the check: they are read-only, and a joining member has no
 //! identity yet.
 
-mod append;
+pub(super) mod append;
 mod handler;
 mod heartbeats;
 mod identity;
@@ -162,7 +162,7 @@ async fn reject_browsers(request: axum::extract::Request, next: Next) -> axum::r
     next.run(request).await
 }
 
-fn vote_request(request: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, DecodeError> {
+pub fn vote_request(request: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, DecodeError> {
     Ok(VoteRequest {
         vote: types::vote_from_pb(request.vote)?,
         last_log_id: types::optional_log_id_from_pb(request.last_log_id)?,
@@ -179,7 +179,7 @@ fn vote_response(response: openraft::raft::VoteResponse<TypeConfig>) -> pb::Vote
 }
 
 /// Decodes forwarded commands. Each deadline is the command's own timeout, capped at `time_left`.
-fn proposals_from_pb(message: pb::ProposeRequest, time_left: Duration) -> Vec<Proposal> {
+pub fn proposals_from_pb(message: pb::ProposeRequest, time_left: Duration) -> Vec<Proposal> {
     let now = Instant::now();
     let timeouts = message.timeouts_ms.into_iter().map(|ms| Duration::from_millis(ms.into()));
     // Older versions send no timeouts.

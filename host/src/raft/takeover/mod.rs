@@ -6,7 +6,7 @@
 
 mod election;
 mod exchange;
-mod transfer;
+pub(super) mod transfer;
 
 use instar_storage::{Log, LogBatch, StorageError, files};
 use proto::instar::peer::AcceptedState;

@@ -5,7 +5,7 @@
 //! receiver checks first. A failed request is reported to openraft as `Unreachable`, which makes it
 //! back off.
 
-mod append;
+pub(crate) mod append;
 mod connection;
 
 use std::collections::BTreeMap;

@@ -14,7 +14,6 @@ use crate::grpc::{self, Stream, framed};
 use crate::meter::{Sample, now_ns};
 use crate::options::Config;
 
-const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
 const LEASES: &str = "/etcdserverpb.Lease/LeaseLeases";
 
@@ -46,7 +45,8 @@ pub async fn add_keep_alives(
     calls::set_up(cluster, Action::Grant(ttl_s), group.clients()).await?;
     for client in load.connect(&cluster.members(), group).await? {
         let request = pb::LeaseKeepAliveRequest { id: client.number as i64 + 1 };
-        let (mut stream, frame) = (client.api.open(KEEP_ALIVE, &request).await?, framed(&request));
+        let (mut stream, frame) =
+            (client.api.open(grpc::KEEP_ALIVE, &request).await?, framed(&request));
         kept_alive(&mut stream).await?;
         load.spawn(async move {
             while !client.shared.is_stopped() {

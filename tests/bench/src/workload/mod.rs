@@ -11,6 +11,7 @@ mod leases;
 mod machines;
 mod module_setup;
 mod modules;
+mod neighbours;
 mod pods;
 mod scale;
 mod sizes;
@@ -28,6 +29,7 @@ use crate::options::Config;
 use calls::{Action, Target};
 use module_setup::Language;
 use modules::ModuleLoad;
+use neighbours::{Aggressor, User};
 
 /// How often `start` starts a cluster. It reports the median.
 const STARTS: usize = 5;
@@ -44,6 +46,7 @@ pub enum Shape {
     Scale,
     Browse,
     Tools,
+    Neighbours(Aggressor, User),
     Calls(Action, Group, Target),
     Load,
     Watch {
@@ -105,6 +108,24 @@ pub static WORKLOADS: &[Workload] = {
         on(&[1], "scale", Scale),
         on(&[1], "browse", Browse),
         on(&[1], "tools", Tools),
+        on(&[3], "neighbours-lists", Neighbours(Aggressor::Lists, User::Other)),
+        on(&[3], "neighbours-lists-same-user", Neighbours(Aggressor::Lists, User::Same)),
+        on(&[3], "neighbours-burst", Neighbours(Aggressor::Burst, User::Other)),
+        on(&[3], "neighbours-burst-same-user", Neighbours(Aggressor::Burst, User::Same)),
+        on(&[3], "neighbours-puts", Neighbours(Aggressor::LargePuts, User::Other)),
+        on(&[3], "neighbours-puts-same-user", Neighbours(Aggressor::LargePuts, User::Same)),
+        on(&[3], "neighbours-lease", Neighbours(Aggressor::LeaseEnd, User::Other)),
+        on(&[3], "neighbours-lease-same-user", Neighbours(Aggressor::LeaseEnd, User::Same)),
+        on(&[3], "neighbours-delete", Neighbours(Aggressor::Delete, User::Other)),
+        on(&[3], "neighbours-delete-same-user", Neighbours(Aggressor::Delete, User::Same)),
+        on(&[3], "neighbours-compaction", Neighbours(Aggressor::Compaction, User::Other)),
+        on(&[3], "neighbours-compaction-same-user", Neighbours(Aggressor::Compaction, User::Same)),
+        on(&[3], "neighbours-backup", Neighbours(Aggressor::Backup, User::Other)),
+        on(&[3], "neighbours-backup-same-user", Neighbours(Aggressor::Backup, User::Same)),
+        on(&[3], "neighbours-watchers", Neighbours(Aggressor::Watchers, User::Other)),
+        on(&[3], "neighbours-watchers-same-user", Neighbours(Aggressor::Watchers, User::Same)),
+        on(&[3], "neighbours-module", Neighbours(Aggressor::Module, User::Other)),
+        on(&[3], "neighbours-module-same-user", Neighbours(Aggressor::Module, User::Same)),
         on(&[1, 3], "put-1", Calls(Action::Put, Group::ONE, Leader)),
         on(&[3], "put-1-follower", Calls(Action::Put, Group::ONE, Follower)),
         on(&[1, 3], "put-16", Calls(Action::Put, Group(16, 1), All)),
@@ -158,6 +179,7 @@ impl Workload {
         use Shape::*;
         match self.shape {
             Module(load) => !matches!(load, ModuleLoad::Policy | ModuleLoad::Counter),
+            Neighbours(aggressor, _) => aggressor == Aggressor::Module,
             shape => matches!(shape, Scale | Browse | Switches | Prepare | WithModules(_)),
         }
     }
@@ -172,11 +194,16 @@ impl Workload {
         use Shape::*;
         let shape = self.shape;
         matches!(shape, Kubernetes(..) | Pods(_) | Sizes | Start | Delay | Scale | Browse | Tools)
+            || self.has_victim()
+    }
+
+    pub fn has_victim(&self) -> bool {
+        matches!(self.shape, Shape::Neighbours(..))
     }
 
     /// Whether `--all` leaves it out: it takes very long, or measures more than the server.
     pub fn runs_only_by_name(&self) -> bool {
-        matches!(self.shape, Shape::Scale | Shape::Tools)
+        matches!(self.shape, Shape::Scale | Shape::Tools | Shape::Neighbours(..))
     }
 
     pub fn reason_to_skip(&self) -> Option<String> {
@@ -195,7 +222,9 @@ impl Workload {
             Shape::Tools => return tools::run(setup).await,
             Shape::Scale => setup.prepare()?.with_flag("quota-backend-bytes", scale::QUOTA_BYTES),
             // Compiling a module takes longer than a run, so the runs share the compiled code.
-            Shape::Module(_) if setup.subject.is_instar() => {
+            Shape::Module(_) | Shape::Neighbours(Aggressor::Module, _)
+                if setup.subject.is_instar() =>
+            {
                 let cache = setup.directory.join("modules");
                 setup.prepare()?.with_flag("machine-cache-dir", cache.display())
             }
@@ -218,6 +247,7 @@ impl Workload {
             Delay => delay::run(cluster, config).await,
             Scale => scale::run(cluster, config).await,
             Browse => browse::run(cluster, config).await,
+            Neighbours(aggressor, user) => neighbours::run(cluster, config, aggressor, user).await,
             Calls(action, group, to) => calls::timed(cluster, config, action, group, to).await,
             Load => calls::bulk(cluster, Action::Put, config.keys).await,
             Watch { group, keys, puts_per_s } => {

@@ -109,7 +109,7 @@ pub async fn run(
     Ok(sample)
 }
 
-async fn activate(
+pub async fn activate(
     cluster: &Cluster,
     name: &str,
     component: &[u8],

@@ -8,6 +8,7 @@ mod json;
 mod log;
 mod module_calls;
 mod module_code;
+mod peer;
 mod protobuf;
 mod requests;
 mod snapshot;
@@ -22,7 +23,7 @@ pub struct Target {
     pub check: fn(&[u8]) -> bool,
 }
 
-pub static TARGETS: [Target; 11] = [
+pub static TARGETS: [Target; 12] = [
     bbolt::TARGET,
     etcd_wal::TARGET,
     grpc::TARGET,
@@ -31,6 +32,7 @@ pub static TARGETS: [Target; 11] = [
     log::TARGET,
     module_calls::TARGET,
     module_code::TARGET,
+    peer::TARGET,
     protobuf::TARGET,
     requests::TARGET,
     snapshot::TARGET,

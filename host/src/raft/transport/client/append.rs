@@ -148,7 +148,7 @@ pub(super) fn append_request(
     }
 }
 
-pub(super) fn append_result(
+pub fn append_result(
     response: pb::AppendResponse,
 ) -> Result<StreamAppendResult<TypeConfig>, DecodeError> {
     use pb::append_response::Result as Outcome;
