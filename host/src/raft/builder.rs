@@ -23,7 +23,7 @@ use super::eviction::detect_eviction;
 use super::handle::{RaftChannels, RaftHandles, ReadIndexBatch};
 use super::log::flush_callbacks::FlushCallbacks;
 use super::log::force_new_cluster::force_new_cluster;
-use super::log::recovery::{begin_log, recover};
+use super::log::recovery::{begin_log, purge_superseded, recover};
 use super::log::store::{LogStore, Recovered};
 use super::log::sync_scheduler::SyncScheduler;
 use super::log::writer::LogWriter;
@@ -206,7 +206,8 @@ fn prepare_log(
 ) -> Result<(Log, Recovered), StartError> {
     let own_id = options.own.member_id;
     let (applied, _) = applied_state(views.latest().applied_state())?;
-    let mut recovered = recover(&log, &state)?;
+    let recovered = recover(&log, &state)?;
+    let mut recovered = purge_superseded(&mut log, recovered, applied)?;
     if options.force_new_cluster {
         recovered = force_new_cluster(&mut log, recovered, own_id, applied, membership)?;
     }

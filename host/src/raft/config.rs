@@ -81,6 +81,7 @@ pub fn openraft_config(options: &RaftOptions) -> Result<Arc<Config>, StartError>
         // A leader without a quorum steps down instead.
         quorum_loss_probe_interval: None,
         state_machine_channel_size: Some(limits::APPLY_COMMANDS),
+        notification_channel_size: Some(limits::RAFT_NOTIFICATIONS),
         max_payload_entries: tunable!(limits::APPEND_REQUEST_ENTRIES),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_entries),
         // `retention` purges the log.

@@ -13,6 +13,7 @@
 //! state machine is reached only through [`Apply`] and [`PeerHandler`].
 //!
 //! Only this module uses openraft. The safety settings in [`config`] must not be changed.
+//! docs/openraft.md lists the faults of the pinned version, and the guard against each.
 
 pub(crate) mod background;
 pub(crate) mod builder;
@@ -37,6 +38,7 @@ pub(crate) mod read;
 pub(crate) mod reconfigure;
 pub(crate) mod repair;
 pub(crate) mod retention;
+pub(crate) mod snapshot_install;
 pub(crate) mod state_machine;
 pub(crate) mod status;
 mod status_updater;

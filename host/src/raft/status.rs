@@ -90,6 +90,8 @@ pub struct MemberStatus {
     pub quorum_clock: QuorumClock,
     pub background: BackgroundCommands,
     started: Instant,
+    /// The index of the first entry that the log has not purged.
+    first_log_index: AtomicU64,
     committed_index: AtomicU64,
     term: AtomicU64,
     /// 0 if no leader is known.
@@ -139,6 +141,7 @@ impl MemberStatus {
             quorum_clock: QuorumClock::new(Instant::now()),
             background: BackgroundCommands::default(),
             started: Instant::now(),
+            first_log_index: AtomicU64::new(0),
             committed_index: AtomicU64::new(applied_index),
             term: AtomicU64::new(0),
             leader_id: AtomicU64::new(0),
@@ -160,6 +163,10 @@ impl MemberStatus {
 
     pub fn applied_index(&self) -> u64 {
         *self.applied_index.borrow()
+    }
+
+    pub fn first_log_index(&self) -> u64 {
+        self.first_log_index.load(Ordering::Acquire)
     }
 
     pub fn committed_index(&self) -> u64 {
@@ -354,6 +361,11 @@ impl MemberStatus {
                 .send_if_modified(|current| std::mem::replace(current, pending) != pending);
         }
         self.applied_index.send_replace(index);
+    }
+
+    pub(crate) fn set_first_log_index(&self, index: u64) {
+        self.first_log_index.store(index, Ordering::Release);
+        metrics().log_first_index.set(i64::try_from(index).unwrap_or(i64::MAX));
     }
 
     pub(crate) fn set_committed(&self, index: u64) {

@@ -11,13 +11,13 @@ struct StallingFile {
 }
 
 #[derive(Debug, Default)]
-struct Stall {
+pub(super) struct Stall {
     state: Mutex<StallState>,
     changed: Condvar,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-enum StallState {
+pub(super) enum StallState {
     #[default]
     Working,
     Hanging,
@@ -27,18 +27,18 @@ enum StallState {
 
 /// Which files of a member hang.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Hangs {
+pub(super) enum Hangs {
     Both,
     Log,
 }
 
 impl Stall {
-    fn set(&self, state: StallState) {
+    pub(super) fn set(&self, state: StallState) {
         *self.state.lock().unwrap() = state;
         self.changed.notify_all();
     }
 
-    fn backends(stall: &Arc<Stall>, hangs: Hangs) -> FileOpener {
+    pub(super) fn backends(stall: &Arc<Stall>, hangs: Hangs) -> FileOpener {
         let stall = stall.clone();
         Arc::new(move |path| {
             let is_log = path.ends_with("log.wal");

@@ -24,6 +24,7 @@ mod leader_transfer;
 mod member_removal;
 mod membership;
 mod on_disk_format;
+mod openraft_faults;
 mod peer_liveness;
 mod power_loss;
 mod prepare;

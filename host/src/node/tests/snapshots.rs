@@ -17,7 +17,7 @@ const MISSED_PUTS: u64 = 2 * limits::LOG_PURGE_ENTRIES;
 
 /// Real files, except that a snapshot install blocks after creating `state.new` while `gate` is
 /// locked.
-fn gated_files(gate: &Arc<Mutex<()>>) -> FileOpener {
+pub(super) fn gated_files(gate: &Arc<Mutex<()>>) -> FileOpener {
     let (gate, files) = (gate.clone(), files());
     Arc::new(move |path| {
         let file = files(path);
@@ -30,7 +30,7 @@ fn gated_files(gate: &Arc<Mutex<()>>) -> FileOpener {
 
 impl TestCluster {
     /// Writes until the leader has purged entries that a stopped member needs.
-    fn write_until_purged(&self) {
+    pub(super) fn write_until_purged(&self) {
         let running = self.running(self.leader());
         let handle = running.handle();
         let puts = (0..MISSED_PUTS).map(|number| handle.propose(put("a", &number.to_string())));
@@ -79,12 +79,9 @@ fn snapshot_arrives_during_another_install_18055() {
     // As if the leader had lost the connection and retried.
     let leader = cluster.leader();
     cluster.propose(leader, put("a", "since the first"));
-    let last_index = cluster.node(leader).status.applied_index();
     let second = cluster.send_snapshot(leader, lagging);
-    wait_until("raft has the second snapshot", || {
-        cluster.node(lagging).raft.openraft().metrics().borrow_watched().last_log_index
-            >= Some(last_index)
-    });
+    let snapshot_files = || std::fs::read_dir(directory.join("snapshot")).expect("a directory");
+    wait_until("the second snapshot arrives", || snapshot_files().count() >= 2);
     drop(held);
     let runtime = &cluster.running(leader).runtime;
     runtime.block_on(second).expect("the second snapshot is installed");
@@ -94,8 +91,7 @@ fn snapshot_arrives_during_another_install_18055() {
 
     // An unneeded snapshot is skipped, and its file is deleted.
     runtime.block_on(cluster.send_snapshot(leader, lagging)).expect("the receiver responds");
-    let left = std::fs::read_dir(directory.join("snapshot")).expect("a directory");
-    assert_eq!(left.count(), 0);
+    assert_eq!(snapshot_files().count(), 0);
 }
 
 /// openraft treats entries replayed at startup as covered by a snapshot. Purging them before the

@@ -39,7 +39,6 @@ use openraft::{LogState, OptionalSend, RaftLogReader};
 use super::error::LogError;
 use super::sizes::LogSizes;
 use super::writer::{LogTask, LogWriter};
-use crate::metrics::metrics;
 use crate::raft::status::MemberStatus;
 use crate::raft::types::{self, Entry, LogId, TypeConfig, Vote};
 
@@ -118,7 +117,7 @@ impl LogStore {
             flushed_index: recovered.last.map_or(0, |log_id| log_id.index),
             ..Tail::default()
         };
-        tail.report_first_index();
+        status.set_first_log_index(recovered.last_purged.map_or(0, |purged| purged.index + 1));
         Self {
             shared: Arc::new(Shared {
                 writer,
@@ -332,11 +331,6 @@ impl Tail {
         self.vote
     }
 
-    fn report_first_index(&self) {
-        let first = self.last_purged.map_or(0, |purged| purged.index + 1);
-        metrics().log_first_index.set(i64::try_from(first).unwrap_or(i64::MAX));
-    }
-
     fn purge(&mut self, through: LogId) {
         assert!(
             self.last_purged.is_none_or(|purged| purged.index <= through.index),
@@ -350,7 +344,6 @@ impl Tail {
         }
         self.last_purged = Some(through);
         self.sizes.purge(through.index);
-        self.report_first_index();
         if self.last.is_none_or(|last| last.index < through.index) {
             self.last = Some(through);
         }
@@ -412,7 +405,13 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.read(start, end, usize::MAX)
     }
 
+    /// Only replication calls this. A stream that openraft has given up may still ask for purged
+    /// entries. An error would stop the member, so it gets none, and `transport` ends it.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        if start < self.shared.status.first_log_index() {
+            RarePath::PurgedEntriesRead.reached();
+            return Ok(Vec::new());
+        }
         self.read(start, end, tunable!(limits::APPEND_REQUEST_BYTES))
     }
 
@@ -504,6 +503,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if log_id.index > durable {
             return Err(LogError::PurgesUnpersisted { through: log_id.index, durable }.into());
         }
+        self.shared.status.set_first_log_index(log_id.index + 1);
         self.tail().purge(log_id);
         let row = types::log_id_to_row(&log_id);
         self.shared.writer.send(LogTask::Purge { through: log_id.index, row })

@@ -45,6 +45,7 @@ use super::read::leader_client::LeaderClient;
 use super::read::leadership_check::{LeadershipCheck, ReadState};
 use super::reconfigure::changer::{Attempt, MembershipChanger};
 use super::reconfigure::wire as change_messages;
+use super::snapshot_install::SnapshotInstaller;
 use super::state_machine::{Raft, snapshot_of};
 use super::status::MemberStatus;
 use super::transport::client::Peers;
@@ -77,6 +78,7 @@ pub struct PeerService {
     leadership_check: Arc<LeadershipCheck>,
     identity_check: IdentityCheck,
     appends: AppendService,
+    snapshots: SnapshotInstaller,
     elections: Arc<Elections>,
     status: Arc<MemberStatus>,
     sync_scheduler: Arc<SyncScheduler>,
@@ -204,6 +206,7 @@ impl PeerService {
             inputs.sync_scheduler.clone(),
         );
         Self {
+            snapshots: SnapshotInstaller::new(raft.clone()),
             raft,
             leadership_check: leader.leadership_check().clone(),
             identity_check,
@@ -295,12 +298,9 @@ impl Peer for PeerService {
                 vote: Some(types::vote_to_pb(&higher)),
             }));
         }
-        let response = self
-            .raft
-            .install_full_snapshot(received.vote, received.snapshot)
-            .await
-            .map_err(stopped)?;
-        Ok(Response::new(pb::SnapshotResponse { vote: Some(types::vote_to_pb(&response.vote)) }))
+        let installed = self.snapshots.install(received.vote, received.snapshot).await;
+        let vote = installed.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(Response::new(pb::SnapshotResponse { vote: Some(types::vote_to_pb(&vote)) }))
     }
 
     async fn digests(

@@ -31,6 +31,8 @@ pub enum PeerError {
     TimedOut(Duration),
     #[error("the peer does not answer heartbeats, or makes no progress")]
     Stalled,
+    #[error("the entries that the peer needs have been purged")]
+    Purged,
 }
 
 /// The peer's own message, or the root cause of a transport error. tonic's `Display` dumps the

@@ -350,18 +350,18 @@ impl LogReader {
         let found = self.shared.index().rows(range, max_bytes);
         let mut rows = Vec::with_capacity(found.len());
         for (index, row) in found {
-            let bytes = self.shared.read(row)?;
-            if row.is(&bytes) {
-                rows.push((index, bytes));
-            } else if self.shared.index().has(index) {
-                return Err(corrupt(format!(
-                    "entry {index} has the wrong checksum; restart the member, which corrects \
-                     the log or reports what to do"
-                )));
-            } else {
-                // The entry and its predecessors were purged concurrently, and the segment is being
-                // reused.
-                rows.clear();
+            match self.shared.read(row) {
+                Ok(bytes) if row.is(&bytes) => rows.push((index, bytes)),
+                // The entry and its predecessors were purged concurrently, and the segment has been
+                // reused or cut off the file.
+                _ if !self.shared.index().has(index) => rows.clear(),
+                Ok(_) => {
+                    return Err(corrupt(format!(
+                        "entry {index} has the wrong checksum; restart the member, which corrects \
+                         the log or reports what to do"
+                    )));
+                }
+                Err(error) => return Err(error),
             }
         }
         Ok(rows)

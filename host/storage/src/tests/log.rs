@@ -1,12 +1,14 @@
 //! Reading, purging and recovering the log.
 
+use std::io;
 use std::path::Path;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use instar_config::limits::{LOG_FREE_SEGMENTS, LOG_SEARCHED_FRAME_BYTES};
 
-use crate::testing::disk::Disk;
-use crate::{Log, LogBatch};
+use crate::testing::disk::{Disk, StorageBackend};
+use crate::{FileOpener, Log, LogBatch};
 
 fn entries(indices: std::ops::Range<u64>) -> Vec<(u64, Bytes)> {
     indices.map(|index| (index, Bytes::from(index.to_string()))).collect()
@@ -41,6 +43,68 @@ fn purge_removes_only_the_purged_entries() {
     assert_eq!(reader.read(0..u64::MAX, usize::MAX).unwrap(), appended);
     drop((log, reader));
     assert_eq!(open(&disk).1.last_index, Some(12_002));
+}
+
+/// A file that calls a function, once, with the offset of the next read, before that read.
+#[derive(Clone, Default)]
+struct Interrupted(Disk, Arc<Mutex<Option<Box<dyn FnOnce(u64) + Send>>>>);
+
+impl std::fmt::Debug for Interrupted {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Interrupted")
+    }
+}
+
+impl StorageBackend for Interrupted {
+    fn len(&self) -> io::Result<u64> {
+        self.0.len()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        if let Some(interrupt) = self.1.lock().unwrap().take() {
+            interrupt(offset);
+        }
+        self.0.read(offset, out)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.0.set_len(len)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.0.sync_data()
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.0.write(offset, data)
+    }
+}
+
+/// The read failed beyond the end of the file, and that error stopped the member.
+#[test]
+fn entry_that_is_cut_off_the_file_during_its_read_counts_as_purged() {
+    const LAST: u64 = 2 * LOG_FREE_SEGMENTS as u64;
+    let file = Interrupted::default();
+    let opened = file.clone();
+    let opener: FileOpener = Arc::new(move |_| Ok(Box::new(opened.clone())));
+    let (mut log, _) = Log::open_with_segments(Path::new(""), &opener, 8 << 10).unwrap();
+    // Each entry fills a segment.
+    let append = |index| LogBatch {
+        entries: vec![(index, Bytes::from(vec![0; 5_000]))],
+        ..LogBatch::default()
+    };
+    let purge =
+        |index| LogBatch { purge_through: Some((index, Bytes::new())), ..LogBatch::default() };
+    (0..=LAST).try_for_each(|index| log.write(&append(index))).unwrap();
+    log.write(&purge(1)).unwrap();
+    log.write(&append(LAST + 1)).unwrap();
+
+    let (reader, disk) = (log.reader(), file.0.clone());
+    *file.1.lock().unwrap() = Some(Box::new(move |offset| {
+        log.write(&purge(LAST)).unwrap();
+        assert!(disk.len().unwrap() <= offset, "the entry is still in the file");
+    }));
+    assert_eq!(reader.read(LAST..LAST + 1, usize::MAX).unwrap(), []);
 }
 
 /// A log that is purged as it grows stays at a few segments, and the file shrinks again after a

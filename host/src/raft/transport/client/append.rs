@@ -1,17 +1,22 @@
 //! The pipelined stream of entries to one follower.
 //!
-//! Invariant: once the response stream has ended, no further request is taken from openraft. From
-//! then on openraft may purge the entries, and needs the lock that its request stream holds.
+//! Invariants:
+//! - Once the response stream has ended, no further request is taken from openraft. From then on
+//!   openraft may purge the entries, and needs the lock that its request stream holds.
+//! - A stream fails when it reaches purged entries. openraft can lose track of a stream and purge
+//!   what it needs, and would then send empty requests on it forever.
 
+use std::future::ready;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 
 use futures_util::{Stream, StreamExt, stream};
-use openraft::OptionalSend;
 use openraft::base::BoxStream;
 use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::{LogIdOptionExt, OptionalSend};
 use prost::Message;
 use proto::instar::peer as pb;
 
@@ -64,11 +69,21 @@ impl Connection {
             peers.disconnect(target, Purpose::Append);
             PeerError::Stalled
         });
-        let (owner, input) = Owner::new(input);
-        let mut results = tokio::select! {
+        let (status, is_purged) = (self.peers.status().clone(), Arc::new(AtomicBool::new(false)));
+        let found = is_purged.clone();
+        let (owner, input) = Owner::new(input.take_while(move |request| {
+            let is_kept = request.prev_log_id.next_index() >= status.first_log_index();
+            found.store(!is_kept, Ordering::Relaxed);
+            ready(is_kept)
+        }));
+        let results = tokio::select! {
             opened = self.open_append_stream(input) => opened?,
             error = &mut reset => return Err(error),
         };
+        let mut results = results.chain(stream::poll_fn(move |_| {
+            let has_failed = is_purged.swap(false, Ordering::Relaxed);
+            Poll::Ready(has_failed.then(|| Err(PeerError::Purged.into())))
+        }));
         let mut open = Some((owner, reset));
         Ok(Box::pin(stream::poll_fn(move |cx| {
             let Some((_, reset)) = &mut open else { return Poll::Ready(None) };
@@ -107,7 +122,7 @@ impl Connection {
         let Some(first) = requests.next().await else {
             return Ok(Box::pin(stream::empty()));
         };
-        let requests = stream::once(std::future::ready(first)).chain(requests);
+        let requests = stream::once(ready(first)).chain(requests);
         let responses =
             self.client(Purpose::Append)?.append(requests).await.map_err(PeerError::from);
         let responses = responses.inspect_err(|_| failures.inc())?.into_inner();
@@ -126,7 +141,7 @@ impl Connection {
                 }
                 _ => true,
             };
-            std::future::ready(forward)
+            ready(forward)
         });
         Ok(Box::pin(forwarded))
     }
