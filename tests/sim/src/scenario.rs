@@ -11,8 +11,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::plan::Work;
 use crate::work::{
-    Actor, auth, backups, bursts, history, leases, machines, maintenance, membership, modules,
-    watches,
+    Actor, auth, backups, bursts, heavy, history, leases, machines, maintenance, membership,
+    modules, watches,
 };
 use crate::world::world;
 use crate::{faults, recovery};
@@ -34,16 +34,10 @@ pub async fn run() -> Result<Duration> {
     let backup = start(actor, Work::Backups, 1, backups::run);
     let deployment = start(actor, Work::Membership, 1, membership::run);
     let transfers = start(actor, Work::Maintenance, 1, maintenance::run);
-    let others = [
-        start(actor, Work::Auth, 1, auth::run),
-        start(actor, Work::Bursts, 1, bursts::run),
-        start(actor, Work::Compaction, 1, history::compact),
-        start(actor, Work::Leases, 1, leases::abandon),
-        start(actor, Work::Machines, 1, machines::run),
-        start(actor, Work::Modules, 1, modules::run),
-    ];
+    let others = start_others(actor);
     let injectors: Vec<_> =
         (0..plan.injectors).map(|_| spawn(faults::inject(actor.fork()))).collect();
+    let heavy_clients = spawn(heavy::run(actor.fork()));
     if timeout(plan.faulty_time, world().too_many_starts.notified()).await.is_ok() {
         world().count("runs shortened after too many restarts", 1);
     }
@@ -60,8 +54,10 @@ pub async fn run() -> Result<Duration> {
     world().trace.note(format_args!("all members serve"));
 
     let operations = recorder.stop().await?;
-    finished(others.into_iter().flatten().collect()).await?;
-    leases::check(finished(lease_holders).await?.concat(), &actor.shared, recovered)?;
+    finished(others).await?;
+    actor.shared.operators_finished.set(true);
+    let held = [finished(lease_holders).await?.concat(), heavy_clients.await?].concat();
+    leases::check(held, &actor.shared, recovered)?;
     let backup = finished(backup).await?.pop().flatten();
     let end = history::read_back(actor).await?;
     end_watches.send_replace(Some(end));
@@ -84,6 +80,19 @@ pub async fn run() -> Result<Duration> {
         recovery::check_states(actor).await?;
     }
     Ok(recovered - healed)
+}
+
+/// Starts the actors that check their own results.
+fn start_others(actor: &mut Actor) -> Vec<JoinHandle<()>> {
+    let tasks = [
+        start(actor, Work::Auth, 1, auth::run),
+        start(actor, Work::Bursts, 1, bursts::run),
+        start(actor, Work::Compaction, 1, history::compact),
+        start(actor, Work::Leases, 1, leases::abandon),
+        start(actor, Work::Machines, 1, machines::run),
+        start(actor, Work::Modules, 1, modules::run),
+    ];
+    tasks.into_iter().flatten().collect()
 }
 
 async fn start_cluster(actor: &mut Actor) -> Result<()> {

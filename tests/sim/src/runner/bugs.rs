@@ -66,6 +66,7 @@ fn needed_work(bug: Bug) -> Option<Work> {
         DefragmentationLosesWrites => Some(Work::Maintenance),
         JointConfigurationKept => Some(Work::Membership),
         SnapshotKeepsModules | TimerFiresEarly => Some(Work::Modules),
+        LeaderTasksNotResumed => Some(Work::Compaction),
         LateMachineSwitch => Some(Work::Machines),
         LeasesExpireInOutage | LeasesForgotten => Some(Work::Leases),
         WatchGapSkipsRevision

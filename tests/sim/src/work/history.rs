@@ -8,10 +8,11 @@ use anyhow::{Result, anyhow};
 use proto::etcdserverpb as pb;
 use rand::Rng;
 use tests::check::{History, Operation, Rows, Timeline, check_among_other_writes};
-use tests::client::Client;
+use tests::client::{Client, within};
 use tests::load::{Mix, Recorder, states};
+use tonic::Status;
 
-use super::{Actor, channel, operate};
+use super::{Actor, REQUEST_TIMEOUT, channel, heavy, operate};
 use crate::plan::Work;
 use crate::world::{MEMBER_HOSTS, world};
 
@@ -63,18 +64,28 @@ pub async fn read_back(actor: &mut Actor) -> Result<i64> {
     Ok(latest)
 }
 
-/// Compacts now and then.
+/// Compacts now and then. Checks that a compaction finishes once the faults have ended.
 pub async fn compact(mut actor: Actor) -> Result<()> {
     while actor.continues_after(Duration::from_secs(5)).await {
         let latest = read_back(&mut actor).await?;
         let revision = latest - actor.random.random_range(0..latest.min(20));
-        actor.shared.history.compacted.update(|compacted| compacted.max(revision));
-        let request = pb::CompactionRequest { revision, physical: actor.random.random() };
-        drop(
-            operate(&format!("compact ({revision})"), actor.any_client().kv.compact(request)).await,
-        );
+        let physical = actor.random.random();
+        drop(compact_at(&mut actor, revision, physical).await);
     }
-    Ok(())
+    heavy::repeat(&mut actor, "last compactions", async |actor| {
+        // A compaction needs a revision that is not compacted yet.
+        within(REQUEST_TIMEOUT, actor.any_client().put("compacted", "")).await?;
+        let latest = read_back(actor).await;
+        let latest = latest.map_err(|error| heavy::Failure::Violation(format!("{error:#}")))?;
+        Ok(compact_at(actor, latest, true).await?)
+    })
+    .await
+}
+
+async fn compact_at(actor: &mut Actor, revision: i64, physical: bool) -> Result<(), Status> {
+    actor.shared.history.compacted.update(|compacted| compacted.max(revision));
+    let (mut client, request) = (actor.any_client(), pb::CompactionRequest { revision, physical });
+    operate(&format!("compact ({revision})"), client.kv.compact(request)).await.map(drop)
 }
 
 pub fn check(operations: Vec<Operation>, timeline: Timeline) -> Result<()> {

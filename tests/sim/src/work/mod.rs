@@ -5,6 +5,7 @@
 pub mod auth;
 pub mod backups;
 pub mod bursts;
+pub mod heavy;
 pub mod history;
 pub mod leases;
 pub mod machines;
@@ -44,6 +45,8 @@ pub struct Shared {
     /// When the faults ended, and when the cluster was seen to serve again.
     pub healed: Cell<Option<Duration>>,
     pub recovered: Cell<Option<Duration>>,
+    /// Whether the last compaction, and the other work that checks itself, has ended.
+    pub operators_finished: Cell<bool>,
     /// When no member could reach another.
     pub outages: RefCell<Vec<Range<Duration>>>,
     pub history: history::ReadBack,
@@ -81,6 +84,7 @@ impl Actor {
             token: Token::default(),
             healed: Cell::default(),
             recovered: Cell::default(),
+            operators_finished: Cell::default(),
             outages: RefCell::default(),
             history: history::ReadBack::default(),
             channels: (0..MEMBER_HOSTS).map(|host| channel(host, None)).collect(),
