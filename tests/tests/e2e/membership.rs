@@ -225,6 +225,11 @@ pub async fn force_new_cluster_recovers_from_quorum_loss(ctx: TestContext) -> Re
     ledger.stop_and_audit(&cluster.client(0)).await?;
     let before = cluster.wait_equal().await?;
     let id = cluster.id(0, 0).await?;
+    // A follower can apply entries before they are on its own disk. Without the third member, a
+    // write needs this member's disk, and so do all earlier ones.
+    cluster.members[2].kill();
+    let client = cluster.client(0);
+    cluster.members[0].retry_until_ok(async || client.delete("absent", "").await).await?;
     cluster.kill_all();
     let mut lost = cluster.members.split_off(1);
 

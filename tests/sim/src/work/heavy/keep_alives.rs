@@ -54,7 +54,7 @@ async fn renew(
     let (requests, queue) = mpsc::unbounded_channel();
     let send_all = |leases: &[LeaseHistory]| {
         // If the stream has ended, reading it says why.
-        leases.iter().for_each(|it| drop(requests.send(pb::LeaseKeepAliveRequest { id: it.id })));
+        let _ = leases.iter().try_for_each(|it| requests.send(pb::LeaseKeepAliveRequest { id: it.id }));
         actor.now()
     };
     let mut sent = send_all(leases);
