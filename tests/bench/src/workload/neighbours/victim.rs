@@ -14,7 +14,7 @@ use tokio::time::{interval, sleep};
 use crate::generator::open_loop;
 use crate::grpc::{self, Api, Rejected, Stream, framed};
 use crate::message::{self, VALUE};
-use crate::meter::{Failures, Histogram, now_ns};
+use crate::meter::{Failures, Histogram};
 
 const KEY: Bytes = Bytes::from_static(b"victim/key");
 /// Puts and gets alternate.
