@@ -54,7 +54,8 @@ async fn renew(
     let (requests, queue) = mpsc::unbounded_channel();
     let send_all = |leases: &[LeaseHistory]| {
         // If the stream has ended, reading it says why.
-        let _ = leases.iter().try_for_each(|it| requests.send(pb::LeaseKeepAliveRequest { id: it.id }));
+        let _ =
+            leases.iter().try_for_each(|it| requests.send(pb::LeaseKeepAliveRequest { id: it.id }));
         actor.now()
     };
     let mut sent = send_all(leases);
