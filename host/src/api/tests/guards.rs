@@ -20,7 +20,7 @@ use crate::api::grpc::descriptors;
 use crate::api::http::routes::{Guard, PATHS, Route};
 use crate::raft::peer_service::serve_routes;
 
-const LISTED: &str = "https://listed.test";
+const LISTED: &str = "https://listed.test:8443";
 
 /// What a listener is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -48,15 +48,22 @@ impl TestCluster {
         let sender = self.running(from);
         let node = sender.node.clone();
         let vote = node.raft.openraft().metrics().borrow_watched().vote;
-        let snapshot =
-            snapshot_of(sender.views.latest()).expect("an applied state").expect("a state");
+        let views = sender.views.clone();
         sender.runtime.spawn(async move {
             let id = to as u64 + 1;
             let member = node.status.membership().get_node(&id).expect("a member").clone();
             let mut network = Network::new(node.raft.peers().clone(), Arc::default());
             let mut connection = network.new_snapshot_client(id, &member).await;
-            let sent = connection.full_snapshot(vote, snapshot, pending(), RPCOption::new(TIMEOUT));
-            sent.await.expect("the receiver responds");
+            let deadline = Instant::now() + TIMEOUT;
+            // A snapshot is refused while the receiver is syncing its log, and openraft repeats it.
+            loop {
+                let snapshot = snapshot_of(views.latest()).expect("a state").expect("not empty");
+                let option = RPCOption::new(TIMEOUT);
+                match connection.full_snapshot(vote, snapshot, pending(), option).await {
+                    Ok(_) => return,
+                    Err(error) => assert!(Instant::now() < deadline, "no response: {error}"),
+                }
+            }
         })
     }
 }
