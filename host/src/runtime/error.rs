@@ -104,6 +104,15 @@ impl Fault {
         Fault { kind: FaultKind::MemoryLimit, reason }
     }
 
+    /// The result of a module's read exceeds its memory.
+    pub(super) fn read_too_much(limit_bytes: usize) -> Self {
+        let limit = limit_bytes as f64 / f64::from(1 << 20);
+        let reason = format!(
+            "the result of one read does not fit in its memory, whose limit is {limit:.1} MiB"
+        );
+        Fault { kind: FaultKind::MemoryLimit, reason }
+    }
+
     /// A guest called WASI's `proc_exit`, as Go does after a panic.
     pub(super) fn exited(status: u32) -> Self {
         Fault { kind: FaultKind::Panic, reason: format!("it exited with status {status}") }

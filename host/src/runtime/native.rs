@@ -323,8 +323,18 @@ impl Querier {
         tables: &Arc<impl Tables>,
         request: &[u8],
         fuel: u64,
+        _answer_bytes: usize,
     ) -> Result<(QueryResponse, u64), QueryError> {
         self.query_within(tables, request, fuel)
+    }
+
+    pub fn query_alone(
+        &mut self,
+        tables: &Arc<impl Tables>,
+        request: &[u8],
+        _budget: super::Budget,
+    ) -> Result<QueryResponse, QueryError> {
+        self.query(tables, request)
     }
 
     pub fn figures(&mut self, view: &Arc<View>) -> Result<Vec<MachineGauge>, QueryError> {
@@ -487,6 +497,7 @@ impl guest_kv::tables::Answer for Body<'_> {
             put_varint(&mut self.bytes, u64::from(field) << 3 | 2);
             put_varint(&mut self.bytes, value.len() as u64);
             self.bytes.extend_from_slice(value);
+            ControlFlow::Continue(())
         });
         self.rows.keep(found);
     }

@@ -64,10 +64,21 @@ pub trait Tables {
 
     /// Counts the rows of a range, with bounds as in `scan`.
     fn count(&self, table: TableId, start: &[u8], end: &[u8]) -> Result<u64, StorageError> {
+        self.count_up_to(table, start, end, u64::MAX)
+    }
+
+    /// Like `count`, but may return any number above `limit` if there are more rows than that.
+    fn count_up_to(
+        &self,
+        table: TableId,
+        start: &[u8],
+        end: &[u8],
+        limit: u64,
+    ) -> Result<u64, StorageError> {
         let mut count = 0;
         self.scan(table, start, end, false, &mut |_, _| {
             count += 1;
-            ControlFlow::Continue(())
+            if count > limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
         Ok(count)
     }
@@ -87,22 +98,38 @@ pub trait Tables {
         Ok(None)
     }
 
-    /// Visits the values of concatenated fixed-length keys. Returns false at the first missing row.
+    /// Visits the values of concatenated fixed-length keys, until `visit` breaks. Returns false at
+    /// the first missing row.
     fn get_many(
         &self,
         table: TableId,
         keys: &[u8],
         key_length: usize,
-        visit: &mut dyn FnMut(&[u8]),
+        visit: VisitValue<'_>,
     ) -> Result<bool, StorageError> {
-        for key in keys.chunks_exact(key_length.max(1)) {
-            if !self.get(table, key, visit)? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        get_each(self, table, keys.chunks_exact(key_length.max(1)), visit)
     }
 
     /// The table's kind; `None` if the table does not exist.
     fn kind(&self, table: TableId) -> Option<TableKind>;
+}
+
+/// A callback that receives a value, and decides whether to continue.
+pub type VisitValue<'a> = &'a mut dyn FnMut(&[u8]) -> ControlFlow<()>;
+
+/// [`Tables::get_many`] with one search per key.
+pub(crate) fn get_each<'a>(
+    tables: &(impl Tables + ?Sized),
+    table: TableId,
+    keys: impl Iterator<Item = &'a [u8]>,
+    visit: VisitValue<'_>,
+) -> Result<bool, StorageError> {
+    for key in keys {
+        let mut flow = ControlFlow::Continue(());
+        let found = tables.get(table, key, &mut |value| flow = visit(value))?;
+        if !found || flow.is_break() {
+            return Ok(found);
+        }
+    }
+    Ok(true)
 }

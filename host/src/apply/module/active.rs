@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use instar_config::Environment;
 use instar_storage::host_table::HOST_TABLE;
 use instar_storage::{Overlay, Tables, View};
 use proto::instar::log as pb;
@@ -193,9 +194,10 @@ impl ActiveModule {
         reader: Box<dyn StateReader>,
         tables: Arc<dyn Tables + Send + Sync>,
         seed: u128,
+        environment: Environment,
     ) -> Access {
         let (prefixes, row_prefix) = (self.prefixes.clone(), self.row_prefix.clone());
-        Access { prefixes, reader, tables, table: HOST_TABLE, row_prefix, seed }
+        Access { prefixes, reader, tables, table: HOST_TABLE, row_prefix, seed, environment }
     }
 }
 

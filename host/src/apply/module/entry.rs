@@ -194,17 +194,19 @@ impl<'a, 'b> EntryContext<'a, 'b> {
         module: &ActiveModule,
         changes: Option<&Arc<BTreeMap<Bytes, TouchedKey>>>,
     ) -> Result<Access, Stop> {
-        let tables = self.draft.tables()?.clone();
+        let (tables, environment) =
+            (self.draft.tables()?.clone(), self.draft.context.environment());
         if module.is_version_1() {
             // Such an entry is alone in its batch, so the committed view is the state before it.
             let reader = self.reader_of(self.draft.context.view(), ReadMode::Metered)?;
-            return Ok(module.access(Box::new(reader), tables, 0));
+            return Ok(module.access(Box::new(reader), tables, 0, environment));
         }
         let earlier_runs = self.usage.len() as u64;
         let seed =
             [self.index, self.time_ms, self.wall_time_ms, earlier_runs].map(u64::to_le_bytes);
         let seed = xxh3_128(seed.as_flattened());
-        Ok(module.access(Box::new(self.reader(ReadMode::Before(changes.cloned()))?), tables, seed))
+        let reader = self.reader(ReadMode::Before(changes.cloned()))?;
+        Ok(module.access(Box::new(reader), tables, seed, environment))
     }
 
     /// Modules of version 1 share one budget. Others have their own.

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use instar_config::Environment;
 use instar_config::limits::MODULE_CURSOR_BYTES;
 use instar_storage::View;
 use proto::instar::kv;
@@ -62,7 +63,7 @@ pub fn query_module(
         restriction: restricted.map(|identity| (identity, module.prefixes.clone())),
     };
 
-    let access = module.access(Box::new(reader), view.clone(), rand::random());
+    let access = module.access(Box::new(reader), view.clone(), rand::random(), Environment::NEWEST);
     let moment = Moment { index: applied.applied_index(), time_ms, revision };
     let (hook, budget) = (Hook::Query { procedure, argument, cursor }, module.settings.query_fuel);
     let reply = match module.code.run(hook, access, moment, &mut { budget }) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use instar_storage::Tables;
@@ -18,9 +18,12 @@ use super::kv_access::{NO_END, key_value};
 use crate::apply::command::{FAILED_PRECONDITION, NOT_FOUND, reject};
 use crate::apply::internal_request::internal_request;
 use crate::runtime::{
-    Actor, Fault, KeyValue, Machine, PER_KEY_READ, PER_ROW_READ, Querier, QueryError, Read,
+    Actor, Budget, Fault, KeyValue, Machine, PER_KEY_READ, PER_ROW_READ, Querier, QueryError, Read,
     StateReader, TouchedKey,
 };
+
+/// The fuel and the size of the response, for a query that the host's own limits bound.
+const UNLIMITED: (u64, usize) = (u64::MAX, usize::MAX);
 
 /// A querier that successive calls reuse. They never overlap, so the lock is not contended.
 #[derive(Clone)]
@@ -72,32 +75,39 @@ pub struct MachineReader<T> {
 }
 
 impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
-    /// Sends a query with at most `fuel`. Returns the response and the machine's fuel.
+    fn querier(&self) -> MutexGuard<'_, Querier> {
+        self.querier.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sends a query with at most `fuel`, for a response of at most `bytes`. Returns the response
+    /// and the machine's fuel.
     fn ask_within<R: Message + Default>(
         &self,
         request: &[u8],
-        fuel: u64,
+        (fuel, bytes): (u64, usize),
     ) -> Result<(R, u64), QueryError> {
-        let mut querier = self.querier.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (reply, used) = querier.query_for_module(&self.tables, request, fuel)?;
-        let malformed = |_| Fault::new("the machine gave no keys for it to read");
-        Ok((R::decode(reply.body).map_err(malformed)?, used))
+        let (reply, used) = self.querier().query_for_module(&self.tables, request, fuel, bytes)?;
+        Ok((decode(reply.body)?, used))
     }
 
     /// Sends a query as the host.
     pub(super) fn ask<R: Message + Default>(&self, kind: Kind) -> Result<R, QueryError> {
-        Ok(self.ask_within(&internal_request(kind), u64::MAX)?.0)
+        Ok(self.ask_within(&internal_request(kind), UNLIMITED)?.0)
     }
 
     /// Sends a query as the user whose permissions limit the reads, if there is one.
-    fn ask_restricted<R: Message + Default>(&self, kind: Kind) -> Result<(R, u64), QueryError> {
+    fn ask_restricted<R: Message + Default>(
+        &self,
+        kind: Kind,
+        limits: (u64, usize),
+    ) -> Result<(R, u64), QueryError> {
         let ReadMode::Query { restriction: Some((identity, _)), .. } = &self.mode else {
-            return self.ask_within(&internal_request(kind), u64::MAX);
+            return self.ask_within(&internal_request(kind), limits);
         };
         let mut request = kv::Request { kind: Some(kind) }.encode_to_vec();
         request
             .extend(kv::Asker { identity: Some(identity.clone()), by_host: false }.encode_to_vec());
-        self.ask_within(&request, u64::MAX)
+        self.ask_within(&request, limits)
     }
 
     /// A user's roles. A user that does not exist has none.
@@ -112,12 +122,12 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
 
     /// One key at `self.revision`.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, QueryError> {
-        Ok(self.fetch(Read::key(key))?.0.pop())
+        Ok(self.fetch(Read::key(key), u64::MAX)?.0.pop())
     }
 
     /// Reads at `self.revision`. A range is one step of a stream, which does not count the keys
-    /// beyond it. Also returns the machine's fuel.
-    fn fetch(&self, read: Read<'_>) -> Result<(Vec<KeyValue>, u64), QueryError> {
+    /// beyond it. Also returns the machine's fuel, which `fuel` limits.
+    fn fetch(&self, read: Read<'_>, fuel: u64) -> Result<(Vec<KeyValue>, u64), QueryError> {
         let revision = self.revision as i64;
         let range = Some(pb::RangeRequest { revision, limit: 0, ..range_request(read) });
         let kind = match read.end {
@@ -129,7 +139,8 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
                 ..Default::default()
             }),
         };
-        let (response, used): (pb::RangeResponse, _) = self.ask_restricted(kind)?;
+        let (response, used): (pb::RangeResponse, _) =
+            self.ask_restricted(kind, (fuel, read.max_bytes))?;
         Ok((response.kvs.into_iter().map(key_value).collect(), used))
     }
 
@@ -150,7 +161,9 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
             changes.range::<[u8], _>((Bound::Included(read.start), end)).collect();
         let mut found = match read.end.is_none() && !changed.is_empty() {
             true => Vec::new(),
-            false => self.fetch(Read { limit: read.limit + changed.len() as u32, ..read })?.0,
+            false => {
+                self.fetch(Read { limit: read.limit + changed.len() as u32, ..read }, u64::MAX)?.0
+            }
         };
         let used = charge(&found) + changed.len() as u64 * PER_ROW_READ;
         found.retain(|kv| !changes.contains_key(&kv.key));
@@ -159,6 +172,10 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
         found.truncate(read.limit as usize);
         Ok((found, used))
     }
+}
+
+fn decode<R: Message + Default>(body: Bytes) -> Result<R, QueryError> {
+    Ok(R::decode(body).map_err(|_| Fault::new("the machine gave no keys for it to read"))?)
 }
 
 fn range_request(read: Read<'_>) -> pb::RangeRequest {
@@ -193,28 +210,40 @@ impl<T: Tables + Send + Sync + 'static> StateReader for MachineReader<T> {
                 let range = Some(range_request(read));
                 let kind = Kind::Etcd(InternalRaftRequest { range, ..Default::default() });
                 let (response, used): (pb::RangeResponse, _) =
-                    self.ask_within(&internal_request(kind), fuel)?;
+                    self.ask_within(&internal_request(kind), (fuel, read.max_bytes))?;
                 Ok((response.kvs.into_iter().map(key_value).collect(), used))
             }
             ReadMode::Before(Some(changes)) => self.fetch_before(read, changes),
             ReadMode::Before(None) => {
-                let (found, _) = self.fetch(read)?;
+                let (found, _) = self.fetch(read, u64::MAX)?;
                 let used = charge(&found);
                 Ok((found, used))
             }
             // A read at an earlier revision also passes over deleted keys. A query's fuel need not
             // be the same everywhere, so it can pay for that.
             ReadMode::Query { .. } => {
-                let (found, machine_fuel) = self.fetch(read)?;
+                let (found, machine_fuel) = self.fetch(read, fuel)?;
                 let used = charge(&found).max(machine_fuel);
                 Ok((found, used))
             }
         }
     }
 
-    fn lease_keys(&mut self, id: i64) -> Result<Option<Vec<Bytes>>, QueryError> {
+    fn lease_keys(
+        &mut self,
+        id: i64,
+        budget: Option<Budget>,
+    ) -> Result<Option<Vec<Bytes>>, QueryError> {
         let request = Kind::LeaseTimeToLive(pb::LeaseTimeToLiveRequest { id, keys: true });
-        match self.ask::<pb::LeaseTimeToLiveResponse>(request) {
+        let response: Result<pb::LeaseTimeToLiveResponse, _> = match budget {
+            Some(budget) => {
+                let reply =
+                    self.querier().query_alone(&self.tables, &internal_request(request), budget);
+                reply.and_then(|reply| decode(reply.body))
+            }
+            None => self.ask(request),
+        };
+        match response {
             Err(QueryError::Rejected(it)) if it.code == NOT_FOUND => Ok(None),
             response => Ok(Some(response?.keys)),
         }
@@ -246,10 +275,11 @@ impl<T: Tables + Send + Sync + 'static> StateReader for MachineReader<T> {
         }
         for prefix in restriction.iter().flat_map(|(_, prefixes)| prefixes.iter()) {
             let end = after_prefix(prefix);
-            let all = Read { start: prefix, end: Some(&end), limit: 0, keys_only: false };
+            let all = Read { end: Some(&end), limit: 0, ..Read::key(prefix) };
             let pb::RangeRequest { key, range_end, .. } = range_request(all);
             let right = Some(Right::Read(kv::KeyRange { key, range_end }));
-            let ((), _) = self.ask_restricted(Kind::AuthCheck(kv::AuthCheck { right }))?;
+            let ((), _) =
+                self.ask_restricted(Kind::AuthCheck(kv::AuthCheck { right }), UNLIMITED)?;
         }
         // Having passed, the user may read every key that the module may.
         self.mode = ReadMode::Query { is_historical: false, restriction: None };

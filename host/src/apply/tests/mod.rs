@@ -8,7 +8,7 @@ mod failure_policies;
 mod fake_cluster;
 pub(crate) mod fake_log;
 mod faulty_machines;
-
+mod import_bench;
 mod module_alarms;
 mod module_bench;
 mod module_removal;

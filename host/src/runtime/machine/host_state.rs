@@ -35,6 +35,13 @@ pub(crate) enum Writable {
 }
 
 impl Writable {
+    pub fn for_reading(&self) -> &dyn Tables {
+        match self {
+            Writable::All(overlay) | Writable::DryRun(overlay) => &**overlay,
+            Writable::Derived(rebuild) => &**rebuild,
+        }
+    }
+
     pub fn put(&mut self, table: TableId, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
         match self {
             Writable::All(overlay) | Writable::DryRun(overlay) => overlay.put(table, key, value),
@@ -69,6 +76,8 @@ pub(crate) struct HostState {
     pub call: CallState,
     /// The body of a query response. `None` if the call may not build one.
     pub answer: Option<Vec<u8>>,
+    /// The limit on its size.
+    pub answer_bytes: usize,
     /// Whether the call may get counts at past revisions. They differ between members, so it must
     /// be false wherever the call's result or fuel is replicated.
     pub has_past_counts: bool,
@@ -92,6 +101,7 @@ impl HostState {
             source,
             call: CallState::new(budget),
             answer: None,
+            answer_bytes: 0,
             has_past_counts: false,
             batch: ApplyBatch::default(),
             slot: None,
@@ -107,8 +117,7 @@ impl HostState {
         match &self.source {
             Source::Nothing => Err(Fault::new("it reached for its tables where it has none")),
             Source::View(view) => Ok(&**view),
-            Source::Writable(Writable::Derived(rebuild)) => Ok(&**rebuild),
-            Source::Writable(Writable::All(overlay) | Writable::DryRun(overlay)) => Ok(&**overlay),
+            Source::Writable(writable) => Ok(writable.for_reading()),
         }
     }
 

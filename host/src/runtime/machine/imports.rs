@@ -1,11 +1,12 @@
 //! Host functions that a state machine imports, implemented on [`HostState`].
 //!
 //! Arguments are read in place in guest memory; only results are copied. Every call is charged fuel
-//! for the host's work. Any violation aborts the call.
+//! for the host's work, before the work if its size is known. Otherwise the work stops at the first
+//! row that the fuel does not cover. Any violation aborts the call.
 
 use std::ops::ControlFlow;
 
-use instar_config::limits::{MACHINE_LOG_LINE_BYTES, PAGE_BYTES, QUERY_RESPONSE_BYTES};
+use instar_config::limits::{MACHINE_LOG_LINE_BYTES, PAGE_BYTES};
 use instar_config::logging;
 use wasmtime::component::{Linker, WasmList, WasmStr};
 use wasmtime::{Engine, StoreContextMut};
@@ -17,7 +18,7 @@ use super::host_state::{HostState, Source, Writable, Written, check_key, check_v
 use super::outcome::UncheckedOutcome;
 use super::wit_version::WitVersion;
 use crate::runtime::Fault;
-use crate::runtime::engine::fuel::{PER_ROW_READ, PER_ROW_WRITTEN};
+use crate::runtime::engine::fuel::{PER_IMPORT, PER_ROW_READ, PER_ROW_WRITTEN};
 use crate::runtime::sandbox::{Abort, charge, or_abort, spend};
 
 type Cx<'a> = StoreContextMut<'a, HostState>;
@@ -75,7 +76,24 @@ fn add(
     linker.instance(&interface("log"))?.func_wrap("write", write_log)
 }
 
+/// The fuel that an import may use before it must stop. Earlier environments do all the work first,
+/// so that another fault may take precedence.
+fn allowance(cx: &Cx) -> wasmtime::Result<u64> {
+    if cx.data().environment.has_bounded_guests() { cx.get_fuel() } else { Ok(u64::MAX) }
+}
+
+/// Charges for work that is free in earlier environments.
+fn surcharge(cx: &mut Cx, units: u64) -> wasmtime::Result<()> {
+    if cx.data().environment.has_bounded_guests() { spend(cx, units) } else { Ok(()) }
+}
+
+/// Charges for searching a table by keys of this size, whether or not a row is found.
+fn charge_search(cx: &mut Cx, key_bytes: usize) -> wasmtime::Result<()> {
+    surcharge(cx, PER_ROW_READ + key_bytes as u64)
+}
+
 fn get(mut cx: Cx, (table, key): (u32, List)) -> wasmtime::Result<(Option<Vec<u8>>,)> {
+    charge_search(&mut cx, key.len())?;
     let row = (|| {
         let (host, key) = (cx.data(), key.as_le_slice(&cx));
         host.kind(table)?;
@@ -93,6 +111,7 @@ fn scan(
     mut cx: Cx,
     (table, start, end, limit, reverse): (u32, List, List, u32, bool),
 ) -> wasmtime::Result<(abi::Page,)> {
+    charge_search(&mut cx, start.len() + end.len())?;
     let page = (|| {
         let (host, start, end) = (cx.data(), start.as_le_slice(&cx), end.as_le_slice(&cx));
         host.kind(table)?;
@@ -136,11 +155,13 @@ fn count_at(host: &HostState, table: u32, asked: &CountAt<'_>) -> Result<(abi::P
 }
 
 fn count(mut cx: Cx, (table, start, end): (u32, List, List)) -> wasmtime::Result<(u64,)> {
+    charge_search(&mut cx, start.len() + end.len())?;
+    let affordable = allowance(&cx)? / PER_ROW_READ;
     let rows = (|| {
         let host = cx.data();
         host.kind(table)?;
         let (start, end) = (start.as_le_slice(&cx), end.as_le_slice(&cx));
-        Ok(host.tables()?.count(table, start, end)?)
+        Ok(host.tables()?.count_up_to(table, start, end, affordable)?)
     })();
     let rows = or_abort(&mut cx, rows)?;
     charge(&mut cx, rows.saturating_mul(PER_ROW_READ))?;
@@ -160,6 +181,7 @@ fn delete(mut cx: Cx, (table, key): (u32, List)) -> wasmtime::Result<()> {
 }
 
 fn delete_range(mut cx: Cx, (table, start, end): (u32, List, List)) -> wasmtime::Result<(u64,)> {
+    charge_search(&mut cx, start.len() + end.len())?;
     let rows = with_writer(&mut cx, |cx, tables| {
         tables.delete_range(table, start.as_le_slice(cx), end.as_le_slice(cx))
     })?;
@@ -253,10 +275,11 @@ fn with_writer<R>(
     cx: &mut Cx,
     write: impl FnOnce(&Cx, &mut TableWriter<'_>) -> Result<R, Abort>,
 ) -> wasmtime::Result<R> {
+    let fuel = allowance(cx)?;
     let taken = cx.data_mut().take_writable().map_err(Abort::from);
     let mut tables = or_abort(cx, taken)?;
     let host = cx.data();
-    let mut writer = TableWriter { host, tables: &mut tables, written: host.written };
+    let mut writer = TableWriter { host, tables: &mut tables, written: host.written, fuel };
     let result = write(cx, &mut writer);
     let written = writer.written;
     let host = cx.data_mut();
@@ -270,6 +293,8 @@ struct TableWriter<'a> {
     host: &'a HostState,
     tables: &'a mut Writable,
     written: Written,
+    /// What is left of the [`allowance`].
+    fuel: u64,
 }
 
 impl TableWriter<'_> {
@@ -278,6 +303,9 @@ impl TableWriter<'_> {
     fn change(&mut self, table: u32, key: &[u8], value: Option<&[u8]>) -> Result<u64, Abort> {
         self.host.check_writable(self.tables, table)?;
         check_key(key)?;
+        let bytes = key.len() + value.map_or(0, <[u8]>::len);
+        let units = PER_ROW_WRITTEN + bytes as u64;
+        self.fuel = self.fuel.checked_sub(units).ok_or_else(Fault::out_of_fuel)?;
         match value {
             Some(value) => {
                 check_value(value)?;
@@ -285,9 +313,8 @@ impl TableWriter<'_> {
             }
             None => self.tables.delete(table, key)?,
         }
-        let bytes = key.len() + value.map_or(0, <[u8]>::len);
         self.written.add(1, bytes)?;
-        Ok(PER_ROW_WRITTEN + bytes as u64)
+        Ok(units)
     }
 
     /// Applies packed changes. Returns their fuel cost.
@@ -315,6 +342,12 @@ impl TableWriter<'_> {
 
     fn delete_range(&mut self, table: u32, start: &[u8], end: &[u8]) -> Result<u64, Abort> {
         self.host.check_writable(self.tables, table)?;
+        let affordable = self.fuel / PER_ROW_WRITTEN;
+        if self.host.environment.has_bounded_guests()
+            && self.tables.for_reading().count_up_to(table, start, end, affordable)? > affordable
+        {
+            return Err(Fault::out_of_fuel().into());
+        }
         let rows = self.tables.delete_range(table, start, end)?;
         self.written.add(rows, 0)?;
         Ok(rows)
@@ -322,10 +355,14 @@ impl TableWriter<'_> {
 }
 
 fn append(mut cx: Cx, (bytes,): (List,)) -> wasmtime::Result<()> {
+    let fuel = allowance(&cx)?;
     let appended = extend_answer(&mut cx, |cx, answer| {
         let bytes = bytes.as_le_slice(cx);
-        if answer.len() + bytes.len() > QUERY_RESPONSE_BYTES {
+        if answer.len() + bytes.len() > cx.data().answer_bytes {
             return Err(Fault::answer_too_long().into());
+        }
+        if bytes.len() as u64 > fuel {
+            return Err(Fault::out_of_fuel().into());
         }
         answer.extend_from_slice(bytes);
         Ok(())
@@ -338,6 +375,8 @@ fn append_rows(
     mut cx: Cx,
     (table, keys, key_length, field): (u32, List, u32, u32),
 ) -> wasmtime::Result<()> {
+    charge_search(&mut cx, keys.len())?;
+    let fuel = allowance(&cx)?;
     let appended = extend_answer(&mut cx, |cx, answer| {
         let before = answer.len();
         let (host, keys) = (cx.data(), keys.as_le_slice(cx));
@@ -350,25 +389,29 @@ fn append_rows(
             return Err(Fault::new("it named a field that protobuf does not have").into());
         }
         let tables = host.tables()?;
-        let (mut fits, mut appended_rows) = (true, 0);
+        let (mut exceeded, mut rows) = (None, 0);
         let found = tables.get_many(table, keys, key_length, &mut |value| {
-            fits &= answer.len() + value.len() <= QUERY_RESPONSE_BYTES;
-            if fits {
+            let bytes = answer.len() + value.len();
+            if bytes > host.answer_bytes {
+                exceeded = Some(Fault::answer_too_long());
+            } else if rows as u64 * PER_ROW_READ + (bytes - before) as u64 > fuel {
+                exceeded = Some(Fault::out_of_fuel());
+            } else {
                 put_varint(answer, u64::from(field) << 3 | 2);
                 put_varint(answer, value.len() as u64);
                 answer.extend_from_slice(value);
-                appended_rows += 1;
-                reserve_for_rows(answer, before, appended_rows, keys.len() / key_length);
+                rows += 1;
+                reserve_for_rows(answer, before, rows, keys.len() / key_length);
             }
+            if exceeded.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
         if !found {
             return Err(Fault::new("it named a row that does not exist").into());
         }
-        if !fits {
-            return Err(Fault::answer_too_long().into());
+        match exceeded {
+            Some(fault) => Err(fault.into()),
+            None => Ok(rows as u64 * PER_ROW_READ + (answer.len() - before) as u64),
         }
-        let rows = (keys.len() / key_length) as u64;
-        Ok(rows * PER_ROW_READ + (answer.len() - before) as u64)
     });
     let units = or_abort(&mut cx, appended)?;
     charge(&mut cx, units)
@@ -386,6 +429,7 @@ fn reserve_for_rows(answer: &mut Vec<u8>, start: usize, appended_rows: usize, ro
 }
 
 fn length(mut cx: Cx, (): ()) -> wasmtime::Result<(u64,)> {
+    surcharge(&mut cx, PER_IMPORT)?;
     let length = extend_answer(&mut cx, |_, answer| Ok(answer.len() as u64));
     Ok((or_abort(&mut cx, length)?,))
 }
@@ -403,7 +447,9 @@ fn write_log(mut cx: Cx, (level, message): (abi::LogLevel, WasmStr)) -> wasmtime
         abi::LogLevel::Warn => tracing::warn!(target: "machine", "{line}"),
         abi::LogLevel::Error => tracing::error!(target: "machine", "{line}"),
     }
-    Ok(())
+    // wasmtime tells the length only after it has validated the text.
+    let validated = message.len() as u64;
+    surcharge(&mut cx, validated)
 }
 
 /// Runs `extend` with the response buffer taken out of the store, so that it can borrow guest

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use instar_config::limits::{
     CONTINUATION_BYTES, MACHINE_METRIC_HELP_BYTES, MACHINE_METRICS, MACHINE_NAME_BYTES,
-    QUERIES_PER_INSTANCE, QUERY_INSTANCE_BYTES,
+    QUERIES_PER_INSTANCE, QUERY_INSTANCE_BYTES, QUERY_RESPONSE_BYTES,
 };
 use instar_storage::{Tables, View};
 use wasmtime::component::TypedFunc;
@@ -36,6 +36,13 @@ struct Warm {
     figures: Option<TypedFunc<(), (Vec<abi::Figure>,)>>,
     next_task: TypedFunc<(), (Option<Vec<u8>>,)>,
     calls: u32,
+}
+
+/// What one query may use.
+struct Limits {
+    budget: Budget,
+    answer_bytes: usize,
+    has_past_counts: bool,
 }
 
 impl Querier {
@@ -81,35 +88,56 @@ impl Querier {
         request: &[u8],
         fuel: u64,
     ) -> Result<(QueryResponse, u64), QueryError> {
-        let response = self.run_query(Source::View(view.clone()), request, fuel, true);
+        let limits = Limits { has_past_counts: true, ..self.limits(fuel) };
+        let response = self.run_query(Source::View(view.clone()), request, limits);
         self.warm.take_if(|warm| warm.instance.state().call.memory_bytes() > QUERY_INSTANCE_BYTES);
         response
     }
 
-    /// Like [`Self::query_within`], on any tables. A module may be charged the fuel, so the query
-    /// gets no counts at past revisions: it then costs the same on every member.
+    /// Like [`Self::query_within`], on any tables, and with a response of at most `answer_bytes`. A
+    /// module may be charged the fuel, so the query gets no counts at past revisions: it then costs
+    /// the same on every member.
     pub fn query_for_module(
         &mut self,
         tables: &Arc<impl Tables + Send + Sync + 'static>,
         request: &[u8],
         fuel: u64,
+        answer_bytes: usize,
     ) -> Result<(QueryResponse, u64), QueryError> {
-        self.run_query(Source::View(tables.clone()), request, fuel, false)
+        let answer_bytes = answer_bytes.min(QUERY_RESPONSE_BYTES);
+        let limits = Limits { answer_bytes, ..self.limits(fuel) };
+        self.run_query(Source::View(tables.clone()), request, limits)
+    }
+
+    /// Runs a query in an instance of its own, which exceeds `budget` on every member or on none.
+    pub fn query_alone(
+        &mut self,
+        tables: &Arc<impl Tables + Send + Sync + 'static>,
+        request: &[u8],
+        budget: Budget,
+    ) -> Result<QueryResponse, QueryError> {
+        let mut limits = self.limits(budget.fuel);
+        limits.budget.memory_bytes = limits.budget.memory_bytes.min(budget.memory_bytes);
+        Ok(self.machine.reader().run_query(Source::View(tables.clone()), request, limits)?.0)
+    }
+
+    fn limits(&self, fuel: u64) -> Limits {
+        let full = self.machine.budgets().query;
+        let budget = Budget { fuel: fuel.min(full.fuel), ..full };
+        Limits { budget, answer_bytes: QUERY_RESPONSE_BYTES, has_past_counts: false }
     }
 
     fn run_query(
         &mut self,
         source: Source,
         request: &[u8],
-        fuel: u64,
-        has_past_counts: bool,
+        Limits { budget, answer_bytes, has_past_counts }: Limits,
     ) -> Result<(QueryResponse, u64), QueryError> {
         let before = self.warm.as_mut().map_or(0, |warm| warm.instance.fuel_used());
-        let full = self.machine.budgets().query;
-        let budget = Budget { fuel: fuel.min(full.fuel), ..full };
         let (reply, body) = self.call(source, budget, |warm| {
             let state = warm.instance.state();
-            (state.answer, state.has_past_counts) = (Some(Vec::new()), has_past_counts);
+            (state.answer, state.answer_bytes) = (Some(Vec::new()), answer_bytes);
+            state.has_past_counts = has_past_counts;
             let (reply,) = warm.instance.call(&warm.query, (request.to_vec(),))?;
             let state = warm.instance.state();
             state.has_past_counts = false;

@@ -7,11 +7,12 @@
 //! [`Module`] hides which version of the interface (`wit/module/`) the code was written for.
 //!
 //! ```text
-//! bare > v1 | v2 > session, log > telemetry, types
+//! bare > v1 | v2 > session, log > read_limit, telemetry, types
 //! ```
 
 pub(in crate::runtime) mod bare;
 mod log;
+mod read_limit;
 mod session;
 mod telemetry;
 mod types;

@@ -2,7 +2,8 @@
 //! the interface use it.
 //!
 //! Writes are only buffered here, so a call that fails leaves no trace in the state. Methods that
-//! read return the fuel to charge, and may stop early once that exceeds the `fuel` passed in.
+//! read return the fuel to charge, and stop once that exceeds the `fuel` passed in, or once the
+//! result exceeds the module's memory ([`ReadLimit`]).
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -14,6 +15,7 @@ use instar_config::limits::{
 };
 use proto::after_prefix;
 
+use super::read_limit::{ReadLimit, RowPage};
 use super::types::{Access, Export, KeyValue, Read, StateReader, Timer, Written};
 use crate::runtime::engine::fuel::{PER_KEY_READ, PER_ROW_READ, PER_ROW_WRITTEN};
 use crate::runtime::{Fault, QueryError};
@@ -59,6 +61,8 @@ pub(super) struct Session {
     access: Option<Access>,
     export: Export,
     limits: WriteLimits,
+    /// See [`ReadLimit::memory_bytes`].
+    memory_bytes: Option<usize>,
     written: Written,
     written_bytes: usize,
 }
@@ -69,8 +73,9 @@ fn is_before(key: &[u8], end: &[u8]) -> bool {
 }
 
 impl Session {
-    pub fn new(access: Access, export: Export, limits: WriteLimits) -> Self {
-        Session { access: Some(access), export, limits, ..Self::without_state() }
+    pub fn new(access: Access, export: Export, limits: WriteLimits, memory_bytes: usize) -> Self {
+        let memory_bytes = access.environment.has_bounded_guests().then_some(memory_bytes);
+        Session { access: Some(access), export, limits, memory_bytes, ..Self::without_state() }
     }
 
     /// A session in which every use of the state is a fault.
@@ -79,6 +84,7 @@ impl Session {
             access: None,
             export: Export::Query,
             limits: WriteLimits::VERSION_1,
+            memory_bytes: None,
             written: Written::default(),
             written_bytes: 0,
         }
@@ -98,6 +104,10 @@ impl Session {
 
     pub fn reader(&mut self) -> Result<&mut dyn StateReader, Fault> {
         Ok(&mut *self.access()?.reader)
+    }
+
+    fn read_limit(&self, fuel: u64) -> ReadLimit {
+        ReadLimit { fuel, memory_bytes: self.memory_bytes }
     }
 
     fn check_key(&mut self, key: &[u8]) -> Result<Result<(), KeyRefusal>, Fault> {
@@ -135,7 +145,9 @@ impl Session {
             let used = PER_ROW_READ + own.as_ref().map_or(0, |kv| kv.value.len() as u64);
             return Ok((Ok(own), used));
         }
-        let (mut found, used) = self.reader()?.range(Read::key(key), fuel)?;
+        let bound = self.read_limit(fuel);
+        let read = Read { max_bytes: bound.bytes(), ..Read::key(key) };
+        let (mut found, used) = self.reader()?.range(read, fuel).map_err(|it| bound.explain(it))?;
         let found = found.pop();
         Ok((Ok(found.clone()), used + found.as_ref().map_or(0, units_of)))
     }
@@ -159,8 +171,15 @@ impl Session {
         let own_units = rows.len() as u64 * PER_ROW_READ;
         // Each buffered write may hide a stored key.
         let fetch_limit = limit.saturating_add(rows.len() as u32);
-        let read = Read { start, end: Some(end), limit: fetch_limit, keys_only };
-        let (found, used) = self.reader()?.range(read, fuel)?;
+        let bound = self.read_limit(fuel);
+        let read =
+            Read { start, end: Some(end), limit: fetch_limit, keys_only, max_bytes: bound.bytes() };
+        let (found, used) = match self.reader()?.range(read, fuel) {
+            Err(error) if bound.has_ended(&error) && !keys_only => {
+                return self.range_key_by_key((start, end), limit, bound);
+            }
+            found => found.map_err(|error| bound.explain(error))?,
+        };
         let mut merged: Vec<KeyValue> = Vec::with_capacity(found.len());
         let complete = found.len() < fetch_limit as usize;
         let last = found.last().map(|kv| kv.key.clone());
@@ -180,6 +199,30 @@ impl Session {
         }
         let units = merged.iter().map(units_of).sum::<u64>();
         Ok((Ok(merged), used + own_units + units))
+    }
+
+    /// Repeats a read that passed `bound`. It may have fetched more keys than it returns, because
+    /// the writes of this call or entry may hide some; this one fetches only the values it returns.
+    fn range_key_by_key(
+        &mut self,
+        range: (&[u8], &[u8]),
+        limit: u32,
+        bound: ReadLimit,
+    ) -> Result<(Result<Vec<KeyValue>, KeyRefusal>, u64), QueryError> {
+        let left = |used| bound.fuel.checked_sub(used).ok_or_else(Fault::out_of_fuel);
+        let wasted = bound.bytes() as u64;
+        let (keys, units) = self.range(range, limit, true, left(wasted)?)?;
+        let (mut found, mut bytes, mut used) = (Vec::new(), 0, wasted + units);
+        for KeyValue { key, .. } in keys.into_iter().flatten() {
+            let (kv, units) = self.get(&key, left(used)?)?;
+            let Ok(Some(kv)) = kv else { continue };
+            (bytes, used) = (bytes + kv.key.len() + kv.value.len(), used + units);
+            if bytes > bound.bytes() {
+                return Err(bound.exceeded().into());
+            }
+            found.push(kv);
+        }
+        Ok((Ok(found), used))
     }
 
     pub fn write_key(
@@ -220,16 +263,17 @@ impl Session {
     /// Reads a range of the module's own rows, merged with the buffered writes.
     pub fn stored_rows(
         &mut self,
-        start: &[u8],
-        end: &[u8],
+        (start, end): (&[u8], &[u8]),
         limit: u32,
+        keys_only: bool,
         fuel: u64,
     ) -> Result<(Vec<(Bytes, Bytes)>, u64), QueryError> {
         let limit = limit.min(MODULE_READ_ROWS);
         if limit == 0 || (!end.is_empty() && start >= end) {
             return Ok((Vec::new(), 0));
         }
-        let mut rows = first_written(&self.written.rows, start, end, limit);
+        let rows = first_written(&self.written.rows, start, end, limit);
+        let mut page = RowPage::new(limit, keys_only, self.read_limit(fuel));
         let access = self.access()?;
         access.reader.check_rows()?;
         let prefix = &*access.row_prefix;
@@ -240,18 +284,28 @@ impl Session {
         let units = |key: &[u8], value: &[u8]| PER_ROW_READ + (key.len() + value.len()) as u64;
         let own = rows.iter().map(|(key, value)| units(key, value.as_deref().unwrap_or_default()));
         let mut used: u64 = own.sum();
+        let mut own = rows.iter().peekable();
         access.tables.scan(access.table, &first, &scan_end, false, &mut |key, value| {
-            let key = Bytes::copy_from_slice(&key[prefix.len()..]);
-            used += units(&key, value);
-            rows.entry(key).or_insert_with(|| Some(Bytes::copy_from_slice(value)));
+            let key = &key[prefix.len()..];
+            used += units(key, value);
+            let mut is_hidden = false;
+            while let Some((own_key, own_value)) = own.next_if(|(own_key, _)| **own_key <= *key) {
+                is_hidden = own_key == key;
+                own_value.iter().for_each(|own_value| page.push(own_key, own_value));
+            }
+            if !is_hidden {
+                page.push(key, value);
+            }
             left -= 1;
             // Once the fuel is exceeded the call traps, so the guest never sees the truncated
             // result.
-            let is_done = left == 0 || used > fuel;
+            let is_done = left == 0 || used > fuel || page.is_too_large();
             if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
-        let alive = rows.into_iter().filter_map(|(key, row)| Some((key, row?)));
-        Ok((alive.take(limit as usize).collect(), used))
+        for (key, value) in own {
+            value.iter().for_each(|value| page.push(key, value));
+        }
+        Ok((page.finish()?, used))
     }
 
     pub fn write_row(
@@ -311,7 +365,7 @@ impl Session {
             return Ok((Err(RowRefusal::ReadOnly), 0));
         }
         let (keys, used) = self.first_keys(start, limit, fuel, |this, from, limit, fuel| {
-            let (page, used) = this.stored_rows(from, end, limit, fuel)?;
+            let (page, used) = this.stored_rows((from, end), limit, true, fuel)?;
             Ok((page.into_iter().map(|(key, _)| key).collect(), used))
         })?;
         let new = keys.iter().filter(|key| !self.written.rows.contains_key(*key)).count();
@@ -333,10 +387,14 @@ impl Session {
     ) -> Result<(Vec<Bytes>, u64), QueryError> {
         let limit = (limit as usize).min(self.limits.count + 1);
         let (mut keys, mut from, mut used) = (Vec::new(), start.to_vec(), 0);
-        while keys.len() < limit && used <= fuel {
+        // With more than this, the deletion is refused anyway.
+        let max_bytes = self.memory_bytes.map_or(usize::MAX, |_| self.limits.bytes);
+        let mut bytes = 0;
+        while keys.len() < limit && used <= fuel && bytes <= max_bytes {
             let wanted = ((limit - keys.len()) as u32).min(MODULE_READ_ROWS);
             let (found, units) = page(self, &from, wanted, fuel - used)?;
             used += units;
+            bytes += found.iter().map(Bytes::len).sum::<usize>();
             let last = found.last().filter(|_| found.len() == wanted as usize).cloned();
             keys.extend(found);
             let Some(last) = last else { break };
@@ -375,7 +433,11 @@ impl Session {
         Ok(self.check_lease_change().map(|()| self.written.granted.push((id, ttl_s))))
     }
 
-    pub fn revoke_lease(&mut self, id: i64) -> Result<(Result<(), LeaseRefusal>, u64), QueryError> {
+    pub fn revoke_lease(
+        &mut self,
+        id: i64,
+        fuel: u64,
+    ) -> Result<(Result<(), LeaseRefusal>, u64), QueryError> {
         self.access()?;
         // A revocation has its own revision and reactions, which a reaction cannot start.
         if self.export == Export::React {
@@ -387,9 +449,10 @@ impl Session {
         if self.written.revoked.contains(&id) {
             return Ok((Err(LeaseRefusal::NotFound), 0));
         }
+        let budget = self.read_limit(fuel).of_machine();
         let keys = match self.written.granted.iter().any(|(granted, _)| *granted == id) {
             true => Some(Vec::new()),
-            false => self.reader()?.lease_keys(id)?,
+            false => self.reader()?.lease_keys(id, budget)?,
         };
         let Some(keys) = keys else {
             return Ok((Err(LeaseRefusal::NotFound), PER_KEY_READ));

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use instar_config::Environment;
 use instar_storage::{TableId, Tables};
 
-use crate::runtime::{QueryError, Rejection};
+use crate::runtime::{Budget, QueryError, Rejection};
 
 /// A module's validated self-description.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -161,11 +162,13 @@ pub struct Read<'a> {
     pub end: Option<&'a [u8]>,
     pub limit: u32,
     pub keys_only: bool,
+    /// The read fails with [`crate::runtime::Fault::is_answer_too_long`] once it has collected more.
+    pub max_bytes: usize,
 }
 
 impl<'a> Read<'a> {
     pub fn key(key: &'a [u8]) -> Self {
-        Read { start: key, end: None, limit: 1, keys_only: false }
+        Read { start: key, end: None, limit: 1, keys_only: false, max_bytes: usize::MAX }
     }
 }
 
@@ -178,8 +181,13 @@ pub trait StateReader: Send {
     /// Returns the keys in order, and the fuel to charge. It may stop once that exceeds `fuel`.
     fn range(&mut self, read: Read<'_>, fuel: u64) -> Result<(Vec<KeyValue>, u64), QueryError>;
 
-    /// The keys that are attached to a lease, or `None` if it does not exist.
-    fn lease_keys(&mut self, id: i64) -> Result<Option<Vec<Bytes>>, QueryError>;
+    /// The keys that are attached to a lease, or `None` if it does not exist. Fails if listing them
+    /// exceeds `budget`.
+    fn lease_keys(
+        &mut self,
+        id: i64,
+        budget: Option<Budget>,
+    ) -> Result<Option<Vec<Bytes>>, QueryError>;
 
     fn caller(&mut self) -> Result<Actor, QueryError>;
 
@@ -199,6 +207,7 @@ pub struct Access {
     pub row_prefix: Bytes,
     /// Determines the call's random bytes and lease IDs.
     pub seed: u128,
+    pub environment: Environment,
 }
 
 /// A timer that a module sets.

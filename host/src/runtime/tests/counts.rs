@@ -76,8 +76,9 @@ fn responses_and_module_fuel_do_not_depend_on_what_a_member_remembers() {
         let request = count_at(revision);
         let reply = kv().reader().query_within(&replica.view(), &request, u64::MAX);
         assert_eq!(count_and_fuel(reply).0, expected, "at revision {revision}");
-        let [one, other] = [&remembering, &replica.view()]
-            .map(|view| count_and_fuel(kv().reader().query_for_module(view, &request, u64::MAX)));
+        let [one, other] = [&remembering, &replica.view()].map(|view| {
+            count_and_fuel(kv().reader().query_for_module(view, &request, u64::MAX, usize::MAX))
+        });
         assert_eq!((one.0, one), (expected, other), "at revision {revision}");
     }
 }

@@ -1,6 +1,7 @@
 //! Runtime tests, with the real KV state machine and a deliberately faulty one.
 
 mod bench;
+mod charges;
 mod counts;
 mod faulty_machine;
 mod kv;

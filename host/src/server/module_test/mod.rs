@@ -17,6 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use instar_config::Environment;
 use instar_config::limits::{
     LOG_LINES_PER_CALL, MODULE_DEFAULT_FUEL, MODULE_DEFAULT_MEMORY_BYTES,
     MODULE_DEFAULT_QUERY_FUEL, MODULE_FUEL, MODULE_MAX_FUEL, MODULE_MAX_MEMORY_BYTES,
@@ -225,6 +226,7 @@ impl Harness {
             table: HOST_TABLE,
             row_prefix: row_prefix(self.name()).into(),
             seed: moment.index.into(),
+            environment: Environment::NEWEST,
         };
         match module.run(hook, access, moment, fuel) {
             Ok(finished) => Ok(Ok(Done::new(finished.reply, finished.written, moment.time_ms))),

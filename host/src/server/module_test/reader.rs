@@ -8,7 +8,7 @@ use instar_storage::View;
 
 use super::wire;
 use crate::apply::MachineReader;
-use crate::runtime::{Actor, KeyValue, QueryError, Read, StateReader};
+use crate::runtime::{Actor, Budget, KeyValue, QueryError, Read, StateReader};
 
 pub struct TestReader {
     pub keys: MachineReader<View>,
@@ -32,7 +32,7 @@ impl StateReader for TestReader {
         self.keys.range(read, fuel)
     }
 
-    fn lease_keys(&mut self, id: i64) -> Result<Option<Vec<Bytes>>, QueryError> {
+    fn lease_keys(&mut self, id: i64, _: Option<Budget>) -> Result<Option<Vec<Bytes>>, QueryError> {
         Ok(self.leases.get(&id).cloned())
     }
 

@@ -13,7 +13,7 @@ use instar_config::limits;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::layers;
-use crate::tables::{TableId, TableKind, TableSpec, Tables, Visit, bounds};
+use crate::tables::{TableId, TableKind, TableSpec, Tables, Visit, VisitValue, bounds, get_each};
 use crate::{StorageError, View};
 
 /// A written row: its value (`None` for a deletion), and the entry that wrote it last.
@@ -303,15 +303,23 @@ impl Tables for Overlay {
         layers::scan(rows, reverse, below, visit)
     }
 
-    fn count(&self, table: TableId, start: &[u8], end: &[u8]) -> Result<u64, StorageError> {
+    fn count_up_to(
+        &self,
+        table: TableId,
+        start: &[u8],
+        end: &[u8],
+        limit: u64,
+    ) -> Result<u64, StorageError> {
         let (writes, is_fresh) = (self.writes(table)?, self.is_fresh(table));
         let Some(range) = bounds(start, end) else { return Ok(0) };
-        let mut count = if is_fresh { 0 } else { self.base.count(table, start, end)? };
+        let (mut added, mut replaced) = (0, 0);
         for (key, written) in writes.range::<[u8], _>(range) {
-            let existed = !is_fresh && self.base.get(table, key, &mut |_| ())?;
-            count = count + u64::from(written.value.is_some()) - u64::from(existed);
+            added += u64::from(written.value.is_some());
+            replaced += u64::from(!is_fresh && self.base.get(table, key, &mut |_| ())?);
         }
-        Ok(count)
+        let enough = limit.saturating_add(replaced);
+        let stored = if is_fresh { 0 } else { self.base.count_up_to(table, start, end, enough)? };
+        Ok(stored + added - replaced)
     }
 
     fn get_many(
@@ -319,17 +327,12 @@ impl Tables for Overlay {
         table: TableId,
         keys: &[u8],
         key_length: usize,
-        visit: &mut dyn FnMut(&[u8]),
+        visit: VisitValue<'_>,
     ) -> Result<bool, StorageError> {
         if self.writes(table)?.is_empty() && !self.is_fresh(table) {
             return self.base.get_many(table, keys, key_length, visit);
         }
-        for key in keys.chunks_exact(key_length.max(1)) {
-            if !self.get(table, key, visit)? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        get_each(self, table, keys.chunks_exact(key_length.max(1)), visit)
     }
 
     fn kind(&self, table: TableId) -> Option<TableKind> {

@@ -66,8 +66,14 @@ impl Tables for Rebuild {
         self.0.scan(table, start, end, reverse, visit)
     }
 
-    fn count(&self, table: TableId, start: &[u8], end: &[u8]) -> Result<u64, StorageError> {
-        self.0.count(table, start, end)
+    fn count_up_to(
+        &self,
+        table: TableId,
+        start: &[u8],
+        end: &[u8],
+        limit: u64,
+    ) -> Result<u64, StorageError> {
+        self.0.count_up_to(table, start, end, limit)
     }
 
     fn kind(&self, table: TableId) -> Option<TableKind> {

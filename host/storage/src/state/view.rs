@@ -17,7 +17,9 @@ use super::pages::VerifiedFile;
 use super::row_writer::Contents;
 use super::size::{Size, Totals};
 use super::write_buffer::{BufferedRows, WriteBuffer};
-use crate::tables::{PastCount, TableId, TableKind, TableSpec, Tables, Visit, bounds};
+use crate::tables::{
+    PastCount, TableId, TableKind, TableSpec, Tables, Visit, VisitValue, bounds, get_each,
+};
 use crate::{AppliedState, StorageError};
 
 /// A durable table in redb: byte keys and byte values.
@@ -265,11 +267,17 @@ impl Tables for View {
     }
 
     /// Scans only for a part of a durable table, and never reads blocks.
-    fn count(&self, table: TableId, start: &[u8], end: &[u8]) -> Result<u64, StorageError> {
+    fn count_up_to(
+        &self,
+        table: TableId,
+        start: &[u8],
+        end: &[u8],
+        limit: u64,
+    ) -> Result<u64, StorageError> {
         let Some(bounds) = bounds(start, end) else { return Ok(0) };
         match self.table(table)? {
             Open::Durable(rows, buffer) => {
-                self.stored.read(|| count_stored(rows, buffer, bounds).map_err(failed))
+                self.stored.read(|| count_stored(rows, buffer, bounds, limit).map_err(failed))
             }
             Open::Derived(derived) => Ok(derived.rows.count(start, end)),
         }
@@ -297,20 +305,14 @@ impl Tables for View {
         table: TableId,
         keys: &[u8],
         key_length: usize,
-        visit: &mut dyn FnMut(&[u8]),
+        visit: VisitValue<'_>,
     ) -> Result<bool, StorageError> {
         let keys = keys.chunks_exact(key_length.max(1));
         match self.table(table)? {
             Open::Durable(rows, buffer) => {
                 self.stored.read(|| get_stepping((rows, self.stored.values()), buffer, keys, visit))
             }
-            Open::Derived(derived) => {
-                for key in keys {
-                    let Some(value) = derived.rows.get(key) else { return Ok(false) };
-                    visit(value);
-                }
-                Ok(true)
-            }
+            Open::Derived(_) => get_each(self, table, keys, visit),
         }
     }
 
@@ -344,16 +346,21 @@ fn count_stored(
     rows: &Rows,
     buffer: &BufferedRows,
     bounds: (Bound<&[u8]>, Bound<&[u8]>),
+    limit: u64,
 ) -> Result<u64, redb::StorageError> {
-    let mut count = match bounds {
+    let (mut added, mut replaced) = (0, 0);
+    for (key, written) in buffer.range(bounds) {
+        added += u64::from(written.is_some());
+        replaced += u64::from(rows.get(key)?.is_some());
+    }
+    let enough = usize::try_from(limit.saturating_add(replaced + 1)).unwrap_or(usize::MAX);
+    let stored = match bounds {
         (Bound::Included([]), Bound::Unbounded) => rows.len()?,
         _ => ReadableTable::range::<&[u8]>(rows, bounds)?
+            .take(enough)
             .try_fold(0, |count, row| row.map(|_| count + 1))?,
     };
-    for (key, written) in buffer.range(bounds) {
-        count = count + u64::from(written.is_some()) - u64::from(rows.get(key)?.is_some());
-    }
-    Ok(count)
+    Ok(stored + added - replaced)
 }
 
 /// The maximum number of searches before the cursor is tried again.
@@ -365,17 +372,20 @@ fn get_stepping<'a>(
     (rows, mut values): (&Rows, BlockReader<'_>),
     buffer: &BufferedRows,
     keys: impl Iterator<Item = &'a [u8]>,
-    visit: &mut dyn FnMut(&[u8]),
+    visit: VisitValue<'_>,
 ) -> Result<bool, StorageError> {
     let mut cursor: Option<redb::Range<'_, &[u8], &[u8]>> = None;
     let (mut backoff, mut searches) = (0, 0);
-    let first_buffered = buffer.first();
+    let (first_buffered, mut flow) = (buffer.first(), ControlFlow::Continue(()));
     for key in keys {
+        if flow.is_break() {
+            break;
+        }
         if first_buffered.is_some_and(|first| first <= key)
             && let Some(written) = buffer.get(key)
         {
             let Some(value) = written else { return Ok(false) };
-            visit(value);
+            flow = visit(value);
             continue;
         }
         if let Some(mut range) = cursor.take() {
@@ -383,7 +393,7 @@ fn get_stepping<'a>(
                 && let (found, value) = next.map_err(failed)?
                 && found.value() == key
             {
-                visit(values.value(value.value())?);
+                flow = visit(values.value(value.value())?);
                 cursor = Some(range);
                 backoff = 0;
                 continue;
@@ -394,7 +404,7 @@ fn get_stepping<'a>(
         if searches > 0 {
             searches -= 1;
             match rows.get(key).map_err(failed)? {
-                Some(value) => visit(values.value(value.value())?),
+                Some(value) => flow = visit(values.value(value.value())?),
                 None => return Ok(false),
             }
             continue;
@@ -405,7 +415,7 @@ fn get_stepping<'a>(
         if found.value() != key {
             return Ok(false);
         }
-        visit(values.value(value.value())?);
+        flow = visit(values.value(value.value())?);
         cursor = Some(range);
     }
     Ok(true)

@@ -73,9 +73,11 @@ fn every_kind_of_read_returns_what_was_written() {
             || model.iter().filter_map(|(key, value)| Some((key.to_be_bytes(), value.as_ref()?)));
         let (view, mut values) = (state.view(), live().map(|(_, value)| value));
         let keys: Vec<u8> = live().flat_map(|(key, _)| key).collect();
-        assert!(
-            view.get_many(ROWS, &keys, 4, &mut |it| assert!(it == values.next().unwrap())).unwrap()
-        );
+        let mut check = |value: &[u8]| {
+            assert!(value == values.next().unwrap());
+            ControlFlow::Continue(())
+        };
+        assert!(view.get_many(ROWS, &keys, 4, &mut check).unwrap());
         let mut rows = live().rev();
         let mut compare = |key: &[u8], value: &[u8]| {
             assert!(rows.next().is_some_and(|row| row.0 == key && row.1 == value));

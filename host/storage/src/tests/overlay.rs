@@ -36,6 +36,9 @@ fn compare(tables: &impl Tables, model: &Model, random: &mut StdRng) {
         .map(|((_, key), value)| (key.clone(), value.clone()))
         .collect();
     assert_eq!(tables.count(table, &start, &end).unwrap(), expected.len() as u64);
+    let limit = random.random_range(0..10);
+    let counted = tables.count_up_to(table, &start, &end, limit).unwrap();
+    assert_eq!(counted.min(limit + 1), (expected.len() as u64).min(limit + 1));
 
     let reverse = random.random();
     if reverse {
@@ -75,10 +78,15 @@ fn compare_many(tables: &impl Tables, model: &Model, table: TableId, random: &mu
         keys.insert(random.random_range(0..=keys.len()), vec![b'z'; length]);
     }
     let mut found = Vec::new();
-    let visit = &mut |value: &[u8]| found.push(value.to_vec());
+    let wanted = random.random_range(1..=2 * keys.len() + 1);
+    let visit = &mut |value: &[u8]| {
+        found.push(value.to_vec());
+        if found.len() == wanted { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    };
     let all = tables.get_many(table, &keys.concat(), length, visit).unwrap();
-    assert_eq!(all, !missing);
-    let expected = keys.iter().map_while(|key| model.get(&(table, key.clone())));
+    keys.truncate(wanted);
+    let expected: Vec<_> = keys.iter().map_while(|key| model.get(&(table, key.clone()))).collect();
+    assert_eq!(all, expected.len() == keys.len());
     assert!(found.iter().eq(expected));
 }
 
@@ -262,7 +270,7 @@ fn overlay_only_table_is_usable_but_not_committable() {
     overlay.declare(&[specs(), vec![new]].concat());
     assert_eq!(overlay.kind(NEW), Some(TableKind::Durable));
     assert_eq!(overlay.get(NEW, b"a", &mut |_| ()), Ok(false));
-    assert_eq!(overlay.get_many(NEW, b"a", 1, &mut |_| ()), Ok(false));
+    assert_eq!(overlay.get_many(NEW, b"a", 1, &mut |_| ControlFlow::Continue(())), Ok(false));
     assert_eq!((overlay.count(NEW, b"", b""), rows_of(&overlay, NEW)), (Ok(0), vec![]));
     for key in [b"b", b"a", b"c"] {
         overlay.put(NEW, key, b"value").unwrap();

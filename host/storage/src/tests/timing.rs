@@ -4,6 +4,7 @@
 //!     --ignored --nocapture --test-threads 1
 //! ```
 
+use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -150,7 +151,10 @@ fn reads() {
             let alone = start.elapsed() / 10_000;
             let start = Instant::now();
             let packed = keys.concat();
-            let visit = &mut |value: &[u8]| bytes += value.len();
+            let visit = &mut |value: &[u8]| {
+                bytes += value.len();
+                ControlFlow::Continue(())
+            };
             assert!(view.get_many(ROWS, &packed, 17, visit).expect("a view"));
             println!("{name}, {round}: get {alone:?}, get_many {:?}", start.elapsed() / 10_000);
         }

@@ -2,11 +2,12 @@
 //! `tests/modules/probe/src/lib.rs` describes.
 
 mod calls;
-mod fixture;
+pub(super) mod fixture;
 mod hooks;
+mod large_reads;
 mod leases;
 mod pinned;
-mod probes;
+pub(super) mod probes;
 mod random;
 mod timers;
 mod traffic;

@@ -108,7 +108,7 @@ fn stored_rows(
     (start, end, limit): (Vec<u8>, Vec<u8>, u32),
 ) -> wasmtime::Result<(Vec<RowRecord>,)> {
     let fuel = begin(&mut cx, start.len() + end.len())?;
-    let rows = cx.data_mut().session.stored_rows(&start, &end, limit, fuel);
+    let rows = cx.data_mut().session.stored_rows((&start, &end), limit, false, fuel);
     let (rows, used) = or_abort(&mut cx, rows)?;
     spend(&mut cx, used)?;
     let record = |(key, value): (bytes::Bytes, bytes::Bytes)| RowRecord {

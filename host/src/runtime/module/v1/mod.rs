@@ -7,7 +7,7 @@
 mod abi;
 mod imports;
 
-use instar_config::limits::MODULE_FUEL;
+use instar_config::limits::{MODULE_FUEL, MODULE_MEMORY_BYTES};
 use wasmtime::Engine;
 use wasmtime::component::{
     Component, ComponentExportIndex, ComponentNamedList, InstancePre, Lift, Linker, Lower,
@@ -98,7 +98,8 @@ impl Program {
         fuel: &mut u64,
         lines: &mut Lines,
     ) -> Result<Finished, CallError> {
-        let session = Session::new(access, hook.export(), WriteLimits::VERSION_1);
+        let session =
+            Session::new(access, hook.export(), WriteLimits::VERSION_1, MODULE_MEMORY_BYTES);
         let mut instance = Instance::new(&self.pre, ModuleState::new(session, *fuel))?;
         let reply = self.call_hook(&mut instance, hook, moment);
         *fuel = fuel.saturating_sub(instance.fuel_used());

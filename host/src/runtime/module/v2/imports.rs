@@ -129,7 +129,7 @@ fn add_store(linker: &mut Linker<State>) -> Result<()> {
         }
         "scan"(start: u32, start_bytes: u32, end: u32, end_bytes: u32, limit: u32, out: u32) {
             let (start, end, fuel) = bounds(guest, Span(start, start_bytes), Span(end, end_bytes))?;
-            let rows = guest.call().session.stored_rows(&start, &end, limit, fuel);
+            let rows = guest.call().session.stored_rows((&start, &end), limit, false, fuel);
             let (rows, used) = rows.map_err(abort)?;
             guest.spend(PER_ROW_READ + used)?;
             let rows = guest.records(&rows, 4, |guest, record, (key, value)| {
@@ -173,7 +173,8 @@ fn add_leases_and_timers(linker: &mut Linker<State>) -> Result<()> {
             store_result(guest, (out, 8), granted, |_, record, ()| Ok(record.u64(id as u64)))
         }
         "revoke"(id: i64, out: u32) {
-            let (revoked, used) = guest.call().session.revoke_lease(id).map_err(abort)?;
+            let fuel = guest.fuel()?;
+            let (revoked, used) = guest.call().session.revoke_lease(id, fuel).map_err(abort)?;
             guest.spend(PER_LEASE + used)?;
             store_status(guest, out, revoked.map_err(|it| it as u8))
         }

@@ -163,7 +163,7 @@ impl Image {
         let elapsed_ns = moment.time_ms.saturating_mul(wasi::NANOS_PER_MS);
         let mut call = Call {
             random: Random::new(access.seed),
-            session: Session::new(access, hook.export(), WriteLimits::VERSION_2),
+            session: Session::new(access, hook.export(), WriteLimits::VERSION_2, self.memory_bytes),
             monotonic_ns: self.monotonic_ns.saturating_add(elapsed_ns),
             ..Call::default()
         };

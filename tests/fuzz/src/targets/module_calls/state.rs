@@ -4,7 +4,8 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use host::runtime::{Access, Actor, KeyValue, QueryError, Read, StateReader};
+use host::runtime::{Access, Actor, Budget, KeyValue, QueryError, Read, StateReader};
+use instar_config::Environment;
 use instar_storage::{StorageError, TableId, TableKind, Tables};
 
 /// The prefix of the module's keys, and of its rows.
@@ -20,6 +21,7 @@ pub fn access() -> Access {
         table: 0,
         row_prefix: GRANTED.into(),
         seed: 0,
+        environment: Environment::NEWEST,
     }
 }
 
@@ -46,7 +48,7 @@ impl StateReader for State {
         Ok((keys.map(stored).collect(), 1))
     }
 
-    fn lease_keys(&mut self, id: i64) -> Result<Option<Vec<Bytes>>, QueryError> {
+    fn lease_keys(&mut self, id: i64, _: Option<Budget>) -> Result<Option<Vec<Bytes>>, QueryError> {
         Ok(KEYS.get(id as usize).map(|key| vec![Bytes::from_static(key)]))
     }
 
