@@ -40,7 +40,7 @@ impl ActiveComponents {
         };
         state.declare(&machine.description().tables)?;
         let modules = ActiveModules::load(&*state.view(), machines)?;
-        Ok(Self { machine: load::configure(&slots, &machine), slots, modules })
+        Ok(Self { machine: load::runnable(&slots, &machine)?, slots, modules })
     }
 }
 

@@ -20,7 +20,7 @@ use super::module::{batch, removal};
 use super::{host_commands, host_table};
 use crate::raft::status::MemberStatus;
 use crate::raft::types::Entry;
-use crate::runtime::Outcome;
+use crate::runtime::{Outcome, Rejection};
 
 /// Executes at least the first entry, and at most those before the next barrier. Also returns the
 /// enabled modules after these entries, if they changed. `entries` must not be empty.
@@ -49,6 +49,23 @@ pub(super) fn execute(
     Ok((execution, modules))
 }
 
+/// Bounded guests have rules that earlier environments did not check. An entry after which a
+/// machine or an enabled module would break them is rejected: it would stall every member.
+fn check_code(
+    context: MachineContext<'_>,
+    overlay: &Overlay,
+) -> Result<Result<(), Rejection>, ApplyFailure> {
+    let slots = host_table::slots(overlay)?;
+    if !environment::of(&slots).has_bounded_guests() {
+        return Ok(Ok(()));
+    }
+    environment::check(&slots)?;
+    match context.check_machines(&slots)? {
+        Ok(()) => active::try_init_enabled(overlay, context.registry),
+        rejected => Ok(rejected),
+    }
+}
+
 fn execute_host_command(
     context: MachineContext<'_>,
     status: &MemberStatus,
@@ -70,9 +87,17 @@ fn execute_host_command(
         Some(Kind::ConfigureModule(configure)) => Some(configure.name.clone()),
         _ => None,
     };
+    let changes_code = matches!(command, Some(Kind::Settle(_) | Kind::Activate(_)));
     let mut response = host_commands::execute(command, &mut overlay, &command_context)?;
     if let Some(name) = configured.filter(|_| response.is_ok())
         && let Err(rejection) = active::try_init(&overlay, context.registry, &name)?
+    {
+        overlay.discard_entry();
+        response = Err(rejection);
+    }
+    if changes_code
+        && response.is_ok()
+        && let Err(rejection) = check_code(context, &overlay)?
     {
         overlay.discard_entry();
         response = Err(rejection);

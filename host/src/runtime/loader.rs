@@ -1,28 +1,55 @@
 //! [`Runtime`] turns component bytes into state machines and modules.
+//!
+//! Loading compiles a component for the newest environment, even if the cluster runs an earlier
+//! one. Every member that serves therefore has the code that finalising an upgrade switches to.
+//! Code for an earlier environment is compiled, or read from the cache, when it is needed.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use instar_config::Environment;
 use instar_config::limits::COMPONENT_BYTES;
 use instar_storage::component_digest;
 use wasmtime::Engine;
-use wasmtime::component::{Component, Linker};
+use wasmtime::component::Linker;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::engine::cache::{Access, Artefact, CacheFile};
+use super::engine::ruleset::{Ruleset, Variants};
 use super::engine::validate::check_preamble;
-use super::engine::{self, GuestKind, cache};
-use super::machine::{Linkers, Machine};
-use super::module::{Code, Module, Telemetry, v1, v2};
+use super::engine::{self, GuestKind, cache, compile_component};
+use super::machine::{self, Linkers, Machine};
+use super::module::{Code, Module, Program, Telemetry, v1, v2};
 use super::{BUILT_IN, Budgets, BuiltInCode, LocalFailure, RuntimeError};
 
-/// The engines and linkers for state machines and modules. There is one per process.
-pub struct Runtime {
-    engine: Engine,
+/// The engines and linkers of one ruleset.
+struct Engines {
+    machine: Engine,
     linkers: Linkers,
-    module_engine: Engine,
+    module: Engine,
     module_linker: Linker<v1::ModuleState>,
-    instrumented_engine: Engine,
+    instrumented: Engine,
+}
+
+impl Engines {
+    fn new(ruleset: Ruleset) -> Result<Self, RuntimeError> {
+        let broken = |error: wasmtime::Error| RuntimeError::Engine(format!("{error:#}"));
+        let engine = |kind| engine::engine(kind, ruleset).map_err(broken);
+        let (machine, module) = (engine(GuestKind::Machine)?, engine(GuestKind::Module)?);
+        let linkers = Linkers::new(&machine).map_err(broken)?;
+        let mut module_linker = Linker::new(&module);
+        v1::add_to_linker(&mut module_linker).map_err(broken)?;
+        let instrumented = engine(GuestKind::InstrumentedModule)?;
+        Ok(Engines { machine, linkers, module, module_linker, instrumented })
+    }
+}
+
+/// The engines for state machines and modules. There is one set per process, which clones share.
+#[derive(Clone)]
+pub struct Runtime {
+    engines: Arc<[Engines; Ruleset::ALL.len()]>,
+    /// What loading compiles for.
+    preferred: Ruleset,
     cache_dir: Option<PathBuf>,
     cache_access: Access,
     built_in: BuiltInCode,
@@ -62,23 +89,21 @@ impl Runtime {
         cache_dir: Option<PathBuf>,
         budgets: Budgets,
     ) -> Result<Self, RuntimeError> {
-        let broken = |error: wasmtime::Error| RuntimeError::Engine(format!("{error:#}"));
-        let engine = engine::engine(GuestKind::Machine).map_err(broken)?;
-        let linkers = Linkers::new(&engine).map_err(broken)?;
-        let module_engine = engine::engine(GuestKind::Module).map_err(broken)?;
-        let mut module_linker = Linker::new(&module_engine);
-        v1::add_to_linker(&mut module_linker).map_err(broken)?;
         Ok(Runtime {
-            engine,
-            linkers,
-            module_engine,
-            module_linker,
-            instrumented_engine: engine::engine(GuestKind::InstrumentedModule).map_err(broken)?,
+            engines: Arc::new([Engines::new(Ruleset::Original)?, Engines::new(Ruleset::Bounded)?]),
+            preferred: Ruleset::of(Environment::NEWEST),
             cache_dir,
             cache_access: Access::Exclusive,
             built_in: BuiltInCode::default(),
             budgets,
         })
+    }
+
+    /// Saves tests that stay in an earlier environment from compiling everything twice.
+    #[cfg(test)]
+    #[must_use]
+    pub fn preferring(self, environment: Environment) -> Self {
+        Runtime { preferred: Ruleset::of(environment), ..self }
     }
 
     /// Like [`Self::load`], for a module.
@@ -91,20 +116,31 @@ impl Runtime {
         component: &[u8],
         telemetry: &Arc<Telemetry>,
     ) -> Result<Module, RuntimeError> {
-        let Some(core) = v2::core_module(component) else {
-            let digest = checked_digest(component)?;
-            check_preamble(component)?;
-            let compile = || Component::compile(&self.module_engine, component);
-            let compiled = self.cached(&self.module_engine, (&digest, 0), compile)?;
-            let program = v1::Program::new(&self.module_engine, &self.module_linker, &compiled)?;
-            return Module::new(Code::V1(Arc::new(program)), digest, telemetry);
-        };
         let digest = checked_digest(component)?;
-        let instrumented = v2::prepare(&self.module_engine, core)?;
-        let engine = &self.instrumented_engine;
-        let compile = || Artefact::compile(engine, &instrumented);
-        let compiled = self.cached(engine, (&digest, xxh3_64(&instrumented)), compile)?;
-        Module::new(Code::V2(v2::Program::new(&compiled)?), digest, telemetry)
+        let (runtime, component) = (self.clone(), component.to_vec());
+        let compile = move |it| Code::new(runtime.compile_module(it, &digest, &component)?);
+        Ok(Module::new(Variants::new(self.preferred, compile)?, digest, telemetry))
+    }
+
+    fn compile_module(
+        &self,
+        ruleset: Ruleset,
+        digest: &[u8; 32],
+        component: &[u8],
+    ) -> Result<Program, RuntimeError> {
+        let Engines { module, module_linker, instrumented, .. } = &self.engines[ruleset as usize];
+        let Some(core) = v2::core_module(component) else {
+            check_preamble(component)?;
+            let compile = || compile_component(module, ruleset, component);
+            let compiled = self.cached(module, (digest, ruleset, 0), compile)?;
+            return Ok(Program::V1(Arc::new(v1::Program::new(module, module_linker, &compiled)?)));
+        };
+        let validator = &self.engines[Ruleset::Original as usize].module;
+        let rewritten = v2::prepare(validator, core, ruleset)?;
+        let compile = || wasmtime::Module::from_binary(instrumented, &rewritten);
+        let compiled =
+            self.cached(instrumented, (digest, ruleset, xxh3_64(&rewritten)), compile)?;
+        Ok(Program::V2(v2::Program::new(&compiled, ruleset)?))
     }
 
     /// Deletes the cache files of components for which `keep` returns false, unless the cache is
@@ -119,16 +155,16 @@ impl Runtime {
     }
 
     /// Returns code from the cache, or else from `compile`. `digest` is the hash of the component.
-    /// `variant` is 0 for the component itself, and otherwise identifies code derived from it.
+    /// `variant` is 0 for a component, and otherwise identifies code derived from it.
     fn cached<A: Artefact>(
         &self,
         engine: &Engine,
-        (digest, variant): (&[u8; 32], u64),
+        (digest, ruleset, variant): (&[u8; 32], Ruleset, u64),
         compile: impl FnOnce() -> wasmtime::Result<A>,
     ) -> Result<A, RuntimeError> {
         let Some(folder) = &self.cache_dir else { return compile().map_err(compile_error) };
-        let file =
-            CacheFile { path: cache::path(folder, digest), variant, access: self.cache_access };
+        let path = cache::path(folder, digest, ruleset);
+        let file = CacheFile { path, variant, access: self.cache_access };
         file.read_or(engine, compile).map_err(compile_error)
     }
 
@@ -141,13 +177,30 @@ impl Runtime {
     pub fn load(&self, component: &[u8]) -> Result<Machine, RuntimeError> {
         let digest = checked_digest(component)?;
         check_preamble(component)?;
+        let uploaded = (component != BUILT_IN).then(|| component.to_vec());
+        let runtime = self.clone();
+        let compile = move |it| runtime.compile_machine(it, &digest, uploaded.as_deref());
+        Ok(Machine::new(Variants::new(self.preferred, compile)?, digest, self.budgets))
+    }
+
+    /// `uploaded` is `None` for the built-in state machine.
+    fn compile_machine(
+        &self,
+        ruleset: Ruleset,
+        digest: &[u8; 32],
+        uploaded: Option<&[u8]>,
+    ) -> Result<machine::Code, RuntimeError> {
+        let Engines { machine: engine, linkers, .. } = &self.engines[ruleset as usize];
         // The cache gets a copy of the built-in machine's code too: the cluster keeps running this
         // machine after the binary is replaced.
-        let compiled = self.cached(&self.engine, (&digest, 0), || match component == BUILT_IN {
-            true => self.built_in.load(&self.engine, &digest, component),
-            false => Component::compile(&self.engine, component),
+        let compiled = self.cached(engine, (digest, ruleset, 0), || match uploaded {
+            Some(component) => compile_component(engine, ruleset, component),
+            None => {
+                let engines = self.engines.each_ref().map(|it| &it.machine);
+                self.built_in.load(engines, ruleset, digest, BUILT_IN)
+            }
         })?;
-        Machine::new(&self.engine, &self.linkers, digest, &compiled, self.budgets)
+        machine::Code::new(engine, linkers, &compiled, self.budgets)
     }
 }
 

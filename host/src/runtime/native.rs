@@ -117,6 +117,11 @@ impl Machine {
         self.environment
     }
 
+    /// Does nothing: there is no code to compile.
+    pub fn compile(&self) -> Result<(), RuntimeError> {
+        Ok(())
+    }
+
     pub fn reader(&self) -> Querier {
         Querier(())
     }

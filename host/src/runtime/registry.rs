@@ -2,13 +2,15 @@
 //!
 //! One state machine is compiled at startup and others while the member serves, always off the
 //! apply thread, so switching is only a lookup. A query runs on the state machine that produced the
-//! view it reads, so a response never mixes two versions.
+//! view it reads, so a response never mixes two versions. State machines are handed out in the
+//! environment of the active one.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use instar_config::Environment;
 use instar_storage::{View, component_digest};
 use tokio::sync::watch;
 
@@ -115,14 +117,22 @@ impl ComponentRegistry {
         if *self.forbidden.lock().expect("not poisoned") == Some(*digest) {
             return None;
         }
-        self.lock().get(digest).cloned()
+        let machine = self.lock().get(digest).cloned()?;
+        Some(machine.in_environment(self.environment()))
+    }
+
+    fn environment(&self) -> Environment {
+        self.active.load().machine.environment()
     }
 
     /// Validates and compiles an untrusted component, and registers it.
     pub fn compile_untrusted(&self, component: Bytes) -> Result<Machine, RuntimeError> {
         check_counts(&component)?;
-        let runtime = self.runtime.clone();
-        let machine = self.compiler.run(move || runtime.load(&component))?;
+        let (runtime, environment) = (self.runtime.clone(), self.environment());
+        let machine = self.compiler.run(move || {
+            let machine = runtime.load(&component)?.in_environment(environment);
+            machine.compile().map(|()| machine)
+        })?;
         self.lock().insert(machine.digest(), machine.clone());
         Ok(machine)
     }
@@ -131,7 +141,11 @@ impl ComponentRegistry {
     pub fn compile_untrusted_module(&self, component: Bytes) -> Result<Module, RuntimeError> {
         check_counts(&component)?;
         let (runtime, telemetry) = (self.runtime.clone(), self.telemetry.clone());
-        let module = self.compiler.run(move || runtime.load_module(&component, &telemetry))?;
+        let environment = self.environment();
+        let module = self.compiler.run(move || {
+            let module = runtime.load_module(&component, &telemetry)?;
+            module.compile(environment).map(|()| module)
+        })?;
         self.lock_modules().insert(module.digest(), module.clone());
         Ok(module)
     }
@@ -186,7 +200,8 @@ impl ComponentRegistry {
     pub fn reader(self: &Arc<Self>) -> ActiveQuerier {
         let machine = self.active();
         let (digest, reader) = (machine.digest(), machine.reader());
-        ActiveQuerier { machines: self.clone(), digest, reader, clock: GuestClock::default() }
+        let (environment, clock) = (machine.environment(), GuestClock::default());
+        ActiveQuerier { machines: self.clone(), digest, environment, reader, clock }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<[u8; 32], Machine>> {
@@ -198,6 +213,7 @@ impl ComponentRegistry {
 pub struct ActiveQuerier {
     machines: Arc<ComponentRegistry>,
     digest: [u8; 32],
+    environment: Environment,
     reader: Querier,
     clock: GuestClock,
 }
@@ -206,10 +222,7 @@ impl ActiveQuerier {
     /// [`Querier::admit`] on the active state machine.
     pub fn admit(&mut self, request: &[u8], max_txn_ops: u32) -> Result<Admission, QueryError> {
         let active = self.machines.active.load();
-        if active.machine.digest() != self.digest {
-            self.digest = active.machine.digest();
-            self.reader = active.machine.reader();
-        }
+        self.switch_to(&active.machine);
         let _timer = self.clock.start("admit");
         self.call_with_fallback(|reader, _| Ok((reader.admit(request, max_txn_ops)?, 0)))
     }
@@ -263,14 +276,17 @@ impl ActiveQuerier {
     /// active one is used: the member is then out of service, and only its alarms are queried.
     fn switch_for(&mut self, view: &View) -> &mut Self {
         let wanted = view.applied_state().machine;
-        if wanted != self.digest {
+        if wanted != self.digest || self.machines.environment() != self.environment {
             let machine = self.machines.compiled(&wanted);
-            let machine = machine.unwrap_or_else(|| self.machines.active());
-            if machine.digest() != self.digest {
-                self.digest = machine.digest();
-                self.reader = machine.reader();
-            }
+            self.switch_to(&machine.unwrap_or_else(|| self.machines.active()));
         }
         self
+    }
+
+    fn switch_to(&mut self, machine: &Machine) {
+        if (machine.digest(), machine.environment()) != (self.digest, self.environment) {
+            (self.digest, self.environment) = (machine.digest(), machine.environment());
+            self.reader = machine.reader();
+        }
     }
 }

@@ -526,7 +526,7 @@ pub async fn built_in_machine_is_compiled_once(ctx: TestContext) -> Result<Verdi
     }
     cluster.start_all().await?;
     ensure!(cluster.members[0].log().contains(COMPILING));
-    ensure!(fs::read_dir(cache.join("instar"))?.count() == 1, "expected one file in the cache");
+    ensure!(fs::read_dir(cache.join("instar"))?.count() == 2, "expected two files in the cache");
     cluster.members[0].terminate().await?;
     fs::remove_dir_all(cluster.members[0].data_directory.join("member/machine"))?;
     cluster.members[0].start().await?;

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use instar_config::Environment;
+use instar_storage::host_table::digest_name;
 use instar_storage::{State, View};
 use proto::instar::log::Slots;
 
 use super::{environment, load};
+use crate::apply::command::{FAILED_PRECONDITION, reject};
 use crate::apply::failure::ApplyFailure;
-use crate::runtime::{ComponentRegistry, Machine};
+use crate::runtime::{ComponentRegistry, Machine, Rejection};
 
 /// The part of the `Applier` that executing an entry may read.
 #[derive(Clone, Copy)]
@@ -36,9 +38,35 @@ impl MachineContext<'_> {
     pub fn successor(&self, slots: &Slots) -> Result<Machine, ApplyFailure> {
         environment::check(slots)?;
         match slots.active.is_empty() {
-            true => Ok(load::configure(slots, self.machine)),
+            true => load::runnable(slots, self.machine),
             false => self.obtain(&slots.active, slots),
         }
+    }
+
+    /// Rejects `slots` if their environment does not accept the code of a machine that they name.
+    /// It may have been uploaded in an earlier one. All members find the same.
+    pub fn check_machines(&self, slots: &Slots) -> Result<Result<(), Rejection>, ApplyFailure> {
+        let own = self.machine.digest();
+        let active = if slots.active.is_empty() { &own[..] } else { &slots.active };
+        for digest in [active, &slots.previous].into_iter().filter(|it| !it.is_empty()) {
+            let machine = match digest == own {
+                true => self.machine.clone(),
+                false => load::obtain(&*self.view(), self.registry, digest)?,
+            };
+            match load::configure(slots, &machine).compile() {
+                Ok(()) => {}
+                Err(error) if error.is_local() => {
+                    return Err(ApplyFailure::CannotRun(error.to_string()));
+                }
+                Err(error) => {
+                    let (name, environment) = (digest_name(digest), &slots.environment);
+                    let message =
+                        format!("the machine {name} cannot run in {environment}: {error}");
+                    return Ok(Err(reject(FAILED_PRECONDITION, message)));
+                }
+            }
+        }
+        Ok(Ok(()))
     }
 
     /// The rollback target of the machine on probation.
@@ -49,6 +77,6 @@ impl MachineContext<'_> {
     /// Loads a machine and configures it for `slots`.
     fn obtain(&self, digest: &[u8], slots: &Slots) -> Result<Machine, ApplyFailure> {
         let machine = load::obtain(&*self.view(), self.registry, digest)?;
-        Ok(load::configure(slots, &machine))
+        load::runnable(slots, &machine)
     }
 }

@@ -51,10 +51,22 @@ pub fn obtain(
 }
 
 /// Configures a machine with the state's environment and locked tables.
-pub fn configure(slots: &Slots, machine: &Machine) -> Machine {
+pub(super) fn configure(slots: &Slots, machine: &Machine) -> Machine {
     machine
         .with_locked(schema::locked(slots, machine.description()))
         .in_environment(environment::of(slots))
+}
+
+/// Like [`configure`], for a machine that must be able to apply entries.
+pub fn runnable(slots: &Slots, machine: &Machine) -> Result<Machine, ApplyFailure> {
+    let machine = configure(slots, machine);
+    machine.compile().map_err(|error| {
+        let name = digest_name(&machine.digest());
+        ApplyFailure::CannotRun(format!(
+            "the machine {name} cannot be compiled by this member: {error}"
+        ))
+    })?;
+    Ok(machine)
 }
 
 /// Configures a machine as it would run if it were activated on this state.

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use instar_config::Environment;
 use instar_storage::host_table::HOST_TABLE;
-use instar_storage::{Overlay, Tables, View};
+use instar_storage::{Overlay, StorageError, Tables, View};
 use proto::instar::log as pb;
 use proto::instar::log::host_command::Kind;
 use proto::instar::v1::{FailurePolicy, ModuleSettings};
@@ -30,8 +30,8 @@ use crate::runtime::{
 #[derive(Default)]
 pub struct ActiveModules {
     modules: Vec<ActiveModule>,
-    /// Of the state's environment.
-    has_module_settings: bool,
+    /// The state's environment. `None` if they were not loaded from a state.
+    environment: Option<Environment>,
     /// The instance that serves their reads, and the machine that it belongs to.
     querier: Mutex<Option<(MachineDigest, SharedQuerier)>>,
 }
@@ -68,8 +68,7 @@ impl ActiveModules {
                 modules.push(active.map_err(|it| ApplyFailure::CannotRun(it.message))?);
             }
         }
-        let has_module_settings = has_module_settings(tables)?;
-        Ok(Self { modules, has_module_settings, querier: Mutex::default() })
+        Ok(Self { modules, environment: Some(environment_of(tables)?), querier: Mutex::default() })
     }
 
     /// Loads the enabled modules of `overlay`, if they or the environment have changed.
@@ -81,11 +80,15 @@ impl ActiveModules {
         let mut slots = module_slots(overlay)?;
         slots.retain(|slot| slot.enabled);
         if slots.iter().eq(self.iter().map(|it| &it.slot))
-            && has_module_settings(overlay)? == self.has_module_settings
+            && Some(environment_of(overlay)?) == self.environment
         {
             return Ok(None);
         }
         Self::load(overlay, registry).map(Some)
+    }
+
+    fn has_module_settings(&self) -> bool {
+        self.environment.is_some_and(Environment::has_module_settings)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &ActiveModule> + Clone {
@@ -125,7 +128,7 @@ impl ActiveModules {
         if command.for_host {
             return match kind_of(command)? {
                 Kind::CallModule(call) => Some(Work::Call(call)),
-                Kind::FireTimer(timer) if self.has_module_settings => Some(Work::Timer(timer)),
+                Kind::FireTimer(timer) if self.has_module_settings() => Some(Work::Timer(timer)),
                 _ => None,
             };
         }
@@ -135,7 +138,7 @@ impl ActiveModules {
         let effects = effects(&command.request);
         let is_involved = match &effects {
             Effects::Nothing => false,
-            Effects::Unknown => self.has_module_settings,
+            Effects::Unknown => self.has_module_settings(),
             Effects::OfLeases { .. } => self.reacting().next().is_some(),
             Effects::Operations(requested) => {
                 watching.any(|module| requested.iter().any(|it| module.sees(&it.operation)))
@@ -154,7 +157,8 @@ impl ActiveModule {
     ) -> Result<Result<Self, Rejection>, ApplyFailure> {
         let settings = Settings::of(slot.settings.as_ref());
         let module = obtain(tables, registry, &slot)?;
-        let code = match module.configure(&settings.config, settings.memory_bytes) {
+        let environment = environment_of(tables)?;
+        let code = match module.configure(&settings.config, settings.memory_bytes, environment) {
             Ok(code) => code,
             Err(QueryError::Rejected(rejection)) => return Ok(Err(rejection)),
             Err(QueryError::Failed(CallError::Local(failure))) => return Err(failure.into()),
@@ -201,8 +205,8 @@ impl ActiveModule {
     }
 }
 
-fn has_module_settings(tables: &impl Tables) -> Result<bool, ApplyFailure> {
-    Ok(environment::of(&host_table::slots(tables)?).has_module_settings())
+fn environment_of(tables: &impl Tables) -> Result<Environment, StorageError> {
+    Ok(environment::of(&host_table::slots(tables)?))
 }
 
 fn obtain(
@@ -233,6 +237,20 @@ pub(crate) fn try_init(
     Ok(ActiveModule::load(overlay, registry, slot)?.map(drop))
 }
 
+/// Like [`try_init`], for all enabled modules after a change of the environment.
+pub(crate) fn try_init_enabled(
+    overlay: &Overlay,
+    registry: &Arc<ComponentRegistry>,
+) -> Result<Result<(), Rejection>, ApplyFailure> {
+    for slot in module_slots(overlay)?.into_iter().filter(|slot| slot.enabled) {
+        if let Err(mut rejection) = ActiveModule::load(overlay, registry, slot)? {
+            rejection.message += "; replace or disable the module, then finalise the upgrade";
+            return Ok(Err(rejection));
+        }
+    }
+    Ok(Ok(()))
+}
+
 /// Checks changes to a module's settings before they are proposed, so that an `init` that fails or
 /// never ends does not block every member. Blocks while `init` runs.
 ///
@@ -249,5 +267,5 @@ pub fn check_module_settings(
     }
     let stored = module_slot(view, &description.name)?.and_then(|slot| slot.settings);
     let settings = Settings::of(settings::merge(stored, changes)?.as_ref());
-    module.configure(&settings.config, settings.memory_bytes).map(drop)
+    module.configure(&settings.config, settings.memory_bytes, environment_of(view)?).map(drop)
 }

@@ -7,6 +7,7 @@
 //! 2. the user's cache directory, which the first start fills.
 //!
 //! Neither holds uploaded components, and a problem with either only costs a compilation.
+//! Both hold code for every ruleset, because a new cluster starts in the oldest environment.
 
 use std::ffi::OsString;
 use std::fs;
@@ -22,11 +23,15 @@ use wasmtime::component::Component;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::cache::{self, Access, Artefact, CacheFile};
-use super::{ENGINE_VERSION, GuestKind, ownership};
+use super::ruleset::Ruleset;
+use super::{ENGINE_VERSION, GuestKind, compile_component, ownership};
 
 const SHIPPED_FILE: &str = "instar.cwasm";
 /// The server may run as any user.
 const SHIPPED_MODE: u32 = 0o644;
+
+/// The engine for state machines of each ruleset, in the order of [`Ruleset::ALL`].
+pub(crate) type Engines<'a> = [&'a Engine; Ruleset::ALL.len()];
 
 /// Why `--precompile` failed.
 #[derive(Debug, thiserror::Error)]
@@ -62,10 +67,17 @@ impl BuiltInCode {
     /// Writes the file next to the executable, unless it is up to date. Returns its path.
     pub fn precompile(&self, component: &[u8]) -> Result<&Path, PrecompileError> {
         let path = self.shipped.as_deref().ok_or(PrecompileError::NoExecutable)?;
-        let engine = super::engine(GuestKind::Machine).map_err(PrecompileError::Compile)?;
-        let file = checked_file(&engine, path.to_owned(), &component_digest(component));
-        if !matches!(file.read::<Component>(&engine), Ok(Some(_))) {
-            let code = engine.precompile_component(component).map_err(PrecompileError::Compile)?;
+        let engine = |it| super::engine(GuestKind::Machine, it).map_err(PrecompileError::Compile);
+        let engines = [&engine(Ruleset::Original)?, &engine(Ruleset::Bounded)?];
+        let file = checked_file(engines, path.to_owned(), &component_digest(component));
+        if !matches!(read_shipped(&file, engines, Ruleset::Bounded), Ok(Some(_))) {
+            let mut code = Vec::new();
+            for (engine, ruleset) in engines.into_iter().zip(Ruleset::ALL) {
+                let part = compile_component(engine, ruleset, component);
+                let part = part.and_then(|it| it.to_bytes()).map_err(PrecompileError::Compile)?;
+                code.extend((part.len() as u64).to_le_bytes());
+                code.extend(part);
+            }
             file.write(&code)
                 .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(SHIPPED_MODE)))
                 .map_err(|error| PrecompileError::Write(path.to_owned(), error))?;
@@ -77,13 +89,15 @@ impl BuiltInCode {
     /// it.
     pub(crate) fn load(
         &self,
-        engine: &Engine,
+        engines: Engines<'_>,
+        ruleset: Ruleset,
         digest: &[u8; 32],
         component: &[u8],
     ) -> wasmtime::Result<Component> {
+        let engine = engines[ruleset as usize];
         if let Some(path) = &self.shipped {
-            let file = checked_file(engine, path.clone(), digest);
-            match file.read(engine) {
+            let file = checked_file(engines, path.clone(), digest);
+            match read_shipped(&file, engines, ruleset) {
                 Ok(Some(compiled)) => return Ok(compiled),
                 Ok(None) => {}
                 Err(reason) => file.report(format_args!(
@@ -94,21 +108,38 @@ impl BuiltInCode {
         }
         let compile = || {
             tracing::info!("compiling the built-in state machine");
-            Component::compile(engine, component)
+            compile_component(engine, ruleset, component)
         };
         let Some(directory) = &self.user_cache else { return compile() };
-        let file = checked_file(engine, cache::path(directory, digest), digest);
+        let file = checked_file(engines, cache::path(directory, digest, ruleset), digest);
         if let Err(error) = ownership::create_directory(directory) {
             file.report(format_args!("not using the user's cache directory: {error}"));
             return compile();
         }
         file.read_or(engine, || {
-            if let Err(error) = make_room(directory, digest) {
+            if let Err(error) = make_room(directory, &file.path) {
                 file.report(format_args!("cannot delete old compiled state machines: {error}"));
             }
             compile()
         })
     }
+}
+
+/// The shipped file has the code of each ruleset in turn, after its length.
+fn read_shipped(
+    file: &CacheFile,
+    engines: Engines<'_>,
+    ruleset: Ruleset,
+) -> Result<Option<Component>, cache::ReadError> {
+    file.read_part(engines[ruleset as usize], |mut rest| {
+        let mut parts = std::iter::from_fn(|| {
+            let (length, after) = rest.split_first_chunk()?;
+            let (part, after) = after.split_at_checked(u64::from_le_bytes(*length) as usize)?;
+            rest = after;
+            Some(part)
+        });
+        parts.nth(ruleset as usize)
+    })
 }
 
 /// Follows the XDG base directory specification, which ignores relative paths. A system account's
@@ -121,15 +152,15 @@ fn user_cache(xdg_cache_home: Option<OsString>, home: Option<OsString>) -> Optio
 
 /// Other builds of the server write to the same places, so the variant covers everything that the
 /// code depends on.
-fn checked_file(engine: &Engine, path: PathBuf, digest: &[u8; 32]) -> CacheFile {
+fn checked_file(engines: Engines<'_>, path: PathBuf, digest: &[u8; 32]) -> CacheFile {
     let mut variant = Xxh3::new();
-    (digest, ENGINE_VERSION, engine.precompile_compatibility_hash()).hash(&mut variant);
+    (digest, ENGINE_VERSION, engines.map(Engine::precompile_compatibility_hash)).hash(&mut variant);
     CacheFile { path, variant: variant.digest(), access: Access::Checked }
 }
 
 /// Deletes the oldest files of other builds, including any that a killed process left behind.
-fn make_room(directory: &Path, digest: &[u8; 32]) -> io::Result<()> {
-    let own_lock = cache::path(directory, digest).with_extension("lock");
+fn make_room(directory: &Path, own: &Path) -> io::Result<()> {
+    let own_lock = own.with_extension("lock");
     let mut others = Vec::new();
     for file in fs::read_dir(directory)? {
         let file = file?;
@@ -155,9 +186,11 @@ mod tests {
     /// Not a component, so loading it succeeds only with code from a file.
     const INVALID: &[u8] = b"invalid";
 
+    const RULESET: Ruleset = Ruleset::Bounded;
+
     struct Fixture {
         root: tempfile::TempDir,
-        engine: Engine,
+        engines: [Engine; 2],
         component: Vec<u8>,
         digest: [u8; 32],
     }
@@ -167,8 +200,9 @@ mod tests {
             let root = tempfile::tempdir().expect("a directory");
             chmod(root.path(), 0o700);
             let component = EMPTY_COMPONENT.to_vec();
-            let engine = super::super::engine(GuestKind::Machine).expect("an engine");
-            Self { root, engine, digest: component_digest(&component), component }
+            let engine = |it| super::super::engine(GuestKind::Machine, it).expect("an engine");
+            let engines = Ruleset::ALL.map(engine);
+            Self { root, engines, digest: component_digest(&component), component }
         }
 
         fn places(&self) -> BuiltInCode {
@@ -181,11 +215,12 @@ mod tests {
         }
 
         fn load(&self, digest: &[u8; 32]) {
-            self.places().load(&self.engine, digest, &self.component).expect("it compiles");
+            let engines = self.engines.each_ref();
+            self.places().load(engines, RULESET, digest, &self.component).expect("it compiles");
         }
 
         fn is_found(&self, digest: &[u8; 32]) -> bool {
-            self.places().load(&self.engine, digest, INVALID).is_ok()
+            self.places().load(self.engines.each_ref(), RULESET, digest, INVALID).is_ok()
         }
     }
 
@@ -200,6 +235,8 @@ mod tests {
         let path = places.precompile(&fixture.component).expect("a file");
         assert_eq!(fs::metadata(path).expect("a file").permissions().mode() & 0o777, SHIPPED_MODE);
         assert!(fixture.is_found(&fixture.digest));
+        let engines = fixture.engines.each_ref();
+        places.load(engines, Ruleset::Original, &fixture.digest, INVALID).expect("it has both");
         assert!(!fixture.cache().exists());
         assert!(!fixture.is_found(&[7; 32]));
         chmod(path, 0o666);
@@ -227,7 +264,8 @@ mod tests {
     fn user_cache_keeps_the_newest_files_and_those_of_other_programs() {
         let fixture = Fixture::new();
         fixture.load(&fixture.digest);
-        let (oldest, foreign) = (cache::path(&fixture.cache(), &fixture.digest), "notes.txt");
+        let oldest = cache::path(&fixture.cache(), &fixture.digest, RULESET);
+        let foreign = "notes.txt";
         for path in [&oldest, &fixture.cache().join(foreign)] {
             let file = fs::File::create(path).expect("a file");
             file.set_modified(std::time::UNIX_EPOCH).expect("own file");
@@ -241,14 +279,16 @@ mod tests {
     #[test]
     fn concurrent_starts_compile_once() {
         const STARTS: usize = 4;
-        let Fixture { root, engine, component, digest } = &Fixture::new();
+        let Fixture { root, engines, component, digest } = &Fixture::new();
+        let engine = &engines[RULESET as usize];
         let (all_started, compiled) = (Barrier::new(STARTS), AtomicUsize::new(0));
         let start = || {
             let compile = || {
                 compiled.fetch_add(1, Ordering::Relaxed);
-                Component::compile(engine, component)
+                compile_component(engine, RULESET, component)
             };
-            let file = checked_file(engine, cache::path(root.path(), digest), digest);
+            let path = cache::path(root.path(), digest, RULESET);
+            let file = checked_file(engines.each_ref(), path, digest);
             all_started.wait();
             file.read_or(engine, compile).expect("the code");
         };

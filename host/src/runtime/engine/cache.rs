@@ -1,7 +1,7 @@
 //! On-disk cache of compiled components. A file that is missing, corrupt or from another engine
 //! version is recompiled.
 //!
-//! A file is named after the component's hash and the exact engine version. It holds the XXH3-128
+//! A file is named after the component's hash, the exact engine version and the ruleset. It holds the XXH3-128
 //! of the artefact, followed by the artefact. Wasmtime embeds and checks its own settings and the
 //! CPU features.
 //!
@@ -20,6 +20,7 @@ use wasmtime::component::Component;
 use wasmtime::{Engine, Module};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
+use super::ruleset::Ruleset;
 use super::{ENGINE_VERSION, ownership};
 
 /// How often a process checks whether another one has finished compiling.
@@ -41,7 +42,6 @@ pub(crate) enum ReadError {
 
 /// Compiled code that can be cached.
 pub(crate) trait Artefact: Sized {
-    fn compile(engine: &Engine, wasm: &[u8]) -> wasmtime::Result<Self>;
     fn to_bytes(&self) -> wasmtime::Result<Vec<u8>>;
     /// Takes bytes from a cache file whose checksum is correct.
     fn from_cache(engine: &Engine, cached: Verified<'_>) -> wasmtime::Result<Self>;
@@ -53,10 +53,6 @@ pub(crate) struct Verified<'a>(&'a [u8]);
 macro_rules! artefacts {
     ($($kind:ty),*) => {$(
         impl Artefact for $kind {
-            fn compile(engine: &Engine, wasm: &[u8]) -> wasmtime::Result<Self> {
-                Self::from_binary(engine, wasm)
-            }
-
             fn to_bytes(&self) -> wasmtime::Result<Vec<u8>> {
                 self.serialize()
             }
@@ -135,6 +131,15 @@ impl CacheFile {
 
     /// Returns `None` if there is no file.
     pub fn read<A: Artefact>(&self, engine: &Engine) -> Result<Option<A>, ReadError> {
+        self.read_part(engine, |whole| Some(whole))
+    }
+
+    /// Like [`Self::read`], for a file that holds several artefacts. `select` finds one of them.
+    pub fn read_part<A: Artefact>(
+        &self,
+        engine: &Engine,
+        select: impl FnOnce(&[u8]) -> Option<&[u8]>,
+    ) -> Result<Option<A>, ReadError> {
         let file = match self.access {
             Access::Checked => ownership::read(&self.path),
             Access::Exclusive | Access::Shared => fs::read(&self.path),
@@ -150,6 +155,7 @@ impl CacheFile {
         if xxh3_128_with_seed(artefact, self.variant).to_le_bytes() != *digest {
             return Err(ReadError::Checksum);
         }
+        let artefact = select(artefact).ok_or(ReadError::Truncated)?;
         A::from_cache(engine, Verified(artefact)).map(Some).map_err(ReadError::Incompatible)
     }
 
@@ -218,8 +224,8 @@ pub(crate) fn sweep(folder: &Path, keep: impl Fn(&[u8; 32]) -> bool) -> io::Resu
         let path = file?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         let hash = component_of(name);
-        let is_kept =
-            hash.is_some_and(|hash| keep(&hash) && path == super::cache::path(folder, &hash));
+        let is_current = |hash| Ruleset::ALL.iter().any(|it| path == self::path(folder, hash, *it));
+        let is_kept = hash.as_ref().is_some_and(|hash| keep(hash) && is_current(hash));
         // Skip temporary files: their component is still being compiled.
         if !is_kept && name.ends_with(".cwasm") {
             fs::remove_file(&path)?;
@@ -237,7 +243,11 @@ pub(crate) fn component_of(name: &str) -> Option<[u8; 32]> {
 }
 
 /// The file of the component with this hash.
-pub(crate) fn path(folder: &Path, digest: &[u8; 32]) -> PathBuf {
+pub(crate) fn path(folder: &Path, digest: &[u8; 32], ruleset: Ruleset) -> PathBuf {
     let hash: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-    folder.join(format!("{hash}-wasmtime-{ENGINE_VERSION}.cwasm"))
+    let suffix = match ruleset {
+        Ruleset::Original => "",
+        Ruleset::Bounded => "-bounded",
+    };
+    folder.join(format!("{hash}-wasmtime-{ENGINE_VERSION}{suffix}.cwasm"))
 }

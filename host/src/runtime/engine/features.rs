@@ -3,6 +3,13 @@
 
 use wasmtime::WasmFeatures;
 
+/// Everything that a guest may use: what [`features`] enables, and the rest of wasmtime's defaults.
+pub(crate) fn guest_features() -> WasmFeatures {
+    let mut all = WasmFeatures::WASM3;
+    features().into_iter().for_each(|(feature, enabled)| all.set(feature, enabled));
+    all
+}
+
 pub(super) fn features() -> [(WasmFeatures, bool); 20] {
     [
         (WasmFeatures::BULK_MEMORY, true),

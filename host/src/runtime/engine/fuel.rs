@@ -21,6 +21,9 @@ pub const PER_KEY_READ: u64 = 10_000;
 /// Charged to a version 2 module, after a call, per block of memory that the call wrote. The first
 /// write may fault the page in, and the host must restore it.
 pub(crate) const PER_DIRTY_BLOCK: u64 = 4_000;
+/// Charged to a version 2 module per `memory.grow` that adds pages, if guests are bounded. The host
+/// changes the protection of the pages, and changes it back after the call.
+pub(crate) const PER_GROWTH: u64 = 10_000;
 /// Charged to a version 2 module per lease that it grants or revokes.
 pub(crate) const PER_LEASE: u64 = 50_000;
 
@@ -94,7 +97,7 @@ impl Budgets {
     };
 }
 
-/// Instruction costs for state machines. The default is one unit, or zero for instructions that
+/// Instruction costs for state machines, up to environment 6 (later: `prices.rs`). The default is one unit, or zero for instructions that
 /// generate no code; exceptions are listed here. A test pins the whole table, so that a wasmtime
 /// update cannot change it unnoticed.
 pub(crate) fn operator_cost() -> OperatorCost {
@@ -117,7 +120,7 @@ pub(crate) fn operator_cost() -> OperatorCost {
     cost
 }
 
-/// Instruction costs for modules. The apply thread waits for modules, so each instruction is
+/// Instruction costs for modules, up to environment 6. The apply thread waits for modules, so each instruction is
 /// charged its worst case in nanoseconds: about 100 for a load that misses the cache, and the full
 /// latency for a division or square root.
 pub(crate) fn module_operator_cost() -> OperatorCost {

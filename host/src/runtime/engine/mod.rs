@@ -4,32 +4,42 @@
 pub(crate) mod built_in;
 pub(crate) mod cache;
 pub(crate) mod compiler;
-mod features;
+pub(crate) mod depth;
+pub(crate) mod features;
 pub(crate) mod fuel;
 mod ownership;
+pub(crate) mod prices;
+pub(crate) mod ruleset;
+pub(crate) mod sections;
+pub(crate) mod stack;
 pub(crate) mod validate;
 
 use instar_config::limits::{
     MACHINE_INSTANCES, MACHINE_MEMORY_BYTES, MODULE_INSTANCES, MODULE_MEMORY_BYTES,
 };
+use wasmtime::component::Component;
 use wasmtime::{
     Config, Enabled, Engine, InstanceAllocationStrategy, OptLevel, PoolingAllocationConfig,
     RegallocAlgorithm, Strategy, WasmFeatures,
 };
 
+use depth::DepthLimit;
 use features::features;
 use fuel::Budgets;
+use ruleset::Ruleset;
 
 /// The exact wasmtime version, which is part of the cache key. Wasmtime accepts compiled code from
 /// any release with the same major version, although a patch release may generate different code.
 pub(crate) const ENGINE_VERSION: &str = "48.0.12";
 
-/// Stack size for guest code, in bytes. A calling thread must have at least twice as much left. The
-/// recursion depth that fits depends on the generated code, and so on the engine version and the
-/// CPU architecture. It does not depend on the CPU model, because code is generated for the
-/// architecture's baseline. All members must therefore have the same architecture
-/// ([`instar_config::Environment::pins_architecture`]).
+/// Stack size for guest code under [`Ruleset::Original`], in bytes. The recursion depth that fits
+/// depends on the generated code, and so on the engine version and the CPU architecture
+/// ([`instar_config::Environment::pins_architecture`]), and slightly on the host's own frames.
 const GUEST_STACK_BYTES: usize = 512 << 10;
+
+/// Instances of state machines that can be suspended at once under [`Ruleset::Bounded`], where
+/// each has a large stack. Only those that apply entries are: about one per uploaded machine.
+const SUSPENDED_INSTANCES: u32 = 32;
 
 /// Maximum size of a guest's function table, which holds its indirectly called functions.
 const TABLE_ELEMENTS: usize = 20_000;
@@ -40,7 +50,7 @@ const KEEP_RESIDENT_BYTES: usize = 4 << 20;
 /// The same limit for kernels that cannot report dirty pages, where all of it is zeroed every time.
 const KEEP_RESIDENT_UNSCANNED_BYTES: usize = 256 << 10;
 
-/// The kind of guest that an engine runs. A process has one engine per kind.
+/// The kind of guest that an engine runs. A process has one engine per kind and ruleset.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum GuestKind {
     Machine,
@@ -52,7 +62,20 @@ pub(crate) enum GuestKind {
     InstrumentedModule,
 }
 
-pub(crate) fn engine(kind: GuestKind) -> wasmtime::Result<Engine> {
+pub(crate) fn engine(kind: GuestKind, ruleset: Ruleset) -> wasmtime::Result<Engine> {
+    let (prices, stack_bytes) = match (ruleset, kind) {
+        (Ruleset::Original, GuestKind::Machine) => (fuel::operator_cost(), GUEST_STACK_BYTES),
+        (Ruleset::Original, _) => (fuel::module_operator_cost(), GUEST_STACK_BYTES),
+        (Ruleset::Bounded, GuestKind::Machine) => {
+            (prices::for_machines(), DepthLimit::COMPONENT.native_bytes())
+        }
+        (Ruleset::Bounded, GuestKind::Module) => {
+            (prices::for_modules(), DepthLimit::COMPONENT.native_bytes())
+        }
+        (Ruleset::Bounded, GuestKind::InstrumentedModule) => {
+            (prices::for_modules(), DepthLimit::CORE_MODULE.native_bytes())
+        }
+    };
     let mut config = Config::new();
     config
         // An explicit target disables detection of CPU features, so all members of one architecture
@@ -63,11 +86,9 @@ pub(crate) fn engine(kind: GuestKind) -> wasmtime::Result<Engine> {
         .cranelift_regalloc_algorithm(RegallocAlgorithm::Backtracking)
         .cranelift_nan_canonicalization(true)
         .consume_fuel(true)
-        .operator_cost(match kind {
-            GuestKind::Machine => fuel::operator_cost(),
-            GuestKind::Module | GuestKind::InstrumentedModule => fuel::module_operator_cost(),
-        })
-        .max_wasm_stack(GUEST_STACK_BYTES)
+        .operator_cost(prices)
+        .max_wasm_stack(stack_bytes)
+        .async_stack_size(stack_bytes + stack::IMPORT_BYTES)
         .concurrency_support(false)
         .shared_memory(false)
         // Backtraces slow down every trap, and are useless once names are stripped.
@@ -76,31 +97,48 @@ pub(crate) fn engine(kind: GuestKind) -> wasmtime::Result<Engine> {
     for (feature, enabled) in features() {
         config.wasm_features(feature, enabled);
     }
+    // Only for added code: the instrumentation validates a guest without it.
+    config.wasm_features(WasmFeatures::FUNCTION_REFERENCES, ruleset == Ruleset::Bounded);
+    let stacks = if ruleset == Ruleset::Bounded { SUSPENDED_INSTANCES } else { MACHINE_INSTANCES };
     match kind {
         GuestKind::Machine => {
-            config.allocation_strategy(pool(MACHINE_INSTANCES, MACHINE_MEMORY_BYTES))
+            config.allocation_strategy(pool(MACHINE_INSTANCES, stacks, MACHINE_MEMORY_BYTES))
         }
         GuestKind::Module => {
-            config.allocation_strategy(pool(MODULE_INSTANCES, MODULE_MEMORY_BYTES))
+            config.allocation_strategy(pool(MODULE_INSTANCES, 0, MODULE_MEMORY_BYTES))
         }
         GuestKind::InstrumentedModule => config.wasm_features(WasmFeatures::MULTI_MEMORY, true),
     };
     Engine::new(&config)
 }
 
+/// Compiles a state machine or a version 1 module. `engine` must be one for `ruleset`.
+pub(crate) fn compile_component(
+    engine: &Engine,
+    ruleset: Ruleset,
+    component: &[u8],
+) -> wasmtime::Result<Component> {
+    match ruleset {
+        Ruleset::Original => Component::from_binary(engine, component),
+        Ruleset::Bounded => {
+            Component::from_binary(engine, &depth::instrument_component(component)?)
+        }
+    }
+}
+
 /// Preallocated instance slots. Taking one costs a few microseconds.
-fn pool(instances: u32, memory_bytes: usize) -> InstanceAllocationStrategy {
+fn pool(instances: u32, stacks: u32, memory_bytes: usize) -> InstanceAllocationStrategy {
     let mut pool = PoolingAllocationConfig::new();
     let scanned = PoolingAllocationConfig::is_pagemap_scan_available();
     let keep = if scanned { KEEP_RESIDENT_BYTES } else { KEEP_RESIDENT_UNSCANNED_BYTES };
     pool.total_component_instances(instances)
         // wit-component produces three core modules and two tables per component.
-        .total_core_instances(3 * instances)
+        .total_core_instances(DepthLimit::COMPONENT.instances * instances)
         .total_tables(2 * instances)
         .total_memories(instances)
-        .total_stacks(instances)
+        .total_stacks(stacks)
         .max_memories_per_component(1)
-        .max_core_instances_per_component(3)
+        .max_core_instances_per_component(DepthLimit::COMPONENT.instances)
         .max_tables_per_component(2)
         .table_elements(TABLE_ELEMENTS)
         .max_memory_size(memory_bytes)
@@ -210,6 +248,23 @@ mod tests {
             MODULE_REMOVED_ROWS => 500,
             MODULE_REMOVED_BYTES => 4 << 20,
             MODULE_FAILURES => 10,
+        }
+    }
+
+    /// Like the test above, for bounded guests.
+    #[test]
+    fn values_that_affect_bounded_guests_are_pinned() {
+        let digest =
+            |cost: OperatorCost| format!("{:016x}", xxh3_64(format!("{cost:?}").as_bytes()));
+        let original = engine(GuestKind::Module, Ruleset::Original).expect("an engine");
+        let limit = |it: DepthLimit| (it.bytes >> 20, it.frame_bytes >> 20);
+        pinned! {
+            features::guest_features() => original.get_wasm_features(),
+            digest(prices::for_machines()) => "MACHINE_DIGEST",
+            digest(prices::for_modules()) => "MODULE_DIGEST",
+            fuel::PER_GROWTH => 10_000,
+            limit(DepthLimit::COMPONENT) => (8, 8),
+            limit(DepthLimit::CORE_MODULE) => (128, 32),
         }
     }
 

@@ -148,12 +148,12 @@ impl Machine {
     /// `state`. If it is not reusable, creates one in advance, which saves a lone client that
     /// latency. Call this when idle.
     pub fn keep_warm(&self, used_instance: ReusableInstance, state: &View) {
-        let mut idle_instance = self.idle_instance();
+        // Ignore errors: the next batch retries and reports them.
+        let Ok(mut idle_instance) = self.idle_instance() else { return };
         if let Some(mut instance) = used_instance.instance.filter(ApplyInstance::is_reusable) {
             instance.state_digest = Some(state.applied_state().digest);
             *idle_instance = Some(instance);
         } else if idle_instance.is_none() {
-            // Ignore errors: the next batch retries and reports them.
             *idle_instance = self.new_apply_instance().ok();
         }
     }
@@ -169,7 +169,7 @@ impl Machine {
         let is_usable = |instance: &mut ApplyInstance| {
             instance.is_new() || !is_changed && instance.state_digest == Some(digest)
         };
-        let idle_instance = self.idle_instance().take_if(is_usable);
+        let idle_instance = self.idle_instance()?.take_if(is_usable);
         idle_instance.map_or_else(|| self.new_apply_instance(), Ok)
     }
 }

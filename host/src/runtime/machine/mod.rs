@@ -20,7 +20,8 @@ use instar_storage::TableId;
 use wasmtime::Engine;
 use wasmtime::component::{Component, InstancePre, Linker};
 
-use super::{Budget, Budgets, CallError, Description, RuntimeError};
+use super::engine::ruleset::{Ruleset, Variants};
+use super::{Budget, Budgets, CallError, Description, LocalFailure, RuntimeError};
 use apply_instance::ApplyInstance;
 use describe::{Exports, describe};
 use host_state::{HostState, Instance, Source};
@@ -50,23 +51,28 @@ pub struct Machine {
 }
 
 struct Inner {
+    code: Variants<Code>,
+    description: Arc<Description>,
+    digest: [u8; 32],
+    budgets: Budgets,
+}
+
+/// A state machine's code for one ruleset.
+pub(super) struct Code {
     pre: InstancePre<HostState>,
     /// For apply instances.
     apply_pre: InstancePre<HostState>,
     exports: Exports,
     description: Arc<Description>,
-    digest: [u8; 32],
-    budgets: Budgets,
     /// The idle apply instance: see [`Machine::keep_warm`].
     idle_instance: Mutex<Option<ApplyInstance>>,
 }
 
-impl Machine {
+impl Code {
     /// Links a compiled component, checks its imports and exports, and calls `describe`.
-    pub(super) fn new(
+    pub fn new(
         engine: &Engine,
         linkers: &Linkers,
-        digest: [u8; 32],
         compiled: &Component,
         budgets: Budgets,
     ) -> Result<Self, RuntimeError> {
@@ -78,13 +84,16 @@ impl Machine {
         };
         let (pre, apply_pre) = (linked(&linkers.plain)?, linked(&linkers.apply)?);
         let description = Arc::new(describe(&pre, &exports, budgets.brief)?);
-        let idle_instance = Mutex::default();
-        let inner = Inner { pre, apply_pre, exports, description, digest, budgets, idle_instance };
-        Ok(Machine {
-            inner: Arc::new(inner),
-            locked: Arc::default(),
-            environment: Environment::OLDEST,
-        })
+        Ok(Code { pre, apply_pre, exports, description, idle_instance: Mutex::default() })
+    }
+}
+
+impl Machine {
+    pub(super) fn new(code: Variants<Code>, digest: [u8; 32], budgets: Budgets) -> Self {
+        // `describe` can call no import that returns anything, so all rulesets get this result.
+        let description = code.first().description.clone();
+        let inner = Arc::new(Inner { code, description, digest, budgets });
+        Machine { inner, locked: Arc::default(), environment: Environment::OLDEST }
     }
 
     /// The SHA-256 of the component.
@@ -111,6 +120,20 @@ impl Machine {
         self.environment
     }
 
+    /// Compiles the code for its environment now, unless it has it. The first call would otherwise.
+    ///
+    /// # Errors
+    ///
+    /// Unless the error is local, no member can run this state machine in this environment.
+    pub fn compile(&self) -> Result<(), RuntimeError> {
+        self.inner.code.get(Ruleset::of(self.environment)).map(drop)
+    }
+
+    fn code(&self) -> Result<&Code, LocalFailure> {
+        let code = self.inner.code.get(Ruleset::of(self.environment));
+        code.map_err(|error| LocalFailure::Resources(error.to_string()))
+    }
+
     /// Creates a querier, which instantiates the component on its first call.
     pub fn reader(&self) -> Querier {
         Querier::new(self.clone())
@@ -120,12 +143,14 @@ impl Machine {
         &self.inner.budgets
     }
 
-    pub(crate) fn exports(&self) -> &Exports {
-        &self.inner.exports
+    pub(crate) fn exports(&self) -> Result<&Exports, LocalFailure> {
+        Ok(&self.code()?.exports)
     }
 
-    pub(crate) fn idle_instance(&self) -> MutexGuard<'_, Option<ApplyInstance>> {
-        self.inner.idle_instance.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn idle_instance(
+        &self,
+    ) -> Result<MutexGuard<'_, Option<ApplyInstance>>, LocalFailure> {
+        Ok(self.code()?.idle_instance.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Creates the host state for a new instance.
@@ -137,11 +162,12 @@ impl Machine {
     }
 
     pub(crate) fn instance(&self, state: HostState) -> Result<Instance, CallError> {
-        Instance::new(&self.inner.pre, state)
+        Instance::new(&self.code()?.pre, state)
     }
 
     pub(crate) fn new_apply_instance(&self) -> Result<ApplyInstance, CallError> {
         let state = self.state(Source::Nothing, self.inner.budgets.shared);
-        ApplyInstance::new(&self.inner.apply_pre, self.inner.exports.apply, state)
+        let code = self.code()?;
+        ApplyInstance::new(&code.apply_pre, code.exports.apply, state)
     }
 }

@@ -201,7 +201,7 @@ impl Querier {
     fn warm_up(&self, budget: Budget) -> Result<Warm, CallError> {
         let state = self.machine.state(Source::Nothing, budget);
         let mut instance = self.machine.instance(state)?;
-        let exports = self.machine.exports();
+        let exports = self.machine.exports()?;
         Ok(Warm {
             admit: instance.export(&exports.admit)?,
             query: instance.export(&exports.query)?,

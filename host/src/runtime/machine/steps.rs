@@ -23,7 +23,7 @@ pub type Commit<'a> = dyn FnMut(Overlay) -> Result<Arc<View>, StorageError> + 'a
 impl Machine {
     /// Rebuilds the derived tables, which must be empty, from the durable ones.
     pub fn rebuild(&self, tables: Rebuild) -> Result<Rebuild, StepError> {
-        let export = &self.exports().rebuild;
+        let export = &self.exports()?.rebuild;
         let (mut tables, mut cursor) = (Box::new(tables), Vec::new());
         loop {
             let source = Source::Writable(Writable::Derived(tables));
@@ -182,7 +182,7 @@ impl Machine {
         while began.elapsed() < time_limit && overlay.rows_written() < max_rows {
             let source = Source::Writable(Writable::DryRun(Box::new(overlay)));
             let state = self.state(source, self.budgets().alone);
-            let (export, parameters) = (&self.exports().rebuild, (cursor.clone(),));
+            let (export, parameters) = (&self.exports()?.rebuild, (cursor.clone(),));
             let stepped = self.step::<_, (abi::Progress,)>(state, export, parameters);
             let (reply, state) = stepped.map_err(rebuild_error)?;
             overlay = *state.into_overlay().ok_or(LocalFailure::Broken)?;
@@ -202,7 +202,7 @@ impl Machine {
         let (began, mut cursor) = (Instant::now(), Vec::new());
         while began.elapsed() < time_limit {
             let state = self.state(writable(overlay), self.budgets().query);
-            let (export, parameters) = (&self.exports().check, (cursor.clone(),));
+            let (export, parameters) = (&self.exports()?.check, (cursor.clone(),));
             let (reply, state) =
                 self.step::<_, (Result<abi::Progress, String>,)>(state, export, parameters)?;
             match reply.0.map_err(StepError::Rejected)? {
@@ -221,7 +221,7 @@ impl Machine {
         cursor: &[u8],
     ) -> Result<(Overlay, Migrated), StepError> {
         let parameters = (from_schema, cursor.to_vec());
-        let export = &self.exports().migrate;
+        let export = &self.exports()?.migrate;
         let (reply, state) =
             self.step::<_, (Result<abi::Progress, String>,)>(state, export, parameters)?;
         let migrated = match reply.0.map_err(StepError::Rejected)? {
@@ -237,7 +237,7 @@ impl Machine {
     ///
     /// [`StepError::Rejected`] with the first violated invariant.
     pub fn check(&self, view: &Arc<View>) -> Result<(), StepError> {
-        let export = &self.exports().check;
+        let export = &self.exports()?.check;
         let mut cursor = Vec::new();
         loop {
             let state = self.state(Source::View(view.clone()), self.budgets().query);

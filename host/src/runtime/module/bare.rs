@@ -10,9 +10,10 @@ use super::log::Lines;
 use super::types::{Access, Finished, Hook, Moment};
 use super::v2;
 use crate::runtime::CallError;
+use crate::runtime::engine::ruleset::Ruleset;
 use crate::runtime::engine::{GuestKind, engine};
 
-/// The server's engines for modules.
+/// The server's engines for modules, in the newest environment.
 pub struct BareEngines {
     uploaded: Engine,
     instrumented: Engine,
@@ -20,13 +21,13 @@ pub struct BareEngines {
 
 impl BareEngines {
     pub fn new() -> wasmtime::Result<Self> {
-        let instrumented = engine(GuestKind::InstrumentedModule)?;
-        Ok(Self { uploaded: engine(GuestKind::Module)?, instrumented })
+        let instrumented = engine(GuestKind::InstrumentedModule, Ruleset::Bounded)?;
+        Ok(Self { uploaded: engine(GuestKind::Module, Ruleset::Original)?, instrumented })
     }
 
     /// Validates and instruments an upload. Returns `None` if it is rejected.
     pub fn prepare(&self, upload: &[u8]) -> Option<Vec<u8>> {
-        v2::prepare(&self.uploaded, v2::core_module(upload)?).ok()
+        v2::prepare(&self.uploaded, v2::core_module(upload)?, Ruleset::Bounded).ok()
     }
 
     /// Validates the output of [`Self::prepare`], as the compiler would.
@@ -36,7 +37,8 @@ impl BareEngines {
 
     /// Compiles the output of [`Self::prepare`], and runs `init` with an empty configuration.
     pub fn start(&self, instrumented: &[u8], memory_bytes: usize) -> wasmtime::Result<BareModule> {
-        let program = v2::Program::new(&Module::new(&self.instrumented, instrumented)?)?;
+        let program =
+            v2::Program::new(&Module::new(&self.instrumented, instrumented)?, Ruleset::Bounded)?;
         Ok(BareModule(program.image("bare", &Bytes::new(), memory_bytes, &mut Lines::default())?))
     }
 }

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use instar_config::Environment;
 use instar_config::limits::{MACHINE_NAME_BYTES, MODULE_RESULT_BYTES};
 
 use log::{Level, Lines};
@@ -33,9 +34,13 @@ pub use types::{
     Read, Reply, StateReader, Timer, TouchedKey, Written,
 };
 
+use super::engine::ruleset::{Ruleset, Variants};
 use super::engine::validate::is_name;
-use super::{CallError, Fault, QueryError, RuntimeError};
+use super::{CallError, Fault, LocalFailure, QueryError, Rejection, RuntimeError};
 use crate::metrics::metrics;
+
+/// gRPC's `FAILED_PRECONDITION`.
+const FAILED_PRECONDITION: u32 = 9;
 
 /// A compiled module. Clones share the compiled code.
 #[derive(Clone)]
@@ -44,26 +49,28 @@ pub struct Module {
 }
 
 struct Inner {
-    code: Code,
-    description: ModuleDescription,
+    code: Variants<Code>,
     digest: [u8; 32],
     telemetry: Arc<Telemetry>,
 }
 
-pub(in crate::runtime) enum Code {
+pub(in crate::runtime) enum Program {
     V1(Arc<v1::Program>),
     V2(v2::Program),
 }
 
-impl Module {
-    pub(in crate::runtime) fn new(
-        code: Code,
-        digest: [u8; 32],
-        telemetry: &Arc<Telemetry>,
-    ) -> Result<Self, RuntimeError> {
-        let description = match &code {
-            Code::V1(program) => program.describe()?,
-            Code::V2(program) => program.describe()?,
+/// A module's code for one ruleset.
+pub(in crate::runtime) struct Code {
+    program: Program,
+    /// `describe` can see its fuel, so this can differ between rulesets.
+    description: Arc<ModuleDescription>,
+}
+
+impl Code {
+    pub fn new(program: Program) -> Result<Self, RuntimeError> {
+        let description = match &program {
+            Program::V1(program) => program.describe()?,
+            Program::V2(program) => program.describe()?,
         };
         for (what, text) in [("name", &description.name), ("version", &description.version)] {
             // Names are used in paths.
@@ -74,8 +81,26 @@ impl Module {
                 return Err(RuntimeError::Description(reason));
             }
         }
-        let telemetry = telemetry.clone();
-        Ok(Module { inner: Arc::new(Inner { code, description, digest, telemetry }) })
+        Ok(Code { program, description: Arc::new(description) })
+    }
+}
+
+impl Module {
+    pub(in crate::runtime) fn new(
+        code: Variants<Code>,
+        digest: [u8; 32],
+        telemetry: &Arc<Telemetry>,
+    ) -> Self {
+        Module { inner: Arc::new(Inner { code, digest, telemetry: telemetry.clone() }) }
+    }
+
+    /// Compiles the code for an environment now, unless it has it.
+    ///
+    /// # Errors
+    ///
+    /// Unless the error is local, no member can run this module in this environment.
+    pub fn compile(&self, environment: Environment) -> Result<(), RuntimeError> {
+        self.inner.code.get(Ruleset::of(environment)).map(drop)
     }
 
     /// The SHA-256 of the component.
@@ -84,34 +109,50 @@ impl Module {
     }
 
     pub fn description(&self) -> &ModuleDescription {
-        &self.inner.description
+        &self.inner.code.first().description
     }
 
     /// Runs `init`, unless its result is cached. Version 1 has no `init`, and ignores the
-    /// arguments.
+    /// configuration and the memory limit.
     ///
     /// # Errors
     ///
     /// [`QueryError::Rejected`] if the module rejects the configuration or fails on it, which it
     /// does identically on every member.
-    pub fn configure(&self, config: &Bytes, memory_bytes: usize) -> Result<Configured, QueryError> {
-        let Inner { code, description, telemetry, .. } = &*self.inner;
-        let runner = match code {
-            Code::V1(program) => Runner::V1(program.clone()),
-            Code::V2(program) => {
+    pub fn configure(
+        &self,
+        config: &Bytes,
+        memory_bytes: usize,
+        environment: Environment,
+    ) -> Result<Configured, QueryError> {
+        let Inner { code, telemetry, .. } = &*self.inner;
+        let Code { program, description } =
+            code.get(Ruleset::of(environment)).map_err(|error| {
+                if error.is_local() {
+                    return QueryError::from(LocalFailure::Resources(error.to_string()));
+                }
+                let name = &self.description().name;
+                let message =
+                    format!("instar: the module {name:?} cannot run in {environment}: {error}");
+                Rejection { code: FAILED_PRECONDITION, message }.into()
+            })?;
+        let runner = match program {
+            Program::V1(program) => Runner::V1(program.clone()),
+            Program::V2(program) => {
                 let mut lines = Lines::default();
                 let image = program.image(&description.name, config, memory_bytes, &mut lines);
                 telemetry.log(&description.name, 0, lines);
                 Runner::V2(image?)
             }
         };
-        Ok(Configured { module: self.clone(), runner })
+        Ok(Configured { module: self.clone(), description: description.clone(), runner })
     }
 }
 
 /// A module that is ready to run. Several threads may run it at once.
 pub struct Configured {
     module: Module,
+    description: Arc<ModuleDescription>,
     runner: Runner,
 }
 
@@ -122,7 +163,7 @@ enum Runner {
 
 impl Configured {
     pub fn description(&self) -> &ModuleDescription {
-        self.module.description()
+        &self.description
     }
 
     /// Runs a hook, and deducts the fuel used from `fuel`.
@@ -144,7 +185,7 @@ impl Configured {
         };
         let (fuel, time) = (before - *fuel, started.elapsed());
         metrics().guest.fuel.inc_by(fuel);
-        let Inner { description, telemetry, .. } = &*self.module.inner;
+        let (description, telemetry) = (&self.description, &self.module.inner.telemetry);
         let result = result.and_then(checked);
         let run = Run { export: hook.export(), failed: result.is_err(), fuel, time };
         telemetry.record(&description.name, run);

@@ -7,6 +7,8 @@ use wasmtime::component::{
 use wasmtime::{Store, Trap};
 
 use super::call_state::{Abort, StoreData};
+use crate::runtime::engine::depth::OVERFLOW_TRAP;
+use crate::runtime::engine::stack::GuestStack;
 use crate::runtime::error::FaultKind;
 use crate::runtime::{CallError, Fault, LocalFailure};
 
@@ -18,7 +20,7 @@ pub(crate) struct Instance<S: StoreData> {
 impl<S: StoreData> Instance<S> {
     pub fn new(pre: &InstancePre<S>, state: S) -> Result<Self, CallError> {
         let mut store = store(pre, state);
-        let instance = pre.instantiate(&mut store);
+        let instance = GuestStack::of(pre.engine()).run(|| pre.instantiate(&mut store))?;
         Self::instantiated(store, instance)
     }
 
@@ -72,11 +74,12 @@ impl<S: StoreData> Instance<S> {
         R: ComponentNamedList + Lift + 'static,
     {
         self.begin_call();
-        let result = export.call(&mut self.store, parameters);
+        let stack = GuestStack::of(self.store.engine());
+        let result = stack.run(|| export.call(&mut self.store, parameters))?;
         self.end_call(result)
     }
 
-    /// Like [`Self::call`], but on a separate stack, so that an import can suspend the guest.
+    /// Like [`Self::call`], but an import can suspend the guest.
     pub async fn call_async<P, R>(
         &mut self,
         export: &TypedFunc<P, R>,
@@ -156,9 +159,9 @@ pub(crate) fn classify_trap(error: &wasmtime::Error) -> Option<CallError> {
     if error.is::<wasmtime::OutOfMemory>() || error.is::<wasmtime::PoolConcurrencyLimitError>() {
         return Some(LocalFailure::Resources(format!("{error:#}")).into());
     }
-    let fault = match error.downcast_ref::<Trap>()? {
+    let fault = match *error.downcast_ref::<Trap>()? {
         Trap::OutOfFuel => Fault::out_of_fuel(),
-        Trap::StackOverflow => FaultKind::StackOverflow.into(),
+        Trap::StackOverflow | OVERFLOW_TRAP => FaultKind::StackOverflow.into(),
         Trap::UnreachableCodeReached => FaultKind::Panic.into(),
         trap => Fault::trap(trap.to_string()),
     };

@@ -182,7 +182,8 @@ fn cache_is_reused_and_corrupt_file_is_recompiled() {
     let folder = tempfile::tempdir().expect("a folder");
     let load = || -> Machine {
         let runtime = Runtime::with_budgets(Some(folder.path().join("machine")), Budgets::SMALL);
-        runtime.expect("an engine").load(::hostile::HOSTILE).expect("a machine")
+        let machine = runtime.expect("an engine").load(::hostile::HOSTILE).expect("a machine");
+        machine.in_environment(instar_config::Environment::NEWEST)
     };
     let assert_works = |machine: Machine| {
         assert!(Replica::new(&machine).apply(&[b"pkey"])[0].response.is_ok());

@@ -3,6 +3,7 @@
 mod bench;
 mod charges;
 mod counts;
+mod depth;
 mod faulty_machine;
 mod kv;
 mod load;
@@ -22,7 +23,10 @@ use super::{Budgets, Entry, Outcome, StepError};
 
 fn runtime() -> &'static Runtime {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();
-    RUNTIME.get_or_init(|| Runtime::with_budgets(None, Budgets::SMALL).expect("an engine"))
+    RUNTIME.get_or_init(|| {
+        let runtime = Runtime::with_budgets(None, Budgets::SMALL).expect("an engine");
+        runtime.preferring(instar_config::Environment::OLDEST)
+    })
 }
 
 /// The state machine that violates its interface on request.

@@ -17,7 +17,7 @@ use crate::apply::{self, ModuleQuery};
 use crate::panics;
 use crate::runtime::{ComponentRegistry, QueryError};
 
-/// Room for a guest's whole stack and the host calls that it makes, whatever `RUST_MIN_STACK` says.
+/// Room for compiling a module on demand, whatever `RUST_MIN_STACK` says.
 const STACK_BYTES: usize = 8 << 20;
 
 struct Job {

@@ -109,7 +109,7 @@ impl Harness {
         })?;
         let telemetry = Arc::<Telemetry>::default();
         let module = runtime.load_module(&component, &telemetry)?;
-        let machine = runtime.load(BUILT_IN)?;
+        let machine = runtime.load(BUILT_IN)?.in_environment(Environment::NEWEST);
         runtime.sweep(|digest| [machine.digest(), module.digest()].contains(digest));
         Ok(Self { machine, module, telemetry })
     }
@@ -162,7 +162,8 @@ impl Harness {
         let (default, maximum) =
             (MODULE_DEFAULT_MEMORY_BYTES as u64, MODULE_MAX_MEMORY_BYTES as u64);
         let memory_bytes = budget(request.memory_bytes, default, maximum) as usize;
-        let rejection = match self.module.configure(&request.config.clone().into(), memory_bytes) {
+        let config = request.config.clone().into();
+        let rejection = match self.module.configure(&config, memory_bytes, Environment::NEWEST) {
             Ok(module) => return Ok(Ok(module)),
             Err(QueryError::Rejected(rejection)) => rejection,
             Err(QueryError::Failed(CallError::Fault(fault))) => {

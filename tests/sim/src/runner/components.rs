@@ -7,17 +7,24 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Result, anyhow};
-use host::runtime::{BUILT_IN, Runtime};
+use host::runtime::{BUILT_IN, Runtime, RuntimeError};
+use instar_config::Environment;
 
 use crate::work::machines::FAULTY;
+
+/// Loading compiles for the newest environment only.
+fn compile_machine(runtime: &Runtime, machine: &[u8]) -> Result<(), RuntimeError> {
+    runtime.load(machine)?.in_environment(Environment::OLDEST).compile()
+}
 
 pub fn compile(cache: &Path) -> Result<()> {
     let runtime = Runtime::with_shared_cache(cache.to_owned())?;
     std::thread::scope(|scope| {
         let runtime = &runtime;
         let machines = [BUILT_IN, machines::KV_1_1, &FAULTY];
-        let machines = machines.map(|machine| scope.spawn(move || runtime.load(machine).map(drop)));
-        runtime.load_module(modules::PROBE, &Arc::default())?;
+        let machines =
+            machines.map(|machine| scope.spawn(move || compile_machine(runtime, machine)));
+        runtime.load_module(modules::PROBE, &Arc::default())?.compile(Environment::OLDEST)?;
         for compiling in machines {
             compiling.join().map_err(|_| anyhow!("the compiler panicked"))??;
         }

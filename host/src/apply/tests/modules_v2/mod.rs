@@ -3,6 +3,7 @@
 
 mod calls;
 pub(super) mod fixture;
+mod environments;
 mod hooks;
 mod large_reads;
 mod leases;

@@ -107,7 +107,8 @@ impl<'a> Guest<'a> {
     }
 
     pub fn bytes(&self, Span(address, length): Span) -> Result<&[u8]> {
-        let from_address = self.handles.memory.data(&self.cx).get(address as usize..);
+        let memory = &self.handles.memory.data(&self.cx)[..self.cx.data().memory_bytes];
+        let from_address = memory.get(address as usize..);
         from_address.and_then(|it| it.get(..length as usize)).ok_or_else(out_of_bounds)
     }
 
@@ -158,7 +159,8 @@ impl<'a> Guest<'a> {
 
     pub fn write(&mut self, address: u32, bytes: &[u8]) -> Result<()> {
         let (start, end) = (address as usize, address as usize + bytes.len());
-        let target = self.handles.memory.data_mut(&mut self.cx).get_mut(start..end);
+        let (memory, state) = self.handles.memory.data_and_store_mut(&mut self.cx);
+        let target = memory[..state.memory_bytes].get_mut(start..end);
         target.ok_or_else(out_of_bounds)?.copy_from_slice(bytes);
         // The map covers the largest memory.
         let map = self.handles.dirty_map.data_mut(&mut self.cx);

@@ -9,6 +9,7 @@ use super::canonical::{Guest, Record, Span, abort};
 use super::instrument::START;
 use super::state::State;
 use super::validate::invalid;
+use crate::runtime::engine::ruleset::Ruleset;
 use crate::runtime::module::types::{
     Hook, Hooks, ModuleDescription, Moment, Operation, Reply, TouchedKey,
 };
@@ -77,8 +78,17 @@ impl Exports {
     }
 
     /// Starts a new instance and calls `init`. Returns the module's objection, if it has one.
-    pub fn init(&self, guest: &mut Guest<'_>, config: &[u8]) -> Result<Result<(), String>> {
+    pub fn init(
+        &self,
+        guest: &mut Guest<'_>,
+        config: &[u8],
+        ruleset: Ruleset,
+    ) -> Result<Result<(), String>> {
         self.start(guest)?;
+        if config.is_empty() && ruleset == Ruleset::Bounded {
+            // Most allocators grow the memory for their first block. Every call would repeat that.
+            guest.list(&[0])?;
+        }
         let Span(config, config_bytes) = guest.list(config)?;
         let at = self.init.call(&mut guest.cx, (config, config_bytes))?;
         match is_ok(guest, at)? {

@@ -9,23 +9,32 @@ use wasmtime::{AsContextMut, Global, InstancePre, Store, Trap, Val};
 
 use super::canonical::Guest;
 use super::exports::{Exports, find};
-use super::instrument::{
-    BLOCK_BYTES, DIRTY_MAP, GLOBAL_PREFIX, MEMORY, OVERHANG_BYTES, PAGE_LIMIT, PAGES,
-};
+use super::instrument::{BLOCK_BYTES, DIRTY_MAP, GLOBAL_PREFIX, OVERHANG_BYTES};
 use super::state::{Call, Handles, State};
 use super::validate::WASM_PAGE_BYTES;
-use super::wasi;
+use super::{memory, wasi};
 use crate::runtime::engine::fuel::PER_DIRTY_BLOCK;
+use crate::runtime::engine::ruleset::Ruleset;
+use crate::runtime::engine::stack::GuestStack;
 use crate::runtime::sandbox::classify_trap;
-use crate::runtime::{CallError, Fault, LocalFailure, QueryError, RuntimeError};
+use crate::runtime::{Fault, LocalFailure, QueryError, RuntimeError};
 
 /// Most of the dirty map is zero, and is compared this many bytes at a time.
 const SCAN_BYTES: usize = 128;
+
+/// Compiled code and its imports.
+#[derive(Clone)]
+pub(super) struct Linked {
+    pub pre: InstancePre<State>,
+    pub ruleset: Ruleset,
+}
 
 /// The memory and globals of an instance.
 pub(super) struct Snapshot {
     /// The start of the memory. The rest is zero.
     memory: Vec<u8>,
+    /// The size of its accessible part.
+    memory_bytes: usize,
     /// The blocks in which it differs from a new instance's.
     blocks: Vec<usize>,
     globals: Vec<Val>,
@@ -48,24 +57,24 @@ fn lacks_resources(error: &wasmtime::Error) -> LocalFailure {
 
 impl Instance {
     /// Creates an instance that has run none of its code.
-    pub fn new(pre: &InstancePre<State>, memory_bytes: usize) -> Result<Self, RuntimeError> {
-        let state = State { handles: None, call: Call::default() };
-        let mut store = Store::new(pre.module().engine(), state);
+    pub fn new(
+        Linked { pre, ruleset }: &Linked,
+        memory_bytes: usize,
+    ) -> Result<Self, RuntimeError> {
+        let mut store = Store::new(pre.module().engine(), State::default());
         // Instantiation evaluates constant expressions, which are bounded by the module's size.
         store.set_fuel(u64::MAX).map_err(|_| LocalFailure::Broken)?;
         let instance = pre.instantiate(&mut store).map_err(|error| {
             // A segment that is out of bounds traps.
             classify_trap(&error).unwrap_or_else(|| lacks_resources(&error).into())
         })?;
-        let mut memory = |name| instance.get_memory(&mut store, name).ok_or(LocalFailure::Broken);
-        let (memory, dirty_map) = (memory(MEMORY)?, memory(DIRTY_MAP)?);
+        let dirty_map = instance.get_memory(&mut store, DIRTY_MAP).ok_or(LocalFailure::Broken)?;
         let realloc = find(&instance, &mut store, "cabi_realloc")?;
+        let exports = Exports::find(&instance, &mut store)?;
+        let (memory, pages) = memory::set_up(&instance, &mut store, memory_bytes, *ruleset)?;
         let handles = Arc::new(Handles { memory, dirty_map, realloc });
         store.data_mut().handles = Some(handles.clone());
-        let exports = Exports::find(&instance, &mut store)?;
 
-        let mut global = |name| instance.get_global(&mut store, name).ok_or(LocalFailure::Broken);
-        let (pages, page_limit) = (global(PAGES)?, global(PAGE_LIMIT)?);
         let own = instance.exports(&mut store).filter(|it| it.name().starts_with(GLOBAL_PREFIX));
         let mut globals: Vec<Global> = own.filter_map(|it| it.into_global()).collect();
         // The module itself may export a constant under such a name.
@@ -73,14 +82,8 @@ impl Instance {
         globals.push(pages);
 
         let limit_pages = (memory_bytes / WASM_PAGE_BYTES) as u64;
-        let initial_bytes = memory.data_size(&store);
-        let Some(missing) = limit_pages.checked_sub(memory.size(&store)) else {
-            let fault = Fault::out_of_memory(initial_bytes as u64, memory_bytes as u64);
-            return Err(CallError::Fault(fault).into());
-        };
-        memory.grow(&mut store, missing).map_err(|error| lacks_resources(&error))?;
-        let limit = Val::I64(limit_pages as i64);
-        page_limit.set(&mut store, limit).map_err(|_| LocalFailure::Broken)?;
+        let initial_pages = pages.get(&mut store).i64().ok_or(LocalFailure::Broken)?;
+        let initial_bytes = initial_pages as usize * WASM_PAGE_BYTES;
         Ok(Instance { store, handles, exports, globals, pages, initial_bytes, limit_pages })
     }
 
@@ -93,12 +96,13 @@ impl Instance {
     ) -> Result<T, QueryError> {
         self.store.set_fuel(*fuel).map_err(|_| LocalFailure::Broken)?;
         std::mem::swap(&mut self.store.data_mut().call, call);
+        let stack = GuestStack::of(self.store.engine());
         let guest = Guest::new(self.store.as_context_mut());
-        let result = guest.and_then(|mut guest| work(&self.exports, &mut guest));
+        let result = stack.run(|| guest.and_then(|mut guest| work(&self.exports, &mut guest)));
         std::mem::swap(&mut self.store.data_mut().call, call);
         wasi::flush(call);
         *fuel = self.store.get_fuel().map_err(|_| LocalFailure::Broken)?;
-        result.map_err(|error| self.classify(error))
+        result?.map_err(|error| self.classify(error))
     }
 
     fn classify(&mut self, error: wasmtime::Error) -> QueryError {
@@ -119,15 +123,17 @@ impl Instance {
     /// Records the current memory and globals. Call it once, on an instance that was never reset.
     pub fn snapshot(&mut self) -> Snapshot {
         let blocks = self.take_dirty_blocks();
-        let memory = self.handles.memory.data(&self.store);
+        let memory_bytes = self.store.data().memory_bytes;
+        let memory = &self.handles.memory.data(&self.store)[..memory_bytes];
         let written = blocks.last().map_or(0, |last| (last + 1) * BLOCK_BYTES + OVERHANG_BYTES);
         let memory = memory[..written.clamp(self.initial_bytes, memory.len())].to_vec();
         let globals = self.globals.iter().map(|global| global.get(&mut self.store)).collect();
-        Snapshot { memory, blocks, globals }
+        Snapshot { memory, memory_bytes, blocks, globals }
     }
 
     /// Gives a new instance the snapshot's contents.
     pub fn load(&mut self, snapshot: &Snapshot) -> Result<(), LocalFailure> {
+        memory::resize(&mut self.store, self.handles.memory, snapshot.memory_bytes)?;
         self.restore(snapshot, &snapshot.blocks)
     }
 
@@ -146,13 +152,16 @@ impl Instance {
             return Ok(None);
         }
         self.restore(snapshot, &blocks)?;
+        memory::resize(&mut self.store, self.handles.memory, snapshot.memory_bytes)?;
         Ok(Some(self))
     }
 
     fn restore(&mut self, snapshot: &Snapshot, blocks: &[usize]) -> Result<(), LocalFailure> {
-        let memory = self.handles.memory.data_mut(&mut self.store);
+        let (memory, state) = self.handles.memory.data_and_store_mut(&mut self.store);
+        let memory = &mut memory[..state.memory_bytes];
         for block in blocks {
-            let start = block * BLOCK_BYTES;
+            // A block beyond the accessible part was marked, but not written.
+            let start = memory.len().min(block * BLOCK_BYTES);
             let end = memory.len().min(start + BLOCK_BYTES + OVERHANG_BYTES);
             let kept = snapshot.memory.get(start..end.min(snapshot.memory.len()));
             let kept = kept.unwrap_or_default();

@@ -3,8 +3,7 @@
 //! A fresh instance per call costs more than a put, and for a language runtime it means copying
 //! megabytes. Instead, the rewritten module
 //! - marks a block in a second memory, the *dirty map*, before each write to that block;
-//! - keeps its memory size in a global, because real memory cannot shrink. The host gives it all
-//!   the memory that it may have at the start; pages that it never touches cost nothing;
+//! - keeps its memory size in a global, because real memory cannot shrink (`memory.rs`);
 //! - exports its mutable globals, and its start function, which the host then meters.
 //!
 //! Instructions that change anything else (tables, segments) are rejected.
@@ -15,7 +14,8 @@ use instar_config::limits::MODULE_MAX_MEMORY_BYTES;
 use wasm_encoder::reencode::{self, Reencode, RoundtripReencoder};
 use wasm_encoder::{
     BlockType, CodeSection, ConstExpr, ExportKind, ExportSection, Function, GlobalSection,
-    GlobalType, InstructionSink, MemArg, MemorySection, MemoryType, Module, RawSection, ValType,
+    GlobalType, HeapType, InstructionSink, MemArg, MemorySection, MemoryType, Module, RawSection,
+    RefType, TypeSection, ValType,
 };
 use wasmtime::wasmparser::{
     ExportSectionReader, FunctionBody, GlobalSectionReader, Operator, Parser, Payload,
@@ -23,6 +23,7 @@ use wasmtime::wasmparser::{
 
 use super::validate::{Shape, WASM_PAGE_BYTES, invalid};
 use crate::runtime::RuntimeError;
+use crate::runtime::engine::ruleset::Ruleset;
 
 const BLOCK_SHIFT: i32 = 12;
 /// The bytes of memory that one byte of the dirty map stands for.
@@ -38,8 +39,14 @@ pub(super) const START: &str = "instar:start";
 /// the limit, the module asked for too much.
 pub(super) const PAGES: &str = "instar:pages";
 pub(super) const PAGE_LIMIT: &str = "instar:page-limit";
+/// Takes the place of [`PAGE_LIMIT`] under [`Ruleset::Bounded`]: a global that refers to the host's
+/// `memory.grow`. Unlike an import, it changes no function's index.
+pub(super) const GROW: &str = "instar:grow";
 /// Followed by the global's index.
 pub(super) const GLOBAL_PREFIX: &str = "instar:global:";
+
+/// The maximum of a memory that declares none.
+const ADDRESSABLE_PAGES: u64 = 1 << 16;
 
 const MAP_INDEX: u32 = 1;
 const IN_MAP: MemArg = MemArg { offset: 0, align: 0, memory_index: MAP_INDEX };
@@ -54,21 +61,34 @@ impl From<reencode::Error> for RuntimeError {
 }
 
 /// Rewrites a module that `validate::check` has accepted.
-pub(super) fn instrument(core: &[u8], shape: &Shape) -> Result<Vec<u8>, RuntimeError> {
+pub(super) fn instrument(
+    core: &[u8],
+    shape: &Shape,
+    ruleset: Ruleset,
+) -> Result<Vec<u8>, RuntimeError> {
     let (mut module, mut code) = (Module::new(), CodeSection::new());
     let (mut globals, mut parameters) = (None, shape.parameters.iter());
+    // The type of the host's `memory.grow`, if the module calls that.
+    let mut grow_type = None;
     for payload in Parser::new(0).parse_all(core) {
         match payload? {
+            Payload::TypeSection(own) if ruleset == Ruleset::Bounded => {
+                let mut types = TypeSection::new();
+                RoundtripReencoder.parse_type_section(&mut types, own)?;
+                grow_type = Some(types.len());
+                types.ty().function([ValType::I32; 2], [ValType::I32]);
+                module.section(&types);
+            }
             Payload::MemorySection(_) => drop(module.section(&memories(shape))),
             // Written with the exports, which follow it, because a module need not have globals.
             Payload::GlobalSection(section) => globals = Some(section),
             Payload::ExportSection(section) => {
-                module.section(&with_added_globals(globals.take(), shape)?);
-                module.section(&with_added_exports(section, shape)?);
+                module.section(&with_added_globals(globals.take(), shape, grow_type)?);
+                module.section(&with_added_exports(section, shape, ruleset)?);
             }
             Payload::CodeSectionEntry(body) => {
                 let count = parameters.next().ok_or_else(|| invalid("a function has no type"))?;
-                code.function(&rewrite(core, &body, *count, shape)?);
+                code.function(&rewrite(core, &body, *count, shape, grow_type)?);
                 if parameters.len() == 0 {
                     module.section(&code);
                 }
@@ -98,6 +118,7 @@ fn memories(shape: &Shape) -> MemorySection {
 fn with_added_globals(
     own: Option<GlobalSectionReader<'_>>,
     shape: &Shape,
+    grow_type: Option<u32>,
 ) -> Result<GlobalSection, RuntimeError> {
     let mut section = GlobalSection::new();
     if let Some(own) = own {
@@ -105,20 +126,28 @@ fn with_added_globals(
     }
     let counter = GlobalType { val_type: ValType::I64, mutable: true, shared: false };
     section.global(counter, &ConstExpr::i64_const(shape.pages as i64));
-    section.global(counter, &ConstExpr::i64_const(0));
+    match grow_type.map(HeapType::Concrete) {
+        None => section.global(counter, &ConstExpr::i64_const(0)),
+        Some(heap_type) => {
+            let val_type = ValType::Ref(RefType { nullable: true, heap_type });
+            section.global(GlobalType { val_type, ..counter }, &ConstExpr::ref_null(heap_type))
+        }
+    };
     Ok(section)
 }
 
 fn with_added_exports(
     own: ExportSectionReader<'_>,
     shape: &Shape,
+    ruleset: Ruleset,
 ) -> Result<ExportSection, RuntimeError> {
     let mut section = ExportSection::new();
     RoundtripReencoder.parse_export_section(&mut section, own)?;
     section.export(MEMORY, ExportKind::Memory, 0);
     section.export(DIRTY_MAP, ExportKind::Memory, MAP_INDEX);
     section.export(PAGES, ExportKind::Global, shape.globals);
-    section.export(PAGE_LIMIT, ExportKind::Global, shape.globals + 1);
+    let growth = if ruleset == Ruleset::Bounded { GROW } else { PAGE_LIMIT };
+    section.export(growth, ExportKind::Global, shape.globals + 1);
     for index in &shape.mutable_globals {
         section.export(&format!("{GLOBAL_PREFIX}{index}"), ExportKind::Global, *index);
     }
@@ -153,6 +182,7 @@ fn rewrite(
     body: &FunctionBody<'_>,
     parameters: u32,
     shape: &Shape,
+    grow_type: Option<u32>,
 ) -> Result<Function, RuntimeError> {
     let mut locals = Vec::new();
     for group in body.get_locals_reader()? {
@@ -160,7 +190,7 @@ fn rewrite(
         locals.push((count, RoundtripReencoder.val_type(kind)?));
     }
     let first_spare = parameters + locals.iter().map(|(count, _)| count).sum::<u32>();
-    let added = Added { first_spare, pages: shape.globals, page_limit: shape.globals + 1 };
+    let added = Added { first_spare, pages: shape.globals, growth: shape.globals + 1 };
     locals.extend(SPARE_TYPES);
     let mut function = Function::new(locals);
     let mut operators = body.get_operators_reader()?;
@@ -173,12 +203,21 @@ fn rewrite(
                 continue;
             }
             Operator::MemoryGrow { .. } => {
-                added.grow(sink);
+                match grow_type {
+                    None => added.grow(sink),
+                    Some(grow_type) => added.grow_in_host(sink, shape, grow_type),
+                }
                 continue;
             }
             Operator::MemoryCopy { .. }
             | Operator::MemoryFill { .. }
-            | Operator::MemoryInit { .. } => added.mark_range(sink),
+            | Operator::MemoryInit { .. } => {
+                added.mark_range(sink);
+                if grow_type.is_some() {
+                    added.check_range(sink, matches!(operator, Operator::MemoryCopy { .. }));
+                }
+                added.push_source_and_length(sink);
+            }
             Operator::TableSet { .. }
             | Operator::TableGrow { .. }
             | Operator::TableFill { .. }
@@ -230,7 +269,8 @@ fn store(operator: &Operator<'_>) -> Option<(u64, Spare)> {
 struct Added {
     first_spare: u32,
     pages: u32,
-    page_limit: u32,
+    /// [`PAGE_LIMIT`] or [`GROW`].
+    growth: u32,
 }
 
 impl Added {
@@ -250,7 +290,8 @@ impl Added {
     }
 
     /// For the bulk instructions, whose operands are the destination, a source and the length.
-    /// Most are short, and touch at most the two blocks that one store marks.
+    /// Most are short, and touch at most the two blocks that one store marks. Leaves only the
+    /// destination on the operand stack.
     fn mark_range(&self, sink: &mut InstructionSink<'_>) {
         let [address, source, length] =
             [Spare::Address, Spare::I32, Spare::Length].map(|it| self.local(it));
@@ -260,7 +301,28 @@ impl Added {
         sink.local_get(address).i32_const(BLOCK_SHIFT).i32_shr_u().i32_const(1);
         sink.local_get(length).i32_const(BLOCK_SHIFT).i32_shr_u().i32_const(2).i32_add();
         sink.memory_fill(MAP_INDEX).end();
-        sink.local_get(address).local_get(source).local_get(length);
+        sink.local_get(address);
+    }
+
+    /// Replaces the destination with one that traps, unless the ranges are within `memory.size`.
+    fn check_range(&self, sink: &mut InstructionSink<'_>, has_source: bool) {
+        let [address, source, length] =
+            [Spare::Address, Spare::I32, Spare::Length].map(|it| self.local(it));
+        for start in [address].into_iter().chain(has_source.then_some(source)) {
+            sink.i32_const(-1).local_get(start).i64_extend_i32_u();
+            sink.local_get(length).i64_extend_i32_u().i64_add();
+            sink.global_get(self.pages).i64_const(WASM_PAGE_BYTES as i64).i64_mul();
+            sink.i64_le_u().select();
+        }
+    }
+
+    fn push_source_and_length(&self, sink: &mut InstructionSink<'_>) {
+        sink.local_get(self.local(Spare::I32)).local_get(self.local(Spare::Length));
+    }
+
+    fn grow_in_host(&self, sink: &mut InstructionSink<'_>, shape: &Shape, grow_type: u32) {
+        let maximum = shape.maximum_pages.unwrap_or(ADDRESSABLE_PAGES);
+        sink.i32_const(maximum as i32).global_get(self.growth).call_ref(grow_type);
     }
 
     /// Replaces `memory.grow`. Exceeding the limit traps, as it does for state machines.
@@ -269,7 +331,7 @@ impl Added {
         sink.local_set(delta).global_get(self.pages).i32_wrap_i64();
         sink.global_get(self.pages).local_get(delta).i64_extend_i32_u().i64_add();
         sink.global_set(self.pages);
-        sink.global_get(self.pages).global_get(self.page_limit).i64_gt_u();
+        sink.global_get(self.pages).global_get(self.growth).i64_gt_u();
         sink.if_(BlockType::Empty).unreachable().end();
     }
 }

@@ -14,6 +14,7 @@ mod exports;
 mod imports;
 mod instance;
 mod instrument;
+mod memory;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -27,15 +28,17 @@ use bytes::Bytes;
 use instar_config::limits::{
     MODULE_IDLE_INSTANCES, MODULE_INIT_FUEL, MODULE_MAX_MEMORY_BYTES, MODULE_RESET_BYTES,
 };
-use wasmtime::{Engine, InstancePre, Linker, Module};
+use wasmtime::{Engine, Linker, Module};
 
-use instance::{Instance, Snapshot};
-use state::{Call, Random, State};
+use instance::{Instance, Linked, Snapshot};
+use state::{Call, Random};
 pub(in crate::runtime) use validate::core_module;
 
 use super::log::Lines;
 use super::session::{Session, WriteLimits};
 use super::types::{Access, Finished, Hook, ModuleDescription, Moment};
+use crate::runtime::engine::depth::{self, DepthLimit};
+use crate::runtime::engine::ruleset::Ruleset;
 use crate::runtime::{CallError, Fault, LocalFailure, QueryError, Rejection, RuntimeError};
 
 /// gRPC's `INVALID_ARGUMENT`.
@@ -47,20 +50,29 @@ const CACHED_IMAGES: usize = 2;
 pub(in crate::runtime) fn prepare(
     validator: &Engine,
     core: &[u8],
+    ruleset: Ruleset,
 ) -> Result<Vec<u8>, RuntimeError> {
-    instrument::instrument(core, &validate::check(validator, core)?)
+    let mut shape = validate::check(validator, core)?;
+    if ruleset == Ruleset::Original {
+        return instrument::instrument(core, &shape, ruleset);
+    }
+    let counted = depth::instrument(core, DepthLimit::CORE_MODULE).map_err(validate::invalid)?;
+    // A trap leaves the count where it was, so it is reset like the module's own globals.
+    shape.mutable_globals.push(shape.globals);
+    shape.globals += 1;
+    instrument::instrument(&counted, &shape, ruleset)
 }
 
 /// A linked module.
 pub(in crate::runtime) struct Program {
-    pre: InstancePre<State>,
+    pre: Linked,
     /// The most recently used is first.
     images: Mutex<VecDeque<Arc<Image>>>,
 }
 
 impl Program {
     /// Links the compiled output of [`prepare`].
-    pub fn new(compiled: &Module) -> Result<Self, RuntimeError> {
+    pub fn new(compiled: &Module, ruleset: Ruleset) -> Result<Self, RuntimeError> {
         let mut linker = Linker::new(compiled.engine());
         wasi::add_failing(&mut linker, compiled)
             .and_then(|()| wasi::add_to_linker(&mut linker))
@@ -72,7 +84,7 @@ impl Program {
                 wasi::WASI
             ))
         })?;
-        Ok(Program { pre, images: Mutex::default() })
+        Ok(Program { pre: Linked { pre, ruleset }, images: Mutex::default() })
     }
 
     pub(super) fn describe(&self) -> Result<ModuleDescription, RuntimeError> {
@@ -124,8 +136,9 @@ impl Program {
     ) -> Result<Image, QueryError> {
         let mut instance = new_instance(&self.pre, memory_bytes)?;
         let mut fuel = MODULE_INIT_FUEL;
+        let ruleset = self.pre.ruleset;
         let accepted =
-            instance.run(call, &mut fuel, |exports, guest| exports.init(guest, config))?;
+            instance.run(call, &mut fuel, |exports, guest| exports.init(guest, config, ruleset))?;
         accepted.map_err(|message| Rejection { code: INVALID_ARGUMENT, message })?;
         Ok(Image {
             pre: self.pre.clone(),
@@ -140,7 +153,7 @@ impl Program {
 
 /// A module after `init`, and its idle instances.
 pub(in crate::runtime) struct Image {
-    pre: InstancePre<State>,
+    pre: Linked,
     config: Bytes,
     memory_bytes: usize,
     snapshot: Snapshot,
@@ -198,7 +211,7 @@ impl Image {
 }
 
 /// Instantiates a module whose exports `describe` has checked.
-fn new_instance(pre: &InstancePre<State>, memory_bytes: usize) -> Result<Box<Instance>, CallError> {
+fn new_instance(pre: &Linked, memory_bytes: usize) -> Result<Box<Instance>, CallError> {
     match Instance::new(pre, memory_bytes) {
         Ok(instance) => Ok(Box::new(instance)),
         Err(RuntimeError::Call(error)) => Err(error),

@@ -9,9 +9,12 @@ use crate::runtime::QueryError;
 use crate::runtime::module::log::Lines;
 use crate::runtime::module::session::Session;
 
+#[derive(Default)]
 pub(in crate::runtime) struct State {
     /// Set as soon as the instance exists, before any of its code runs.
     pub(super) handles: Option<Arc<Handles>>,
+    /// The accessible part of the memory: see `memory.rs`.
+    pub(super) memory_bytes: usize,
     pub(super) call: Call,
 }
 

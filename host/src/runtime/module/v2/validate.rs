@@ -25,6 +25,8 @@ pub(super) struct Shape {
     pub mutable_globals: Vec<u32>,
     /// The initial size of the memory.
     pub pages: u64,
+    /// Its declared maximum.
+    pub maximum_pages: Option<u64>,
     pub start: Option<u32>,
 }
 
@@ -95,7 +97,9 @@ pub(super) fn check(engine: &Engine, core: &[u8]) -> Result<Shape, RuntimeError>
             }
             Payload::MemorySection(section) => {
                 for memory in section {
-                    (has_memory, shape.pages) = (true, memory?.initial);
+                    let memory = memory?;
+                    (has_memory, shape.pages) = (true, memory.initial);
+                    shape.maximum_pages = memory.maximum;
                 }
             }
             Payload::GlobalSection(section) => {

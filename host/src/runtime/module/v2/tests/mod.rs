@@ -1,5 +1,10 @@
 //! Tests of the instrumentation, the reset and WASI, with modules in the text format.
 
+mod bounds;
+mod operators;
+mod plain;
+mod specification;
+
 use std::sync::LazyLock;
 
 use instar_config::limits::MODULE_DEFAULT_FUEL;
@@ -30,24 +35,46 @@ fn text(items: &str, body: &str) -> String {
     )
 }
 
-fn program(text: &str) -> Result<Program, RuntimeError> {
-    static ENGINES: LazyLock<[Engine; 2]> = LazyLock::new(|| {
-        [GuestKind::Module, GuestKind::InstrumentedModule].map(|kind| engine(kind).unwrap())
-    });
+fn validator() -> &'static Engine {
+    static ENGINE: LazyLock<Engine> =
+        LazyLock::new(|| engine(GuestKind::Module, Ruleset::Original).unwrap());
+    &ENGINE
+}
+
+fn instrumented_engine(ruleset: Ruleset) -> &'static Engine {
+    static ENGINES: LazyLock<[Engine; 2]> =
+        LazyLock::new(|| Ruleset::ALL.map(|it| engine(GuestKind::InstrumentedModule, it).unwrap()));
+    &ENGINES[ruleset as usize]
+}
+
+fn program_of(text: &str, ruleset: Ruleset) -> Result<Program, RuntimeError> {
     let wasm = wat::parse_str(text).expect("valid text");
-    let instrumented = prepare(&ENGINES[0], core_module(&wasm).expect("version 2"))?;
-    Program::new(&Module::new(&ENGINES[1], instrumented).expect("the rewritten module is valid"))
+    let instrumented = prepare(validator(), core_module(&wasm).expect("version 2"), ruleset)?;
+    let compiled = Module::new(instrumented_engine(ruleset), instrumented);
+    Program::new(&compiled.expect("the rewritten module is valid"), ruleset)
+}
+
+fn program(text: &str) -> Result<Program, RuntimeError> {
+    program_of(text, Ruleset::Bounded)
+}
+
+fn image_of(text: &str, ruleset: Ruleset) -> Result<Arc<Image>, QueryError> {
+    let program = program_of(text, ruleset).expect("a valid module");
+    program.image("m", &Bytes::new(), MEMORY_BYTES, &mut Lines::default())
 }
 
 fn image(items: &str, body: &str) -> Result<Arc<Image>, QueryError> {
-    let program = program(&text(items, body)).expect("a valid module");
-    program.image("m", &Bytes::new(), MEMORY_BYTES, &mut Lines::default())
+    image_of(&text(items, body), Ruleset::Bounded)
 }
 
 /// Runs `call` without any state, and resets the instance. Returns the fault and the fuel used.
 fn call(image: &Image, call: &mut Call) -> (Option<String>, u64) {
+    call_with(image, call, b"")
+}
+
+fn call_with(image: &Image, call: &mut Call, argument: &[u8]) -> (Option<String>, u64) {
     let (mut instance, mut fuel) = (image.instance().unwrap(), MODULE_DEFAULT_FUEL);
-    let hook = Hook::Call { procedure: "written by the host", argument: b"" };
+    let hook = Hook::Call { procedure: "written by the host", argument };
     let result = instance.run(call, &mut fuel, |exports, guest| exports.run(guest, hook, MOMENT));
     lock(&image.idle).extend(instance.reset(&image.snapshot, MEMORY_BYTES, &mut fuel).unwrap());
     (result.err().map(|error| error.to_string()), MODULE_DEFAULT_FUEL - fuel)
@@ -112,7 +139,8 @@ fn reset_undoes_every_kind_of_write() {
                (func $start (drop (memory.grow (i32.const 3))) {at_start}) (start $start)"#
         );
         let end = if round % 2 == 0 { "unreachable" } else { "" };
-        let image = image(&items, &format!("{in_call} {end}")).unwrap();
+        let ruleset = Ruleset::ALL[round / 2 % 2];
+        let image = image_of(&text(&items, &format!("{in_call} {end}")), ruleset).unwrap();
         let after_init = memory(&image);
         assert!(memory(&image) == after_init, "a new instance differs after {at_start}");
         assert_eq!(call(&image, &mut Call::default()).0.is_some(), round % 2 == 0);
@@ -134,8 +162,14 @@ fn globals_and_memory_size_are_reset() {
 
 #[test]
 fn exceeding_the_memory_limit_names_both_sizes() {
-    for (pages, wanted) in [(15, "1.0"), (u32::MAX, "268435456.0")] {
-        let image = image("", &format!("(drop (memory.grow (i32.const {pages})))")).unwrap();
+    for (ruleset, pages, wanted) in [
+        (Ruleset::Original, 15, "1.0"),
+        (Ruleset::Original, u32::MAX, "268435456.0"),
+        (Ruleset::Bounded, 15, "1.0"),
+        (Ruleset::Bounded, 65_535, "4096.0"),
+    ] {
+        let body = format!("(drop (memory.grow (i32.const {pages})))");
+        let image = image_of(&text("", &body), ruleset).unwrap();
         let fault = call(&image, &mut Call::default()).0.expect("the limit is 4 pages");
         assert!(
             fault.ends_with(&format!("{wanted} MiB of memory, and its limit is 0.2 MiB")),
