@@ -14,6 +14,7 @@ pub struct Applied {
 
 impl Applied {
     pub fn new<T: Tables>(body: Vec<u8>, writer: Writer<'_, T>) -> Self {
+        let body = writer.response(body);
         let (state, events) = writer.finish();
         Applied { body, state, events }
     }

@@ -29,6 +29,8 @@ pub struct HostTables {
     /// Cache of the single row of `state`. Every entry reads it, and nothing else writes it during
     /// the call.
     state: RefCell<Option<Option<Vec<u8>>>>,
+    /// False for a machine that may inspect its outcomes, and expect them to be complete.
+    allows_compact_outcomes: bool,
 }
 
 impl HostTables {
@@ -149,6 +151,12 @@ impl Tables for HostTables {
         let (revision, rows) = Rows { rest: &page.rows }.next()?;
         let number = |bytes: &[u8]| bytes.try_into().ok().map(u64::from_le_bytes);
         Some(PastCount { revision: number(revision)?, rows: number(rows)? })
+    }
+
+    /// Also a form of `scan`: see "Compact outcomes" in the WIT file.
+    fn has_compact_outcomes(&self) -> bool {
+        self.allows_compact_outcomes
+            && !tables::scan(STATE, b"instar:compact-outcomes", &[0], 0, false).rows.is_empty()
     }
 
     fn put(&mut self, table: Table, key: &[u8], value: &[u8]) {
@@ -285,7 +293,10 @@ impl wit::Guest for Machine {
 
     fn apply(first: wit::Entry) {
         report_panics();
-        HostTables::apply_all(&first, crate::apply)
+        HostTables::apply_all(&first, |tables, entry| {
+            tables.allows_compact_outcomes = true;
+            crate::apply(tables, entry)
+        })
     }
 
     fn query(request: Vec<u8>) -> Result<wit::Answered, wit::Rejection> {

@@ -25,6 +25,11 @@ pub trait Rules: Sized {
     /// Shown by `instarctl machine list`: up to 64 printable ASCII characters, without spaces.
     const VERSION: &'static str;
 
+    /// Whether an outcome may be compact (see [`Tables::has_compact_outcomes`]). Without that, one
+    /// request changes at most 4 million keys, and every member builds each response. Set it unless
+    /// [`Self::apply`] inspects the response or the events of an outcome.
+    const COMPACT_OUTCOMES: bool = false;
+
     /// Decides whether a put may run, on its own or in the branch that a transaction takes. A
     /// rejection fails the whole request.
     ///
@@ -95,7 +100,7 @@ impl<T: Tables> Store<'_, T> {
     /// Counts the keys in a range. `range_end` is as in etcd's requests: empty for `key` alone, and
     /// one zero byte for all keys from `key` on.
     pub fn count(&self, key: &[u8], range_end: &[u8]) -> u64 {
-        listing::count(self.tables, &self.state, Span::new(key, range_end), self.state.revision)
+        listing::count(self.tables, &self.state, Span::new(key, range_end), self.state.end())
     }
 
     /// The authenticated user. `None` while authentication is off, and for a module's `call`.

@@ -196,15 +196,14 @@ pub fn is_row(key: &[u8], row: &[u8]) -> bool {
 fn remove<T: Tables>(writer: &mut Writer<'_, T>, id: i64) -> u64 {
     let mut removed = 0;
     let (start, end) = attachments::span(id);
-    loop {
+    // Scanning from the start again would skip all the deleted rows each time.
+    let mut next = Some(start);
+    while let Some(start) = next {
         let mut keys = Vec::new();
-        writer.tables().scan(ATTACHED, &start, &end, PAGE_ROWS, &mut |row, _| {
+        next = writer.tables().scan(ATTACHED, &start, &end, PAGE_ROWS, &mut |row, _| {
             keys.push(row[8..].to_vec());
             ControlFlow::Continue(())
         });
-        if keys.is_empty() {
-            break;
-        }
         for key in &keys {
             writer.delete_key(key);
         }

@@ -71,14 +71,14 @@ use maintenance::{alarm, hash};
 use module_writes::ModuleWrites;
 use mvcc::state::State;
 use mvcc::write::{Writer, check_put};
-use mvcc::{compaction, counters, range, range_stream, txn, watch};
+use mvcc::{compaction, counters, deferred, range, range_stream, txn, watch};
 use tables::{Answer, DESCRIPTIONS, TableDescription, Tables};
 use wire::auth::Caller;
 use wire::request::{AlarmAction, DeleteRange, Put, Request};
 
 /// The schema of the durable tables. Schema 2 adds per-directory key counts.
 pub const SCHEMA_VERSION: u32 = if counters::ENABLED { 2 } else { 1 };
-const VERSION: &str = if counters::ENABLED { "1.1.2" } else { "1.0.2" };
+const VERSION: &str = if counters::ENABLED { "1.1.3" } else { "1.0.3" };
 
 /// The state machine's name, version and tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,7 +106,7 @@ pub struct Outcome {
     /// The store's revision after the command.
     pub revision: u64,
     /// The rows of `key` that the command wrote, in order, and the rows of `lease` that it wrote or
-    /// deleted.
+    /// deleted. See also [`Tables::has_compact_outcomes`].
     pub events: Vec<Row>,
     /// Whether a compaction still has rows to remove.
     pub task_pending: bool,
@@ -164,11 +164,18 @@ pub fn apply<T: Tables>(tables: &mut T, entry: Entry<'_>) -> Outcome {
 ///
 /// - A CompactionStep returns an `instar.kv.CompactionProgress`, whichever compaction it names.
 /// - For the messages of a RangeStream, see `mvcc::range_stream`.
+/// - For the reads that a command has left out of its response, see `mvcc::deferred`.
 pub fn query<T: Tables>(
     tables: &T,
     answer: &mut impl Answer,
     message: &[u8],
 ) -> Result<Answered, Rejection> {
+    if deferred::Read::is_query(message) {
+        // The caller's permissions were checked with the command.
+        let view = State::read(tables);
+        deferred::query(tables, answer, &view, message)?;
+        return Ok(Answered { revision: view.header_revision(), next: None });
+    }
     let request = Request::parse(message).map_err(|_| Rejection::malformed())?;
     admission::check(&request, u32::MAX)?;
     let view = State::read(tables);

@@ -32,6 +32,10 @@ pub const ALARM: Table = 12;
 /// The number of keys in each directory (schema 2 only). See `mvcc::counters`.
 pub const DIRECTORY: Table = 13;
 
+/// Not a table. An event with this number stands for all rows under a prefix that the entry wrote.
+/// Its key is their table (4 bytes little-endian) and the prefix.
+pub const ROWS_WITH_PREFIX: Table = u32::MAX;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TableKind {
     Durable,
@@ -116,6 +120,12 @@ pub trait Tables {
         _revision: u64,
     ) -> Option<PastCount> {
         None
+    }
+
+    /// Whether the outcome of the current entry may be compact: have [`ROWS_WITH_PREFIX`] events,
+    /// and queries in place of large reads. The result is the same on every member.
+    fn has_compact_outcomes(&self) -> bool {
+        false
     }
 
     fn put(&mut self, table: Table, key: &[u8], value: &[u8]);

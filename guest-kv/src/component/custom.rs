@@ -32,7 +32,10 @@ impl<R: Rules> Guest for Custom<R> {
 
     fn apply(first: wit::Entry) {
         report_panics();
-        HostTables::apply_all(&first, |tables, entry| R::apply(tables, entry))
+        HostTables::apply_all(&first, |tables, entry| {
+            tables.allows_compact_outcomes = R::COMPACT_OUTCOMES;
+            R::apply(tables, entry)
+        })
     }
 
     fn query(request: Vec<u8>) -> Result<wit::Answered, wit::Rejection> {

@@ -109,10 +109,11 @@ fn horizon<T: Tables>(tables: &T, state: &State, revision: i64) -> i64 {
     }
     let everything = Span { key: &[0], end: Some(&[]) };
     let mut alive = false;
-    let _ = listing::visit(tables, state, everything, revision, 1, &mut |_, _| {
-        alive = true;
-        ControlFlow::Break(())
-    });
+    let _ =
+        listing::visit(tables, state, everything, Revision::end_of(revision), 1, &mut |_, _| {
+            alive = true;
+            ControlFlow::Break(())
+        });
     if alive { revision } else { state.compacted }
 }
 

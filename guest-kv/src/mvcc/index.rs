@@ -75,6 +75,11 @@ impl Entry {
         self.number(0)
     }
 
+    /// Whether a read at the position `at` sees this revision.
+    pub fn is_before(&self, at: Revision) -> bool {
+        Revision { main: self.number(0), sub: self.number(9) } < at
+    }
+
     pub fn create_revision(&self) -> i64 {
         self.number(17)
     }
@@ -191,28 +196,27 @@ pub fn newest<T: Tables>(tables: &T, key: &[u8]) -> Option<Entry> {
     tables.get(CURRENT, key, Entry::parse)
 }
 
-/// The key's entry at `revision`, if the key was live then.
-pub fn entry_at<T: Tables>(tables: &T, view: &State, key: &[u8], revision: i64) -> Option<Entry> {
+/// The key's entry at the position `at`, if the key was live then.
+pub fn entry_at<T: Tables>(tables: &T, view: &State, key: &[u8], at: Revision) -> Option<Entry> {
     match newest(tables, key) {
-        Some(entry) if entry.mod_revision() <= revision => Some(entry),
-        _ if revision >= view.revision => None,
-        _ => history_entry(tables, &escaped(key), revision),
+        Some(entry) if entry.is_before(at) => Some(entry),
+        _ if view.is_newest(at) => None,
+        _ => history_entry(tables, &escaped(key), at),
     }
 }
 
-/// Like `entry_at`, for an escaped key that has changed since `revision`.
-pub fn history_entry<T: Tables>(tables: &T, escaped_key: &[u8], revision: i64) -> Option<Entry> {
-    let (start, end) = history_span(escaped_key, revision);
+/// Like `entry_at`, for an escaped key that has changed since `at`.
+pub fn history_entry<T: Tables>(tables: &T, escaped_key: &[u8], at: Revision) -> Option<Entry> {
+    let (start, end) = history_span(escaped_key, at);
     tables
         .last(HISTORY, &start, &end, |key, value| HistoryRow::expect(key, value).entry())
         .flatten()
 }
 
-/// The range of `history` that holds one key's revisions up to `revision`.
-fn history_span(escaped_key: &[u8], revision: i64) -> (Vec<u8>, Vec<u8>) {
+/// The range of `history` that holds one key's revisions below `at`.
+fn history_span(escaped_key: &[u8], at: Revision) -> (Vec<u8>, Vec<u8>) {
     let first = Revision { main: 0, sub: 0 };
-    let after = Revision { main: revision + 1, sub: 0 };
-    (history_key(escaped_key.to_vec(), first), history_key(escaped_key.to_vec(), after))
+    (history_key(escaped_key.to_vec(), first), history_key(escaped_key.to_vec(), at))
 }
 
 /// The key's first revision after `revision`, from `history` or else from `current`.
@@ -235,7 +239,7 @@ pub fn successor<T: Tables>(tables: &T, key: &[u8], revision: Revision) -> Optio
 
 /// The key's last revision in `history`.
 pub fn last_history_revision<T: Tables>(tables: &T, key: &[u8]) -> Option<Revision> {
-    let (start, end) = history_span(&escaped(key), i64::MAX - 1);
+    let (start, end) = history_span(&escaped(key), Revision::end_of(i64::MAX));
     tables.last(HISTORY, &start, &end, |key, value| HistoryRow::expect(key, value).revision)
 }
 

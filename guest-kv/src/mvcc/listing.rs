@@ -1,4 +1,5 @@
-//! Iteration over, and counting of, the keys in a span that are live at a given revision.
+//! Iteration over, and counting of, the keys in a span that are live at a given position: the end
+//! of a revision, or a point between two of its changes.
 //!
 //! At the newest revision this scans `current`. At an earlier revision it merges both index tables:
 //! a key's entry comes from `current` if that is old enough, and otherwise from `history`.
@@ -32,18 +33,18 @@ const CHANGE_BYTES_PER_KEY: u64 = 256;
 /// A callback that receives a user key and its entry, and decides whether to continue.
 pub type VisitEntry<'v> = dyn FnMut(&[u8], Entry) -> ControlFlow<()> + 'v;
 
-/// Counts the keys of a span that are live at `revision`.
-pub fn count<T: Tables>(tables: &T, view: &State, span: Span<'_>, revision: i64) -> u64 {
+/// Counts the keys of a span that are live at `at`.
+pub fn count<T: Tables>(tables: &T, view: &State, span: Span<'_>, at: Revision) -> u64 {
     let Some(end) = span.end else {
-        return u64::from(entry_at(tables, view, span.key, revision).is_some());
+        return u64::from(entry_at(tables, view, span.key, at).is_some());
     };
-    if let Some(count) = known_count(tables, view, span, revision) {
+    if let Some(count) = known_count(tables, view, span, at) {
         return count;
     }
-    let nearest = nearest_count(tables, view, span.key, end, revision);
-    undo_changes(tables, span.key, end, revision, nearest).unwrap_or_else(|| {
+    let nearest = nearest_count(tables, view, span.key, end, at.main);
+    undo_changes(tables, span.key, end, at, nearest).unwrap_or_else(|| {
         let mut count = 0;
-        let _ = visit(tables, view, span, revision, PAGE_ROWS, &mut |_, _| {
+        let _ = visit(tables, view, span, at, PAGE_ROWS, &mut |_, _| {
             count += 1;
             ControlFlow::Continue(())
         });
@@ -56,9 +57,9 @@ pub fn known_count<T: Tables>(
     tables: &T,
     view: &State,
     span: Span<'_>,
-    revision: i64,
+    at: Revision,
 ) -> Option<u64> {
-    let end = span.end.filter(|_| revision >= view.revision)?;
+    let end = span.end.filter(|_| view.is_newest(at))?;
     counters::count(tables, span.key, end)
 }
 
@@ -80,18 +81,18 @@ fn nearest_count<T: Tables>(
     })
 }
 
-/// Derives the count at `revision` from a later one, by undoing the creations and deletions in
-/// between. No compaction has removed their rows, since `revision` is readable. Returns `None` if
+/// Derives the count at `at` from a later one, by undoing the creations and deletions in
+/// between. No compaction has removed their rows, since `at` is readable. Returns `None` if
 /// visiting the keys is cheaper.
 fn undo_changes<T: Tables>(
     tables: &T,
     start: &[u8],
     end: &[u8],
-    revision: i64,
+    at: Revision,
     later: PastCount,
 ) -> Option<u64> {
-    let revisions = later.revision.saturating_sub(revision as u64);
-    if revisions == 0 {
+    let revisions = later.revision.saturating_sub(at.main as u64);
+    if revisions == 0 && at.is_end() {
         return Some(later.rows);
     }
     if revisions.saturating_mul(CHANGE_COST) > later.rows {
@@ -100,8 +101,7 @@ fn undo_changes<T: Tables>(
     // A revision can have any number of rows, of any size, so the cost is known only as they come.
     let (mut cost, mut difference) = (0, 0);
     let page_rows = (later.rows / CHANGE_COST + 1).min(PAGE_ROWS.into()) as u32;
-    let after = |main: i64| Revision { main: main + 1, sub: 0 }.key();
-    let (from, to) = (after(revision), after(later.revision as i64));
+    let (from, to) = (at.key(), Revision::end_of(later.revision as i64).key());
     let flow = scan_all(tables, KEY, &from, &to, page_rows, &mut |row_key, row| {
         cost += CHANGE_COST + row.len() as u64 / CHANGE_BYTES_PER_KEY;
         if cost > later.rows {
@@ -117,28 +117,28 @@ fn undo_changes<T: Tables>(
     flow.is_continue().then(|| later.rows.saturating_add_signed(difference))
 }
 
-/// Visits, in order, the keys of a span that are live at `revision`. `wanted` estimates how many
+/// Visits, in order, the keys of a span that are live at `at`. `wanted` estimates how many
 /// keys the caller needs, and limits the page size.
 pub fn visit<T: Tables>(
     tables: &T,
     view: &State,
     span: Span<'_>,
-    revision: i64,
+    at: Revision,
     wanted: u32,
     visit: &mut VisitEntry<'_>,
 ) -> ControlFlow<()> {
     let page_rows = wanted.clamp(1, PAGE_ROWS);
     match span.end {
-        None => match entry_at(tables, view, span.key, revision) {
+        None => match entry_at(tables, view, span.key, at) {
             Some(entry) => visit(span.key, entry),
             None => ControlFlow::Continue(()),
         },
-        Some(end) if revision >= view.revision => {
+        Some(end) if view.is_newest(at) => {
             scan_all(tables, CURRENT, span.key, end, page_rows, &mut |key, row| {
                 visit(key, Entry::parse(row))
             })
         }
-        Some(end) => visit_past(tables, span.key, end, revision, page_rows, visit),
+        Some(end) => visit_past(tables, span.key, end, at, page_rows, visit),
     }
 }
 
@@ -148,7 +148,7 @@ fn visit_past<T: Tables>(
     tables: &T,
     start: &[u8],
     end: &[u8],
-    revision: i64,
+    at: Revision,
     page_rows: u32,
     visit: &mut VisitEntry<'_>,
 ) -> ControlFlow<()> {
@@ -168,10 +168,10 @@ fn visit_past<T: Tables>(
                 current_escaped.as_slice().cmp(HistoryRow::expect(past, value).escaped_key)
             }
         };
-        let past = if order.is_ge() { history.take_key(revision) } else { None };
+        let past = if order.is_ge() { history.take_key(at) } else { None };
         if order.is_le() {
             if let Some((key, row)) = current.row() {
-                let newest = Some(Entry::parse(row)).filter(|e| e.mod_revision() <= revision);
+                let newest = Some(Entry::parse(row)).filter(|e| e.is_before(at));
                 if let Some(entry) = newest.or(past.map(|(_, entry)| entry)) {
                     visit(key, entry)?;
                 }
@@ -257,15 +257,15 @@ impl<'t, T: Tables> Cursor<'t, T> {
     }
 
     /// For a cursor over `history`: advances past all rows of the current key, and returns the key
-    /// and its entry at `revision`, if it was live then.
-    fn take_key(&mut self, revision: i64) -> Option<(Vec<u8>, Entry)> {
+    /// and its entry at `at`, if it was live then.
+    fn take_key(&mut self, at: Revision) -> Option<(Vec<u8>, Entry)> {
         let (key, value) = self.row()?;
         let prefix = HistoryRow::expect(key, value).escaped_key.to_vec();
         let (mut entry, mut rows) = (None, 0);
         while let Some(past) = self.row().map(|(key, value)| HistoryRow::expect(key, value))
             && past.escaped_key == prefix
         {
-            let is_old_enough = past.revision.main <= revision;
+            let is_old_enough = past.revision < at;
             if is_old_enough {
                 entry = past.entry();
             }
@@ -274,7 +274,7 @@ impl<'t, T: Tables> Cursor<'t, T> {
             if needs_page && rows >= SMALL_PAGE_ROWS {
                 // Seek, so that a hot key does not cost a scan of all its revisions.
                 if is_old_enough {
-                    entry = history_entry(self.tables, &prefix, revision);
+                    entry = history_entry(self.tables, &prefix, at);
                 }
                 let after = Revision { main: i64::MAX, sub: i64::MAX };
                 self.next = Some(history_key(prefix.clone(), after));

@@ -1,13 +1,14 @@
 //! The multi-version key-value store (etcd's server/storage/mvcc and server/etcdserver/txn).
 //!
 //! - Storage format: `revision`, `key_value`, `state`, `index`, `attachments`, `counters`.
-//! - Reads: `listing`, `range`, `range_stream`, `watch`.
+//! - Reads: `listing`, `range`, `range_stream`, `deferred`, `watch`.
 //! - Writes: `write`, `txn`, `compaction`, `compaction_hash`.
 
 pub mod attachments;
 pub mod compaction;
 pub mod compaction_hash;
 pub mod counters;
+pub mod deferred;
 pub mod index;
 pub mod key_value;
 pub mod listing;

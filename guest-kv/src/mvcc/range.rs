@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use crate::mvcc::index::Entry;
 use crate::mvcc::key_value::KeyValue;
 use crate::mvcc::listing;
-use crate::mvcc::revision::KEY_LENGTH;
+use crate::mvcc::revision::{KEY_LENGTH, Revision};
 use crate::mvcc::state::State;
 use crate::rejection::Rejection;
 use crate::tables::{Answer, KEY, Table, Tables, corrupt};
@@ -17,6 +17,8 @@ use crate::wire::request::{self, Range, Span};
 
 /// `kvs` of a RangeResponse.
 const KVS_FIELD: u32 = 2;
+/// `prev_kvs` of a DeleteRangeResponse.
+const PREV_KVS_FIELD: u32 = 3;
 const MORE_FIELD: u32 = 3;
 const COUNT_FIELD: u32 = 4;
 
@@ -77,27 +79,54 @@ pub fn range<T: Tables>(
     request: &Range<'_>,
     purpose: Purpose,
 ) -> Result<RangeResult, Rejection> {
-    let revision = resolve(view, request.revision)?;
+    let at = Revision::end_of(resolve(view, request.revision)?);
+    Ok(range_at(tables, answer, view, (request, at), purpose))
+}
+
+/// Like `range`, at a position that is known to be readable.
+pub fn range_at<T: Tables>(
+    tables: &T,
+    answer: &mut impl Answer,
+    view: &State,
+    (request, at): (&Range<'_>, Revision),
+    purpose: Purpose,
+) -> RangeResult {
     if request.count_only {
-        let count = listing::count(tables, view, request.span(), revision) as i64;
-        return Ok(RangeResult { count, ..RangeResult::default() });
+        let count = listing::count(tables, view, request.span(), at) as i64;
+        return RangeResult { count, ..RangeResult::default() };
     }
-    let scope = RangeQuery { tables, view, request, revision, purpose };
+    let scope = RangeQuery { tables, view, request, at, purpose };
     if request.sort_target == request::TARGET_KEY
         && request.has_default_order()
         && !request.has_revision_filters()
     {
-        Ok(scope.list(answer))
+        scope.list(answer)
     } else {
-        Ok(scope.collect_and_sort(answer))
+        scope.collect_and_sort(answer)
     }
+}
+
+/// Appends the `prev_kvs` of a delete of `span` that begins at the position `at`.
+pub fn previous<T: Tables>(
+    tables: &T,
+    answer: &mut impl Answer,
+    view: &State,
+    span: Span<'_>,
+    at: Revision,
+) {
+    let mut rows = RowBatch { field: PREV_KVS_FIELD, ..RowBatch::new(answer) };
+    let _ = listing::visit(tables, view, span, at, u32::MAX, &mut |_, entry| {
+        rows.push_row(&entry);
+        ControlFlow::Continue(())
+    });
+    rows.flush();
 }
 
 struct RangeQuery<'s, 'r, T> {
     tables: &'s T,
     view: &'s State,
     request: &'s Range<'r>,
-    revision: i64,
+    at: Revision,
     purpose: Purpose,
 }
 
@@ -113,22 +142,15 @@ impl<T: Tables> RangeQuery<'_, '_, T> {
         let wanted = u32::try_from(limit.saturating_add(1)).unwrap_or(u32::MAX);
         let (mut taken, mut next) = (0, None);
         let span = self.request.span();
-        let _ = listing::visit(
-            self.tables,
-            self.view,
-            span,
-            self.revision,
-            wanted,
-            &mut |key, entry| {
-                if taken == limit {
-                    next = Some(key.to_vec());
-                    return ControlFlow::Break(());
-                }
-                taken += 1;
-                each(key, entry);
-                ControlFlow::Continue(())
-            },
-        );
+        let _ = listing::visit(self.tables, self.view, span, self.at, wanted, &mut |key, entry| {
+            if taken == limit {
+                next = Some(key.to_vec());
+                return ControlFlow::Break(());
+            }
+            taken += 1;
+            each(key, entry);
+            ControlFlow::Continue(())
+        });
         (taken, next)
     }
 
@@ -140,9 +162,9 @@ impl<T: Tables> RangeQuery<'_, '_, T> {
             (Some(key), Purpose::Response) => {
                 let (tables, view, span) = (self.tables, self.view, self.request.span());
                 let rest = Span { key, end: span.end };
-                match listing::known_count(tables, view, span, self.revision) {
+                match listing::known_count(tables, view, span, self.at) {
                     Some(count) => count as i64,
-                    None => taken + listing::count(tables, view, rest, self.revision) as i64,
+                    None => taken + listing::count(tables, view, rest, self.at) as i64,
                 }
             }
         }
@@ -276,6 +298,7 @@ pub fn row<T: Tables, R>(tables: &T, entry: &Entry, read: impl FnOnce(&[u8]) -> 
 /// Batches the rows of a response.
 struct RowBatch<'a, A> {
     answer: &'a mut A,
+    field: u32,
     /// The keys of rows that are sent as stored.
     keys: Vec<u8>,
     /// Rows encoded here. A range uses either this or `keys`, never both.
@@ -284,7 +307,7 @@ struct RowBatch<'a, A> {
 
 impl<'a, A: Answer> RowBatch<'a, A> {
     fn new(answer: &'a mut A) -> Self {
-        RowBatch { answer, keys: Vec::new(), bytes: Vec::new() }
+        RowBatch { answer, field: KVS_FIELD, keys: Vec::new(), bytes: Vec::new() }
     }
 
     fn push_row(&mut self, entry: &Entry) {
@@ -306,7 +329,7 @@ impl<'a, A: Answer> RowBatch<'a, A> {
     }
 
     fn push(&mut self, kv: &KeyValue<'_>) {
-        wire::put_message(&mut self.bytes, KVS_FIELD, &kv.encode());
+        wire::put_message(&mut self.bytes, self.field, &kv.encode());
         if self.bytes.len() >= BATCH_BYTES {
             self.flush();
         }
@@ -314,7 +337,7 @@ impl<'a, A: Answer> RowBatch<'a, A> {
 
     fn flush(&mut self) {
         if !self.keys.is_empty() {
-            self.answer.append_rows(KEY, &self.keys, KEY_LENGTH as u32, KVS_FIELD);
+            self.answer.append_rows(KEY, &self.keys, KEY_LENGTH as u32, self.field);
             self.keys.clear();
         }
         if !self.bytes.is_empty() {
@@ -324,19 +347,44 @@ impl<'a, A: Answer> RowBatch<'a, A> {
     }
 }
 
-/// A response buffer in guest memory, for responses nested in a transaction.
+/// A response buffer in guest memory, for the response to a command or within a transaction.
 pub struct Buffer<'a, T> {
-    pub tables: &'a T,
-    pub bytes: &'a mut Vec<u8>,
+    tables: &'a T,
+    bytes: &'a mut Vec<u8>,
+    /// Once `bytes` has this length, nothing more is read or appended.
+    limit: usize,
+    /// Whether anything was left out.
+    pub is_truncated: bool,
+}
+
+impl<'a, T> Buffer<'a, T> {
+    pub fn new(tables: &'a T, bytes: &'a mut Vec<u8>) -> Self {
+        Self::with_room(tables, bytes, usize::MAX)
+    }
+
+    /// A buffer that takes `room` more bytes. The last row may exceed it.
+    pub fn with_room(tables: &'a T, bytes: &'a mut Vec<u8>, room: usize) -> Self {
+        Buffer { tables, limit: bytes.len().saturating_add(room), bytes, is_truncated: false }
+    }
+
+    fn has_room(&mut self) -> bool {
+        self.is_truncated |= self.bytes.len() >= self.limit;
+        !self.is_truncated
+    }
 }
 
 impl<T: Tables> Answer for Buffer<'_, T> {
     fn append(&mut self, bytes: &[u8]) {
-        self.bytes.extend_from_slice(bytes);
+        if self.has_room() {
+            self.bytes.extend_from_slice(bytes);
+        }
     }
 
     fn append_rows(&mut self, table: Table, keys: &[u8], key_length: u32, field: u32) {
         for key in keys.chunks_exact(key_length as usize) {
+            if !self.has_room() {
+                return;
+            }
             let row = self.tables.get(table, key, |row| wire::put_message(self.bytes, field, row));
             if row.is_none() {
                 corrupt("index entry points to a missing row");

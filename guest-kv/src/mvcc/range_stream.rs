@@ -11,6 +11,7 @@
 
 use crate::mvcc::listing;
 use crate::mvcc::range::{self, Purpose};
+use crate::mvcc::revision::Revision;
 use crate::mvcc::state::State;
 use crate::rejection::Rejection;
 use crate::tables::{Answer, Tables};
@@ -65,7 +66,8 @@ pub fn step<T: Tables>(
             found.count = sent;
             if let Some(key) = rest {
                 let span = Span { key: &key, end: chunk.span().end };
-                found.count += listing::count(tables, view, span, chunk.revision) as i64;
+                found.count +=
+                    listing::count(tables, view, span, Revision::end_of(chunk.revision)) as i64;
             }
             found.append_to(answer);
             Ok((pinned, None))

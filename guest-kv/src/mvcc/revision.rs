@@ -19,6 +19,16 @@ pub struct Revision {
 }
 
 impl Revision {
+    /// The position after all changes of a main revision. A read at a position sees the changes
+    /// below it.
+    pub fn end_of(main: i64) -> Self {
+        Revision { main, sub: i64::MAX }
+    }
+
+    pub fn is_end(self) -> bool {
+        self.sub == i64::MAX
+    }
+
     pub fn key(self) -> [u8; KEY_LENGTH] {
         let mut key = [b'_'; KEY_LENGTH];
         key[..8].copy_from_slice(&self.main.to_be_bytes());

@@ -87,6 +87,16 @@ impl State {
         tables.put(STATE, STATE_KEY, &row);
     }
 
+    /// The position after the newest change.
+    pub fn end(self) -> Revision {
+        Revision::end_of(self.revision)
+    }
+
+    /// Whether a read at the position `at` sees all changes.
+    pub fn is_newest(self, at: Revision) -> bool {
+        at >= self.end()
+    }
+
     /// The revision for response headers.
     pub fn header_revision(self) -> u64 {
         self.revision as u64

@@ -154,7 +154,7 @@ impl<T: Tables> Checker<'_, '_, T> {
             self.tables,
             self.view,
             compare.span(),
-            self.view.revision,
+            self.view.end(),
             u32::MAX,
             &mut |_, entry| {
                 found = true;
@@ -251,9 +251,9 @@ impl<T: Tables> Executor<'_, '_, '_, T> {
         let mut body = Vec::new();
         let field = match op {
             Op::Range(range) => {
-                self.writer.flush_counts();
-                put_range_response(self.writer.tables(), &self.writer.view(), range, out);
-                return;
+                let mut response = header(&self.writer.view());
+                self.writer.range(range, &mut response);
+                return put_response(out, RANGE_FIELD, &response);
             }
             Op::Put(put) => {
                 self.writer.put(put, &mut body);
@@ -283,7 +283,7 @@ fn header(view: &State) -> Vec<u8> {
 #[inline(never)]
 fn put_range_response<T: Tables>(tables: &T, view: &State, range: &Range<'_>, out: &mut Vec<u8>) {
     let mut response = header(view);
-    let mut buffer = Buffer { tables, bytes: &mut response };
+    let mut buffer = Buffer::new(tables, &mut response);
     match range::range(tables, &mut buffer, view, range, Purpose::Response) {
         Ok(found) => found.append_to(&mut buffer),
         Err(rejection) => unreachable!("a validated range failed: {rejection:?}"),

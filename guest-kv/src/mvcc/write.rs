@@ -8,25 +8,27 @@ use std::ops::ControlFlow;
 
 use crate::mvcc::attachments;
 use crate::mvcc::counters::{self, Changes};
+use crate::mvcc::deferred::{Read, Reads};
 use crate::mvcc::index::{self, Entry};
 use crate::mvcc::key_value::KeyValue;
 use crate::mvcc::range;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::state::State;
 use crate::rejection::Rejection;
-use crate::tables::{CURRENT, KEY, LEASE, Tables, corrupt};
+use crate::tables::{CURRENT, KEY, LEASE, ROWS_WITH_PREFIX, Tables, corrupt};
 use crate::types::Row;
 use crate::wire;
-use crate::wire::request::{DeleteRange, Put, Span};
+use crate::wire::request::{DeleteRange, Put, Range, Span};
 
 /// Keys per scan when deleting a range.
 const DELETE_BATCH_ROWS: u32 = 1000;
+/// From this many changes on, one event stands for all of them, so that the machine's memory does
+/// not limit their number.
+const LISTED_CHANGES: i64 = 1000;
 
 /// `prev_kv` of a PutResponse.
 const PUT_PREV_FIELD: u32 = 2;
 const DELETED_FIELD: u32 = 2;
-/// `prev_kvs` of a DeleteRangeResponse.
-const DELETE_PREV_FIELD: u32 = 3;
 
 /// One transaction's writes.
 pub struct Writer<'t, T> {
@@ -34,13 +36,17 @@ pub struct Writer<'t, T> {
     begin: State,
     changes: i64,
     events: Vec<Row>,
+    /// Whether `events` lists each change.
+    lists_changes: bool,
+    reads: Reads,
     /// Pending changes to the directory counts.
     counts: Option<Changes>,
 }
 
 impl<'t, T: Tables> Writer<'t, T> {
     pub fn new(tables: &'t mut T, begin: State) -> Self {
-        Writer { tables, begin, changes: 0, events: Vec::new(), counts: None }
+        let (events, reads) = (Vec::new(), Reads::default());
+        Writer { tables, begin, changes: 0, events, lists_changes: true, reads, counts: None }
     }
 
     pub fn tables(&self) -> &T {
@@ -52,7 +58,7 @@ impl<'t, T: Tables> Writer<'t, T> {
     }
 
     /// Writes the pending directory counts. Must be called before the transaction counts keys.
-    pub fn flush_counts(&mut self) {
+    fn flush_counts(&mut self) {
         if let Some(counts) = self.counts.take() {
             counts.write(self.tables);
         }
@@ -71,6 +77,17 @@ impl<'t, T: Tables> Writer<'t, T> {
     pub fn view(&self) -> State {
         let revision = self.begin.revision + i64::from(self.changes > 0);
         State { revision, ..self.begin }
+    }
+
+    /// Executes a validated range and appends the response body.
+    pub fn range(&mut self, range: &Range<'_>, out: &mut Vec<u8>) {
+        self.flush_counts();
+        self.read(*range, false, out);
+    }
+
+    /// Turns what the operations have appended into the body of the command's response.
+    pub fn response(&self, body: Vec<u8>) -> Vec<u8> {
+        self.reads.mark(body)
     }
 
     /// Ends the transaction. Returns the new state and the events for watchers.
@@ -112,8 +129,11 @@ impl<'t, T: Tables> Writer<'t, T> {
     /// Deletes a span and appends the response body.
     pub fn delete_range(&mut self, request: &DeleteRange<'_>, out: &mut Vec<u8>) {
         let mut rows = Vec::new();
-        let previous = request.prev_kv.then_some(&mut rows);
-        let deleted = self.delete_span(request.span(), previous);
+        if request.prev_kv {
+            let DeleteRange { key, range_end, .. } = *request;
+            self.read(Range { key, range_end, ..Range::default() }, true, &mut rows);
+        }
+        let deleted = self.delete_span(request.span());
         wire::put_int64(out, DELETED_FIELD, deleted);
         out.extend_from_slice(&rows);
     }
@@ -121,9 +141,19 @@ impl<'t, T: Tables> Writer<'t, T> {
     /// Deletes a key that is known to be live.
     pub fn delete_key(&mut self, key: &[u8]) {
         match index::newest(self.tables, key) {
-            Some(old) => self.delete(key, &old, None),
+            Some(old) => self.delete(key, &old),
             None => corrupt("lease attachment refers to a deleted key"),
         }
+    }
+
+    fn read(&mut self, range: Range<'_>, is_previous: bool, out: &mut Vec<u8>) {
+        let view = self.view();
+        let at = match (range.revision, self.changes) {
+            (1.., _) => Revision::end_of(range.revision),
+            (_, 0) => view.end(),
+            (_, sub) => Revision { main: view.revision, sub },
+        };
+        self.reads.append(&*self.tables, &view, Read { range, at, is_previous }, out);
     }
 
     fn write(&mut self, kv: KeyValue<'_>, old: Option<Entry>) {
@@ -144,13 +174,13 @@ impl<'t, T: Tables> Writer<'t, T> {
         self.tables.put(CURRENT, kv.key, entry.row());
         kv.put(self.tables, entry.row_key());
         attachments::reattach(self.tables, kv.key, old.map_or(0, |old| old.lease()), kv.lease);
-        self.events.push(Row { table: KEY, key: entry.row_key().to_vec() });
+        self.note_change(entry.row_key());
     }
 
-    fn delete_span(&mut self, span: Span<'_>, mut previous: Option<&mut Vec<u8>>) -> i64 {
+    fn delete_span(&mut self, span: Span<'_>) -> i64 {
         let Some(end) = span.end else {
             let Some(old) = index::newest(self.tables, span.key) else { return 0 };
-            self.delete(span.key, &old, previous);
+            self.delete(span.key, &old);
             return 1;
         };
         let mut deleted = 0;
@@ -162,17 +192,14 @@ impl<'t, T: Tables> Writer<'t, T> {
                 ControlFlow::Continue(())
             });
             for (key, old) in batch {
-                self.delete(&key, &old, previous.as_deref_mut());
+                self.delete(&key, &old);
                 deleted += 1;
             }
         }
         deleted
     }
 
-    fn delete(&mut self, key: &[u8], old: &Entry, previous: Option<&mut Vec<u8>>) {
-        if let Some(out) = previous {
-            range::row(self.tables, old, |row| wire::put_message(out, DELETE_PREV_FIELD, row));
-        }
+    fn delete(&mut self, key: &[u8], old: &Entry) {
         let revision = self.next_revision();
         let row_key = revision.tombstone_key();
         index::put_superseded(self.tables, key, old);
@@ -181,7 +208,18 @@ impl<'t, T: Tables> Writer<'t, T> {
         self.count(key, -1);
         KeyValue { key, ..KeyValue::default() }.put(self.tables, &row_key);
         attachments::reattach(self.tables, key, old.lease(), 0);
-        self.events.push(Row { table: KEY, key: row_key.to_vec() });
+        self.note_change(&row_key);
+    }
+
+    /// Adds the event for a row of `key`. A transaction notes its lease only after all its keys.
+    fn note_change(&mut self, row_key: &[u8]) {
+        if self.changes == LISTED_CHANGES && self.tables.has_compact_outcomes() {
+            let key = [&KEY.to_le_bytes()[..], &self.view().revision.to_be_bytes()].concat();
+            (self.events, self.lists_changes) = (vec![Row { table: ROWS_WITH_PREFIX, key }], false);
+        }
+        if self.lists_changes {
+            self.events.push(Row { table: KEY, key: row_key.to_vec() });
+        }
     }
 
     /// Records that a key was created (1) or deleted (-1).

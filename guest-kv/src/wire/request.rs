@@ -40,7 +40,7 @@ pub struct Range<'a> {
 }
 
 impl<'a> Range<'a> {
-    fn merge(&mut self, message: &'a [u8]) -> Result<(), Malformed> {
+    pub fn merge(&mut self, message: &'a [u8]) -> Result<(), Malformed> {
         let mut fields = Fields::new(message);
         while let Some((number, content)) = fields.next()? {
             match number {
@@ -63,7 +63,7 @@ impl<'a> Range<'a> {
         Ok(())
     }
 
-    fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.key.len() + self.range_end.len() + 32);
         wire::put_bytes(&mut out, 1, self.key);
         wire::put_bytes(&mut out, 2, self.range_end);

@@ -42,7 +42,7 @@ use super::machine::{auto_rollback, environment};
 use super::module::active::ActiveModules;
 use super::observer::Observer;
 use super::stall::{LogReplay, Stall};
-use super::{dispatch, operation_metrics};
+use super::{deferred_reads, dispatch, operation_metrics};
 use crate::metrics::metrics;
 use crate::raft::clock::ReplicatedClock;
 use crate::raft::error::ProposeError;
@@ -332,7 +332,7 @@ impl Applier {
                 self.context(),
                 &self.active.modules,
                 &self.raft.status,
-                entries,
+                deferred_reads::before_compaction(entries),
             )?;
             timer.observe_duration();
             let rest = entries.split_off(execution.entries);
@@ -396,7 +396,7 @@ impl Applier {
             false => self.feed_shadow_run(entries, &commands, &outcomes, &writes, cost),
         }
         let timer = metrics().state_commit_seconds.start_timer();
-        self.state.commit(writes, applied_state).map_err(io::Error::other)?;
+        let view = self.state.commit(writes, applied_state).map_err(io::Error::other)?;
         timer.observe_duration();
         self.activate(switch, modules)?;
 
@@ -417,7 +417,9 @@ impl Applier {
         }
         self.raft.status.set_applied(applied_index, task_pending);
         let origins = entries.iter().filter_map(command_of).map(|command| command.origin);
-        self.raft.handles.complete(origins.zip(outcomes.into_iter().map(Ok)));
+        let outcomes = outcomes.into_iter().map(|it| Ok(deferred_reads::with_view(it, &view)));
+        self.raft.handles.complete(origins.zip(outcomes));
+        drop(view);
         self.raft.handles.fail(entries.iter().filter_map(out_of_term), ProposeError::TermOver);
         self.active.machine.keep_warm(used_instance, &self.state.view());
         self.state.flush_if_half_full().map_err(io::Error::other)
@@ -734,6 +736,10 @@ impl Applier {
 
     pub(crate) fn status(&self) -> &Arc<MemberStatus> {
         &self.raft.status
+    }
+
+    pub(crate) fn observe(&mut self, observer: Arc<dyn Observer>) {
+        self.observers.push(observer);
     }
 
     pub(crate) fn is_stalled(&self) -> bool {

@@ -17,6 +17,7 @@ mod change_log;
 pub(crate) mod command;
 mod compile;
 pub(crate) mod component_gc;
+mod deferred_reads;
 pub(crate) mod digests;
 mod dispatch;
 pub(crate) mod entries;
@@ -44,9 +45,10 @@ pub use auth_state::{
     TokenKey, is_enabled as is_authentication_enabled,
     is_known_everywhere as is_authentication_known, is_known_to as knows_authentication, token_key,
 };
+pub use deferred_reads::complete_response;
 pub use digests::DigestComparison;
 pub use events::event::{REVISION_KEY_BYTES, WatchEvent};
-pub use events::feed::{EventBatch, EventFeed};
+pub use events::feed::{EventBatch, EventFeed, KEYS as KEY_TABLE};
 pub use events::prefix_filter::PrefixFilter;
 pub use fields::Fields;
 pub use handles::Handle;

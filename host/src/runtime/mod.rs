@@ -54,9 +54,11 @@ pub use module::{
 #[cfg(feature = "native-guest")]
 pub use native::{Machine, Querier, Runtime};
 pub use registry::{ActiveQuerier, ComponentRegistry};
-pub use types::{Admission, Cost, Description, Entry, Outcome, QueryResponse, Route, RowRef};
+pub use types::{
+    Admission, Cost, Description, Entry, Outcome, PinnedView, QueryResponse, Route, RowRef,
+};
 
 /// The built-in KV state machine.
 pub const BUILT_IN: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/machine.wasm"));
 /// The version that [`BUILT_IN`] reports, known without compiling it. A test compares the two.
-pub const BUILT_IN_VERSION: &str = "1.0.2";
+pub const BUILT_IN_VERSION: &str = "1.0.3";

@@ -1,9 +1,11 @@
 //! Inputs and outputs of a state machine, as host types.
 
+use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use instar_storage::{TableId, TableKind, TableSpec};
+use instar_storage::{TableId, TableKind, TableSpec, View};
 
 use super::{Fault, Rejection};
 
@@ -60,6 +62,26 @@ pub struct Outcome {
     pub digest: u128,
     /// Set if the state machine faulted on the entry and the host generated the rejection.
     pub fault: Option<Fault>,
+    /// Set for the proposer if the response has deferred reads: the view that they must read.
+    pub view: Option<PinnedView>,
+}
+
+/// A view that is kept for later reads. It is equal only to itself.
+#[derive(Clone)]
+pub struct PinnedView(pub Arc<View>);
+
+impl PartialEq for PinnedView {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for PinnedView {}
+
+impl fmt::Debug for PinnedView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the view at index {}", self.0.applied_state().applied_index())
+    }
 }
 
 /// Resources used to apply a batch. No response depends on them.

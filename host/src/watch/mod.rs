@@ -31,6 +31,7 @@ mod delivery;
 mod history_cache;
 mod hub;
 mod intervals;
+mod large_page;
 mod outbox;
 mod previous_cache;
 mod stream;
@@ -42,6 +43,7 @@ mod watcher_index;
 
 pub use history_cache::{HistoryCache, HistoryError};
 pub use hub::{History, Hub, WatchStream};
+pub use large_page::read_page;
 pub use outbox::{Shortcut, WatchMessage};
 pub use previous_cache::PreviousCache;
 pub use watcher::WatchRequest;

@@ -23,6 +23,7 @@ mod faults;
 mod gateway;
 mod invalid_requests;
 mod kubernetes;
+mod large_writes;
 mod late_writes;
 mod leases;
 mod library;
@@ -189,6 +190,8 @@ const CASES: &[Case] = &tests::cases![
     locks::one_owner_at_a_time,
     locks::unlock_works_with_thousands_of_waiters,
     locks::disconnected_clients_leave_no_keys,
+    large_writes::reads_of_a_write_are_completed_by_one_member,
+    large_writes::large_lease_and_range_are_deleted_in_one_revision: alone slow,
     leases::expire_on_time,
     leases::expiry_events_match_etcd,
     leases::expire_on_time_under_faults: slow,

@@ -27,6 +27,12 @@ pub const ENTRY_WRITES: u64 = 16_000_000;
 pub const ENTRY_WRITE_BYTES: u64 = 256 << 20;
 /// Rows that one entry reports as events.
 pub const ENTRY_EVENTS: usize = 4_000_000;
+/// Events of one entry that stand for all its rows under a prefix.
+pub const ENTRY_PREFIX_EVENTS: usize = 16;
+/// The rows that an entry may also write for each row that it removes from a derived table.
+pub const REMOVAL_WRITES: u64 = 8;
+/// What such a row may take beyond twice the removed key: room to escape the key, and for metadata.
+pub const REMOVAL_EXTRA_BYTES: usize = 64;
 /// The response to one entry, in bytes.
 pub const RESPONSE_BYTES: usize = 64 << 20;
 /// The message of a rejection, in bytes.

@@ -27,6 +27,8 @@ pub const STOP_SPANS: Duration = Duration::from_millis(200);
 
 /// Heavy queries that wait for a thread. Further ones are rejected.
 pub const QUERY_POOL_JOBS: usize = 1_024;
+/// The reads of an applied write are not rejected. They retry after this pause.
+pub const DEFERRED_READ_RETRY: Duration = Duration::from_millis(10);
 
 /// Concurrent Snapshot RPCs that write their file. Further ones are rejected.
 pub const CLIENT_SNAPSHOTS: usize = 4;

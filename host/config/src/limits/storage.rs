@@ -40,6 +40,11 @@ pub const DERIVED_RECORD_BYTES: usize = 256 << 10;
 /// them.
 pub const DERIVED_CHANGES_BYTES: u64 = 4 << 20;
 pub const DERIVED_CHANGES_DIVISOR: u64 = 4;
+/// A batch that changes more of the derived tables than this is not saved as changes. A new copy is
+/// saved in slices instead.
+pub const DERIVED_BATCH_BYTES: usize = 32 << 20;
+/// From this many rows of one table on, a batch is written in one pass instead of row by row.
+pub const BULK_ROWS: usize = 2_000;
 /// The threads that load the saved derived tables, if there are as many cores.
 pub const DERIVED_LOAD_THREADS: usize = 8;
 /// Obsolete records that one transaction deletes.

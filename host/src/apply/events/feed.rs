@@ -29,7 +29,7 @@ use super::prefix_filter::PrefixFilter;
 use crate::runtime::Outcome;
 
 /// The table whose rows are watch events. Events of other tables are for observers.
-pub(crate) const KEYS: &str = "key";
+pub const KEYS: &str = "key";
 /// The revision of an empty store, as in etcd.
 const FIRST_REVISION: u64 = 1;
 
@@ -366,6 +366,7 @@ mod tests {
             events,
             task_pending: false,
             fault: None,
+            view: None,
             digest: 0,
         }];
 

@@ -9,6 +9,7 @@ use proto::instar::v1 as pb;
 
 use super::readable;
 use super::shadow::ShadowBatch;
+use crate::apply::deferred_reads;
 use crate::runtime::{Applied, Description, Outcome, RowRef};
 
 /// How many events of an entry are listed in a difference.
@@ -103,7 +104,10 @@ pub fn parts(
     shadow: &Outcome,
 ) -> Vec<(&'static str, String, String)> {
     let mut parts = Vec::new();
-    if active.response != shadow.response {
+    // One machine may defer a read that the other does not.
+    let is_comparable = deferred_reads::has_any(active) == deferred_reads::has_any(shadow)
+        || active.response.is_ok() != shadow.response.is_ok();
+    if is_comparable && active.response != shadow.response {
         let response = |outcome| readable::outcome(command, outcome);
         parts.push(("response", response(active), response(shadow)));
     }

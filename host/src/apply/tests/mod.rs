@@ -2,6 +2,7 @@
 //! restart at any point, many times a second.
 
 mod component_gc;
+mod deferred_reads;
 mod disk_faults;
 mod environments;
 mod failure_policies;
@@ -9,6 +10,7 @@ mod fake_cluster;
 pub(crate) mod fake_log;
 mod faulty_machines;
 mod import_bench;
+mod large_deletes;
 mod module_alarms;
 mod module_bench;
 mod module_removal;

@@ -130,6 +130,12 @@ impl<'a> CountAt<'a> {
     }
 }
 
+/// Whether the arguments of `scan` ask if an outcome may be compact. Like [`CountAt`], that is an
+/// inverted range.
+pub fn asks_for_compact_outcomes(start: &[u8], end: &[u8], limit: u32) -> bool {
+    limit == 0 && end == [0] && start == b"instar:compact-outcomes"
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,12 +4,13 @@
 use std::sync::Arc;
 
 use instar_config::Environment;
-use instar_config::limits::{ENTRY_WRITE_BYTES, ENTRY_WRITES, ROW_KEY_BYTES, ROW_VALUE_BYTES};
+use instar_config::limits::{ROW_KEY_BYTES, ROW_VALUE_BYTES};
 use instar_storage::{Overlay, Rebuild, StorageError, TableId, TableKind, Tables};
 
 use super::apply_instance::BatchSlot;
 use super::batch::ApplyBatch;
 use super::outcome::{self, UncheckedOutcome};
+use super::written::{EARNED_KEY_BYTES, Written, key_too_long};
 use crate::runtime::sandbox::{self, CallState, StoreData};
 use crate::runtime::{Budget, Description, Fault};
 
@@ -128,6 +129,25 @@ impl HostState {
         }
     }
 
+    /// Whether this call applies an entry whose removals raise its limits (`written`), and whose
+    /// outcome may be compact.
+    pub fn has_unlimited_deletes(&self) -> bool {
+        self.environment.has_unlimited_deletes() && !self.batch.in_flight.is_empty()
+    }
+
+    /// Checks the key of a row that is read or written. Whether an entry has earned a long key is
+    /// checked when it ends.
+    pub fn check_key(&self, table: TableId, key: &[u8]) -> Result<(), Fault> {
+        if key.is_empty() {
+            return Err(Fault::new("it named a row with an empty key"));
+        }
+        let fits = key.len() <= ROW_KEY_BYTES
+            || key.len() <= EARNED_KEY_BYTES
+                && self.environment.has_unlimited_deletes()
+                && self.kind(table)? == TableKind::Derived;
+        if fits { Ok(()) } else { Err(key_too_long()) }
+    }
+
     /// Checks that `table` may be written through `tables`.
     pub fn check_writable(&self, tables: &Writable, table: TableId) -> Result<(), Fault> {
         let kind = self.kind(table)?;
@@ -158,6 +178,7 @@ impl HostState {
         else {
             return Err(Fault::new("it ended an entry where there is none"));
         };
+        self.written.check_keys()?;
         let kind = |table| description.kind(table);
         let outcome =
             outcome::accept(unchecked, overlay, self.batch.revision, self.environment, kind)?;
@@ -205,39 +226,6 @@ impl StoreData for HostState {
     fn begin_call(&mut self) {
         self.call.reset();
         self.written = Written::default();
-    }
-}
-
-/// Counts the writes of an entry or other call against the per-entry limits.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Written {
-    rows: u64,
-    bytes: u64,
-}
-
-impl Written {
-    pub fn add(&mut self, rows: u64, bytes: usize) -> Result<(), Fault> {
-        self.rows += rows;
-        self.bytes += bytes as u64;
-        if self.rows > ENTRY_WRITES {
-            return Err(Fault::new(format!("it wrote more than {ENTRY_WRITES} rows in one step")));
-        }
-        if self.bytes > ENTRY_WRITE_BYTES {
-            let limit = ENTRY_WRITE_BYTES;
-            return Err(Fault::new(format!("it wrote more than {limit} bytes in one step")));
-        }
-        Ok(())
-    }
-}
-
-/// Checks the key of a row that is read or written.
-pub(crate) fn check_key(key: &[u8]) -> Result<(), Fault> {
-    match key.len() {
-        0 => Err(Fault::new("it named a row with an empty key")),
-        length if length > ROW_KEY_BYTES => {
-            Err(Fault::new(format!("it named a row with a key of more than {ROW_KEY_BYTES} bytes")))
-        }
-        _ => Ok(()),
     }
 }
 

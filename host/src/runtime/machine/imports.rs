@@ -8,15 +8,17 @@ use std::ops::ControlFlow;
 
 use instar_config::limits::{MACHINE_LOG_LINE_BYTES, PAGE_BYTES};
 use instar_config::logging;
+use instar_storage::TableKind;
 use wasmtime::component::{Linker, WasmList, WasmStr};
 use wasmtime::{Engine, StoreContextMut};
 
 use super::abi;
 use super::apply_instance::next_batch;
-use super::codec::{Change, CountAt, Decoder};
-use super::host_state::{HostState, Source, Writable, Written, check_key, check_value};
+use super::codec::{Change, CountAt, Decoder, asks_for_compact_outcomes};
+use super::host_state::{HostState, Source, Writable, check_value};
 use super::outcome::UncheckedOutcome;
 use super::wit_version::WitVersion;
+use super::written::Written;
 use crate::runtime::Fault;
 use crate::runtime::engine::fuel::{PER_IMPORT, PER_ROW_READ, PER_ROW_WRITTEN};
 use crate::runtime::sandbox::{Abort, charge, or_abort, spend};
@@ -97,7 +99,7 @@ fn get(mut cx: Cx, (table, key): (u32, List)) -> wasmtime::Result<(Option<Vec<u8
     let row = (|| {
         let (host, key) = (cx.data(), key.as_le_slice(&cx));
         host.kind(table)?;
-        check_key(key)?;
+        host.check_key(table, key)?;
         let mut row = None;
         host.tables()?.get(table, key, &mut |value| row = Some(value.to_vec()))?;
         Ok(row)
@@ -117,6 +119,11 @@ fn scan(
         host.kind(table)?;
         if let Some(request) = CountAt::parse(start, end, limit).filter(|_| host.has_past_counts) {
             return count_at(host, table, &request);
+        }
+        if asks_for_compact_outcomes(start, end, limit) && host.has_unlimited_deletes() {
+            let mut rows = Vec::new();
+            push_row(&mut rows, start, &[]);
+            return Ok((abi::Page { rows, more: false }, 0));
         }
         let limit = if limit == 0 { u32::MAX } else { limit };
         let (mut rows, mut count, mut more) = (Vec::new(), 0, false);
@@ -281,10 +288,16 @@ fn with_writer<R>(
     let host = cx.data();
     let mut writer = TableWriter { host, tables: &mut tables, written: host.written, fuel };
     let result = write(cx, &mut writer);
+    let earned_fuel = writer.written.take_earned_fuel();
     let written = writer.written;
     let host = cx.data_mut();
     host.source = Source::Writable(tables);
     host.written = written;
+    if earned_fuel > 0 {
+        let left = cx.get_fuel()?;
+        let refilled = cx.data_mut().call.refill(left, earned_fuel);
+        cx.set_fuel(refilled)?;
+    }
     or_abort(cx, result)
 }
 
@@ -302,7 +315,7 @@ impl TableWriter<'_> {
     /// per-call charge.
     fn change(&mut self, table: u32, key: &[u8], value: Option<&[u8]>) -> Result<u64, Abort> {
         self.host.check_writable(self.tables, table)?;
-        check_key(key)?;
+        self.host.check_key(table, key)?;
         let bytes = key.len() + value.map_or(0, <[u8]>::len);
         let units = PER_ROW_WRITTEN + bytes as u64;
         self.fuel = self.fuel.checked_sub(units).ok_or_else(Fault::out_of_fuel)?;
@@ -310,11 +323,27 @@ impl TableWriter<'_> {
             Some(value) => {
                 check_value(value)?;
                 self.tables.put(table, key, value)?;
+                self.written.note_put(key);
             }
-            None => self.tables.delete(table, key)?,
+            None => self.delete(table, key)?,
         }
         self.written.add(1, bytes)?;
         Ok(units)
+    }
+
+    /// Only a derived table earns anything, because it takes no disk read to find its row.
+    fn delete(&mut self, table: u32, key: &[u8]) -> Result<(), Abort> {
+        let may_earn =
+            self.host.has_unlimited_deletes() && self.host.kind(table)? == TableKind::Derived;
+        match self.tables {
+            Writable::All(overlay) if may_earn => {
+                if overlay.remove(table, key)? {
+                    self.written.earn(key);
+                }
+            }
+            _ => self.tables.delete(table, key)?,
+        }
+        Ok(())
     }
 
     /// Applies packed changes. Returns their fuel cost.

@@ -12,6 +12,7 @@ pub(crate) mod outcome;
 pub(crate) mod query;
 pub(crate) mod steps;
 pub(crate) mod wit_version;
+pub(crate) mod written;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

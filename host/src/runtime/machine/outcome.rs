@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use instar_config::Environment;
-use instar_config::limits::{ENTRY_EVENTS, RESPONSE_BYTES};
+use instar_config::limits::{ENTRY_EVENTS, ENTRY_PREFIX_EVENTS, RESPONSE_BYTES};
 use instar_storage::{Overlay, TableId, TableKind};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -14,6 +14,8 @@ use crate::runtime::{Fault, Outcome, Rejection, RowRef};
 
 /// gRPC's `INTERNAL`.
 const INTERNAL: u32 = 13;
+/// In place of a table, marks an event that stands for all rows of the entry under a prefix.
+const ROWS_WITH_PREFIX: TableId = TableId::MAX;
 
 /// An outcome as the guest returned it, before validation.
 pub struct UncheckedOutcome {
@@ -52,21 +54,53 @@ pub fn accept(
     if unchecked.events.len() > ENTRY_EVENTS {
         return Err(Fault::new(format!("it named more than {ENTRY_EVENTS} events")));
     }
-    for (table, key) in &unchecked.events {
-        if kind(*table)? != TableKind::Durable || !overlay.wrote(*table, key) {
-            return Err(Fault::new("it named an event for a row that it did not write"));
-        }
-    }
-    let events = unchecked.events.into_iter();
+    let events = checked_events(unchecked.events, overlay, environment, kind)?;
     let outcome = Outcome {
         response: unchecked.response.map(Bytes::from),
         revision: unchecked.revision,
-        events: events.map(|(table, key)| RowRef { table, key: key.into() }).collect(),
+        events,
         task_pending: unchecked.task_pending,
         digest: 0,
+        view: None,
         fault: None,
     };
     Ok(finish(outcome, overlay, environment))
+}
+
+/// Checks that the entry wrote each row, and lists the rows that a prefix stands for.
+fn checked_events(
+    named: Vec<(TableId, Vec<u8>)>,
+    overlay: &Overlay,
+    environment: Environment,
+    kind: impl Fn(TableId) -> Result<TableKind, Fault>,
+) -> Result<Vec<RowRef>, Fault> {
+    let not_written = || Fault::new("it named an event for a row that it did not write");
+    let (mut events, mut prefixes) = (Vec::with_capacity(named.len()), Vec::<Vec<u8>>::new());
+    for (table, key) in named {
+        if table != ROWS_WITH_PREFIX || !environment.has_unlimited_deletes() {
+            if kind(table)? != TableKind::Durable || !overlay.wrote(table, &key) {
+                return Err(not_written());
+            }
+            events.push(RowRef { table, key: key.into() });
+            continue;
+        }
+        // Otherwise a few prefixes could stand for many times the rows that were written.
+        let overlaps = |other: &Vec<u8>| key.starts_with(other) || other.starts_with(&key);
+        if prefixes.len() == ENTRY_PREFIX_EVENTS || prefixes.iter().any(overlaps) {
+            return Err(Fault::new(format!(
+                "its events have more than {ENTRY_PREFIX_EVENTS} prefixes, or prefixes that overlap"
+            )));
+        }
+        let (table, prefix) = key.split_first_chunk().ok_or_else(not_written)?;
+        let table = TableId::from_le_bytes(*table);
+        if kind(table)? != TableKind::Durable {
+            return Err(not_written());
+        }
+        let rows = overlay.written_keys(table, prefix);
+        events.extend(rows.map(|key| RowRef { table, key: key.clone() }));
+        prefixes.push(key);
+    }
+    Ok(events)
 }
 
 /// The outcome of an entry that faulted: no writes, no events, and an unchanged revision. The
@@ -84,6 +118,7 @@ pub(crate) fn failed(
         events: Vec::new(),
         task_pending: false,
         digest: 0,
+        view: None,
         fault: Some(fault.clone()),
     };
     finish(outcome, overlay, environment)
@@ -103,6 +138,7 @@ impl Outcome {
             events: Vec::new(),
             task_pending: false,
             digest: 0,
+            view: None,
             fault: None,
         };
         finish(outcome, overlay, environment)
@@ -136,4 +172,40 @@ fn finish(mut outcome: Outcome, overlay: &mut Overlay, environment: Environment)
     }
     outcome.digest = hasher.digest128();
     outcome
+}
+
+#[cfg(test)]
+mod tests {
+    use instar_storage::testing::scratch;
+    use instar_storage::{State, TableSpec, files};
+
+    use super::*;
+
+    #[test]
+    fn prefix_events_are_expanded_and_bounded() {
+        let tables = [TableSpec { id: 1, name: "key".into(), kind: TableKind::Durable }];
+        let directory = scratch();
+        let state = State::open(directory.path(), &files(), &tables).expect("a state");
+        let mut overlay = state.overlay();
+        overlay.put(1, b"a0", b"of an earlier entry").expect("a table");
+        overlay.finish_entry();
+        for key in ["b1", "a2", "a1"] {
+            overlay.put(1, key.as_bytes(), b"").expect("a table");
+        }
+        let events = |keys: &[&[u8]], environment| {
+            let named = keys.iter().map(|key| (ROWS_WITH_PREFIX, key.to_vec())).collect();
+            let kind =
+                |table| if table == 1 { Ok(TableKind::Durable) } else { Ok(TableKind::Derived) };
+            let events = checked_events(named, &overlay, environment, kind).ok()?;
+            Some(events.into_iter().flat_map(|row| row.key).collect::<Vec<_>>())
+        };
+        let [a, a1, b]: [&[u8]; 3] = [b"\x01\0\0\0a", b"\x01\0\0\0a1", b"\x01\0\0\0b"];
+        assert_eq!(events(&[b, a], Environment::V7), Some(b"b1a1a2".to_vec()));
+        assert_eq!(events(&[a], Environment::V6), None);
+        let many: Vec<_> = (0..=ENTRY_PREFIX_EVENTS as u8).map(|it| [1, 0, 0, 0, it]).collect();
+        let many: Vec<_> = many.iter().map(|key| &key[..]).collect();
+        for invalid in [&[a, a1][..], &[a1, a], &[b"\x01"], &[b"\x02\0\0\0"], &many] {
+            assert_eq!(events(invalid, Environment::V7), None, "{invalid:?}");
+        }
+    }
 }

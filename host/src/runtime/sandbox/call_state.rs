@@ -81,6 +81,13 @@ impl CallState {
         self.fuel_used += self.budget.fuel.saturating_sub(left);
     }
 
+    /// Adds `fuel` to the store's remaining fuel, up to the budget, and returns the sum.
+    pub fn refill(&mut self, left: u64, fuel: u64) -> u64 {
+        let added = fuel.min(self.budget.fuel.saturating_sub(left));
+        self.fuel_used += added;
+        left + added
+    }
+
     /// Whether the instance has grown its memory.
     pub fn has_grown(&self) -> bool {
         self.has_grown

@@ -491,8 +491,7 @@ impl State {
         }
         for (table, rows) in batch.iter().flat_map(|writes| &writes.0) {
             if !rows.is_empty() && !self.is_derived(*table) {
-                writer
-                    .write(*table, rows.iter().map(|(key, value)| (&key[..], value.as_deref())))?;
+                writer.write_sorted(*table, rows)?;
             }
         }
         if !self.saver.is_started() {
@@ -515,6 +514,12 @@ impl State {
 
     fn write_derived(&mut self, writes: &Writes, revision: u64) {
         let revisions = (self.latest.applied_state().revision, revision);
+        let tables = writes.0.iter().filter(|(table, _)| self.is_derived(*table));
+        let rows = tables.flat_map(|(_, rows)| rows);
+        let bytes = rows.map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
+        if bytes.sum::<usize>() > limits::DERIVED_BATCH_BYTES && self.saver.is_started() {
+            self.saver.start();
+        }
         for (table, rows) in writes.0.iter().filter(|(_, rows)| !rows.is_empty()) {
             let Some((_, derived)) = self.derived.iter_mut().find(|(id, _)| id == table) else {
                 continue;

@@ -5,7 +5,7 @@
 //! takes one lookup.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
+use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -135,6 +135,15 @@ impl Overlay {
         self.write(table, key, None)
     }
 
+    /// Like `delete`. Returns whether the row existed, and the current entry had not written it.
+    pub fn remove(&mut self, table: TableId, key: &[u8]) -> Result<bool, StorageError> {
+        self.delete(table, key)?;
+        match self.undo.last() {
+            Some((_, _, Some(before))) => Ok(before.entry != self.entry && before.value.is_some()),
+            _ => Ok(!self.is_fresh(table) && self.base.get(table, key, &mut |_| ())?),
+        }
+    }
+
     /// Deletes a range, with bounds as in `Tables::scan`. Returns the number of deleted rows.
     pub fn delete_range(
         &mut self,
@@ -159,6 +168,14 @@ impl Overlay {
     pub fn wrote(&self, table: TableId, key: &[u8]) -> bool {
         let written = self.writes(table).ok().and_then(|writes| writes.get(key));
         written.is_some_and(|written| written.entry == self.entry)
+    }
+
+    /// The keys under a prefix that the current entry has put or deleted, in order.
+    pub fn written_keys(&self, table: TableId, prefix: &[u8]) -> impl Iterator<Item = &Bytes> {
+        let from = (Bound::Included(prefix), Bound::Unbounded);
+        let rows = self.writes(table).into_iter().flat_map(move |it| it.range::<[u8], _>(from));
+        let rows = rows.take_while(move |(key, _)| key.starts_with(prefix));
+        rows.filter(|(_, written)| written.entry == self.entry).map(|(key, _)| key)
     }
 
     /// Whether the current entry has written nothing.

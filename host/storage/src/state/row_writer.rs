@@ -2,8 +2,9 @@
 
 use std::ops::Bound;
 
+use bytes::Bytes;
 use instar_config::limits;
-use redb::{TableDefinition, WriteTransaction};
+use redb::{ReadableTable, TableDefinition, WriteTransaction};
 
 use super::blocks::{BlockWriter, Marker, Packing};
 use super::database::{META, failed, table_name};
@@ -62,6 +63,32 @@ impl<'t> RowWriter<'t> {
     ) -> Result<(), StorageError> {
         self.totals = self.write_named(&table_name(table), rows, self.totals)?;
         Ok(())
+    }
+
+    /// Like `write`, for keys that ascend. Of many rows, those after the table's last are appended.
+    pub(super) fn write_sorted(
+        &mut self,
+        table: TableId,
+        rows: &[(Bytes, Option<Bytes>)],
+    ) -> Result<(), StorageError> {
+        let mut within = rows.len();
+        if rows.len() >= limits::BULK_ROWS {
+            let name = table_name(table);
+            let definition = TableDefinition::<&[u8], &[u8]>::new(&name);
+            let stored = self.transaction.open_table(definition).map_err(failed)?;
+            let last = stored.last().map_err(failed)?;
+            within =
+                last.map_or(0, |(last, _)| rows.partition_point(|(key, _)| key <= last.value()));
+        }
+        let (within, after) = rows.split_at(within);
+        self.write(table, within.iter().map(|(key, value)| (&key[..], value.as_deref())))?;
+        if after.is_empty() {
+            return Ok(());
+        }
+        self.append(
+            table,
+            after.iter().filter_map(|(key, value)| Some((&key[..], value.as_deref()?))),
+        )
     }
 
     /// Like `write`, for any table. Returns `totals` with these writes applied.

@@ -89,7 +89,8 @@ impl Saver {
         Ok(Self { records, complete, saved_at, ..Self::default() })
     }
 
-    /// Starts to save tables that were not loaded from this file.
+    /// Starts to save tables that were not loaded from this file, or abandons the copy of tables
+    /// that have changed too much.
     pub(super) fn start(&mut self) {
         let (records, saved_at) = (self.records.clone(), self.saved_at);
         *self = Self { is_started: true, records, saved_at, ..Self::default() };

@@ -330,3 +330,52 @@ fn savepoint_undoes_finished_entries() {
     overlay.put(ROWS, b"a", b"2").unwrap();
     assert_eq!(overlay.finish_entry(), digest, "undone writes are not part of the digest");
 }
+
+#[test]
+fn only_a_row_from_before_the_entry_counts_as_removed() {
+    let directory = super::scratch();
+    let mut state = State::open(directory.path(), &files(), &specs()).unwrap();
+    let mut overlay = state.overlay();
+    overlay.put(INDEX, b"committed", b"").unwrap();
+    state.commit(overlay.into_writes(), applied_state(1)).unwrap();
+    let mut overlay = state.overlay();
+    overlay.put(INDEX, b"earlier", b"").unwrap();
+    overlay.finish_entry();
+    overlay.put(INDEX, b"own", b"").unwrap();
+    let remove_all = |overlay: &mut Overlay| {
+        ["committed", "earlier", "own", "missing"]
+            .map(|key| overlay.remove(INDEX, key.as_bytes()).unwrap())
+    };
+    assert_eq!(remove_all(&mut overlay), [true, true, false, false]);
+    assert_eq!(remove_all(&mut overlay), [false; 4]);
+    overlay.finish_entry();
+    assert_eq!(remove_all(&mut overlay), [false; 4]);
+}
+
+/// Each batch overwrites and deletes the last rows, and adds more after them.
+#[test]
+fn large_batches_are_stored_like_small_ones() {
+    let (directory, mut random) = (super::scratch(), StdRng::seed_from_u64(seed()));
+    let mut state = State::open(directory.path(), &files(), &specs()).unwrap();
+    let mut model = Model::new();
+    for index in 1..6 {
+        let mut overlay = state.overlay();
+        for number in (index * 1_500..).take(instar_config::limits::BULK_ROWS) {
+            let key = u64::to_be_bytes(number).to_vec();
+            let value = vec![random.random(); random.random_range(0..700)];
+            if random.random_bool(0.8) {
+                overlay.put(ROWS, &key, &value).unwrap();
+                model.insert((ROWS, key), value);
+            } else {
+                overlay.delete(ROWS, &key).unwrap();
+                model.remove(&(ROWS, key));
+            }
+        }
+        let view = state.commit(overlay.into_writes(), applied_state(index)).unwrap();
+        let expected =
+            model.iter().map(|((table, key), value)| (*table, key.clone(), value.clone()));
+        assert!(rows_of(&*view, ROWS).into_iter().eq(expected));
+        let bytes: usize = model.iter().map(|((_, key), value)| key.len() + value.len()).sum();
+        assert_eq!(state.contents.totals.bytes, bytes as u64);
+    }
+}

@@ -143,3 +143,21 @@ fn empty_tables_of_an_installed_snapshot_are_not_saved() {
     save(&mut state);
     assert!(!loads(state, directory.path()));
 }
+
+#[test]
+fn very_large_batch_is_saved_with_the_next_copy() {
+    for is_copied in [false, true] {
+        let (directory, mut random) = (scratch(), StdRng::seed_from_u64(seed()));
+        let mut state = saved(directory.path(), &mut random);
+        let mut overlay = state.overlay();
+        overlay.put(INDEX, b"large", &vec![7; instar_config::limits::DERIVED_BATCH_BYTES]).unwrap();
+        state.commit(overlay.into_writes(), applied_state(100)).unwrap();
+        assert!(state.lacks_saved_derived());
+        commit(&mut state, &mut random);
+        if is_copied {
+            save(&mut state);
+        }
+        state.persist().unwrap();
+        assert_eq!(loads(state, directory.path()), is_copied);
+    }
+}

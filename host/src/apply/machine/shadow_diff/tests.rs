@@ -43,6 +43,7 @@ impl Side {
             task_pending: false,
             digest: self.digest,
             fault: None,
+            view: None,
         };
         (0..ENTRIES).map(outcome).collect()
     }

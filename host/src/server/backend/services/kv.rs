@@ -1,6 +1,7 @@
 //! The services whose data is in the state machine: KV, Browse, Lease and Auth.
 
 use bytes::Bytes;
+use instar_config::limits::DEFERRED_READ_RETRY;
 use proto::instar::log as log_pb;
 use proto::instar::log::host_command::Kind;
 
@@ -8,10 +9,12 @@ use crate::api::backend::{
     AuthBackend, BrowseBackend, KvBackend, LeaseBackend, Priority, Query, ReadResponse,
     RequestError, WriteResponse,
 };
+use crate::apply::command::RESOURCE_EXHAUSTED;
 use crate::apply::{self, MachineDigest, TokenKey};
 use crate::metrics::metrics;
 use crate::node::kv_requests;
-use crate::runtime::{Admission, QueryResponse};
+use crate::raft::error::ProposeError;
+use crate::runtime::{Admission, PinnedView, QueryResponse};
 use crate::server::backend::admin;
 use crate::server::backend::node_backend::NodeBackend;
 
@@ -26,9 +29,13 @@ impl KvBackend for NodeBackend {
         let guard = FailedProposalGuard;
         let outcome = self.handle.propose(request).await?;
         std::mem::forget(guard);
-        match outcome.response {
-            Ok(body) => Ok(WriteResponse { revision: outcome.revision, body }),
-            Err(rejection) => Err(RequestError::Rejected(rejection)),
+        let (revision, body) =
+            (outcome.revision, outcome.response.map_err(RequestError::Rejected)?);
+        let Some(view) = outcome.view else { return Ok(WriteResponse { revision, body }) };
+        // Boxed, because it is rare and would enlarge the future of every put.
+        match Box::pin(self.complete_response(body, view)).await {
+            Ok(body) => Ok(WriteResponse { revision, body }),
+            Err(error) => Err(applied_without_response(revision, error)),
         }
     }
 
@@ -117,6 +124,24 @@ impl AuthBackend for NodeBackend {
 }
 
 impl NodeBackend {
+    /// Runs the reads that the state machine has left out of the response to a write.
+    async fn complete_response(
+        &self,
+        body: Bytes,
+        PinnedView(view): PinnedView,
+    ) -> Result<Bytes, RequestError> {
+        loop {
+            let (body, view) = (body.clone(), view.clone());
+            let completed = self.query_pool.run(move |reader| {
+                apply::complete_response(&body, &mut |query| Ok(reader.query(&view, query)?.body))
+            });
+            match completed.await {
+                Err(ProposeError::TooManyRequests) => tokio::time::sleep(DEFERRED_READ_RETRY).await,
+                completed => return completed?.map_err(|error| self.shared.query_error(error)),
+            }
+        }
+    }
+
     /// The revision of the last compaction that has removed all its rows.
     fn finished_compaction(&self) -> Result<i64, RequestError> {
         let view = self.shared.views.latest();
@@ -127,6 +152,18 @@ impl NodeBackend {
             RequestError::Unavailable("the state machine does not support compaction".to_owned())
         })
     }
+}
+
+/// The code is one that etcd's clients do not retry, because that would repeat the write.
+fn applied_without_response(revision: u64, error: RequestError) -> RequestError {
+    let cause = match error {
+        RequestError::Rejected(rejection) => rejection.message,
+        other => other.to_string(),
+    };
+    let cause = cause.strip_prefix("instar: ").unwrap_or(&cause);
+    let message =
+        format!("the request was applied at revision {revision}, but its reads failed: {cause}");
+    admin::reject(RESOURCE_EXHAUSTED, message)
 }
 
 /// Counts a proposal as failed when dropped. As in etcd, that includes a client that stops waiting.

@@ -9,7 +9,7 @@ use crate::api::backend::WatchBackend;
 use crate::apply::{self, WatchEvent};
 use crate::runtime::QueryError;
 use crate::server::backend::node_backend::NodeBackend;
-use crate::watch::{History, HistoryError, Hub};
+use crate::watch::{self, History, HistoryError, Hub};
 
 impl WatchBackend for NodeBackend {
     fn watches(&self) -> &Hub {
@@ -51,8 +51,11 @@ impl NodeBackend {
 impl History for NodeBackend {
     async fn page(&self, request: Bytes) -> Result<Bytes, HistoryError> {
         self.check_service().map_err(|error| HistoryError(error.to_string()))?;
-        let reply = self.query_pool.query(self.shared.views.latest(), request).await;
-        let reply = reply.map_err(|error| HistoryError(error.to_string()))?;
-        Ok(reply.map_err(|error| HistoryError(error.to_string()))?.body)
+        let view = self.shared.views.latest();
+        let page = self.query_pool.run(move |reader| {
+            watch::read_page(&view, &request, |query| Ok(reader.query(&view, query)?.body))
+        });
+        let page = page.await.map_err(|error| HistoryError(error.to_string()))?;
+        page.map_err(|error| HistoryError(error.to_string()))
     }
 }

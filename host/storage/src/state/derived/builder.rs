@@ -11,7 +11,7 @@ use super::row_set::RowSet;
 
 type Row<'a> = (&'a [u8], &'a [u8]);
 /// A key with its new value, or with `None` if it was deleted.
-type Change<'a> = (&'a [u8], Option<&'a [u8]>);
+pub(super) type Change<'a> = (&'a [u8], Option<&'a [u8]>);
 
 pub struct RowSetBuilder<'a> {
     /// The last change of each key, by key.
@@ -80,15 +80,28 @@ impl<'a> RowSetBuilder<'a> {
             }
             done = run.changes.end;
         }
-        while level.len() > 1 {
-            let groups = level.chunks(BRANCH_CHILDREN * 3 / 4);
-            level = groups.map(|group| (group[0].0.clone(), Node::branch(group))).collect();
-        }
-        Some(level.pop().map_or_else(RowSet::default, |(_, root)| RowSet { root, bytes }))
+        Some(RowSet { root: root(level), bytes })
     }
 }
 
-fn leaves(mut rows: &[Row<'_>]) -> Vec<Leaf> {
+/// The tree above nodes of one height.
+pub(super) fn root(mut level: Vec<Sibling>) -> Node {
+    while level.len() > 1 {
+        level = branches(&level);
+    }
+    let mut root = level.pop().map_or_else(|| Node::Leaf(Leaf::default()), |(_, root)| root);
+    root.collapse();
+    root
+}
+
+/// The parents of nodes of one height. Unless one is enough, each has room for more children.
+pub(super) fn branches(level: &[Sibling]) -> Vec<Sibling> {
+    let fits = level.len() <= BRANCH_CHILDREN;
+    let groups = level.chunks(if fits { BRANCH_CHILDREN } else { BRANCH_CHILDREN * 3 / 4 });
+    groups.map(|group| (group[0].0.clone(), Node::branch(group))).collect()
+}
+
+pub(super) fn leaves(mut rows: &[Row<'_>]) -> Vec<Leaf> {
     let (mut leaves, mut parts) = (Vec::new(), Vec::with_capacity(LEAF_ROWS));
     while !rows.is_empty() {
         // Leave room, so that the first put into each leaf does not split it.

@@ -37,6 +37,10 @@ impl Batch {
     }
 
     pub fn push(&mut self, key: &[u8], is_inserted: bool) {
+        // A batch over the limit is forgotten at once.
+        if self.keys.len() > limits::RECENT_KEY_BYTES {
+            return;
+        }
         self.keys.reserve(1 + size_of::<u32>() + key.len());
         self.keys.push(u8::from(is_inserted));
         self.keys.extend_from_slice(&(key.len() as u32).to_ne_bytes());

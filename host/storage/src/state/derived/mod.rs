@@ -4,10 +4,13 @@
 mod builder;
 mod key_changes;
 mod leaf;
+mod merge;
 mod node;
 mod row_set;
 #[cfg(test)]
 mod tests;
+
+use instar_config::limits;
 
 pub use self::builder::RowSetBuilder;
 use self::key_changes::{Batch, KeyChanges};
@@ -27,13 +30,19 @@ impl DerivedTable {
         Self { rows, changes: KeyChanges::starting_at(revision) }
     }
 
-    /// Applies the writes of a batch that takes the state from one revision to another.
+    /// Applies the writes of a batch that takes the state from one revision to another. Their
+    /// keys must ascend.
     pub fn write<'a>(
         &mut self,
-        writes: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+        writes: impl ExactSizeIterator<Item = (&'a [u8], Option<&'a [u8]>)>,
         (revision_before, revision_after): (u64, u64),
     ) {
         let mut batch = Batch::new(revision_before, revision_after);
+        if writes.len() >= limits::BULK_ROWS {
+            let changes: Vec<_> = writes.collect();
+            merge::merge(&mut self.rows, &changes, |key, is_new| batch.push(key, is_new));
+            return self.changes.push(batch);
+        }
         for (key, value) in writes {
             let is_changed = match value {
                 Some(value) => self.rows.put(key, value),

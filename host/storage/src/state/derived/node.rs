@@ -206,6 +206,12 @@ impl Node {
 }
 
 impl Branch {
+    /// Each child, with the separator after it unless it is the last.
+    pub fn children(&self) -> impl Iterator<Item = (&Node, Option<&[u8]>)> {
+        let separator = |at| (at < self.separators.len()).then(|| self.separators.key(at));
+        self.children.iter().enumerate().map(move |(at, (child, _))| (child, separator(at)))
+    }
+
     /// The child in which a key belongs.
     fn position(&self, key: &[u8]) -> usize {
         self.separators.find(key).map_or_else(|at| at, |at| at + 1)
@@ -230,7 +236,7 @@ impl Branch {
     }
 }
 
-fn fits(rows: usize, bytes: usize) -> bool {
+pub fn fits(rows: usize, bytes: usize) -> bool {
     rows <= LEAF_ROWS && bytes <= LEAF_BYTES
 }
 

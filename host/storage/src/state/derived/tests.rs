@@ -90,6 +90,47 @@ fn rows_match_a_map_while_it_grows_and_shrinks() {
     compare(&set, &model, &mut random);
 }
 
+/// Each batch fills or empties a range, and changes scattered keys. Single changes in between
+/// rely on the shape of the tree.
+#[test]
+fn large_batches_match_a_map() {
+    let mut random = StdRng::seed_from_u64(seed());
+    let (mut table, mut model) = (DerivedTable::new(RowSet::default(), 0), Model::new());
+    for revision in 0..20 {
+        let (old_set, old_model) = (table.rows.clone(), model.clone());
+        let (start, end) = if revision % 7 == 6 {
+            Default::default()
+        } else {
+            (key(&mut random), key(&mut random))
+        };
+        let emptied = range(&old_model, &start, &end).into_iter();
+        let mut writes: BTreeMap<_, _> = emptied.map(|(key, _)| (key.to_vec(), None)).collect();
+        let share_of_puts = [0.9, 0.5, 0.0][random.random_range(0..3)];
+        while writes.len() < limits::BULK_ROWS {
+            let longest = if random.random_bool(0.005) { 10_000 } else { 40 };
+            let value = vec![random.random(); random.random_range(0..longest)];
+            writes.insert(key(&mut random), random.random_bool(share_of_puts).then_some(value));
+        }
+        let rows = writes.iter().map(|(key, value)| (key.as_slice(), value.as_deref()));
+        table.write(rows, (revision, revision + 1));
+        for (key, value) in writes {
+            match value {
+                Some(value) => model.insert(key, value),
+                None => model.remove(&key),
+            };
+        }
+        compare(&table.rows, &model, &mut random);
+        compare(&old_set, &old_model, &mut random);
+        let rows = range(&old_model, &start, &end).len() as u64;
+        assert_eq!(table.count_at(&start, &end, revision), PastCount { revision, rows });
+        for _ in 0..200 {
+            let (put, deleted) = (key(&mut random), key(&mut random));
+            assert_eq!(table.rows.put(&put, b""), model.insert(put, Vec::new()).is_none());
+            assert_eq!(table.rows.delete(&deleted), model.remove(&deleted).is_some());
+        }
+    }
+}
+
 #[test]
 fn builder_rejects_keys_that_do_not_ascend() {
     let built = |slices: &[&'static str]| {
