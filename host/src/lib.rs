@@ -15,5 +15,6 @@ pub mod node;
 pub mod panics;
 pub mod raft;
 pub mod runtime;
+pub mod scheduler;
 pub mod server;
 pub mod watch;

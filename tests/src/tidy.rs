@@ -418,8 +418,13 @@ fn manifests_name_existing_flags_and_metrics() {
         let unknown = deployment::unknown_flags(&text(path), &flags);
         assert!(unknown.is_empty(), "{path}: {unknown:?}");
     }
-    for path in ["etcd", "instar"].map(|name| format!("compose/grafana/dashboards/{name}.json")) {
-        let unknown = deployment::unknown_metrics(&text(&path), metrics);
+    for path in [
+        "compose/grafana/dashboards/etcd.json",
+        "compose/grafana/dashboards/instar.json",
+        "compose/alerts.yaml",
+        "docs/overload.md",
+    ] {
+        let unknown = deployment::unknown_metrics(&text(path), metrics);
         assert!(unknown.is_empty(), "{path}: {unknown:?}");
     }
     assert_eq!(deployment::unknown_flags("ETCD_NAMED: x", &flags), ["ETCD_NAMED"]);

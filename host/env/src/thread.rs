@@ -145,6 +145,20 @@ pub fn nice(increment: i32) -> io::Result<()> {
     Ok(())
 }
 
+/// Whether a thread may wait while it is in a call of a guest. wasmtime keeps its calls in a
+/// thread-local stack, which all threads of a simulation share.
+pub fn may_wait_in_guest() -> bool {
+    simulator::current().is_none()
+}
+
+/// Lets another thread have the CPU, if one is waiting for it.
+pub fn yield_now() {
+    match simulator::current() {
+        Some(simulator) => simulator.step_ended(),
+        None => thread::yield_now(),
+    }
+}
+
 pub fn sleep(duration: Duration) {
     match simulator::current() {
         Some(simulator) => drop(simulator.block_until(duration, &mut || false)),

@@ -32,7 +32,7 @@ use super::http::body::RequestBody;
 use super::http::client::Client;
 use super::http::loopback::Loopback;
 use super::http::{self as endpoints, http2};
-use super::identity::CommonName;
+use super::identity::{Address, CommonName};
 use super::net::drain::{Draining, Shutdown};
 use super::net::listener::{Port, Protocols, Transport};
 use super::net::ping_policy::PingPolicy;
@@ -77,6 +77,7 @@ impl<C> Drop for InFlightCall<C> {
 /// level.
 pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientStream, port: Port) {
     let mut stopping = service.stopping.clone();
+    let address = remote(&stream).map(|remote| remote.ip());
     let secured = tokio::select! {
         biased;
         secured = secure(service.acceptor.as_ref(), stream, port.transport) => secured,
@@ -96,8 +97,9 @@ pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientSt
             has_console: port.has_console(service.settings.http.console.mode),
             is_secure,
             common_name: common_name.clone(),
-            loopback: loopback(service.clone(), None),
-            console_loopback: loopback(service.clone(), common_name.clone()),
+            address,
+            loopback: loopback(service.clone(), None, address),
+            console_loopback: loopback(service.clone(), common_name.clone(), address),
         })
     };
     match (is_http2, port.protocols) {
@@ -107,7 +109,7 @@ pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientSt
         (true, _) => {
             let http_client = is_secure.then(client);
             let windows = Windows::new(Some(service.wide_connections.clone()));
-            serve_http2(service, io, (common_name, http_client), windows, stopping).await;
+            serve_http2(service, io, (common_name, address, http_client), windows, stopping).await;
         }
         (false, _) => {
             serve_http1(client(), io, stopping).await;
@@ -117,10 +119,15 @@ pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientSt
     }
 }
 
-/// A connection to the gRPC server on this thread, whose client has this certificate name.
-fn loopback<C: Backend>(service: Arc<Service<C>>, common_name: Option<CommonName>) -> Loopback {
+/// A connection to the gRPC server on this thread, whose client has this certificate name and
+/// address.
+fn loopback<C: Backend>(
+    service: Arc<Service<C>>,
+    common_name: Option<CommonName>,
+    address: Address,
+) -> Loopback {
     Loopback::new(move |io| {
-        let (client, stopping) = ((common_name.clone(), None), service.stopping.clone());
+        let (client, stopping) = ((common_name.clone(), address, None), service.stopping.clone());
         tokio::spawn(serve_http2(service.clone(), io, client, Windows::new(None), stopping));
     })
 }
@@ -232,7 +239,7 @@ enum Interruption {
 async fn serve_http2<C: Backend>(
     service: Arc<Service<C>>,
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    (common_name, http_client): (Option<CommonName>, Option<Arc<Client<C>>>),
+    (common_name, address, http_client): (Option<CommonName>, Address, Option<Arc<Client<C>>>),
     mut windows: Windows,
     mut stopping: watch::Receiver<bool>,
 ) {
@@ -278,7 +285,8 @@ async fn serve_http2<C: Backend>(
                         router::reject(&service, &backlog, &request, response);
                         continue;
                     };
-                    spawn_call(open, &backlog, (&common_name, &http_client), request, response);
+                    let client = (&common_name, address, &http_client);
+                    spawn_call(open, &backlog, client, request, response);
                 }
                 Some(Err(error)) => return logging::debug!(%error, "HTTP/2 connection failed"),
                 None => return,
@@ -304,7 +312,7 @@ async fn serve_http2<C: Backend>(
 fn spawn_call<C: Backend>(
     open: InFlightCall<C>,
     backlog: &Arc<SendBacklog>,
-    (common_name, http_client): (&Option<CommonName>, &Option<Arc<Client<C>>>),
+    (common_name, address, http_client): (&Option<CommonName>, Address, &Option<Arc<Client<C>>>),
     mut request: Request<RecvStream>,
     response: SendResponse<Bytes>,
 ) {
@@ -323,7 +331,7 @@ fn spawn_call<C: Backend>(
     if let Some(name) = common_name {
         request.extensions_mut().insert(name.clone());
     }
-    let call = router::serve(open.service.clone(), backlog.clone(), request, response);
+    let call = router::serve(open.service.clone(), backlog.clone(), address, request, response);
     // An `async` block would reserve space for the call's future twice, and copy it.
     tokio::spawn(call.map(move |()| drop(open)));
 }

@@ -25,8 +25,6 @@ pub(crate) struct Service<C> {
     pub(crate) large_messages: Arc<Semaphore>,
     /// Server-wide permits for wide receive windows.
     pub(crate) wide_connections: Arc<Semaphore>,
-    /// Limits the heavy queries that the Lock and Election services make.
-    pub(crate) local_queries: Semaphore,
     /// True once the server accepts calls.
     pub(crate) open: watch::Receiver<bool>,
     /// True once shutdown has begun.

@@ -9,6 +9,9 @@
 //! - A call without credentials costs one header lookup, and nothing is appended to its requests.
 //! - The host's internal requests are flagged (`Principal::host`). A client's request never is.
 
+use std::net::IpAddr;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue, request};
@@ -34,25 +37,38 @@ pub(crate) const FROM_GATEWAY: HeaderName = HeaderName::from_static("grpcgateway
 /// connection adds it to the extensions of each request. The gateway's loopback connection has
 /// none, and the console's has that of its client.
 #[derive(Debug, Clone)]
-pub(crate) struct CommonName(pub(crate) std::sync::Arc<str>);
+pub(crate) struct CommonName(pub(crate) Arc<str>);
+
+/// The IP address of a client. `None` for a Unix socket.
+pub(crate) type Address = Option<IpAddr>;
 
 /// The metadata and credentials of a call.
 #[derive(Clone, Copy)]
 pub(crate) struct Caller<'a> {
     pub(crate) headers: &'a HeaderMap,
     common_name: Option<&'a CommonName>,
+    /// A reference, because a caller is copied into many futures.
+    address: &'a Address,
 }
 
 impl<'a> Caller<'a> {
-    pub(crate) fn of(head: &'a request::Parts) -> Caller<'a> {
+    pub(crate) fn of(head: &'a request::Parts, address: &'a Address) -> Caller<'a> {
         let common_name =
             head.extensions.get().filter(|_| !head.headers.contains_key(FROM_GATEWAY));
-        Caller { headers: &head.headers, common_name }
+        Caller { headers: &head.headers, common_name, address }
     }
 
     /// An HTTP/1.1 client, which can authenticate only with a token.
-    pub(crate) fn of_http1(headers: &'a HeaderMap) -> Caller<'a> {
-        Caller { headers, common_name: None }
+    pub(crate) fn of_http1(headers: &'a HeaderMap, address: &'a Address) -> Caller<'a> {
+        Caller { headers, common_name: None, address }
+    }
+
+    pub(crate) fn certificate_name(&self) -> Option<&'a Arc<str>> {
+        self.common_name.map(|name| &name.0)
+    }
+
+    pub(crate) fn address(&self) -> Address {
+        *self.address
     }
 
     pub(crate) fn token(&self) -> Option<&'a HeaderValue> {
@@ -65,22 +81,31 @@ impl<'a> Caller<'a> {
 pub(crate) struct Principal {
     /// An encoded `instar.kv.Asker`. Empty for an unauthenticated client.
     encoded: Bytes,
+    /// The user's name and auth revision.
+    user: Option<(Arc<str>, u64)>,
 }
 
 impl Principal {
     /// The host itself, which needs no permission.
     pub(crate) fn host() -> Principal {
-        Principal { encoded: internal_identity().into() }
+        Principal { encoded: internal_identity().into(), user: None }
     }
 
-    fn user(identity: kv::Identity) -> Principal {
+    fn of_user(identity: kv::Identity) -> Principal {
+        let user = Some((identity.user.as_str().into(), identity.auth_revision));
         let principal = kv::Asker { identity: Some(identity), by_host: false };
-        Principal { encoded: principal.encode_to_vec().into() }
+        Principal { encoded: principal.encode_to_vec().into(), user }
+    }
+
+    /// The user's name and auth revision, if the client is authenticated.
+    pub(crate) fn user(&self) -> Option<(&Arc<str>, u64)> {
+        self.user.as_ref().map(|(name, auth_revision)| (name, *auth_revision))
     }
 
     /// The user, if the client is authenticated.
     pub(crate) fn identity(&self) -> Option<kv::Identity> {
-        kv::Asker::decode(self.encoded.clone()).ok()?.identity
+        self.user()
+            .map(|(name, auth_revision)| kv::Identity { user: name.to_string(), auth_revision })
     }
 
     /// Appends this identity to a request.
@@ -175,7 +200,7 @@ fn verify_token<C: IdentityBackend>(
     }
     let cluster = cluster(service)?;
     let identity = claim.and_then(|claim| service.tokens.identify(claim, &user, cluster));
-    Ok(identity.map(Principal::user))
+    Ok(identity.map(Principal::of_user))
 }
 
 fn by_common_name<C: IdentityBackend>(
@@ -185,7 +210,7 @@ fn by_common_name<C: IdentityBackend>(
 ) -> Result<Principal, Status> {
     let known = user_by(service, by, name)?;
     let identity = kv::Identity { user: name.to_owned(), auth_revision: known.auth_revision };
-    Ok(if known.enabled { Principal::user(identity) } else { Principal::default() })
+    Ok(if known.enabled { Principal::of_user(identity) } else { Principal::default() })
 }
 
 /// The record to check a password against. While a state machine is on probation, the previous one
@@ -198,7 +223,9 @@ pub(crate) async fn login_record<C: IdentityBackend>(
         let by = Authority::Standby(&previous);
         let known = user_by(service, by, name).ok().filter(|known| known.enabled)?;
         let identity = kv::Identity { user: name.to_owned(), auth_revision: known.auth_revision };
-        check(service, by, &Principal::user(identity), Right::Administer(true)).ok().map(|()| known)
+        check(service, by, &Principal::of_user(identity), Right::Administer(true))
+            .ok()
+            .map(|()| known)
     };
     let previous = service.backend.previous_machine().await.unwrap_or_else(|error| {
         tracing::warn!(%error, "failed to look up a user in the previous state machine");
@@ -306,18 +333,17 @@ pub(crate) async fn require_authenticated<C: IdentityBackend>(
 pub(crate) async fn of_module_caller<C: ProcedureBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
-) -> Result<Option<kv::Identity>, Status> {
+) -> Result<Principal, Status> {
     let principal = principal(service, caller).await?;
-    let identity = principal.identity();
     if !service.backend.is_authentication_on()? {
-        return Ok(identity);
+        return Ok(principal);
     }
     if !service.backend.has_module_permissions()? {
         check(service, Authority::Active, &principal, Right::Administer(true))?;
-    } else if identity.is_none() {
+    } else if principal.user().is_none() {
         check(service, Authority::Active, &principal, Right::BeKnown(true))?;
     }
-    Ok(identity)
+    Ok(principal)
 }
 
 #[cfg(test)]
@@ -336,7 +362,7 @@ mod tests {
         for (principal, expected) in [
             (Principal::host(), kv::Asker { identity: None, by_host: true }),
             (
-                Principal::user(identity.clone()),
+                Principal::of_user(identity.clone()),
                 kv::Asker { identity: Some(identity), by_host: false },
             ),
         ] {
@@ -350,9 +376,9 @@ mod tests {
     fn token_is_read_from_etcd_headers() {
         let header = |name, value| (name, HeaderValue::from_static(value));
         let both = HeaderMap::from_iter([header(AUTHORIZATION, "Bearer a"), header(TOKEN, "b")]);
-        assert_eq!(Caller::of_http1(&both).token(), Some(&HeaderValue::from_static("b")));
+        assert_eq!(Caller::of_http1(&both, &None).token(), Some(&HeaderValue::from_static("b")));
         let one = HeaderMap::from_iter([header(AUTHORIZATION, "a")]);
-        assert_eq!(Caller::of_http1(&one).token(), Some(&HeaderValue::from_static("a")));
-        assert_eq!(Caller::of_http1(&HeaderMap::new()).token(), None);
+        assert_eq!(Caller::of_http1(&one, &None).token(), Some(&HeaderValue::from_static("a")));
+        assert_eq!(Caller::of_http1(&HeaderMap::new(), &None).token(), None);
     }
 }

@@ -100,7 +100,6 @@ pub fn serve<C: Backend>(
             settings: settings.clone(),
             large_messages: large_messages.clone(),
             wide_connections: wide_connections.clone(),
-            local_queries: Semaphore::new(limits::HEAVY_QUERIES),
             open: is_open.clone(),
             stopping: is_stopping.clone(),
             open_calls: AtomicUsize::new(0),

@@ -23,6 +23,7 @@ pub struct Gauges {
     pub proposals_committed: u64,
     pub proposals_applied: u64,
     pub proposals_pending: u64,
+    pub queued_queries: u64,
     pub db_size_bytes: u64,
     pub db_size_in_use_bytes: u64,
     pub state_file_bytes: u64,
@@ -68,6 +69,7 @@ pub(super) struct SampledGauges {
     committed: IntGauge,
     applied: IntGauge,
     pending: IntGauge,
+    queued_queries: IntGauge,
     size: IntGauge,
     debugging_size: IntGauge,
     size_in_use: IntGauge,
@@ -95,6 +97,7 @@ impl SampledGauges {
             committed: to.gauge("etcd_server_proposals_committed_total", "The total number of consensus proposals committed."),
             applied: to.gauge("etcd_server_proposals_applied_total", "The total number of consensus proposals applied."),
             pending: to.gauge("etcd_server_proposals_pending", "The current number of pending proposals to commit."),
+            queued_queries: to.gauge("instar_query_queue_requests", "Range reads waiting for their turn or for a query thread."),
             size: to.gauge("etcd_mvcc_db_total_size_in_bytes", "Total size of the underlying database physically allocated in bytes."),
             debugging_size: to.gauge("etcd_debugging_mvcc_db_total_size_in_bytes", "Total size of the underlying database physically allocated in bytes."),
             size_in_use: to.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Total size of the underlying database logically in use in bytes."),
@@ -125,6 +128,7 @@ impl SampledGauges {
         self.committed.set(number(sample.proposals_committed));
         self.applied.set(number(sample.proposals_applied));
         self.pending.set(number(sample.proposals_pending));
+        self.queued_queries.set(number(sample.queued_queries));
         self.size.set(number(sample.db_size_bytes));
         self.debugging_size.set(number(sample.db_size_bytes));
         self.size_in_use.set(number(sample.db_size_in_use_bytes));

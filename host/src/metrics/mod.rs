@@ -14,6 +14,7 @@ mod guest;
 mod missing;
 mod modules;
 mod registrar;
+mod scheduler;
 mod snapshots;
 mod store;
 #[cfg(test)]
@@ -35,6 +36,7 @@ pub use missing::MISSING;
 pub use modules::ModuleCounters;
 use modules::Modules;
 use registrar::Registrar;
+pub use scheduler::QueueMetrics;
 pub use snapshots::Transfers;
 
 /// The process's metrics.
@@ -71,7 +73,6 @@ pub struct Metrics {
     // State machine.
     pub guest: Guest,
     pub apply_batch_entries: Histogram,
-    pub queued_queries: IntGauge,
     pub log_first_index: IntGauge,
     pub modules: Modules,
 
@@ -83,6 +84,7 @@ pub struct Metrics {
 
     // Client API.
     pub health: Health,
+    pub scheduler: scheduler::Scheduler,
     pub calls: calls::Vectors,
 }
 
@@ -216,10 +218,6 @@ impl Metrics {
                 "Number of entries applied in one batch.",
                 (1.0, 2.0, 11),
             ),
-            queued_queries: to.gauge(
-                "instar_query_queue_requests",
-                "Heavy read requests waiting for a query thread.",
-            ),
             log_first_index: to.gauge(
                 "instar_log_first_index",
                 "Index of the first entry in the Raft log. A follower that needs an earlier one \
@@ -231,6 +229,7 @@ impl Metrics {
             watches: store::Watches::new(&mut to),
             maintenance: store::Maintenance::new(&mut to),
             health: Health::new(&mut to),
+            scheduler: scheduler::Scheduler::new(&mut to),
             calls: calls::Vectors::new(&mut to),
             registry: Registry::new(),
             notes: Vec::new(),

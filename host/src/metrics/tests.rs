@@ -130,7 +130,9 @@ fn document() -> String {
          `instar_state_commit_duration_seconds` |\n| Persisting the state, later and for many \
          batches at once | `etcd_disk_backend_commit_duration_seconds` |\n| Proposals waiting \
          for a result | `etcd_server_proposals_pending` |\n| Entries waiting to be applied | \
-         `instar_apply_queue_entries` |\n| Heavy reads waiting for a thread | \
+         `instar_apply_queue_entries` |\n| Requests waiting for their turn: see \
+         [Overload](overload.md) | `instar_scheduler_queue_seconds` |\n| Range reads waiting for \
+         their turn or for a thread | \
          `instar_query_queue_requests` |\n| Watch events waiting for clients | \
          `etcd_debugging_mvcc_pending_events_total` |\n\n## All metrics\n\n| Metric | Type | \
          Labels | Meaning |\n|---|---|---|---|\n",

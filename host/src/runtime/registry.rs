@@ -229,9 +229,19 @@ impl ActiveQuerier {
 
     /// See [`Querier::query`].
     pub fn query(&mut self, view: &Arc<View>, request: &[u8]) -> Result<QueryResponse, QueryError> {
+        self.query_through(view, view, request)
+    }
+
+    /// Like [`Self::query`], where `tables` is a wrapper around `view`.
+    pub fn query_through(
+        &mut self,
+        view: &View,
+        tables: &Arc<impl instar_storage::Tables + Send + Sync + 'static>,
+        request: &[u8],
+    ) -> Result<QueryResponse, QueryError> {
         let _timer = self.clock.start("query");
         self.switch_for(view)
-            .call_with_fallback(|reader, fuel| reader.query_within(view, request, fuel))
+            .call_with_fallback(|reader, fuel| reader.query_within(tables, request, fuel))
     }
 
     /// See [`Querier::next_task`].

@@ -40,6 +40,7 @@ use crate::lease::{LeaseClient, Lessor, LessorLinks};
 use crate::node::Node;
 use crate::raft::PeerConnector;
 use crate::raft::error::ExitReason;
+use crate::scheduler::Scheduler;
 
 /// How long a removed member keeps running, so that it can respond to the client that removed it.
 const REMOVAL_GRACE: Duration = Duration::from_millis(250);
@@ -95,6 +96,7 @@ pub fn run(mut config: Config, build: Build) -> Result<(), ServerError> {
     let shared = Shared {
         node: raft.node().clone(),
         views,
+        scheduler: Scheduler::new(thread::cores(), request_timeout, &config.client_limits),
         machines: machines.clone(),
         files: data.files().to_owned(),
         snapshot_directory: data.snapshots(),

@@ -22,6 +22,9 @@ pub enum StorageError {
     /// The table is not declared.
     #[error("there is no table {0}")]
     NoTable(u32),
+    /// A wrapper around the tables has stopped its reader. Storage itself never returns this.
+    #[error("the read was interrupted")]
+    Interrupted,
 }
 
 impl StorageError {

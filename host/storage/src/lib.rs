@@ -51,4 +51,4 @@ pub use state::{
     Defragmentation, Overlay, Rebuild, Savepoint, Scrub, Scrubbed, Size, State, View, Views,
     Writes, snapshot,
 };
-pub use tables::{PastCount, TableId, TableKind, TableSpec, Tables};
+pub use tables::{PastCount, TableId, TableKind, TableSpec, Tables, VisitValue};

@@ -22,8 +22,8 @@ pub fn unknown_metrics(dashboard: &str, metrics: &str) -> Vec<String> {
     let queried = ["etcd_", "instar_", "grpc_server", "process_"].into_iter();
     let queried = queried.flat_map(|prefix| words(dashboard, prefix));
     let unknown = queried.filter(|word| {
-        let name = word.trim_end_matches("_bucket");
-        !word.contains("grpc_type") && !metrics.contains(&format!("`{name}`"))
+        let is_known = |suffix| metrics.contains(&format!("`{}`", word.trim_end_matches(suffix)));
+        !word.contains("grpc_type") && !["_bucket", "_sum", "_count"].into_iter().any(is_known)
     });
     unknown.map(str::to_owned).collect()
 }

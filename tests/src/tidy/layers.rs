@@ -11,7 +11,7 @@ const LAYERS: [&[&str]; 8] = [
     &["main"],
     &["server"],
     &["api"],
-    &["watch", "lease"],
+    &["watch", "lease", "scheduler"],
     &["node"],
     &["apply"],
     &["raft", "runtime"],

@@ -229,7 +229,7 @@ pub async fn unlock_works_with_thousands_of_waiters(ctx: TestContext) -> Result<
     let before = cluster.members[0].resident_bytes()?;
     let mut waiting = JoinSet::new();
     while waiting.len() < WAITERS {
-        // Start the calls in batches: thousands at once would get "too many requests" errors.
+        // Start the calls in batches, so that each wait has a short timeout.
         for _ in 0..BATCH_SIZE {
             // All calls with the same lease share one key.
             let client = client.clone();

@@ -44,6 +44,7 @@ mod modules;
 mod modules_go;
 mod modules_ts;
 mod otel_tracing;
+mod overload;
 mod own_machine;
 mod peer_urls;
 mod raw;
@@ -116,6 +117,12 @@ const CASES: &[Case] = &tests::cases![
     gateway::curl_is_served,
     gateway::hosts_and_origins_are_checked,
     browsers::unlisted_origins_and_hosts_are_rejected,
+    overload::burst_of_small_reads_is_served,
+    overload::light_requests_overtake_queued_lists,
+    overload::unread_lists_delay_only_their_clients_lists,
+    overload::large_reads_return_what_small_ones_do,
+    overload::rate_limit_delays_only_its_users,
+    overload::concurrent_backups_wait_for_their_turn,
     slow_clients::go_client_sees_deadline_exceeded,
     slow_clients::deadline_mid_message_resets_the_stream,
     endpoints::config_file_sets_listeners,

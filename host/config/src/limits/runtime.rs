@@ -143,8 +143,6 @@ pub const MODULE_LOG_PAGE_LINES: usize = 64;
 pub const ENTRIES_AT_ONCE_BYTES: usize = 4 << 10;
 /// Module queries that run at once on a member, each on its own thread.
 pub const MODULE_QUERIES: usize = 4;
-/// Module queries that wait for a thread. Further ones are rejected.
-pub const MODULE_WAITING_QUERIES: usize = 1_024;
 /// Idle instances that are kept per module: one for applying, and one per query thread.
 pub const MODULE_IDLE_INSTANCES: usize = MODULE_QUERIES + 1;
 /// An instance is dropped, not reset, after a call that wrote more of its memory than this.

@@ -1,4 +1,4 @@
-//! Limits of the process: shutdown, query threads, backups, logging and configuration.
+//! Limits of the process: shutdown, backups, logging and configuration.
 
 use std::time::Duration;
 
@@ -25,12 +25,7 @@ pub const STOP_UNSUPERVISED: Duration = Duration::from_secs(30);
 /// The time to export the remaining trace spans.
 pub const STOP_SPANS: Duration = Duration::from_millis(200);
 
-/// Heavy queries that wait for a thread. Further ones are rejected.
-pub const QUERY_POOL_JOBS: usize = 1_024;
-/// The reads of an applied write are not rejected. They retry after this pause.
-pub const DEFERRED_READ_RETRY: Duration = Duration::from_millis(10);
-
-/// Concurrent Snapshot RPCs that write their file. Further ones are rejected.
+/// Concurrent Snapshot RPCs that write their file. Further ones wait.
 pub const CLIENT_SNAPSHOTS: usize = 4;
 /// The disk space that they leave free in the data directory. The log and the state keep growing,
 /// and a member that cannot write them stops.

@@ -160,6 +160,8 @@ pub enum ConfigError {
     AuthToken(String),
     #[error("--distributed-tracing-sampling-rate[{0}] must be from 0 to 1000000")]
     SamplingRate(i64),
+    #[error("invalid item {item:?} in --client-limits: {reason}")]
+    ClientLimit { item: String, reason: &'static str },
 }
 
 impl ConfigError {

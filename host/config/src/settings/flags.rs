@@ -204,6 +204,16 @@ pub(super) static FLAGS: &[Flag] = &[
          that is less.",
     ),
     flag(
+        "client-limits",
+        Member,
+        Text,
+        "",
+        "Comma-separated weights and rate limits of users and roles, such as \
+         'user:api:weight=400,role:batch:rate=50'. Under overload, clients get shares in \
+         proportion to their weights, by default 100. A rate is in requests per second, for each \
+         user on this member; further requests wait.",
+    ),
+    flag(
         "snapshot-count",
         Member,
         Unsigned64,

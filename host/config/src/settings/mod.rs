@@ -6,6 +6,7 @@
 mod authentication;
 mod auto_compaction;
 mod caches;
+mod client_limits;
 mod cluster;
 mod console;
 mod deprecated;
@@ -34,6 +35,7 @@ use std::time::Duration;
 pub use authentication::{AuthConfig, AuthToken, JwtConfig};
 pub use auto_compaction::AutoCompaction;
 pub use caches::Caches;
+pub use client_limits::{ClientLimit, ClientSetting, DEFAULT_WEIGHT, Subject};
 pub use cluster::{ClusterError, InitialCluster, InitialMember, added_member_id};
 pub use console::{ConsoleConfig, ConsoleMode};
 pub use discovery::{ClientTls, Credentials, Discovery, DnsDiscovery, RegistryDiscovery};
@@ -150,6 +152,7 @@ pub struct Config {
     pub election_timeout_ms: u32,
     pub max_request_bytes: u32,
     pub max_txn_ops: u32,
+    pub client_limits: Vec<ClientLimit>,
     pub http: HttpConfig,
     pub grpc: GrpcConfig,
     pub auth: AuthConfig,
@@ -351,6 +354,7 @@ impl Config {
             election_timeout_ms,
             max_request_bytes,
             max_txn_ops: unsigned32(given, "max-txn-ops"),
+            client_limits: client_limits::parse(&text(given, "client-limits"))?,
             http,
             grpc: grpc_config(given)?,
             auth: AuthConfig::read(given, &mut notices)?,

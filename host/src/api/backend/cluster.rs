@@ -9,6 +9,7 @@ use super::identity::IdentityBackend;
 use super::member::{MemberInfo, StatusBackend};
 use crate::node::StatusRequests;
 use crate::raft::MembershipChange;
+use crate::scheduler::Slot;
 
 /// For etcd's Cluster service, and for Instar's.
 pub trait ClusterBackend: StatusBackend + IdentityBackend {
@@ -37,7 +38,10 @@ pub trait MaintenanceBackend: StatusBackend + IdentityBackend {
     fn defragment(&self) -> impl Future<Output = Result<(), RequestError>> + Send;
 
     /// Writes this member's state to a file in etcd's database format.
-    fn snapshot(&self) -> impl Future<Output = Result<SnapshotFile, RequestError>> + Send;
+    fn snapshot(
+        &self,
+        slot: Slot,
+    ) -> impl Future<Output = Result<SnapshotFile, RequestError>> + Send;
 }
 
 /// The outcome of asking another member for its status.

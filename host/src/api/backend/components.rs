@@ -15,6 +15,7 @@ use super::identity::IdentityBackend;
 use super::kv::KvBackend;
 use crate::apply::{MachineDigest, Standby};
 use crate::runtime::Telemetry;
+use crate::scheduler::Slot;
 
 /// What the Machine and Module services share.
 pub trait ComponentBackend: IdentityBackend {
@@ -84,6 +85,7 @@ pub trait ProcedureBackend: KvBackend {
         &self,
         query: QueryModuleRequest,
         identity: Option<Identity>,
+        slot: Slot,
     ) -> impl Future<Output = Result<QueryModuleResponse, RequestError>> + Send;
 }
 

@@ -2,6 +2,7 @@
 
 use crate::raft::ChangeRejected;
 use crate::runtime::Rejection;
+use crate::scheduler::Refused;
 
 /// Why a request failed. Texts and codes match etcd (api/v3rpc/rpctypes/error.go).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -14,8 +15,8 @@ pub enum RequestError {
     /// The leader changed before the outcome was known.
     #[error("etcdserver: leader changed")]
     LeaderChanged,
-    /// There was no leader, so the request is in no log and never will be. etcd's clients treat
-    /// this error like a timeout of one attempt, and retry for as long as their callers wait.
+    /// The request waited for a leader or for its turn, and is in no log and never will be. etcd's
+    /// clients treat this like a timeout of one attempt, and retry for as long as their callers wait.
     #[error("context deadline exceeded")]
     NotProposed,
     #[error("etcdserver: request timed out")]
@@ -44,4 +45,13 @@ pub enum RequestError {
     /// The request is valid, but this member cannot serve it. Another member may.
     #[error("instar: this member cannot serve the request: {0}")]
     Unavailable(String),
+}
+
+impl From<Refused> for RequestError {
+    fn from(refused: Refused) -> Self {
+        match refused {
+            Refused::QueueFull => Self::TooManyRequests,
+            Refused::TimedOut => Self::NotProposed,
+        }
+    }
 }

@@ -5,9 +5,13 @@ use bytes::Bytes;
 use super::error::RequestError;
 use super::member::MemberBackend;
 use crate::apply::{Standby, TokenKey};
+use crate::scheduler::Scheduler;
 
-/// Identifies callers, and checks their permissions.
+/// Identifies callers, checks their permissions, and decides when it is their turn.
 pub trait IdentityBackend: MemberBackend {
+    /// The member's scheduler, which all backends share.
+    fn scheduler(&self) -> &Scheduler;
+
     /// Whether authentication is enabled in this member's state. Called for every watcher and
     /// keep-alive, so it must be cheap.
     fn is_authentication_on(&self) -> Result<bool, RequestError>;

@@ -5,26 +5,37 @@ use bytes::Bytes;
 use super::error::RequestError;
 use super::identity::IdentityBackend;
 use crate::runtime::Admission;
+use crate::scheduler::{Client, Memory, Slot};
 
 /// Passes requests, which are `instar.kv.Request` messages, to the state machine.
 pub trait KvBackend: IdentityBackend {
     /// Decides how to route a request, or rejects it. Must not block.
     fn admit(&self, request: &[u8]) -> Result<Admission, RequestError>;
 
-    /// Replicates a request through the Raft log and applies it.
+    /// Replicates a request through the Raft log and applies it. If it also reads much, those reads
+    /// then wait for their turn among the large reads of `client`.
     fn propose(
         &self,
         request: Bytes,
+        client: &Client,
     ) -> impl Future<Output = Result<WriteResponse, RequestError>> + Send;
 
-    /// Serves a read from this member's state. For a linearizable read, the caller has already
-    /// awaited `read_index`. A `heavy` query may touch many rows and must run where it blocks no
-    /// other call. Any other query should complete on the first poll.
+    /// Serves a read of few rows from this member's state. For a linearizable read, the caller has
+    /// already awaited `read_index`. It should complete on the first poll.
     fn query(
         &self,
         request: Bytes,
-        heavy: bool,
     ) -> impl Future<Output = Result<ReadResponse, RequestError>> + Send;
+
+    /// Like `query`, for a read that may touch many rows. It runs where it blocks no other call.
+    /// One that starts as a small read is deferred if it is large, unless it `may_become_large` and
+    /// the scheduler has room for it.
+    fn query_range(
+        &self,
+        request: Bytes,
+        slot: Slot,
+        may_become_large: bool,
+    ) -> impl Future<Output = Result<RangeOutcome, RequestError>> + Send;
 
     /// Waits until the compaction up to `revision` is physically complete on this member.
     fn compacted(&self, revision: i64) -> impl Future<Output = Result<(), RequestError>> + Send;
@@ -37,6 +48,7 @@ pub trait BrowseBackend: IdentityBackend {
     fn query_many<T: Send + 'static>(
         &self,
         priority: Priority,
+        slot: Slot,
         work: impl FnOnce(&mut Query<'_>) -> Result<T, RequestError> + Send + 'static,
     ) -> impl Future<Output = Result<T, RequestError>> + Send;
 }
@@ -84,13 +96,21 @@ pub struct ReadResponse {
     pub next: Option<Bytes>,
 }
 
+/// How a read of many rows has ended.
+pub enum RangeOutcome {
+    /// With the response's part of the memory budget, if the read was large.
+    Served(ReadResponse, Option<Memory>),
+    /// It is large, and must be repeated with a slot for a large read.
+    Deferred,
+}
+
 /// Serves an `instar.kv.Request` that only reads.
 pub type Query<'a> = dyn FnMut(&[u8]) -> Result<ReadResponse, RequestError> + 'a;
 
 /// The threads that `BrowseBackend::query_many` uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
-    /// Those of heavy queries.
+    /// Those of range reads.
     Normal,
     /// Separate threads, which get little CPU time while other threads need it.
     Low,

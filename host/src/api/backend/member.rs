@@ -48,6 +48,9 @@ pub trait MetricsBackend: StatusBackend {
 
     /// The number of this member's proposals that await their outcome.
     fn pending_proposals(&self) -> u64;
+
+    /// The range reads that wait for their turn or for a thread.
+    fn waiting_queries(&self) -> u64;
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

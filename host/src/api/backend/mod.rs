@@ -26,8 +26,8 @@ pub use components::{
 pub use error::RequestError;
 pub use identity::IdentityBackend;
 pub use kv::{
-    AuthBackend, BrowseBackend, KvBackend, LeaseBackend, Priority, Query, ReadResponse,
-    WriteResponse,
+    AuthBackend, BrowseBackend, KvBackend, LeaseBackend, Priority, Query, RangeOutcome,
+    ReadResponse, WriteResponse,
 };
 pub use member::{
     MemberBackend, MemberInfo, MetricsBackend, NodeStatus, RaftStatus, StatusBackend,

@@ -167,7 +167,7 @@ impl Client {
     async fn call(&self, request: Request<Incoming>) -> Result<HttpResponse, &'static str> {
         let upstream = self.upstream(request.headers()).await?;
         let has_only_certificate =
-            self.has_certificate && Caller::of_http1(request.headers()).token().is_none();
+            self.has_certificate && Caller::of_http1(request.headers(), &None).token().is_none();
         // These calls need no identity.
         let is_open = ["/etcdserverpb.Auth/Authenticate", "/grpc.health.v1.Health/Check"]
             .contains(&request.uri().path());

@@ -20,7 +20,7 @@ use instar_config::limits;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-use super::backpressure::SendBacklog;
+use super::backpressure::{SendBacklog, Traffic};
 use super::direct_send::{DirectSender, SharedSendStream};
 use super::status::{Code, Status};
 use super::wire::{FRAME_PREFIX_BYTES, Frame};
@@ -337,12 +337,11 @@ impl<'a> Responder<'a> {
         self.stream.as_mut().ok_or(Disconnected)
     }
 
-    /// Sends one response message, waiting for flow-control capacity. `is_heavy` says whether it
-    /// comes from a heavy query.
+    /// Sends one response message, waiting for flow-control capacity.
     pub(crate) async fn message(
         &mut self,
         frame: Frame,
-        is_heavy: bool,
+        traffic: Traffic,
     ) -> Result<(), Disconnected> {
         self.meter.sent(frame.bytes().saturating_sub(FRAME_PREFIX_BYTES));
         if frame.bytes() <= limits::SMALL_MESSAGE_BYTES {
@@ -356,7 +355,7 @@ impl<'a> Responder<'a> {
             stream.send_data(rest, false)?;
             return Ok(());
         }
-        let _waiting = self.backlog.add(frame.bytes(), is_heavy);
+        let _waiting = self.backlog.add(frame.bytes(), traffic);
         self.is_mid_message = true;
         let stream = self.stream()?;
         for part in [frame.head, frame.body] {

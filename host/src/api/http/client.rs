@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::loopback::Loopback;
 use crate::api::context::Service;
-use crate::api::identity::CommonName;
+use crate::api::identity::{Address, CommonName};
 use crate::api::net::listener::Protocols;
 
 /// The state of one client connection.
@@ -19,6 +19,7 @@ pub(crate) struct Client<C> {
     /// Whether the connection uses TLS.
     pub(crate) is_secure: bool,
     pub(crate) common_name: Option<CommonName>,
+    pub(crate) address: Address,
     /// The gateway's connection to the gRPC server.
     pub(crate) loopback: Loopback,
     /// The console's, on which `common_name` identifies the user.

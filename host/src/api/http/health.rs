@@ -67,7 +67,7 @@ async fn read<C: KvBackend + StatusBackend>(
     if !serializable {
         service.backend.read_index().await?;
     }
-    service.backend.query(request, false).await.map(|_| ())
+    service.backend.query(request).await.map(|_| ())
 }
 
 /// The individual checks of /livez and /readyz.

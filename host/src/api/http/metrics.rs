@@ -47,6 +47,7 @@ fn gauges<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> Gauges {
         proposals_committed: status.raft_index,
         proposals_applied: status.raft_applied_index,
         proposals_pending: backend.pending_proposals(),
+        queued_queries: backend.waiting_queries(),
         db_size_bytes: status.db_size_bytes,
         db_size_in_use_bytes: status.db_size_in_use_bytes,
         state_file_bytes: status.state_file_bytes,

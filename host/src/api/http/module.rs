@@ -18,7 +18,7 @@ use super::response::{HttpResponse, JSON, reply};
 use crate::api::backend::ProcedureBackend;
 use crate::api::context::Service;
 use crate::api::grpc::status::{Code, Status};
-use crate::api::identity::{self, Caller};
+use crate::api::identity::{self, Address, Caller};
 use crate::api::services::checks::reject_learner;
 use crate::api::services::procedure;
 
@@ -30,6 +30,7 @@ const EXPOSED: HeaderValue = HeaderValue::from_static("instar-revision, instar-n
 /// `POST /instar/v1/modules/<name>/<procedure>`.
 pub(crate) async fn call<C: ProcedureBackend>(
     service: &Service<C>,
+    address: &Address,
     path: &str,
     request: Request<RequestBody>,
 ) -> HttpResponse {
@@ -37,10 +38,11 @@ pub(crate) async fn call<C: ProcedureBackend>(
     let served = async {
         let (name, procedure) = target(path, &head.method)?;
         reject_learner(service.backend.raft_status())?;
-        let identity = identity::of_module_caller(service, Caller::of_http1(&head.headers)).await?;
+        let caller = Caller::of_http1(&head.headers, address);
+        let principal = identity::of_module_caller(service, caller).await?;
         let argument = argument(service, body).await?;
         let request = pb::CallModuleRequest { name, procedure, argument };
-        let response = procedure::call(service, request, identity).await?;
+        let response = procedure::call(service, caller, request, principal).await?;
         Ok(result(response.result, response.revision))
     };
     served.await.unwrap_or_else(|status: Status| gateway::reject(&status))
@@ -50,6 +52,7 @@ pub(crate) async fn call<C: ProcedureBackend>(
 /// parameters are optional. The token of the next page, if there is one, is in a response header.
 pub(crate) async fn query<C: ProcedureBackend>(
     service: &Service<C>,
+    address: &Address,
     path: &str,
     request: Request<RequestBody>,
 ) -> HttpResponse {
@@ -62,7 +65,8 @@ pub(crate) async fn query<C: ProcedureBackend>(
         }
         let argument = argument(service, body).await?;
         let request = pb::QueryModuleRequest { name, procedure, argument, ..options };
-        let page = procedure::query(service, Caller::of_http1(&head.headers), request).await?;
+        let page =
+            procedure::query(service, Caller::of_http1(&head.headers, address), request).await?;
         let mut response = result(page.result, page.revision);
         if !page.next_page_token.is_empty() {
             let token = HeaderValue::try_from(URL_SAFE_NO_PAD.encode(page.next_page_token));

@@ -29,7 +29,7 @@ use super::grpc::poll_gate::PollGate;
 use super::grpc::status::{Code, Status};
 use super::grpc::streaming::{self, Requests, Responses};
 use super::grpc::wire::Frame;
-use super::identity::{self, Caller};
+use super::identity::{self, Address, Caller};
 use super::services::checks::check_stream_metadata;
 use super::services::{
     auth, browse, cluster, cluster_status, election, health, kv, lease, lock, machine, maintenance,
@@ -54,6 +54,7 @@ pub(crate) fn reject<C: Backend>(
 pub(crate) async fn serve<C: Backend>(
     service: Arc<Service<C>>,
     backlog: Arc<SendBacklog>,
+    address: Address,
     request: Request<RecvStream>,
     response: SendResponse<Bytes>,
 ) {
@@ -74,7 +75,7 @@ pub(crate) async fn serve<C: Backend>(
     };
     let started = Instant::now();
     let outcome = {
-        let mut run = pin!(run(&service, &head, body, &mut responder, meter));
+        let mut run = pin!(run(&service, (&head, &address), body, &mut responder, meter));
         match deadline {
             Some(deadline) => match tokio::time::timeout(deadline, run.as_mut()).await {
                 Ok(outcome) => outcome,
@@ -150,12 +151,12 @@ fn check_head(head: &request::Parts) -> Result<Option<Duration>, (StatusCode, St
 
 async fn run<C: Backend>(
     service: &Service<C>,
-    head: &request::Parts,
+    (head, address): (&request::Parts, &Address),
     mut body: RecvStream,
     responder: &mut Responder<'_>,
     meter: Call<'_>,
 ) -> Result<Result<(), Status>, Disconnected> {
-    let (path, caller) = (head.uri.path(), Caller::of(head));
+    let (path, caller) = (head.uri.path(), Caller::of(head, address));
     let Some(method) = Method::find(path) else { return Ok(Err(no_such_method(path))) };
     let encoding = match Encoding::of(&head.headers) {
         Ok(encoding) => encoding,
@@ -197,7 +198,7 @@ async fn run<C: Backend>(
                 unless_disconnected(responder, response).await?
             };
             match response {
-                Ok(frame) => responder.message(frame, permit.is_heavy()).await.map(Ok),
+                Ok(frame) => responder.message(frame, permit.traffic()).await.map(Ok),
                 Err(status) => Ok(Err(status)),
             }
         }

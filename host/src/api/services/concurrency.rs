@@ -19,13 +19,16 @@ use proto::{etcdserverpb as pb, prefix_end};
 use tokio::sync::watch;
 
 use super::quota;
+use crate::api::admission;
 use crate::api::backend::{KvBackend, MemberBackend, RequestError, WatchBackend};
 use crate::api::context::Service;
+use crate::api::grpc::backpressure::SendBacklog;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::{self, EtcdRequest};
 use crate::api::identity::{self, Caller, Principal};
 use crate::apply::WatchEvent;
 use crate::runtime::Route;
+use crate::scheduler::Client;
 use crate::watch::{WatchMessage, WatchRequest, WatchStream};
 
 /// etcd's TTL in seconds for a holder that provides no lease. That lease is never renewed.
@@ -77,25 +80,18 @@ impl<C: KvBackend + WatchBackend> LocalClient<'_, C> {
         let request = wire::etcd_request(kind, &message);
         let admission = backend.admit(&request)?;
         if admission.route == Route::Write {
-            let proposed = backend.propose(self.with_identity(request).await?).await?;
+            let proposed = admission::write(self.service, self.caller, request).await?;
             return Ok((proposed.revision, proposed.body));
         }
         if admission.route == Route::Read {
             backend.read_index().await?;
         }
-        // Thousands of waiters for one lock may query at the same time. Fails only if the semaphore
-        // is closed.
-        let _permit = match admission.heavy {
-            true => self.service.local_queries.acquire().await.ok(),
-            false => None,
-        };
-        let response = backend.query(self.with_identity(request).await?, admission.heavy).await?;
+        // The response stays in the server, so no connection's backlog applies.
+        let backlog = SendBacklog::default();
+        let permit = &mut backlog.permit().await;
+        let response =
+            admission::read(self.service, self.caller, request, admission.heavy, permit).await?;
         Ok((response.revision, response.body))
-    }
-
-    /// Appends the caller's identity to a request.
-    async fn with_identity(&self, request: Bytes) -> Result<Bytes, Status> {
-        Ok(identity::principal(self.service, self.caller).await?.attach(request))
     }
 
     pub(crate) async fn range(
@@ -311,7 +307,7 @@ impl<C: KvBackend> Drop for ReleaseGuard<C> {
         // expires.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
-                if let Err(error) = backend.propose(request).await {
+                if let Err(error) = backend.propose(request, &Client::member()).await {
                     logging::debug!(error = %error, "failed to delete a waiter's key; it remains until its lease expires");
                 }
             });

@@ -9,6 +9,7 @@ use proto::etcdserverpb::CompactionRequest;
 
 use super::checks::{check_metadata, check_stream_metadata};
 use super::quota;
+use crate::api::admission;
 use crate::api::backend::{KvBackend, ReadResponse};
 use crate::api::context::Service;
 use crate::api::grpc::backpressure::SendPermit;
@@ -88,12 +89,13 @@ pub(crate) async fn propose<C: KvBackend>(
     request: Bytes,
     message_bytes: usize,
 ) -> Result<Frame, Status> {
-    let request = identity::principal(service, caller).await?.attach(request);
     let bytes = wire::raft_request_bytes(kind, message_bytes, service.settings.member_id);
     if bytes > service.settings.max_request_bytes as usize {
+        // As in etcd, an invalid token is reported first.
+        identity::principal(service, caller).await?;
         return Err(Status::new(Code::InvalidArgument, "etcdserver: request is too large"));
     }
-    let proposed = service.backend.propose(request).await?;
+    let proposed = admission::write(service, caller, request).await?;
     Ok(Frame::response(&service.header(proposed.revision), proposed.body))
 }
 
@@ -109,9 +111,7 @@ async fn read<C: KvBackend>(
     if admission.route == Route::Read {
         service.backend.read_index().await?;
     }
-    permit.wait_for_room(admission.heavy).await;
-    let request = identity::principal(service, caller).await?.attach(request);
-    Ok(service.backend.query(request, admission.heavy).await?)
+    admission::read(service, caller, request, admission.heavy, permit).await
 }
 
 pub(crate) async fn query<C: KvBackend>(
@@ -185,7 +185,8 @@ pub(crate) async fn range_stream<C: KvBackend>(
             Err(status) => return Ok(Err(status)),
         };
         let header = response.next.is_none().then(|| service.header(response.revision));
-        responder.message(Frame::range_stream(header.as_ref(), response.body), true).await?;
+        let frame = Frame::range_stream(header.as_ref(), response.body);
+        responder.message(frame, permit.traffic()).await?;
         match response.next {
             Some(next) => request = next,
             None => return Ok(Ok(())),

@@ -14,7 +14,8 @@ use proto::instar::kv::auth_check::Right;
 use super::checks::check_metadata;
 use super::kv;
 use super::quota;
-use crate::api::backend::{LeaseBackend, RequestError};
+use crate::api::admission;
+use crate::api::backend::LeaseBackend;
 use crate::api::context::Service;
 use crate::api::grpc::backpressure::SendPermit;
 use crate::api::grpc::call::Disconnected;
@@ -121,14 +122,10 @@ async fn known<C: LeaseBackend>(
 ) -> Result<Option<(u64, pb::LeaseTimeToLiveResponse)>, Status> {
     let request = wire::internal_request(InternalRequest::LeaseTimeToLive, message);
     let admission = service.backend.admit(&request)?;
-    permit.wait_for_room(admission.heavy).await;
-    let request = identity::principal(service, caller).await?.attach(request);
-    match service.backend.query(request, admission.heavy).await {
+    match admission::read(service, caller, request, admission.heavy, permit).await {
         Ok(response) => Ok(Some((response.revision, decode(&response.body)?))),
-        Err(RequestError::Rejected(rejection)) if rejection.code == Code::NotFound as u32 => {
-            Ok(None)
-        }
-        Err(error) => Err(error.into()),
+        Err(status) if status.code == Code::NotFound as u32 => Ok(None),
+        Err(status) => Err(status),
     }
 }
 

@@ -13,13 +13,16 @@ use ring::digest::{Context, SHA256};
 
 use super::checks::{check_metadata, check_stream_metadata};
 use super::quota::quota_bytes;
+use crate::api::admission;
 use crate::api::backend::{MaintenanceBackend, SnapshotFile, StatusBackend};
 use crate::api::context::Service;
+use crate::api::grpc::backpressure::Traffic;
 use crate::api::grpc::call::{Disconnected, Responder, unless_disconnected};
 use crate::api::grpc::decode::{decode, decode_streamed};
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::Frame;
 use crate::api::identity::{self, Caller};
+use crate::scheduler::Work;
 
 /// Maintenance.Status: this member's local view, which needs no leader.
 pub(crate) async fn status<C: MaintenanceBackend>(
@@ -102,10 +105,14 @@ pub(crate) async fn snapshot<C: MaintenanceBackend>(
     if let Err(status) = permitted {
         return Ok(Err(status));
     }
+    let written = async {
+        let (_, slot) = admission::admit(service, caller, Work::Backup).await?;
+        Ok(service.backend.snapshot(slot).await?)
+    };
     let SnapshotFile { file, size_bytes } =
-        match unless_disconnected(responder, pin!(service.backend.snapshot())).await? {
+        match unless_disconnected(responder, pin!(written)).await? {
             Ok(snapshot) => snapshot,
-            Err(error) => return Ok(Err(error.into())),
+            Err(status) => return Ok(Err(status)),
         };
     tracing::info!("total-bytes" = size_bytes, "sending database snapshot to client");
     let started = std::time::Instant::now();
@@ -121,7 +128,7 @@ pub(crate) async fn snapshot<C: MaintenanceBackend>(
         };
         if chunk.is_empty() {
             let sum = Bytes::copy_from_slice(reader.sum.finish().as_ref());
-            responder.message(snapshot_response(0, sum), true).await?;
+            responder.message(snapshot_response(0, sum), Traffic::Large).await?;
             tracing::info!(
                 "total-bytes" = size_bytes,
                 took = ?started.elapsed(),
@@ -134,7 +141,7 @@ pub(crate) async fn snapshot<C: MaintenanceBackend>(
         for blob in chunk.chunks(limits::CLIENT_SNAPSHOT_CHUNK_BYTES) {
             remaining_bytes -= blob.len() as u64;
             let response = snapshot_response(remaining_bytes, chunk.slice_ref(blob));
-            responder.message(response, true).await?;
+            responder.message(response, Traffic::Large).await?;
         }
     }
 }

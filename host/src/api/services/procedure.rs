@@ -3,18 +3,19 @@
 
 use bytes::Bytes;
 use instar_config::limits;
-use proto::instar::kv::Identity;
 use proto::instar::v1 as pb;
 
 use super::checks::check_metadata;
 use super::quota;
+use crate::api::admission;
 use crate::api::backend::ProcedureBackend;
 use crate::api::context::Service;
-use crate::api::grpc::backpressure::SendPermit;
+use crate::api::grpc::backpressure::{SendPermit, Traffic};
 use crate::api::grpc::decode::decode;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::Frame;
-use crate::api::identity::{self, Caller};
+use crate::api::identity::{self, Caller, Principal};
+use crate::scheduler::{Slot, Work};
 
 pub(crate) async fn unary_call<C: ProcedureBackend>(
     service: &Service<C>,
@@ -22,8 +23,8 @@ pub(crate) async fn unary_call<C: ProcedureBackend>(
     message: &Bytes,
 ) -> Result<Frame, Status> {
     check_metadata(service, caller, false)?;
-    let identity = identity::of_module_caller(service, caller).await?;
-    Ok(Frame::message(&call(service, decode(message)?, identity).await?))
+    let principal = identity::of_module_caller(service, caller).await?;
+    Ok(Frame::message(&call(service, caller, decode(message)?, principal).await?))
 }
 
 pub(crate) async fn unary_query<C: ProcedureBackend>(
@@ -35,19 +36,22 @@ pub(crate) async fn unary_query<C: ProcedureBackend>(
     let request: pb::QueryModuleRequest = decode(message)?;
     // Like a range, a serializable query is served by a learner too.
     check_metadata(service, caller, request.serializable)?;
-    permit.wait_for_room(true).await;
+    permit.wait_for_room(Traffic::Large).await;
     Ok(Frame::message(&query(service, caller, request).await?))
 }
 
 /// Calls a procedure for a caller that [`identity::of_module_caller`] has accepted.
 pub(crate) async fn call<C: ProcedureBackend>(
     service: &Service<C>,
+    caller: Caller<'_>,
     request: pb::CallModuleRequest,
-    identity: Option<Identity>,
+    principal: Principal,
 ) -> Result<pb::CallModuleResponse, Status> {
     check_name(&request.procedure)?;
     quota::check_procedure(service, &request.argument).await;
-    Ok(service.backend.call_module(request, identity).await?)
+    let work = Work::Write { bytes: request.argument.len() };
+    let (principal, _slot) = admit(service, caller, principal, work).await?;
+    Ok(service.backend.call_module(request, principal.identity()).await?)
 }
 
 /// Computes one page of a query. The caller is identified only once the state is recent enough,
@@ -61,8 +65,23 @@ pub(crate) async fn query<C: ProcedureBackend>(
     if !request.serializable {
         service.backend.read_index().await?;
     }
-    let identity = identity::of_module_caller(service, caller).await?;
-    Ok(service.backend.query_module(request, identity).await?)
+    let principal = identity::of_module_caller(service, caller).await?;
+    let (principal, slot) = admit(service, caller, principal, Work::ModuleQuery).await?;
+    Ok(service.backend.query_module(request, principal.identity(), slot).await?)
+}
+
+/// Waits for a request's turn. If that takes any time, checks its caller again.
+async fn admit<C: ProcedureBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    principal: Principal,
+    work: Work,
+) -> Result<(Principal, Slot), Status> {
+    let slot = admission::admit_as(service, caller, &principal, work).await?;
+    match slot.queue_time() {
+        Some(_) => Ok((identity::of_module_caller(service, caller).await?, slot)),
+        None => Ok((principal, slot)),
+    }
 }
 
 fn check_name(procedure: &str) -> Result<(), Status> {

@@ -20,6 +20,7 @@ use crate::metrics::MachineGauge;
 use crate::node::StatusRequests;
 use crate::raft::{ChangeRejected, MembershipChange};
 use crate::runtime::{Admission, Rejection, Route, Telemetry};
+use crate::scheduler::{Client, Scheduler, Slot};
 use crate::watch::Hub;
 
 /// `query` and `propose` block on this key until `release` is notified.
@@ -29,7 +30,7 @@ pub(super) const LEASE_THAT_WAITS: i64 = 1 << 40;
 /// A range of this key returns a value of `limit` bytes.
 pub(super) const KEY_THAT_IS_LARGE: &str = "large";
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Fake {
     pub(super) has_no_leader: AtomicBool,
     /// The number of `raft_status` calls while there was no leader.
@@ -48,6 +49,7 @@ pub(super) struct Fake {
     pub(super) large_responses: AtomicU64,
     pub(super) release: Notify,
     pub(super) watches: FakeHub,
+    pub(super) scheduler: FakeScheduler,
     pub(super) users: FakeUsers,
     /// The body of every read. If it is set, no request is decoded.
     pub(super) benchmark_response: Option<Bytes>,
@@ -60,6 +62,15 @@ pub(super) struct FakeHub(Hub);
 impl Default for FakeHub {
     fn default() -> FakeHub {
         FakeHub(Hub::new(Arc::new(EventFeed::new(5, 1)), 0, Arc::default()))
+    }
+}
+
+/// The scheduler of a member with two cores.
+pub(super) struct FakeScheduler(Arc<Scheduler>);
+
+impl Default for FakeScheduler {
+    fn default() -> FakeScheduler {
+        FakeScheduler(Scheduler::new(2, std::time::Duration::from_secs(60), &[]))
     }
 }
 
@@ -218,12 +229,20 @@ impl MetricsBackend for Fake {
         Vec::new()
     }
 
+    fn waiting_queries(&self) -> u64 {
+        0
+    }
+
     fn pending_proposals(&self) -> u64 {
         0
     }
 }
 
 impl IdentityBackend for Fake {
+    fn scheduler(&self) -> &Scheduler {
+        &self.scheduler.0
+    }
+
     fn is_authentication_on(&self) -> Result<bool, RequestError> {
         Ok(self.users.are_on())
     }
@@ -273,7 +292,7 @@ impl KvBackend for Fake {
         Ok(Admission { route, heavy })
     }
 
-    async fn propose(&self, request: Bytes) -> Result<WriteResponse, RequestError> {
+    async fn propose(&self, request: Bytes, _: &Client) -> Result<WriteResponse, RequestError> {
         if self.benchmark_response.is_some() {
             tokio::task::yield_now().await;
             return Ok(WriteResponse { revision: 1, body: Bytes::new() });
@@ -294,7 +313,19 @@ impl KvBackend for Fake {
         Ok(WriteResponse { revision, body: Bytes::new() })
     }
 
-    async fn query(&self, request: Bytes, _heavy: bool) -> Result<ReadResponse, RequestError> {
+    async fn query_range(
+        &self,
+        request: Bytes,
+        slot: Slot,
+        _: bool,
+    ) -> Result<RangeOutcome, RequestError> {
+        let (read, _waiting) = self.scheduler.0.read(slot, false);
+        let response = self.query(request).await?;
+        let memory = read.finish(response.body.len());
+        Ok(RangeOutcome::Served(response, memory))
+    }
+
+    async fn query(&self, request: Bytes) -> Result<ReadResponse, RequestError> {
         if let Some(body) = &self.benchmark_response {
             return Ok(ReadResponse { revision: 1, body: body.clone(), next: None });
         }
@@ -330,6 +361,7 @@ impl BrowseBackend for Fake {
     async fn query_many<T: Send + 'static>(
         &self,
         _: Priority,
+        _: Slot,
         _: impl FnOnce(&mut Query<'_>) -> Result<T, RequestError> + Send + 'static,
     ) -> Result<T, RequestError> {
         unsupported()
@@ -406,7 +438,7 @@ impl MaintenanceBackend for Fake {
         Ok(())
     }
 
-    async fn snapshot(&self) -> Result<SnapshotFile, RequestError> {
+    async fn snapshot(&self, _: Slot) -> Result<SnapshotFile, RequestError> {
         let mut file = tempfile::tempfile().unwrap();
         let size_bytes = 1_300_000;
         std::io::Write::write_all(&mut file, &vec![b's'; size_bytes]).unwrap();
@@ -470,6 +502,7 @@ impl ProcedureBackend for Fake {
         &self,
         _: QueryModuleRequest,
         _: Option<Identity>,
+        _: Slot,
     ) -> Result<QueryModuleResponse, RequestError> {
         unsupported()
     }

@@ -12,6 +12,7 @@ mod guards;
 mod http1;
 mod keep_alive;
 mod reflection;
+mod scheduling;
 mod streaming;
 mod tonic_clients;
 mod windows;

@@ -84,7 +84,7 @@ impl Querier {
     /// Like [`Self::query`], with at most `fuel`. Also returns the fuel used.
     pub fn query_within(
         &mut self,
-        view: &Arc<View>,
+        view: &Arc<impl Tables + Send + Sync + 'static>,
         request: &[u8],
         fuel: u64,
     ) -> Result<(QueryResponse, u64), QueryError> {

@@ -112,6 +112,8 @@ struct SpaceCheckedFile(File);
 impl Write for SpaceCheckedFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         check_free_space(&self.0, bytes.len() as u64)?;
+        // Threads that serve small requests may be waiting for this core.
+        instar_env::thread::yield_now();
         self.0.write(bytes)
     }
 

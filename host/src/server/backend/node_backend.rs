@@ -3,9 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use instar_config::limits;
-use tokio::sync::Semaphore;
 
-use super::module_queries::ModuleQueries;
 use super::query_pool::QueryPool;
 use super::shared::Shared;
 use crate::api::backend::{Priority, RequestError};
@@ -20,13 +18,11 @@ pub struct NodeBackend {
     pub(super) handle: Arc<Handle>,
     /// A warm instance. Only this worker's thread uses it, so the lock is never contended.
     reader: Mutex<ActiveQuerier>,
-    pub(super) query_pool: QueryPool,
+    pub(super) query_pool: Arc<QueryPool>,
     /// For `Priority::Low`.
-    pub(super) scan_pool: QueryPool,
-    pub(super) module_queries: ModuleQueries,
+    pub(super) scan_pool: Arc<QueryPool>,
+    pub(super) module_pool: Arc<QueryPool>,
     pub(super) leases: LeaseClient,
-    /// Limits the number of snapshots written concurrently.
-    pub(super) snapshots: Arc<Semaphore>,
     pub(super) watches: Hub,
     pub(super) previous_values: Arc<PreviousCache>,
 }
@@ -40,11 +36,11 @@ impl NodeBackend {
         leases: impl Fn() -> LeaseClient,
     ) -> std::io::Result<Vec<Arc<Self>>> {
         let handle_count = shared.node.handle_count();
-        let query_pool = QueryPool::start(&shared.machines, handle_count, Priority::Normal)?;
-        let scan_pool =
-            QueryPool::start(&shared.machines, limits::BROWSE_SCAN_THREADS, Priority::Low)?;
-        let module_queries = ModuleQueries::start(&shared.machines)?;
-        let snapshots = Arc::new(Semaphore::new(limits::CLIENT_SNAPSHOTS));
+        let pool =
+            |name, threads, priority| QueryPool::start(&shared.machines, name, threads, priority);
+        let query_pool = pool("query", shared.scheduler.read_threads(), Priority::Normal)?;
+        let scan_pool = pool("scan", limits::BROWSE_SCAN_THREADS, Priority::Low)?;
+        let module_pool = pool("module-query", limits::MODULE_QUERIES, Priority::Low)?;
         let history = Arc::<HistoryCache>::default();
         let previous_bytes = watch_cache_bytes / limits::WATCH_PREVIOUS_DIVISOR;
         let previous_values = Arc::new(PreviousCache::new(previous_bytes));
@@ -58,9 +54,8 @@ impl NodeBackend {
                 reader: Mutex::new(shared.machines.reader()),
                 query_pool: query_pool.clone(),
                 scan_pool: scan_pool.clone(),
-                module_queries: module_queries.clone(),
+                module_pool: module_pool.clone(),
                 leases: leases(),
-                snapshots: snapshots.clone(),
             })
         };
         Ok((0..handle_count)

@@ -5,12 +5,13 @@ use proto::instar::{kv, log as log_pb, v1 as pb};
 
 use super::admin::{FAILED_PRECONDITION, INTERNAL, NOT_FOUND};
 use super::module::{is_uploaded, slot};
-use super::module_queries::ModuleQueries;
+use super::query_pool::QueryPool;
 use super::shared::Shared;
 use super::upgrade;
 use crate::api::backend::RequestError;
-use crate::apply::{Handle, MachineDigest, ModuleQuery};
+use crate::apply::{self, Handle, MachineDigest, ModuleQuery};
 use crate::runtime::{OUT_OF_FUEL, QueryError, Rejection};
+use crate::scheduler::Slot;
 
 /// Calls a procedure through the log.
 pub async fn call(
@@ -29,14 +30,17 @@ pub async fn call(
 /// Computes one page of a query on this member's state.
 pub async fn query(
     shared: &Shared,
-    threads: &ModuleQueries,
+    (pool, slot): (&QueryPool, Slot),
     request: pb::QueryModuleRequest,
     identity: Option<kv::Identity>,
 ) -> Result<pb::QueryModuleResponse, RequestError> {
     upgrade::require_module_settings(shared, "module queries")?;
     let name = request.name.clone();
     let query = ModuleQuery { request, identity, time_ms: shared.node.raft.time_ms() };
-    threads.run(shared.views.clone(), query).await?.map_err(|error| match error {
+    let (views, machines) = (shared.views.clone(), shared.machines.clone());
+    let reply =
+        pool.run_charged(slot, move |_| apply::query_module(&views.latest(), &machines, query));
+    reply.await?.map_err(|error| match error {
         QueryError::Rejected(rejection) => with_advice(shared, &name, rejection),
         failed => shared.query_error(failed),
     })

@@ -1,103 +1,138 @@
-//! A thread pool for heavy queries, so that listing a million keys blocks no other client.
+//! The threads that run range reads, scans and module queries, so that none blocks an API thread.
+//!
+//! A pool has no policy: the scheduler decides what reaches it. Every job holds a slot, and that
+//! bounds the pool's queue.
 
+use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
-use bytes::Bytes;
-use instar_config::limits;
-use instar_env::{thread, tunable};
-use instar_storage::View;
-use tokio::sync::{Mutex, mpsc, oneshot};
+use instar_env::thread;
+use tokio::sync::oneshot;
 
-use crate::api::backend::Priority;
-use crate::metrics::metrics;
+use crate::api::backend::{Priority, RequestError};
 use crate::panics;
-use crate::raft::error::ProposeError;
-use crate::runtime::{ActiveQuerier, ComponentRegistry, QueryError, QueryResponse};
+use crate::runtime::{ActiveQuerier, ComponentRegistry};
+use crate::scheduler::Slot;
 
 /// Added to the nice value of a low-priority thread. On a busy core it gets a tenth of another
 /// thread's time, which is enough to release a lock that the apply thread waits for.
 const NICE_INCREMENT: i32 = 10;
+/// Room for compiling a module on demand, whatever `RUST_MIN_STACK` says.
+const STACK_BYTES: usize = 8 << 20;
 
 type Job = Box<dyn FnOnce(&mut ActiveQuerier) + Send>;
 
-/// A handle to the pool. The threads exit when the last handle is dropped.
-#[derive(Clone)]
+/// The threads exit when it is dropped.
 pub struct QueryPool {
-    jobs: mpsc::Sender<Job>,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    jobs: VecDeque<Job>,
+    /// The thread that ended a job last gets the next one, so few threads need a warm instance.
+    idle: Vec<oneshot::Sender<Job>>,
+    is_closed: bool,
 }
 
 impl QueryPool {
-    /// Starts `threads` threads, each with a warm state machine instance.
     pub fn start(
         machines: &Arc<ComponentRegistry>,
+        name: &str,
         threads: usize,
         priority: Priority,
-    ) -> io::Result<Self> {
-        let (jobs, queue) = mpsc::channel::<Job>(tunable!(limits::QUERY_POOL_JOBS));
-        let queue = Arc::new(Mutex::new(queue));
-        let name = if priority == Priority::Low { "scan" } else { "query" };
+    ) -> io::Result<Arc<Self>> {
+        let pool = QueryPool { state: Arc::default() };
         for number in 0..threads {
-            let reader = machines.reader();
-            let queue = queue.clone();
-            thread::spawn(&format!("{name}-{number}"), move || work(reader, &queue, priority))?;
+            let (reader, state) = (machines.reader(), pool.state.clone());
+            let work = move || work(reader, &state, priority);
+            thread::spawn_with_stack(&format!("{name}-{number}"), STACK_BYTES, work)?;
         }
-        Ok(Self { jobs })
+        Ok(Arc::new(pool))
     }
 
-    /// Runs a query on the pool. Fails if the queue is full.
-    pub async fn query(
+    /// The jobs that wait for a thread.
+    pub fn waiting(&self) -> usize {
+        lock(&self.state).jobs.len()
+    }
+
+    /// Like [`Self::run`]. Keeps `slot` until `work` has ended, and charges it the time.
+    pub async fn run_charged<T: Send + 'static>(
         &self,
-        view: Arc<View>,
-        request: Bytes,
-    ) -> Result<Result<QueryResponse, QueryError>, ProposeError> {
-        self.run(move |reader| reader.query(&view, &request)).await
+        mut slot: Slot,
+        work: impl FnOnce(&mut ActiveQuerier) -> T + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let charged = move |reader: &mut ActiveQuerier| {
+            let began = Instant::now();
+            let result = work(reader);
+            slot.charge(began.elapsed(), 0);
+            result
+        };
+        self.run(charged).await
     }
 
-    /// Runs `work` on the pool, unless this future is dropped before a thread is free. Fails if the
-    /// queue is full.
+    /// Runs `work`, which must own a slot, unless this future is dropped before a thread is free.
     pub async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut ActiveQuerier) -> T + Send + 'static,
-    ) -> Result<T, ProposeError> {
+    ) -> Result<T, RequestError> {
         let (reply, response) = oneshot::channel();
-        let job: Job = Box::new(move |reader| {
+        self.submit(Box::new(move |reader| {
             if !reply.is_closed() {
                 // Sending fails if the client has disconnected.
                 drop(reply.send(work(reader)));
             }
-        });
-        metrics().queued_queries.inc();
-        self.jobs.try_send(job).map_err(|error| {
-            metrics().queued_queries.dec();
-            match error {
-                mpsc::error::TrySendError::Full(_) => ProposeError::TooManyRequests,
-                mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
-            }
-        })?;
-        response.await.map_err(|_| ProposeError::Stopped)
+        }));
+        response.await.map_err(|_| {
+            RequestError::Unavailable("the query was aborted; see the server log".to_owned())
+        })
+    }
+
+    fn submit(&self, job: Job) {
+        let mut state = lock(&self.state);
+        let Some(thread) = state.idle.pop() else { return state.jobs.push_back(job) };
+        drop(state);
+        // An idle thread does nothing but wait for this.
+        drop(thread.send(job));
     }
 }
 
-/// Lowers the priority of the calling thread.
-pub(super) fn lower_priority() {
-    if let Err(error) = thread::nice(NICE_INCREMENT) {
+impl Drop for QueryPool {
+    fn drop(&mut self) {
+        let closed = State { is_closed: true, ..State::default() };
+        let last = std::mem::replace(&mut *lock(&self.state), closed);
+        drop(last);
+    }
+}
+
+fn work(mut reader: ActiveQuerier, state: &Mutex<State>, priority: Priority) {
+    panics::contain();
+    if priority == Priority::Low
+        && let Err(error) = thread::nice(NICE_INCREMENT)
+    {
         tracing::warn!(%error, "cannot lower the priority of a query thread");
     }
-}
-
-fn work(mut reader: ActiveQuerier, queue: &Mutex<mpsc::Receiver<Job>>, priority: Priority) {
-    panics::contain();
-    if priority == Priority::Low {
-        lower_priority();
-    }
-    loop {
-        // The thread that holds the lock waits for the next job; the others wait for the lock.
-        let job = thread::wait(async { queue.lock().await.recv().await });
-        let Some(job) = job else { return };
-        metrics().queued_queries.dec();
+    while let Some(job) = next_job(state) {
         // If the job panics, the caller sees its channel close.
         drop(catch_unwind(AssertUnwindSafe(|| job(&mut reader))));
     }
+}
+
+/// Waits for a job. `None` once the pool is dropped.
+fn next_job(state: &Mutex<State>) -> Option<Job> {
+    let mut state = lock(state);
+    if state.is_closed || !state.jobs.is_empty() {
+        return state.jobs.pop_front();
+    }
+    let (sender, job) = oneshot::channel();
+    state.idle.push(sender);
+    drop(state);
+    thread::wait(job).ok()
+}
+
+fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
 }

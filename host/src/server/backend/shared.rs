@@ -11,6 +11,7 @@ use super::admin::reject;
 use crate::api::backend::RequestError;
 use crate::node::Node;
 use crate::runtime::{CallError, ComponentRegistry, Fault, LocalFailure, QueryError};
+use crate::scheduler::Scheduler;
 
 /// A gRPC status code that etcd's clients do not retry.
 const RESOURCE_EXHAUSTED: u32 = 8;
@@ -19,6 +20,7 @@ const RESOURCE_EXHAUSTED: u32 = 8;
 pub struct Shared {
     pub node: Arc<Node>,
     pub views: Views,
+    pub scheduler: Arc<Scheduler>,
     pub machines: Arc<ComponentRegistry>,
     /// The directory with the member's data files.
     pub files: PathBuf,

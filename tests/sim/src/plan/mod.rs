@@ -20,7 +20,7 @@ pub use self::fault::Fault;
 pub const FIRST_LONG_SEED: u64 = 1_000_000_000;
 
 /// The limits that a seed may lower, each with its choices. The names are those of `tunable!`.
-const LOW_LIMITS: [(&str, &[u64]); 21] = [
+const LOW_LIMITS: [(&str, &[u64]); 25] = [
     ("APPEND_REQUEST_BYTES", &[1, 4_096]),
     ("APPEND_REQUEST_ENTRIES", &[2, 16]),
     ("APPLY_BATCH_ENTRIES", &[1, 3]),
@@ -30,11 +30,15 @@ const LOW_LIMITS: [(&str, &[u64]); 21] = [
     ("LOG_FRAME_BYTES", &[1, 2_048]),
     ("PROPOSAL_BATCHES", &[1]),
     ("PROPOSALS_PER_WORKER", &[32]),
-    ("QUERY_POOL_JOBS", &[32]),
     ("READ_INDEX_BATCHES", &[1]),
+    ("READ_SLICE_WORK", &[1, 8_192]),
+    ("RESPONSES_SHARE_BYTES", &[1]),
     ("SEND_BUFFER_BYTES", &[512]),
+    ("SMALL_READ_WORK", &[1, 16_384]),
+    ("SMALL_WRITES_SHARE_BYTES", &[8_192]),
     ("STATE_QUEUE_BYTES", &[1, 32_768]),
     ("STREAM_QUEUE_BYTES", &[1]),
+    ("WAITING_REQUESTS", &[32]),
     ("WATCH_CATCH_UP_BYTES", &[1, 2_048]),
     ("WATCH_FEED_BATCHES", &[2, 3]),
     ("WATCH_PAGE_BYTES", &[512, 4_096]),

@@ -26,15 +26,17 @@ use proto::instar::v1::{LevelRequest, MeasureRequest, SearchRequest};
 use self::reader::{Target, has_code};
 use self::scan::{Measure, Scan, Search, Task};
 use super::checks::check_metadata;
+use crate::api::admission;
 use crate::api::backend::{BrowseBackend, Priority};
 use crate::api::context::Service;
-use crate::api::grpc::backpressure::SendPermit;
+use crate::api::grpc::backpressure::{SendPermit, Traffic};
 use crate::api::grpc::call::Disconnected;
 use crate::api::grpc::decode::decode;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::streaming::{Requests, Responses};
 use crate::api::grpc::wire::Frame;
-use crate::api::identity::{self, Caller};
+use crate::api::identity::Caller;
+use crate::scheduler::{Client, Slot, Work};
 
 pub(crate) async fn level<C: BrowseBackend>(
     service: &Service<C>,
@@ -44,10 +46,10 @@ pub(crate) async fn level<C: BrowseBackend>(
 ) -> Result<Frame, Status> {
     let request = decode::<LevelRequest>(message)?;
     check_metadata(service, caller, request.serializable)?;
-    permit.wait_for_room(true).await;
+    permit.wait_for_room(Traffic::Large).await;
     let read = (request.prefix.clone(), request.revision, request.serializable);
-    let target = target(service, caller, read).await?;
-    let response = service.backend.query_many(Priority::Normal, move |query| {
+    let (target, slot) = target(service, caller, read, Work::LargeRead).await?;
+    let response = service.backend.query_many(Priority::Normal, slot, move |query| {
         level::list(query, target, &request, Instant::now() + limits::BROWSE_SAMPLE_TIME)
     });
     Ok(Frame::message(&response.await?))
@@ -63,7 +65,7 @@ pub(crate) async fn search<C: BrowseBackend>(
         let request = requests.only::<SearchRequest>().await?;
         let task = Search::new(&request)?;
         let read = (request.prefix, request.revision, request.serializable);
-        open(service, target(service, caller, read).await?, request.start, task).await
+        open(service, caller, read, request.start, task).await
     };
     stream(service, opening, responses).await
 }
@@ -77,7 +79,7 @@ pub(crate) async fn measure<C: BrowseBackend>(
     let opening = async {
         let request = requests.only::<MeasureRequest>().await?;
         let read = (request.prefix, request.revision, request.serializable);
-        open(service, target(service, caller, read).await?, Bytes::new(), Measure::default()).await
+        open(service, caller, read, Bytes::new(), Measure::default()).await
     };
     stream(service, opening, responses).await
 }
@@ -87,43 +89,51 @@ async fn target<C: BrowseBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     (prefix, revision, serializable): (Bytes, i64, bool),
-) -> Result<Target, Status> {
+    work: Work,
+) -> Result<(Target, Slot), Status> {
     if !serializable {
         service.backend.read_index().await?;
     }
-    let principal = identity::principal(service, caller).await?;
+    let (principal, slot) = admission::admit(service, caller, work).await?;
     // A query cannot limit its bytes, so assume that every row is as large as a request.
     let row_bytes = service.settings.max_request_bytes.max(1) as usize;
-    Ok(Target { principal, prefix, revision, page_keys: limits::BROWSE_QUERY_BYTES / row_bytes })
+    let page_keys = limits::BROWSE_QUERY_BYTES / row_bytes;
+    Ok((Target { principal, prefix, revision, page_keys }, slot))
 }
 
 async fn open<C: BrowseBackend, T: Task>(
     service: &Service<C>,
-    target: Target,
+    caller: Caller<'_>,
+    read: (Bytes, i64, bool),
     start: Bytes,
     task: T,
-) -> Result<Scan<T>, Status> {
-    let backend = &service.backend;
-    let scan =
-        backend.query_many(Priority::Low, move |query| Scan::open(query, target, &start, task));
-    Ok(scan.await?)
+) -> Result<(Scan<T>, Client), Status> {
+    let (target, slot) = target(service, caller, read, Work::ScanStep).await?;
+    let (backend, client) = (&service.backend, slot.client().clone());
+    let scan = backend
+        .query_many(Priority::Low, slot, move |query| Scan::open(query, target, &start, task));
+    Ok((scan.await?, client))
 }
 
 /// Runs a scan. A step starts only while the client is connected and has room for a response.
 async fn stream<C: BrowseBackend, T: Task>(
     service: &Service<C>,
-    opening: impl Future<Output = Result<Scan<T>, Status>>,
+    opening: impl Future<Output = Result<(Scan<T>, Client), Status>>,
     responses: &mut Responses<'_, '_>,
 ) -> Result<Result<(), Status>, Disconnected> {
-    let mut scan = match responses.drive_until(opening).await? {
-        Ok(scan) => scan,
+    let (mut scan, client) = match responses.drive_until(opening).await? {
+        Ok(opened) => opened,
         Err(status) => return Ok(Err(status)),
     };
     let (revision, mut progress_due) = (scan.revision(), Instant::now());
     loop {
-        let step = service.backend.query_many(Priority::Low, move |query| {
-            scan.step(query, Instant::now() + limits::BROWSE_STEP_TIME).map(|()| scan)
-        });
+        let step = async {
+            let slot = service.backend.scheduler().resume(client.clone(), Work::ScanStep).await?;
+            let step = service.backend.query_many(Priority::Low, slot, move |query| {
+                scan.step(query, Instant::now() + limits::BROWSE_STEP_TIME).map(|()| scan)
+            });
+            step.await
+        };
         scan = match responses.drive_until(step).await? {
             Ok(scan) => scan,
             Err(error) if has_code(&error, Code::OutOfRange) => {

@@ -2,8 +2,8 @@
 //! `tests/modules/probe/src/lib.rs` describes.
 
 mod calls;
-pub(super) mod fixture;
 mod environments;
+pub(super) mod fixture;
 mod hooks;
 mod large_reads;
 mod leases;

@@ -1,5 +1,7 @@
 //! The operator's requests: membership, leadership and maintenance.
 
+use std::time::Duration;
+
 use instar_env::thread::spawn_blocking;
 
 use super::member::member_info;
@@ -9,6 +11,7 @@ use crate::api::backend::{
 use crate::metrics::metrics;
 use crate::node::StatusRequests;
 use crate::raft::{ChangeError, MembershipChange};
+use crate::scheduler::Slot;
 use crate::server::backend::backup;
 use crate::server::backend::node_backend::NodeBackend;
 
@@ -54,17 +57,16 @@ impl MaintenanceBackend for NodeBackend {
             .map_err(|error| RequestError::Unavailable(error.to_string()))
     }
 
-    async fn snapshot(&self) -> Result<SnapshotFile, RequestError> {
+    async fn snapshot(&self, mut slot: Slot) -> Result<SnapshotFile, RequestError> {
         self.check_service()?;
-        let permit = self.snapshots.clone().try_acquire_owned();
-        let permit = permit.map_err(|_| RequestError::TooManyRequests)?;
         let view = self.shared.views.latest();
         let directory = self.shared.snapshot_directory.clone();
         let first_machine = self.shared.machines.first();
         let written = spawn_blocking(move || {
-            let _permit = permit;
-            let _timer = metrics().maintenance.snapshot_seconds.start_timer();
-            backup::write_backup(&view, first_machine.as_deref(), &directory)
+            let timer = metrics().maintenance.snapshot_seconds.start_timer();
+            let written = backup::write_backup(&view, first_machine.as_deref(), &directory);
+            slot.charge(Duration::from_secs_f64(timer.stop_and_record()), 0);
+            written
         });
         let written = written.await.map_err(|_| RequestError::Stopped)?;
         written.map_err(|error| RequestError::Unavailable(error.to_string()))

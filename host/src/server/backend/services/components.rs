@@ -16,6 +16,7 @@ use crate::api::backend::{
 };
 use crate::apply::{MachineDigest, Standby};
 use crate::runtime::Telemetry;
+use crate::scheduler::Slot;
 use crate::server::backend::node_backend::NodeBackend;
 use crate::server::backend::{machine, module, procedure, shadow, standby, upgrade};
 
@@ -92,8 +93,9 @@ impl ProcedureBackend for NodeBackend {
         &self,
         query: QueryModuleRequest,
         identity: Option<kv::Identity>,
+        slot: Slot,
     ) -> Result<QueryModuleResponse, RequestError> {
         self.check_service()?;
-        procedure::query(&self.shared, &self.module_queries, query, identity).await
+        procedure::query(&self.shared, (&self.module_pool, slot), query, identity).await
     }
 }

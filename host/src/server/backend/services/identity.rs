@@ -4,10 +4,15 @@ use bytes::Bytes;
 
 use crate::api::backend::{IdentityBackend, RequestError};
 use crate::apply::{self, Standby, TokenKey};
+use crate::scheduler::Scheduler;
 use crate::server::backend::node_backend::NodeBackend;
 use crate::server::backend::standby;
 
 impl IdentityBackend for NodeBackend {
+    fn scheduler(&self) -> &Scheduler {
+        &self.shared.scheduler
+    }
+
     fn is_authentication_on(&self) -> Result<bool, RequestError> {
         let view = self.shared.views.latest();
         apply::is_authentication_enabled(&view).map_err(|error| self.shared.storage_error(&error))

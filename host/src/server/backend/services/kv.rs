@@ -1,22 +1,24 @@
 //! The services whose data is in the state machine: KV, Browse, Lease and Auth.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use instar_config::limits::DEFERRED_READ_RETRY;
+use instar_storage::View;
 use proto::instar::log as log_pb;
 use proto::instar::log::host_command::Kind;
 
 use crate::api::backend::{
-    AuthBackend, BrowseBackend, KvBackend, LeaseBackend, Priority, Query, ReadResponse,
-    RequestError, WriteResponse,
+    AuthBackend, BrowseBackend, KvBackend, LeaseBackend, Priority, Query, RangeOutcome,
+    ReadResponse, RequestError, WriteResponse,
 };
 use crate::apply::command::RESOURCE_EXHAUSTED;
 use crate::apply::{self, MachineDigest, TokenKey};
 use crate::metrics::metrics;
 use crate::node::kv_requests;
-use crate::raft::error::ProposeError;
-use crate::runtime::{Admission, PinnedView, QueryResponse};
-use crate::server::backend::admin;
+use crate::runtime::{Admission, PinnedView, QueryError, QueryResponse};
+use crate::scheduler::{Client, Memory, Slot, Work};
 use crate::server::backend::node_backend::NodeBackend;
+use crate::server::backend::{admin, paced_view};
 
 impl KvBackend for NodeBackend {
     fn admit(&self, request: &[u8]) -> Result<Admission, RequestError> {
@@ -24,7 +26,11 @@ impl KvBackend for NodeBackend {
             .map_err(|error| self.shared.query_error(error))
     }
 
-    async fn propose(&self, request: Bytes) -> Result<WriteResponse, RequestError> {
+    async fn propose(
+        &self,
+        request: Bytes,
+        client: &Client,
+    ) -> Result<WriteResponse, RequestError> {
         self.check_service()?;
         let guard = FailedProposalGuard;
         let outcome = self.handle.propose(request).await?;
@@ -33,24 +39,39 @@ impl KvBackend for NodeBackend {
             (outcome.revision, outcome.response.map_err(RequestError::Rejected)?);
         let Some(view) = outcome.view else { return Ok(WriteResponse { revision, body }) };
         // Boxed, because it is rare and would enlarge the future of every put.
-        match Box::pin(self.complete_response(body, view)).await {
+        match Box::pin(self.complete_response(body, view, client.clone())).await {
             Ok(body) => Ok(WriteResponse { revision, body }),
             Err(error) => Err(applied_without_response(revision, error)),
         }
     }
 
-    async fn query(&self, request: Bytes, heavy: bool) -> Result<ReadResponse, RequestError> {
+    async fn query(&self, request: Bytes) -> Result<ReadResponse, RequestError> {
         self.check_service()?;
         let view = self.shared.views.latest();
-        let reply = if heavy {
-            self.query_pool.query(view.clone(), request.clone()).await?
-        } else {
-            self.with_reader(|reader| reader.query(&view, &request))
-        };
-        self.shared.node.shadows.observe_query(&view, &request, &reply);
-        let reply = reply.map_err(|error| self.shared.query_error(error))?;
-        apply::count_query(&request, &reply.body);
-        Ok(read_response(reply))
+        let reply = self.with_reader(|reader| reader.query(&view, &request));
+        self.respond(&view, &request, reply)
+    }
+
+    async fn query_range(
+        &self,
+        request: Bytes,
+        slot: Slot,
+        may_become_large: bool,
+    ) -> Result<RangeOutcome, RequestError> {
+        self.check_service()?;
+        let view = self.shared.views.latest();
+        // The read stops after its current slice if this future is dropped.
+        let (read, _waiting) = self.shared.scheduler.read(slot, may_become_large);
+        let (own_view, own_request) = (view.clone(), request.clone());
+        let ended = self.query_pool.run(move |reader| {
+            let size = |reply: &QueryResponse| reply.body.len();
+            paced_view::run(&own_view, read, size, |paced| {
+                reader.query_through(&own_view, paced, &own_request)
+            })
+        });
+        // Only a read that is too large can be interrupted while this future exists.
+        let Ok((reply, memory)) = ended.await? else { return Ok(RangeOutcome::Deferred) };
+        Ok(RangeOutcome::Served(self.respond(&view, &request, reply)?, memory))
     }
 
     /// Compaction proceeds in steps through the log, so check again after each applied entry.
@@ -73,12 +94,13 @@ impl BrowseBackend for NodeBackend {
     async fn query_many<T: Send + 'static>(
         &self,
         priority: Priority,
+        slot: Slot,
         work: impl FnOnce(&mut Query<'_>) -> Result<T, RequestError> + Send + 'static,
     ) -> Result<T, RequestError> {
         self.check_service()?;
         let pool = if priority == Priority::Low { &self.scan_pool } else { &self.query_pool };
         let shared = self.shared.clone();
-        let done = pool.run(move |reader| {
+        let done = pool.run_charged(slot, move |reader| {
             let view = shared.views.latest();
             work(&mut |request| {
                 let reply = reader.query(&view, request);
@@ -124,22 +146,39 @@ impl AuthBackend for NodeBackend {
 }
 
 impl NodeBackend {
-    /// Runs the reads that the state machine has left out of the response to a write.
+    /// Runs the reads that the state machine has left out of the response to a write, as one large
+    /// read of the client.
     async fn complete_response(
         &self,
         body: Bytes,
         PinnedView(view): PinnedView,
+        client: Client,
     ) -> Result<Bytes, RequestError> {
-        loop {
-            let (body, view) = (body.clone(), view.clone());
-            let completed = self.query_pool.run(move |reader| {
-                apply::complete_response(&body, &mut |query| Ok(reader.query(&view, query)?.body))
-            });
-            match completed.await {
-                Err(ProposeError::TooManyRequests) => tokio::time::sleep(DEFERRED_READ_RETRY).await,
-                completed => return completed?.map_err(|error| self.shared.query_error(error)),
-            }
-        }
+        let slot = self.shared.scheduler.resume(client, Work::LargeRead).await?;
+        let (read, _waiting) = self.shared.scheduler.read(slot, true);
+        let ended = self.query_pool.run(move |reader| {
+            paced_view::run(&view, read, Bytes::len, |paced| {
+                let mut run = |query: &[u8]| Ok(reader.query_through(&view, paced, query)?.body);
+                apply::complete_response(&body, &mut run)
+            })
+        });
+        // A large read is interrupted only once this future is dropped.
+        let (body, memory) = ended.await?.map_err(|_| RequestError::Timeout)?;
+        let body = body.map_err(|error| self.shared.query_error(error))?;
+        Ok(Bytes::from_owner(CountedBody { body, _memory: memory }))
+    }
+
+    /// Counts a client's query, and shows it to a shadow run.
+    fn respond(
+        &self,
+        view: &Arc<View>,
+        request: &Bytes,
+        reply: Result<QueryResponse, QueryError>,
+    ) -> Result<ReadResponse, RequestError> {
+        self.shared.node.shadows.observe_query(view, request, &reply);
+        let reply = reply.map_err(|error| self.shared.query_error(error))?;
+        apply::count_query(request, &reply.body);
+        Ok(read_response(reply))
     }
 
     /// The revision of the last compaction that has removed all its rows.
@@ -151,6 +190,18 @@ impl NodeBackend {
         kv_requests::finished_compaction(&body).ok_or_else(|| {
             RequestError::Unavailable("the state machine does not support compaction".to_owned())
         })
+    }
+}
+
+/// A response that counts against the scheduler's memory budget until it is sent.
+struct CountedBody {
+    body: Bytes,
+    _memory: Option<Memory>,
+}
+
+impl AsRef<[u8]> for CountedBody {
+    fn as_ref(&self) -> &[u8] {
+        &self.body
     }
 }
 

@@ -91,6 +91,10 @@ impl MetricsBackend for NodeBackend {
         })
     }
 
+    fn waiting_queries(&self) -> u64 {
+        (self.shared.scheduler.waiting_reads() + self.query_pool.waiting()) as u64
+    }
+
     fn pending_proposals(&self) -> u64 {
         let handles = (0..).map_while(|number| self.shared.node.handle(number));
         handles.map(|handle| handle.pending() as u64).sum()

@@ -5,9 +5,10 @@ use prost::Message;
 use proto::etcdserverpb::{InternalRaftRequest, RangeRequest, RangeResponse};
 use proto::instar::kv;
 
-use crate::api::backend::WatchBackend;
+use crate::api::backend::{RequestError, WatchBackend};
 use crate::apply::{self, WatchEvent};
 use crate::runtime::QueryError;
+use crate::scheduler::{Client, Work};
 use crate::server::backend::node_backend::NodeBackend;
 use crate::watch::{self, History, HistoryError, Hub};
 
@@ -50,12 +51,17 @@ impl NodeBackend {
 
 impl History for NodeBackend {
     async fn page(&self, request: Bytes) -> Result<Bytes, HistoryError> {
-        self.check_service().map_err(|error| HistoryError(error.to_string()))?;
-        let view = self.shared.views.latest();
-        let page = self.query_pool.run(move |reader| {
-            watch::read_page(&view, &request, |query| Ok(reader.query(&view, query)?.body))
-        });
-        let page = page.await.map_err(|error| HistoryError(error.to_string()))?;
+        let read = async {
+            self.check_service()?;
+            // A page serves the watchers of all clients that lag that far.
+            let slot = self.shared.scheduler.admit(Client::member(), Work::WatchPage).await?;
+            let view = self.shared.views.latest();
+            let page = self.query_pool.run_charged(slot, move |reader| {
+                watch::read_page(&view, &request, |query| Ok(reader.query(&view, query)?.body))
+            });
+            page.await
+        };
+        let page = read.await.map_err(|error: RequestError| HistoryError(error.to_string()))?;
         page.map_err(|error| HistoryError(error.to_string()))
     }
 }

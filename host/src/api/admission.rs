@@ -1,0 +1,135 @@
+//! Passes requests through the scheduler: names their client, and waits for their turn.
+//!
+//! A client is its user, else the name in its certificate, else its address.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use proto::etcdserverpb::{AuthUserGetRequest, AuthUserGetResponse, InternalRaftRequest};
+use proto::instar::kv::request::Kind;
+
+use super::backend::{
+    IdentityBackend, KvBackend, RangeOutcome, ReadResponse, RequestError, WriteResponse,
+};
+use super::context::Service;
+use super::grpc::backpressure::{SendPermit, Traffic};
+use super::grpc::status::{Code, Status};
+use super::identity::{self, Caller, Principal};
+use crate::apply::internal_request;
+use crate::scheduler::{Client, ClientId, Slot, Work};
+
+/// Authenticates a request, and waits until it may run.
+pub(crate) async fn admit<C: IdentityBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    work: Work,
+) -> Result<(Principal, Slot), Status> {
+    let mut principal = identity::principal(service, caller).await?;
+    let slot = admit_as(service, caller, &principal, work).await?;
+    if slot.queue_time().is_some() {
+        // Users may have changed meanwhile, and the state machine rejects an outdated identity.
+        principal = identity::principal(service, caller).await?;
+    }
+    Ok((principal, slot))
+}
+
+/// Like [`admit`], for a request that is already authenticated.
+pub(crate) async fn admit_as<C: IdentityBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    principal: &Principal,
+    work: Work,
+) -> Result<Slot, RequestError> {
+    let scheduler = service.backend.scheduler();
+    let client = match (principal.user(), caller.certificate_name()) {
+        (Some((name, auth_revision)), _) => {
+            scheduler.user(name.clone(), auth_revision, |name| roles(service, name))?
+        }
+        (None, Some(name)) => Client::new(ClientId::Certificate(name.clone())),
+        (None, None) => Client::new(ClientId::Address(caller.address())),
+    };
+    Ok(scheduler.admit(client, work).await?)
+}
+
+/// A user's roles in this member's state.
+fn roles<C: IdentityBackend>(
+    service: &Service<C>,
+    name: &str,
+) -> Result<Vec<String>, RequestError> {
+    let auth_user_get = Some(AuthUserGetRequest { name: name.to_owned() });
+    let request = InternalRaftRequest { auth_user_get, ..Default::default() };
+    match service.backend.query_local(&internal_request(Kind::Etcd(request))) {
+        Ok(body) => AuthUserGetResponse::decode(body).map(|user| user.roles).map_err(|error| {
+            let message = format!("the state machine returned a malformed user record: {error}");
+            RequestError::Unavailable(message)
+        }),
+        // A certificate may name a user that does not exist.
+        Err(RequestError::Rejected(it)) if it.code == Code::FailedPrecondition as u32 => {
+            Ok(Vec::new())
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Proposes a client's request when it is its turn.
+pub(crate) async fn write<C: KvBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    request: Bytes,
+) -> Result<WriteResponse, Status> {
+    let (principal, mut slot) =
+        admit(service, caller, Work::Write { bytes: request.len() }).await?;
+    let response = service.backend.propose(principal.attach(request), slot.client()).await?;
+    slot.charge(Duration::ZERO, response.body.len());
+    Ok(response)
+}
+
+/// Runs a client's query when it is its turn, and its connection has room for the response. A query
+/// `is_heavy` if it may read many rows.
+pub(crate) async fn read<C: KvBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    request: Bytes,
+    is_heavy: bool,
+    permit: &mut SendPermit<'_>,
+) -> Result<ReadResponse, Status> {
+    if is_heavy {
+        // Boxed, to keep the future small for gets.
+        return Box::pin(read_range(service, caller, request, permit)).await;
+    }
+    permit.wait_for_room(Traffic::Light).await;
+    let (principal, _slot) = admit(service, caller, Work::PointRead).await?;
+    Ok(service.backend.query(principal.attach(request)).await?)
+}
+
+/// Tries a read as a small one, unless an earlier read of its call was large.
+async fn read_range<C: KvBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    request: Bytes,
+    permit: &mut SendPermit<'_>,
+) -> Result<ReadResponse, Status> {
+    let (traffic, work) = match permit.traffic() {
+        Traffic::Large => (Traffic::Large, Work::LargeRead),
+        Traffic::Light | Traffic::Range => (Traffic::Range, Work::RangeRead),
+    };
+    permit.wait_for_room(traffic).await;
+    let (mut principal, mut slot) = admit(service, caller, work).await?;
+    let client = slot.client().clone();
+    loop {
+        let (request, may_grow) = (principal.attach(request.clone()), permit.has_room_for_large());
+        match service.backend.query_range(request, slot, may_grow).await? {
+            RangeOutcome::Served(response, memory) => {
+                if let Some(memory) = memory {
+                    permit.hold_large(memory);
+                }
+                return Ok(response);
+            }
+            RangeOutcome::Deferred => permit.wait_for_room(Traffic::Large).await,
+        }
+        let resumed = service.backend.scheduler().resume(client.clone(), Work::LargeRead).await;
+        slot = resumed.map_err(RequestError::from)?;
+        principal = identity::principal(service, caller).await?;
+    }
+}

@@ -1,0 +1,159 @@
+//! Who makes a request, and the weight and rate limit that `--client-limits` gives that client.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use instar_config::{ClientLimit, ClientSetting, DEFAULT_WEIGHT, Subject};
+
+use super::rate_limit::RateLimit;
+
+/// The identity that shares are given to. It is the same on all of a client's connections.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ClientId {
+    User(Arc<str>),
+    /// The common name of a certificate, while authentication is off.
+    Certificate(Arc<str>),
+    /// `None` for a Unix socket.
+    Address(Option<IpAddr>),
+    /// The member itself, for work that serves many clients at once.
+    Member,
+}
+
+/// A client with its settings. It is cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Client {
+    pub(super) id: ClientId,
+    pub(super) weight: u32,
+    rate_limit: Option<Arc<RateLimit>>,
+}
+
+impl Client {
+    /// A client with the default weight and no rate limit.
+    pub fn new(id: ClientId) -> Client {
+        Client { id, weight: DEFAULT_WEIGHT, rate_limit: None }
+    }
+
+    /// The member itself.
+    pub fn member() -> Client {
+        Client::new(ClientId::Member)
+    }
+
+    pub(super) fn rate_limit(&self) -> Option<&RateLimit> {
+        self.rate_limit.as_deref()
+    }
+}
+
+/// Applies the limits to users.
+pub(super) struct Users {
+    limits: Vec<ClientLimit>,
+    known: Mutex<Known>,
+}
+
+/// The users that have made a request since users or roles last changed.
+#[derive(Default)]
+struct Known {
+    auth_revision: u64,
+    clients: BTreeMap<Arc<str>, Client>,
+}
+
+impl Users {
+    pub(super) fn new(limits: &[ClientLimit]) -> Users {
+        Users { limits: limits.to_vec(), known: Mutex::default() }
+    }
+
+    pub(super) fn client<E>(
+        &self,
+        name: Arc<str>,
+        auth_revision: u64,
+        roles: impl FnOnce(&str) -> Result<Vec<String>, E>,
+    ) -> Result<Client, E> {
+        if self.limits.is_empty() {
+            return Ok(Client::new(ClientId::User(name)));
+        }
+        let known = || self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(client) = known().at(auth_revision).get(&name) {
+            return Ok(client.clone());
+        }
+        let names_roles = self.limits.iter().any(|it| matches!(it.subject, Subject::Role(_)));
+        let roles = if names_roles { roles(&name)? } else { Vec::new() };
+        let client = self.apply(name.clone(), &roles);
+        // Another thread may have been faster, and both must use one rate limit.
+        Ok(known().at(auth_revision).entry(name).or_insert(client).clone())
+    }
+
+    /// A user's own setting wins. Among its roles the highest value does, as permissions add up.
+    fn apply(&self, name: Arc<str>, roles: &[String]) -> Client {
+        let (mut weight, mut rate) = (None, None);
+        for ClientLimit { subject, setting } in &self.limits {
+            let is_own = match subject {
+                Subject::User(user) if **user == *name => true,
+                Subject::Role(role) if roles.contains(role) => false,
+                Subject::User(_) | Subject::Role(_) => continue,
+            };
+            match *setting {
+                ClientSetting::Weight(value) => weight = weight.max(Some((is_own, value))),
+                ClientSetting::Rate(value) => rate = rate.max(Some((is_own, value))),
+            }
+        }
+        Client {
+            id: ClientId::User(name),
+            weight: weight.map_or(DEFAULT_WEIGHT, |(_, weight)| weight),
+            rate_limit: rate.map(|(_, rate)| Arc::new(RateLimit::new(rate))),
+        }
+    }
+}
+
+impl Known {
+    fn at(&mut self, auth_revision: u64) -> &mut BTreeMap<Arc<str>, Client> {
+        if auth_revision > self.auth_revision {
+            *self = Known { auth_revision, clients: BTreeMap::new() };
+        }
+        &mut self.clients
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn users(limits: &[(Subject, ClientSetting)]) -> Users {
+        let limit = |(subject, setting)| ClientLimit { subject, setting };
+        Users::new(&Vec::from_iter(limits.iter().cloned().map(limit)))
+    }
+
+    fn client(users: &Users, name: &str, auth_revision: u64, roles: &[&str]) -> Client {
+        let roles = |_: &str| Ok::<_, ()>(roles.iter().map(|role| (*role).to_owned()).collect());
+        users.client(name.into(), auth_revision, roles).unwrap()
+    }
+
+    #[test]
+    fn own_setting_wins_and_then_the_highest_of_the_roles() {
+        let users = users(&[
+            (Subject::Role("high".into()), ClientSetting::Weight(400)),
+            (Subject::User("alice".into()), ClientSetting::Weight(5)),
+            (Subject::Role("low".into()), ClientSetting::Weight(10)),
+            (Subject::Role("low".into()), ClientSetting::Rate(1)),
+        ]);
+        let settings = |name, roles| {
+            let client = client(&users, name, 1, roles);
+            (client.weight, client.rate_limit.is_some())
+        };
+        assert_eq!(settings("alice", &["high"]), (5, false));
+        assert_eq!(settings("bob", &["high", "low"]), (400, true));
+        assert_eq!(settings("carol", &["low"]), (10, true));
+        assert_eq!(settings("high", &["alice"]), (DEFAULT_WEIGHT, false));
+    }
+
+    #[test]
+    fn roles_are_read_again_only_after_a_change() {
+        let users = users(&[(Subject::Role("low".into()), ClientSetting::Rate(1))]);
+        let limit =
+            |name, auth_revision, roles| client(&users, name, auth_revision, roles).rate_limit;
+        let first = limit("alice", 2, &["low"]).unwrap();
+        assert!(Arc::ptr_eq(&first, &limit("alice", 2, &[]).unwrap()));
+        assert!(Arc::ptr_eq(&first, &limit("alice", 1, &[]).unwrap()), "with an old token");
+        assert!(!Arc::ptr_eq(&first, &limit("bob", 2, &["low"]).unwrap()));
+        assert!(limit("alice", 3, &[]).is_none());
+    }
+}
