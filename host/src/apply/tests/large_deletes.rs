@@ -37,7 +37,8 @@ fn lease_that_could_not_expire_does_so_after_the_upgrade() {
     let cache = scratch();
     let mut replica = Replica::new(1, machines(cache.path()));
     let (mut log, built_in) = (start(V6), replica.active());
-    let old = log.put_component(::machines::ONE_ENTRY_A_CALL);
+    let old = instar_storage::component_digest(::machines::ONE_ENTRY_A_CALL);
+    log.put_component(::machines::ONE_ENTRY_A_CALL);
     log.ready_on_all(old);
     log.activate(old, built_in);
     log.finalise(old);

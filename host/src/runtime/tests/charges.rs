@@ -7,7 +7,7 @@ use instar_config::Environment;
 use instar_storage::{StorageError, TableId, TableKind, Tables, View};
 use prost::Message;
 use proto::etcdserverpb::{self as pb, InternalRaftRequest};
-use proto::instar::kv::{self, request::Kind};
+use proto::instar::kv::{Request, request::Kind};
 
 use super::{Replica, kv};
 use crate::runtime::{Budget, CallError, Fault, QueryError};
@@ -52,7 +52,7 @@ impl Tables for Counted {
 }
 
 fn encode(kind: Kind) -> Vec<u8> {
-    kv::Request { kind: Some(kind) }.encode_to_vec()
+    Request { kind: Some(kind) }.encode_to_vec()
 }
 
 /// Runs `query` on ten megabytes of keys or values. Returns its fault, and the bytes that it read.
