@@ -24,7 +24,7 @@ const RUNS: usize = 5;
 /// The fuel of one run, roughly.
 const RUN_FUEL: u64 = 200_000;
 /// The most that a unit of fuel may take.
-const NANOS_PER_UNIT: f64 = 3.0;
+const NANOS_PER_UNIT: f64 = 4.0;
 const TYPES: [&str; 5] = ["v128", "i32", "i64", "f32", "f64"];
 
 /// Bit patterns that are slow as some type: denormal, with all digits, NaN, and close to the
