@@ -1065,6 +1065,10 @@ pub mod instar {
             ///   for a durable table.
             /// - Members know different revisions. A machine may use the result to save work, but its
             ///   response must be the same whatever the result.
+            ///
+            /// Compact outcomes. With `limit` 0, `end` one zero byte and `start` the ASCII text
+            /// `instar:compact-outcomes`, the page has a row if the current entry's outcome may be compact,
+            /// as `README.md` specifies. The result is the same on every member.
             #[allow(async_fn_in_trait)]
             pub fn scan(
                 table: Table,

@@ -12,6 +12,7 @@ mod machine_test;
 mod module_test;
 mod open_state;
 mod options;
+mod process;
 mod raft_thread;
 pub(crate) mod repair;
 mod systemd;
@@ -47,7 +48,7 @@ const REMOVAL_GRACE: Duration = Duration::from_millis(250);
 
 /// Runs a member until it receives a stop signal, is removed, or fails.
 pub fn run(mut config: Config, build: Build) -> Result<(), ServerError> {
-    raise_file_limit();
+    process::raise_file_limit();
     api::check_tokens(&config.auth)?;
     let clients = Listeners::for_clients(&config)?.secured(&config.security.clients, "client")?;
     let connector = Arc::new(PeerConnector::new(&config.security.peers, config.local_address)?);
@@ -66,7 +67,7 @@ pub fn run(mut config: Config, build: Build) -> Result<(), ServerError> {
     if config.mlock {
         // Only after the engine has reserved its memory. Otherwise it would hit the lock limit and
         // fail with a misleading error.
-        lock_memory().map_err(ServerError::LockMemory)?;
+        process::lock_memory().map_err(ServerError::LockMemory)?;
     }
     check_name(&config, identity.member_id, &replica.state)?;
     let (views, machines) = (replica.views(), replica.machines.clone());
@@ -138,27 +139,6 @@ fn open_state(
         "starting"
     );
     repair.open_replica(log)
-}
-
-/// Raises the open file limit to the hard limit, as Go's runtime does. Each client connection needs
-/// a descriptor.
-fn raise_file_limit() {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let limit = getrlimit(Resource::Nofile);
-    if limit.current == limit.maximum {
-        return;
-    }
-    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        tracing::warn!(%error, "cannot raise the open file limit");
-    }
-}
-
-/// Locks current and future pages in memory on first use, because far more is reserved than is ever
-/// touched.
-fn lock_memory() -> std::io::Result<()> {
-    use rustix::mm::{MlockAllFlags, mlockall};
-    Ok(mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)?)
 }
 
 /// Starts the lessor's thread, which exits when Raft stops.

@@ -38,6 +38,7 @@ const SOURCES: &[(&str, &str)] = sources![
     "mvcc/compaction.rs",
     "mvcc/compaction_hash.rs",
     "mvcc/counters.rs",
+    "mvcc/deferred.rs",
     "mvcc/index.rs",
     "mvcc/key_value.rs",
     "mvcc/listing.rs",

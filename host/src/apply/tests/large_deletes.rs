@@ -8,8 +8,9 @@ use instar_storage::testing::scratch;
 use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest};
 
 use super::fake_log::Log;
-use super::{Replica, expect_equal, machines};
+use super::{Replica, expect_equal, machines, machines_with};
 use crate::apply::KEY_TABLE;
+use crate::runtime::{BUILT_IN, Budgets};
 
 const KEYS: usize = 12_000;
 const LEASE: i64 = 7;
@@ -36,12 +37,17 @@ fn revision(replica: &Replica) -> u64 {
 fn lease_that_could_not_expire_does_so_after_the_upgrade() {
     let cache = scratch();
     let mut replica = Replica::new(1, machines(cache.path()));
-    let (mut log, built_in) = (start(V6), replica.active());
-    let old = instar_storage::component_digest(::machines::ONE_ENTRY_A_CALL);
-    log.put_component(::machines::ONE_ENTRY_A_CALL);
-    log.ready_on_all(old);
-    log.activate(old, built_in);
-    log.finalise(old);
+    let mut log = start(V6);
+    let built_in = replica.machines.active();
+    let machine = replica.machines.compile(::machines::ONE_ENTRY_A_CALL).expect("it loads");
+    let old = machine.digest();
+    for (component, machine) in [(BUILT_IN, &built_in), (::machines::ONE_ENTRY_A_CALL, &machine)] {
+        log.put_component(component);
+        log.ready_as(machine.digest(), machine.description());
+    }
+    let switch = [log.activate(old, built_in.digest()), log.finalise(old)];
+    replica.apply_to(&log, log.last_index());
+    assert_eq!(switch.map(|index| replica.rejection(index)), [None, None]);
     let granted = log.grant(LEASE);
     fill(&mut log, KEYS, LEASE);
     let stuck = log.expire(&[(LEASE, granted)]);
@@ -111,7 +117,8 @@ fn delete_may_write_more_bytes_than_other_entries() {
 #[test]
 fn longest_keys_can_be_deleted_and_compacted_and_no_longer_one_can_be_put() {
     let cache = scratch();
-    let (mut replica, mut log) = (Replica::new(1, machines(cache.path())), start(V7));
+    let machines = machines_with(cache.path(), Budgets::PINNED);
+    let (mut replica, mut log) = (Replica::new(1, machines), start(V7));
     let keys = ["k".repeat(ROW_KEY_BYTES), format!("\0\0{}", "k".repeat(ROW_KEY_BYTES - 19))];
     let too_long = log.put(&"k".repeat(ROW_KEY_BYTES + 1), "");
     let accepted = keys.map(|key| [log.put(&key, ""), log.delete(&key, "")]);

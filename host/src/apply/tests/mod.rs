@@ -56,7 +56,11 @@ pub(crate) fn twin() -> Vec<u8> {
 }
 
 pub(crate) fn machines(cache: &Path) -> Arc<ComponentRegistry> {
-    let runtime = Runtime::with_budgets(Some(cache.to_owned()), Budgets::SMALL).expect("an engine");
+    machines_with(cache, Budgets::SMALL)
+}
+
+fn machines_with(cache: &Path, budgets: Budgets) -> Arc<ComponentRegistry> {
+    let runtime = Runtime::with_budgets(Some(cache.to_owned()), budgets).expect("an engine");
     let runtime = runtime.with_built_in(crate::runtime::BuiltInCode::of_process());
     let runtime = runtime.preferring(instar_config::Environment::OLDEST);
     let machine = runtime.load(BUILT_IN).expect("the built-in machine loads");

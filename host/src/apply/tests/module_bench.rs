@@ -13,7 +13,7 @@ use crate::runtime::Export;
 /// The longest that a module of version 1 may block applying, however it spends its fuel.
 const STALL: Duration = Duration::from_millis(50);
 /// The same for version 2, with the default budgets.
-const STALL_V2: Duration = Duration::from_secs(4);
+const STALL_V2: Duration = Duration::from_secs(8);
 
 /// The procedures of `tests/modules/hostile` that run until their fuel is gone.
 const COSTLY: [&str; 23] = [

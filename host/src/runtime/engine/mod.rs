@@ -263,7 +263,7 @@ mod tests {
         let limit = |it: DepthLimit| (it.bytes >> 20, it.frame_bytes >> 20);
         pinned! {
             features::guest_features() => original.get_wasm_features(),
-            digest(prices::for_machines()) => "MACHINE_DIGEST",
+            digest(prices::for_machines()) => "3dc051e8f29450c8",
             digest(prices::for_modules()) => "MODULE_DIGEST",
             fuel::PER_GROWTH => 10_000,
             limit(DepthLimit::COMPONENT) => (8, 8),

@@ -108,7 +108,7 @@ fn guest_alone_decides_the_depth() {
         let guest = Guest::new(kind, Ruleset::Bounded).unwrap();
         for frames in [0, 1, 1_000] {
             let depths = deep_in_the_host(frames, &|| WAYS.map(|way| guest.depth(way, is_async)));
-            assert_eq!(depths, [0; 3], "a change needs a new Environment");
+            assert_eq!(depths, [13_442; 3], "a change needs a new Environment");
         }
     }
 }
@@ -118,7 +118,6 @@ fn guest_alone_decides_the_depth() {
 fn host_frames_affect_the_depth_in_earlier_environments() {
     let guest = Guest::new(GuestKind::Machine, Ruleset::Original).unwrap();
     let depths = WAYS.map(|way| guest.depth(way, false));
-    println!("{depths:?}");
     assert!(depths[0] > depths[1], "{depths:?}");
 }
 
@@ -126,7 +125,7 @@ fn host_frames_affect_the_depth_in_earlier_environments() {
 #[test]
 fn instrumentation_is_pinned() {
     let instrumented = instrument_component(&wat::parse_str(COMPONENT).unwrap()).unwrap();
-    assert_eq!(xxh3_64(&instrumented), 0, "a change needs a new Environment");
+    assert_eq!(xxh3_64(&instrumented), 0x869ccfe7171b5e6d, "a change needs a new Environment");
 }
 
 #[test]

@@ -79,7 +79,7 @@ fn idle_client_saves_no_credit() {
 fn idle_client_keeps_its_debt() {
     let mut queue = serial();
     push(&mut queue, 0, 1);
-    serve(&mut queue, &[1_000]);
+    serve(&mut queue, &[950]);
     // Enough other clients come and go that idle accounts are removed.
     for number in 2..5 * limits::IDLE_CLIENTS {
         assert!(queue.try_start(&client(number), 1));

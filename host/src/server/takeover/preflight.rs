@@ -17,7 +17,7 @@ use crate::api::{self, ServeError};
 use crate::runtime::Runtime;
 use crate::server::bootstrap::{check_cluster, check_name_among};
 use crate::server::error::ServerError;
-use crate::server::lock_memory;
+use crate::server::process::lock_memory;
 use crate::server::takeover_error::TakeoverError;
 
 /// Returns the free space on a directory's disk.

@@ -1,5 +1,5 @@
 //! Measures the CPU time per unit of fuel of every import, in a loop that runs until its fuel ends:
-//! `cargo test --release -p host import_bench -- --ignored --nocapture --test-threads 1`.
+//! `cargo test --workspace --lib time_per_unit_of_fuel -- --ignored --nocapture`.
 
 mod cases;
 mod guest;
@@ -44,7 +44,7 @@ trait Subject {
 fn subject(interface: Interface, keys: u32, fuel: u64) -> Box<dyn Subject> {
     let guest = World::of(interface).guest(&cases_of(interface));
     match interface {
-        Interface::Machine => Box::new(OfMachine::new(&guest, keys)),
+        Interface::Machine => Box::new(OfMachine::new(&guest)),
         Interface::Module1 => Box::new(OfModule::new(&guest, keys, None)),
         Interface::Module2 => Box::new(OfModule::new(&guest, keys, Some(fuel))),
     }
@@ -113,14 +113,15 @@ struct OfMachine {
 }
 
 impl OfMachine {
-    fn new(guest: &[u8], keys: u32) -> Self {
+    /// It has all keys, because `append-rows` traps on a missing one.
+    fn new(guest: &[u8]) -> Self {
         let machine = registry().compile(guest).expect("a machine");
         let (machine, directory) = (machine.in_environment(Environment::NEWEST), scratch());
         let tables = &machine.description().tables;
         let mut state = State::open(directory.path(), &files(), tables).expect("a state");
         let mut overlay = state.overlay();
         for table in [DURABLE, DERIVED] {
-            let small = (0..keys).map(|round| (key(SMALL, round), vec![b'v']));
+            let small = (0..KEYS).map(|round| (key(SMALL, round), vec![b'v']));
             let others = [(LARGE.to_owned(), vec![b'v'; LARGE_BYTES]), (long_key(), Vec::new())];
             for (key, value) in small.chain(others) {
                 overlay.put(table, key.as_bytes(), &value).expect("a row");

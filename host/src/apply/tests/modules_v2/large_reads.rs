@@ -52,11 +52,16 @@ fn read_stops_at_the_memory_or_the_fuel() {
 #[test]
 fn only_the_rows_that_a_read_returns_must_fit() {
     let mut fixture = filled(Environment::NEWEST);
+    fixture.accept(|log| log.put("/p/last", "small"));
+    fixture.step(json!({"op": "row_put", "key": "/p/last", "value": "small"}));
     for (delete, operation) in [("delete_range", "range"), ("row_delete_range", "row_scan")] {
-        let results = fixture.run(json!([read(delete, VALUES - 1), read(operation, 1)]));
-        assert_eq!(results[0], VALUES - 1);
-        let found = results[1].to_string();
-        assert!(found.contains("/p/23") && found.len() > VALUE_BYTES, "{operation}");
+        // The script reports its results in a rejection, because `react` could not take the deletes.
+        let script = json!([read(delete, VALUES), read(operation, 1), {"op": "reject"}]);
+        let results = fixture.try_run(script).expect_err("it rejects").message;
+        assert!(
+            results.contains(&format!("[{VALUES},")) && results.contains("/p/last"),
+            "{results}"
+        );
     }
 }
 

@@ -98,6 +98,8 @@ fn run(file: &TestFile<'_>, checked: &mut Checked) {
             }
             WastDirective::AssertTrap { exec: WastExecute::Invoke(call), message, .. } => {
                 let found = trap(call).map(|it| it.to_string()).unwrap_or_default();
+                // Wasmtime does not name the element of a table.
+                let message = message.trim_end_matches(|it: char| it == ' ' || it.is_ascii_digit());
                 assert!(found.contains(message), "{}: {found:?}", at());
             }
             WastDirective::AssertExhaustion { call, .. } => {
@@ -134,5 +136,5 @@ fn calls_and_branches_behave_as_specified() {
     let names = "block br br_if call call_indirect fac func if loop return return_call \
                  return_call_indirect skip-stack-guard-page unwind";
     let checked = run_all(|name| names.split(' ').any(|it| it == name));
-    assert_eq!(checked, Checked { version_2: 0, machine: 0 });
+    assert_eq!(checked, Checked { version_2: 684, machine: 242 });
 }
