@@ -264,7 +264,7 @@ mod tests {
         pinned! {
             features::guest_features() => original.get_wasm_features(),
             digest(prices::for_machines()) => "3dc051e8f29450c8",
-            digest(prices::for_modules()) => "MODULE_DIGEST",
+            digest(prices::for_modules()) => "ad1dbc5eb2d73e7a",
             fuel::PER_GROWTH => 10_000,
             limit(DepthLimit::COMPONENT) => (8, 8),
             limit(DepthLimit::CORE_MODULE) => (128, 32),

@@ -97,11 +97,7 @@ fn recursing(direct: u32, nested: u32) -> Arc<Image> {
 
 #[test]
 fn stack_overflows_at_one_depth_however_host_frames_divide_it() {
-    const DEPTH: u32 = 0;
-    println!(
-        "DEPTH {}",
-        Vec::from_iter(0..400_000).partition_point(|it| fault(&recursing(*it, 0)).is_empty()) - 1
-    );
+    const DEPTH: u32 = 199_724;
     for nested in [0, 1, DEPTH / 2, DEPTH] {
         let fitting = recursing(DEPTH - nested, nested);
         let (first, overflowing) =

@@ -128,7 +128,7 @@ fn run_all(is_wanted: impl Fn(&str) -> bool) -> Checked {
 fn memory_behaves_as_specified() {
     let words = ["memory", "load", "store", "address", "align", "bulk", "endianness", "traps"];
     let checked = run_all(|name| words.iter().any(|word| name.contains(word)));
-    assert_eq!(checked, Checked { version_2: 0, machine: 0 });
+    assert_eq!(checked, Checked { version_2: 5_956, machine: 100 });
 }
 
 #[test]
