@@ -80,7 +80,7 @@ pub(crate) async fn write<C: KvBackend>(
 ) -> Result<WriteResponse, Status> {
     let (principal, mut slot) =
         admit(service, caller, Work::Write { bytes: request.len() }).await?;
-    let response = service.backend.propose(principal.attach(request), slot.client()).await?;
+    let response = service.backend.propose(principal.attach(request), Some(&slot)).await?;
     slot.charge(Duration::ZERO, response.body.len());
     Ok(response)
 }

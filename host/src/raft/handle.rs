@@ -79,9 +79,17 @@ impl<R: Send + 'static> RaftHandle<R> {
         self.submit(request, 0)?.await
     }
 
+    /// Like [`Self::propose`], for a request that has already spent `waited` of its timeout.
+    pub async fn propose_after(&self, request: Bytes, waited: Duration) -> Result<R, ProposeError> {
+        let left = self.channels.request_timeout.saturating_sub(waited);
+        let outcome = self.enqueue(Command { request, ..Command::default() }, left)?;
+        // Its waiter expires later, because waiters are kept in order of their deadlines.
+        tokio::time::timeout(left, outcome).await.unwrap_or(Err(ProposeError::TimedOut))
+    }
+
     /// Like [`Self::propose`], for a command that the host executes itself.
     pub async fn propose_for_host(&self, kind: Kind) -> Result<R, ProposeError> {
-        self.enqueue(Command::of_host(kind))?.await
+        self.enqueue(Command::of_host(kind), self.channels.request_timeout)?.await
     }
 
     /// Enqueues a command of background work (`background`). The future returns its outcome and how
@@ -94,7 +102,8 @@ impl<R: Send + 'static> RaftHandle<R> {
         command: Command,
     ) -> impl Future<Output = Result<(R, Duration), ProposeError>> + Send + use<R> {
         let background = &self.channels.status.background;
-        let (receiver, apply_time) = self.push(command, |origin| background.add(origin));
+        let (receiver, apply_time) =
+            self.push(command, self.channels.request_timeout, |origin| background.add(origin));
         async move {
             let outcome = receiver.await.map_err(|_| ProposeError::Stopped)??;
             Ok((outcome, apply_time.await.map_err(|_| ProposeError::Stopped)?))
@@ -111,12 +120,16 @@ impl<R: Send + 'static> RaftHandle<R> {
         request: Bytes,
         only_in_term: u64,
     ) -> Result<impl Future<Output = Result<R, ProposeError>> + Send + 'static, ProposeError> {
-        self.enqueue(Command { request, only_in_term, ..Command::default() })
+        self.enqueue(
+            Command { request, only_in_term, ..Command::default() },
+            self.channels.request_timeout,
+        )
     }
 
     fn enqueue(
         &self,
         command: Command,
+        timeout: Duration,
     ) -> Result<impl Future<Output = Result<R, ProposeError>> + Send + 'static, ProposeError> {
         self.check_disk()?;
         let status = &self.channels.status;
@@ -126,20 +139,22 @@ impl<R: Send + 'static> RaftHandle<R> {
         if is_lagging || self.waiters.is_full() {
             return Err(ProposeError::TooManyRequests);
         }
-        let (receiver, ()) = self.push(command, drop);
+        let (receiver, ()) = self.push(command, timeout, drop);
         Ok(async move { receiver.await.map_err(|_| ProposeError::Stopped)? })
     }
 
     /// Registers a waiter and adds the command to the outbox. Calls `identified` with the command's
-    /// ID before it can be sent.
+    /// ID before it can be sent. The command is not proposed after `timeout`.
     fn push<T>(
         &self,
         command: Command,
+        timeout: Duration,
         identified: impl FnOnce(ProposalId) -> T,
     ) -> (oneshot::Receiver<Completion<R>>, T) {
         let mut outbox = lock(&self.outbox);
-        let deadline = Instant::now() + self.channels.request_timeout;
-        let (number, receiver) = self.waiters.register(deadline, command.request.len());
+        let now = Instant::now();
+        let (deadline, expires) = (now + timeout, now + self.channels.request_timeout);
+        let (number, receiver) = self.waiters.register(expires, command.request.len());
         let origin = ProposalId {
             member_id: self.channels.member_id,
             incarnation: self.channels.incarnation,

@@ -293,6 +293,8 @@ pub async fn member_recovers_from_full_disk(ctx: TestContext) -> Result<Verdict>
     let response =
         within(REQUEST_TIMEOUT, cluster.client(full).put("k", "through the full member")).await;
     ensure!(response.is_err(), "a member that cannot write acknowledged: {response:?}");
+    // If it leads, it can still commit a put before it exits, and lose the next.
+    cluster.members[full].wait_exit(ELECTION_LIMIT).await?;
     let wait = Wait::new("the other members are available").at_most(ELECTION_LIMIT);
     wait.eventually(async || Ok(others.put("k", "without it").await?)).await?;
     for round in 0..20 {
@@ -301,7 +303,6 @@ pub async fn member_recovers_from_full_disk(ctx: TestContext) -> Result<Verdict>
             .await
             .context("put on the other members")?;
     }
-    cluster.members[full].kill();
     fs::remove_file(&ballast).context("free space")?;
     cluster.members[full].start().await.context("restart with free space")?;
     cluster.wait_equal().await?;

@@ -5,19 +5,20 @@ use bytes::Bytes;
 use super::error::RequestError;
 use super::identity::IdentityBackend;
 use crate::runtime::Admission;
-use crate::scheduler::{Client, Memory, Slot};
+use crate::scheduler::{Memory, Slot};
 
 /// Passes requests, which are `instar.kv.Request` messages, to the state machine.
 pub trait KvBackend: IdentityBackend {
     /// Decides how to route a request, or rejects it. Must not block.
     fn admit(&self, request: &[u8]) -> Result<Admission, RequestError>;
 
-    /// Replicates a request through the Raft log and applies it. If it also reads much, those reads
-    /// then wait for their turn among the large reads of `client`.
+    /// Replicates a request through the Raft log and applies it. A client's request has a `slot`,
+    /// whose queue time counts towards the timeout. If the request also reads much, those reads
+    /// then wait for their turn among that client's large reads.
     fn propose(
         &self,
         request: Bytes,
-        client: &Client,
+        slot: Option<&Slot>,
     ) -> impl Future<Output = Result<WriteResponse, RequestError>> + Send;
 
     /// Serves a read of few rows from this member's state. For a linearizable read, the caller has

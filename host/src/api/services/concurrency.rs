@@ -28,7 +28,6 @@ use crate::api::grpc::wire::{self, EtcdRequest};
 use crate::api::identity::{self, Caller, Principal};
 use crate::apply::WatchEvent;
 use crate::runtime::Route;
-use crate::scheduler::Client;
 use crate::watch::{WatchMessage, WatchRequest, WatchStream};
 
 /// etcd's TTL in seconds for a holder that provides no lease. That lease is never renewed.
@@ -307,7 +306,7 @@ impl<C: KvBackend> Drop for ReleaseGuard<C> {
         // expires.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
-                if let Err(error) = backend.propose(request, &Client::member()).await {
+                if let Err(error) = backend.propose(request, None).await {
                     logging::debug!(error = %error, "failed to delete a waiter's key; it remains until its lease expires");
                 }
             });

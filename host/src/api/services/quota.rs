@@ -19,7 +19,6 @@ use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::{self, EtcdRequest};
 use crate::api::identity::Principal;
 use crate::api::settings::Settings;
-use crate::scheduler::Client;
 
 /// etcd's estimate of the overhead per key.
 const KV_OVERHEAD_BYTES: u64 = 256;
@@ -89,9 +88,7 @@ async fn raise_alarm<C: KvBackend>(service: &Service<C>) {
         alarm: pb::AlarmType::Nospace.into(),
     };
     let request = wire::etcd_request(EtcdRequest::Alarm, &alarm.encode_to_vec());
-    if let Err(error) =
-        service.backend.propose(Principal::host().attach(request), &Client::member()).await
-    {
+    if let Err(error) = service.backend.propose(Principal::host().attach(request), None).await {
         tracing::warn!(error = %error, "database quota exceeded, but raising the NOSPACE alarm failed");
     }
 }

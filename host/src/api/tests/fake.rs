@@ -20,7 +20,7 @@ use crate::metrics::MachineGauge;
 use crate::node::StatusRequests;
 use crate::raft::{ChangeRejected, MembershipChange};
 use crate::runtime::{Admission, Rejection, Route, Telemetry};
-use crate::scheduler::{Client, Scheduler, Slot};
+use crate::scheduler::{Scheduler, Slot};
 use crate::watch::Hub;
 
 /// `query` and `propose` block on this key until `release` is notified.
@@ -292,7 +292,11 @@ impl KvBackend for Fake {
         Ok(Admission { route, heavy })
     }
 
-    async fn propose(&self, request: Bytes, _: &Client) -> Result<WriteResponse, RequestError> {
+    async fn propose(
+        &self,
+        request: Bytes,
+        _: Option<&Slot>,
+    ) -> Result<WriteResponse, RequestError> {
         if self.benchmark_response.is_some() {
             tokio::task::yield_now().await;
             return Ok(WriteResponse { revision: 1, body: Bytes::new() });

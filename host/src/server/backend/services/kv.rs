@@ -29,17 +29,21 @@ impl KvBackend for NodeBackend {
     async fn propose(
         &self,
         request: Bytes,
-        client: &Client,
+        slot: Option<&Slot>,
     ) -> Result<WriteResponse, RequestError> {
         self.check_service()?;
         let guard = FailedProposalGuard;
-        let outcome = self.handle.propose(request).await?;
+        let outcome = match slot.and_then(Slot::queue_time) {
+            None => self.handle.propose(request).await?,
+            // Boxed, like the reads below, because it is rare and would enlarge every put's future.
+            Some(waited) => Box::pin(self.handle.propose_after(request, waited)).await?,
+        };
         std::mem::forget(guard);
         let (revision, body) =
             (outcome.revision, outcome.response.map_err(RequestError::Rejected)?);
         let Some(view) = outcome.view else { return Ok(WriteResponse { revision, body }) };
-        // Boxed, because it is rare and would enlarge the future of every put.
-        match Box::pin(self.complete_response(body, view, client.clone())).await {
+        let client = slot.map_or_else(Client::member, |slot| slot.client().clone());
+        match Box::pin(self.complete_response(body, view, client)).await {
             Ok(body) => Ok(WriteResponse { revision, body }),
             Err(error) => Err(applied_without_response(revision, error)),
         }
