@@ -43,8 +43,8 @@ const HOSTS: usize = MEMBER_HOSTS + 1;
 pub const HOST_NAMES: [&str; HOSTS] = ["m1", "m2", "m3", "m4", "m5", "m6", "client"];
 /// So large that HTTP/2's flow control acts first. turmoil loses a FIN that finds its queue full.
 const TCP_SEGMENTS: usize = 1 << 16;
-/// A killed process keeps its memory mappings, and Linux's default limit suffices for about 200.
-const PROCESS_STARTS: u32 = 150;
+/// A killed process keeps its memory mappings. They reserve over 1 TiB, of 128 TiB in all.
+const PROCESS_STARTS: u32 = 100;
 
 /// Counts the ticks, so that another thread can see that the simulation is stuck.
 pub static TICKS: AtomicU64 = AtomicU64::new(0);
