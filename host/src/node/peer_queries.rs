@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use instar_config::logging;
+use instar_config::{limits, logging};
 
 use crate::apply::digests::{self, Digest, DigestComparison, DigestHistory};
 use crate::raft::{Consensus, MemberStatus};
@@ -17,20 +17,33 @@ pub async fn compare_digests(
     status: &MemberStatus,
     history: &DigestHistory,
 ) -> DigestComparison {
-    let membership = status.membership();
-    let voters: Vec<u64> = membership.voter_ids().collect();
+    let voters: Vec<u64> = status.membership().voter_ids().collect();
     let own = history.sample();
     let indices: Vec<u64> = own.iter().map(|digest| digest.index).collect();
+    let responses = digests_of_peers(raft, &voters, &indices).await;
+    digests::compare(&own, voters.contains(&raft.member_id()), voters.len(), &responses)
+}
+
+/// Whether another voter has applied the entry at `index`, which is committed.
+pub async fn has_peer_applied(raft: &Consensus, status: &MemberStatus, index: u64) -> bool {
+    // A peer keeps only its latest digests, and may be anywhere up to the committed index.
+    let committed = status.committed_index();
+    let later = (0..limits::DIGESTS_COMPARED - 1).filter_map(|it| committed.checked_sub(1 << it));
+    let indices: Vec<u64> = later.filter(|it| *it > index).chain([index]).collect();
+    let voters: Vec<u64> = status.membership().voter_ids().collect();
+    digests_of_peers(raft, &voters, &indices).await.iter().any(|found| !found.is_empty())
+}
+
+/// The digests that each of the other `members` has for `indices`, if it responds in time.
+async fn digests_of_peers(raft: &Consensus, members: &[u64], indices: &[u64]) -> Vec<Vec<Digest>> {
     let query_peer = |peer: u64| {
-        let request = raft.peers().digests(peer, &indices);
+        let request = raft.peers().digests(peer, indices);
         async move { tokio::time::timeout(RESPONSE_TIMEOUT, request).await }
     };
-    let peers = voters.iter().filter(|id| **id != raft.member_id());
+    let peers = members.iter().filter(|id| **id != raft.member_id());
     let responses = join_all(peers.map(|id| query_peer(*id))).await;
     let decode = |sent: Vec<_>| sent.iter().filter_map(Digest::from_pb).collect();
-    let responses: Vec<_> =
-        responses.into_iter().filter_map(|it| it.ok()?.ok()).map(decode).collect();
-    digests::compare(&own, voters.contains(&raft.member_id()), voters.len(), &responses)
+    responses.into_iter().filter_map(|it| it.ok()?.ok()).map(decode).collect()
 }
 
 /// Runs a linearizable query on the leader. Returns `None` if there is no leader, it does not

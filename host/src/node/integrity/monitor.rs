@@ -15,7 +15,7 @@ use instar_storage::Views;
 use proto::{Alarm, AlarmKind};
 
 use crate::apply::DigestComparison;
-use crate::node::peer_queries::query_leader;
+use crate::node::peer_queries::{has_peer_applied, query_leader};
 use crate::node::{Node, kv_requests, stall_alarm};
 use crate::raft::OutOfService;
 use crate::runtime::ActiveQuerier;
@@ -25,11 +25,12 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The poll interval while this member waits for the alarm that it proposed.
 const RAISING_INTERVAL: Duration = Duration::from_millis(20);
 
-/// After this many intervals without apply progress, a leader transfers leadership.
+/// After this many intervals in which only its peers apply entries, a leader transfers leadership.
 const STUCK_INTERVALS: u32 = 5;
 
-/// Detects that committed entries are not being applied. Such a leader still replicates, but cannot
-/// renew leases or serve linearizable reads.
+/// Detects that this member does not apply entries that its peers have applied. Such a leader still
+/// replicates, but cannot renew leases or serve linearizable reads. An entry that takes long on all
+/// members, such as a huge delete, does not count: another leader would be no faster.
 ///
 /// `raft::disk_health` sees only log writes and checkpoints that do not complete. This also covers
 /// an apply thread that is blocked in a disk read, or in compiling a component or rebuilding the
@@ -37,16 +38,26 @@ const STUCK_INTERVALS: u32 = 5;
 #[derive(Debug, Default)]
 struct ApplyWatchdog {
     applied_index: u64,
+    /// The committed index when applying was first seen to stand still. Members batch entries
+    /// differently, so a peer that is only a little ahead may wait for the same entry.
+    awaited_index: Option<u64>,
     intervals: u32,
 }
 
 impl ApplyWatchdog {
-    /// Records the indices after another interval. Returns true once applying has been stuck for
-    /// too long.
-    fn is_stuck(&mut self, applied_index: u64, committed_index: u64) -> bool {
-        let no_progress = applied_index == self.applied_index && applied_index < committed_index;
-        self.intervals = if no_progress { self.intervals.saturating_add(1) } else { 0 };
-        self.applied_index = applied_index;
+    /// Records the indices after another interval. If applying stands still, returns the index that
+    /// a peer must have applied to be ahead.
+    fn observe(&mut self, applied_index: u64, committed_index: u64) -> Option<u64> {
+        if applied_index != self.applied_index || applied_index >= committed_index {
+            *self = ApplyWatchdog { applied_index, ..ApplyWatchdog::default() };
+            return None;
+        }
+        Some(*self.awaited_index.get_or_insert(committed_index))
+    }
+
+    /// Counts an interval in which a peer was ahead. Returns true once there were too many.
+    fn is_left_behind(&mut self) -> bool {
+        self.intervals = self.intervals.saturating_add(1);
         self.intervals >= STUCK_INTERVALS
     }
 }
@@ -90,7 +101,11 @@ pub async fn watch(node: Arc<Node>, views: Views, mut reader: ActiveQuerier) {
         }
         stage = Stage::ToBeRaised;
         let (applied, committed) = (node.status.applied_index(), node.status.committed_index());
-        if watchdog.is_stuck(applied, committed) && node.status.leads() {
+        if let Some(awaited) = watchdog.observe(applied, committed)
+            && node.status.leads()
+            && has_peer_applied(&node.raft, &node.status, awaited).await
+            && watchdog.is_left_behind()
+        {
             tracing::warn!(
                 applied,
                 committed,
@@ -186,15 +201,23 @@ mod tests {
     /// Regression test: a leader with a hung disk kept leading, and no lease in the cluster could
     /// be renewed.
     #[test]
-    fn watchdog_fires_only_with_unapplied_entries() {
+    fn watchdog_fires_only_behind_a_peer() {
         let mut watchdog = ApplyWatchdog::default();
-        let mut is_stuck = |applied, committed| {
-            (0..STUCK_INTERVALS).map(|_| watchdog.is_stuck(applied, committed)).last()
+        let mut is_stuck = |applied, committed, applied_by_peer| {
+            let mut interval = || {
+                let awaited = watchdog.observe(applied, committed);
+                awaited.is_some_and(|it| applied_by_peer >= it) && watchdog.is_left_behind()
+            };
+            (0..STUCK_INTERVALS).fold(false, |_, _| interval())
         };
-        assert_eq!(is_stuck(7, 7), Some(false), "there is nothing to apply");
-        assert_eq!(is_stuck(7, 9), Some(true));
-        assert_eq!(is_stuck(8, 9), Some(false), "it made progress");
-        assert_eq!(is_stuck(8, 9), Some(true));
+        assert!(!is_stuck(7, 7, 7), "there is nothing to apply");
+        assert!(is_stuck(7, 9, 9));
+        assert!(!is_stuck(8, 12, 12), "it made progress");
+        assert!(is_stuck(8, 12, 12));
+        for (committed, applied_by_peer) in [(20, 12), (20, 12), (30, 19)] {
+            assert!(!is_stuck(12, committed, applied_by_peer), "the peer takes as long");
+        }
+        assert!(is_stuck(12, 40, 20));
     }
 
     #[test]
