@@ -48,9 +48,8 @@ pub const PAGE_BYTES: usize = 1 << 20;
 
 // Limits of modules. They also determine the results of entries.
 
-/// The fuel that all modules of interface version 1 share for one entry, including the cost of their reads. A unit takes
-/// 0.01 to 1 ns, so modules block the apply thread for at most 40 ms (`runtime/engine/fuel.rs`;
-/// measured by `apply/tests/module_bench.rs`).
+/// The fuel that all modules of interface version 1 share for one entry, including the cost of their
+/// reads. They block the apply thread for at most a third of a second (`docs/benchmark.md`).
 pub const MODULE_FUEL: u64 = 40_000_000;
 /// The linear memory of one such module's instance.
 pub const MODULE_MEMORY_BYTES: usize = 8 << 20;
@@ -88,7 +87,7 @@ pub const MODULE_FAILURES: u32 = 10;
 
 /// The fuel of one module for one entry, unless the operator sets another. It is enough to check a
 /// 200 KB document against a JSON Schema and a CEL rule, and blocks the apply thread for at most
-/// four seconds.
+/// eight seconds.
 pub const MODULE_DEFAULT_FUEL: u64 = 2_000_000_000;
 pub const MODULE_MAX_FUEL: u64 = 20_000_000_000;
 /// The fuel for one page of a query, unless the operator sets another.
@@ -178,7 +177,7 @@ pub const COMPILATIONS: usize = 8;
 /// How long a process waits for another that compiles the same component into a shared cache. Then
 /// it compiles the component itself.
 pub const COMPILE_LOCK_WAIT: std::time::Duration = std::time::Duration::from_secs(10);
-/// Files in a user's cache of the built-in state machine: one per build of the server. The oldest
+/// Files in a user's cache of the built-in state machine: two per build of the server. The oldest
 /// are deleted.
 pub const USER_CACHE_FILES: usize = 8;
 /// Lines that one state machine call may log. Further ones are dropped.

@@ -1,9 +1,9 @@
 //! On-disk cache of compiled components. A file that is missing, corrupt or from another engine
 //! version is recompiled.
 //!
-//! A file is named after the component's hash, the exact engine version and the ruleset. It holds the XXH3-128
-//! of the artefact, followed by the artefact. Wasmtime embeds and checks its own settings and the
-//! CPU features.
+//! A file is named after the component's hash, the exact engine version and the ruleset. It holds
+//! the XXH3-128 of the artefact, followed by the artefact. Wasmtime embeds and checks its own
+//! settings and the CPU features.
 //!
 //! Invariant: a file is native code, so it is loaded only from a directory that the operator has
 //! named, or that no other user can write to (`ownership`).

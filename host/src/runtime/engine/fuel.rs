@@ -97,9 +97,9 @@ impl Budgets {
     };
 }
 
-/// Instruction costs for state machines, up to environment 6 (later: `prices.rs`). The default is one unit, or zero for instructions that
-/// generate no code; exceptions are listed here. A test pins the whole table, so that a wasmtime
-/// update cannot change it unnoticed.
+/// Instruction costs for state machines, up to environment 6 (later: `prices.rs`). The default is one
+/// unit, or zero for instructions that generate no code; exceptions are listed here. A test pins the
+/// whole table, so that a wasmtime update cannot change it unnoticed.
 pub(crate) fn operator_cost() -> OperatorCost {
     let mut cost = OperatorCost::new();
     cost.Call = 2;
@@ -120,9 +120,9 @@ pub(crate) fn operator_cost() -> OperatorCost {
     cost
 }
 
-/// Instruction costs for modules, up to environment 6. The apply thread waits for modules, so each instruction is
-/// charged its worst case in nanoseconds: about 100 for a load that misses the cache, and the full
-/// latency for a division or square root.
+/// Instruction costs for modules, up to environment 6. Like those in `prices.rs`, they are about
+/// nanoseconds: 100 for a load that misses the cache, and the full latency for a division or square
+/// root. Most instructions on floats and vectors are too cheap.
 pub(crate) fn module_operator_cost() -> OperatorCost {
     let mut cost = operator_cost();
     macro_rules! costs {
