@@ -38,6 +38,9 @@ pub struct Overlay {
     undo: Vec<(TableId, Bytes, Option<Written>)>,
     /// Where the current entry begins in `undo`.
     entry_start: usize,
+    /// The entries whose later insertions `undo` omits, and where each begins in it. For a million
+    /// keys those would take a third of all memory.
+    large_entries: Vec<(u64, usize)>,
     has_savepoints: bool,
     digest: Xxh3,
     /// An arena for keys and values, so that many rows share one allocation.
@@ -80,6 +83,7 @@ impl Overlay {
             entry: 0,
             undo: Vec::new(),
             entry_start: 0,
+            large_entries: Vec::new(),
             has_savepoints: false,
             digest: Xxh3::new(),
             arena: BytesMut::new(),
@@ -110,7 +114,7 @@ impl Overlay {
         let derived = derived.map(|(id, _)| (*id, TableKind::Derived));
         let durable = self.fresh.iter().copied().filter(|(id, _)| !is_derived(*id));
         let (tables, fresh) = (tables.collect(), durable.chain(derived).collect());
-        Self { tables, fresh, ..Self::new(self.base.clone()) }
+        Self { tables, fresh, entry: self.entry + 1, ..Self::new(self.base.clone()) }
     }
 
     /// The number of distinct rows that the batch has put or deleted.
@@ -126,21 +130,19 @@ impl Overlay {
     pub fn put(&mut self, table: TableId, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
         self.hash_write(PUT, table, key, value);
         let (key, value) = self.copy(key, value);
-        self.write(table, key, Some(value))
+        self.write(table, key, Some(value)).map(drop)
     }
 
     pub fn delete(&mut self, table: TableId, key: &[u8]) -> Result<(), StorageError> {
-        self.hash_write(DELETE, table, key, &[]);
-        let (key, _) = self.copy(key, &[]);
-        self.write(table, key, None)
+        self.write_deletion(table, key).map(drop)
     }
 
     /// Like `delete`. Returns whether the row existed, and the current entry had not written it.
     pub fn remove(&mut self, table: TableId, key: &[u8]) -> Result<bool, StorageError> {
-        self.delete(table, key)?;
-        match self.undo.last() {
-            Some((_, _, Some(before))) => Ok(before.entry != self.entry && before.value.is_some()),
-            _ => Ok(!self.is_fresh(table) && self.base.get(table, key, &mut |_| ())?),
+        let entry = self.entry;
+        match self.write_deletion(table, key)? {
+            Some(before) => Ok(before.entry != entry && before.value.is_some()),
+            None => Ok(!self.is_fresh(table) && self.base.get(table, key, &mut |_| ())?),
         }
     }
 
@@ -214,6 +216,11 @@ impl Overlay {
                 None => writes.remove(&key),
             };
         }
+        while let Some((entry, _)) = self.large_entries.pop_if(|(_, start)| *start >= position) {
+            for (_, writes) in &mut self.tables {
+                writes.retain(|_, written| written.entry < entry);
+            }
+        }
         self.begin_entry();
         has_writes
     }
@@ -233,6 +240,7 @@ impl Overlay {
         self.entry += 1;
         if !self.has_savepoints {
             self.undo.clear();
+            self.large_entries.clear();
         }
         self.entry_start = self.undo.len();
         self.digest.reset();
@@ -261,17 +269,34 @@ impl Overlay {
         self.digest.update(value);
     }
 
+    fn write_deletion(
+        &mut self,
+        table: TableId,
+        key: &[u8],
+    ) -> Result<Option<&Written>, StorageError> {
+        self.hash_write(DELETE, table, key, &[]);
+        let (key, _) = self.copy(key, &[]);
+        self.write(table, key, None)
+    }
+
+    /// Returns the write of this batch that it replaces.
     fn write(
         &mut self,
         table: TableId,
         key: Bytes,
         value: Option<Bytes>,
-    ) -> Result<(), StorageError> {
+    ) -> Result<Option<&Written>, StorageError> {
         let found = self.tables.iter_mut().find(|(id, _)| *id == table);
         let (_, writes) = found.ok_or(StorageError::NoTable(table))?;
         let before = writes.insert(key.clone(), Written { value, entry: self.entry });
+        if before.is_none() && self.undo.len() - self.entry_start >= limits::BULK_ROWS {
+            if self.large_entries.last().is_none_or(|(entry, _)| *entry != self.entry) {
+                self.large_entries.push((self.entry, self.entry_start));
+            }
+            return Ok(None);
+        }
         self.undo.push((table, key, before));
-        Ok(())
+        Ok(self.undo.last().and_then(|(_, _, before)| before.as_ref()))
     }
 
     fn writes(&self, table: TableId) -> Result<&TableWrites, StorageError> {

@@ -379,3 +379,34 @@ fn large_batches_are_stored_like_small_ones() {
         assert_eq!(state.contents.totals.bytes, bytes as u64);
     }
 }
+
+/// The undo log omits most insertions of such entries.
+#[test]
+fn large_entries_are_rolled_back() {
+    let (directory, mut random) = (super::scratch(), StdRng::seed_from_u64(seed()));
+    let state = State::open(directory.path(), &files(), &specs()).unwrap();
+    let (mut overlay, large) = (state.overlay(), 2 * instar_config::limits::BULK_ROWS);
+    let mut write = |overlay: &mut Overlay, rows| {
+        for _ in 0..rows {
+            let key = random.random_range(0..3 * large).to_be_bytes();
+            match random.random_bool(0.8) {
+                true => overlay.put(ROWS, &key, &[random.random()]).unwrap(),
+                false => overlay.delete(ROWS, &key).unwrap(),
+            }
+        }
+    };
+    write(&mut overlay, large);
+    overlay.finish_entry();
+    let mut before = Vec::new();
+    for rows in [large, 10, large, large, 10] {
+        before.push((overlay.savepoint(), rows_of(&overlay, ROWS)));
+        write(&mut overlay, large);
+        overlay.discard_entry();
+        write(&mut overlay, rows);
+        overlay.finish_entry();
+    }
+    for (savepoint, rows) in [4, 2, 1, 0].map(|entry| &before[entry]) {
+        assert!(overlay.roll_back(*savepoint));
+        assert!(rows_of(&overlay, ROWS) == *rows, "{savepoint:?}");
+    }
+}
