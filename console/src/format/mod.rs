@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! JSON ─────────────────┐          ┌─> json::write
-//! Kubernetes ─> JSON ───┼─> Node ──┤
+//! Kubernetes ───────────┼─> Node ──┤
 //! YAML ─────────────────┘          └─> yaml::write
 //! ```
 //!
@@ -56,12 +56,12 @@ pub(crate) fn respond(request: &[u8]) -> Result<Response<Body>, Error> {
 
 fn format(value: &[u8]) -> Formatted {
     let plain = |kind| Formatted { kind, json: None, yaml: None };
-    if let Some(summary) = kubernetes::summary(value) {
-        return from_json(Kind::Kubernetes, &summary);
+    if let Some(object) = kubernetes::read(value) {
+        return rendered(Kind::Kubernetes, Some(object));
     }
     let Ok(text) = std::str::from_utf8(value) else { return plain(Kind::Binary) };
     if json::is_valid(text) {
-        return from_json(Kind::Json, text);
+        return rendered(Kind::Json, json::read(text));
     }
     if text.contains(|it: char| it.is_control() && !matches!(it, '\t' | '\n' | '\r')) {
         return plain(Kind::Binary);
@@ -75,8 +75,7 @@ fn format(value: &[u8]) -> Formatted {
     Formatted { kind: Kind::Yaml, json, yaml: Some(text.to_owned()) }
 }
 
-fn from_json(kind: Kind, text: &str) -> Formatted {
-    let node = json::read(text);
+fn rendered(kind: Kind, node: Option<node::Node<'_>>) -> Formatted {
     let (json, yaml) = (node.as_ref().and_then(json::write), node.as_ref().and_then(yaml::write));
     Formatted { kind, json, yaml }
 }

@@ -168,7 +168,7 @@ fn kubernetes_objects_show_their_type_and_metadata() {
         field(14, "a/b"),
         field(17, "managed fields"),
     ];
-    let pod = object(&[field(1, metadata.concat()), field(2, "spec")].concat());
+    let pod = object(&[field(1, metadata.concat()), field(2, "text")].concat());
     let yaml = r#"apiVersion: v1
 kind: Pod
 metadata:
@@ -183,16 +183,68 @@ metadata:
   annotations:
     note: "<b>"
   ownerReferences:
-    - apiVersion: batch/v1
-      kind: Job
+    - kind: Job
       name: j
       uid: u0
+      apiVersion: batch/v1
       controller: true
   finalizers:
     - a/b
+spec: text
 "#;
     assert_eq!((pod.kind, pod.yaml.as_deref()), (Kind::Kubernetes, Some(yaml)));
     let json: Value = serde_json::from_str(&pod.json.unwrap()).unwrap();
     assert_eq!(json, serde_saphyr::from_str::<Value>(yaml).unwrap());
-    assert_eq!(object(b"\xff").yaml.as_deref(), Some("apiVersion: v1\nkind: Pod\n"));
+    assert_eq!(object(b"\xff").yaml.as_deref(), Some("apiVersion: v1\nkind: Pod\nraw: /w==\n"));
+    let nested = (0..1_000).fold(Vec::new(), |inner, _| [field(9, inner), field(9, "a")].concat());
+    assert!(object(&nested).yaml.is_some(), "the depth is bounded");
+}
+
+macro_rules! stored {
+    ($name:literal) => {
+        include_bytes!(concat!("testdata/", $name, ".pb"))
+    };
+}
+
+#[test]
+fn objects_of_a_real_api_server_are_decoded() {
+    let read = |value: &[u8]| serde_json::from_str::<Value>(&format(value).json.unwrap()).unwrap();
+    let (before, after) = (read(stored!("pod")), read(stored!("pod-new-image")));
+    let container = json!({
+        "name": "web",
+        "image": "nginx:1.27",
+        "args": ["--verbose"],
+        "ports": [{ "containerPort": 80, "protocol": "TCP" }],
+        "env": [{ "name": "MODE", "value": "live" }],
+        "terminationMessagePath": "/dev/termination-log",
+        "imagePullPolicy": "IfNotPresent",
+        "terminationMessagePolicy": "File",
+    });
+    assert_eq!(before["spec"]["containers"], json!([container]));
+    assert_eq!(before["status"], json!({ "phase": "Pending", "qosClass": "BestEffort" }));
+    assert!(!before.to_string().contains("field"), "{before}");
+    let mut expected = before;
+    expected["metadata"]["generation"] = json!(2);
+    expected["spec"]["containers"][0]["image"] = json!("nginx:1.29");
+    assert_eq!(after, expected);
+
+    let spec = &read(stored!("deployment"))["spec"];
+    assert_eq!(spec["replicas"], 3);
+    assert_eq!(spec["template"]["spec"]["containers"][0]["image"], "registry.example/api:2.1");
+    assert_eq!(read(stored!("configmap"))["data"], json!({ "color": "blue" }));
+    // Its fields have no names here. These are the port and the target port.
+    let port = &read(stored!("service"))["field2"]["field1"];
+    assert_eq!([&port["field3"], &port["field4"]["field2"]], [80, 8080]);
+}
+
+#[test]
+fn damaged_objects_are_shown_somehow() {
+    let pod = stored!("pod");
+    for at in 0..pod.len() {
+        let mut damaged = *pod;
+        damaged[at] ^= 0x82;
+        let formatted = format(&damaged);
+        let is_json = formatted.json.is_some_and(|text| json::is_valid(&text));
+        assert!(is_json || formatted.kind == Kind::Binary, "at byte {at}");
+    }
 }

@@ -157,3 +157,41 @@ export async function prefixIsCopiedExportedImportedAndDeleted(tab, cluster) {
   assert.equal(await cluster.count("/to/"), 150);
   assert.ok((await cluster.value("/to/b")) === large.toString("latin1"));
 }
+
+/** @type {Flow} */
+export async function outputOfEtcdctlIsImportedUnderItsOwnKeys(tab, cluster) {
+  const kvs = ["/app/a", "/apple"].map((key) => ({ key: btoa(key), value: btoa("v") }));
+  const buffer = Buffer.from(JSON.stringify({ kvs }));
+  await tab.visit("keys", { prefix: "/app/" });
+  await tab.press("Import");
+  await tab.dialog.getByLabel("File").setInputFiles({ name: "a.json", mimeType: "", buffer });
+  await tab.sees("2 keys", tab.dialog);
+  await tab.confirm("Import");
+  assert.deepEqual([await cluster.value("/app/a"), await cluster.count("/app/")], ["v", 1]);
+}
+
+/** @type {Flow} */
+export async function brokenJsonIsSavedOnlyAfterAWarning(tab, cluster) {
+  await cluster.put("/json/key", '{"a": 1}');
+  await tab.visit("keys/edit", { key: "/json/key" });
+  await editor(tab).fill('{"a": 2,}');
+  await tab.press("Review changes");
+  await tab.sees("The value is no longer valid JSON");
+  await tab.press("Save anyway");
+  await tab.follow("Edit");
+  assert.equal(await cluster.value("/json/key"), '{"a": 2,}');
+  await editor(tab).fill("text");
+  await save(tab);
+}
+
+/** @type {Flow} */
+export async function diffOfAPodShowsItsNewImage(tab, cluster) {
+  for (const name of ["pod", "pod-new-image"]) {
+    await cluster.put(
+      "/registry/pods/default/web",
+      fs.readFileSync(`src/format/testdata/${name}.pb`),
+    );
+  }
+  await tab.visit("keys/history", { key: "/registry/pods/default/web" });
+  await tab.sees(/image: "?nginx:1\.29/, tab.main.locator(".insert"));
+}

@@ -1,6 +1,8 @@
 // Asks for a user name and password. It covers the page, which carries on afterwards.
 
 import { call, credentials } from "../api/client.js";
+import { isOutage, messageOf } from "../api/error.js";
+import { sentence } from "../lib/format.js";
 import { session } from "../state/session.js";
 import { h } from "../ui/dom.js";
 import { button } from "../ui/feedback.js";
@@ -12,6 +14,22 @@ let pending = /** @type {Promise<void> | undefined} */ (undefined);
 function useCertificate() {
   credentials.forget();
   location.reload();
+}
+
+/**
+ * A sign-in changes nothing, so the usual advice after a timeout does not apply to it.
+ * @param {string} name @param {string} password
+ */
+async function authenticate(name, password) {
+  try {
+    return (await call("Auth/Authenticate", { name, password })).token;
+  } catch (cause) {
+    if (!isOutage(cause)) throw cause;
+    const advice = /^(etcdserver|context deadline)/.test(messageOf(cause))
+      ? "Signing in needs a quorum, and this member has none. Start enough members, and try again."
+      : sentence(messageOf(cause));
+    throw new Error(`Your password was not checked. ${advice}`, { cause });
+  }
 }
 
 /** @param {() => void} done */
@@ -28,10 +46,7 @@ function open(done) {
     [field("User", name), field("Password", password)],
     [other, submit("Sign in")],
     async () => {
-      const { token } = await call("Auth/Authenticate", {
-        name: name.value,
-        password: password.value,
-      });
+      const token = await authenticate(name.value, password.value);
       credentials.keep(name.value, token);
       // What the page shows was read with another user's permissions.
       if (session.isIdentified && name.value !== session.user) return location.reload();

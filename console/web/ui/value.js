@@ -61,7 +61,7 @@ export async function valueView(value) {
   const switches = names.map((name) => button(name, () => show(name)));
   show(names.includes(first) ? first : "Hex");
   const group = h("div", { "class": "switch", "role": "group", "aria-label": "Format" }, switches);
-  const note = kind === "kubernetes" && badge("info", "Kubernetes object: kind and metadata");
+  const note = kind === "kubernetes" && badge("info", "Kubernetes object");
   return h("div", "viewer", h("div", "toolbar", group, note, muted(size(value.length))), content);
 }
 
@@ -80,7 +80,7 @@ async function* comparable(values) {
     });
     const forms = await Promise.all(formatted);
     const isPartial = texts.includes(undefined);
-    yield { forms, note: isPartial ? "Only the metadata is compared." : "" };
+    yield { forms, note: isPartial ? "managedFields is not compared." : "" };
   }
   yield { forms: texts, note: "" };
   yield { forms: values.map(dump), note: "" };

@@ -3,6 +3,7 @@
 //
 // A draft outlives its page until it is saved or discarded, so following a link loses nothing.
 
+import { messageOf } from "../../api/error.js";
 import { getKey, swap } from "../../api/keys.js";
 import { decode, fromHex, fromLabel, fromText, hex, label, readable } from "../../lib/bytes.js";
 import { count } from "../../lib/format.js";
@@ -54,6 +55,22 @@ function newDraft(key, base) {
     /** @type {const} */ (["text", "crlf"]).find((it) => editable(value, it) !== undefined) ??
     "hex";
   return { name: label(key), typed: editable(value, encoding) ?? "", encoding, base };
+}
+
+/**
+ * The syntax error, if a JSON object or array is replaced by invalid JSON. A value such as `1` is
+ * JSON only by chance.
+ * @param {Bytes} before @param {Bytes} after
+ */
+function brokenJson(before, after) {
+  const fault = (/** @type {Bytes} */ value) => {
+    try {
+      return void JSON.parse(readable(value) ?? "");
+    } catch (error) {
+      return messageOf(error);
+    }
+  };
+  return /^\s*[[{]/.test(before) && !fault(before) && fault(after);
 }
 
 class Editor {
@@ -134,12 +151,17 @@ class Editor {
     const text = base
       ? `The key is saved only if it is still at revision ${count(base.mod_revision)}.`
       : `${name} is created only if it does not exist.`;
-    const buttons = [button("Keep editing", () => this.#edit()), submit("Save")];
+    const fault = base && brokenJson(decode(base.value), this.#value());
+    const warning =
+      fault &&
+      h("div", { role: "alert" }, notice("warn", "The value is no longer valid JSON", fault));
+    const save = fault ? submit("Save anyway", "danger") : submit("Save");
+    const buttons = [button("Keep editing", () => this.#edit()), save];
     this.#show(
       card(
         "Review your changes",
         "",
-        form([difference, h("p", "hint", text)], buttons, () => this.#save(base)),
+        form([warning, difference, h("p", "hint", text)], buttons, () => this.#save(base)),
       ),
     );
   }

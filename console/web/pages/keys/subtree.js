@@ -121,7 +121,7 @@ export async function copyPrefix(prefix) {
 }
 
 /**
- * The keys of an export, without the prefix that it names.
+ * The keys of an export, and the prefix that it names. The output of etcdctl names none.
  * @param {File} file
  */
 async function readExport(file) {
@@ -134,11 +134,7 @@ async function readExport(file) {
       new Map(kvs.map((kv) => [decode(kv.key), decode(kv.value)])),
     ];
     if (values.size > 0 && [...values.keys()].every((key) => key !== "" && key.startsWith(from))) {
-      return [...values].map(([key, value]) => ({
-        key: key.slice(from.length),
-        value,
-        original: key,
-      }));
+      return { from, pairs: [...values].map(([key, value]) => ({ key, value })) };
     }
   } catch (cause) {
     throw new Error("The file is not an export, or the output of etcdctl get -w json.", { cause });
@@ -155,14 +151,19 @@ export async function importPrefix(prefix) {
   ];
   const [overwrite, move] = [
     checkbox("Overwrite keys that exist"),
-    checkbox("Move the keys under the current prefix", prefix !== ""),
+    checkbox("Move the keys under the current prefix"),
   ];
   const read = async () => {
-    const pairs = await readExport(chosenFile(picker));
-    return pairs.map(({ key, value, original }) => ({
-      key: move.box.checked ? prefix + key : original,
-      value,
-    }));
+    const { from, pairs } = await readExport(chosenFile(picker));
+    if (!move.box.checked) return pairs;
+    return pairs.map(({ key, value }) => ({ key: prefix + key.slice(from.length), value }));
+  };
+  // Moving replaces the file's prefix. If that is unknown, or the keys are here already, it would
+  // repeat a part of their names.
+  const suggestMove = async () => {
+    const { from, pairs } = await readExport(chosenFile(picker));
+    const isHere = pairs.every(({ key }) => key.startsWith(prefix));
+    move.box.checked = from !== "" && !isHere;
   };
   const describe = (/** @type {Pair[]} */ pairs) =>
     h(
@@ -174,12 +175,13 @@ export async function importPrefix(prefix) {
       code(label(pairs[0].key)),
       `. ${NOT_ATOMIC}`,
     );
-  picker.onchange = move.box.onchange = () => {
-    if (picker.value)
-      void read()
-        .then(describe, problem)
-        .then((it) => fill(preview, it));
-  };
+  const show = (/** @type {Promise<void>} */ ready) =>
+    void ready
+      .then(read)
+      .then(describe, problem)
+      .then((it) => fill(preview, it));
+  picker.onchange = () => picker.value && show(suggestMove());
+  move.box.onchange = () => picker.value && show(Promise.resolve());
   const fields = [
     field("File", picker),
     prefix !== "" && move.element,

@@ -23,8 +23,8 @@ pub const CONSOLE_FORMAT_OUTPUT_BYTES: usize = 16 << 20;
 pub const CONSOLE_YAML_BYTES: usize = 256 << 10;
 /// The scalars and collections in a YAML value, with aliases expanded.
 pub const CONSOLE_YAML_NODES: usize = 100_000;
-/// The metadata of a Kubernetes object that is decoded. It matches etcd's default request limit.
-pub const CONSOLE_KUBERNETES_METADATA_BYTES: usize = 1_536 << 10;
+/// A Kubernetes object that is decoded. It matches etcd's default request limit.
+pub const CONSOLE_KUBERNETES_BYTES: usize = 1_536 << 10;
 /// The lines on each side of a diff. A hex dump of 1.5 MiB has 98,304.
 pub const CONSOLE_DIFF_LINES: usize = 250_000;
 /// The changed text in one diff that is also compared by word.
