@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-const FILES: [&str; 15] = [
+const FILES: [&str; 16] = [
     "etcd/api/etcdserverpb/raft_internal.proto",
     "etcd/api/v3electionpb/v3election.proto",
     "etcd/api/v3lockpb/v3lock.proto",
@@ -12,6 +12,7 @@ const FILES: [&str; 15] = [
     "instar/browse.proto",
     "instar/cluster.proto",
     "instar/kv.proto",
+    "instar/load.proto",
     "instar/log.proto",
     "instar/machine.proto",
     "instar/module.proto",

@@ -20,6 +20,7 @@ use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::watch_client::WatchClient;
+use proto::instar::v1::load_client::LoadClient;
 use proto::instar::v1::machine_client::MachineClient;
 use proto::instar::v1::module_client::ModuleClient;
 use proto::instar::v1::upgrade_client::UpgradeClient;
@@ -221,6 +222,7 @@ impl Client {
         lease: LeaseClient,
         cluster: ClusterClient,
         maintenance: MaintenanceClient,
+        load: LoadClient,
         machine: MachineClient,
         module: ModuleClient,
         upgrade: UpgradeClient,
@@ -440,7 +442,7 @@ fn endpoint(address: &str, settings: &Settings) -> Result<Endpoint, Failure> {
             format!("endpoint {address:?}: {}", innermost(&error)),
         )
     };
-    let endpoint = with_timeouts(Endpoint::from_shared(uri).map_err(invalid)?, settings);
+    let endpoint = configured(Endpoint::from_shared(uri).map_err(invalid)?, settings);
     match (secure, &settings.tls) {
         (false, _) => Ok(endpoint),
         (true, Some(tls)) => tls.secure(endpoint).map_err(invalid),
@@ -458,11 +460,13 @@ fn unix_endpoint(path: &str, settings: &Settings) -> Result<Endpoint, Failure> {
     let endpoint = Endpoint::from_shared(format!("unix:{path}")).map_err(|error| {
         Failure::new(failure::BAD_CONNECTION, format!("endpoint {path:?}: {}", innermost(&error)))
     })?;
-    Ok(with_timeouts(endpoint, settings))
+    Ok(configured(endpoint, settings))
 }
 
-fn with_timeouts(endpoint: Endpoint, settings: &Settings) -> Endpoint {
+fn configured(endpoint: Endpoint, settings: &Settings) -> Endpoint {
     endpoint
+        .user_agent(concat!("instarctl/", env!("CARGO_PKG_VERSION")))
+        .expect("the user agent is a valid header value")
         .connect_timeout(settings.dial_timeout)
         .http2_keep_alive_interval(settings.keepalive_time.max(PING_INTERVAL_MIN))
         .keep_alive_timeout(settings.keepalive_timeout)

@@ -1,7 +1,7 @@
 //! The Instar server.
 //!
 //! ```text
-//! server > api > watch, lease > node > apply > raft | runtime > metrics, panics
+//! server > api > load > scheduler | watch | lease > node > apply > raft | runtime > metrics, panics
 //!        > instar-storage | instar-net > instar-env | instar-config
 //! ```
 //!
@@ -10,6 +10,7 @@
 pub mod api;
 pub mod apply;
 pub mod lease;
+pub mod load;
 pub mod metrics;
 pub mod node;
 pub mod panics;

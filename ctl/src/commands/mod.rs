@@ -15,6 +15,7 @@ pub mod offline;
 pub mod shell;
 pub mod snapshot;
 pub mod support;
+pub mod top;
 
 use crate::client::Client;
 use crate::command_line::Invocation;

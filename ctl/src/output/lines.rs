@@ -4,6 +4,9 @@ use std::io::Write as _;
 
 use crate::failure::{self, Failure};
 
+/// Clears the screen and moves the cursor to the top.
+pub const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
+
 /// Writes to stdout. A closed pipe ends the command without a message.
 pub fn write_out(bytes: &[u8]) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();

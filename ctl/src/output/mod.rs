@@ -15,7 +15,7 @@ mod table;
 
 pub use format::Format;
 pub use json_object::{Object, array};
-pub use lines::{joined, line, write_out};
+pub use lines::{CLEAR_SCREEN, joined, line, write_out};
 pub use machines::{digest_name, migrating};
 pub use modules::{policy_name, result_json};
 pub use reply::{FileHash, Health, Reply, SnapshotStatus};

@@ -103,6 +103,7 @@ const TXN: Command = Command::new(
     "[options]",
     "Reads comparisons and requests from stdin, and runs them as one transaction",
 )
+.abbreviation("t")
 .group(KV)
 .flags(&[flag("interactive", Kind::Bool, "", "prompt for each part of the transaction").short('i')])
 .run(|invocation| Box::pin(txn::run(invocation)));

@@ -5,7 +5,7 @@ use super::{etcdctl, etcdutl};
 use crate::command_line::{Command, Flag, Kind, flag};
 use crate::commands::cluster::upgrade;
 use crate::commands::module::local_server::server_program;
-use crate::commands::{doctor, machine, migrate};
+use crate::commands::{doctor, machine, migrate, top};
 
 pub static ROOT: Command =
     Command::new("instarctl", "", "Command-line client for Instar and etcd clusters.")
@@ -57,6 +57,38 @@ const DOCTOR: Command =
         .group(etcdctl::MAINTENANCE)
         .flags(&[flag("data-dir", Kind::Text, ".", "writable directory on the disk to check")])
         .run(|invocation| Box::pin(doctor::run(invocation)));
+
+const TOP: Command = Command::new(
+    "top",
+    "[options]",
+    "Shows which clients and keys cause the load on the cluster, and what takes its space",
+)
+.group(etcdctl::MAINTENANCE)
+.examples(&[
+    ("instarctl top", "show the clients with the highest load, until interrupted"),
+    ("instarctl top --by prefix --client alice", "show where one client reads and writes"),
+    ("instarctl top --by size", "show the largest prefixes and keys, and their history"),
+    ("instarctl top --follow --cluster --prefix /app/", "print each request for these keys"),
+])
+.flags(&[
+    flag("by", Kind::Text, "client", "what a row is: client, prefix, method, key or size"),
+    flag(
+        "sort",
+        Kind::Text,
+        "load",
+        "column to sort by: load, requests, in, out, time, queue, refused, watchers, lag or leases",
+    ),
+    flag("prefix", Kind::Text, "", "only keys with this prefix"),
+    flag("client", Kind::Text, "", "only this client, named as in the CLIENT column"),
+    flag("user-agent", Kind::Text, "", "only clients with this user agent"),
+    flag("limit", Kind::Unsigned, "20", "number of rows, up to 1000"),
+    flag("once", Kind::Bool, "", "print the view once and exit"),
+    flag("interval", Kind::Duration, "2s", "time between updates"),
+    flag("follow", Kind::Bool, "", "print each request that the endpoints serve"),
+    flag("writes-only", Kind::Bool, "", "with --follow, print only writes"),
+    flag("cluster", Kind::Bool, "", "with --follow, use the endpoints of all members"),
+])
+.run(|invocation| Box::pin(top::run(invocation)));
 
 const UPGRADE: Command =
     Command::new("upgrade", "<subcommand>", "Manages upgrades of the server binary")
@@ -160,14 +192,15 @@ const MACHINE: Command =
             .run(|invocation| Box::pin(machine::finalise(invocation))),
         ]);
 
-static ALL: [Command; etcdctl::COMMANDS + 6] = {
+static ALL: [Command; etcdctl::COMMANDS + 7] = {
     let commands = etcdctl::commands(DEFRAG);
-    let mut all = [HASHKV; etcdctl::COMMANDS + 6];
+    let mut all = [HASHKV; etcdctl::COMMANDS + 7];
     all[etcdctl::COMMANDS + 1] = MIGRATE;
     all[etcdctl::COMMANDS + 2] = DOCTOR;
     all[etcdctl::COMMANDS + 3] = MACHINE;
     all[etcdctl::COMMANDS + 4] = MODULE;
     all[etcdctl::COMMANDS + 5] = UPGRADE;
+    all[etcdctl::COMMANDS + 6] = TOP;
     let mut at = 0;
     while at < commands.len() {
         all[at] = commands[at];

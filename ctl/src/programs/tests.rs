@@ -9,7 +9,7 @@ const INTRODUCTION: &str = "\
 # instarctl reference
 
 `instarctl` is Instar's command-line client. It has the commands of `etcdctl` and `etcdutl`, plus
-`doctor`, `machine`, `module`, `upgrade` and its own `migrate`. Invoked through a link named
+`doctor`, `top`, `machine`, `module`, `upgrade` and its own `migrate`. Invoked through a link named
 `etcdctl` or `etcdutl`, it behaves as that program.
 
 - Flags can appear anywhere on the command line. Turn off a boolean flag with `--flag=false`.
@@ -39,6 +39,7 @@ fn reference_page_is_up_to_date() {
 
 #[test]
 fn released_abbreviations_still_select_their_commands() {
+    assert_eq!(instarctl::ROOT.find("t").map(|command| command.name), Some("txn"));
     let module = instarctl::ROOT.find("module").expect("a command");
     for (short, name) in [("c", "call"), ("d", "disable"), ("a", "activate"), ("p", "put")] {
         assert_eq!(module.find(short).map(|command| command.name), Some(name));

@@ -2,12 +2,16 @@
 //! into findings with advice, and do no I/O.
 
 mod components;
+mod load;
 mod members;
 
 use std::fmt::Display;
 
 pub use components::{components, has_versions};
-pub use members::{disagreements, even_voters, never_started, serves_linearizable_reads, status};
+pub use load::{LOAD_REQUESTS, NO_LOAD_SERVICE, load, member_name, space};
+pub use members::{
+    disagreements, even_voters, lacks_space, never_started, serves_linearizable_reads, status,
+};
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Finding {

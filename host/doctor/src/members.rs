@@ -22,13 +22,22 @@ pub fn status(name: &str, status: &pb::StatusResponse) -> Vec<Finding> {
     }
     let errors = status.errors.iter().filter(|error| !error.ends_with(NO_LEADER));
     found.extend(errors.map(|error| member_error(name, error)));
-    let (used, quota) = (status.db_size_in_use, status.db_size_quota);
-    if quota > 0 && used.saturating_mul(100) > quota.saturating_mul(QUOTA_PERCENT) {
-        let share = used.saturating_mul(100) / quota;
+    if is_nearly_full(status) {
+        let share = status.db_size_in_use.saturating_mul(100) / status.db_size_quota;
         let advice = "delete keys and compact, or restart with a larger --quota-backend-bytes";
         found.push(Finding::Problem(format!("{name}: {share} % of the quota is used"), advice));
     }
     found
+}
+
+fn is_nearly_full(status: &pb::StatusResponse) -> bool {
+    let (used, quota) = (status.db_size_in_use, status.db_size_quota);
+    quota > 0 && used.saturating_mul(100) > quota.saturating_mul(QUOTA_PERCENT)
+}
+
+/// Whether a member has reached its quota, or soon will.
+pub fn lacks_space(status: &pb::StatusResponse) -> bool {
+    is_nearly_full(status) || status.errors.iter().any(|it| it.contains(AlarmKind::NoSpace.name()))
 }
 
 /// Reports an error from a member's status.

@@ -1,7 +1,6 @@
 //! Passes requests through the scheduler: names their client, and waits for their turn.
-//!
-//! A client is its user, else the name in its certificate, else its address.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,7 +16,8 @@ use super::grpc::backpressure::{SendPermit, Traffic};
 use super::grpc::status::{Code, Status};
 use super::identity::{self, Caller, Principal};
 use crate::apply::internal_request;
-use crate::scheduler::{Client, ClientId, Slot, Work};
+use crate::load::Stage;
+use crate::scheduler::{Client, Slot, Work};
 
 /// Authenticates a request, and waits until it may run.
 pub(crate) async fn admit<C: IdentityBackend>(
@@ -42,14 +42,13 @@ pub(crate) async fn admit_as<C: IdentityBackend>(
     work: Work,
 ) -> Result<Slot, RequestError> {
     let scheduler = service.backend.scheduler();
-    let client = match (principal.user(), caller.certificate_name()) {
-        (Some((name, auth_revision)), _) => {
+    let client = match principal.user() {
+        Some((name, auth_revision)) => {
             scheduler.user(name.clone(), auth_revision, |name| roles(service, name))?
         }
-        (None, Some(name)) => Client::new(ClientId::Certificate(name.clone())),
-        (None, None) => Client::new(ClientId::Address(caller.address())),
+        None => Client::new(caller.client_id(None)),
     };
-    Ok(scheduler.admit(client, work).await?)
+    Ok(caller.account.time(Stage::Queue, pin!(scheduler.admit(client, work))).await?)
 }
 
 /// A user's roles in this member's state.
@@ -80,7 +79,10 @@ pub(crate) async fn write<C: KvBackend>(
 ) -> Result<WriteResponse, Status> {
     let (principal, mut slot) =
         admit(service, caller, Work::Write { bytes: request.len() }).await?;
-    let response = service.backend.propose(principal.attach(request), Some(&slot)).await?;
+    let response = {
+        let proposal = pin!(service.backend.propose(principal.attach(request), Some(&slot)));
+        caller.account.time(Stage::Raft, proposal).await?
+    };
     slot.charge(Duration::ZERO, response.body.len());
     Ok(response)
 }
@@ -98,7 +100,7 @@ pub(crate) async fn read<C: KvBackend>(
         // Boxed, to keep the future small for gets.
         return Box::pin(read_range(service, caller, request, permit)).await;
     }
-    permit.wait_for_room(Traffic::Light).await;
+    caller.account.time(Stage::Queue, pin!(permit.wait_for_room(Traffic::Light))).await;
     let (principal, _slot) = admit(service, caller, Work::PointRead).await?;
     Ok(service.backend.query(principal.attach(request)).await?)
 }
@@ -114,22 +116,28 @@ async fn read_range<C: KvBackend>(
         Traffic::Large => (Traffic::Large, Work::LargeRead),
         Traffic::Light | Traffic::Range => (Traffic::Range, Work::RangeRead),
     };
-    permit.wait_for_room(traffic).await;
+    let account = caller.account;
+    account.time(Stage::Queue, pin!(permit.wait_for_room(traffic))).await;
     let (mut principal, mut slot) = admit(service, caller, work).await?;
     let client = slot.client().clone();
     loop {
         let (request, may_grow) = (principal.attach(request.clone()), permit.has_room_for_large());
-        match service.backend.query_range(request, slot, may_grow).await? {
+        let read = pin!(service.backend.query_range(request, slot, may_grow));
+        match account.time(Stage::Read, read).await? {
             RangeOutcome::Served(response, memory) => {
-                if let Some(memory) = memory {
-                    permit.hold_large(memory);
+                match memory {
+                    Some(memory) => permit.hold_large(memory),
+                    None => account.notes().is_small_read = true,
                 }
                 return Ok(response);
             }
-            RangeOutcome::Deferred => permit.wait_for_room(Traffic::Large).await,
+            RangeOutcome::Deferred => {}
         }
-        let resumed = service.backend.scheduler().resume(client.clone(), Work::LargeRead).await;
-        slot = resumed.map_err(RequestError::from)?;
+        let resume = pin!(async {
+            permit.wait_for_room(Traffic::Large).await;
+            service.backend.scheduler().resume(client.clone(), Work::LargeRead).await
+        });
+        slot = account.time(Stage::Queue, resume).await.map_err(RequestError::from)?;
         principal = identity::principal(service, caller).await?;
     }
 }

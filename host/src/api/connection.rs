@@ -77,7 +77,7 @@ impl<C> Drop for InFlightCall<C> {
 /// level.
 pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientStream, port: Port) {
     let mut stopping = service.stopping.clone();
-    let address = remote(&stream).map(|remote| remote.ip());
+    let address = remote(&stream);
     let secured = tokio::select! {
         biased;
         secured = secure(service.acceptor.as_ref(), stream, port.transport) => secured,
@@ -281,12 +281,12 @@ async fn serve_http2<C: Backend>(
             biased;
             accepted = connection.accept() => match accepted {
                 Some(Ok((request, response))) => {
+                    let request = with_name(request, &common_name);
                     let Some(open) = InFlightCall::new(&calls, &service) else {
-                        router::reject(&service, &backlog, &request, response);
+                        router::reject(&service, &backlog, address, request, response);
                         continue;
                     };
-                    let client = (&common_name, address, &http_client);
-                    spawn_call(open, &backlog, client, request, response);
+                    spawn_call(open, &backlog, (address, &http_client), request, response);
                 }
                 Some(Err(error)) => return logging::debug!(%error, "HTTP/2 connection failed"),
                 None => return,
@@ -308,12 +308,19 @@ async fn serve_http2<C: Backend>(
     }
 }
 
+fn with_name<B>(mut request: Request<B>, common_name: &Option<CommonName>) -> Request<B> {
+    if let Some(name) = common_name {
+        request.extensions_mut().insert(name.clone());
+    }
+    request
+}
+
 /// Serves a gRPC or plain HTTP request in a new task.
 fn spawn_call<C: Backend>(
     open: InFlightCall<C>,
     backlog: &Arc<SendBacklog>,
-    (common_name, address, http_client): (&Option<CommonName>, Address, &Option<Arc<Client<C>>>),
-    mut request: Request<RecvStream>,
+    (address, http_client): (Address, &Option<Arc<Client<C>>>),
+    request: Request<RecvStream>,
     response: SendResponse<Bytes>,
 ) {
     if let Some(client) = http_client
@@ -327,9 +334,6 @@ fn spawn_call<C: Backend>(
         let served = http2::serve(client.clone(), request, response).boxed();
         tokio::spawn(served.map(move |()| drop(open)));
         return;
-    }
-    if let Some(name) = common_name {
-        request.extensions_mut().insert(name.clone());
     }
     let call = router::serve(open.service.clone(), backlog.clone(), address, request, response);
     // An `async` block would reserve space for the call's future twice, and copy it.

@@ -1,13 +1,15 @@
 //! The per-thread context that every service and HTTP handler receives.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use instar_config::limits;
 use instar_console::Console;
 use instar_net::tls::Acceptor;
 use prost::Message;
-use tokio::sync::{Semaphore, watch};
+use proto::instar::peer::LoadResponse;
+use proto::instar::v1::TopRequest;
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::auth::passwords::Passwords;
 use super::auth::tokens::Tokens;
@@ -15,7 +17,27 @@ use super::backend::MemberBackend;
 use super::grpc::otel::Spans;
 use super::grpc::wire::{Frame, ResponseHeader};
 use super::settings::Settings;
+use crate::load::{History, Leases, LineLimit, RequestLog, Tally};
 use crate::metrics::Calls;
+
+/// Asks a thread for its part of the load.
+pub(crate) type ThreadRequest = (TopRequest, oneshot::Sender<LoadResponse>);
+
+/// What all threads share of the load accounting.
+#[derive(Default)]
+pub(crate) struct Load {
+    pub(crate) threads: Vec<mpsc::Sender<ThreadRequest>>,
+    pub(crate) leases: Leases,
+    pub(crate) history: History,
+    pub(crate) requests: RequestLog,
+    pub(crate) slow_lines: Mutex<LineLimit>,
+}
+
+impl Load {
+    pub(crate) fn slow_lines(&self) -> MutexGuard<'_, LineLimit> {
+        self.slow_lines.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 /// The state shared by all calls on one client runtime.
 pub(crate) struct Service<C> {
@@ -35,6 +57,9 @@ pub(crate) struct Service<C> {
     pub(crate) open_renewals: AtomicUsize,
     /// Call metrics of all threads.
     pub(crate) calls: Arc<Calls>,
+    /// The requests of this thread. No other thread locks it.
+    pub(crate) tally: Mutex<Tally>,
+    pub(crate) load: Arc<Load>,
     /// `None` if tracing is off.
     pub(crate) spans: Option<Spans>,
     /// Shared by the whole server.
@@ -45,6 +70,12 @@ pub(crate) struct Service<C> {
     pub(crate) thread: usize,
     /// `None` if the server has no TLS certificate.
     pub(crate) acceptor: Option<Arc<Acceptor>>,
+}
+
+impl<C> Service<C> {
+    pub(crate) fn tally(&self) -> MutexGuard<'_, Tally> {
+        self.tally.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl<C: MemberBackend> Service<C> {
@@ -60,7 +91,7 @@ impl<C: MemberBackend> Service<C> {
 
     /// Frames a response message with its header.
     pub(crate) fn response(&self, revision: u64, message: &impl Message) -> Frame {
-        Frame::response(&self.header(revision), message.encode_to_vec().into())
+        Frame::response(&self.header(revision), &message.encode_to_vec().into())
     }
 
     /// The maximum size of a JSON request to the gateway.

@@ -9,11 +9,11 @@
 //! - A call without credentials costs one header lookup, and nothing is appended to its requests.
 //! - The host's internal requests are flagged (`Principal::host`). A client's request never is.
 
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::AUTHORIZATION;
+use http::header::{AUTHORIZATION, USER_AGENT};
 use http::{HeaderMap, HeaderName, HeaderValue, request};
 use instar_config::logging;
 use prost::Message;
@@ -26,7 +26,9 @@ use super::backend::{IdentityBackend, ProcedureBackend, RequestError};
 use super::context::Service;
 use super::grpc::status::{Code, Status};
 use crate::apply::{Standby, internal_identity, internal_request};
+use crate::load::{Account, Source};
 use crate::runtime::QueryError;
+use crate::scheduler::ClientId;
 
 const TOKEN: HeaderName = HeaderName::from_static("token");
 /// Marks a call that a gateway makes for someone else. As in etcd, the gateway's certificate then
@@ -39,8 +41,8 @@ pub(crate) const FROM_GATEWAY: HeaderName = HeaderName::from_static("grpcgateway
 #[derive(Debug, Clone)]
 pub(crate) struct CommonName(pub(crate) Arc<str>);
 
-/// The IP address of a client. `None` for a Unix socket.
-pub(crate) type Address = Option<IpAddr>;
+/// The address of a client. `None` for a Unix socket.
+pub(crate) type Address = Option<SocketAddr>;
 
 /// The metadata and credentials of a call.
 #[derive(Clone, Copy)]
@@ -49,31 +51,55 @@ pub(crate) struct Caller<'a> {
     common_name: Option<&'a CommonName>,
     /// A reference, because a caller is copied into many futures.
     address: &'a Address,
+    pub(crate) account: &'a Account,
 }
 
 impl<'a> Caller<'a> {
-    pub(crate) fn of(head: &'a request::Parts, address: &'a Address) -> Caller<'a> {
+    pub(crate) fn of(head: &'a request::Parts, address: &'a Address, account: &'a Account) -> Self {
         let common_name =
             head.extensions.get().filter(|_| !head.headers.contains_key(FROM_GATEWAY));
-        Caller { headers: &head.headers, common_name, address }
+        Caller { headers: &head.headers, common_name, address, account }
     }
 
     /// An HTTP/1.1 client, which can authenticate only with a token.
-    pub(crate) fn of_http1(headers: &'a HeaderMap, address: &'a Address) -> Caller<'a> {
-        Caller { headers, common_name: None, address }
-    }
-
-    pub(crate) fn certificate_name(&self) -> Option<&'a Arc<str>> {
-        self.common_name.map(|name| &name.0)
+    pub(crate) fn of_http1(
+        headers: &'a HeaderMap,
+        address: &'a Address,
+        account: &'a Account,
+    ) -> Self {
+        Caller { headers, common_name: None, address, account }
     }
 
     pub(crate) fn address(&self) -> Address {
         *self.address
     }
 
-    pub(crate) fn token(&self) -> Option<&'a HeaderValue> {
-        self.headers.get(TOKEN).or_else(|| self.headers.get(AUTHORIZATION))
+    /// A client is its user, else the name in its certificate, else its IP address.
+    pub(crate) fn client_id(&self, user: Option<Arc<str>>) -> ClientId {
+        match (user, self.common_name) {
+            (Some(name), _) => ClientId::User(name),
+            (None, Some(CommonName(name))) => ClientId::Certificate(name.clone()),
+            (None, None) => ClientId::Address(self.address.map(|address| address.ip())),
+        }
     }
+
+    pub(crate) fn source(&self, user: Option<Arc<str>>) -> Source<'a> {
+        let user_agent = self.headers.get(USER_AGENT).map_or(&[][..], HeaderValue::as_bytes);
+        Source { client: self.client_id(user), user_agent }
+    }
+
+    /// The source, with the user as whom the call was last authenticated.
+    pub(crate) fn known_source(&self) -> Source<'a> {
+        self.source(self.account.notes().user.clone())
+    }
+
+    pub(crate) fn token(&self) -> Option<&'a HeaderValue> {
+        token(self.headers)
+    }
+}
+
+pub(crate) fn token(headers: &HeaderMap) -> Option<&HeaderValue> {
+    headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION))
 }
 
 /// The identity that is appended to each request for the state machine.
@@ -159,12 +185,27 @@ async fn principal_by<C: IdentityBackend>(
     by: Authority<'_>,
     caller: Caller<'_>,
 ) -> Result<Principal, Status> {
-    match (caller.token(), caller.common_name) {
+    let principal = match (caller.token(), caller.common_name) {
         // Boxed, to keep the future small for calls without a token.
-        (Some(token), _) => Box::pin(by_token(service, by, token)).await,
-        (None, Some(CommonName(name))) => by_common_name(service, by, name),
-        (None, None) => Ok(Principal::default()),
+        (Some(token), _) => Box::pin(by_token(service, by, token)).await?,
+        (None, Some(CommonName(name))) => by_common_name(service, by, name)?,
+        (None, None) => return Ok(Principal::default()),
+    };
+    caller.account.notes().user = principal.user().map(|(name, _)| name.clone());
+    Ok(principal)
+}
+
+/// Notes the user of a call that failed before it was authenticated, if that needs no waiting.
+pub(crate) fn note_user<C: IdentityBackend>(service: &Service<C>, caller: Caller<'_>) {
+    if caller.account.notes().user.is_some() {
+        return;
     }
+    let principal = match (caller.token(), caller.common_name) {
+        (Some(token), _) => verify_token(service, Authority::Active, token).ok().flatten(),
+        (None, Some(CommonName(name))) => by_common_name(service, Authority::Active, name).ok(),
+        (None, None) => None,
+    };
+    caller.account.notes().user = principal.and_then(|it| it.user).map(|(name, _)| name);
 }
 
 async fn by_token<C: IdentityBackend>(
@@ -172,8 +213,6 @@ async fn by_token<C: IdentityBackend>(
     by: Authority<'_>,
     token: &HeaderValue,
 ) -> Result<Principal, Status> {
-    let token = token.to_str().unwrap_or_default();
-    let token = token.strip_prefix("Bearer ").unwrap_or(token);
     let mut principal = verify_token(service, by, token)?;
     // As in etcd, a token is valid on all members once issued. This member may not have applied its
     // user yet, so catch up and retry.
@@ -191,9 +230,10 @@ async fn by_token<C: IdentityBackend>(
 fn verify_token<C: IdentityBackend>(
     service: &Service<C>,
     by: Authority<'_>,
-    token: &str,
+    token: &HeaderValue,
 ) -> Result<Option<Principal>, Status> {
-    let claim = service.tokens.read(token);
+    let token = token.to_str().unwrap_or_default();
+    let claim = service.tokens.read(token.strip_prefix("Bearer ").unwrap_or(token));
     let user = user_by(service, by, claim.as_ref().map_or("", |claim| claim.user()))?;
     if !user.enabled {
         return Ok(Some(Principal::default()));
@@ -376,9 +416,9 @@ mod tests {
     fn token_is_read_from_etcd_headers() {
         let header = |name, value| (name, HeaderValue::from_static(value));
         let both = HeaderMap::from_iter([header(AUTHORIZATION, "Bearer a"), header(TOKEN, "b")]);
-        assert_eq!(Caller::of_http1(&both, &None).token(), Some(&HeaderValue::from_static("b")));
+        assert_eq!(token(&both), Some(&HeaderValue::from_static("b")));
         let one = HeaderMap::from_iter([header(AUTHORIZATION, "a")]);
-        assert_eq!(Caller::of_http1(&one, &None).token(), Some(&HeaderValue::from_static("a")));
-        assert_eq!(Caller::of_http1(&HeaderMap::new(), &None).token(), None);
+        assert_eq!(token(&one), Some(&HeaderValue::from_static("a")));
+        assert_eq!(token(&HeaderMap::new()), None);
     }
 }

@@ -1,7 +1,8 @@
 //! The client API: etcd's gRPC services and HTTP endpoints, on the same ports.
 //!
 //! ```text
-//! workers > connection > router | http > services > admission > identity > context > auth > grpc | net
+//! workers > connection > router | http > services > accounting | admission > identity > context
+//!         > auth > grpc | net
 //! ```
 //!
 //! Each module uses only those to its right, and `backend` and `settings`. A connection passes each
@@ -13,6 +14,7 @@
 //!   header to the responses.
 //! - Any client input leads to an error or back-pressure, never to a panic or unbounded memory use.
 
+mod accounting;
 mod admission;
 mod auth;
 pub mod backend;

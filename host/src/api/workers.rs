@@ -6,9 +6,9 @@
 //! second server could then share the ports.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use instar_config::limits;
 use instar_console::Console;
@@ -23,17 +23,18 @@ use super::auth::passwords::Passwords;
 use super::auth::tokens::{TokenError, Tokens};
 use super::backend::Backend;
 use super::connection;
-use super::context::Service;
+use super::context::{Load, Service, ThreadRequest};
 use super::grpc::descriptors;
 use super::grpc::otel::{Export, ExportError};
 use super::net::listener::{Listeners, Port};
 use super::net::socket::Detached;
+use super::services::{cluster_status, load};
 use super::settings::Settings;
+use crate::load::{RequestLogError, RequestLogWriter, Tally};
 use crate::metrics::Calls;
 use crate::panics;
 
 /// A running server. Dropping it stops it without a grace period.
-#[derive(Debug)]
 pub struct Server {
     addresses: Vec<SocketAddr>,
     /// Whether calls are accepted.
@@ -44,6 +45,8 @@ pub struct Server {
     threads: Vec<JoinHandle<()>>,
     /// `None` if tracing is off.
     export: Option<Export>,
+    /// `None` if the request log is off.
+    request_log: Option<RequestLogWriter>,
 }
 
 /// Why the server cannot start.
@@ -58,6 +61,8 @@ pub enum ServeError {
     Tracing(#[from] ExportError),
     #[error(transparent)]
     Tokens(#[from] TokenError),
+    #[error(transparent)]
+    RequestLog(#[from] RequestLogError),
     #[error("no backend to serve clients")]
     NoBackend,
 }
@@ -66,7 +71,8 @@ pub enum ServeError {
 /// at once; gRPC calls wait for `Server::open`.
 ///
 /// # Errors
-/// A thread cannot be started, or the token or tracing configuration is invalid.
+/// A thread cannot be started, the request log cannot be opened, or the token or tracing
+/// configuration is invalid.
 pub fn serve<C: Backend>(
     listeners: Listeners,
     backends: Vec<Arc<C>>,
@@ -90,9 +96,15 @@ pub fn serve<C: Backend>(
     let passwords = Arc::new(Passwords::new(settings.auth.bcrypt_cost, threads / 2));
     let console = start_console(&listeners, &settings);
     let export = settings.grpc.tracing.as_ref().map(Export::start).transpose()?;
-    let mut server = Server { addresses, open, stopping, grace, threads: Vec::new(), export };
+    let (to_threads, load_requests): (_, Vec<_>) =
+        (0..threads).map(|_| mpsc::channel(limits::LOAD_REQUESTS)).unzip();
+    let load = Arc::new(Load { threads: to_threads, ..Load::default() });
+    let request_log = settings.grpc.request_log.as_ref().map(|it| load.requests.write_to(it));
+    let request_log = request_log.transpose()?;
+    let mut server =
+        Server { addresses, open, stopping, grace, threads: Vec::new(), export, request_log };
     let mut queues = Vec::new();
-    for (number, backend) in backends.into_iter().enumerate() {
+    for (number, (backend, load_requests)) in backends.into_iter().zip(load_requests).enumerate() {
         let (queue, accepted) = mpsc::channel(limits::ACCEPTED_CONNECTIONS);
         queues.push(queue);
         let service = Arc::new(Service {
@@ -105,6 +117,8 @@ pub fn serve<C: Backend>(
             open_calls: AtomicUsize::new(0),
             open_renewals: AtomicUsize::new(0),
             calls: calls.clone(),
+            tally: Mutex::new(Tally::new(Instant::now())),
+            load: load.clone(),
             spans: server.export.as_ref().map(Export::spans),
             tokens: tokens.clone(),
             passwords: passwords.clone(),
@@ -112,19 +126,28 @@ pub fn serve<C: Backend>(
             thread: number,
             acceptor: acceptor.clone(),
         });
-        let grace = grace_given.clone();
-        let runtime = Runtime::with_blocking_threads(panics::contain)?;
-        let thread = thread::spawn(&format!("client-{number}"), move || {
-            panics::contain();
-            runtime.block_on(panics::lasting(serve_connections(service, accepted, grace)));
-            // Do not wait for blocking tasks, such as a backup in progress: their clients are
-            // disconnected.
-            runtime.shutdown_background();
-        })?;
-        server.threads.push(thread);
+        server.threads.push(start_worker(service, (accepted, load_requests), grace_given.clone())?);
     }
     server.threads.push(start_acceptor(listeners, queues, is_stopping)?);
     Ok(server)
+}
+
+fn start_worker<C: Backend>(
+    service: Arc<Service<C>>,
+    (accepted, load_requests): (mpsc::Receiver<Accepted>, mpsc::Receiver<ThreadRequest>),
+    grace: watch::Receiver<Option<Duration>>,
+) -> std::io::Result<JoinHandle<()>> {
+    let runtime = Runtime::with_blocking_threads(panics::contain)?;
+    thread::spawn(&format!("client-{}", service.thread), move || {
+        panics::contain();
+        runtime.block_on(panics::lasting(async {
+            load::start(&service, load_requests);
+            serve_connections(service, accepted, grace).await;
+        }));
+        // Do not wait for blocking tasks, such as a backup in progress: their clients are
+        // disconnected.
+        runtime.shutdown_background();
+    })
 }
 
 fn start_acceptor(
@@ -172,6 +195,9 @@ impl Server {
         }
         if let Some(export) = self.export {
             export.stop();
+        }
+        if let Some(request_log) = self.request_log {
+            request_log.stop();
         }
     }
 }
@@ -234,7 +260,7 @@ async fn serve_connections<C: Backend>(
     mut grace: watch::Receiver<Option<Duration>>,
 ) {
     tokio::spawn(panics::lasting(service.backend.clone().run()));
-    tokio::spawn(panics::lasting(super::services::cluster_status::serve_peers(service.clone())));
+    tokio::spawn(panics::lasting(cluster_status::serve_peers(service.clone())));
     // Every connection holds a sender, so the channel closes when the last one ends.
     let (connection_alive, mut connections_ended) = mpsc::channel::<()>(1);
     while let Some((stream, port, permit)) = accepted.recv().await {

@@ -327,6 +327,7 @@ impl Applier {
         metrics().apply_batch_entries.observe(entries.len() as f64);
         while !entries.is_empty() {
             let started = Instant::now();
+            let _busy = metrics().applies.begin(started);
             let timer = metrics().guest.apply_seconds.start_timer();
             let (execution, modules) = dispatch::execute(
                 self.context(),

@@ -15,6 +15,7 @@ use proto::instar::kv::{Asker, CompactionProgress};
 
 use super::fields::Fields;
 use super::operation_metrics::ETCD;
+use crate::metrics::metrics;
 use crate::raft::membership::MemberRecord;
 use crate::runtime::{Entry, Outcome};
 
@@ -56,6 +57,7 @@ impl ChangeLog {
         let index = entry.index;
         if let Some(compaction) = &request.compaction {
             self.compaction_started = Some(Instant::now());
+            metrics().compactions.inc();
             tracing::info!(revision = compaction.revision, index, "compact tree index");
         } else if let Some(alarm) = &request.alarm {
             // The response lists the alarms that the request affected.

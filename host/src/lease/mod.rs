@@ -33,3 +33,4 @@ mod timers;
 
 pub use client::LeaseClient;
 pub use lessor::{Lessor, LessorLinks};
+pub use row::LEASE_TABLE;

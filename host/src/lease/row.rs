@@ -4,6 +4,9 @@ use instar_storage::{StorageError, TableId, TableSpec, Tables, View};
 use prost::Message;
 use proto::leasepb::Lease;
 
+/// The table of leases, whose keys are their IDs in big-endian order.
+pub const LEASE_TABLE: &str = "lease";
+
 /// A lease as stored in the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseRow {
@@ -28,7 +31,7 @@ impl LeaseTables {
     /// `None` if the state machine has no lease tables.
     pub fn find(tables: &[TableSpec]) -> Option<Self> {
         let table = |name| tables.iter().find(|table| &*table.name == name).map(|table| table.id);
-        Some(Self { leases: table("lease")?, grants: table("lease_grant")? })
+        Some(Self { leases: table(LEASE_TABLE)?, grants: table("lease_grant")? })
     }
 
     /// Reads a lease. `None` if the row is missing or invalid.

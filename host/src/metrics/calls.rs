@@ -14,6 +14,7 @@ use prometheus::local::LocalHistogram;
 use prometheus::{HistogramVec, IntCounter, IntCounterVec};
 
 use super::registrar::Registrar;
+use super::totals::{Distribution, Totals};
 
 /// gRPC status names as Go spells them, indexed by code.
 pub const METHOD_CODES: [&str; 17] = [
@@ -35,6 +36,10 @@ pub const METHOD_CODES: [&str; 17] = [
     "DataLoss",
     "Unauthenticated",
 ];
+
+/// The codes for which the cluster is at fault rather than the caller.
+const CLUSTER_FAULTS: [&str; 6] =
+    ["Unknown", "DeadlineExceeded", "ResourceExhausted", "Internal", "Unavailable", "DataLoss"];
 
 /// The `kind` labels of `instar_request_duration_seconds`, with their methods of the KV service.
 const REQUEST_KINDS: [(&str, &[&str]); 2] =
@@ -202,6 +207,31 @@ impl Calls {
     /// The bytes of all request messages so far.
     pub fn received_bytes(&self) -> u64 {
         self.threads.iter().map(|thread| thread.received_bytes.load(Ordering::Relaxed)).sum()
+    }
+
+    /// Sums the counters of all threads.
+    pub fn totals(&self) -> Totals {
+        let (mut handled, mut errors) = ([0; REQUEST_KINDS.len()], 0);
+        for thread in &self.threads {
+            thread.request_seconds().iter().for_each(LocalHistogram::flush);
+            let methods = thread.methods.iter().zip(&self.table.methods);
+            for ((calls, method), kind) in methods.zip(&self.table.request_kinds) {
+                for (code, count) in METHOD_CODES.iter().zip(&calls.handled) {
+                    let count = count.load(Ordering::Relaxed);
+                    kind.iter().for_each(|kind| handled[*kind] += count);
+                    if method.kind == MethodKind::Unary && CLUSTER_FAULTS.contains(code) {
+                        errors += count;
+                    }
+                }
+            }
+        }
+        let (metrics, [reads, writes]) = (super::metrics(), handled);
+        let [read_seconds, write_seconds] = REQUEST_KINDS.map(|(kind, _)| {
+            Distribution::of(&metrics.calls.request_seconds.with_label_values(&[kind]))
+        });
+        let fsync_seconds = Distribution::of(&metrics.wal_fsync_seconds);
+        let compactions = metrics.compactions.get();
+        Totals { reads, writes, errors, compactions, read_seconds, write_seconds, fsync_seconds }
     }
 
     /// Counts a call that passed the header checks. `version` is the client's API version header.

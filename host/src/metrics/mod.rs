@@ -19,6 +19,8 @@ mod snapshots;
 mod store;
 #[cfg(test)]
 mod tests;
+mod timeline;
+mod totals;
 
 use std::sync::{LazyLock, Mutex, PoisonError};
 
@@ -38,6 +40,8 @@ use modules::Modules;
 use registrar::Registrar;
 pub use scheduler::QueueMetrics;
 pub use snapshots::Transfers;
+pub use timeline::Timeline;
+pub use totals::Totals;
 
 /// The process's metrics.
 pub fn metrics() -> &'static Metrics {
@@ -62,6 +66,7 @@ pub struct Metrics {
     pub backend_commit_seconds: Histogram,
     pub state_commit_seconds: Histogram,
     pub disk_stalled: IntGauge,
+    pub log_writes: Timeline,
 
     // Raft.
     pub leader_changes: IntCounter,
@@ -73,6 +78,7 @@ pub struct Metrics {
     // State machine.
     pub guest: Guest,
     pub apply_batch_entries: Histogram,
+    pub applies: Timeline,
     pub log_first_index: IntGauge,
     pub modules: Modules,
 
@@ -81,11 +87,13 @@ pub struct Metrics {
     pub leases: store::Leases,
     pub watches: store::Watches,
     pub maintenance: store::Maintenance,
+    pub compactions: IntCounter,
 
     // Client API.
     pub health: Health,
     pub scheduler: scheduler::Scheduler,
     pub calls: calls::Vectors,
+    pub request_log_dropped: IntCounter,
 }
 
 /// Messages to and from the other members.
@@ -198,6 +206,7 @@ impl Metrics {
             ),
             disk_stalled: to
                 .gauge("instar_disk_stalled", "1 while a write to the log or the state hangs."),
+            log_writes: Timeline::default(),
             leader_changes: to.counter(
                 "etcd_server_leader_changes_seen_total",
                 "The number of leader changes seen.",
@@ -218,6 +227,7 @@ impl Metrics {
                 "Number of entries applied in one batch.",
                 (1.0, 2.0, 11),
             ),
+            applies: Timeline::default(),
             log_first_index: to.gauge(
                 "instar_log_first_index",
                 "Index of the first entry in the Raft log. A follower that needs an earlier one \
@@ -228,9 +238,14 @@ impl Metrics {
             leases: store::Leases::new(&mut to),
             watches: store::Watches::new(&mut to),
             maintenance: store::Maintenance::new(&mut to),
+            compactions: to.counter("instar_compactions_total", "Number of compactions started."),
             health: Health::new(&mut to),
             scheduler: scheduler::Scheduler::new(&mut to),
             calls: calls::Vectors::new(&mut to),
+            request_log_dropped: to.counter(
+                "instar_request_log_dropped_total",
+                "Lines of the request log that were dropped because its disk was slow or full.",
+            ),
             registry: Registry::new(),
             notes: Vec::new(),
         };

@@ -20,7 +20,7 @@ pub(crate) mod upgrade;
 
 pub use lease_queries::{PeerTtlBatch, Ttl, TtlBatch, TtlRequest, TtlResponse, Ttls};
 pub use local_queries::LocalQueries;
-pub use peer_handler::StatusRequests;
+pub use peer_handler::{LoadRequests, StatusRequests};
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -81,6 +81,7 @@ pub struct Node {
     ttl_batches: mpsc::Sender<TtlBatch>,
     peer_ttl_batches: Mutex<Option<mpsc::Receiver<PeerTtlBatch>>>,
     status_requests: Mutex<Option<StatusRequests>>,
+    load_requests: Mutex<Option<LoadRequests>>,
 }
 
 impl Node {
@@ -112,6 +113,7 @@ impl Node {
 
         let (peer_lease_sender, peer_ttl_batches) = mpsc::channel(limits::PEER_TTL_BATCHES);
         let (status_sender, status_requests) = mpsc::channel(limits::PEER_STATUS_REQUESTS);
+        let (load_sender, load_requests) = mpsc::channel(limits::LOAD_REQUESTS);
         let handler = NodePeerHandler {
             digests: digests.clone(),
             views: views.clone(),
@@ -119,6 +121,7 @@ impl Node {
             local_queries: LocalQueries::new(views.clone(), machines.clone(), status.clone()),
             ttl_batches: peer_lease_sender,
             status_requests: status_sender,
+            load_requests: load_sender,
             first_machine: machines.first().unwrap_or_default(),
             upgrade: upgrade.clone(),
         };
@@ -149,6 +152,7 @@ impl Node {
             ttl_batches,
             peer_ttl_batches: Mutex::new(Some(peer_ttl_batches)),
             status_requests: Mutex::new(Some(status_requests)),
+            load_requests: Mutex::new(Some(load_requests)),
         }))
     }
 
@@ -191,6 +195,11 @@ impl Node {
     /// The channel of status requests that peers send. Only the first call returns it.
     pub fn status_requests(&self) -> Option<StatusRequests> {
         self.status_requests.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    /// The channel of load requests that peers send. Only the first call returns it.
+    pub fn load_requests(&self) -> Option<LoadRequests> {
+        self.load_requests.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     /// Waits until this member can serve: a read index has succeeded, and the membership has this

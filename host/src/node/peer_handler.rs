@@ -1,4 +1,5 @@
-//! Handles the peer requests that consensus cannot serve: digests, queries, lease TTLs and status.
+//! Handles the peer requests that consensus cannot serve: digests, queries, lease TTLs, status and
+//! load.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -21,6 +22,8 @@ use crate::runtime::ActiveQuerier;
 
 /// The requests of peers for this member's status. The API serves them, as it does for clients.
 pub type StatusRequests = mpsc::Receiver<oneshot::Sender<StatusResponse>>;
+/// Likewise, their requests for its load.
+pub type LoadRequests = mpsc::Receiver<(pb::LoadRequest, oneshot::Sender<pb::LoadResponse>)>;
 
 pub struct NodePeerHandler {
     pub digests: Arc<DigestHistory>,
@@ -30,6 +33,7 @@ pub struct NodePeerHandler {
     pub local_queries: LocalQueries,
     pub ttl_batches: mpsc::Sender<PeerTtlBatch>,
     pub status_requests: mpsc::Sender<oneshot::Sender<StatusResponse>>,
+    pub load_requests: mpsc::Sender<(pb::LoadRequest, oneshot::Sender<pb::LoadResponse>)>,
     /// The component that the log starts with; empty if it is unknown.
     pub first_machine: Bytes,
     pub upgrade: Arc<Upgrade>,
@@ -72,6 +76,14 @@ impl PeerHandler for NodePeerHandler {
         Box::pin(async move {
             let (reply, response) = oneshot::channel();
             self.status_requests.send(reply).await.ok()?;
+            response.await.ok()
+        })
+    }
+
+    fn load(&self, request: pb::LoadRequest) -> BoxFuture<'_, Option<pb::LoadResponse>> {
+        Box::pin(async move {
+            let (reply, response) = oneshot::channel();
+            self.load_requests.send((request, reply)).await.ok()?;
             response.await.ok()
         })
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use instar_config::limits;
 use proto::etcdserverpb::StatusResponse;
+use proto::instar::peer::{LoadRequest, LoadResponse};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::clock::ReplicatedClock;
@@ -151,8 +152,28 @@ impl Consensus {
 
     /// Asks a peer for its status, with a short timeout. `None` if its binary does not report it.
     pub async fn peer_status(&self, id: u64) -> Result<Option<StatusResponse>, PeerError> {
-        let (peers, limit) = (self.peers.clone(), limits::PEER_STATUS_TIMEOUT);
-        let request = async move { tokio::time::timeout(limit, peers.status_of(id)).await.ok() };
+        let peers = self.peers.clone();
+        self.ask_peer(limits::PEER_STATUS_TIMEOUT, async move { peers.status_of(id).await }).await
+    }
+
+    /// Asks a peer for its load, with a timeout. `None` if its binary does not report it.
+    pub async fn peer_load(
+        &self,
+        id: u64,
+        request: LoadRequest,
+    ) -> Result<Option<LoadResponse>, PeerError> {
+        let peers = self.peers.clone();
+        self.ask_peer(limits::PEER_LOAD_TIMEOUT, async move { peers.load_of(id, request).await })
+            .await
+    }
+
+    /// Runs a request on Raft's runtime, which has the connections.
+    async fn ask_peer<T: Send + 'static>(
+        &self,
+        limit: Duration,
+        request: impl Future<Output = Result<T, PeerError>> + Send + 'static,
+    ) -> Result<T, PeerError> {
+        let request = async move { tokio::time::timeout(limit, request).await.ok() };
         // The task is cancelled only at shutdown.
         let response = self.runtime.spawn(request).await.unwrap_or_default();
         response.unwrap_or(Err(PeerError::TimedOut(limit)))

@@ -9,7 +9,7 @@ use instar_config::{ClientLimit, ClientSetting, DEFAULT_WEIGHT, Subject};
 use super::rate_limit::RateLimit;
 
 /// The identity that shares are given to. It is the same on all of a client's connections.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ClientId {
     User(Arc<str>),
     /// The common name of a certificate, while authentication is off.

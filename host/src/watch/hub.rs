@@ -9,6 +9,7 @@ use std::task::Poll;
 use bytes::Bytes;
 use instar_config::{Caches, limits};
 use instar_env::{Bug, RarePath, tunable};
+use proto::instar::v1::TopRow;
 use tokio::sync::Notify;
 
 use super::history_cache::{HistoryCache, HistoryError};
@@ -170,6 +171,13 @@ impl WatchStream<'_> {
     pub fn set_shortcut(&self, shortcut: Box<dyn Shortcut>) {
         if let Some(stream) = self.hub.lock().streams.get_mut(&self.number) {
             stream.outbox.set_shortcut(shortcut);
+        }
+    }
+
+    /// Names the client and the method that its watchers count for.
+    pub fn set_owner(&self, owner: TopRow) {
+        if let Some(stream) = self.hub.lock().streams.get_mut(&self.number) {
+            *stream.owner = owner;
         }
     }
 

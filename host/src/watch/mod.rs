@@ -35,6 +35,7 @@ mod large_page;
 mod outbox;
 mod previous_cache;
 mod stream;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod throttle;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use instar_config::limits;
+use proto::instar::v1::TopRow;
 
 use super::outbox::Outbox;
 use super::watcher::{Watcher, WatcherKey};
@@ -27,6 +28,8 @@ pub struct Stream {
     /// A pending progress request, which gets its response once the hub reaches this revision.
     pub progress_wanted: Option<i64>,
     pub outbox: Outbox,
+    /// The client and the method that its watchers count for.
+    pub owner: Box<TopRow>,
 }
 
 impl Stream {

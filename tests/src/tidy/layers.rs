@@ -7,10 +7,11 @@ const HOST: &str = "host/src";
 
 /// The host's modules, highest first. A module may use those in later groups, but not the others
 /// of its own group.
-const LAYERS: [&[&str]; 8] = [
+const LAYERS: [&[&str]; 9] = [
     &["main"],
     &["server"],
     &["api"],
+    &["load"],
     &["watch", "lease", "scheduler"],
     &["node"],
     &["apply"],

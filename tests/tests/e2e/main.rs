@@ -28,6 +28,7 @@ mod late_writes;
 mod leases;
 mod library;
 mod linearizability;
+mod load;
 mod locks;
 mod machine_catch_up;
 mod machine_faults;
@@ -309,6 +310,7 @@ fn main() -> ExitCode {
         console::CASES,
         damage::CASES,
         faults::CASES,
+        load::CASES,
         module_faults::CASES,
         module_settings::CASES,
         releases::CASES,

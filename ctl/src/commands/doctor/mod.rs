@@ -7,6 +7,7 @@ mod clock;
 mod finding;
 mod free_space;
 mod instar_checks;
+mod load_checks;
 mod ports;
 mod servers;
 mod take_over;
@@ -110,6 +111,9 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         found.extend(take_over::check(servers, serving.first(), &endpoints, members).await);
     }
     report.add_all(found)?;
+    let all: Vec<_> = statuses.iter().map(|(status, _)| status).collect();
+    report
+        .add_all(load_checks::check(serving, &all, invocation.duration("command-timeout")).await)?;
     match report.problems {
         0 => line("nothing to mend"),
         count => {

@@ -13,10 +13,7 @@ use crate::command_line::Invocation;
 use crate::commands::support::interrupts::interrupted;
 use crate::commands::{connect_without_deadline, no_arguments, rpc};
 use crate::failure::Failure;
-use crate::output::{Format, Object, array, line};
-
-/// Clears the screen and moves the cursor to the top.
-const CLEAR: &str = "\x1b[H\x1b[2J";
+use crate::output::{CLEAR_SCREEN, Format, Object, array, line};
 
 pub async fn logs(mut invocation: Invocation) -> Result<(), Failure> {
     let request = pb::ModuleLogsRequest {
@@ -76,7 +73,7 @@ pub async fn top(mut invocation: Invocation) -> Result<(), Failure> {
         let rates = rates(&before, &after, interval);
         match output.format {
             Format::Json => line(json(&rates))?,
-            _ => line(format!("{}{}", if clears { CLEAR } else { "" }, text(&rates)))?,
+            _ => line(format!("{}{}", if clears { CLEAR_SCREEN } else { "" }, text(&rates)))?,
         }
         before = after;
         rounds -= 1;

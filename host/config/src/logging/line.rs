@@ -126,6 +126,27 @@ pub fn one_line(text: &str) -> String {
     escaped(text, |character, line| line.extend(character.escape_default()))
 }
 
+/// A key or other untrusted bytes as text. A backslash is doubled. `\xNN` stands for each byte of
+/// invalid UTF-8, and of a character that could control a terminal or reorder the line.
+pub fn printable(bytes: &[u8]) -> String {
+    let escape = |bytes: &[u8]| String::from_iter(bytes.iter().map(|it| format!("\\x{it:02x}")));
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            let is_layout = matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+            match character {
+                '\\' => text.push_str("\\\\"),
+                _ if character.is_control() || is_layout => {
+                    text.push_str(&escape(character.encode_utf8(&mut [0; 4]).as_bytes()));
+                }
+                _ => text.push(character),
+            }
+        }
+        text.push_str(&escape(chunk.invalid()));
+    }
+    text
+}
+
 /// A JSON string. serde_json escapes only the control characters below U+0020.
 fn quoted(text: &str) -> String {
     escaped(&serde_json::Value::from(text).to_string(), |character, line| {
@@ -157,7 +178,7 @@ fn caller(file: &str, line: u32) -> String {
 }
 
 /// `2006-01-02T15:04:05.000000Z`, always in UTC.
-fn timestamp(now: OffsetDateTime) -> String {
+pub(super) fn timestamp(now: OffsetDateTime) -> String {
     format!(
         "{:04}-{:02}-{:02}T{:02}:{:02}:{:02}.{:06}Z",
         now.year(),
@@ -173,6 +194,13 @@ fn timestamp(now: OffsetDateTime) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn printable_escapes_what_could_mislead() {
+        assert_eq!(printable("/größe/a b".as_bytes()), "/größe/a b");
+        assert_eq!(printable(b"\x1b[2J\n\xff\\x00"), r"\x1b[2J\x0a\xff\\x00");
+        assert_eq!(printable("\u{9b}\u{202e}".as_bytes()), r"\xc2\x9b\xe2\x80\xae");
+    }
 
     fn line() -> Line {
         Line {

@@ -18,13 +18,15 @@ mod tests;
 mod writer;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::{Config, LogConfig, LogFormat, LogLevel, Notice};
-pub use line::one_line;
+pub use line::{one_line, printable};
+pub use rotation::RotatingFile;
 pub use writer::Flusher;
 use writer::Writer;
 
@@ -60,6 +62,11 @@ pub fn set_up(config: &LogConfig) -> Result<Flusher, LogError> {
     let log = Log { level: config.level, format: config.format, writer };
     tracing::subscriber::set_global_default(log).map_err(|_| LogError::AlreadySetUp)?;
     Ok(flusher)
+}
+
+/// The time that was `ago` before now, in the format of the log.
+pub fn time_before(ago: Duration) -> String {
+    line::timestamp(time::OffsetDateTime::now_utc() - ago)
 }
 
 /// Logs the notices and warnings from parsing the configuration.

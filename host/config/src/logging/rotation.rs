@@ -18,7 +18,8 @@ use crate::LogRotation;
 const TIME_SHAPE: &str = "0000-00-00T00-00-00.000";
 const COMPRESSED: &str = ".gz";
 
-pub(super) struct RotatingFile {
+/// A log file. Each write must consist of whole lines.
+pub struct RotatingFile {
     path: PathBuf,
     rotation: LogRotation,
     file: File,
@@ -28,7 +29,9 @@ pub(super) struct RotatingFile {
 }
 
 impl RotatingFile {
-    pub(super) fn open(path: &Path, rotation: &LogRotation) -> io::Result<RotatingFile> {
+    /// # Errors
+    /// The file cannot be opened for appending.
+    pub fn open(path: &Path, rotation: &LogRotation) -> io::Result<RotatingFile> {
         let file = append_to(path)?;
         let bytes = file.metadata()?.len();
         let (path, rotation) = (path.to_owned(), rotation.clone());

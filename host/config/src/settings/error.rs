@@ -112,6 +112,12 @@ pub enum ConfigError {
     #[error("invalid --log-rotation-config-json: {0}")]
     LogRotation(String),
     #[error(
+        "a filter of the request log is set, but the log is off; name its file with --request-log"
+    )]
+    RequestLogFilter,
+    #[error("invalid --request-log-rotation-json: {0}")]
+    RequestLogRotation(String),
+    #[error(
         "TLS key/cert (--cert-file, --key-file) must be provided for client url {0} with HTTPS scheme"
     )]
     NoClientCertificate(String),

@@ -556,6 +556,30 @@ pub(super) static FLAGS: &[Flag] = &[
         "300ms",
         "Log a warning for a unary request that takes longer than this.",
     ),
+    flag("request-log", Logging, Text, "", "Write one JSON line per client request to this file."),
+    flag(
+        "request-log-prefix",
+        Logging,
+        Text,
+        "",
+        "Log only requests for keys with this prefix to --request-log.",
+    ),
+    flag(
+        "request-log-client",
+        Logging,
+        Text,
+        "",
+        "Log only the requests of this user to --request-log. A client without a user is named as \
+         in `instarctl top`.",
+    ),
+    flag("request-log-writes-only", Logging, Boolean, "false", "Log only writes to --request-log."),
+    flag(
+        "request-log-rotation-json",
+        Logging,
+        Text,
+        r#"{"maxsize": 100, "maxbackups": 10}"#,
+        "When --request-log is rotated, in the format of --log-rotation-config-json.",
+    ),
     flag(
         "enable-distributed-tracing",
         Tracing,

@@ -21,6 +21,7 @@ mod help;
 mod listeners;
 mod log_rotation;
 mod parse;
+mod request_log;
 mod security;
 #[cfg(test)]
 mod tests;
@@ -47,6 +48,7 @@ pub use help::version_text;
 pub use listeners::ListenerKind;
 pub use log_rotation::LogRotation;
 pub use parse::Notice;
+pub use request_log::RequestLogConfig;
 pub use security::{
     AllowedNames, CIPHER_SUITES, CertificateFiles, OwnCertificate, Security, SelfSigned,
     TlsProtocol, TlsVersion, TransportSecurity,
@@ -195,6 +197,8 @@ pub struct GrpcConfig {
     pub extensive_metrics: bool,
     /// A unary request that takes longer is logged.
     pub warning_duration: Duration,
+    /// `None` disables it.
+    pub request_log: Option<RequestLogConfig>,
     /// The interval between progress notifications for watchers that request them.
     pub watch_progress_notify_interval: Duration,
     /// `None` disables it.
@@ -424,6 +428,7 @@ fn grpc_config(given: &FlagValues) -> Result<GrpcConfig, ConfigError> {
         keepalive_timeout: or("grpc-keepalive-timeout", 20),
         extensive_metrics: text(given, "metrics") == "extensive",
         warning_duration: duration(given, "warning-unary-request-duration"),
+        request_log: RequestLogConfig::read(given)?,
         watch_progress_notify_interval: or("watch-progress-notify-interval", 600)
             .max(MIN_WATCH_PROGRESS_NOTIFY_INTERVAL),
         tracing: DistributedTracing::read(given)?,

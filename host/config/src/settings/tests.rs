@@ -113,6 +113,17 @@ fn log_rotation_flags_parse() {
 }
 
 #[test]
+fn request_log_flags_parse() {
+    let log = |arguments: &[&str]| config(arguments).grpc.request_log;
+    assert_eq!(log(&[]), None);
+    let filtered = log(&["--request-log=r.log", "--request-log-client=alice"]).unwrap();
+    assert_eq!((filtered.client.as_deref(), filtered.rotation.max_backups), (Some("alice"), 10));
+    assert!(
+        rejection(&["--request-log-writes-only"]).0.contains("name its file with --request-log")
+    );
+}
+
+#[test]
 fn wal_dir_and_no_fsync_flags_parse() {
     let defaults = config(&[]);
     assert!(defaults.wal_dir.is_none() && !defaults.unsafe_no_fsync);

@@ -13,6 +13,7 @@ mod components;
 mod error;
 mod identity;
 mod kv;
+mod load;
 mod member;
 mod watch;
 
@@ -29,6 +30,7 @@ pub use kv::{
     AuthBackend, BrowseBackend, KvBackend, LeaseBackend, Priority, Query, RangeOutcome,
     ReadResponse, WriteResponse,
 };
+pub use load::LoadBackend;
 pub use member::{
     MemberBackend, MemberInfo, MetricsBackend, NodeStatus, RaftStatus, StatusBackend,
 };
@@ -40,6 +42,7 @@ pub trait Backend:
     + BrowseBackend
     + ClusterBackend
     + LeaseBackend
+    + LoadBackend
     + MachineBackend
     + MaintenanceBackend
     + MetricsBackend

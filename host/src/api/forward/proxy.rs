@@ -24,7 +24,7 @@ use super::upstream::{EtcdCluster, FORWARDING, Sender, Target, Upstream, YES, la
 use crate::api::connection::secure;
 use crate::api::http::cors::{check_host, check_origin};
 use crate::api::http::response::{HttpResponse, JSON, TEXT, error, reply};
-use crate::api::identity::Caller;
+use crate::api::identity;
 use crate::api::net::listener::{Port, Protocols};
 use crate::api::net::socket::Detached;
 
@@ -167,7 +167,7 @@ impl Client {
     async fn call(&self, request: Request<Incoming>) -> Result<HttpResponse, &'static str> {
         let upstream = self.upstream(request.headers()).await?;
         let has_only_certificate =
-            self.has_certificate && Caller::of_http1(request.headers(), &None).token().is_none();
+            self.has_certificate && identity::token(request.headers()).is_none();
         // These calls need no identity.
         let is_open = ["/etcdserverpb.Auth/Authenticate", "/grpc.health.v1.Health/Check"]
             .contains(&request.uri().path());

@@ -273,6 +273,7 @@ pub(crate) struct Responder<'a> {
     backlog: &'a SendBacklog,
     /// Counts sent messages.
     meter: Call<'a>,
+    sent_bytes: usize,
 }
 
 impl<'a> Responder<'a> {
@@ -289,6 +290,7 @@ impl<'a> Responder<'a> {
             is_mid_message: false,
             backlog,
             meter,
+            sent_bytes: 0,
         }
     }
 
@@ -322,6 +324,7 @@ impl<'a> Responder<'a> {
 
     fn reclaim_stream(&mut self) {
         if let Some(shared) = self.shared.take() {
+            self.sent_bytes += shared.sent_bytes();
             self.stream = shared.stream().take();
         }
     }
@@ -343,7 +346,7 @@ impl<'a> Responder<'a> {
         frame: Frame,
         traffic: Traffic,
     ) -> Result<(), Disconnected> {
-        self.meter.sent(frame.bytes().saturating_sub(FRAME_PREFIX_BYTES));
+        self.count(frame.message_bytes());
         if frame.bytes() <= limits::SMALL_MESSAGE_BYTES {
             let stream = self.stream()?;
             let mut rest = frame.head;
@@ -395,8 +398,14 @@ impl<'a> Responder<'a> {
     }
 
     /// Counts a message. Call it before passing the message to `poll_send`.
-    pub(crate) fn count(&self, bytes: usize) {
+    pub(crate) fn count(&mut self, bytes: usize) {
         self.meter.sent(bytes);
+        self.sent_bytes += bytes;
+    }
+
+    /// The size of all messages so far, including those that were sent directly.
+    pub(crate) fn sent_bytes(&self) -> usize {
+        self.sent_bytes + self.shared.as_ref().map_or(0, SharedSendStream::sent_bytes)
     }
 
     /// Ends the call.

@@ -6,6 +6,7 @@
 //!
 //! Without it, the benchmark `watch-fanout` uses about 60 % more CPU per event.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -17,11 +18,16 @@ use crate::metrics::SentMessages;
 
 /// Holds the stream while it is shared. Empty once the call has reclaimed it.
 #[derive(Clone)]
-pub(crate) struct SharedSendStream(Arc<Mutex<Option<SendStream<Bytes>>>>);
+pub(crate) struct SharedSendStream(Arc<(Mutex<Option<SendStream<Bytes>>>, AtomicUsize)>);
 
 impl SharedSendStream {
     pub(crate) fn stream(&self) -> MutexGuard<'_, Option<SendStream<Bytes>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The size of the messages that were sent directly.
+    pub(crate) fn sent_bytes(&self) -> usize {
+        self.0.1.load(Ordering::Relaxed)
     }
 }
 
@@ -38,7 +44,7 @@ impl DirectSender {
         stream: SendStream<Bytes>,
         meter: SentMessages,
     ) -> (DirectSender, SharedSendStream) {
-        let shared = SharedSendStream(Arc::new(Mutex::new(Some(stream))));
+        let shared = SharedSendStream(Arc::new((Mutex::new(Some(stream)), AtomicUsize::new(0))));
         (
             DirectSender { shared: shared.clone(), left_bytes: limits::DIRECT_SEND_BYTES, meter },
             shared,
@@ -62,6 +68,7 @@ impl DirectSender {
         if is_sent {
             self.left_bytes -= bytes;
             self.meter.sent(bytes - FRAME_PREFIX_BYTES);
+            self.shared.0.1.fetch_add(bytes - FRAME_PREFIX_BYTES, Ordering::Relaxed);
         }
         is_sent
     }

@@ -3,6 +3,9 @@
 use super::status::{Code, Status};
 use super::wire::EtcdRequest;
 
+pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
+pub(crate) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+
 /// The gRPC methods that the server implements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Method {
@@ -64,6 +67,10 @@ pub(crate) enum Method {
     BrowseMeasure,
     ClusterStatus,
     TransferLeader,
+    LoadTop,
+    LoadSizes,
+    LoadFollow,
+    LoadHistory,
     HealthCheck,
     HealthList,
     HealthWatch,
@@ -83,7 +90,7 @@ impl Method {
             "/etcdserverpb.Lease/LeaseGrant" => Method::LeaseGrant,
             "/etcdserverpb.Lease/LeaseRevoke" => Method::LeaseRevoke,
             "/etcdserverpb.Lease/LeaseTimeToLive" => Method::LeaseTimeToLive,
-            "/etcdserverpb.Lease/LeaseKeepAlive" => Method::LeaseKeepAlive,
+            KEEP_ALIVE => Method::LeaseKeepAlive,
             "/etcdserverpb.Lease/LeaseLeases" => Method::LeaseLeases,
             "/v3lockpb.Lock/Lock" => Method::Lock,
             "/v3lockpb.Lock/Unlock" => Method::Unlock,
@@ -100,12 +107,29 @@ impl Method {
             "/etcdserverpb.Maintenance/Snapshot" => Method::Snapshot,
             "/etcdserverpb.Maintenance/Downgrade" => Method::Downgrade,
             "/etcdserverpb.Cluster/MemberList" => Method::MemberList,
-            "/etcdserverpb.Watch/Watch" => Method::Watch,
+            WATCH => Method::Watch,
             "/etcdserverpb.Cluster/MemberAdd" => Method::MemberAdd,
             "/etcdserverpb.Cluster/MemberRemove" => Method::MemberRemove,
             "/etcdserverpb.Cluster/MemberUpdate" => Method::MemberUpdate,
             "/etcdserverpb.Cluster/MemberPromote" => Method::MemberPromote,
             "/etcdserverpb.Maintenance/MoveLeader" => Method::MoveLeader,
+            "/grpc.health.v1.Health/Check" => Method::HealthCheck,
+            "/grpc.health.v1.Health/List" => Method::HealthList,
+            "/grpc.health.v1.Health/Watch" => Method::HealthWatch,
+            "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
+            | "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo" => {
+                Method::Reflection
+            }
+            _ => {
+                return AuthMethod::find(path)
+                    .map(Method::Auth)
+                    .or_else(|| Method::of_instar(path));
+            }
+        })
+    }
+
+    fn of_instar(path: &str) -> Option<Method> {
+        Some(match path {
             "/instar.v1.Machine/List" => Method::MachineList,
             "/instar.v1.Machine/Put" => Method::MachinePut,
             "/instar.v1.Machine/Prepare" => Method::MachinePrepare,
@@ -132,14 +156,11 @@ impl Method {
             "/instar.v1.Browse/Measure" => Method::BrowseMeasure,
             "/instar.v1.Cluster/Status" => Method::ClusterStatus,
             "/instar.v1.Cluster/TransferLeader" => Method::TransferLeader,
-            "/grpc.health.v1.Health/Check" => Method::HealthCheck,
-            "/grpc.health.v1.Health/List" => Method::HealthList,
-            "/grpc.health.v1.Health/Watch" => Method::HealthWatch,
-            "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
-            | "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo" => {
-                Method::Reflection
-            }
-            _ => return AuthMethod::find(path).map(Method::Auth),
+            "/instar.v1.Load/Top" => Method::LoadTop,
+            "/instar.v1.Load/Sizes" => Method::LoadSizes,
+            "/instar.v1.Load/Follow" => Method::LoadFollow,
+            "/instar.v1.Load/History" => Method::LoadHistory,
+            _ => return None,
         })
     }
 
@@ -161,7 +182,39 @@ impl Method {
                 | Method::ModuleGet
                 | Method::BrowseSearch
                 | Method::BrowseMeasure
+                | Method::LoadSizes
+                | Method::LoadFollow
         )
+    }
+
+    /// Whether a call lasts for as long as a client wants, so that its duration says nothing about
+    /// the server.
+    pub(crate) fn is_open_ended(self) -> bool {
+        matches!(self, Method::Lock | Method::Campaign)
+            || self.is_stream() && self != Method::LeaseKeepAlive
+    }
+
+    /// Whether a call may change keys, leases, users, members, alarms or components.
+    pub(crate) fn may_write(self) -> bool {
+        use EtcdRequest::{AuthRoleGet, AuthRoleList, AuthStatus, AuthUserGet, AuthUserList};
+        use Method::*;
+        match self {
+            Put | DeleteRange | Txn | Compact | LeaseGrant | LeaseRevoke | Alarm => true,
+            Lock | Unlock | Campaign | Proclaim | Resign | ModuleCall => true,
+            MemberAdd | MemberRemove | MemberUpdate | MemberPromote => true,
+            MoveLeader | TransferLeader | Defragment | Downgrade | UpgradeFinalise => true,
+            MachinePut | MachinePrepare | MachineActivate | MachineRollback | MachineFinalise => {
+                true
+            }
+            ModulePut | ModuleActivate | ModuleConfigure | ModuleDisable | ModuleRemove => true,
+            Auth(AuthMethod::Authenticate) => false,
+            Auth(AuthMethod::Other(request)) => !matches!(
+                request,
+                AuthStatus | AuthUserGet | AuthUserList | AuthRoleGet | AuthRoleList
+            ),
+            Auth(_) => true,
+            _ => false,
+        }
     }
 
     /// Whether this is a stream for which the host itself must require the root role.
@@ -174,6 +227,8 @@ impl Method {
                 | Method::ModulePut
                 | Method::ModuleLogs
                 | Method::ModuleGet
+                | Method::LoadSizes
+                | Method::LoadFollow
         )
     }
 
@@ -185,10 +240,11 @@ impl Method {
 }
 
 /// The services that have at least one implemented method.
-pub(crate) const SERVICES: [&str; 16] = [
+pub(crate) const SERVICES: [&str; 17] = [
     AUTH_SERVICE,
     "instar.v1.Browse",
     "instar.v1.Cluster",
+    "instar.v1.Load",
     "instar.v1.Machine",
     "instar.v1.Module",
     "instar.v1.Upgrade",

@@ -227,6 +227,11 @@ impl<'r, 'c> Responses<'r, 'c> {
         self.queued_bytes
     }
 
+    /// The size of all messages so far, including the queued ones.
+    pub(crate) fn sent_bytes(&self) -> usize {
+        self.responder.sent_bytes()
+    }
+
     /// Sends a message now if flow control allows, otherwise in `drive`. Check `has_room` first.
     pub(crate) fn push(&mut self, frame: Frame) {
         self.push_later(frame);
@@ -238,7 +243,7 @@ impl<'r, 'c> Responses<'r, 'c> {
 
     /// Queues a message for the next `drive`, which coalesces small messages.
     pub(crate) fn push_later(&mut self, frame: Frame) {
-        self.responder.count(frame.bytes().saturating_sub(FRAME_PREFIX_BYTES));
+        self.responder.count(frame.message_bytes());
         self.queued_bytes += frame.bytes();
         self.queue.push_back(frame);
     }

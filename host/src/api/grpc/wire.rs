@@ -169,8 +169,13 @@ impl Frame {
         self.head.len() + self.body.len()
     }
 
+    /// The size without gRPC's prefix.
+    pub(crate) fn message_bytes(&self) -> usize {
+        self.bytes().saturating_sub(FRAME_PREFIX_BYTES)
+    }
+
     /// A message made of `before_bytes` written by `write`, followed by `body`.
-    fn new(before_bytes: usize, write: impl FnOnce(&mut BytesMut), body: Bytes) -> Frame {
+    fn new(before_bytes: usize, write: impl FnOnce(&mut BytesMut), body: &Bytes) -> Frame {
         let copied = if body.len() <= COPY_BYTES { body.len() } else { 0 };
         // Exact capacity: with spare capacity, `freeze` allocates a second time.
         let mut head = BytesMut::with_capacity(FRAME_PREFIX_BYTES + before_bytes + copied);
@@ -180,15 +185,15 @@ impl Frame {
         write(&mut head);
         debug_assert_eq!(head.len(), FRAME_PREFIX_BYTES + before_bytes);
         if body.len() > COPY_BYTES {
-            return Frame { head: head.freeze(), body };
+            return Frame { head: head.freeze(), body: body.clone() };
         }
-        head.put_slice(&body);
+        head.put_slice(body);
         Frame { head: head.freeze(), body: Bytes::new() }
     }
 
     /// Frames an encoded message.
     pub(crate) fn plain(message: Bytes) -> Frame {
-        Frame::new(0, |_| {}, message)
+        Frame::new(0, |_| {}, &message)
     }
 
     /// Frames a message without adding a header.
@@ -197,7 +202,7 @@ impl Frame {
     }
 
     /// Frames a header followed by the rest of a response.
-    pub(crate) fn response(header: &ResponseHeader, body: Bytes) -> Frame {
+    pub(crate) fn response(header: &ResponseHeader, body: &Bytes) -> Frame {
         Frame::new(header.bytes(), |out| header.put(out), body)
     }
 
@@ -211,7 +216,7 @@ impl Frame {
             header.put(out);
             write_rest(out);
         };
-        Frame::new(header.bytes() + rest_bytes, write, Bytes::new())
+        Frame::new(header.bytes() + rest_bytes, write, &Bytes::new())
     }
 
     /// RangeStreamResponse{range_response: {header?, ...}}.
@@ -224,7 +229,7 @@ impl Frame {
                 header.put(out);
             }
         };
-        Frame::new(before_bytes, write, body)
+        Frame::new(before_bytes, write, &body)
     }
 }
 
@@ -355,7 +360,7 @@ mod tests {
                 ..body.clone()
             };
             let encoded = Bytes::from(body.encode_to_vec());
-            let frame = Frame::response(&header, encoded.clone());
+            let frame = Frame::response(&header, &encoded);
             assert_eq!(unframed(&frame), whole.encode_to_vec());
             let stream = |response| pb::RangeStreamResponse { range_response: Some(response) };
             let frame = Frame::range_stream(Some(&header), encoded.clone());

@@ -1,11 +1,14 @@
 //! Calls and queries of a module's procedures over HTTP. The request body is the argument, and the
 //! response body is the result.
 
+use std::time::Instant;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use http::header::ACCESS_CONTROL_EXPOSE_HEADERS;
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode};
+use http_body::Body as _;
 use http_body_util::{BodyExt, Limited};
 use instar_config::limits;
 use percent_encoding::percent_decode_str;
@@ -15,12 +18,15 @@ use super::body::RequestBody;
 use super::gateway;
 use super::query::Query;
 use super::response::{HttpResponse, JSON, reply};
+use crate::api::accounting::{self, Ended};
 use crate::api::backend::ProcedureBackend;
 use crate::api::context::Service;
+use crate::api::grpc::method::Method as GrpcMethod;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::identity::{self, Address, Caller};
 use crate::api::services::checks::reject_learner;
 use crate::api::services::procedure;
+use crate::load::Account;
 
 const REVISION: HeaderName = HeaderName::from_static("instar-revision");
 const NEXT_PAGE_TOKEN: HeaderName = HeaderName::from_static("instar-next-page-token");
@@ -34,18 +40,18 @@ pub(crate) async fn call<C: ProcedureBackend>(
     path: &str,
     request: Request<RequestBody>,
 ) -> HttpResponse {
-    let (head, body) = request.into_parts();
+    let ((head, body), account) = (request.into_parts(), Account::default());
+    let caller = Caller::of_http1(&head.headers, address, &account);
     let served = async {
         let (name, procedure) = target(path, &head.method)?;
         reject_learner(service.backend.raft_status())?;
-        let caller = Caller::of_http1(&head.headers, address);
         let principal = identity::of_module_caller(service, caller).await?;
-        let argument = argument(service, body).await?;
+        let argument = argument(service, caller, body).await?;
         let request = pb::CallModuleRequest { name, procedure, argument };
         let response = procedure::call(service, caller, request, principal).await?;
         Ok(result(response.result, response.revision))
     };
-    served.await.unwrap_or_else(|status: Status| gateway::reject(&status))
+    recorded(service, caller, (GrpcMethod::ModuleCall, "/instar.v1.Module/Call"), served).await
 }
 
 /// `POST /instar/v1/queries/<name>/<procedure>?revision=N&serializable=true&page_token=T`. All
@@ -56,17 +62,17 @@ pub(crate) async fn query<C: ProcedureBackend>(
     path: &str,
     request: Request<RequestBody>,
 ) -> HttpResponse {
-    let (head, body) = request.into_parts();
+    let ((head, body), account) = (request.into_parts(), Account::default());
+    let caller = Caller::of_http1(&head.headers, address, &account);
     let served = async {
         let (name, procedure) = target(path, &head.method)?;
         let options = options(&Query::parse(head.uri.query().unwrap_or_default()))?;
         if !options.serializable {
             reject_learner(service.backend.raft_status())?;
         }
-        let argument = argument(service, body).await?;
+        let argument = argument(service, caller, body).await?;
         let request = pb::QueryModuleRequest { name, procedure, argument, ..options };
-        let page =
-            procedure::query(service, Caller::of_http1(&head.headers, address), request).await?;
+        let page = procedure::query(service, caller, request).await?;
         let mut response = result(page.result, page.revision);
         if !page.next_page_token.is_empty() {
             let token = HeaderValue::try_from(URL_SAFE_NO_PAD.encode(page.next_page_token));
@@ -75,7 +81,22 @@ pub(crate) async fn query<C: ProcedureBackend>(
         }
         Ok(response)
     };
-    served.await.unwrap_or_else(|status: Status| gateway::reject(&status))
+    recorded(service, caller, (GrpcMethod::ModuleQuery, "/instar.v1.Module/Query"), served).await
+}
+
+/// Serves a request, and records it as a call of the same method in gRPC.
+async fn recorded<C: ProcedureBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    (method, path): (GrpcMethod, &str),
+    serve: impl Future<Output = Result<HttpResponse, Status>>,
+) -> HttpResponse {
+    let started = Instant::now();
+    let served = serve.await;
+    let sent_bytes = served.as_ref().map_or(0, |it| it.body().size_hint().lower() as usize);
+    let (error, took) = (served.as_ref().err(), started.elapsed());
+    accounting::record(service, caller, &Ended { method, path, error, sent_bytes, started, took });
+    served.unwrap_or_else(|status| gateway::reject(&status))
 }
 
 /// The module and the procedure that a request names.
@@ -117,12 +138,17 @@ fn options(parameters: &Query) -> Result<pb::QueryModuleRequest, Status> {
 
 async fn argument<C: ProcedureBackend>(
     service: &Service<C>,
+    caller: Caller<'_>,
     body: RequestBody,
 ) -> Result<Bytes, Status> {
     let max_bytes = service.settings.max_request_bytes as usize;
     let body = Limited::new(body, max_bytes).collect();
     match tokio::time::timeout(limits::RECEIVE_STALL, body).await {
-        Ok(Ok(body)) => Ok(body.to_bytes()),
+        Ok(Ok(body)) => {
+            let argument = body.to_bytes();
+            caller.account.notes().request_bytes = argument.len();
+            Ok(argument)
+        }
         Ok(Err(_)) => {
             let message = "instar: the argument is too large or truncated";
             Err(Status::new(Code::InvalidArgument, message))

@@ -18,6 +18,7 @@ use http::{Method as HttpMethod, Request, StatusCode, request};
 use instar_config::limits;
 
 use self::stream_abort::interrupted;
+use super::accounting::{self, Ended};
 use super::backend::{Backend, RequestError};
 use super::context::Service;
 use super::grpc::backpressure::{SendBacklog, SendPermit};
@@ -32,21 +33,29 @@ use super::grpc::wire::Frame;
 use super::identity::{self, Address, Caller};
 use super::services::checks::check_stream_metadata;
 use super::services::{
-    auth, browse, cluster, cluster_status, election, health, kv, lease, lock, machine, maintenance,
-    module, procedure, reflection, watch,
+    auth, browse, cluster, cluster_status, election, health, kv, lease, load, lock, machine,
+    maintenance, module, procedure, reflection, watch,
 };
+use crate::load::{Account, Stage};
 use crate::metrics::Call;
 
 /// Rejects a call because its connection has too many in flight.
 pub(crate) fn reject<C: Backend>(
     service: &Service<C>,
     backlog: &SendBacklog,
-    request: &Request<RecvStream>,
+    address: Address,
+    request: Request<RecvStream>,
     response: SendResponse<Bytes>,
 ) {
-    let meter = service.calls.begin(service.thread, request.uri().path());
-    let status = Status::from(RequestError::TooManyRequests);
-    meter.handled(status.code, Duration::ZERO);
+    let ((head, _body), account) = (request.into_parts(), Account::default());
+    let (path, status) = (head.uri.path(), Status::from(RequestError::TooManyRequests));
+    let meter = service.calls.begin(service.thread, path);
+    let (started, took) = (Instant::now(), Duration::ZERO);
+    meter.handled(status.code, took);
+    if let Some(method) = Method::find(path) {
+        let ended = Ended { method, path, error: Some(&status), sent_bytes: 0, started, took };
+        accounting::record(service, Caller::of(&head, &address, &account), &ended);
+    }
     Responder::new(response, backlog, meter).finish(Err(status));
 }
 
@@ -73,35 +82,38 @@ pub(crate) async fn serve<C: Backend>(
         Ok(deadline) => deadline,
         Err((code, status)) => return responder.reject(code, &status),
     };
-    let started = Instant::now();
-    let outcome = {
-        let mut run = pin!(run(&service, (&head, &address), body, &mut responder, meter));
-        match deadline {
-            Some(deadline) => match tokio::time::timeout(deadline, run.as_mut()).await {
-                Ok(outcome) => outcome,
-                Err(_) => Ok(Err(Status::new(Code::DeadlineExceeded, "context deadline exceeded"))),
-            },
-            None => run.await,
+    let (started, account, path) = (Instant::now(), Account::default(), head.uri.path());
+    let (method, caller) = (Method::find(path), Caller::of(&head, &address, &account));
+    let outcome = match method {
+        None => Ok(Err(no_such_method(path))),
+        Some(method) => {
+            let mut run = pin!(run(&service, method, caller, body, &mut responder, meter));
+            match deadline {
+                Some(deadline) => {
+                    tokio::time::timeout(deadline, run.as_mut()).await.unwrap_or_else(|_| {
+                        Ok(Err(Status::new(Code::DeadlineExceeded, "context deadline exceeded")))
+                    })
+                }
+                None => run.await,
+            }
         }
     };
-    let took = started.elapsed();
-    let code = match &outcome {
-        Ok(Ok(())) => 0,
-        Ok(Err(status)) => status.code,
-        Err(Disconnected) => Code::Cancelled as u32,
-    };
+    let (took, cancelled) = (started.elapsed(), Status::new(Code::Cancelled, ""));
+    let error = outcome.as_ref().map_or(Some(&cancelled), |result| result.as_ref().err());
+    let (code, message) = error.map_or((0, ""), |status| (status.code, &status.message));
     meter.handled(code, took);
     if let Some(spans) = &service.spans {
-        let message = match &outcome {
-            Ok(Err(status)) => status.message.as_str(),
-            _ => "",
-        };
         spans.record(&head, took, code, message);
     }
-    if took > service.settings.grpc.warning_duration && meter.is_unary() {
-        // Matches etcd's text, which log alerts search for.
-        let path = head.uri.path();
-        tracing::warn!("response type" = path, "time spent" = ?took, code, "request stats");
+    // These streams record each of their requests.
+    if let Some(method) = method.filter(|it| !matches!(it, Method::Watch | Method::LeaseKeepAlive))
+    {
+        let ended =
+            Ended { method, path, error, sent_bytes: responder.sent_bytes(), started, took };
+        accounting::record(&service, caller, &ended);
+        if meter.is_unary() || matches!(method, Method::ModuleCall | Method::ModuleQuery) {
+            accounting::warn_if_slow(&service, caller, &ended);
+        }
     }
     match outcome {
         Ok(result) => responder.finish(result),
@@ -151,14 +163,13 @@ fn check_head(head: &request::Parts) -> Result<Option<Duration>, (StatusCode, St
 
 async fn run<C: Backend>(
     service: &Service<C>,
-    (head, address): (&request::Parts, &Address),
+    method: Method,
+    caller: Caller<'_>,
     mut body: RecvStream,
     responder: &mut Responder<'_>,
     meter: Call<'_>,
 ) -> Result<Result<(), Status>, Disconnected> {
-    let (path, caller) = (head.uri.path(), Caller::of(head, address));
-    let Some(method) = Method::find(path) else { return Ok(Err(no_such_method(path))) };
-    let encoding = match Encoding::of(&head.headers) {
+    let encoding = match Encoding::of(caller.headers) {
         Ok(encoding) => encoding,
         Err(status) => return Ok(Err(status)),
     };
@@ -166,13 +177,13 @@ async fn run<C: Backend>(
         let with = (responder, meter);
         return Box::pin(stream(service, method, caller, (body, encoding), with)).await;
     }
-    let backlog = responder.backlog();
+    let (backlog, account) = (responder.backlog(), caller.account);
     let receive = async {
-        let permit = backlog.permit().await;
+        let permit = account.time(Stage::Queue, pin!(backlog.permit())).await;
         let max_bytes = service.max_message_bytes();
         let large = LargeMessages { budget: &service.large_messages, backlog };
-        let message = call::receive(&mut body, max_bytes, large, encoding).await?;
-        Ok::<_, Status>((permit, message))
+        let message = pin!(call::receive(&mut body, max_bytes, large, encoding));
+        Ok::<_, Status>((permit, account.time(Stage::Receive, message).await?))
     };
     // The permit is held until the call ends.
     let (mut permit, message) = match unless_disconnected(responder, pin!(receive)).await? {
@@ -185,6 +196,10 @@ async fn run<C: Backend>(
     };
     meter.received(message.bytes.len());
     let message = &message.bytes;
+    // Even the length of a password stays out of the logs.
+    if !matches!(method, Method::Auth(_)) {
+        account.received(message.clone());
+    }
     match method {
         Method::RangeStream => {
             Box::pin(kv::range_stream(service, caller, message, &mut permit, responder)).await
@@ -198,7 +213,10 @@ async fn run<C: Backend>(
                 unless_disconnected(responder, response).await?
             };
             match response {
-                Ok(frame) => responder.message(frame, permit.traffic()).await.map(Ok),
+                Ok(frame) => {
+                    let send = pin!(responder.message(frame, permit.traffic()));
+                    account.time(Stage::Send, send).await.map(Ok)
+                }
                 Err(status) => Ok(Err(status)),
             }
         }
@@ -305,6 +323,8 @@ async fn serve_rare<C: Backend>(
         Method::ModuleLogs => module::logs(service, requests, responses).await,
         Method::BrowseSearch => browse::search(service, caller, requests, responses).await,
         Method::BrowseMeasure => browse::measure(service, caller, requests, responses).await,
+        Method::LoadSizes => browse::sizes(service, caller, requests, responses).await,
+        Method::LoadFollow => load::follow(service, requests, responses).await,
         Method::Observe => election::observe(service, caller, requests, responses).await,
         other => Ok(Err(no_such_method(&format!("/{other:?}")))),
     }
@@ -351,6 +371,8 @@ async fn dispatch_rare<C: Backend>(
         Method::ClusterStatus => cluster_status::status(service, caller, message).await,
         Method::TransferLeader => cluster_status::transfer_leader(service, caller, message).await,
         Method::BrowseLevel => browse::level(service, caller, message, permit).await,
+        Method::LoadTop => load::top(service, caller, message).await,
+        Method::LoadHistory => load::history(service, caller, message).await,
         Method::MemberList => cluster::member_list(service, caller, message).await,
         Method::MemberAdd
         | Method::MemberRemove

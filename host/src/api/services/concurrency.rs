@@ -19,13 +19,14 @@ use proto::{etcdserverpb as pb, prefix_end};
 use tokio::sync::watch;
 
 use super::quota;
-use crate::api::admission;
 use crate::api::backend::{KvBackend, MemberBackend, RequestError, WatchBackend};
 use crate::api::context::Service;
 use crate::api::grpc::backpressure::SendBacklog;
+use crate::api::grpc::method::WATCH;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::{self, EtcdRequest};
 use crate::api::identity::{self, Caller, Principal};
+use crate::api::{accounting, admission};
 use crate::apply::WatchEvent;
 use crate::runtime::Route;
 use crate::watch::{WatchMessage, WatchRequest, WatchStream};
@@ -171,6 +172,7 @@ impl<C: KvBackend + WatchBackend> LocalClient<'_, C> {
         identity::require(self.service, self.caller, Right::Read(keys)).await.map_err(unknown)?;
         let backend = &*self.service.backend;
         let stream = backend.watches().open();
+        stream.set_owner(self.caller.known_source().row(accounting::method_name(WATCH)));
         stream.create(&request);
         Ok(LocalWatch { backend, stream })
     }

@@ -75,7 +75,7 @@ pub(crate) async fn unary<C: KvBackend + WatchBackend>(
             (leader.revision, response.encode_to_vec())
         }
     };
-    Ok(Frame::response(&service.header(revision), body.into()))
+    Ok(Frame::response(&service.header(revision), &body.into()))
 }
 
 fn prefix(name: &[u8]) -> Vec<u8> {
@@ -227,7 +227,7 @@ async fn follow<C: KvBackend + WatchBackend>(
             }
             // A put event encodes like a LeaderResponse without a header: a KeyValue in field 2.
             let response = event.encoded.clone().into();
-            responses.send(Frame::response(&service.header(received.revision), response)).await?;
+            responses.send(Frame::response(&service.header(received.revision), &response)).await?;
         }
     }
     Ok(false)

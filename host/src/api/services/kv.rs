@@ -19,6 +19,7 @@ use crate::api::grpc::method::Method;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::{self, EtcdRequest, Frame, InternalRequest};
 use crate::api::identity::{self, Caller};
+use crate::load::Stage;
 use crate::metrics::metrics;
 use crate::runtime::{Admission, Route};
 
@@ -96,7 +97,19 @@ pub(crate) async fn propose<C: KvBackend>(
         return Err(Status::new(Code::InvalidArgument, "etcdserver: request is too large"));
     }
     let proposed = admission::write(service, caller, request).await?;
-    Ok(Frame::response(&service.header(proposed.revision), proposed.body))
+    Ok(respond(service, caller, proposed.revision, proposed.body))
+}
+
+fn respond<C: KvBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    revision: u64,
+    body: Bytes,
+) -> Frame {
+    let frame = Frame::response(&service.header(revision), &body);
+    let mut notes = caller.account.notes();
+    (notes.revision, notes.response) = (revision, body);
+    frame
 }
 
 /// Runs a query once the state is recent enough and the client's backlog is below the limit. The
@@ -109,7 +122,7 @@ async fn read<C: KvBackend>(
     permit: &mut SendPermit<'_>,
 ) -> Result<ReadResponse, Status> {
     if admission.route == Route::Read {
-        service.backend.read_index().await?;
+        caller.account.time(Stage::Raft, pin!(service.backend.read_index())).await?;
     }
     admission::read(service, caller, request, admission.heavy, permit).await
 }
@@ -122,7 +135,7 @@ pub(crate) async fn query<C: KvBackend>(
     permit: &mut SendPermit<'_>,
 ) -> Result<Frame, Status> {
     let response = read(service, caller, request, admission, permit).await?;
-    Ok(Frame::response(&service.header(response.revision), response.body))
+    Ok(respond(service, caller, response.revision, response.body))
 }
 
 /// Responds when the compaction is applied or, if it is `physical`, when this member has removed
@@ -186,7 +199,8 @@ pub(crate) async fn range_stream<C: KvBackend>(
         };
         let header = response.next.is_none().then(|| service.header(response.revision));
         let frame = Frame::range_stream(header.as_ref(), response.body);
-        responder.message(frame, permit.traffic()).await?;
+        caller.account.notes().revision = response.revision;
+        caller.account.time(Stage::Send, pin!(responder.message(frame, permit.traffic()))).await?;
         match response.next {
             Some(next) => request = next,
             None => return Ok(Ok(())),

@@ -2,6 +2,7 @@
 //! TTLs.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -14,13 +15,14 @@ use proto::instar::kv::auth_check::Right;
 use super::checks::check_metadata;
 use super::kv;
 use super::quota;
+use crate::api::accounting::{self, Ended};
 use crate::api::admission;
 use crate::api::backend::LeaseBackend;
 use crate::api::context::Service;
 use crate::api::grpc::backpressure::SendPermit;
 use crate::api::grpc::call::Disconnected;
 use crate::api::grpc::decode::{decode, decode_streamed};
-use crate::api::grpc::method::Method;
+use crate::api::grpc::method::{KEEP_ALIVE, Method};
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::streaming::{Requests, Responses};
 use crate::api::grpc::wire::{self, EtcdRequest, Frame, InternalRequest};
@@ -77,7 +79,9 @@ async fn grant<C: LeaseBackend>(
         return Err(rejection.into());
     }
     let bytes = grant.encoded_len();
-    kv::propose(service, caller, EtcdRequest::LeaseGrant, request, bytes).await
+    let granted = kv::propose(service, caller, EtcdRequest::LeaseGrant, request, bytes).await?;
+    service.load.leases.granted(grant.id, caller.known_source().row("Lease/LeaseGrant"));
+    Ok(granted)
 }
 
 async fn time_to_live<C: LeaseBackend>(
@@ -156,9 +160,11 @@ pub(crate) async fn keep_alive<C: LeaseBackend>(
             },
             driven = responses.drive() => driven?,
             message = requests.next(), if reads => {
-                let request = |message| decode_streamed::<pb::LeaseKeepAliveRequest>(&message);
+                let request = |message: Bytes| {
+                    Ok((decode_streamed::<pb::LeaseKeepAliveRequest>(&message)?.id, message.len()))
+                };
                 match message.and_then(|message| message.map(request).transpose()) {
-                    Ok(Some(request)) => renewals.push(renew(service, caller, request.id)),
+                    Ok(Some(request)) => renewals.push(renew_and_record(service, caller, request)),
                     Ok(None) => end = Some(Ok(())),
                     Err(status) => end = Some(Err(status)),
                 }
@@ -203,6 +209,21 @@ impl<F: Future> Drop for Renewals<'_, F> {
     }
 }
 
+async fn renew_and_record<C: LeaseBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    (id, request_bytes): (i64, usize),
+) -> Result<Frame, Status> {
+    let started = Instant::now();
+    let renewed = renew(service, caller, id).await;
+    caller.account.notes().request_bytes = request_bytes;
+    let sent_bytes = renewed.as_ref().map_or(0, Frame::message_bytes);
+    let (error, took) = (renewed.as_ref().err(), started.elapsed());
+    let (method, path) = (Method::LeaseKeepAlive, KEEP_ALIVE);
+    accounting::record(service, caller, &Ended { method, path, error, sent_bytes, started, took });
+    renewed
+}
+
 /// Serves one request. A lease that does not exist gets a TTL of 0.
 async fn renew<C: LeaseBackend>(
     service: &Service<C>,
@@ -217,5 +238,5 @@ async fn renew<C: LeaseBackend>(
     let seconds = service.backend.renew_lease(id).await?;
     let response =
         pb::LeaseKeepAliveResponse { header: None, id, ttl: seconds.unwrap_or_default() };
-    Ok(Frame::response(&header, response.encode_to_vec().into()))
+    Ok(Frame::response(&header, &response.encode_to_vec().into()))
 }

@@ -37,7 +37,7 @@ pub(crate) async fn unary<C: KvBackend + WatchBackend>(
             let request = decode::<UnlockRequest>(message)?;
             check_metadata(service, caller, false)?;
             let deleted = client.delete(request.key).await?;
-            Ok(Frame::response(&service.header(deleted.revision), Bytes::new()))
+            Ok(Frame::response(&service.header(deleted.revision), &Bytes::new()))
         }
     }
 }

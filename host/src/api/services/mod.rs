@@ -10,6 +10,7 @@ pub(crate) mod election;
 pub(crate) mod health;
 pub(crate) mod kv;
 pub(crate) mod lease;
+pub(crate) mod load;
 pub(crate) mod lock;
 pub(crate) mod machine;
 pub(crate) mod maintenance;

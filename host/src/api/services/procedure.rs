@@ -1,6 +1,8 @@
 //! Module.Call and Module.Query, which run a module's procedures for any client that the module's
 //! permissions admit. The API only identifies the caller.
 
+use std::pin::pin;
+
 use bytes::Bytes;
 use instar_config::limits;
 use proto::instar::v1 as pb;
@@ -15,6 +17,7 @@ use crate::api::grpc::decode::decode;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::Frame;
 use crate::api::identity::{self, Caller, Principal};
+use crate::load::Stage;
 use crate::scheduler::{Slot, Work};
 
 pub(crate) async fn unary_call<C: ProcedureBackend>(
@@ -51,7 +54,10 @@ pub(crate) async fn call<C: ProcedureBackend>(
     quota::check_procedure(service, &request.argument).await;
     let work = Work::Write { bytes: request.argument.len() };
     let (principal, _slot) = admit(service, caller, principal, work).await?;
-    Ok(service.backend.call_module(request, principal.identity()).await?)
+    let call = pin!(service.backend.call_module(request, principal.identity()));
+    let response = caller.account.time(Stage::Raft, call).await?;
+    caller.account.notes().revision = response.revision.cast_unsigned();
+    Ok(response)
 }
 
 /// Computes one page of a query. The caller is identified only once the state is recent enough,
@@ -67,7 +73,8 @@ pub(crate) async fn query<C: ProcedureBackend>(
     }
     let principal = identity::of_module_caller(service, caller).await?;
     let (principal, slot) = admit(service, caller, principal, Work::ModuleQuery).await?;
-    Ok(service.backend.query_module(request, principal.identity(), slot).await?)
+    let query = pin!(service.backend.query_module(request, principal.identity(), slot));
+    Ok(caller.account.time(Stage::Read, query).await?)
 }
 
 /// Waits for a request's turn. If that takes any time, checks its caller again.

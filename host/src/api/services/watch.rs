@@ -13,11 +13,13 @@ use proto::instar::kv::KeyRange;
 use proto::instar::kv::auth_check::Right;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
+use crate::api::accounting::{self, Ended};
 use crate::api::backend::WatchBackend;
 use crate::api::context::Service;
 use crate::api::grpc::call::Disconnected;
 use crate::api::grpc::decode::decode_streamed;
 use crate::api::grpc::direct_send::DirectSender;
+use crate::api::grpc::method::{Method, WATCH};
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::streaming::{Requests, Responses};
 use crate::api::grpc::wire::{
@@ -54,6 +56,7 @@ pub(crate) async fn serve<C: WatchBackend>(
     let mut progress_due = ticks(with_jitter(service.settings.grpc.watch_progress_notify_interval));
     let (mut is_open, mut wants_progress, mut previous_values) =
         (true, false, PreviousValues::default());
+    let mut recorded_bytes = 0;
     loop {
         let has_room = responses.has_room();
         tokio::select! {
@@ -63,13 +66,13 @@ pub(crate) async fn serve<C: WatchBackend>(
             () = stream.ready(), if has_room => {}
             room = responses.drive() => room?,
             request = requests.next(), if is_open && has_room && stream.has_room() => match request {
-                Ok(Some(request)) => match decode_streamed(&request) {
+                Ok(Some(message)) => match decode_streamed(&message) {
                     Ok(request) => {
                         // Boxed, because requests are rare on a watch stream.
-                        let rejection = Box::pin(rejection(service, caller, &request));
-                        match responses.drive_until(rejection).await? {
-                            Some(reason) => stream.reject(reason),
-                            None => handle_request(&stream, request),
+                        let check = Box::pin(check(service, caller, &stream, &request, message));
+                        match responses.drive_until(check).await? {
+                            Ok(()) => handle_request(&stream, request),
+                            Err(status) => stream.reject(reason(&status)),
                         }
                         if stream.wants_progress() != wants_progress {
                             wants_progress = !wants_progress;
@@ -88,22 +91,15 @@ pub(crate) async fn serve<C: WatchBackend>(
         if !has_room {
             stream.set_unread(unread_bytes(responses));
         }
-        while responses.has_room()
-            && let Some(message) = stream.pop()
+        let last_event = match send_queued(service, &stream, &mut previous_values, responses).await
         {
-            let previous = match &message {
-                WatchMessage::Events { events, prev_kv: true, .. } => {
-                    let found =
-                        previous_values.of(events, |event| service.backend.previous(event)).await;
-                    // A value on a damaged page must not look like one that never existed.
-                    if let Some(error) = service.backend.out_of_service().now_or_never() {
-                        return Ok(Err(error.into()));
-                    }
-                    found
-                }
-                _ => Vec::new(),
-            };
-            send(service, message, &previous, responses);
+            Ok(last_event) => last_event,
+            Err(status) => return Ok(Err(status)),
+        };
+        // This includes what the hub has sent directly since the last event that came here.
+        if let Some(event) = last_event {
+            let before = std::mem::replace(&mut recorded_bytes, responses.sent_bytes());
+            accounting::record_events(service, caller, event.key(), recorded_bytes - before);
         }
         if !responses.has_room() {
             stream.set_unread(unread_bytes(responses));
@@ -112,6 +108,34 @@ pub(crate) async fn serve<C: WatchBackend>(
             stream.set_shortcut(Box::new(Direct { sender, backend, header }));
         }
     }
+}
+
+/// Sends the stream's messages while the client has room. Returns the last event among them.
+async fn send_queued<C: WatchBackend>(
+    service: &Service<C>,
+    stream: &WatchStream<'_>,
+    previous_values: &mut PreviousValues,
+    responses: &mut Responses<'_, '_>,
+) -> Result<Option<Arc<WatchEvent>>, Status> {
+    let mut last_event = None;
+    while responses.has_room()
+        && let Some(message) = stream.pop()
+    {
+        let mut previous = Vec::new();
+        if let WatchMessage::Events { events, prev_kv, .. } = &message {
+            last_event = events.last().cloned();
+            if *prev_kv {
+                previous =
+                    previous_values.of(events, |event| service.backend.previous(event)).await;
+                // A value on a damaged page must not look like one that never existed.
+                if let Some(error) = service.backend.out_of_service().now_or_never() {
+                    return Err(error.into());
+                }
+            }
+        }
+        send(service, message, &previous, responses);
+    }
+    Ok(last_event)
 }
 
 /// Lets the hub send events without waking the stream's task.
@@ -195,23 +219,38 @@ fn with_jitter(interval: Duration) -> Duration {
     interval + interval.mul_f64(rand::random_range(0.0..0.1))
 }
 
-/// The reason why the caller may not create this watcher, in the form that etcd's clients match on.
-/// For the first two they get a new token and retry.
-async fn rejection<C: WatchBackend>(
+/// Checks that the caller may create a watcher, and records the request.
+async fn check<C: WatchBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
+    stream: &WatchStream<'_>,
     request: &pb::WatchRequest,
-) -> Option<&'static str> {
-    let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return None };
+    message: Bytes,
+) -> Result<(), Status> {
+    let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return Ok(()) };
     // The watch hub rejects a negative revision.
     if create.start_revision < 0 {
-        return None;
+        return Ok(());
     }
+    let started = std::time::Instant::now();
     let key = if create.key.is_empty() { FIRST_KEY } else { create.key.clone() };
     let keys = KeyRange { key, range_end: create.range_end.clone() };
-    let status = identity::require(service, caller, Right::Read(keys)).await.err()?;
+    let checked = identity::require(service, caller, Right::Read(keys)).await;
+    caller.account.received(message);
+    let (error, took) = (checked.as_ref().err(), started.elapsed());
+    let ended = Ended { method: Method::Watch, path: WATCH, error, sent_bytes: 0, started, took };
+    accounting::record(service, caller, &ended);
+    // The stream lives long, and must not keep the buffer of a request.
+    caller.account.received(Bytes::new());
+    stream.set_owner(caller.known_source().row(accounting::method_name(WATCH)));
+    checked
+}
+
+/// Why a watcher is not created, in the form that etcd's clients match on. For the first two they
+/// get a new token and retry.
+fn reason(status: &Status) -> &'static str {
     let is = |code: Code, text: &str| status.code == code as u32 && status.message.contains(text);
-    Some(if is(Code::Unauthenticated, "") {
+    if is(Code::Unauthenticated, "") {
         "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token"
     } else if is(Code::InvalidArgument, "revision of auth store is old") {
         "rpc error: code = InvalidArgument desc = etcdserver: revision of auth store is old"
@@ -222,7 +261,7 @@ async fn rejection<C: WatchBackend>(
             tracing::error!(error = status.message, "unexpected error code");
         }
         "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
-    })
+    }
 }
 
 fn handle_request(stream: &WatchStream<'_>, request: pb::WatchRequest) {

@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
+use instar_storage::{AppliedState, StorageError, View};
 use prost::Message;
 use proto::instar::kv::{self, Identity};
+use proto::instar::peer::{LoadRequest, LoadResponse};
 use proto::instar::v1::{
     CallModuleRequest, CallModuleResponse, Machines, Modules, QueryModuleRequest,
     QueryModuleResponse, ShadowReport, ShadowRequest, UpgradeStatus,
@@ -17,7 +19,7 @@ use super::auth::FakeUsers;
 use crate::api::backend::*;
 use crate::apply::{EventFeed, MachineDigest, Standby, TokenKey, WatchEvent};
 use crate::metrics::MachineGauge;
-use crate::node::StatusRequests;
+use crate::node::{LoadRequests, StatusRequests};
 use crate::raft::{ChangeRejected, MembershipChange};
 use crate::runtime::{Admission, Rejection, Route, Telemetry};
 use crate::scheduler::{Scheduler, Slot};
@@ -432,6 +434,28 @@ impl ClusterBackend for Fake {
     }
 
     fn status_requests(&self) -> Option<StatusRequests> {
+        None
+    }
+}
+
+impl LoadBackend for Fake {
+    fn applied_state(&self) -> AppliedState {
+        AppliedState::default()
+    }
+
+    async fn read_view<T: Send + 'static>(
+        &self,
+        _: Slot,
+        _: impl FnOnce(&View) -> Result<T, StorageError> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        unsupported()
+    }
+
+    async fn peer_load(&self, _: u64, _: LoadRequest) -> Result<LoadResponse, String> {
+        Err("no peers".to_owned())
+    }
+
+    fn load_requests(&self) -> Option<LoadRequests> {
         None
     }
 }

@@ -66,12 +66,16 @@ fn decision(route: Route, has_gateway: bool) -> (&'static [Role], Guard, &'stati
 }
 
 /// Instar's own methods, and whether each needs `--machine-upgrades` on a public address.
-const METHODS: [(&str, bool); 26] = [
+const METHODS: [(&str, bool); 30] = [
     ("Browse/Level", false),
     ("Browse/Measure", false),
     ("Browse/Search", false),
     ("Cluster/Status", false),
     ("Cluster/TransferLeader", false),
+    ("Load/Follow", false),
+    ("Load/History", false),
+    ("Load/Sizes", false),
+    ("Load/Top", false),
     ("Machine/Activate", true),
     ("Machine/Finalise", true),
     ("Machine/Get", false),

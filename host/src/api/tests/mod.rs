@@ -64,6 +64,7 @@ pub(super) const SETTINGS: Settings = Settings {
         keepalive_timeout: Duration::from_secs(20),
         extensive_metrics: true,
         warning_duration: Duration::from_millis(300),
+        request_log: None,
         watch_progress_notify_interval: Duration::from_secs(600),
         tracing: None,
     },

@@ -253,6 +253,7 @@ impl Writer {
         let began = Instant::now();
         metrics().wal_write_bytes.add(i64::try_from(frame.bytes).unwrap_or(i64::MAX));
         let timer = metrics().wal_fsync_seconds.start_timer();
+        let busy = metrics().log_writes.begin(began);
         self.status.disk.log_writes().begin();
         if self.failure.is_none()
             && let Err(error) = self.log.write(&frame.batch)
@@ -262,6 +263,7 @@ impl Writer {
             self.status.fail(error.to_string());
         }
         self.status.disk.log_writes().end();
+        drop(busy);
         timer.observe_duration();
         if self.failure.is_none() {
             metrics()

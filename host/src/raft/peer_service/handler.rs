@@ -34,6 +34,9 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// The response to Maintenance.Status. `None` if this member is stopping.
     fn status(&self) -> BoxFuture<'_, Option<StatusResponse>>;
 
+    /// This member's part of a response of the Load service. `None` if it is stopping.
+    fn load(&self, request: pb::LoadRequest) -> BoxFuture<'_, Option<pb::LoadResponse>>;
+
     /// What a new member must be able to run. Consensus adds the cluster ID and the members.
     fn join_requirements(&self) -> Result<pb::MembersResponse, HandlerError>;
 }

@@ -513,6 +513,15 @@ impl Peer for PeerService {
         status.map(Response::new).ok_or_else(|| stopped("the member is stopping"))
     }
 
+    async fn load(
+        &self,
+        request: Request<pb::LoadRequest>,
+    ) -> Result<Response<pb::LoadResponse>, Status> {
+        self.admit(request.get_ref().identity.as_ref())?;
+        let load = self.handler.load(request.into_inner()).await;
+        load.map(Response::new).ok_or_else(|| stopped("the member is stopping"))
+    }
+
     async fn members(
         &self,
         _request: Request<pb::MembersRequest>,

@@ -222,11 +222,17 @@ impl Peers {
     /// Asks a peer for its status. `None` if its binary is too old to know the request.
     pub async fn status_of(&self, peer_id: u64) -> Result<Option<StatusResponse>, PeerError> {
         let request = pb::StatusRequest { identity: Some(self.identity(peer_id)) };
-        match self.client(peer_id, Purpose::Request)?.status(request).await {
-            Ok(response) => Ok(Some(response.into_inner())),
-            Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),
-            Err(status) => Err(status.into()),
-        }
+        if_known(self.client(peer_id, Purpose::Request)?.status(request).await)
+    }
+
+    /// Asks a peer for its load. `None` if its binary is too old to know the request.
+    pub async fn load_of(
+        &self,
+        peer_id: u64,
+        request: pb::LoadRequest,
+    ) -> Result<Option<pb::LoadResponse>, PeerError> {
+        let request = pb::LoadRequest { identity: Some(self.identity(peer_id)), ..request };
+        if_known(self.client(peer_id, Purpose::Request)?.load(request).await)
     }
 
     /// Runs a query on the leader's state machine. `None` if it could not confirm its leadership.
@@ -399,5 +405,16 @@ impl Peers {
                 None => endpoint,
             }
         }))
+    }
+}
+
+/// The response of a peer, or `None` if it does not know the request.
+fn if_known<T>(
+    response: Result<tonic::Response<T>, tonic::Status>,
+) -> Result<Option<T>, PeerError> {
+    match response {
+        Ok(response) => Ok(Some(response.into_inner())),
+        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),
+        Err(status) => Err(status.into()),
     }
 }

@@ -187,7 +187,7 @@ impl Configured {
         metrics().guest.fuel.inc_by(fuel);
         let (description, telemetry) = (&self.description, &self.module.inner.telemetry);
         let result = result.and_then(checked);
-        let run = Run { export: hook.export(), failed: result.is_err(), fuel, time };
+        let run = Run { export: hook.export(), failed: result.is_err(), fuel, started, time };
         telemetry.record(&description.name, run);
         telemetry.log(&description.name, moment.index, lines);
         result

@@ -6,14 +6,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use instar_config::limits::MODULE_LOG_LINES;
 use tokio::sync::watch;
 
 use super::log::Lines;
 use super::types::Export;
-use crate::metrics::{ModuleCounters, metrics};
+use crate::metrics::{ModuleCounters, Timeline, metrics};
 
 /// Totals over all runs of one export.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -49,12 +49,15 @@ pub(crate) struct Run {
     pub export: Export,
     pub failed: bool,
     pub fuel: u64,
+    pub started: Instant,
     pub time: Duration,
 }
 
 #[derive(Default)]
 struct Record {
     usage: BTreeMap<Export, (Usage, ModuleCounters)>,
+    /// When it ran on the apply thread.
+    timeline: Timeline,
     lines: VecDeque<Line>,
     /// The number of the oldest retained line.
     first: u64,
@@ -83,6 +86,9 @@ impl Telemetry {
             usage.fuel += run.fuel;
             usage.time += run.time;
             counters.add(run.failed, run.fuel, run.time);
+            if run.export != Export::Query {
+                record.timeline.add(run.started, run.time);
+            }
         });
     }
 
@@ -121,6 +127,14 @@ impl Telemetry {
             all.extend(usage.map(|(export, (usage, _))| (name.clone(), *export, *usage)));
         }
         all
+    }
+
+    /// The modules that ran on the apply thread between two moments, and for how long.
+    pub fn busy_between(&self, from: Instant, to: Instant) -> Vec<(String, Duration)> {
+        let records = self.lock();
+        let times =
+            records.iter().map(|(name, it)| (name.clone(), it.timeline.busy_between(from, to)));
+        times.filter(|(_, time)| !time.is_zero()).collect()
     }
 
     /// The line number from which to read a module's last `lines` lines.
@@ -175,7 +189,8 @@ mod tests {
     /// Records a call at `index` that logs this many lines.
     fn run(telemetry: &Telemetry, module: &str, index: u64, count: usize) {
         let (failed, time) = (index.is_multiple_of(2), Duration::from_micros(7));
-        telemetry.record(module, Run { export: Export::Call, failed, fuel: 10, time });
+        let started = Instant::now();
+        telemetry.record(module, Run { export: Export::Call, failed, fuel: 10, started, time });
         let mut lines = Lines::default();
         (0..count).for_each(|line| lines.push(Level::Info, &format!("{index}.{line}")));
         telemetry.log(module, index, lines);

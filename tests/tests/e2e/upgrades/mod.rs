@@ -103,6 +103,8 @@ async fn roll(
     let doctor = Current.ctl(&cluster.members[current])?.run("doctor").await?.stdout;
     let version = format!("runs Instar {}", env!("CARGO_PKG_VERSION"));
     ensure!(doctor.contains(&version), "doctor does not show the new version: {doctor}");
+    let top = Current.ctl(&cluster.members[current])?.succeeds("top --once").await?;
+    ensure!(top.contains("is not included: it runs an older release"), "{top}");
     make_leader(cluster, first).await?;
     load.progress(ctx.scale).await.context("the replaced member leads")?;
     for at in [second, leader] {

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
-use http::header::{AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
@@ -145,8 +145,10 @@ fn metadata(headers: &HeaderMap) -> Result<HeaderMap, Status> {
             metadata.append(name, value.clone());
         }
     }
-    if let Some(token) = headers.get(AUTHORIZATION) {
-        metadata.insert(AUTHORIZATION, token.clone());
+    for name in [AUTHORIZATION, USER_AGENT] {
+        if let Some(value) = headers.get(&name) {
+            metadata.insert(name, value.clone());
+        }
     }
     if let Some(timeout) = headers.get("grpc-timeout") {
         let deadline = parse_timeout(timeout).map_err(|_| {

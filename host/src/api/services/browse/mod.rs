@@ -1,11 +1,13 @@
 //! The Browse service: lists one level of the key hierarchy, searches, and adds up sizes.
+//! Load.Sizes is a scan too.
 //!
 //! ```text
-//! level > sizes | scan > reader > span
+//! level | space > sizes | scan > reader > span
 //! ```
 //!
 //! - It uses only queries that a client could send, as the caller. It therefore needs no module,
-//!   and works with any state machine that serves etcd's API.
+//!   and works with any state machine that serves etcd's API. Only Load.Sizes, which needs the root
+//!   role, also reads a table.
 //! - Nothing in a response depends on a key that the caller may not read.
 //! - Keys are read on query threads. An API thread only encodes the responses.
 
@@ -13,6 +15,7 @@ mod level;
 mod reader;
 mod scan;
 mod sizes;
+mod space;
 mod span;
 #[cfg(test)]
 mod tests;
@@ -21,13 +24,14 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use instar_config::limits;
-use proto::instar::v1::{LevelRequest, MeasureRequest, SearchRequest};
+use proto::instar::v1::{LevelRequest, MeasureRequest, SearchRequest, SizesRequest, SizesResponse};
 
 use self::reader::{Target, has_code};
 use self::scan::{Measure, Scan, Search, Task};
+use self::space::Survey;
 use super::checks::check_metadata;
 use crate::api::admission;
-use crate::api::backend::{BrowseBackend, Priority};
+use crate::api::backend::{BrowseBackend, LoadBackend, Priority};
 use crate::api::context::Service;
 use crate::api::grpc::backpressure::{SendPermit, Traffic};
 use crate::api::grpc::call::Disconnected;
@@ -67,7 +71,7 @@ pub(crate) async fn search<C: BrowseBackend>(
         let read = (request.prefix, request.revision, request.serializable);
         open(service, caller, read, request.start, task).await
     };
-    stream(service, opening, responses).await
+    Ok(stream(service, opening, responses).await?.map(drop))
 }
 
 pub(crate) async fn measure<C: BrowseBackend>(
@@ -81,7 +85,54 @@ pub(crate) async fn measure<C: BrowseBackend>(
         let read = (request.prefix, request.revision, request.serializable);
         open(service, caller, read, Bytes::new(), Measure::default()).await
     };
-    stream(service, opening, responses).await
+    Ok(stream(service, opening, responses).await?.map(drop))
+}
+
+pub(crate) async fn sizes<C: LoadBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    requests: &mut Requests<'_>,
+    responses: &mut Responses<'_, '_>,
+) -> Result<Result<(), Status>, Disconnected> {
+    let recent = service.load.history.samples(Instant::now(), limits::LOAD_REVISION_WINDOW);
+    let (recent_after, recent_ms) =
+        recent.first().map_or((i64::MAX, 0), |it| (it.revision, it.age_ms));
+    let opening = async {
+        let request = requests.only::<SizesRequest>().await?;
+        let survey = Survey::new(&request, recent_after);
+        open(service, caller, (request.prefix, 0, true), Bytes::new(), survey).await
+    };
+    let (revision, mut survey, client) = match stream(service, opening, responses).await? {
+        Ok((scan, client)) => (scan.revision(), scan.task, client),
+        Err(status) => return Ok(Err(status)),
+    };
+    let (backend, mut progress_due) = (&service.backend, Instant::now());
+    loop {
+        let step = async {
+            let slot = backend.scheduler().resume(client.clone(), Work::ScanStep).await?;
+            let step = backend.read_view(slot, move |view| {
+                let deadline = Instant::now() + limits::BROWSE_STEP_TIME;
+                Ok((survey.read_stored(view, revision, deadline)?, survey))
+            });
+            step.await
+        };
+        survey = match responses.drive_until(step).await? {
+            Ok((false, survey)) => survey,
+            Ok((true, survey)) => {
+                let result = survey.finish(revision, f64::from(recent_ms.max(1_000)) / 1e3);
+                return responses.send(Frame::message(&result)).await.map(Ok);
+            }
+            Err(error) => return Ok(Err(error.into())),
+        };
+        if Instant::now() >= progress_due {
+            let read = survey.read_bytes as f64 / backend.db_size_in_use_bytes().max(1) as f64;
+            let progress = (0.5 + read / 2.0).min(0.99);
+            responses
+                .send(Frame::message(&SizesResponse { progress, ..Default::default() }))
+                .await?;
+            progress_due = Instant::now() + limits::BROWSE_PROGRESS_INTERVAL;
+        }
+    }
 }
 
 /// Waits until the state is recent enough, and only then identifies the caller, as Range does.
@@ -120,7 +171,7 @@ async fn stream<C: BrowseBackend, T: Task>(
     service: &Service<C>,
     opening: impl Future<Output = Result<(Scan<T>, Client), Status>>,
     responses: &mut Responses<'_, '_>,
-) -> Result<Result<(), Status>, Disconnected> {
+) -> Result<Result<(Scan<T>, Client), Status>, Disconnected> {
     let (mut scan, client) = match responses.drive_until(opening).await? {
         Ok(opened) => opened,
         Err(status) => return Ok(Err(status)),
@@ -149,7 +200,7 @@ async fn stream<C: BrowseBackend, T: Task>(
             progress_due = Instant::now() + limits::BROWSE_PROGRESS_INTERVAL;
         }
         if scan.is_done() {
-            return Ok(Ok(()));
+            return Ok(Ok((scan, client)));
         }
     }
 }

@@ -49,15 +49,15 @@ pub(super) trait Task: Send + 'static {
 }
 
 pub(super) struct Progress {
-    visited_keys: u64,
-    keys: u64,
+    pub(super) visited_keys: u64,
+    pub(super) keys: u64,
     revision: i64,
     /// Empty at the end.
     next: Bytes,
 }
 
 pub(super) struct Scan<T> {
-    task: T,
+    pub(super) task: T,
     scope: Scope,
     cursor: Cursor,
     visited_keys: u64,

@@ -5,6 +5,7 @@ mod components;
 mod error;
 mod identity;
 mod kv;
+mod load;
 mod member;
 mod watch;
 

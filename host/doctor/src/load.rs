@@ -1,0 +1,226 @@
+//! The checks that name a cause: of overload, lagging watchers, fast growth and a lack of space.
+
+use std::fmt::Display;
+
+use instar_config::logging::printable;
+use proto::instar::v1 as pb;
+use proto::instar::v1::top_request::{By, Sort};
+
+use crate::{Finding, not_checked};
+
+pub const NO_LOAD_SERVICE: &str =
+    "the server does not report its load: it runs etcd or an older release of Instar";
+/// The most requests that [`load`] makes.
+pub const LOAD_REQUESTS: u32 = 6;
+/// A cluster is overloaded if requests wait this long on average, and at least one is always waiting.
+const QUEUE_SECONDS: f64 = 0.01;
+/// The revisions by which a watcher may lag.
+const LAG: u64 = 1_000;
+/// Growth is fast if, at its rate over the first number of seconds, it fills the quota within the
+/// third. There must be samples for at least the second.
+const GROWTH: [(u32, u32, f64); 2] = [(60, 15, 1_800.0), (3_600, 1_200, 86_400.0)];
+
+/// A member gets its name when it first starts.
+pub fn member_name(member: &pb::LoadMember) -> String {
+    if member.name.is_empty() { format!("member {:x}", member.id) } else { member.name.clone() }
+}
+
+/// Checks for overload, lagging watchers and fast growth. `top` calls Load.Top.
+pub async fn load<E: Display, F: Future<Output = Result<pb::TopResponse, E>>>(
+    top: impl Fn(pb::TopRequest) -> F,
+    history: &pb::HistoryResponse,
+    quota_bytes: i64,
+) -> Vec<Finding> {
+    let checked = async {
+        let clients = top(first(By::Client, Sort::Work)).await?;
+        let total = clients.total.unwrap_or_default();
+        let missing = clients.members.iter().filter(|member| !member.error.is_empty());
+        let subject = |member| format!("the load of {}", member_name(member));
+        let mut found = Vec::from_iter(missing.map(|it| not_checked(&subject(it), &it.error)));
+        found.push(overload(&total, &culprit(&top, Sort::Work, clients).await?));
+        if total.lag >= LAG {
+            let clients = top(first(By::Client, Sort::Lag)).await?;
+            let (_, names) = culprit(&top, Sort::Lag, clients).await?;
+            found.push(Finding::Problem(
+                format!("watchers lag by up to {} revisions: those of {names}", total.lag),
+                "see `top --sort lag`; that client reads its events too slowly, or has stopped: \
+                 restart it, or let it watch fewer keys",
+            ));
+        }
+        if let Some((rate, seconds)) = history.members.iter().find_map(|it| growth(it, quota_bytes))
+        {
+            let clients = top(first(By::Client, Sort::BytesIn)).await?;
+            let (usage, names) = culprit(&top, Sort::BytesIn, clients).await?;
+            let (rate, minutes, writes) =
+                (size(rate), (seconds / 60.0).ceil(), size(usage.bytes_in));
+            found.push(Finding::Problem(
+                format!(
+                    "the data grows by {rate}/s, and fills the quota in {minutes} min: most, \
+                     {writes}/s, now comes from {names}"
+                ),
+                "see `top --by size`; if history grows, compact more often \
+                 (--auto-compaction-retention); otherwise stop that client, or delete keys",
+            ));
+        }
+        Ok(found)
+    };
+    checked.await.unwrap_or_else(|why: E| vec![not_checked("the load", why)])
+}
+
+fn first(by: By, sort: Sort) -> pb::TopRequest {
+    pb::TopRequest { by: by.into(), sort: sort.into(), limit: 1, ..Default::default() }
+}
+
+/// The usage of the first of `clients`, and its name with that of its first prefix.
+async fn culprit<E, F: Future<Output = Result<pb::TopResponse, E>>>(
+    top: &impl Fn(pb::TopRequest) -> F,
+    sort: Sort,
+    clients: pb::TopResponse,
+) -> Result<(pb::Usage, String), E> {
+    let pb::TopRow { client, user_agent, usage, .. } =
+        clients.rows.into_iter().next().unwrap_or_default();
+    let mut names = match (client.as_str(), user_agent.as_str()) {
+        ("", _) => "many small clients".to_owned(),
+        (_, "") => client.clone(),
+        _ => format!("{client} ({user_agent})"),
+    };
+    let (client, user_agent) = (Some(client), Some(user_agent));
+    let prefixes = top(pb::TopRequest { client, user_agent, ..first(By::Prefix, sort) }).await?;
+    if let Some(row) = prefixes.rows.first().filter(|row| !row.key.is_empty()) {
+        names += &format!(" on {}", printable(&row.key));
+    }
+    Ok((usage.unwrap_or_default(), names))
+}
+
+fn overload(total: &pb::Usage, (usage, names): &(pb::Usage, String)) -> Finding {
+    let (wait, refused) = (total.queue_time / total.requests.max(1.0), total.refused);
+    if refused == 0.0 && (wait < QUEUE_SECONDS || total.queue_time < 1.0) {
+        return Finding::Ok("the cluster is not overloaded".to_owned());
+    }
+    let (wait_ms, percent) = (wait * 1e3, 100.0 * usage.work / total.work);
+    Finding::Problem(
+        format!(
+            "overload: requests wait {wait_ms:.0} ms on average, and {refused:.1} per second are \
+             refused; {percent:.0} % of the load is from {names}"
+        ),
+        "see `top` and `top --follow --client NAME`; fix that client, or limit it with \
+         --client-limits",
+    )
+}
+
+/// If a member's data grows fast, returns the bytes per second and the seconds until the quota.
+fn growth(history: &pb::MemberHistory, quota_bytes: i64) -> Option<(f64, f64)> {
+    let free = quota_bytes as f64 - history.samples.last()?.size_bytes as f64;
+    GROWTH.into_iter().find_map(|(window, least, horizon)| {
+        let start = history.samples.partition_point(|sample| sample.age_ms / 1_000 > window);
+        let samples = &history.samples[start..];
+        let (older, newer) = samples.split_at(samples.len() / 2);
+        // Compactions make the size rise and fall, so compare its lowest points.
+        let lowest = |half: &[pb::Sample]| half.iter().map(|sample| sample.size_bytes).min();
+        let grown = lowest(newer)?.saturating_sub(lowest(older)?);
+        let apart_ms = older.first()?.age_ms.saturating_sub(newer.first()?.age_ms);
+        let rate = grown as f64 * 1e3 / f64::from(apart_ms.max(1));
+        let [.., before, last] = samples else { return None };
+        let is_known = older.first()?.age_ms / 1_000 >= least && last.revision > before.revision;
+        (is_known && free > 0.0 && rate * horizon > free).then(|| (rate, free / rate))
+    })
+}
+
+/// Names the prefix that takes the most space.
+pub fn space(sizes: &pb::SizesResponse) -> Finding {
+    let (Some(largest), Some(total)) = (sizes.prefixes.first(), &sizes.total) else {
+        return Finding::Ok("no key takes any space".to_owned());
+    };
+    let name = match &largest.prefix[..] {
+        b"" => "the keys without a prefix".to_owned(),
+        prefix => printable(prefix),
+    };
+    let (keys, live, history) = (largest.keys, largest.live_bytes, largest.history_bytes);
+    let percent = 100.0 * (live + history) as f64 / (total.live_bytes + total.history_bytes) as f64;
+    let (live, history) = (size(live as f64), size(history as f64));
+    Finding::Problem(
+        format!(
+            "{percent:.0} % of the data is in {name}: {keys} keys with {live}, and {history} of \
+             history"
+        ),
+        match total.history_bytes > total.live_bytes {
+            true => {
+                "most of the data is history: run `compaction` with the current revision, and set \
+                 --auto-compaction-retention; `top --by size` has the details"
+            }
+            false => {
+                "see `top --by size --prefix PREFIX`; delete keys and run `compaction`, or raise \
+                 --quota-backend-bytes"
+            }
+        },
+    )
+}
+
+fn size(bytes: f64) -> String {
+    match bytes {
+        ..1e6 => format!("{:.1} kB", bytes / 1e3),
+        _ => format!("{:.1} MB", bytes / 1e6),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Poll, Waker};
+
+    use super::*;
+
+    const QUOTA: i64 = 2_000_000_000;
+
+    /// An hour of samples. `megabytes` gets the seconds since the first.
+    fn history(megabytes: impl Fn(u32) -> f64) -> pb::MemberHistory {
+        let sample = |seconds: u32| pb::Sample {
+            age_ms: (3_595 - seconds) * 1_000,
+            size_bytes: (megabytes(seconds) * 1e6) as u64,
+            revision: seconds.into(),
+            ..Default::default()
+        };
+        pb::MemberHistory { member: None, samples: (0..3_600).step_by(5).map(sample).collect() }
+    }
+
+    /// The problems of a cluster whose only client has this usage.
+    fn problems(usage: pb::Usage, history: pb::MemberHistory) -> Vec<String> {
+        let (client, user_agent, key) = ("alice".to_owned(), "app/1".to_owned(), "/a/".into());
+        let row = pb::TopRow { client, user_agent, key, usage: Some(usage), ..Default::default() };
+        let top = pb::TopResponse { rows: vec![row], total: Some(usage), ..Default::default() };
+        let history = pb::HistoryResponse { header: None, members: vec![history] };
+        let check = pin!(load(|_| std::future::ready(Ok::<_, u8>(top.clone())), &history, QUOTA));
+        let Poll::Ready(found) = check.poll(&mut Context::from_waker(Waker::noop())) else {
+            panic!("nothing is to be waited for")
+        };
+        let summary = |finding| match finding {
+            Finding::Problem(summary, _) => Some(summary),
+            Finding::Ok(_) => None,
+        };
+        found.into_iter().filter_map(summary).collect()
+    }
+
+    #[test]
+    fn each_problem_names_its_client_and_prefix() {
+        let calm = pb::Usage { requests: 100.0, work: 1.0, bytes_in: 1e5, ..Default::default() };
+        assert_eq!(problems(calm, history(|_| 100.0)), [""; 0]);
+        let strained = pb::Usage { queue_time: 5.0, lag: 5_000, ..calm };
+        let expected = [
+            "overload: requests wait 50 ms on average, and 0.0 per second are refused; 100 % of \
+             the load is from alice (app/1) on /a/",
+            "watchers lag by up to 5000 revisions: those of alice (app/1) on /a/",
+            "the data grows by 100.0 kB/s, and fills the quota in 274 min: most, 100.0 kB/s, now \
+             comes from alice (app/1) on /a/",
+        ];
+        assert_eq!(problems(strained, history(|seconds| f64::from(seconds) / 10.0)), expected);
+    }
+
+    #[test]
+    fn growth_is_fast_if_sudden_but_not_if_compactions_undo_it() {
+        let sudden = history(|seconds| 100.0 + 5.0 * f64::from(seconds.saturating_sub(3_500)));
+        assert_eq!(growth(&sudden, QUOTA).map(|(rate, _)| rate), Some(5e6));
+        let sawtooth = history(|seconds| 300.0 + f64::from(seconds % 300) / 2.0);
+        assert_eq!(growth(&sawtooth, QUOTA), None);
+        assert_eq!(growth(&sudden, -1), None, "there is no quota");
+    }
+}

@@ -1,0 +1,95 @@
+//! A line of the request log. docs/load.md describes it.
+
+use std::cell::LazyCell;
+
+use instar_config::logging::{printable, time_before};
+use serde::Serialize;
+
+use super::operations::{self, Operation};
+use super::{Ended, method_name};
+use crate::api::context::Service;
+use crate::api::grpc::method::Method;
+use crate::api::identity::Caller;
+use crate::apply::Fields;
+use crate::load::prefixes::cut;
+use crate::load::{Filter, Notes, Source, Stage};
+use crate::metrics::{METHOD_CODES, member_label};
+
+#[derive(Serialize)]
+struct Line<'a> {
+    time: &'a str,
+    member: String,
+    client: String,
+    user_agent: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    address: Option<String>,
+    method: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    range_end: Option<String>,
+    request_bytes: usize,
+    response_bytes: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revision: Option<u64>,
+    result: &'a str,
+    duration_us: u128,
+    queue_us: u128,
+}
+
+/// Queues a line in each sink whose filter the request passes.
+pub(super) fn push<C>(
+    service: &Service<C>,
+    (source, caller): (&Source<'_>, Caller<'_>),
+    ended: &Ended<'_>,
+    notes: &Notes,
+) {
+    let time = LazyCell::new(|| time_before(ended.took));
+    let text = |bytes: &[u8]| (!bytes.is_empty()).then(|| printable(cut(bytes)));
+    for sink in service.load.requests.sinks().iter() {
+        let Some(operation) = passed(&sink.filter, source, ended.method, &notes.request) else {
+            continue;
+        };
+        sink.push(|| {
+            let line = Line {
+                time: &time,
+                member: member_label(service.settings.member_id),
+                client: source.client_name(),
+                user_agent: source.agent_name(),
+                address: caller.address().map(|address| address.to_string()),
+                method: method_name(ended.path),
+                key: operation.and_then(|operation| text(operation.key)),
+                range_end: operation.and_then(|operation| text(operation.range_end)),
+                request_bytes: notes.request_bytes,
+                response_bytes: ended.sent_bytes,
+                revision: Some(notes.revision).filter(|revision| *revision > 0),
+                result: METHOD_CODES.get(ended.code() as usize).unwrap_or(&"Unknown"),
+                duration_us: ended.took.as_micros(),
+                queue_us: notes.time(Stage::Queue).as_micros(),
+            };
+            serde_json::to_string(&line).expect("strings and numbers are valid JSON")
+        });
+    }
+}
+
+/// If a request passes a filter, returns its first operation that does, if it names keys.
+fn passed<'a>(
+    filter: &Filter,
+    source: &Source<'_>,
+    method: Method,
+    request: &'a [u8],
+) -> Option<Option<Operation<'a>>> {
+    // An Alarm request without an action lists the alarms.
+    let lists_alarms = method == Method::Alarm && Fields(request).number(1) == 0;
+    if filter.writes_only && (!method.may_write() || lists_alarms)
+        || filter.client.as_ref().is_some_and(|client| *client != source.client_name())
+        || filter.user_agent.as_ref().is_some_and(|agent| *agent != source.agent_name())
+    {
+        return None;
+    }
+    let must_write = filter.writes_only && method == Method::Txn;
+    let is_wanted =
+        |it: &Operation<'_>| it.touches(&filter.prefix) && (it.is_write() || !must_write);
+    let operation = operations::find(method, request, is_wanted);
+    (operation.is_some() || !must_write && filter.prefix.is_empty()).then_some(operation)
+}

@@ -1,0 +1,31 @@
+//! What a member knows about its load: which clients and keys cause it, and how it has changed.
+//!
+//! ```text
+//! call ─> Account ─> its thread's Tally ─> rows of a thread ─> of a member ─> of the cluster
+//!                 └> RequestLog
+//! ```
+//!
+//! - All of it is local to the member, and lost at a restart. No request waits for any of it.
+//! - Memory is bounded whatever clients send: names are cut off, and counted in a [`Sketch`].
+//! - Counting a request takes no lock that another thread uses. It allocates only for a name that
+//!   is new in the current interval.
+
+mod account;
+mod history;
+mod leases;
+mod line_limit;
+pub mod prefixes;
+mod request_log;
+pub mod rows;
+mod sketch;
+mod source;
+mod tally;
+
+pub use account::{Account, Notes, Stage};
+pub use history::{History, Reading};
+pub use leases::Leases;
+pub use line_limit::LineLimit;
+pub use request_log::{Filter, RequestLog, RequestLogError, RequestLogWriter};
+pub use sketch::Sketch;
+pub use source::Source;
+pub use tally::Tally;
