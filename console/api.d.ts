@@ -99,13 +99,82 @@ declare namespace Api {
     dbSizeQuota?: Int;
     errors?: string[];
   };
+  type Member = {
+    ID: Int;
+    name?: string;
+    peerURLs?: string[];
+    clientURLs?: string[];
+    isLearner?: boolean;
+  };
   type MemberStatus = {
-    member: { ID: Int; name?: string; clientURLs?: string[]; isLearner?: boolean };
+    member: Member;
     status?: Status;
     reachable?: boolean;
     error?: string;
   };
   type ClusterStatus = { header: Header; members?: MemberStatus[] };
+
+  type LoadMember = { id: Int; error?: string };
+  type Usage = {
+    requests?: number;
+    bytes_in?: number;
+    bytes_out?: number;
+    refused?: number;
+    work?: number;
+    server_time?: number;
+    queue_time?: number;
+    watchers?: Int;
+    lag?: Int;
+    leases?: Int;
+  };
+  type TopRequest = {
+    by: string;
+    sort: string;
+    limit: number;
+    prefix: Base64;
+    client?: string;
+    user_agent?: string;
+  };
+  type TopRow = {
+    client?: string;
+    user_agent?: string;
+    method?: string;
+    key?: Base64;
+    usage?: Usage;
+    is_estimate?: boolean;
+  };
+  type Top = { rows?: TopRow[]; total?: Usage; members?: LoadMember[] };
+  type PrefixSize = {
+    prefix?: Base64;
+    keys?: Int;
+    live_bytes?: Int;
+    history_bytes?: Int;
+    revisions_per_second?: number;
+    is_estimate?: boolean;
+  };
+  type KeySize = { key: Base64; bytes?: Int; version?: Int };
+  type Sizes = {
+    progress?: number;
+    revision?: Int;
+    total?: PrefixSize;
+    prefixes?: PrefixSize[];
+    largest_keys?: KeySize[];
+    most_rewritten_keys?: KeySize[];
+    leases?: { id: Int; keys?: Int; key?: Base64; is_estimate?: boolean }[];
+  };
+  type Sample = {
+    age_ms?: number;
+    reads?: number;
+    writes?: number;
+    errors?: number;
+    entries?: number;
+    read_p99?: number;
+    write_p50?: number;
+    write_p99?: number;
+    fsync_p99?: number;
+    size_bytes?: Int;
+    events?: string[];
+  };
 
   type Readiness = {
     member_id: Int;
@@ -224,12 +293,25 @@ declare namespace Api {
 
     "KV/Range": [RangeRequest, RangeResponse];
     "KV/Txn": [TxnRequest, TxnResponse];
+    "KV/Compact": [{ revision: Int }, unknown];
     "Browse/Level": [{ prefix: Base64; start: Base64; serializable: boolean }, Level];
     "Lease/LeaseLeases": [Empty, { leases?: { ID: Int }[] }];
     "Lease/LeaseTimeToLive": [{ ID: Int; keys: boolean }, Lease];
     "Lease/LeaseRevoke": [{ ID: Int }, unknown];
     "Cluster/Status": [Empty, ClusterStatus];
     "Cluster/TransferLeader": [{ target_id: Int }, unknown];
+    "Cluster/MemberAdd": [
+      { peerURLs: string[]; isLearner: boolean },
+      { member: Member; members: Member[] },
+    ];
+    "Cluster/MemberPromote": [{ ID: Int }, unknown];
+    "Cluster/MemberRemove": [{ ID: Int }, unknown];
+    "Load/Top": [TopRequest, Top];
+    "Load/History": [
+      { seconds: number },
+      { members?: { member: LoadMember; samples?: Sample[] }[] },
+    ];
+    "Maintenance/Defragment": [Empty, unknown];
     "Maintenance/Alarm": [{ action: "DEACTIVATE"; memberID: Int; alarm: string | number }, unknown];
 
     "Machine/List": [Empty, Machines];
@@ -279,6 +361,7 @@ declare namespace Api {
     ];
     "Browse/Search": [SearchRequest, SearchResponse];
     "Browse/Measure": [{ prefix: Base64 }, { measured_keys?: Int; keys?: Int; bytes?: Int }];
+    "Load/Sizes": [{ prefix: Base64; limit: number }, Sizes];
     "Machine/Shadow": [{ digest: Base64; duration_ms: number }, ShadowReport];
     "Module/Logs": [
       { name: string; follow: boolean; tail: number },

@@ -28,6 +28,7 @@ pub(crate) async fn check(
         );
         found.extend(doctor::components(upgrade.map(Some), machines.map(Some), modules.map(Some)));
     }
+    found.extend(load(member, token, &cluster).await);
     let found = found.into_iter().map(|finding| match finding {
         Finding::Ok(summary) => json!({ "ok": true, "summary": summary, "advice": "" }),
         Finding::Problem(summary, advice) => {
@@ -37,14 +38,40 @@ pub(crate) async fn check(
     message::json(&json!({ "findings": found.collect::<Vec<_>>() }))
 }
 
+/// It leaves out what takes the space, because that needs a scan and the page polls.
+async fn load(
+    member: &dyn Member,
+    token: Option<&HeaderValue>,
+    cluster: &pb::ClusterStatus,
+) -> Vec<Finding> {
+    let top = |request: pb::TopRequest| {
+        call(member, "instar.v1.Load/Top", token, request.encode_to_vec().into())
+    };
+    let mut statuses = cluster.members.iter().filter_map(|it| it.status.as_ref());
+    let quota_bytes = statuses.next().map_or(0, |status| status.db_size_quota);
+    match get(member, "instar.v1.Load/History", token).await {
+        Ok(history) => doctor::load(top, &history, quota_bytes).await,
+        Err(why) => vec![doctor::not_checked("the load", why)],
+    }
+}
+
 /// Calls a unary method with an empty request.
 async fn get<M: Message + Default>(
     member: &dyn Member,
     method: &'static str,
     token: Option<&HeaderValue>,
 ) -> Result<M, Error> {
+    call(member, method, token, Bytes::new()).await
+}
+
+async fn call<M: Message + Default>(
+    member: &dyn Member,
+    method: &'static str,
+    token: Option<&HeaderValue>,
+    request: Bytes,
+) -> Result<M, Error> {
     let call = async {
-        let messages = member.call(method, token.cloned(), Bytes::new()).await?;
+        let messages = member.call(method, token.cloned(), request).await?;
         let response = messages.try_collect::<Vec<_>>().await?.pop();
         M::decode(response.ok_or_else(|| Error::internal("empty response"))?)
             .map_err(Error::internal)

@@ -51,10 +51,6 @@ impl Member for Mock {
             None => future::pending().boxed(),
         }
     }
-
-    fn metrics(&self) -> Response<Body> {
-        message::response(TEXT, "metrics")
-    }
 }
 
 struct Fixture {
@@ -149,8 +145,7 @@ async fn other_sites_can_only_link_to_the_page() {
         ("GET /ui", &[site("none"), navigate, document], 307),
         ("GET /ui/", &[site("cross-site"), navigate, ("sec-fetch-dest", "iframe")], 403),
         ("GET /ui/api/b.js", &[site("cross-site")], 403),
-        ("GET /ui/api/metrics", &[site("cross-site"), navigate, document], 403),
-        ("GET /ui/api/metrics", &[same], 200),
+        ("GET /ui/api/session", &[site("cross-site"), navigate, document], 403),
     ] {
         let headers = [headers, &[HOST]].concat();
         let response = fixture.send(line, &headers, Body::default()).await;
@@ -360,6 +355,7 @@ async fn findings_survive_failed_calls() {
     let mut fixture = fixture(false);
     let responses = &mut fixture.member.responses;
     responses.insert("instar.v1.Machine/List", vec![Err(denied())]);
+    responses.insert("instar.v1.Load/History", vec![Err(denied())]);
     let modules = vec![pb::ModuleStatus { name: "ttl".to_owned(), ..Default::default() }];
     let modules = pb::Modules { modules, ..Default::default() };
     responses.insert("instar.v1.Module/List", vec![encoded(modules)]);
@@ -380,9 +376,10 @@ async fn findings_survive_failed_calls() {
         "true the upgrade: not checked (instar: instar.v1.Upgrade/Status timed out)",
         "true the state machine: not checked (denied)",
         "true module ttl is disabled",
+        "true the load: not checked (denied)",
     ];
     assert_eq!(lines(check(encoded(cluster(1))).await), expected);
-    expected.truncate(5);
+    expected.drain(5..8);
     expected.insert(1, "false a has no leader");
     assert_eq!(lines(check(encoded(cluster(0))).await), expected);
     assert_eq!(check(Err(denied())).await, (403, json!({ "code": 7, "message": "denied" })));

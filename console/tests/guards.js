@@ -30,6 +30,8 @@ export async function userSeesOnlyWhatTheirRolesAllow(browser, cluster) {
     await tab.sees("1 match in 1 of 1 key");
     await tab.visit("keys/key", { key: "/teams/blue/plan" });
     await tab.sees("Permission denied");
+    await tab.visit("load");
+    await tab.sees("This page needs the root role");
     await tab.visit("machines");
     await tab.sees("This page needs the root role");
     await tab.visit("access");
@@ -139,7 +141,7 @@ export async function anotherSiteCanNeitherReadNorWrite(browser, cluster) {
       const put = JSON.stringify({ success: [{ request_put: request }] });
       const attempts = [
         fetch(`${ui}api/etcdserverpb.KV/Range`, { method: "POST", body }),
-        fetch(`${ui}api/metrics`),
+        fetch(`${ui}main.js`),
         fetch(`${ui}api/etcdserverpb.KV/Txn`, { method: "POST", body: put, mode: "no-cors" }),
       ];
       return (await Promise.allSettled(attempts)).map((outcome) => outcome.status);

@@ -9,12 +9,14 @@ import * as components from "./flows/components.js";
 import * as edits from "./flows/edits.js";
 import * as keys from "./flows/keys.js";
 import * as leases from "./flows/leases.js";
+import * as load from "./flows/load.js";
 import * as guards from "./guards.js";
 import { Tab, launch } from "./support/browser.js";
 import { Cluster } from "./support/cluster.js";
 
 const FLOWS = [
   members.clusterPageShowsMembersChartsAndAlarms,
+  load.loadLeadsFromAClientToItsKeys,
   keys.treeLoadsOneLevelAtATime,
   keys.searchFindsKeysAndValues,
   keys.searchCanBeStopped,
@@ -28,6 +30,8 @@ const FLOWS = [
   components.auditSaysWhoChangedAKey,
   components.machineIsUpgradedWithoutAFailedRequest,
   components.shadowRunShowsDifferences,
+  members.historyIsCompactedAndDefragmented,
+  members.memberIsAddedPromotedAndRemoved,
   members.electionAndLostQuorumAreShown,
   members.watchResumesAfterItsMemberIsKilled,
 ];

@@ -9,7 +9,7 @@ import { pod } from "./support/kubernetes.js";
 import { underLoad } from "./support/load.js";
 
 const KEY = "/config/checkout/deployment";
-const CHART_MS = 60_000;
+const CHART_MS = 100_000;
 const [directory] = process.argv.slice(2);
 
 /** @param {number} replicas @param {string} version */
@@ -27,7 +27,7 @@ function deployment(replicas, version) {
 
 /** @param {Cluster} cluster */
 async function addData(cluster) {
-  for (const [service, length] of Object.entries({ cart: 12, checkout: 8, search: 240 })) {
+  for (const [service, length] of Object.entries({ cart: 12, checkout: 8, search: 1200 })) {
     const address = (/** @type {number} */ at) =>
       JSON.stringify({
         address: `10.0.4.${at}:8080`,
@@ -54,6 +54,26 @@ async function addData(cluster) {
   await cluster.addUser("monitoring", "/services/");
 }
 
+/**
+ * Runs `during` while three services use the cluster, of which one lists in a loop.
+ * @param {Cluster} cluster @param {() => Promise<void>} during
+ */
+async function withListLoop(cluster, during) {
+  let isRunning = true;
+  const list = { key: base64("/services/"), range_end: base64("/services0") };
+  /** @type {[agent: string, route: string, request: object, pauseMs: number][]} */
+  const services = [
+    ["gateway/2.4.0", "kv/range", list, 5],
+    ["checkout/4.2.0", "kv/range", { key: base64(KEY) }, 20],
+    ["cart/1.9.3", "kv/put", { key: base64("/sessions/cart"), value: base64("x".repeat(900)) }, 50],
+  ];
+  const clients = services.map(async ([agent, route, request, pauseMs], at) => {
+    for (; isRunning; await sleep(pauseMs))
+      await cluster.post(route, request, cluster.members[at], agent);
+  });
+  await Promise.all([...clients, during().finally(() => (isRunning = false))]);
+}
+
 /** @param {Tab} tab @param {string} name */
 async function shoot(tab, name) {
   await tab.page.locator(".loading, .toast").first().waitFor({ state: "detached" });
@@ -71,23 +91,31 @@ async function shootAll(tab, cluster) {
   await upload(tab, "kv-1.1.3.wasm");
   await tab.sees("Ready", tab.card(/^kv 1\.1/).locator("[aria-current]"));
   await tab.page.reload();
-  const clients = ["a", "b", "c", "d"].map((name) => `/sessions/${name}`);
+  const clients = ["a", "b"].map((name) => `/sessions/${name}`);
   await underLoad(
     cluster,
     clients,
-    async () => {
-      await sleep(CHART_MS);
-      await shoot(tab, "machines");
-      await tab.visit("cluster");
-      await shoot(tab, "cluster");
-    },
-    () => 40 + 20 * Math.sin(Date.now() / 3000),
+    () =>
+      withListLoop(cluster, async () => {
+        await sleep(CHART_MS / 2);
+        await cluster.post("kv/compaction", {
+          revision: (await cluster.get(KEY))?.create_revision,
+        });
+        await sleep(CHART_MS / 2);
+        await shoot(tab, "machines");
+        await tab.visit("cluster");
+        await tab.sees("Doctor");
+        await shoot(tab, "cluster");
+        await tab.visit("load");
+        await shoot(tab, "load");
+      }),
+    () => 100 + 50 * Math.sin(Date.now() / 6000),
   );
 
   await tab.visit("keys");
   for (const prefix of ["/config/", "/config/checkout/", "/services/"])
     await tab.press(`Contents of ${prefix}`);
-  await tab.sees("search/", tab.row("240"));
+  await tab.sees("search/", tab.row("1,200"));
   await shoot(tab, "keys");
   await tab.visit("locks");
   await shoot(tab, "locks");

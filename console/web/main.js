@@ -10,7 +10,7 @@ import { sentence } from "./lib/format.js";
 import { current, go } from "./lib/route.js";
 import { sleep } from "./lib/time.js";
 import { accessPage } from "./pages/access/access.js";
-import { clusterPage } from "./pages/cluster.js";
+import { clusterPage } from "./pages/cluster/cluster.js";
 import { createPage, editPage } from "./pages/keys/edit.js";
 import { historyPage } from "./pages/keys/history.js";
 import { keyPage } from "./pages/keys/key.js";
@@ -19,6 +19,7 @@ import { treePage } from "./pages/keys/tree.js";
 import { watchPage } from "./pages/keys/watch.js";
 import { leasePage, leasesPage } from "./pages/leases/leases.js";
 import { locksPage } from "./pages/leases/locks.js";
+import { loadPage } from "./pages/load.js";
 import { machinesPage } from "./pages/machines/machines.js";
 import { modulePage } from "./pages/modules/module.js";
 import { modulesPage } from "./pages/modules/modules.js";
@@ -37,6 +38,7 @@ const RETRY_MS = 2000;
 /** @type {Record<string, (visit: Visit) => Child>} */
 const PAGES = {
   "cluster": clusterPage,
+  "load": loadPage,
   "keys": treePage,
   "keys/search": searchPage,
   "keys/watch": watchPage,

@@ -3,12 +3,12 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import fs from "node:fs";
-import { eventually } from "../support/cluster.js";
+import { Member, PASSWORD, eventually } from "../support/cluster.js";
 import { underLoad } from "../support/load.js";
 
 /**
  * @import { Flow, Tab } from "../support/browser.js"
- * @import { Cluster, Member } from "../support/cluster.js"
+ * @import { Cluster } from "../support/cluster.js"
  */
 
 /** @param {Tab} tab @param {Cluster} cluster @param {Member} member */
@@ -21,6 +21,15 @@ async function makeLeader(tab, cluster, member) {
   await eventually(async () => (await cluster.leader()) === member);
 }
 
+/** @param {Tab} tab @param {string} verb */
+function submitUntilAccepted(tab, verb) {
+  return eventually(async () => {
+    await tab.press(verb, tab.dialog);
+    await tab.page.locator("dialog form[aria-busy]").waitFor({ state: "detached" });
+    return (await tab.dialog.count()) === 0;
+  });
+}
+
 /** @type {Flow} */
 export async function clusterPageShowsMembersChartsAndAlarms(tab, cluster) {
   await tab.visit("cluster");
@@ -30,9 +39,12 @@ export async function clusterPageShowsMembersChartsAndAlarms(tab, cluster) {
   // On a phone, the version is in the menu, which is closed.
   await tab.page.getByText(/^Instar \d+\.\d+\.\d+ \(\S+\)$/).waitFor({ state: "attached" });
   await underLoad(cluster, ["/load/a"], async () => {
-    for (const chart of ["Requests per second", "Latency", "Log fsync time"]) {
+    for (const chart of ["Writes per second", "Read latency", "Log fsync time"]) {
       await tab.sees(/[1-9]/, tab.card(chart).locator(".first dd"));
     }
+    // The members have kept the samples, and a follower has its own.
+    await tab.page.reload();
+    await tab.sees(/[1-9]/, tab.card("Log entries per second").locator(".third dd"));
   });
   const { header } = /** @type {Api.Status} */ (await cluster.post("maintenance/status"));
   await cluster.post("maintenance/alarm", {
@@ -43,6 +55,8 @@ export async function clusterPageShowsMembersChartsAndAlarms(tab, cluster) {
   await tab.sees("Alarm NOSPACE on infra1");
   await tab.checkAccessible();
   await tab.press("Disarm");
+  await tab.sees(/alarm disarm$/, tab.dialog);
+  await tab.confirm("Disarm");
   await tab.sees("The alarm is disarmed");
   await cluster.put("/load/a", "after the alarm");
 
@@ -54,6 +68,51 @@ export async function clusterPageShowsMembersChartsAndAlarms(tab, cluster) {
     createHash("sha256").update(backup.subarray(0, -32)).digest(),
     backup.subarray(-32),
   );
+}
+
+/** @type {Flow} */
+export async function historyIsCompactedAndDefragmented(tab, cluster) {
+  const old = await cluster.put("/compact/key", "old");
+  const revision = await cluster.put("/compact/key", "new");
+  await tab.visit("cluster");
+  await tab.press("Compact");
+  await tab.dialog.getByLabel("Revision").fill(revision);
+  await tab.sees(new RegExp(`^instarctl .* compaction ${revision}$`), tab.dialog);
+  await tab.checkAccessible();
+  await tab.confirm("Compact");
+  await assert.rejects(cluster.post("kv/range", { key: btoa("a"), revision: old }), /compacted/);
+  await tab.press("Defragment");
+  await tab.confirm("Defragment");
+  await tab.sees("infra1 is defragmented");
+}
+
+/** @type {Flow} */
+export async function memberIsAddedPromotedAndRemoved(tab, cluster) {
+  const host = cluster.members[0].host.replace(/1$/, "4");
+  const added = new Member("infra4", host, cluster.directory);
+  await tab.visit("cluster");
+  await tab.press("Add member");
+  await tab.dialog.getByLabel("Name").fill(added.name);
+  await tab.dialog.getByLabel("Peer URL").fill(added.peerUrl);
+  await tab.sees(`member add infra4 --peer-urls=${added.peerUrl} --learner`, tab.dialog);
+  await tab.checkAccessible();
+  await tab.confirm("Add");
+  const flags = await tab.dialog.getByLabel("Flags of the new member").innerText();
+  await tab.confirm("Done");
+  added.start([`--listen-client-urls=${added.url}`, ...flags.split(" \\\n")]);
+  try {
+    await tab.press("Promote: infra4");
+    await tab.sees("4 voters and needs 3 for a quorum", tab.dialog);
+    // The leader refuses until the learner has caught up, and has been connected for a while.
+    await submitUntilAccepted(tab, "Promote");
+    await tab.sees("Follower", tab.row("infra4"));
+    await tab.press("Remove: infra4");
+    await tab.sees("3 voters and needs 2 for a quorum", tab.dialog);
+    await submitUntilAccepted(tab, "Remove");
+    await tab.row("infra4").waitFor({ state: "detached" });
+  } finally {
+    await added.kill();
+  }
 }
 
 /** @type {Flow} */
@@ -73,6 +132,7 @@ export async function electionAndLostQuorumAreShown(tab, cluster) {
     return Number(term) > Number(raftTerm);
   });
   await tab.sees("infra2 stopped responding");
+  await tab.sees(/^Election$/);
 
   await third.kill();
   await tab.sees("reaches 1 of 3 voters");
@@ -81,9 +141,18 @@ export async function electionAndLostQuorumAreShown(tab, cluster) {
   await tab.page.reload();
   await tab.follow("key");
   await tab.sees("still readable");
+  if (cluster.hasAuth) {
+    await tab.page.evaluate(() => sessionStorage.clear());
+    await tab.dialog.getByLabel("User").fill("root");
+    await tab.dialog.getByLabel("Password").fill(PASSWORD);
+    await tab.press("Sign in", tab.dialog);
+    await tab.sees("Signing in needs a quorum", tab.dialog);
+    assert.doesNotMatch(await tab.dialog.innerText(), /may still have been applied/);
+  }
 
   for (const member of [second, third]) member.start();
   await cluster.healthy();
+  if (cluster.hasAuth) await tab.signIn("root");
   await tab.page.getByText("No quorum").waitFor({ state: "detached" });
 }
 

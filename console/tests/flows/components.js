@@ -62,7 +62,7 @@ export async function machineIsUpgradedWithoutAFailedRequest(tab, cluster) {
       await tab.confirm(action);
       await candidate.locator("h2").getByText(stage, { exact: true }).waitFor();
     }
-    await tab.sees(/^[1-9]/, tab.card("Requests per second").locator(".first dd"));
+    await tab.sees(/^[1-9]/, tab.card("Writes per second").locator(".first dd"));
   });
   assert.deepEqual(await candidate.locator(".voters .hint").allInnerTexts(), [
     "Running",

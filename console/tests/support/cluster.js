@@ -118,8 +118,9 @@ export class Cluster {
    * Calls etcd's JSON gateway, which the console does not use, as root.
    * @param {string} route @param {object} [request] @returns {Promise<unknown>}
    */
-  async post(route, request = {}, member = this.members[0]) {
+  async post(route, request = {}, member = this.members[0], agent = "node") {
     const headers = new Headers(this.#token ? { authorization: this.#token } : {});
+    headers.set("user-agent", agent);
     const response = await fetch(`${member.url}/v3/${route}`, {
       method: "POST",
       headers,

@@ -6,7 +6,8 @@
 import { encode } from "../lib/bytes.js";
 import { ApiError, Code, needsSignIn } from "./error.js";
 
-const ETCD_SERVICES = ["Auth", "KV", "Lease", "Maintenance", "Watch"];
+/** Both etcd and Instar have a service named Cluster. */
+const ETCD_METHODS = /^(Auth|KV|Lease|Maintenance|Watch)\/|^Cluster\/Member/;
 const TIMEOUT_MS = 15_000;
 const UPLOAD_CHUNK_BYTES = 256 * 1024;
 /** For calls that wait for every member to compile a component. */
@@ -33,7 +34,7 @@ export const credentials = {
 /** @param {string} name */
 function address(name) {
   if (!name.includes("/")) return `api/${name}`;
-  return `api/${ETCD_SERVICES.includes(name.split("/")[0]) ? "etcdserverpb" : "instar.v1"}.${name}`;
+  return `api/${ETCD_METHODS.test(name) ? "etcdserverpb" : "instar.v1"}.${name}`;
 }
 
 /** @param {string} json @returns {unknown} */

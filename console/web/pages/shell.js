@@ -16,6 +16,7 @@ import { signIn } from "./sign-in.js";
 /** @type {[path: string, name: string, icon: Icon][]} */
 const SECTIONS = [
   ["cluster", "Cluster", "cluster"],
+  ["load", "Load", "gauge"],
   ["keys", "Keys", "key"],
   ["leases", "Leases", "clock"],
   ["locks", "Locks and elections", "lock"],

@@ -1,55 +1,37 @@
-// Live line charts of this member's traffic.
+// Line charts of the last hour, with a line for each member, and marks for what happened.
 
-import { duration, latency, measured } from "../lib/format.js";
-import { traffic } from "../state/traffic.js";
+import { duration, latency, measured, size } from "../lib/format.js";
+import { memberName } from "../state/cluster.js";
+import { SAMPLE_MS, traffic } from "../state/traffic.js";
 import { h, patch, svg } from "./dom.js";
 
 /**
- * @import { Measure, Sample } from "../state/traffic.js"
- * @typedef {[measure: Measure, name: string, colour: string]} Line
- * @typedef {{ title: string, format: (value: number) => string, least: number, lines: Line[] }}
- *   Chart
+ * @import { History, Sample } from "../state/traffic.js"
+ * @typedef {{ title: string, format: (value: number) => string, least: number,
+ *   read: (sample: Sample) => number | undefined }} Chart
  */
 
 const [WIDTH, HEIGHT] = [300, 100];
-/** The time axis grows in steps, so that the first samples are not squeezed into a corner. */
-const WINDOW_S = { step: 10, most: 300 };
+/** The time axis grows in steps, so that a young cluster's samples are not squeezed into a corner. */
+const WINDOWS_S = [60, 120, 300, 600, 1200, 1800, 3600];
+const COLOURS = ["first", "second", "third", "warn", "bad", "good", "neutral"];
+/** @type {Record<string, string>} */
+const EVENTS = { ELECTION: "Election", COMPACTION: "Compaction", SWITCH: "State machine switch" };
 const RATE = { format: measured, least: 1 };
+/** A latency is missing while nothing is measured, which breaks its line. */
 const TIME = { format: latency, least: 0.001 };
 
 /** @satisfies {Record<string, Chart>} */
 export const CHARTS = {
-  requests: {
-    title: "Requests per second",
-    ...RATE,
-    lines: [
-      ["writes", "Writes", "first"],
-      ["reads", "Reads", "second"],
-      ["errors", "Errors", "bad"],
-    ],
-  },
-  latency: {
-    title: "Latency",
-    ...TIME,
-    lines: [
-      ["writeP50", "Write p50", "first"],
-      ["writeP99", "Write p99", "third"],
-      ["readP99", "Read p99", "second"],
-    ],
-  },
-  fsync: {
-    title: "Log fsync time",
-    ...TIME,
-    lines: [
-      ["fsyncP50", "p50", "first"],
-      ["fsyncP99", "p99", "third"],
-    ],
-  },
-  entries: {
-    title: "Log entries per second",
-    ...RATE,
-    lines: [["entries", "Whole cluster", "first"]],
-  },
+  writes: { title: "Writes per second", ...RATE, read: (it) => it.writes ?? 0 },
+  reads: { title: "Reads per second", ...RATE, read: (it) => it.reads ?? 0 },
+  errors: { title: "Errors per second", ...RATE, read: (it) => it.errors ?? 0 },
+  writeLatency: { title: "Write latency, p99", ...TIME, read: (it) => it.write_p99 },
+  readLatency: { title: "Read latency, p99", ...TIME, read: (it) => it.read_p99 },
+  fsync: { title: "Log fsync time, p99", ...TIME, read: (it) => it.fsync_p99 },
+  entries: { title: "Log entries per second", ...RATE, read: (it) => it.entries ?? 0 },
+  writeMedian: { title: "Write latency, p50", ...TIME, read: (it) => it.write_p50 },
+  data: { title: "Data size", format: size, least: 1024, read: (it) => Number(it.size_bytes ?? 0) },
 };
 
 /**
@@ -74,36 +56,50 @@ function outline(points) {
   return points.map(step).join("");
 }
 
-/** @param {Chart} chart @param {Sample[]} all */
-function draw({ title, format, least, lines }, all) {
-  const now = all.at(-1)?.time ?? 0;
-  const age = (/** @type {Sample | undefined} */ sample) => (now - (sample?.time ?? now)) / 1000;
-  const window = Math.min(
-    WINDOW_S.most,
-    WINDOW_S.step * Math.max(1, Math.ceil(age(all[1]) / WINDOW_S.step)),
-  );
-  const samples = all.filter((sample) => age(sample) <= window);
-  const values = lines.flatMap(([measure]) => samples.map((sample) => sample[measure] ?? 0));
+/**
+ * The times of each kind of event. Members record the same event up to a sample apart.
+ * @param {History[]} members
+ */
+function marks(members) {
+  const samples = members.flatMap((it) => it.samples).toSorted((a, b) => a.time - b.time);
+  return Object.keys(EVENTS).map((event) => {
+    const times = samples.filter((it) => it.events?.includes(event)).map((it) => it.time);
+    return { event, times: times.filter((time, at) => !(time - times[at - 1] < SAMPLE_MS)) };
+  });
+}
+
+/** @param {Chart} chart @param {History[]} members @param {number} now @param {number} window */
+function draw({ title, format, least, read }, members, now, window) {
+  const x = (/** @type {number} */ time) => WIDTH * (1 - (now - time) / 1000 / window);
+  const values = members.flatMap(({ samples }) => samples.map((it) => read(it) ?? 0));
   const top = roundUp(Math.max(least, ...values));
-  const paths = lines.map(([measure, , colour]) => {
-    const points = samples.map((sample) => {
-      const [x, value] = [WIDTH * (1 - age(sample) / window), sample[measure]];
-      return value === undefined
-        ? value
-        : /** @type {[number, number]} */ ([x, HEIGHT * (1 - value / top)]);
+  const paths = members.map(({ samples }, at) => {
+    const points = samples.flatMap((sample, number) => {
+      const [value, isAfterGap] = [
+        read(sample),
+        sample.time - samples[number - 1]?.time > 3 * SAMPLE_MS,
+      ];
+      /** @type {[number, number] | undefined} */
+      const point = value === undefined ? value : [x(sample.time), HEIGHT * (1 - value / top)];
+      return isAfterGap ? [undefined, point] : [point];
     });
-    return svg("path", { class: `line ${colour}`, d: outline(points) });
+    return svg("path", { class: `line ${COLOURS[at % COLOURS.length]}`, d: outline(points) });
+  });
+  const marked = marks(members).map(({ event, times }) => {
+    const d = times.map((time) => `M${x(time).toFixed(1)} 0V${HEIGHT}`).join("");
+    return svg("path", { class: `event ${event.toLowerCase()}`, d });
   });
   const grid = svg("path", {
     class: "grid",
     d: [0, HEIGHT / 2, HEIGHT].map((y) => `M0 ${y}H${WIDTH}`).join(""),
   });
-  const legend = lines.map(([measure, name, colour]) => {
-    const value = samples.at(-1)?.[measure];
+  const legend = members.map(({ id, samples }, at) => {
+    const last = samples.at(-1);
+    const value = last && now - last.time < 3 * SAMPLE_MS ? read(last) : undefined;
     return h(
       "div",
-      colour,
-      h("dt", "", name),
+      COLOURS[at % COLOURS.length],
+      h("dt", "", memberName(id)),
       h("dd", "", value === undefined ? "–" : format(value)),
     );
   });
@@ -117,20 +113,43 @@ function draw({ title, format, least, lines }, all) {
       [top, top / 2].map((value) => h("span", "", format(value))),
       h("span", "", "0"),
     ),
-    svg("svg", frame, grid, paths.reverse()),
+    svg("svg", frame, grid, marked, paths.reverse()),
     h("div", "axis x", h("span", "", `${duration(window)} ago`), h("span", "", "now")),
   );
   return h("section", "card chart", h("h2", "", title), h("dl", "legend", legend), plot);
 }
 
+/**
+ * Explains the marks, and the lines that are missing.
+ * @param {History[]} members
+ */
+function notes(members) {
+  const marked = marks(members).filter(({ times }) => times.length > 0);
+  const missing = members.filter(({ error }) => error);
+  return h(
+    "div",
+    "marks hint",
+    marked.map(({ event }) => h("span", `event ${event.toLowerCase()}`, EVENTS[event])),
+    missing.map(({ id, error }) => h("span", "", `No data from ${memberName(id)}: ${error}.`)),
+  );
+}
+
 /** @param {Chart[]} shown @param {AbortSignal} signal */
 export function charts(shown, signal) {
   const element = h("div", "charts");
-  const show = () =>
+  const show = () => {
+    const now = Date.now();
+    const members = traffic.members.toSorted((a, b) =>
+      memberName(a.id).localeCompare(memberName(b.id)),
+    );
+    const oldest = Math.min(now, ...members.map(({ samples }) => samples[0]?.time ?? now));
+    const window = WINDOWS_S.find((it) => now - oldest <= it * 1000) ?? Math.max(...WINDOWS_S);
     patch(
       element,
-      shown.map((chart) => draw(chart, traffic.samples)),
+      notes(members),
+      shown.map((chart) => draw(chart, members, now, window)),
     );
+  };
   traffic.changes.addEventListener("change", show, { signal });
   show();
   return element;

@@ -7,6 +7,7 @@ const circle = (x, y, r) => `M${x - r} ${y}a${r} ${r} 0 1 0 ${2 * r} 0a${r} ${r}
 
 const PATHS = {
   cluster: `${circle(10, 4.5, 2.2)}${circle(4.5, 15, 2.2)}${circle(15.5, 15, 2.2)}M9 6.5 5.5 13M11 6.5l3.5 6.5M7 15h6`,
+  gauge: "M3.5 15.5a7.5 7.5 0 1 1 13 0zM10 12l3.5-4.5",
   key: `${circle(6.5, 13.5, 3.5)}M9 11l8-8M14 6l2.5 2.5`,
   clock: `${circle(10, 10, 7.5)}M10 5.5V10l3 2`,
   lock: "M4.5 9h11v8h-11zM7 9V6a3 3 0 0 1 6 0v3",

@@ -111,10 +111,10 @@ export function block(name, ...text) {
 /**
  * A column: its title and its classes. `number` aligns right, `wide` hides it on a phone, and
  * `controls` marks a column of buttons.
- * @typedef {string | [string, string]} Column
+ * @typedef {string | [string | Node, string]} Column
  */
 
-/** @param {Column} column */
+/** @param {Column} column @returns {[string | Node, string]} */
 const described = (column) => (typeof column === "string" ? [column, ""] : column);
 
 /** @param {Column[]} columns @param {string} key @param {Child[]} cells */

@@ -167,7 +167,7 @@ export function machinesPage({ signal }) {
     button("Upload the built-in one", () => put([]).then(view.refresh)),
     button([icon("upload"), "Upload"], () => upload().then(view.refresh), "primary"),
   ];
-  const traffic = charts([CHARTS.requests, CHARTS.latency, CHARTS.entries], signal);
+  const traffic = charts([CHARTS.writes, CHARTS.errors, CHARTS.writeLatency], signal);
   return [
     heading("State machines", lead, actions),
     h("div", "beside", h("div", "stack", view.element, report), traffic),

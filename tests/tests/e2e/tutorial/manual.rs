@@ -28,7 +28,7 @@ macro_rules! page {
     };
 }
 
-const PAGES: [(&str, &str); 7] = [
+const PAGES: [(&str, &str); 8] = [
     page!("README.md"),
     page!("CONTRIBUTING.md"),
     page!("docs/backup.md"),
@@ -36,6 +36,7 @@ const PAGES: [(&str, &str); 7] = [
     page!("docs/operations.md"),
     page!("docs/security.md"),
     page!("docs/tls.md"),
+    page!("docs/troubleshooting.md"),
 ];
 const MIGRATION_PAGES: [(&str, &str); 2] = [page!("docs/takeover.md"), page!("docs/migration.md")];
 /// What the README's skipped build commands would produce.

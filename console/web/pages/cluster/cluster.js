@@ -1,7 +1,7 @@
 // The cluster page: members, alarms, charts, elections and doctor's findings.
 
-import { call, credentials } from "../api/client.js";
-import { clock, count, counted, hexId, sentence, size } from "../lib/format.js";
+import { call, credentials } from "../../api/client.js";
+import { clock, count, counted, hexId, sentence, size } from "../../lib/format.js";
 import {
   cluster,
   hasQuorum,
@@ -11,16 +11,35 @@ import {
   onCluster,
   quorum,
   self,
-} from "../state/cluster.js";
-import { mayAdminister, session } from "../state/session.js";
-import { CHARTS, charts } from "../ui/chart.js";
-import { h, patch } from "../ui/dom.js";
-import { button, failure, live, toast } from "../ui/feedback.js";
-import { ask } from "../ui/form.js";
-import { icon } from "../ui/icons.js";
-import { badge, bar, card, figure, heading, muted, notice, row, table } from "../ui/parts.js";
+} from "../../state/cluster.js";
+import { mayAdminister, session } from "../../state/session.js";
+import { CHARTS, charts } from "../../ui/chart.js";
+import { h, patch } from "../../ui/dom.js";
+import { button, failure, live } from "../../ui/feedback.js";
+import { icon } from "../../ui/icons.js";
+import {
+  badge,
+  bar,
+  card,
+  figure,
+  heading,
+  link,
+  muted,
+  notice,
+  row,
+  table,
+} from "../../ui/parts.js";
+import {
+  addMember,
+  compact,
+  defragment,
+  disarm,
+  promoteMember,
+  removeMember,
+  transferLeadership,
+} from "./operations.js";
 
-/** @import { Visit } from "../lib/route.js" @import { Column } from "../ui/parts.js" */
+/** @import { Visit } from "../../lib/route.js" @import { Column } from "../../ui/parts.js" */
 
 const FINDINGS_MS = 10_000;
 /** The share of the quota at which doctor warns. */
@@ -42,7 +61,6 @@ const COLUMNS = [
   ["Applied index", "number wide"],
   ["Lag", "number"],
   ["Size", "number wide"],
-  ["etcd API", "wide"],
   ["Actions", "controls"],
 ];
 
@@ -57,31 +75,16 @@ async function downloadBackup() {
   form.remove();
 }
 
-/** @param {Api.Int} id */
-function transferLeadership(id) {
-  const text = h("p", "", `${memberName(id)} becomes the leader. Writes pause for a moment.`);
-  return ask({ title: "Transfer leadership", verb: "Transfer" }, text, async () => {
-    await call("Cluster/TransferLeader", { target_id: id });
-    toast(`${memberName(id)} is now the leader.`);
-  });
-}
-
 function alarms() {
   const errors = new Set(members().flatMap(({ status }) => status?.errors ?? []));
   return [...errors].flatMap((error) => {
     const [, memberID, name] = ALARM.exec(error) ?? [];
     if (!name) return [];
-    const disarm = async () => {
-      await call("Maintenance/Alarm", {
-        action: "DEACTIVATE",
-        memberID,
-        alarm: Number(name) || name,
-      });
-      toast("The alarm is disarmed.");
-    };
     const advice = ALARM_ADVICE[name] ?? "The checks below say what to do.";
-    const action = mayAdminister() && button("Disarm", disarm, "small");
-    return [notice("bad", `Alarm ${name} on ${memberName(memberID)}`, advice, " ", action)];
+    const cause = name === "NOSPACE" && link("#/load?by=size", "See what takes the space.");
+    const action = mayAdminister() && button("Disarm", () => disarm(memberID, name), "small");
+    const text = [advice, " ", session.isRoot && cause, " ", action];
+    return [notice("bad", `Alarm ${name} on ${memberName(memberID)}`, text)];
   });
 }
 
@@ -125,6 +128,19 @@ function role(of) {
 }
 
 /** @param {Api.MemberStatus} of */
+function controls(of) {
+  const { ID, isLearner } = of.member;
+  /** @param {string} text @param {() => unknown} action */
+  const control = (text, action) => button(text, action, "small", `${text}: ${memberName(ID)}`);
+  const mayLead = of.reachable && !isLearner && of !== leader();
+  return [
+    mayLead && control("Make leader", () => transferLeadership(ID)),
+    isLearner && control("Promote", () => promoteMember(of)),
+    members().length > 1 && control("Remove", () => removeMember(of)),
+  ];
+}
+
+/** @param {Api.MemberStatus} of */
 function memberRow(of) {
   const { member, status } = of;
   const name = memberName(member.ID);
@@ -133,27 +149,19 @@ function memberRow(of) {
   const lag = Math.max(0, applied(leader()) - applied(of));
   const address = h("div", "hint wide", hexId(member.ID), " · ", member.clientURLs?.join(", "));
   const figures = status
-    ? [
-        count(status.raftTerm),
-        count(applied(of)),
-        leader() ? count(lag) : "–",
-        size(status.dbSize),
-        status.version,
-      ]
-    : ["–", "–", "–", "–", of.reachable ? muted(of.error) : "–"];
-  const mayLead = hasQuorum() && of.reachable && !member.isLearner && of !== leader();
-  const transfer = button(
-    "Make leader",
-    () => transferLeadership(member.ID),
-    "small",
-    `Make leader: ${name}`,
-  );
-  const title = [h("strong", "", name), of === self() && muted(" (this member)"), address];
+    ? [count(status.raftTerm), count(applied(of)), leader() ? count(lag) : "–", size(status.dbSize)]
+    : ["–", "–", "–", "–"];
+  const title = [
+    h("strong", "", name),
+    of === self() && muted(" (this member)"),
+    address,
+    of.reachable && of.error && h("div", "hint", sentence(of.error)),
+  ];
   return row(COLUMNS, member.ID, [
     title,
     role(of),
     ...figures,
-    mayAdminister() && mayLead && transfer,
+    mayAdminister() && hasQuorum() && controls(of),
   ]);
 }
 
@@ -203,11 +211,13 @@ export function clusterPage({ signal }) {
     newest = cluster.events[0];
   }, signal);
   const backup = session.isRoot && button([icon("download"), "Download backup"], downloadBackup);
+  const maintenance = [button("Compact", compact), button("Defragment", defragment)];
+  const add = button([icon("plus"), "Add member"], addMember, "small");
   return [
-    heading("Cluster", "The charts show the member that serves this page.", backup),
+    heading("Cluster", "", mayAdminister() && maintenance, backup),
     top,
-    card("Members", "", list),
-    charts([CHARTS.requests, CHARTS.latency, CHARTS.fsync], signal),
+    card("Members", mayAdminister() && add, list),
+    charts(Object.values(CHARTS), signal),
     h(
       "div",
       "columns",
