@@ -107,6 +107,10 @@ impl Console {
         mut head: Parts,
         body: Body,
     ) -> Result<Response<Body>, Error> {
+        if name == "metrics" {
+            require_get(&head.method)?;
+            return Ok(on.member.metrics());
+        }
         require_post(&head.method)?;
         // An empty token would count as an invalid one, and override the certificate.
         if head.headers.get(AUTHORIZATION).is_some_and(HeaderValue::is_empty) {

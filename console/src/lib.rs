@@ -6,6 +6,7 @@
 //! | any file of `web/`, `library/<name>.wasm` | GET | `files` |
 //! | `api/<package.Service>/<Method>` | POST | `methods` |
 //! | `api/session`, `api/library` | POST | `console` |
+//! | `api/metrics` | GET | `console` |
 //! | `api/findings` | POST | `findings` |
 //! | `api/backup` | POST | `backup` |
 //! | `api/format`, `api/diff` | POST | `format` and `diff`, which `tools` runs |

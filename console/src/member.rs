@@ -29,6 +29,9 @@ pub trait Member: Sync {
         token: Option<HeaderValue>,
         request: Bytes,
     ) -> BoxFuture<'_, Result<Messages, CallError>>;
+
+    /// The response to `GET /metrics`.
+    fn metrics(&self) -> Response<Body>;
 }
 
 /// The status of a failed call.

@@ -51,6 +51,10 @@ impl Member for Mock {
             None => future::pending().boxed(),
         }
     }
+
+    fn metrics(&self) -> Response<Body> {
+        message::response(TEXT, "metrics")
+    }
 }
 
 struct Fixture {
@@ -145,7 +149,8 @@ async fn other_sites_can_only_link_to_the_page() {
         ("GET /ui", &[site("none"), navigate, document], 307),
         ("GET /ui/", &[site("cross-site"), navigate, ("sec-fetch-dest", "iframe")], 403),
         ("GET /ui/api/b.js", &[site("cross-site")], 403),
-        ("GET /ui/api/session", &[site("cross-site"), navigate, document], 403),
+        ("GET /ui/api/metrics", &[site("cross-site"), navigate, document], 403),
+        ("GET /ui/api/metrics", &[same], 200),
     ] {
         let headers = [headers, &[HOST]].concat();
         let response = fixture.send(line, &headers, Body::default()).await;

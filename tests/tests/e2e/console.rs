@@ -107,7 +107,7 @@ pub async fn pages_are_served_only_to_their_own_origin(ctx: TestContext) -> Resu
     let watch = r#"{"create_request":{"key":"YQ==","start_revision":1}}"#;
     let lines = raw::first_lines(address, "/ui/api/etcdserverpb.Watch/Watch", watch, 2).await?;
     ensure!(lines.body.starts_with(r#"{"result":"#) && lines.body.contains("YQ=="), "{lines:?}");
-    let metrics = async || anyhow::Ok(get(address, "/metrics").await?.body);
+    let metrics = async || anyhow::Ok(get(address, "/ui/api/metrics").await?.body);
     until("the watch ends", async || Ok(metrics().await?.contains("mvcc_watch_stream_total 0\n")))
         .await?;
     Ok(Verdict::Passed)

@@ -14,13 +14,13 @@ use instar_console::{Body, CallError, Connection, Member, Messages};
 
 use super::body::RequestBody;
 use super::client::Client;
-use super::gateway;
 use super::response::HttpResponse;
-use crate::api::backend::IdentityBackend;
+use super::{gateway, metrics};
+use crate::api::backend::{IdentityBackend, MetricsBackend};
 use crate::api::grpc::status::Status;
 
 /// Serves a request under /ui.
-pub(crate) async fn serve<C: IdentityBackend>(
+pub(crate) async fn serve<C: IdentityBackend + MetricsBackend>(
     client: &Client<C>,
     request: Request<RequestBody>,
 ) -> HttpResponse {
@@ -32,7 +32,7 @@ pub(crate) async fn serve<C: IdentityBackend>(
     client.service.console.serve(connection, request.map(BodyExt::boxed_unsync)).await
 }
 
-impl<C: IdentityBackend> Member for Client<C> {
+impl<C: IdentityBackend + MetricsBackend> Member for Client<C> {
     fn call_json(
         &self,
         method: &'static str,
@@ -52,6 +52,10 @@ impl<C: IdentityBackend> Member for Client<C> {
         let metadata = token.map(|token| (AUTHORIZATION, token)).into_iter().collect();
         let call = gateway::call_encoded(&self.console_loopback, method, metadata, request);
         async { Ok(call.await.map_err(call_error)?.map_err(call_error).boxed()) }.boxed()
+    }
+
+    fn metrics(&self) -> HttpResponse {
+        metrics::metrics(&self.service)
     }
 }
 

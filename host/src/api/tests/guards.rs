@@ -325,6 +325,17 @@ fn every_method_of_instar_has_a_decision() {
     assert_eq!(names, METHODS.map(|(name, _)| name));
 }
 
+/// The message of a call that is rejected at once, or else nothing. It does not wait for the body,
+/// because some streams never end.
+async fn grpc_message(address: SocketAddr, path: &str) -> String {
+    let mut sender = connect(address).await.ready().await.unwrap();
+    let (response, mut body) = sender.send_request(grpc_request(path), false).unwrap();
+    // The server may respond before it has read the request.
+    _ = body.send_data(frame(&()), true);
+    let message = response.await.unwrap().headers().get("grpc-message").cloned();
+    message.map_or_else(String::new, |message| message.to_str().unwrap().to_owned())
+}
+
 #[tokio::test]
 async fn public_client_listener_stops_uploads_on_every_listener() {
     for public in ListenerKind::ALL.map(Some).into_iter().chain([None]) {
@@ -335,11 +346,11 @@ async fn public_client_listener_stops_uploads_on_every_listener() {
             let mut browser = Browser::connect(&member, member.address(Role::Http)).await;
             for (name, is_guarded) in METHODS {
                 let path = format!("/instar.v1.{name}");
-                let grpc = call(member.address(Role::GrpcOnly), &path, &()).await;
+                let grpc = grpc_message(member.address(Role::GrpcOnly), &path).await;
                 let console =
                     browser.send("POST", &format!("/ui/api{path}"), Some(Page::Own)).await;
                 let console = console.unwrap().into_body().collect().await.unwrap().to_bytes();
-                for response in [grpc.grpc().1, &*String::from_utf8_lossy(&console)] {
+                for response in [&*grpc, &*String::from_utf8_lossy(&console)] {
                     let is_rejected = response.contains("--machine-upgrades");
                     assert_eq!(
                         is_rejected,
