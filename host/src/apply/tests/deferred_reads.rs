@@ -16,9 +16,9 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::fake_log::Log;
-use super::{Replica, machines};
+use super::{Replica, machines_with};
 use crate::apply::{Observer, complete_response, deferred_reads};
-use crate::runtime::{ComponentRegistry, Machine, Outcome};
+use crate::runtime::{Budgets, ComponentRegistry, Machine, Outcome};
 
 /// More than a command reads itself, both in number and in size.
 const KEYS: usize = 1_200;
@@ -119,7 +119,7 @@ fn completed_responses_equal_those_without_deferred_reads() {
     let seed = seed.unwrap_or_else(rand::random);
     println!("INSTAR_SEED={seed}");
     let cache = scratch();
-    let shared = machines(cache.path());
+    let shared = machines_with(cache.path(), Budgets::PINNED);
     let [direct, deferred] = [V6, V7].map(|environment| responses(&shared, environment, seed));
     assert_eq!(direct.len(), deferred.len());
     for (at, (direct, deferred)) in direct.iter().zip(&deferred).enumerate().skip(1) {
