@@ -50,7 +50,10 @@ async fn load(
     let mut statuses = cluster.members.iter().filter_map(|it| it.status.as_ref());
     let quota_bytes = statuses.next().map_or(0, |status| status.db_size_quota);
     match get(member, "instar.v1.Load/History", token).await {
-        Ok(history) => doctor::load(top, &history, quota_bytes).await,
+        Ok(history) => {
+            let load = doctor::load(top, &history, quota_bytes).await;
+            doctor::archive(&history).into_iter().chain(load).collect()
+        }
         Err(why) => vec![doctor::not_checked("the load", why)],
     }
 }

@@ -27,6 +27,7 @@ fn main() -> ExitCode {
         Ok(Invocation::Serve(config)) => config,
         Ok(Invocation::TestModule(component)) => return test_module(&component),
         Ok(Invocation::TestMachine(component)) => return test_machine(&component),
+        Ok(Invocation::ReplayArchive) => return replay_archive(),
         Ok(Invocation::Precompile) => return precompile(),
         Ok(Invocation::Version) => return print(&instar_config::version_text(COMMIT)),
         Ok(Invocation::Print(text)) => return print(&text),
@@ -44,7 +45,8 @@ fn main() -> ExitCode {
     };
     panics::install_hook(log.clone());
     logging::announce(&config);
-    let result = server::run(*config, Build { commit: COMMIT, console_files: files_in(&CONSOLE) });
+    let build = Build { commit: COMMIT, console_files: files_in(&CONSOLE) };
+    let result = server::run(*config, build, instar_archive::open);
     if let Err(error) = &result {
         tracing::error!(error = %error, fatal = true, "server exited with an error");
     }
@@ -86,6 +88,17 @@ fn test_machine(component: &Path) -> ExitCode {
     match tested.inspect_err(|error| print_error(error)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) => ExitCode::FAILURE,
+    }
+}
+
+/// The exit code reports whether the job's result was written. Logging is not set up.
+fn replay_archive() -> ExitCode {
+    match server::run_archive_job(io::stdin().lock(), io::stdout().lock()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            print_error(&error);
+            ExitCode::FAILURE
+        }
     }
 }
 

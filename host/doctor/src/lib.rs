@@ -1,12 +1,14 @@
 //! The checks of a cluster that `instarctl doctor` and the web console share. They turn responses
 //! into findings with advice, and do no I/O.
 
+mod archive;
 mod components;
 mod load;
 mod members;
 
 use std::fmt::Display;
 
+pub use archive::archive;
 pub use components::{components, has_versions};
 pub use load::{LOAD_REQUESTS, NO_LOAD_SERVICE, load, member_name, space};
 pub use members::{

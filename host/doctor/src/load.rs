@@ -180,7 +180,8 @@ mod tests {
             revision: seconds.into(),
             ..Default::default()
         };
-        pb::MemberHistory { member: None, samples: (0..3_600).step_by(5).map(sample).collect() }
+        let samples = (0..3_600).step_by(5).map(sample).collect();
+        pb::MemberHistory { samples, ..Default::default() }
     }
 
     /// The problems of a cluster whose only client has this usage.

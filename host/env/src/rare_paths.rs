@@ -45,6 +45,9 @@ listed_enum! {
         WatchStreamFull,
         WatchReadFromStorage,
         WatchCompacted,
+        ArchiveGap,
+        ArchivedByFollower,
+        ArchiveExpired,
     }
 }
 

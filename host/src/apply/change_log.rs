@@ -57,7 +57,7 @@ impl ChangeLog {
         let index = entry.index;
         if let Some(compaction) = &request.compaction {
             self.compaction_started = Some(Instant::now());
-            metrics().compactions.inc();
+            metrics().maintenance.compactions.inc();
             tracing::info!(revision = compaction.revision, index, "compact tree index");
         } else if let Some(alarm) = &request.alarm {
             // The response lists the alarms that the request affected.

@@ -33,6 +33,7 @@ pub(crate) mod machine;
 pub(crate) mod module;
 mod observer;
 mod operation_metrics;
+mod replay;
 pub(crate) mod stall;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -66,4 +67,5 @@ pub use module::reader::{MachineReader, Origin, ReadMode, SharedQuerier};
 
 pub use observer::Observer;
 pub use operation_metrics::count_query;
+pub use replay::Replay;
 pub use thread::ApplyThread;

@@ -230,7 +230,7 @@ impl Calls {
             Distribution::of(&metrics.calls.request_seconds.with_label_values(&[kind]))
         });
         let fsync_seconds = Distribution::of(&metrics.wal_fsync_seconds);
-        let compactions = metrics.compactions.get();
+        let compactions = metrics.maintenance.compactions.get();
         Totals { reads, writes, errors, compactions, read_seconds, write_seconds, fsync_seconds }
     }
 

@@ -8,6 +8,7 @@
 //! - Values that can be looked up are sampled at scrape time ([`Gauges`]), and cost nothing
 //!   otherwise.
 
+mod archive;
 mod calls;
 mod gauges;
 mod guest;
@@ -87,7 +88,7 @@ pub struct Metrics {
     pub leases: store::Leases,
     pub watches: store::Watches,
     pub maintenance: store::Maintenance,
-    pub compactions: IntCounter,
+    pub archive: archive::Archive,
 
     // Client API.
     pub health: Health,
@@ -238,7 +239,7 @@ impl Metrics {
             leases: store::Leases::new(&mut to),
             watches: store::Watches::new(&mut to),
             maintenance: store::Maintenance::new(&mut to),
-            compactions: to.counter("instar_compactions_total", "Number of compactions started."),
+            archive: archive::Archive::new(&mut to),
             health: Health::new(&mut to),
             scheduler: scheduler::Scheduler::new(&mut to),
             calls: calls::Vectors::new(&mut to),

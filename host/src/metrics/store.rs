@@ -113,6 +113,7 @@ impl Watches {
 
 /// Occasional operations, requested by operators or peers.
 pub struct Maintenance {
+    pub compactions: IntCounter,
     pub hash_seconds: Histogram,
     pub hash_rev_seconds: Histogram,
     pub defragment_seconds: Histogram,
@@ -167,6 +168,7 @@ impl Damage {
 impl Maintenance {
     pub(super) fn new(to: &mut Registrar) -> Maintenance {
         Maintenance {
+            compactions: to.counter("instar_compactions_total", "Number of compactions started."),
             hash_seconds: to.histogram(
                 "etcd_mvcc_hash_duration_seconds",
                 "The latency distribution of storage hash operation.",

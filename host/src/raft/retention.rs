@@ -7,10 +7,13 @@
 //! - a lagging follower, for as long as it keeps acknowledging entries;
 //! - a follower that is sent a snapshot, during the transfer and while it catches up afterwards.
 //!
+//! Every member also keeps the entries that the archive lacks, because any may have to upload them.
+//!
 //! Each count of entries also has a limit in bytes, so that large entries do not make a large log.
 //!
 //! Invariant: the log held for a follower is bounded by the size of the state and by free disk
-//! space ([`retained_bytes`]).
+//! space ([`retained_bytes`]), and that for the archive by `limits::ARCHIVE_LOG_BYTES` and by free
+//! disk space.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -149,6 +152,17 @@ impl Retention {
         self.bytes_between(snapshot, self.log.durable_applied_index()) >= limits::LOG_SNAPSHOT_BYTES
     }
 
+    /// Lowers the last index to purge, so that the newest of the entries that the archive needs stay.
+    fn spare_unarchived(&self, through: u64) -> u64 {
+        let needed = self.peers.status().needed_by_archive();
+        if needed > through {
+            return through;
+        }
+        let free_bytes = free_bytes(self.peers.snapshot_directory());
+        let limit_bytes = tunable!(limits::ARCHIVE_LOG_BYTES).min(free_bytes);
+        needed.saturating_sub(1).max(self.log.index_before(through, limit_bytes))
+    }
+
     /// Returns the last index to purge now, if any.
     fn review(&mut self, now: Instant) -> Option<u64> {
         let metrics = self.raft.metrics().borrow_watched().clone();
@@ -162,7 +176,7 @@ impl Retention {
         // yet.
         let covered = snapshot.min(self.log.durable_applied_index());
         let by_size = self.log.index_before(covered, self.kept_bytes);
-        let wanted = covered.saturating_sub(self.kept_entries).max(by_size);
+        let wanted = self.spare_unarchived(covered.saturating_sub(self.kept_entries).max(by_size));
         let mut replication = metrics.replication.unwrap_or_default();
         replication.remove(&self.peers.own_id());
         self.followers.retain(|id, _| replication.contains_key(id));

@@ -92,6 +92,8 @@ pub struct MemberStatus {
     started: Instant,
     /// The index of the first entry that the log has not purged.
     first_log_index: AtomicU64,
+    /// The first entry that the archive needs the log to keep.
+    needed_by_archive: AtomicU64,
     committed_index: AtomicU64,
     term: AtomicU64,
     /// 0 if no leader is known.
@@ -142,6 +144,7 @@ impl MemberStatus {
             background: BackgroundCommands::default(),
             started: Instant::now(),
             first_log_index: AtomicU64::new(0),
+            needed_by_archive: AtomicU64::new(u64::MAX),
             committed_index: AtomicU64::new(applied_index),
             term: AtomicU64::new(0),
             leader_id: AtomicU64::new(0),
@@ -167,6 +170,16 @@ impl MemberStatus {
 
     pub fn first_log_index(&self) -> u64 {
         self.first_log_index.load(Ordering::Acquire)
+    }
+
+    /// Keeps the log from this entry on, as far as `retention` has room.
+    pub fn keep_log_for_archive(&self, index: u64) {
+        self.needed_by_archive.store(index, Ordering::Release);
+    }
+
+    /// `u64::MAX` if there is no archive.
+    pub(super) fn needed_by_archive(&self) -> u64 {
+        self.needed_by_archive.load(Ordering::Acquire)
     }
 
     pub fn committed_index(&self) -> u64 {

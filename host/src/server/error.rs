@@ -1,5 +1,7 @@
 //! The errors that end the server process.
 
+use instar_archive::StoreError;
+use instar_archive::envelope::KeyError;
 use instar_net::discovery::DiscoveryError;
 use instar_net::tls::CertificateError;
 use instar_storage::{DataDirError, REPLACE_MEMBER, StorageError};
@@ -20,6 +22,10 @@ pub enum ServerError {
          or with LimitMEMLOCK=infinity in the systemd unit"
     )]
     LockMemory(std::io::Error),
+    #[error("--archive-url: {0}")]
+    ArchiveStore(#[from] StoreError),
+    #[error("--archive-recipient: {0}")]
+    ArchiveKey(#[from] KeyError),
     #[error(transparent)]
     Bind(#[from] BindError),
     #[error(transparent)]

@@ -5,7 +5,9 @@
 //! over first. Then come the state machine, the state, Raft, and finally the client API. Shutdown
 //! runs in reverse order.
 
+mod archive;
 mod backend;
+mod backup;
 mod bootstrap;
 mod error;
 mod machine_test;
@@ -18,15 +20,19 @@ pub(crate) mod repair;
 mod systemd;
 mod takeover;
 mod takeover_error;
+mod temporary_file;
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use instar_archive::OpenStore;
 use instar_config::{Config, PRODUCT_VERSION, limits};
 use instar_env::{Runtime, StopSignals, thread};
-use instar_storage::{Log, LogState, Scrub, Views};
+use instar_storage::{Log, LogState, Views};
 
+use self::archive::{Archive, Source};
+pub use self::archive::{ReplayError, replay_archive, run_archive_job};
 use self::backend::{NodeBackend, Shared};
 use self::bootstrap::{check_first_start, check_name, open_files};
 pub use self::error::ServerError;
@@ -47,9 +53,10 @@ use crate::scheduler::Scheduler;
 const REMOVAL_GRACE: Duration = Duration::from_millis(250);
 
 /// Runs a member until it receives a stop signal, is removed, or fails.
-pub fn run(mut config: Config, build: Build) -> Result<(), ServerError> {
+pub fn run(mut config: Config, build: Build, open_store: OpenStore) -> Result<(), ServerError> {
     process::raise_file_limit();
     api::check_tokens(&config.auth)?;
+    let archive = config.archive.as_ref().map(|it| Archive::open(it, open_store)).transpose()?;
     let clients = Listeners::for_clients(&config)?.secured(&config.security.clients, "client")?;
     let connector = Arc::new(PeerConnector::new(&config.security.peers, config.local_address)?);
     check_first_start(&config, &connector)?;
@@ -74,18 +81,8 @@ pub fn run(mut config: Config, build: Build) -> Result<(), ServerError> {
 
     let options = node_options(&config, &data, thread::cores(), connector, build.commit);
     let request_timeout = options.raft.request_timeout;
-    let lessor = Arc::new(new_lessor(&config, &machines.active()));
-    let start = RaftStart {
-        options,
-        log,
-        replica,
-        lessor: lessor.clone(),
-        peers,
-        scrub: Scrub::new(data.files(), views.clone()),
-        auto_compaction: config.auto_compaction,
-        defragment_from_bytes: config.maintenance.defragment_from_bytes,
-        auto_defragment_in: config.maintenance.auto_defragment.then(|| data.files().to_owned()),
-    };
+    let (lessor, log_reader) = (Arc::new(new_lessor(&config, &machines.active())), log.0.reader());
+    let start = RaftStart::new(&config, &data, options, (log, replica), lessor.clone(), peers);
     let hash_checks = config.maintenance.hash_checks;
     let raft = RaftThread::start(start)?.start_hash_checks(hash_checks, &views, &machines)?;
     let leases = start_lessor(lessor, raft.node(), &views)?;
@@ -94,8 +91,11 @@ pub fn run(mut config: Config, build: Build) -> Result<(), ServerError> {
         let (lessor, links) = leases.clone();
         LeaseClient::new(lessor, links, ttl_batches.clone(), request_timeout)
     };
+    let source = || Source::new(raft.node(), &views, &machines, &data, log_reader);
+    let archiver = archive.map(|archive| archive.start(source())).transpose()?;
     let shared = Shared {
         node: raft.node().clone(),
+        archive: archiver.as_ref().map(|archiver| archiver.progress()),
         views,
         scheduler: Scheduler::new(thread::cores(), request_timeout, &config.client_limits),
         machines: machines.clone(),
@@ -111,6 +111,9 @@ pub fn run(mut config: Config, build: Build) -> Result<(), ServerError> {
 
     let end = wait_for_exit(raft.node(), &server, &config, &mut signals)?;
     server.stop(end.grace(request_timeout));
+    if let Some(archiver) = archiver {
+        archiver.stop();
+    }
     raft.stop();
     match end {
         Exit::Signal => Ok(()),

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use instar_config::{AutoCompaction, HashChecksConfig, limits};
+use instar_config::{AutoCompaction, Config, HashChecksConfig, limits};
 use instar_env::thread::{self, JoinHandle};
 use instar_env::{Runtime, RuntimeHandle, mpsc};
-use instar_storage::{Log, LogState, Scrub, Views};
+use instar_storage::{DataDir, Log, LogState, Scrub, Views};
 use tokio::sync::oneshot;
 
 use super::error::ServerError;
@@ -22,16 +22,41 @@ use crate::runtime::ComponentRegistry;
 
 /// The inputs of the Raft thread.
 pub(super) struct RaftStart {
-    pub options: NodeOptions,
-    pub log: (Log, LogState),
-    pub replica: RecoveredState,
-    pub lessor: Arc<Lessor>,
-    pub peers: Listeners,
-    pub scrub: Scrub,
-    pub auto_compaction: Option<AutoCompaction>,
-    pub defragment_from_bytes: Option<u64>,
+    options: NodeOptions,
+    log: (Log, LogState),
+    replica: RecoveredState,
+    lessor: Arc<Lessor>,
+    peers: Listeners,
+    scrub: Scrub,
+    auto_compaction: Option<AutoCompaction>,
+    defragment_from_bytes: Option<u64>,
     /// The directory of the state, if the member defragments by itself.
-    pub auto_defragment_in: Option<PathBuf>,
+    auto_defragment_in: Option<PathBuf>,
+    has_archive: bool,
+}
+
+impl RaftStart {
+    pub(super) fn new(
+        config: &Config,
+        data: &DataDir,
+        options: NodeOptions,
+        (log, replica): ((Log, LogState), RecoveredState),
+        lessor: Arc<Lessor>,
+        peers: Listeners,
+    ) -> Self {
+        Self {
+            options,
+            log,
+            scrub: Scrub::new(data.files(), replica.views()),
+            replica,
+            lessor,
+            peers,
+            auto_compaction: config.auto_compaction,
+            defragment_from_bytes: config.maintenance.defragment_from_bytes,
+            auto_defragment_in: config.maintenance.auto_defragment.then(|| data.files().to_owned()),
+            has_archive: config.archive.is_some(),
+        }
+    }
 }
 
 /// The thread that runs Raft's Tokio runtime.
@@ -61,6 +86,10 @@ impl RaftThread {
                 // `start` waits for exactly this message.
                 drop(started.send(node));
                 if let Some(node) = running {
+                    if start.has_archive {
+                        // Before the first purge, and until the archive's end is known.
+                        node.status.keep_log_for_archive(0);
+                    }
                     tokio::spawn(crate::node::integrity::monitor::watch(
                         node.clone(),
                         views.clone(),

@@ -4,15 +4,15 @@
 use std::time::Duration;
 
 use anyhow::Result;
-
+use tests::check::Timeline;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
 
 use crate::plan::Work;
 use crate::work::{
-    Actor, auth, backups, bursts, heavy, history, leases, machines, maintenance, membership,
-    modules, watches,
+    Actor, archive, auth, backups, bursts, heavy, history, leases, machines, maintenance,
+    membership, modules, watches,
 };
 use crate::world::world;
 use crate::{faults, recovery};
@@ -74,17 +74,34 @@ pub async fn run() -> Result<Duration> {
     recovery::check_logs(actor).await?;
     logins.iter().for_each(JoinHandle::abort);
 
-    if let Some(backup) = backup {
-        backups::restore(actor, &backup, &timeline).await?;
+    restore(actor, backup, end, &timeline).await?;
+    Ok(recovered - healed)
+}
+
+/// Replaces the cluster by one from a backup, and by one from the archive, as far as there are any.
+async fn restore(
+    actor: &mut Actor,
+    backup: Option<Vec<u8>>,
+    end: i64,
+    timeline: &Timeline,
+) -> Result<()> {
+    let mut backups = Vec::from_iter(backup);
+    if world().plan.has(Work::Archive) {
+        archive::wait_for(actor, end).await?;
+        backups.extend(archive::export(actor, end)?);
+    }
+    for backup in backups {
+        backups::restore(actor, &backup, timeline).await?;
         recovery::wait_for_service(actor, &mut Default::default(), actor.now()).await?;
         recovery::check_states(actor).await?;
     }
-    Ok(recovered - healed)
+    Ok(())
 }
 
 /// Starts the actors that check their own results.
 fn start_others(actor: &mut Actor) -> Vec<JoinHandle<()>> {
     let tasks = [
+        start(actor, Work::Archive, 1, archive::run),
         start(actor, Work::Auth, 1, auth::run),
         start(actor, Work::Bursts, 1, bursts::run),
         start(actor, Work::Compaction, 1, history::compact),

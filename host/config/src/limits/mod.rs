@@ -1,6 +1,7 @@
 //! The server's fixed limits, with their reasons. Configurable limits are flags.
 
 mod api;
+mod archive;
 mod browse;
 mod console;
 mod lease;
@@ -14,6 +15,7 @@ mod takeover;
 mod watch;
 
 pub use api::*;
+pub use archive::*;
 pub use browse::*;
 pub use console::*;
 pub use lease::*;

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use super::archive::ArchiveUrlError;
 use super::cluster::ClusterError;
 use super::security::CIPHER_SUITES;
 
@@ -49,6 +50,22 @@ pub enum ConfigError {
     NotAnAddress { flag: &'static str, url: String },
     #[error("--{flag} {urls:?} must be \"host:port\" (unexpected empty host ({url}))")]
     EmptyHost { flag: &'static str, urls: String, url: String },
+    #[error("--archive-url: {0}")]
+    ArchiveUrl(#[from] ArchiveUrlError),
+    #[error("--{0} has no effect without --archive-url; set that, or remove the flag")]
+    NoArchive(&'static str),
+    #[error(
+        "--archive-url needs either --archive-recipient, with a public key from `instarctl archive \
+         keygen`, or --archive-unencrypted, but not both"
+    )]
+    ArchiveEncryption,
+    #[error(
+        "--archive-recipient has a private key; give the public key, which begins with age1, and \
+         keep the private one away from the members"
+    )]
+    ArchivePrivateKey,
+    #[error("invalid --archive-retention {0:?}; write days or a duration, such as 7d or 36h, or 0")]
+    ArchiveRetention(String),
     #[error("--name is empty; give the member a name")]
     EmptyName,
     #[error("--{0} must be >0 (set to 0ms)")]

@@ -1,9 +1,10 @@
 //! The flag table, which drives parsing, environment variables, `--help` and docs/flags.md.
 //!
 //! Names, defaults and types match etcd (server/etcdmain/help.go, server/embed/config.go).
-//! Discovery flags are in `discovery`, TLS flags in `security`, flags without effect in `unused`,
-//! and those of older etcd versions in `deprecated`.
+//! Discovery flags are in `discovery`, TLS flags in `security`, those of the archive in `archive`,
+//! flags without effect in `unused`, and those of older etcd versions in `deprecated`.
 
+mod archive;
 mod deprecated;
 mod discovery;
 mod security;
@@ -18,6 +19,7 @@ pub(super) enum Section {
     Clustering,
     Security,
     Auth,
+    Archive,
     Monitoring,
     Logging,
     Tracing,
@@ -28,11 +30,12 @@ pub(super) enum Section {
 }
 
 impl Section {
-    pub(super) const ALL: [Section; 11] = [
+    pub(super) const ALL: [Section; 12] = [
         Section::Member,
         Section::Clustering,
         Section::Security,
         Section::Auth,
+        Section::Archive,
         Section::Monitoring,
         Section::Logging,
         Section::Tracing,
@@ -48,6 +51,7 @@ impl Section {
             Section::Clustering => "Clustering",
             Section::Security => "Security",
             Section::Auth => "Auth",
+            Section::Archive => "Archive",
             Section::Monitoring => "Profiling and Monitoring",
             Section::Logging => "Logging",
             Section::Tracing => "Distributed tracing",
@@ -122,7 +126,7 @@ impl Flag {
 
 /// All flags.
 pub(super) fn all() -> impl Iterator<Item = &'static Flag> {
-    [FLAGS, discovery::FLAGS, security::FLAGS, unused::FLAGS, deprecated::FLAGS]
+    [FLAGS, discovery::FLAGS, security::FLAGS, archive::FLAGS, unused::FLAGS, deprecated::FLAGS]
         .into_iter()
         .flatten()
 }
@@ -704,6 +708,14 @@ pub(super) static FLAGS: &[Flag] = &[
         "",
         "Instead of starting a server, run the conformance checks on the state machine in this \
          file, with options from standard input. Used by `instarctl machine test`.",
+    ),
+    flag(
+        "replay-archive",
+        Program,
+        Boolean,
+        "false",
+        "Instead of starting a server, replay an archive, with options from standard input. Used \
+         by `instarctl archive export` and `verify`.",
     ),
     flag(
         "precompile",

@@ -3,6 +3,7 @@
 //! Everything is validated before a port is bound or a file is written. This module neither logs
 //! nor prints: messages for the log are collected in `Config::notices`.
 
+mod archive;
 mod authentication;
 mod auto_compaction;
 mod caches;
@@ -33,6 +34,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub use archive::{ArchiveConfig, ArchiveUrl, ArchiveUrlError};
 pub use authentication::{AuthConfig, AuthToken, JwtConfig};
 pub use auto_compaction::AutoCompaction;
 pub use caches::Caches;
@@ -94,6 +96,8 @@ pub enum Invocation {
     TestModule(PathBuf),
     /// Check the state machine in this file for `instarctl machine test`.
     TestMachine(PathBuf),
+    /// Replay an archive for `instarctl archive export` or `verify`.
+    ReplayArchive,
     /// Compile the built-in state machine to a file next to the executable.
     Precompile,
     /// Print [`version_text`]. Only the binary knows its commit.
@@ -145,6 +149,8 @@ pub struct Config {
     /// In log entries.
     pub snapshot_count: u64,
     pub maintenance: MaintenanceConfig,
+    /// `None` disables it.
+    pub archive: Option<ArchiveConfig>,
     pub caches: Caches,
     /// Whether to set `SO_REUSEPORT`.
     pub reuse_port: bool,
@@ -281,6 +287,9 @@ impl Config {
         if boolean(&given, "precompile") {
             return Ok(Invocation::Precompile);
         }
+        if boolean(&given, "replay-archive") {
+            return Ok(Invocation::ReplayArchive);
+        }
         if let Some(component) = path(&given, "test-module") {
             return Ok(Invocation::TestModule(component));
         }
@@ -351,6 +360,7 @@ impl Config {
             )?,
             snapshot_count: snapshot_count(given),
             maintenance: maintenance_config(given),
+            archive: ArchiveConfig::read(given)?,
             caches: Caches::new(unsigned(given, "cache-bytes"), caches::memory_limit())?,
             reuse_port: boolean(given, "socket-reuse-port"),
             mlock: boolean(given, "memory-mlock"),

@@ -19,8 +19,9 @@ pub(super) fn versions(protocol: &TlsProtocol) -> Vec<&'static SupportedProtocol
     all.into_iter().filter(|(each, _)| wanted.contains(each)).map(|(_, version)| version).collect()
 }
 
-/// Makes tonic, which takes no provider as an argument, use the keys and algorithms of `provider`.
-pub(crate) fn install_default_provider() {
+/// Makes tonic and reqwest, which take no provider as an argument, use the keys and algorithms of
+/// `provider`.
+pub fn install_default_provider() {
     // This fails only if an earlier call has installed it.
     drop(Arc::unwrap_or_clone(provider(&TlsProtocol::default())).install_default());
 }

@@ -2,6 +2,7 @@
 
 use instar_storage::{AppliedState, StorageError, View};
 use proto::instar::peer::{LoadRequest, LoadResponse};
+use proto::instar::v1::ArchiveStatus;
 
 use super::error::RequestError;
 use super::kv::BrowseBackend;
@@ -12,6 +13,9 @@ use crate::scheduler::Slot;
 
 pub trait LoadBackend: BrowseBackend + StatusBackend + WatchBackend {
     fn applied_state(&self) -> AppliedState;
+
+    /// `None` if this member has no archive.
+    fn archive_status(&self) -> Option<ArchiveStatus>;
 
     /// Runs `work` on the latest view, on the low-priority thread of scans.
     fn read_view<T: Send + 'static>(

@@ -61,6 +61,7 @@ pub(crate) async fn history<C: LoadBackend>(
     let history = |(member, part): (_, LoadResponse)| pb::MemberHistory {
         member: Some(member),
         samples: part.samples,
+        archive: part.archive,
     };
     let members = ask_all(service, &request).await.into_iter().map(history).collect();
     Ok(service.response(service.backend.revision(), &pb::HistoryResponse { header: None, members }))
@@ -104,7 +105,7 @@ async fn ask_all<C: LoadBackend>(
     join_all(service.backend.members().into_iter().map(ask)).await
 }
 
-async fn of_member<C>(service: &Service<C>, request: &LoadRequest) -> LoadResponse {
+async fn of_member<C: LoadBackend>(service: &Service<C>, request: &LoadRequest) -> LoadResponse {
     let mut response = LoadResponse::default();
     if let Some(top) = &request.top {
         let of_threads = service.load.threads.iter().map(|thread| async move {
@@ -120,6 +121,7 @@ async fn of_member<C>(service: &Service<C>, request: &LoadRequest) -> LoadRespon
         let max_age =
             if seconds == 0 { Duration::MAX } else { Duration::from_secs(seconds.into()) };
         response.samples = service.load.history.samples(Instant::now(), max_age);
+        response.archive = service.backend.archive_status();
     }
     response
 }

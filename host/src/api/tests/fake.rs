@@ -443,6 +443,10 @@ impl LoadBackend for Fake {
         AppliedState::default()
     }
 
+    fn archive_status(&self) -> Option<proto::instar::v1::ArchiveStatus> {
+        None
+    }
+
     async fn read_view<T: Send + 'static>(
         &self,
         _: Slot,

@@ -1,7 +1,6 @@
 //! Implements the API's backend on top of the node, the state machine and storage.
 
 mod admin;
-pub mod backup;
 mod machine;
 mod module;
 mod node_backend;

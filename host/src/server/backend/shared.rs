@@ -12,6 +12,7 @@ use crate::api::backend::RequestError;
 use crate::node::Node;
 use crate::runtime::{CallError, ComponentRegistry, Fault, LocalFailure, QueryError};
 use crate::scheduler::Scheduler;
+use crate::server::archive::Progress;
 
 /// A gRPC status code that etcd's clients do not retry.
 const RESOURCE_EXHAUSTED: u32 = 8;
@@ -19,6 +20,7 @@ const RESOURCE_EXHAUSTED: u32 = 8;
 #[derive(Clone)]
 pub struct Shared {
     pub node: Arc<Node>,
+    pub archive: Option<Arc<Progress>>,
     pub views: Views,
     pub scheduler: Arc<Scheduler>,
     pub machines: Arc<ComponentRegistry>,

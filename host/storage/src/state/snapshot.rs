@@ -45,13 +45,25 @@ pub fn write(view: &View, path: &Path) -> Result<(), StorageError> {
 
 /// Writes a view to `sink` in small writes, and flushes it.
 pub fn write_to(view: &View, sink: &mut impl Write) -> Result<(), WriteError> {
+    write_replacing(view, None, sink)
+}
+
+/// A table, a key in it, and the value to write in place of that row's.
+pub type Replacement<'a> = (TableId, &'a [u8], &'a [u8]);
+
+/// Like `write_to`, with another value in one row.
+pub fn write_replacing(
+    view: &View,
+    replacement: Option<Replacement<'_>>,
+    sink: &mut impl Write,
+) -> Result<(), WriteError> {
     let tables = view.durable_tables();
     let head = head(view.applied_state(), &tables);
     sink.write_all(&head)?;
     let mut writer = HashingWriter { inner: sink, sum: Xxh3::new() };
     let mut count = 0u64;
     for table in &tables {
-        count += write_table(view, table.id, &mut writer)?;
+        count += write_table(view, table.id, replacement, &mut writer)?;
     }
     let HashingWriter { inner: sink, sum } = writer;
     sink.write_all(&end(sum, &head, count))?;
@@ -103,11 +115,18 @@ pub enum WriteError {
     Sink(#[from] std::io::Error),
 }
 
-fn write_table(view: &View, table: TableId, writer: &mut impl Write) -> Result<u64, WriteError> {
+fn write_table(
+    view: &View,
+    table: TableId,
+    replacement: Option<Replacement<'_>>,
+    writer: &mut impl Write,
+) -> Result<u64, WriteError> {
     let mut count = 0;
     let mut failure = None;
     view.scan(table, &[], &[], false, &mut |key, value| {
         count += 1;
+        let replaced = replacement.filter(|row| (row.0, row.1) == (table, key));
+        let value = replaced.map_or(value, |row| row.2);
         let written = writer
             .write_all(&row_head(table, key, value))
             .and_then(|()| writer.write_all(key))

@@ -51,6 +51,7 @@ const LOW_LIMITS: [(&str, &[u64]); 25] = [
 /// Work besides the recorded key-value history, which every seed has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
+    Archive,
     Auth,
     Backups,
     Bursts,
@@ -75,6 +76,14 @@ const WORK_CHANCES: [(Work, f64); 10] = [
     (Work::Modules, 0.25),
     (Work::Watches, 0.6),
 ];
+
+#[derive(Debug)]
+pub struct Archive {
+    interval: Duration,
+    base_interval: Duration,
+    /// 0 keeps everything.
+    pub retention_s: u64,
+}
 
 #[derive(Debug)]
 pub struct Plan {
@@ -106,8 +115,10 @@ pub struct Plan {
     pub pause_factor: u32,
     /// The choices for a lease's TTL, in seconds.
     pub lease_ttls_s: &'static [u64],
+    /// Set with `Work::Archive`.
+    pub archive: Option<Archive>,
     /// Where compiled components are. It is the same for all seeds.
-    machine_cache: PathBuf,
+    pub machine_cache: PathBuf,
 }
 
 impl Plan {
@@ -144,9 +155,23 @@ impl Plan {
             think_time: millis(random, &[50, 200, 200, 600]),
             pause_factor: 1,
             lease_ttls_s: &[2, 4],
+            archive: None,
             machine_cache,
         };
-        if seed < FIRST_LONG_SEED { plan } else { plan.lengthened() }
+        let plan = if seed < FIRST_LONG_SEED { plan } else { plan.lengthened() };
+        if random.random_bool(0.3) { plan.archived(random) } else { plan }
+    }
+
+    fn archived(mut self, random: &mut StdRng) -> Self {
+        let factor = self.pause_factor;
+        self.work.push(Work::Archive);
+        self.limits.extend(random.random_bool(0.4).then_some(("ARCHIVE_LOG_BYTES", 4_096)));
+        let archive = Archive {
+            interval: Duration::from_millis(one_of(random, &[100, 400])) * factor.min(5),
+            base_interval: Duration::from_secs(one_of(random, &[3, 600])) * factor,
+            retention_s: one_of(random, &[0, 0, 5]) * u64::from(factor),
+        };
+        Self { archive: Some(archive), ..self }
     }
 
     /// Makes the run last 10 to 30 minutes. Its work and faults are further apart, to save CPU time.
@@ -180,7 +205,16 @@ impl Plan {
     /// The flags that all members share.
     pub fn flags(&self) -> Vec<String> {
         let election_timeout_ms = self.election_timeout.as_millis();
-        vec![
+        let archive = self.archive.iter().flat_map(|archive| {
+            [
+                "--archive-url=s3://simulated".to_owned(),
+                "--archive-unencrypted".to_owned(),
+                format!("--archive-interval={}ms", archive.interval.as_millis()),
+                format!("--archive-base-interval={}s", archive.base_interval.as_secs()),
+                format!("--archive-retention={}s", archive.retention_s),
+            ]
+        });
+        let common = [
             format!("--election-timeout={election_timeout_ms}"),
             format!("--heartbeat-interval={}", election_timeout_ms / 10),
             format!("--snapshot-count={}", self.snapshot_entries),
@@ -191,7 +225,8 @@ impl Plan {
             "--machine-upgrades".to_owned(),
             "--bcrypt-cost=4".to_owned(),
             "--console=off".to_owned(),
-        ]
+        ];
+        common.into_iter().chain(archive).collect()
     }
 }
 
@@ -208,6 +243,7 @@ impl std::fmt::Display for Plan {
         writeln!(f, "timing   tick {tick:?}, latency {network_latency:?}, fsync {fsync_time:?}")?;
         writeln!(f, "limits   {:?}", self.limits)?;
         writeln!(f, "work     {:?}", self.work)?;
+        self.archive.iter().try_for_each(|archive| writeln!(f, "archive  {archive:?}"))?;
         write!(f, "faults   {:?}, {} at once, for {faulty_time:?}", self.faults, self.injectors)
     }
 }

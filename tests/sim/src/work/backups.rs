@@ -50,7 +50,7 @@ pub async fn run(mut actor: Actor) -> Result<Option<Vec<u8>>> {
 
 /// Replaces the cluster by a restored one.
 pub async fn restore(actor: &mut Actor, backup: &[u8], timeline: &Timeline) -> Result<()> {
-    world().trace.note(format_args!("the cluster is deleted, and restored from the last backup"));
+    world().trace.note(format_args!("the cluster is deleted, and restored from a backup"));
     world().members.iter().try_for_each(|member| member.retire())?;
     sleep(Duration::from_millis(100)).await;
     let hosts = 0..actor.random.random_range(1..=3);

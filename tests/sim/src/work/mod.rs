@@ -2,6 +2,7 @@
 //!
 //! A request that fails may still take effect later. No check may assume otherwise.
 
+pub mod archive;
 pub mod auth;
 pub mod backups;
 pub mod bursts;

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 use super::disk::MemberDisk;
 use super::threads::Threads;
-use super::{CLIENT_PORT, HOST_NAMES, HOSTS, PEER_PORT, Until, heap, libc_calls, world};
+use super::{CLIENT_PORT, HOST_NAMES, HOSTS, PEER_PORT, Until, bucket, heap, libc_calls, world};
 
 /// The limit of a member's heap: its caches take 8 MiB, and uploads and snapshots are in transit.
 const HEAP_BYTES: usize = 64 << 20;
@@ -196,7 +196,8 @@ impl Member {
         let Some(process) = self.process() else { return std::future::pending().await };
         if !process.is_started.replace(true) {
             process.threads.spawn(Duration::ZERO, || {
-                process.result.replace(Some(server::run(self.config(), Default::default())));
+                let result = server::run(self.config(), Default::default(), bucket::open);
+                process.result.replace(Some(result));
             });
         }
         let drift = async {

@@ -8,6 +8,7 @@
 //! - Everything runs on one thread, and a process simulates only one world.
 //! - All randomness derives from the seed, and nothing reads the real clock.
 
+mod bucket;
 mod disk;
 mod environment;
 mod heap;
@@ -28,6 +29,8 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::sync::Notify;
 
+use self::bucket::Bucket;
+pub use self::bucket::BucketFault;
 pub use self::disk::DataFile;
 pub use self::member::{Death, Member};
 use self::network::Network;
@@ -62,6 +65,7 @@ pub struct World {
     pub plan: Plan,
     pub members: [Member; MEMBER_HOSTS],
     pub network: Network,
+    pub bucket: Bucket,
     pub trace: Trace,
     /// The first check that failed. It ends the run.
     violation: RefCell<Option<String>>,
@@ -89,6 +93,7 @@ impl World {
         let world = Box::leak(Box::new(Self {
             members: std::array::from_fn(Member::new),
             network: Network::default(),
+            bucket: Bucket::default(),
             trace,
             violation: RefCell::default(),
             reached: RefCell::default(),

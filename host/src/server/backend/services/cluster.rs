@@ -12,8 +12,8 @@ use crate::metrics::metrics;
 use crate::node::StatusRequests;
 use crate::raft::{ChangeError, MembershipChange};
 use crate::scheduler::Slot;
-use crate::server::backend::backup;
 use crate::server::backend::node_backend::NodeBackend;
+use crate::server::backup;
 
 impl ClusterBackend for NodeBackend {
     async fn change_membership(

@@ -2,6 +2,7 @@
 
 use instar_storage::{AppliedState, StorageError, View};
 use proto::instar::peer::{LoadRequest, LoadResponse};
+use proto::instar::v1::ArchiveStatus;
 
 use crate::api::backend::{LoadBackend, RequestError};
 use crate::node::LoadRequests;
@@ -11,6 +12,10 @@ use crate::server::backend::node_backend::NodeBackend;
 impl LoadBackend for NodeBackend {
     fn applied_state(&self) -> AppliedState {
         self.shared.views.latest().applied_state().clone()
+    }
+
+    fn archive_status(&self) -> Option<ArchiveStatus> {
+        self.shared.archive.as_ref().map(|progress| progress.status())
     }
 
     async fn read_view<T: Send + 'static>(

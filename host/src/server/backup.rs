@@ -13,18 +13,16 @@
 mod extra_buckets;
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, BufWriter, ErrorKind, Seek, SeekFrom, Write};
+use std::io::{self, BufWriter, Seek, Write};
 use std::ops::ControlFlow;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use instar_config::{ETCD_CLUSTER_VERSION, limits};
 use instar_storage::backup::{AUTH_BUCKETS, META, Place, TABLE_BUCKETS, place_of_meta_row};
 use instar_storage::{StorageError, TableId, Tables, View};
 use thiserror::Error;
 
+use super::temporary_file::SpaceCheckedFile;
 use crate::api::backend::SnapshotFile;
 use crate::raft::{self, MemberRecord};
 
@@ -41,9 +39,6 @@ const BUCKETS: [&str; 10] = [
     "authUsers",
     "authRoles",
 ];
-
-/// Makes temporary file names unique within the process.
-static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
 
 /// Why a backup could not be written.
 #[derive(Debug, Error)]
@@ -76,14 +71,9 @@ pub fn write_backup(
     first_machine: Option<&[u8]>,
     directory: &Path,
 ) -> Result<SnapshotFile, SnapshotError> {
-    let number = NEXT_FILE.fetch_add(1, Ordering::Relaxed);
-    let path = directory.join(format!("client-{number}.tmp"));
-    let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-    // Unlinked, the file disappears when it is closed, even after a crash.
-    fs::remove_file(&path)?;
-    check_free_space(&file, view.size().in_use_bytes())?;
+    let file = SpaceCheckedFile::create(directory, view.size().in_use_bytes())?;
     let added = added_rows(view)?;
-    let sink = BufWriter::with_capacity(limits::FILE_WRITE_BYTES, SpaceCheckedFile(file));
+    let sink = BufWriter::with_capacity(limits::FILE_WRITE_BYTES, file);
     let mut writer = bolt::Writer::seeking(sink)?;
     for bucket in BUCKETS {
         writer.bucket(bucket.as_bytes())?;
@@ -100,46 +90,8 @@ pub fn write_backup(
     }
     extra_buckets::write(view, first_machine, &mut writer)?;
     let (layout, sink) = writer.finish_seeking()?;
-    let SpaceCheckedFile(mut file) = sink.into_inner().map_err(io::IntoInnerError::into_error)?;
-    file.rewind()?;
+    let file = sink.into_inner().map_err(io::IntoInnerError::into_error)?.rewound()?;
     Ok(SnapshotFile { file, size_bytes: layout.bytes() })
-}
-
-/// A file that checks free space before every write, so that it never takes the space reserved for
-/// the server.
-struct SpaceCheckedFile(File);
-
-impl Write for SpaceCheckedFile {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        check_free_space(&self.0, bytes.len() as u64)?;
-        // Threads that serve small requests may be waiting for this core.
-        instar_env::thread::yield_now();
-        self.0.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
-    }
-}
-
-impl Seek for SpaceCheckedFile {
-    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
-        self.0.seek(position)
-    }
-}
-
-fn check_free_space(file: &File, bytes: u64) -> io::Result<()> {
-    let disk = rustix::fs::fstatvfs(file)?;
-    let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
-    if free_bytes >= bytes.saturating_add(limits::CLIENT_SNAPSHOT_RESERVE_BYTES) {
-        return Ok(());
-    }
-    let free_mib = free_bytes >> 20;
-    let reason = format!(
-        "only {free_mib} MiB are free on the disk of this member's data directory, and the \
-         member needs a reserve; free some space, or save the snapshot from another member"
-    );
-    Err(io::Error::new(ErrorKind::StorageFull, reason))
 }
 
 /// A row's key within `bucket`, or `None` if the row belongs elsewhere.
@@ -368,16 +320,5 @@ mod tests {
         let expected = kept.map(|(table, key)| (table, pack(key, b"kept")));
         assert_eq!(rows.collect::<Vec<_>>(), expected);
         assert_eq!(values("members").len(), 1, "etcd's bucket holds only the member");
-    }
-
-    #[test]
-    fn backup_fails_without_enough_free_space() {
-        let file = tempfile::tempfile().expect("a file");
-        let rejected = check_free_space(&file, u64::MAX).expect_err("no disk is that large");
-        assert!(rejected.kind() == ErrorKind::StorageFull, "{rejected}");
-        assert!(
-            rejected.to_string().contains("save the snapshot from another member"),
-            "{rejected}"
-        );
     }
 }

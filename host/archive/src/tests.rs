@@ -1,0 +1,237 @@
+//! Tests of names, envelopes, the catalog and retention, and of a store in a directory.
+
+use std::fs::File;
+use std::io::{Read, Seek, Write};
+
+use instar_config::{ArchiveUrl, limits};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use crate::envelope::{self, Identities, ReadError, Reader, Recipients};
+use crate::{Catalog, Chain, Kind, Object, PlanError, Point, StoreError, Target};
+
+/// Entry N has revision 10 × N and time 1,000 × N.
+fn object(number: u64, kind: Kind, index: u64) -> Object {
+    let chain = Chain { cluster: "0a-1".into(), number, member_id: 7 };
+    let end = Point { index, revision: 10 * index, time_ms: 1_000 * index };
+    Object { chain, kind, end, is_encrypted: false, bytes: 0 }
+}
+
+fn base(number: u64, index: u64) -> Object {
+    object(number, Kind::Base, index)
+}
+
+fn segment(number: u64, first: u64, last: u64) -> Object {
+    object(number, Kind::Segment { first, checksum: 0xc }, last)
+}
+
+fn of_cluster(cluster: &str, mut object: Object) -> Object {
+    object.chain.cluster = cluster.into();
+    object
+}
+
+fn file(bytes: &[u8]) -> File {
+    let mut file = tempfile::tempfile().unwrap();
+    file.write_all(bytes).and_then(|()| file.rewind()).unwrap();
+    file
+}
+
+#[test]
+fn names_are_those_of_format_1() {
+    let encrypted = Object { is_encrypted: true, ..segment(1, 3, 5) };
+    for (object, name) in [
+        (base(1, 5), "base/00000000000000000005-50-5000.lz4"),
+        (encrypted, "log/00000000000000000005-50-5000-3-000000000000000c.lz4.age"),
+    ] {
+        let name = format!("0a-1/000001-0000000000000007/{name}");
+        assert_eq!(object.to_string(), name);
+        assert_eq!(Object::parse(&name, 0), Some(object));
+        assert!(
+            (0..name.len())
+                .all(|at| at == name.len() - 4 || Object::parse(&name[..at], 0).is_none())
+        );
+    }
+    assert_eq!(Object::parse(&segment(1, 6, 5).to_string(), 0), None);
+}
+
+#[test]
+fn every_change_to_an_object_is_detected() {
+    let directory = tempfile::tempdir().unwrap();
+    let [(mine, public), (other, _)] = ["mine", "other"].map(|name| {
+        let ((private, public), path) = (envelope::generate_key(), directory.path().join(name));
+        let mut identities = Identities::default();
+        std::fs::write(&path, private).unwrap();
+        identities.read(&path).unwrap();
+        (identities, public)
+    });
+    for keys in [Vec::new(), vec![public]] {
+        let object = Object { is_encrypted: !keys.is_empty(), ..base(1, 5) };
+        let (recipients, mut stored) = (Recipients::parse(&keys).unwrap(), Vec::new());
+        let mut content = |sink: &mut dyn Write| envelope::write_field(sink, b"a secret value");
+        envelope::write(&object, &recipients, &mut stored, &mut content).unwrap();
+        assert_eq!(stored.windows(6).any(|it| it == b"secret"), keys.is_empty());
+        let read = |object: &Object, stored: &[u8], identities| {
+            let mut reader = Reader::open(object, file(stored), identities)?;
+            reader.field().and_then(|field| reader.finish().map(|()| field))
+        };
+        assert_eq!(read(&object, &stored, &mine).unwrap(), b"a secret value");
+        for at in 0..stored.len() {
+            let mut altered = stored.clone();
+            altered[at] ^= 4;
+            assert!(read(&object, &altered, &mine).is_err(), "byte {at} is altered");
+            assert!(read(&object, &stored[..at], &mine).is_err(), "it ends at byte {at}");
+        }
+        assert!(read(&object, &[&stored[..], b"a"].concat(), &mine).is_err());
+        assert!(read(&Object { end: Point::default(), ..object.clone() }, &stored, &mine).is_err());
+        if object.is_encrypted {
+            assert_eq!(read(&object, &stored, &other), Err(ReadError::WrongIdentity));
+            let none = Identities::default();
+            assert_eq!(
+                Reader::open(&object, file(&stored), &none).err(),
+                Some(ReadError::NoIdentity)
+            );
+        }
+    }
+}
+
+#[test]
+#[expect(deprecated, reason = "it tests the classic keys")]
+fn classic_keys_work_but_not_beside_others() {
+    use age::secrecy::ExposeSecret;
+    let (identity, path) =
+        (age::x25519::Identity::generate(), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&path, format!("# a comment\r\n{}\r\n", identity.to_string().expose_secret()))
+        .unwrap();
+    let (public, mut identities) = (identity.to_public().to_string(), Identities::default());
+    identities.read(path.path()).unwrap();
+    let (object, mut stored) = (Object { is_encrypted: true, ..base(1, 5) }, Vec::new());
+    let recipients = Recipients::parse(std::slice::from_ref(&public)).unwrap();
+    envelope::write(&object, &recipients, &mut stored, &mut |_| Ok(())).unwrap();
+    assert_eq!(Reader::open(&object, file(&stored), &identities).and_then(Reader::finish), Ok(()));
+
+    let error = |keys: &[String]| Recipients::parse(keys).err().unwrap().to_string();
+    assert!(error(&[public.clone(), envelope::generate_key().1]).contains("cannot be mixed"));
+    assert!(error(&[format!("{public}q")]).contains("is not a public key"));
+}
+
+#[test]
+fn directory_stores_objects_of_several_parts() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = crate::open(&ArchiveUrl::Directory(directory.path().join("a b/c")), false).unwrap();
+    assert_eq!(store.list("", None).unwrap(), []);
+    assert!(store.directories("0a-1").unwrap().is_empty());
+    let large = Vec::from_iter((0..2 * limits::ARCHIVE_PART_BYTES + 1).map(|at| (at % 251) as u8));
+    let small = Object { bytes: 1, ..segment(1, 1, 2) };
+    let objects = [small, Object { bytes: large.len() as u64, ..segment(1, 3, 4) }];
+    store.put(&objects[0], &file(b"a")).unwrap();
+    store.put(&objects[1], &file(&large)).unwrap();
+    assert_eq!(store.directories("0a-1").unwrap(), ["000001-0000000000000007"]);
+    assert_eq!(store.list("0a-1", Some(&objects[0])).unwrap(), objects[1..]);
+    let (mut copy, mut bytes) = (file(b""), Vec::new());
+    store.get(&objects[1], &copy).unwrap();
+    copy.rewind().and_then(|()| copy.read_to_end(&mut bytes)).unwrap();
+    assert!(bytes == large);
+    store.delete(&[objects[1].clone(), base(1, 9)]).unwrap();
+    assert_eq!(store.list("", None).unwrap(), objects[..1]);
+    assert!(matches!(store.get(&objects[1], &copy), Err(StoreError::NotFound(_))));
+}
+
+/// The index of the base and those of the segments, or the error.
+fn planned(objects: &[Object], target: Target) -> Result<Vec<u64>, String> {
+    let plan = Catalog::new(objects.to_vec(), "").plan(target).map_err(|it| it.to_string())?;
+    Ok([&plan.base].into_iter().chain(&plan.segments).map(|it| it.end.index).collect())
+}
+
+#[test]
+fn plan_starts_at_the_last_base_and_skips_overlaps() {
+    let segments = [(1, 1), (2, 5), (6, 20), (10, 15), (16, 30)].map(|(a, b)| segment(1, a, b));
+    let objects = [&segments[..], &[base(1, 2), base(1, 18)]].concat();
+    assert_eq!(planned(&objects, Target::Revision(179)), Ok(vec![2, 5, 20, 30]));
+    for target in
+        [Target::Revision(180), Target::TimeMs(18_000), Target::TimeMs(99_000), Target::Latest]
+    {
+        assert_eq!(planned(&objects, target), Ok(vec![18, 20, 30]), "{target}");
+    }
+}
+
+#[test]
+fn unreachable_point_gets_its_cause_and_its_neighbours() {
+    let first = [segment(1, 1, 1), segment(1, 2, 5), base(1, 3), segment(1, 9, 12)];
+    let second = [segment(2, 20, 20), base(2, 20), segment(2, 21, 25)];
+    let objects = [&first[..], &second, &[base(3, 30), segment(4, 40, 40)]].concat();
+    for (target, parts) in [
+        (Target::Revision(5), ["begins after it", "can be restored is revision 30 at"]),
+        (Target::Revision(20), ["0000000007/base lacks", "can be restored is revision 30 at"]),
+        (
+            Target::Revision(110),
+            ["/log lacks the segment with the entries 6 to 8", "revision 50 at"],
+        ),
+        (Target::TimeMs(27_000), ["a gap", "00:00:25.000Z, and the next is revision 300"]),
+        (Target::Revision(999), ["ends before it", "revision 300 at"]),
+        (Target::Latest, ["000004-0000000000000007/base lacks", "revision 300 at"]),
+    ] {
+        let error = planned(&objects, target).unwrap_err();
+        assert!(parts.iter().all(|part| error.contains(part)), "{error}");
+    }
+    assert_eq!(Catalog::default().plan(Target::Latest), Err(PlanError::Empty));
+}
+
+#[test]
+fn restored_cluster_is_told_apart_from_its_ancestor() {
+    let later = |object: Object| {
+        let end = Point { time_ms: object.end.time_ms + 50_000, ..object.end };
+        of_cluster("0a-2", Object { end, ..object })
+    };
+    let objects = [base(1, 1), segment(1, 2, 20), later(base(1, 10)), later(segment(1, 11, 12))];
+    assert_eq!(planned(&objects, Target::Latest), Ok(vec![10, 12]));
+    assert_eq!(planned(&objects, Target::TimeMs(11_000)), Ok(vec![1, 20]));
+    assert!(planned(&objects, Target::Revision(110)).unwrap_err().ends_with("0a-1, 0a-2"));
+    let chosen = Catalog::new(objects.to_vec(), "a-1").plan(Target::Revision(110));
+    assert_eq!(chosen.unwrap().base, objects[0]);
+    let concurrent = [base(1, 1), segment(1, 2, 20), of_cluster("b-1", base(1, 10))];
+    assert!(planned(&concurrent, Target::Latest).unwrap_err().contains("--cluster"));
+    assert_eq!(Catalog::new(objects.to_vec(), "").expired(&objects[2].chain, u64::MAX), []);
+}
+
+/// Chains with overlapping segments, and with bases at any index or none.
+fn random_chains(random: &mut StdRng) -> Vec<Object> {
+    let (mut objects, mut next) = (Vec::new(), 1);
+    for number in 1..=random.random_range(1..4) {
+        let start = next;
+        for _ in 0..random.random_range(1..20) {
+            let last = next + random.random_range(0..4);
+            objects.push(segment(number, start.max(next - random.random_range(0..2)), last));
+            objects.extend(
+                random.random_bool(0.2).then(|| base(number, random.random_range(next..=last))),
+            );
+            next = last + 1;
+        }
+        next += random.random_range(0..5);
+    }
+    objects
+}
+
+#[test]
+fn retention_keeps_every_retained_point_and_little_else() {
+    let seed =
+        std::env::var("INSTAR_SEED").map_or_else(|_| rand::random(), |it| it.parse().unwrap());
+    println!("INSTAR_SEED={seed}");
+    let random = &mut StdRng::seed_from_u64(seed);
+    for _ in 0..500 {
+        let objects = random_chains(random);
+        let (current, cutoff) = (&objects[objects.len() - 1].chain, random.random_range(0..150));
+        let before = Catalog::new(objects.clone(), "");
+        let expired = before.expired(current, 1_000 * cutoff);
+        let after =
+            Catalog::new(objects.iter().filter(|it| !expired.contains(it)).cloned().collect(), "");
+        for target in
+            (cutoff..250).map(|index| Target::Revision(10 * index)).chain([Target::Latest])
+        {
+            assert_eq!(before.plan(target).ok(), after.plan(target).ok(), "{target}: {objects:?}");
+        }
+        assert!(after.ranges().iter().all(|range| range.summary.missing.is_none()));
+        let is_old =
+            |it: &&Object| it.chain == *current && it.kind == Kind::Base && it.end.index < cutoff;
+        assert!(after.objects().filter(is_old).count() <= 1, "{objects:?}");
+    }
+}

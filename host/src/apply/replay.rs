@@ -1,0 +1,90 @@
+//! Applies a committed log outside any cluster, with the same code as a member.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use instar_config::limits;
+use instar_storage::View;
+use tokio::sync::mpsc;
+
+use super::active::RecoveredState;
+use super::applier::{Applier, RaftLinks};
+use super::handles::Handles;
+use crate::raft::clock::ReplicatedClock;
+use crate::raft::handle::RaftChannels;
+use crate::raft::membership::AppliedMembership;
+use crate::raft::status::MemberStatus;
+use crate::raft::types::{self, Entry};
+
+/// A state, and the entries that are about to be applied to it.
+pub struct Replay {
+    applier: Applier,
+    views: instar_storage::Views,
+    status: Arc<MemberStatus>,
+    batch: Vec<Entry>,
+    batch_bytes: usize,
+}
+
+impl Replay {
+    pub fn new(recovered: RecoveredState) -> io::Result<Self> {
+        let views = recovered.views();
+        let applied_state = views.latest().applied_state().clone();
+        let status = Arc::new(MemberStatus::new(applied_state.applied_index()));
+        status.set_applied_membership(AppliedMembership::decode(&applied_state.membership)?);
+        // Nothing is proposed, and no member has the ID 0.
+        let channels = RaftChannels {
+            member_id: 0,
+            incarnation: 0,
+            request_timeout: Duration::ZERO,
+            status: status.clone(),
+            proposals: mpsc::channel(1).0,
+            read_batches: mpsc::channel(1).0,
+        };
+        let raft = RaftLinks {
+            member_id: 0,
+            handles: Arc::new(Handles::new(0, &channels)),
+            status: status.clone(),
+            clock: Arc::new(ReplicatedClock::starting_at(applied_state.time_ms)),
+            durable_applied_index: Arc::default(),
+            sync_scheduler: Arc::default(),
+            read_log: Box::new(|_, _| Ok(Vec::new())),
+        };
+        let applier = Applier::new(recovered, raft, Vec::new(), Duration::MAX);
+        Ok(Self { applier, views, status, batch: Vec::new(), batch_bytes: 0 })
+    }
+
+    /// The index of the last entry that was pushed, or that the state had at first.
+    pub fn last_index(&self) -> u64 {
+        self.batch.last().map_or(self.status.applied_index(), |entry| entry.log_id.index)
+    }
+
+    /// Adds the next entry. It is applied once a batch is full.
+    pub fn push(&mut self, entry: Entry) -> io::Result<()> {
+        self.batch_bytes += types::command(&entry).map_or(0, |command| command.request.len());
+        self.batch.push(entry);
+        if self.batch.len() >= limits::APPLY_BATCH_ENTRIES
+            || self.batch_bytes >= limits::ARCHIVE_PART_BYTES
+        {
+            self.view()?;
+        }
+        Ok(())
+    }
+
+    /// The state after all entries so far.
+    ///
+    /// # Errors
+    /// Storage fails, or this binary cannot run a component or environment.
+    pub fn view(&mut self) -> io::Result<Arc<View>> {
+        if !self.batch.is_empty() {
+            self.batch_bytes = 0;
+            self.applier.apply(std::mem::take(&mut self.batch))?;
+        }
+        if let Some(why) = self.status.out_of_service() {
+            return Err(io::Error::other(why.to_string()));
+        }
+        // Only a checkpoint frees overwritten pages.
+        self.applier.tick();
+        Ok(self.views.latest())
+    }
+}

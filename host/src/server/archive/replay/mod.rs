@@ -1,0 +1,52 @@
+//! Replays an archive outside any cluster, to export a point (`export`) or to verify it (`verify`).
+//!
+//! A damaged object is left out of the catalog, and the work is planned again without it: another
+//! base or an overlapping segment may take its place.
+
+mod export;
+mod replayer;
+mod verify;
+
+use std::io::{self, BufRead, Write};
+use std::path::PathBuf;
+
+use instar_archive::envelope::Identities;
+use instar_archive::job::{Job, Message};
+use instar_archive::{Catalog, Store};
+
+pub use self::replayer::ReplayError;
+use self::replayer::Replayer;
+
+/// Reads a job, and writes its progress and its result.
+pub fn run_archive_job(input: impl BufRead, mut output: impl Write) -> io::Result<()> {
+    let job: Job = serde_json::from_reader(input)?;
+    let mut send = |message: &Message| {
+        writeln!(output, "{}", serde_json::to_string(message)?).and_then(|()| output.flush())
+    };
+    let mut run = || {
+        let store = instar_archive::open(&job.url.parse()?, job.instance_credentials)?;
+        replay_archive(&job, &*store, None, &mut send)
+    };
+    let result = run().unwrap_or_else(|error: ReplayError| Message::Failed(error.to_string()));
+    send(&result)
+}
+
+/// Runs a job on a store, whatever its URL, and returns its result. An error of `progress` ends it.
+pub fn replay_archive(
+    job: &Job,
+    store: &dyn Store,
+    machine_cache: Option<PathBuf>,
+    progress: &mut dyn FnMut(&Message) -> io::Result<()>,
+) -> Result<Message, ReplayError> {
+    let mut identities = Identities::default();
+    job.identities.iter().try_for_each(|path| identities.read(path))?;
+    let catalog = Catalog::new(store.list("", None)?, &job.cluster);
+    let mut replayer =
+        Replayer::new(store, identities, &job.work_directory, machine_cache, progress);
+    match &job.export {
+        Some((target, file)) => {
+            export::run(&mut replayer, catalog, *target, file).map(Message::Exported)
+        }
+        None => verify::run(&mut replayer, catalog).map(Message::Verified),
+    }
+}

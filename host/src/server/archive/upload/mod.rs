@@ -1,0 +1,137 @@
+//! Uploads a member's committed log (`segments`) and base snapshots (`bases`), on a thread each.
+//!
+//! Members coordinate only through the names in the archive. The leader uploads. The others look up
+//! how far the archive reaches, and upload the log themselves if it falls behind.
+//!
+//! Invariants:
+//! - Nothing here can delay a write. It only reads the log and views, and holds no view while it
+//!   waits for the store. The log that it keeps is bounded (`raft::retention`).
+//! - A member adds to a chain only after it has found the chain's last entry in its own log.
+//! - The key that signs tokens is never uploaded.
+
+mod bases;
+mod progress;
+mod segments;
+mod source;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use instar_archive::envelope::Recipients;
+use instar_archive::{OpenStore, Store};
+use instar_config::{ArchiveConfig, limits};
+use instar_env::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use instar_env::thread;
+
+use self::bases::Bases;
+pub use self::progress::Progress;
+use self::progress::Task;
+use self::segments::Segments;
+pub use self::source::Source;
+use self::source::Uploader;
+use crate::server::error::ServerError;
+
+/// How often the lag is computed.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Compressing a whole state must not take the CPU from requests.
+const BASES_NICENESS: i32 = 10;
+
+/// An archive whose settings are valid. The store need not be reachable.
+pub struct Archive {
+    config: ArchiveConfig,
+    store: Arc<dyn Store>,
+    recipients: Recipients,
+}
+
+/// The running threads. They end when it is dropped.
+pub struct Archiver {
+    progress: Arc<Progress>,
+    running: [SyncSender<()>; 3],
+    /// Disconnects after the last segment.
+    segments_ended: Receiver<()>,
+}
+
+impl Archive {
+    pub fn open(config: &ArchiveConfig, open_store: OpenStore) -> Result<Self, ServerError> {
+        let recipients = Recipients::parse(&config.recipients)?;
+        let store = open_store(&config.url, config.instance_credentials)?;
+        Ok(Self { config: config.clone(), store, recipients })
+    }
+
+    pub fn start(self, source: Source) -> io::Result<Archiver> {
+        let Self { config, store, recipients } = self;
+        tracing::info!(url = %config.url, encrypted = recipients.encrypt(), "archiving");
+        let (interval, status) = (config.interval, source.status.clone());
+        let progress = Arc::new(Progress::new(&config));
+        let uploader = Arc::new(Uploader { config, store, recipients, source, progress });
+        let progress = uploader.progress.clone();
+
+        let (sampled, sample_interval) = (progress.clone(), interval.min(SAMPLE_INTERVAL));
+        let sampling = repeat("archive-lag", move |_| {
+            sampled.sample(status.applied_index());
+            sample_interval
+        })?;
+        let (ending, segments_ended) = mpsc::sync_channel::<()>(1);
+        let mut segments = Segments::new(uploader.clone())?;
+        let reported = progress.clone();
+        let of_segments = repeat("archive-log", move |_| {
+            let _until_the_thread_ends = &ending;
+            reported.report(Task::Segments, segments.step());
+            segments.pause()
+        })?;
+        let (mut bases, reported) = (Bases::new(uploader), progress.clone());
+        let of_bases = repeat("archive-base", move |turn| {
+            if turn == Turn::First
+                && let Err(error) = thread::nice(BASES_NICENESS)
+            {
+                tracing::warn!(%error, "cannot lower the priority of the archive's base snapshots");
+            }
+            if turn != Turn::Last {
+                reported.report(Task::Bases, bases.step());
+            }
+            bases.pause()
+        })?;
+        Ok(Archiver { progress, running: [sampling, of_segments, of_bases], segments_ended })
+    }
+}
+
+impl Archiver {
+    pub fn progress(&self) -> Arc<Progress> {
+        self.progress.clone()
+    }
+
+    /// Waits a short time for a leader to upload its last entries. Raft must still run.
+    pub fn stop(self) {
+        self.progress.stop();
+        drop(self.running);
+        if self.segments_ended.recv_timeout(limits::ARCHIVE_STOP) == Err(RecvTimeoutError::Timeout)
+        {
+            tracing::warn!("stopping before the last entries are archived");
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Turn {
+    First,
+    Later,
+    Last,
+}
+
+/// Starts a thread that runs `step` and waits for as long as it returns. After the result is
+/// dropped, the step runs one last time.
+fn repeat(
+    name: &str,
+    mut step: impl FnMut(Turn) -> Duration + Send + 'static,
+) -> io::Result<SyncSender<()>> {
+    let (running, stop) = mpsc::sync_channel(1);
+    thread::spawn(name, move || {
+        let mut pause = step(Turn::First);
+        while stop.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+            pause = step(Turn::Later);
+        }
+        step(Turn::Last);
+    })?;
+    Ok(running)
+}
