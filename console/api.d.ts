@@ -31,7 +31,7 @@ declare namespace Api {
   type RangeResponse = { header: Header; kvs?: KeyValue[]; more?: boolean; count?: Int };
   type Operation = {
     request_range?: RangeRequest;
-    request_put?: { key: Base64; value: Base64; ignore_lease?: boolean };
+    request_put?: { key: Base64; value: Base64; lease?: Int; ignore_lease?: boolean };
     request_delete_range?: KeyRange;
     request_txn?: TxnRequest;
   };

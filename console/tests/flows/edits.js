@@ -115,6 +115,43 @@ export async function historyComparesAndReverts(tab, cluster) {
 }
 
 /** @type {Flow} */
+export async function deletesAndChangesAreUndone(tab, cluster) {
+  const [lease, revoked] = [await cluster.lease(3600), await cluster.lease(3600)];
+  await cluster.putAll(numbered("/undo/", 70, "old"));
+  await cluster.put("/undo/leased", "old", lease);
+  await cluster.put("/undo/revoked", "old", revoked);
+  const undo = () => tab.press("Undo", tab.page.locator(".toasts"));
+  await tab.visit("keys", { prefix: "/undo/" });
+  await tab.press("Delete");
+  await tab.confirm("Delete");
+  await cluster.put("/undo/0001", "new");
+  await cluster.post("lease/revoke", { ID: revoked });
+  await undo();
+  await tab.checkAccessible();
+  await tab.confirm("Restore");
+  await tab.sees("Wrote 70 keys, and kept 1 that existed");
+  await tab.sees("Skipped 1 key whose lease is gone: /undo/revoked");
+  await tab.press("Dismiss", tab.page.locator(".toast.bad"));
+  assert.deepEqual([await cluster.count("/undo/"), await cluster.value("/undo/0001")], [71, "new"]);
+
+  await tab.visit("keys/key", { key: "/undo/leased" });
+  await tab.press("Delete");
+  await tab.confirm("Delete");
+  await undo();
+  await tab.confirm("Restore");
+  await cluster.put("/undo/leased", "wrong");
+  await tab.visit("keys/history", { key: "/undo/leased" });
+  await tab.press(/^Undo revision/);
+  await tab.sees("instarctl undo --rev", tab.dialog);
+  await tab.confirm("Undo");
+  const restored = [
+    await cluster.value("/undo/leased"),
+    (await cluster.get("/undo/leased"))?.lease,
+  ];
+  assert.deepEqual(restored, ["old", lease]);
+}
+
+/** @type {Flow} */
 export async function prefixIsCopiedExportedImportedAndDeleted(tab, cluster) {
   const large = Buffer.alloc(1 << 20, 0xfe);
   await cluster.putAll([

@@ -11,7 +11,7 @@ const BATCH_KEYS = 64;
 /** What a transaction needs for each key, besides the key and its value. */
 const KEY_OVERHEAD_BYTES = 64;
 
-/** @typedef {{ key: Bytes, value: Bytes }} Pair */
+/** @typedef {{ key: Bytes, value: Bytes, lease?: Api.Int }} Pair */
 
 /** @param {Bytes} key @param {Api.Int} revision 0 means that the key does not exist. */
 function unchanged(key, revision) {
@@ -31,12 +31,13 @@ export async function getKey(key, options) {
 }
 
 /**
- * Writes or deletes a key, unless it has changed since `seen`. A write keeps the key's lease.
+ * Writes or deletes a key, unless it has changed since `seen`.
  * @param {Bytes} key @param {Api.KeyValue | undefined} seen @param {Bytes | undefined} value
+ * @param {Api.Int} [lease] Without it, a write keeps the key's lease.
  * @returns {Promise<{ isSaved: boolean, current?: Api.KeyValue }>} `current` is set after a
  *   conflict.
  */
-export async function swap(key, seen, value) {
+export async function swap(key, seen, value, lease) {
   const change =
     value === undefined
       ? { request_delete_range: { key: encode(key) } }
@@ -44,7 +45,8 @@ export async function swap(key, seen, value) {
           request_put: {
             key: encode(key),
             value: encode(value),
-            ignore_lease: Boolean(seen?.lease),
+            lease,
+            ignore_lease: lease === undefined && Boolean(seen?.lease),
           },
         };
   const { succeeded, responses } = await call("KV/Txn", {
@@ -64,15 +66,16 @@ export async function countKeys(prefix) {
 /**
  * Deletes the keys under a prefix, unless one of them was created after a revision.
  * @param {Bytes} prefix @param {Api.Int} revision
- * @returns {Promise<number | undefined>} The number of deleted keys.
+ * @returns {Promise<{ keys: number, revision: Api.Int } | undefined>} What was deleted, and when.
  */
 export async function deleteKnown(prefix, revision) {
   const [range, create_revision] = [prefixRange(prefix), String(BigInt(revision) + 1n)];
-  const { succeeded, responses } = await call("KV/Txn", {
+  const { succeeded, responses, header } = await call("KV/Txn", {
     compare: [{ ...range, target: "CREATE", result: "LESS", create_revision }],
     success: [{ request_delete_range: range }],
   });
-  return succeeded ? Number(responses?.[0].response_delete_range?.deleted ?? 0) : undefined;
+  const keys = Number(responses?.[0]?.response_delete_range?.deleted ?? 0);
+  return succeeded ? { keys, revision: header?.revision ?? "0" } : undefined;
 }
 
 /**
@@ -99,8 +102,8 @@ export async function* pages(prefix, revision, signal) {
  * @param {Pair[]} batch @param {boolean} overwrites @returns {Promise<number>} The keys written.
  */
 async function writeBatch(batch, overwrites) {
-  const success = batch.map(({ key, value }) => {
-    const put = { request_put: { key: encode(key), value: encode(value) } };
+  const success = batch.map(({ key, value, lease }) => {
+    const put = { request_put: { key: encode(key), value: encode(value), lease } };
     return overwrites ? put : { request_txn: { compare: unchanged(key, "0"), success: [put] } };
   });
   try {
@@ -118,7 +121,7 @@ async function writeBatch(batch, overwrites) {
 }
 
 /**
- * Writes distinct keys without leases, in several transactions. Yields the result of each.
+ * Writes distinct keys in several transactions. Yields the result of each.
  * @param {Pair[]} pairs @param {boolean} overwrites @param {number} maxRequestBytes
  */
 export async function* writeAll(pairs, overwrites, maxRequestBytes) {

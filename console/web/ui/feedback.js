@@ -10,6 +10,7 @@ import { loading, notice, state } from "./parts.js";
 /** @import { Child } from "./dom.js" */
 
 const TOAST_MS = 5000;
+const ACTION_TOAST_MS = 60_000;
 const KEPT_TOASTS = 3;
 const RETRY_MS = 2000;
 
@@ -17,9 +18,9 @@ export const toasts = h("div", { class: "toasts", role: "status" });
 
 /**
  * An error stays until it is dismissed, and a success until the next toast at the latest.
- * @param {string} text @param {"good" | "bad"} [tone]
+ * @param {string} text @param {"good" | "bad"} [tone] @param {Child} [action] A button.
  */
-export function toast(text, tone = "good") {
+export function toast(text, tone = "good", action = undefined) {
   const remove = () => shown.remove();
   const close = h(
     "button",
@@ -31,12 +32,13 @@ export function toast(text, tone = "good") {
     `toast ${tone}`,
     icon(tone === "good" ? "check" : "warning"),
     h("p", "", text),
+    action,
     close,
   );
   toasts.querySelector(".good")?.remove();
   toasts.append(shown);
   if (toasts.children.length > KEPT_TOASTS) toasts.firstElementChild?.remove();
-  if (tone === "good") setTimeout(remove, TOAST_MS);
+  if (tone === "good") setTimeout(remove, action ? ACTION_TOAST_MS : TOAST_MS);
 }
 
 /**

@@ -1,4 +1,4 @@
-// The versions of a key, the difference between any two, and revert.
+// The versions of a key, the difference between any two, undo and revert.
 //
 // Each version is read at the revision before the next one. That ends where the key was created;
 // anything earlier is found only by a watch from the oldest revision, which the user must ask for.
@@ -16,6 +16,7 @@ import { ask, field, select } from "../../ui/form.js";
 import { card, link, muted, row, state, table } from "../../ui/parts.js";
 import { diffView } from "../../ui/value.js";
 import { authors, keyHeading } from "./parts.js";
+import { undoChange } from "./undo.js";
 import { changeBadge } from "./watch.js";
 
 /** @import { Visit } from "../../lib/route.js" @import { Column } from "../../ui/parts.js" */
@@ -151,6 +152,9 @@ class History {
           "small",
           `Diff of revision ${revision}`,
         ),
+        mayWrite() &&
+          at === 0 &&
+          button("Undo", () => undoChange(this.key, version), "small", `Undo revision ${revision}`),
         mayWrite() &&
           at > 0 &&
           !type &&

@@ -7,11 +7,12 @@ import { bytesIn, go, href, keyHref, prefixHref } from "../../lib/route.js";
 import { hasQuorum } from "../../state/cluster.js";
 import { mayWrite } from "../../state/session.js";
 import { fill, h } from "../../ui/dom.js";
-import { button, loaded, toast } from "../../ui/feedback.js";
+import { button, loaded } from "../../ui/feedback.js";
 import { confirmDanger, saveFile } from "../../ui/form.js";
 import { card, code, facts, link, notice, state } from "../../ui/parts.js";
 import { valueView } from "../../ui/value.js";
 import { authors, keyHeading, nameOf, parentOf } from "./parts.js";
+import { offerUndo } from "./undo.js";
 
 /** @import { Visit } from "../../lib/route.js" */
 
@@ -23,7 +24,7 @@ async function deleteKey(kv) {
     const { isSaved } = await swap(key, kv, undefined);
     if (!isSaved)
       throw new Error("The key has changed since this page was loaded. Reload it first.");
-    toast(`Deleted ${label(key)}.`);
+    offerUndo(label(key), 1, () => [[kv]]);
   });
   if (isDone) go(prefixHref(parentOf(key)));
 }

@@ -2,16 +2,16 @@
 //
 // An export has the `kvs` of `etcdctl get -w json`, so that output can be imported too.
 
-import { ApiError, Code, messageOf } from "../../api/error.js";
-import { countKeys, deleteKnown, pages, writeAll } from "../../api/keys.js";
+import { countKeys, deleteKnown, pages } from "../../api/keys.js";
 import { decode, encode, fromLabel, label } from "../../lib/bytes.js";
-import { count, counted, sentence } from "../../lib/format.js";
+import { count, counted } from "../../lib/format.js";
 import { go, prefixHref } from "../../lib/route.js";
-import { session } from "../../state/session.js";
 import { fill, h } from "../../ui/dom.js";
-import { isAbort, problem, toast } from "../../ui/feedback.js";
+import { problem } from "../../ui/feedback.js";
 import { ask, checkbox, chosenFile, field, input, saveFile } from "../../ui/form.js";
-import { bar, code } from "../../ui/parts.js";
+import { code } from "../../ui/parts.js";
+import { progress, write } from "./bulk.js";
+import { offerUndo } from "./undo.js";
 
 /** @import { Pair } from "../../api/keys.js" */
 
@@ -25,41 +25,6 @@ function subject(keys, prefix) {
     h("strong", "", counted(keys, "key")),
     prefix === "" ? " in all" : [" under ", code(label(prefix))],
   ];
-}
-
-/** @param {number} keys */
-function progress(keys) {
-  return Object.assign(bar("Progress", 0, keys), { hidden: true });
-}
-
-/**
- * @param {AsyncIterable<Pair[]> | Pair[][]} source @param {boolean} overwrites
- * @param {HTMLProgressElement} shown @param {AbortSignal} signal
- */
-async function write(source, overwrites, shown, signal) {
-  let [written, skipped] = [0, 0];
-  shown.hidden = false;
-  try {
-    for await (const pairs of source) {
-      signal.throwIfAborted();
-      for await (const batch of writeAll(pairs, overwrites, session.maxRequestBytes)) {
-        [written, skipped] = [written + batch.written, skipped + batch.skipped];
-        shown.value = written + skipped;
-        signal.throwIfAborted();
-      }
-    }
-  } catch (error) {
-    const stopped = `Stopped after writing ${counted(written, "key")}.`;
-    if (isAbort(error)) toast(stopped, "bad");
-    if (isAbort(error) || written === 0) throw error;
-    throw new ApiError(
-      error instanceof ApiError ? error.code : Code.Unknown,
-      `${stopped} ${sentence(messageOf(error))}`,
-    );
-  }
-  toast(
-    `Wrote ${counted(written, "key")}${skipped > 0 ? `, and kept ${count(skipped)} that existed` : ""}.`,
-  );
 }
 
 /** @param {Bytes} prefix */
@@ -212,7 +177,12 @@ export async function deletePrefix(prefix) {
     fields,
     async () => {
       const deleted = await deleteKnown(prefix, revision);
-      if (deleted !== undefined) return toast(`Deleted ${counted(deleted, "key")}.`);
+      if (deleted) {
+        const before = String(BigInt(deleted.revision) - 1n);
+        return offerUndo(counted(deleted.keys, "key"), deleted.keys, (signal) =>
+          pages(prefix, before, signal),
+        );
+      }
       ({ keys, revision } = await countKeys(prefix));
       describe();
       throw new Error("Keys were added in the meantime. Confirm the new count.");
