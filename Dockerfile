@@ -28,6 +28,8 @@ RUN target=$(uname -m)-unknown-linux-musl \
 
 FROM docker.io/library/busybox:1.37-musl AS files
 COPY --from=build /programs/ /programs/usr/local/bin/
+# The CAs for an archive in S3.
+COPY --from=docker.io/library/alpine:3.22 /etc/ssl/certs/ca-certificates.crt /programs/etc/ssl/certs/
 RUN mkdir -p /programs/bin \
  && cp /bin/busybox /programs/bin/busybox \
  && for name in $(busybox --list | grep -vx busybox); do ln -s busybox "/programs/bin/$name"; done \
@@ -35,7 +37,8 @@ RUN mkdir -p /programs/bin \
  && chmod +x /programs/bin/bash
 # Also create the data directories common with etcd: a new volume inherits the owner of its mount
 # point.
-RUN mkdir -p /writable/tmp /writable/var/lib/instar /writable/var/lib/etcd /writable/etcd-data
+RUN mkdir -p /writable/tmp /writable/var/lib/instar /writable/var/lib/etcd /writable/etcd-data \
+    /writable/var/lib/instar-archive
 
 FROM scratch
 COPY --from=files /programs/ /

@@ -1,4 +1,4 @@
-# Alerting rules for Prometheus. docs/overload.md says what to do when one fires.
+# Alerting rules for Prometheus. docs/overload.md and docs/archive.md say what to do when one fires.
 groups:
   - name: instar-overload
     rules:
@@ -25,3 +25,22 @@ groups:
           summary: >-
             On {{ $labels.instance }}, {{ $labels.class }} {{ $labels.queue }} wait more than
             half a second for their turn.
+
+  - name: instar-archive
+    rules:
+      - alert: InstarArchiveLags
+        expr: instar_archive_lag_seconds > 60
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            The writes that {{ $labels.instance }} has applied in the last {{ $value }} s cannot be
+            restored from the archive.
+
+      - alert: InstarArchiveHasGap
+        expr: increase(instar_archive_gaps_total[1h]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: The archive has a gap, and {{ $labels.instance }} has started from a new base.

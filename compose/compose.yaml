@@ -2,6 +2,11 @@
 #
 #   docker compose up --detach
 #   docker compose --profile monitoring up --detach     # and Prometheus on :9090, Grafana on :3000
+#
+# To turn on the continuous archive (docs/archive.md), set these first:
+#
+#   INSTAR_ARCHIVE_URL=file:///var/lib/instar-archive   # a volume; or s3://…, with the AWS_ variables
+#   INSTAR_ARCHIVE_RECIPIENT=age1…
 
 name: instar
 
@@ -30,6 +35,14 @@ x-environment: &environment
   ETCD_INITIAL_CLUSTER: etcd1=http://etcd1:2380,etcd2=http://etcd2:2380,etcd3=http://etcd3:2380
   ETCD_INITIAL_CLUSTER_TOKEN: instar-compose
   ETCD_INITIAL_CLUSTER_STATE: new
+  ETCD_ARCHIVE_URL: ${INSTAR_ARCHIVE_URL:-}
+  ETCD_ARCHIVE_RECIPIENT: ${INSTAR_ARCHIVE_RECIPIENT:-}
+  # Without a value, each is passed on if it is set.
+  AWS_ACCESS_KEY_ID:
+  AWS_SECRET_ACCESS_KEY:
+  AWS_REGION:
+  AWS_ENDPOINT_URL:
+  AWS_ALLOW_HTTP:
 
 services:
   etcd1:
@@ -47,7 +60,7 @@ services:
       ETCD_ADVERTISE_CLIENT_URLS: http://etcd1:2379
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://etcd1:2380
     ports: ["2379:2379"]
-    volumes: ["etcd1:/var/lib/instar"]
+    volumes: ["etcd1:/var/lib/instar", "archive:/var/lib/instar-archive"]
 
   etcd2:
     <<: *member
@@ -59,7 +72,7 @@ services:
       ETCD_ADVERTISE_CLIENT_URLS: http://etcd2:2379
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://etcd2:2380
     ports: ["22379:2379"]
-    volumes: ["etcd2:/var/lib/instar"]
+    volumes: ["etcd2:/var/lib/instar", "archive:/var/lib/instar-archive"]
 
   etcd3:
     <<: *member
@@ -71,7 +84,7 @@ services:
       ETCD_ADVERTISE_CLIENT_URLS: http://etcd3:2379
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://etcd3:2380
     ports: ["32379:2379"]
-    volumes: ["etcd3:/var/lib/instar"]
+    volumes: ["etcd3:/var/lib/instar", "archive:/var/lib/instar-archive"]
 
   prometheus:
     image: docker.io/prom/prometheus:v3.5.0
@@ -103,6 +116,7 @@ networks:
   cluster:
 
 volumes:
+  archive:
   etcd1:
   etcd2:
   etcd3:

@@ -23,6 +23,9 @@ const FILES: (&str, &str) = ("--from=files /", "");
 /// Where the previous stage creates the directories that the image's user owns.
 const WRITABLE: &str = "/writable/";
 
+/// The CAs for an archive in S3, on this host and in the image.
+const CERTIFICATES: &str = "/etc/ssl/certs/ca-certificates.crt";
+
 /// Builds and tests the image. `--quick` uses the dynamic release build and its libraries.
 pub fn run(options: &[String]) -> Result<(), String> {
     let engine = engine()?;
@@ -47,6 +50,9 @@ pub fn run(options: &[String]) -> Result<(), String> {
         other => return Err(format!("the only option is --quick, not {other:?}")),
     }
     install_shell(&to.join("bin"))?;
+    let certificates = to.join(CERTIFICATES.trim_start_matches('/'));
+    dist::create_dir(certificates.parent().unwrap_or(&to))?;
+    fs::copy(CERTIFICATES, certificates).map_err(setup::at(CERTIFICATES.as_ref()))?;
     let dockerfile = dist::dockerfile()?;
     for word in dockerfile.split_whitespace().filter(|word| word.starts_with(WRITABLE)) {
         dist::create_dir(&context.join(word.trim_start_matches('/')))?;

@@ -37,6 +37,20 @@ tls:
     # URLs are part of the membership.
     secretName: ""
 
+# The continuous archive. An empty URL turns it off.
+archive:
+  # s3://BUCKET/PREFIX
+  url: ""
+  # Public keys from `instarctl archive keygen`. Without any, set `unencrypted`.
+  recipients: []
+  unencrypted: false
+  retention: 7d
+  # A Secret whose keys become variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and
+  # for other servers than AWS's, AWS_ENDPOINT_URL.
+  secretName: ""
+  # Lets members get credentials from the cloud's metadata service instead.
+  instanceCredentials: false
+
 # More flags, such as --auto-compaction-retention=1h, and more environment variables.
 extraArgs: []
 extraEnv: []

@@ -8,6 +8,11 @@ persistence: {size: 20Gi, storageClassName: fast}
 tls:
   client: {secretName: store-client}
   peer: {secretName: store-peer}
+archive:
+  url: s3://backups/store
+  recipients: [age1first, age1second]
+  secretName: store-s3
+  instanceCredentials: true
 extraArgs:
   - --auto-compaction-retention=1h
 extraEnv: [{name: ETCD_LOG_LEVEL, value: warn}]

@@ -2,6 +2,10 @@
 {{- $host := printf "$(ETCD_NAME).%s%s" $name (include "instar.zone" .) }}
 {{- $client := .Values.tls.client }}
 {{- $peer := .Values.tls.peer }}
+{{- $archive := .Values.archive | default dict }}
+{{- if and $archive.url (eq (empty $archive.recipients) (not $archive.unencrypted)) }}
+{{- fail "archive.url needs either archive.recipients or archive.unencrypted" }}
+{{- end }}
 {{- /* The kubelet cannot present a certificate, so with TLS it probes a separate port. */}}
 {{- $probePort := ternary "client" "metrics" (empty $client.secretName) }}
 {{- $scrapePort := ternary "2379" "2381" (empty $client.secretName) }}
@@ -71,6 +75,10 @@ spec:
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+          {{- if and $archive.url $archive.secretName }}
+          envFrom:
+            - secretRef: {name: {{ quote $archive.secretName }}}
+          {{- end }}
           command: [/usr/local/bin/instar]
           args:
             - --data-dir=/var/lib/instar/data
@@ -95,6 +103,18 @@ spec:
             - --peer-key-file=/etc/instar/peer/tls.key
             - --peer-trusted-ca-file=/etc/instar/peer/ca.crt
             - --peer-client-cert-auth
+            {{- end }}
+            {{- if $archive.url }}
+            - --archive-url={{ $archive.url }}
+            - --archive-retention={{ $archive.retention }}
+            {{- if $archive.unencrypted }}
+            - --archive-unencrypted
+            {{- else }}
+            - --archive-recipient={{ join "," $archive.recipients }}
+            {{- end }}
+            {{- if $archive.instanceCredentials }}
+            - --archive-instance-credentials
+            {{- end }}
             {{- end }}
             {{- range .Values.extraArgs }}
             - {{ quote . }}
