@@ -1,11 +1,13 @@
 //! The command handlers, grouped by subject. Each validates its arguments, sends its requests and
 //! prints the response.
 
+pub mod archive;
 pub mod auth;
 pub mod check;
 pub mod cluster;
 pub mod concurrency;
 pub mod doctor;
+pub mod history;
 pub mod kv;
 pub mod lease;
 pub mod machine;
@@ -16,6 +18,7 @@ pub mod shell;
 pub mod snapshot;
 pub mod support;
 pub mod top;
+pub mod undo;
 
 use crate::client::Client;
 use crate::command_line::Invocation;

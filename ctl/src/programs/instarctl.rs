@@ -1,6 +1,7 @@
 //! instarctl's commands: those of etcdctl and etcdutl, plus Instar's own.
 
 use super::module::{MODULE, OUTPUT, SERVER};
+use super::recovery::{ARCHIVE, HISTORY, UNDO};
 use super::{etcdctl, etcdutl};
 use crate::command_line::{Command, Flag, Kind, flag};
 use crate::commands::cluster::upgrade;
@@ -192,15 +193,18 @@ const MACHINE: Command =
             .run(|invocation| Box::pin(machine::finalise(invocation))),
         ]);
 
-static ALL: [Command; etcdctl::COMMANDS + 7] = {
+static ALL: [Command; etcdctl::COMMANDS + 10] = {
     let commands = etcdctl::commands(DEFRAG);
-    let mut all = [HASHKV; etcdctl::COMMANDS + 7];
+    let mut all = [HASHKV; etcdctl::COMMANDS + 10];
     all[etcdctl::COMMANDS + 1] = MIGRATE;
     all[etcdctl::COMMANDS + 2] = DOCTOR;
     all[etcdctl::COMMANDS + 3] = MACHINE;
     all[etcdctl::COMMANDS + 4] = MODULE;
     all[etcdctl::COMMANDS + 5] = UPGRADE;
     all[etcdctl::COMMANDS + 6] = TOP;
+    all[etcdctl::COMMANDS + 7] = HISTORY;
+    all[etcdctl::COMMANDS + 8] = UNDO;
+    all[etcdctl::COMMANDS + 9] = ARCHIVE;
     let mut at = 0;
     while at < commands.len() {
         all[at] = commands[at];

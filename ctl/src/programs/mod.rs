@@ -5,6 +5,7 @@ mod etcdctl;
 mod etcdutl;
 mod instarctl;
 mod module;
+mod recovery;
 #[cfg(test)]
 mod tests;
 

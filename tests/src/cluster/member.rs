@@ -31,6 +31,8 @@ pub struct Member {
     pub log_path: PathBuf,
     /// The command-line flags. Changes take effect at the next start.
     pub flags: Vec<String>,
+    /// Environment variables, besides those of the test.
+    pub variables: Vec<(String, String)>,
     /// The token that this member's clients present, if authentication is on.
     pub token: Option<String>,
     /// How its clients connect, if not in plaintext to `address`.
@@ -81,6 +83,7 @@ impl Member {
             binary: binary.to_owned(),
             has_disk_faults: false,
             flags: all,
+            variables: Vec::new(),
             token: None,
             target: None,
             child: None,
@@ -136,13 +139,13 @@ impl Member {
         self.log_start = usize::try_from(log.metadata()?.len())?;
         let mut command = Command::new(&self.binary);
         command.args(&self.flags).stdin(Stdio::null());
-        // Both servers read their flags from these variables, too.
+        // These would set flags of both servers, or let a member reach a real bucket.
         for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("ETCD_") {
+            if ["ETCD_", "AWS_"].iter().any(|it| name.to_string_lossy().starts_with(it)) {
                 command.env_remove(name);
             }
         }
-        command.env("XDG_CACHE_HOME", self.user_cache());
+        command.env("XDG_CACHE_HOME", self.user_cache()).envs(self.variables.clone());
         command.stdout(log.try_clone()?).stderr(log);
         if self.has_disk_faults {
             self.preload_slow_fsync(&mut command)?;

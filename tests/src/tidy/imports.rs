@@ -11,9 +11,10 @@ use super::source::Source;
 /// A module: the crate's source folder, then the names below it.
 pub type ModulePath = Vec<String>;
 
-const CRATES: [&str; 9] = [
+const CRATES: [&str; 10] = [
     "console/src",
     "host/src",
+    "host/archive/src",
     "host/config/src",
     "host/doctor/src",
     "host/etcd/src",

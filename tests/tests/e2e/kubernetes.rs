@@ -12,6 +12,7 @@ use anyhow::{Context, Result, ensure};
 use rcgen::KeyPair;
 use tests::case::{TestContext, Verdict};
 use tests::cluster::{Cluster, ClusterSpec, free_port};
+use tests::ctl::Ctl;
 use tests::wait::Wait;
 use tokio::process::{Child, Command};
 
@@ -211,5 +212,47 @@ pub async fn control_plane_survives_failover_and_upgrade(ctx: TestContext) -> Re
     plane.kubectl("get --raw /readyz").await?;
     drop(plane);
     cluster.wait_equal().await?;
+    Ok(Verdict::Passed)
+}
+
+/// Follows "Kubernetes" in docs/backup.md, while the control plane keeps running.
+pub async fn deleted_namespace_is_undone(ctx: TestContext) -> Result<Verdict> {
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
+    let (plane, ctl) = (ControlPlane::start(&ctx.directory, &cluster).await?, Ctl::instarctl()?);
+    let ctl = ctl.of(&cluster.members[0]);
+    plane.kubectl("create namespace shop").await?;
+    plane.kubectl("-n shop create configmap settings --from-literal=color=blue").await?;
+    plane.kubectl("-n shop create secret generic token --from-literal=value=secret").await?;
+    plane.kubectl("-n shop create deployment web --image=none --replicas=2").await?;
+    let has_pods = async |count: usize| {
+        let pods = plane.kubectl("-n shop get pods -o name").await?;
+        ensure!(pods.lines().count() == count, "{pods}");
+        Ok(())
+    };
+    wait("the pods exist").eventually(async || has_pods(2).await).await?;
+    let list = "-n shop get deployment/web configmap/settings secret/token namespace/shop \
+                -o jsonpath={range.items[*]}{.metadata.uid}{.data}{.status.phase}{end}";
+    let before = plane.kubectl(list).await?;
+    plane.kubectl("delete namespace shop --timeout=120s").await?;
+    ensure!(plane.kubectl(list).await.is_err(), "the namespace still exists");
+    plane.kubectl("create configmap later").await?;
+
+    // The oldest revision created the namespace, and the next marked it for deletion.
+    let history = ctl.json("history /registry/namespaces/shop -w json").await?;
+    let marked = history["revisions"].as_array().and_then(|all| all.iter().rev().nth(1));
+    let revision = marked.and_then(|it| it["revision"].as_i64()).context("no revision")? - 1;
+    let keys =
+        ctl.succeeds(&format!("get /registry/ --prefix --keys-only --rev {revision}")).await?;
+    let prefixes = keys.lines().filter_map(|key| Some(key.split_once("/shop/")?.0));
+    let prefixes = String::from_iter(prefixes.map(|kind| format!(" --prefix {kind}/shop/")));
+    ctl.succeeds(&format!(
+        "undo --to-rev {revision} -y --prefix /registry/namespaces/shop{prefixes}"
+    ))
+    .await?;
+
+    ensure!(plane.kubectl(list).await? == before, "other objects after the undo");
+    plane.kubectl("get configmap later").await?;
+    plane.kubectl("-n shop scale deployment web --replicas=3").await?;
+    wait("the controllers manage it").eventually(async || has_pods(3).await).await?;
     Ok(Verdict::Passed)
 }

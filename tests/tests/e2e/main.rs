@@ -49,6 +49,7 @@ mod overload;
 mod own_machine;
 mod peer_urls;
 mod raw;
+mod recovery;
 mod releases;
 mod restore;
 mod safeguards;
@@ -298,6 +299,7 @@ const CONTAINER_CASES: &[Case] = &tests::cases![
 /// Cases that need the Kubernetes binaries. `cargo xtask kubernetes` runs them.
 const KUBERNETES_CASES: &[Case] = &tests::cases![
     kubernetes::control_plane_survives_failover_and_upgrade,
+    kubernetes::deleted_namespace_is_undone,
     takeover::control_plane_keeps_running: alone,
 ];
 
@@ -313,6 +315,7 @@ fn main() -> ExitCode {
         load::CASES,
         module_faults::CASES,
         module_settings::CASES,
+        recovery::CASES,
         releases::CASES,
         safeguards::CASES,
         slow::CASES,
@@ -322,6 +325,7 @@ fn main() -> ExitCode {
     tests::case::run(match () {
         () if is_set(containers::IMAGE) => CONTAINER_CASES,
         () if is_set(kubernetes::PROGRAMS) => KUBERNETES_CASES,
+        () if is_set(recovery::S3_SERVER) => recovery::S3_CASES,
         () if is_set(takeover::PAUSE) => takeover::PAUSE_CASES,
         // These need the released binaries, which `cargo xtask compat` builds.
         () if is_set(releases::RECORD) => releases::RECORD_CASES,

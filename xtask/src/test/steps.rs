@@ -79,6 +79,7 @@ pub const STEPS: &[Step] = &[
         compat::run(&["--short".to_owned()])
     }),
     step("kubernetes", (Full, Test), "a Kubernetes control plane", || kubernetes::run(&[])),
+    step("s3", (Full, Test), "the archive on a real S3 server", s3),
     step("native", (Full, Test), "clippy for the feature `native-guest`", native_lints),
     step(
         "e2e-release",
@@ -123,6 +124,14 @@ fn unit() -> Result<(), String> {
     cargo(&["test", "--quiet", "--no-fail-fast", "--workspace", "--tests", "--", "--skip=e2e::"])?;
     // Only `bolt` has examples. For the others, rustdoc would compile everything to find none.
     cargo(&["test", "--quiet", "--doc", "--package", "bolt"])
+}
+
+fn s3() -> Result<(), String> {
+    let Some(server) = setup::conda_program("weed", "seaweedfs", &["seaweedfs=4.18"])? else {
+        return setup::skip("SeaweedFS not found; install it, or micromamba to have it downloaded");
+    };
+    // The variable also selects the cases.
+    setup::run(e2e::on_test_build()?.env("INSTAR_SEAWEEDFS", server))
 }
 
 /// Fills Go's cache. The tests that need etcd then link it, or are skipped without Go.

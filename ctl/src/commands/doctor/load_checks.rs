@@ -1,4 +1,5 @@
 //! Makes the requests that name the cause of overload, lagging watchers, growth and a lack of space.
+//! Their responses also have the status of the archive.
 
 use std::time::Duration;
 
@@ -42,7 +43,8 @@ async fn causes(
     let client = &client.with_timeout(timeout * instar_doctor::LOAD_REQUESTS);
     let top = |request: pb::TopRequest| async move { rpc!(client, Read, load.top(request)) };
     let quota_bytes = statuses.first().map_or(0, |status| status.db_size_quota);
-    let mut found = instar_doctor::load(top, history, quota_bytes).await;
+    let mut found = instar_doctor::archive(history);
+    found.extend(instar_doctor::load(top, history, quota_bytes).await);
     if statuses.iter().any(|status| instar_doctor::lacks_space(status)) {
         let request = pb::SizesRequest { limit: 1, ..Default::default() };
         let sizes = tokio::time::timeout(SCAN_TIMEOUT, top::measure(client, request, drop));

@@ -187,7 +187,10 @@ fn data_directory(invocation: &Invocation) -> Result<PathBuf, Failure> {
         given if given.is_empty() => PathBuf::from(format!("{}.etcd", invocation.text("name"))),
         given => PathBuf::from(given),
     };
-    let is_empty = fs::read_dir(&data_dir).is_ok_and(|mut entries| entries.next().is_none());
+    // A newly formatted volume has that entry.
+    let is_empty = fs::read_dir(&data_dir).is_ok_and(|mut entries| {
+        entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
+    });
     if data_dir.exists() && !is_empty {
         let message = format!("data-dir {data_dir:?} not empty or could not be read");
         return Err(Failure::error(message).with_hint("choose another --data-dir"));
@@ -207,10 +210,15 @@ fn data_directory(invocation: &Invocation) -> Result<PathBuf, Failure> {
     Ok(data_dir)
 }
 
+/// A file that was copied from etcd's data directory has none.
+pub fn has_checksum(file: &File) -> Result<bool, Failure> {
+    Ok(file.metadata()?.len() % SECTOR_BYTES == CHECKSUM_BYTES as u64)
+}
+
 /// Verifies the SHA-256 at the end of the file.
-fn verify_checksum(file: &File) -> Result<(), Failure> {
+pub fn verify_checksum(file: &File) -> Result<(), Failure> {
     let bytes = file.metadata()?.len();
-    if bytes % SECTOR_BYTES != CHECKSUM_BYTES as u64 {
+    if !has_checksum(file)? {
         let message = "snapshot missing hash but --skip-hash-check=false";
         let hint = "a file copied from a data directory has no hash: pass --skip-hash-check";
         return Err(Failure::error(message).with_hint(hint));

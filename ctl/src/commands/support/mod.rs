@@ -2,8 +2,10 @@
 
 pub mod child_process;
 pub mod interrupts;
+pub mod past_events;
 pub mod plain_http;
 pub mod progress;
 pub mod project;
+pub mod text_table;
 pub mod watch_stream;
 pub mod words;

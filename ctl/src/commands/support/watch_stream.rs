@@ -1,7 +1,8 @@
 //! A watch on its own stream, which resumes after a lost connection without missing events.
 //!
 //! Every response advances the resume revision: to its last event, or to its header revision if it
-//! has no events. This also covers a watch that has not yet received any event.
+//! has no events. This also covers a watch that has not yet received any event. A fragment
+//! does not: after a reconnect the server repeats its events, and they are skipped here.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -29,31 +30,43 @@ pub struct WatchStream {
     requests: Requests,
     responses: Streaming<pb::WatchResponse>,
     request: pb::WatchCreateRequest,
+    /// The events of fragments since the resume revision: those returned, and those on this stream.
+    returned: usize,
+    received: usize,
 }
 
 impl WatchStream {
     pub async fn open(client: &Client, request: pb::WatchCreateRequest) -> Result<Self, Failure> {
         let (requests, responses) = open_stream(client, &request).await?;
-        Ok(Self { requests: Rc::new(RefCell::new(requests)), responses, request })
+        Ok(Self {
+            requests: Rc::new(RefCell::new(requests)),
+            responses,
+            request,
+            returned: 0,
+            received: 0,
+        })
     }
 
     /// Returns the next response, skipping creation acknowledgements. `None` when the server closes
     /// the stream.
     pub async fn next(&mut self, client: &Client) -> Result<Option<pb::WatchResponse>, Failure> {
         loop {
-            let response = match self.responses.message().await {
+            let mut response = match self.responses.message().await {
                 Ok(Some(response)) => response,
                 Ok(None) => return Ok(None),
                 Err(status) if is_lost(&status) => {
                     let (requests, responses) = open_stream(client, &self.request).await?;
                     self.requests.replace(requests);
-                    self.responses = responses;
+                    (self.responses, self.received) = (responses, 0);
                     continue;
                 }
                 Err(status) => return Err(status.into()),
             };
+            let (events, repeated) = (response.events.len(), self.returned - self.received);
             self.advance(&response);
-            if response.created && !response.canceled {
+            response.events.drain(..repeated.min(events));
+            let is_repeated = events > 0 && response.events.is_empty();
+            if (response.created || is_repeated) && !response.canceled {
                 continue;
             }
             return Ok(Some(response));
@@ -66,7 +79,10 @@ impl WatchStream {
         let last = response.events.last().and_then(|event| event.kv.as_ref());
         let seen = last.map_or(header_revision, |pair| pair.mod_revision);
         let begins_later = response.created && self.request.start_revision != 0;
-        if !response.canceled && !begins_later {
+        self.received += response.events.len();
+        self.returned = self.returned.max(self.received);
+        if !response.canceled && !begins_later && !response.fragment {
+            (self.returned, self.received) = (self.returned - self.received, 0);
             // A watch that starts at a future revision keeps that revision.
             self.request.start_revision = self.request.start_revision.max(seen + 1);
         }

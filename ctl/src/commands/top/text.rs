@@ -1,22 +1,14 @@
 //! The tables and numbers of `top`.
 
-use comfy_table::{CellAlignment, Table};
-use instar_config::logging::{one_line, printable};
+use instar_config::logging::printable;
+
+use crate::commands::support::text_table::text_table;
 
 /// Columns with these headers hold text. The others hold numbers.
 const TEXT: [&str; 7] = ["CLIENT", "USER AGENT", "PREFIX", "METHOD", "KEY", "LEASE", "ONE OF THEM"];
 
 pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
-    let mut table = Table::new();
-    table.load_preset(comfy_table::presets::NOTHING).set_header(header);
-    table.add_rows(rows.into_iter().map(|row| Vec::from_iter(row.iter().map(|it| one_line(it)))));
-    for (column, name) in table.column_iter_mut().zip(header) {
-        column.set_padding((0, 2));
-        if !TEXT.contains(name) {
-            column.set_cell_alignment(CellAlignment::Right);
-        }
-    }
-    table.trim_fmt()
+    text_table(header, &TEXT, rows)
 }
 
 /// A key or a prefix.

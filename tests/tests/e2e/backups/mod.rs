@@ -34,7 +34,7 @@ fn plan(ctx: &TestContext, members: usize, name: &str) -> ClusterSpec {
 }
 
 /// Writes this build's components to files and returns their directory.
-fn components(ctx: &TestContext) -> Result<&Path> {
+pub fn components(ctx: &TestContext) -> Result<&Path> {
     for (name, component) in [
         ("kv-1.1.0", machines::KV_1_1),
         ("prefix-quota", ::modules::PREFIX_QUOTA),

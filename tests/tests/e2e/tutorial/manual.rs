@@ -28,9 +28,10 @@ macro_rules! page {
     };
 }
 
-const PAGES: [(&str, &str); 8] = [
+const PAGES: [(&str, &str); 9] = [
     page!("README.md"),
     page!("CONTRIBUTING.md"),
+    page!("docs/archive.md"),
     page!("docs/backup.md"),
     page!("docs/deployment.md"),
     page!("docs/operations.md"),

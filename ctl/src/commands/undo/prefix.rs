@@ -1,0 +1,119 @@
+//! Plans how to make a range of keys what it once was, by reading both versions in order.
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use prost::Message;
+use proto::etcdserverpb as pb;
+use proto::mvccpb::KeyValue;
+use tonic::Code;
+
+use super::backup::BackupKeys;
+use super::change::Change;
+use super::plan::Plan;
+use crate::client::{Client, Retry};
+use crate::commands::support::past_events::Span;
+use crate::failure::Failure;
+
+/// The size that a page should have, and the size from which it is refused and read in parts.
+const PAGE_BYTES: usize = 8 << 20;
+const PAGE_BYTES_MAX: usize = 64 << 20;
+/// For each page, etcd counts all remaining keys, so pages must be long.
+const PAGE_KEYS_MAX: usize = 20_000;
+const FIRST_PAGE_KEYS: usize = 64;
+const PAGE_GROWTH: usize = 8;
+
+pub enum Source {
+    /// 0 is the latest revision, read again for each page. The guards make that safe.
+    Revision(i64),
+    Backup(Box<BackupKeys>),
+}
+
+pub async fn plan(plan: &mut Plan<'_>, spans: &[Span], source: &Source) -> Result<(), Failure> {
+    for span in spans {
+        let [mut wanted, mut current] =
+            [source, &Source::Revision(0)].map(|it| Cursor::new(it, span));
+        loop {
+            let keys = tokio::try_join!(wanted.peek(plan.client), current.peek(plan.client))?;
+            let (order, key) = match keys {
+                (None, None) => break,
+                (Some(key), None) => (Ordering::Less, key),
+                (None, Some(key)) => (Ordering::Greater, key),
+                (Some(left), Some(right)) => (left.cmp(&right), left.min(right)),
+            };
+            let (wanted, current) = (wanted.pop_if(order.is_le()), current.pop_if(order.is_ge()));
+            let change = Change::new(key, wanted.as_ref(), current.as_ref());
+            match change.is_done(current.as_ref()) {
+                true => plan.report.unchanged(),
+                false => plan.add(change).await?,
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Reads a span in pages.
+struct Cursor<'a> {
+    source: &'a Source,
+    /// The keys after the page, if there are any.
+    rest: Option<Span>,
+    page: VecDeque<KeyValue>,
+    page_keys: usize,
+}
+
+impl<'a> Cursor<'a> {
+    fn new(source: &'a Source, span: &Span) -> Self {
+        Self { source, rest: Some(span.clone()), page: VecDeque::new(), page_keys: FIRST_PAGE_KEYS }
+    }
+
+    /// The next key.
+    async fn peek(&mut self, client: &Client) -> Result<Option<Bytes>, Failure> {
+        if self.page.is_empty()
+            && let Some(span) = self.rest.take()
+        {
+            let (page, has_more) = match self.source {
+                Source::Revision(revision) => self.read(client, &span, *revision).await?,
+                Source::Backup(keys) => keys.page(&span, PAGE_BYTES)?,
+            };
+            let last = page.last().filter(|_| has_more);
+            self.rest = last.map(|last| ([&last.key[..], b"\0"].concat().into(), span.1));
+            self.page = page.into();
+        }
+        Ok(self.page.front().map(|pair| pair.key.clone()))
+    }
+
+    fn pop_if(&mut self, is_next: bool) -> Option<KeyValue> {
+        self.page.pop_front_if(|_| is_next)
+    }
+
+    async fn read(
+        &mut self,
+        client: &Client,
+        (key, range_end): &Span,
+        revision: i64,
+    ) -> Result<(Vec<KeyValue>, bool), Failure> {
+        loop {
+            let (key, range_end, limit) = (key.clone(), range_end.clone(), self.page_keys as i64);
+            let request =
+                pb::RangeRequest { key, range_end, limit, revision, ..Default::default() };
+            let response = client.call(Retry::Read, |connection| {
+                let mut service = client.kv(connection).max_decoding_message_size(PAGE_BYTES_MAX);
+                let request = request.clone();
+                async move { service.range(request).await }
+            });
+            match response.await {
+                Err(failure) if failure.has_code(Code::ResourceExhausted) && self.page_keys > 1 => {
+                    self.page_keys = self.page_keys.div_ceil(PAGE_GROWTH);
+                }
+                Err(failure) => return Err(failure),
+                Ok(page) => {
+                    let fitting = PAGE_BYTES * page.kvs.len() / page.encoded_len().max(1);
+                    self.page_keys =
+                        fitting.clamp(1, PAGE_KEYS_MAX.min(self.page_keys * PAGE_GROWTH));
+                    return Ok((page.kvs, page.more));
+                }
+            }
+        }
+    }
+}

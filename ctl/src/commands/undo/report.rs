@@ -1,0 +1,167 @@
+//! Prints an undo's plan, progress and result. With `-w json`, each line is an object.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use instar_config::logging::printable;
+use serde_json::json;
+
+use super::change::Change;
+use crate::failure::Failure;
+use crate::output::line;
+
+/// The changes that are listed, except in a dry run. Skipped keys are all listed.
+const LISTED_CHANGES: u64 = 20;
+const AGAIN: &str = "run the same command again to continue";
+
+/// Why a key is not written.
+#[derive(Clone, Copy)]
+pub enum Skip {
+    ChangedSince,
+    ChangedAfterPlan,
+    LeaseGone,
+    TooLarge,
+}
+
+#[derive(Default)]
+struct Counts {
+    restore: u64,
+    revert: u64,
+    delete: u64,
+    skipped: u64,
+    unchanged: u64,
+    written: u64,
+}
+
+pub struct Report {
+    is_json: bool,
+    lists_all: bool,
+    counts: Counts,
+    /// It is drawn only on a terminal.
+    bar: ProgressBar,
+}
+
+fn bar(length: u64, template: &str) -> ProgressBar {
+    let style = ProgressStyle::with_template(template).expect("the template is valid");
+    ProgressBar::new(length).with_style(style).with_finish(ProgressFinish::AndClear)
+}
+
+fn keys(count: u64) -> String {
+    format!("{count} key{}", if count == 1 { "" } else { "s" })
+}
+
+impl Report {
+    pub fn new(is_json: bool, lists_all: bool) -> Self {
+        Self {
+            is_json,
+            lists_all,
+            counts: Counts::default(),
+            bar: bar(u64::MAX, "Planning: {pos} keys"),
+        }
+    }
+
+    fn changes(&self) -> u64 {
+        self.counts.restore + self.counts.revert + self.counts.delete
+    }
+
+    fn list(&self, action: &str, change: &Change, reason: Option<String>) -> Result<(), Failure> {
+        let (key, name) = (STANDARD.encode(&change.key), printable(&change.key));
+        let text = match reason {
+            reason if self.is_json => {
+                json!({ "action": action, "key": key, "reason": reason }).to_string()
+            }
+            Some(reason) => format!("{action:<8} {name} ({reason})"),
+            None => format!("{action:<8} {name}"),
+        };
+        self.bar.suspend(|| line(text))
+    }
+
+    pub fn change(&mut self, change: &Change) -> Result<(), Failure> {
+        let (action, count) = match (&change.value, change.guard) {
+            (None, _) => ("delete", &mut self.counts.delete),
+            (Some(_), 0) => ("restore", &mut self.counts.restore),
+            (Some(_), _) => ("revert", &mut self.counts.revert),
+        };
+        *count += 1;
+        self.bar.inc(1);
+        match self.lists_all || self.changes() <= LISTED_CHANGES {
+            true => self.list(action, change, None),
+            false => Ok(()),
+        }
+    }
+
+    pub fn skip(&mut self, change: &Change, why: Skip) -> Result<(), Failure> {
+        self.counts.skipped += 1;
+        self.bar.inc(1);
+        let reason = match why {
+            Skip::ChangedSince => "it has changed since".to_owned(),
+            Skip::ChangedAfterPlan => "it has changed after the plan".to_owned(),
+            Skip::LeaseGone => format!("its lease {:016x} is gone", change.lease),
+            Skip::TooLarge => "it is too large for a request".to_owned(),
+        };
+        self.list("skip", change, Some(reason))
+    }
+
+    /// Counts a key that already is as wanted.
+    pub fn unchanged(&mut self) {
+        self.counts.unchanged += 1;
+        self.bar.inc(1);
+    }
+
+    pub fn planned(&self, transactions: u64) -> Result<(), Failure> {
+        self.bar.finish_and_clear();
+        let Counts { restore, revert, delete, skipped, unchanged, .. } = self.counts;
+        if self.is_json {
+            let plan = json!({
+                "restore": restore, "revert": revert, "delete": delete, "skipped": skipped,
+                "unchanged": unchanged, "transactions": transactions,
+            });
+            return line(json!({ "plan": plan }).to_string());
+        }
+        let others = format!("{skipped} skipped, {unchanged} already as wanted");
+        if transactions == 0 {
+            return line(format!("Nothing to undo: {others}."));
+        }
+        if !self.lists_all && self.changes() > LISTED_CHANGES {
+            line(format!(
+                "... and {} more; --dry-run lists them all",
+                self.changes() - LISTED_CHANGES
+            ))?;
+        }
+        line(format!(
+            "Plan: restore {}, revert {revert}, delete {delete}; {others}.",
+            keys(restore)
+        ))?;
+        if transactions > 1 {
+            line(format!(
+                "This undo is not atomic: clients see its {transactions} transactions one by one. If \
+                 it is interrupted, {AGAIN}."
+            ))?;
+        }
+        Ok(())
+    }
+
+    pub fn start_writing(&mut self) {
+        self.bar = bar(self.changes(), "{pos}/{len} keys {wide_bar} {eta}");
+    }
+
+    pub fn wrote(&mut self, count: usize) {
+        self.counts.written += count as u64;
+        self.bar.inc(count as u64);
+    }
+
+    pub fn written(&self, result: Result<(), Failure>) -> Result<(), Failure> {
+        self.bar.finish_and_clear();
+        let Counts { written, skipped, .. } = self.counts;
+        result.map_err(|failure| {
+            let (done, all) = (keys(written), self.changes());
+            let advice = if failure.hint.is_empty() { "fix the cause" } else { &failure.hint };
+            let hint = format!("{done} of {all} written; {advice}, then {AGAIN}");
+            failure.with_hint(hint)
+        })?;
+        line(match self.is_json {
+            true => json!({ "written": written, "skipped": skipped }).to_string(),
+            false => format!("Done: {} written, {skipped} skipped.", keys(written)),
+        })
+    }
+}

@@ -1,0 +1,27 @@
+//! Recovering from a mistake with `history` and `undo`, and from a loss with the archive.
+
+mod archive;
+mod damage;
+mod s3;
+mod support;
+mod undo;
+
+use tests::case::Case;
+
+pub use self::s3::SERVER as S3_SERVER;
+
+pub const CASES: &[Case] = &tests::cases![
+    undo::revision_is_found_and_reverted,
+    undo::prefix_returns_to_a_revision_or_a_backup,
+    undo::million_keys_are_restored_after_an_interruption: alone slow,
+    archive::export_replays_machines_modules_and_users,
+    archive::leader_changes_leave_no_hole,
+    archive::outage_blocks_nothing_and_a_gap_is_reported,
+    archive::forced_new_cluster_starts_another_chain,
+    damage::damaged_objects_are_named,
+    damage::retention_keeps_the_latest_points,
+    s3::metadata_service_needs_a_flag,
+];
+
+/// `cargo xtask test s3` runs them.
+pub const S3_CASES: &[Case] = &tests::cases![s3::archive_works_on_a_real_server];
