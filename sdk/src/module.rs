@@ -139,16 +139,17 @@ pub trait Module {
     }
 
     /// Inspects a request's operations under the module's prefixes before any is applied. For a
-    /// transaction it receives both branches. It cannot write. To report a request without
-    /// rejecting it, call [`warn`](crate::warn).
+    /// transaction it receives both branches, and for the revocation of a lease one range delete
+    /// per key. It cannot write. To report a request without rejecting it, call
+    /// [`warn`](crate::warn).
     fn admit(operations: &[Operation], moment: Moment) -> Result<(), Rejection> {
         let _ = (operations, moment);
         Ok(())
     }
 
     /// Receives an entry's changes under the module's prefixes. Its writes join the same revision,
-    /// and must not touch a key that the entry wrote. It is not called for a lease that ends with
-    /// too many keys.
+    /// and must not touch a key that the entry wrote. Many changes come in several calls, each of
+    /// which reads the state as if the earlier ones had been requests of their own.
     fn react(events: &[Event], moment: Moment) {
         let _ = (events, moment);
     }

@@ -95,6 +95,17 @@ impl Environment {
     pub fn has_unlimited_deletes(self) -> bool {
         self >= Self::V7
     }
+
+    /// Whether `react` receives any number of changes, in pages. A reaction then also loses only
+    /// the part that the state machine rejects, where its request cannot fail.
+    pub fn has_complete_reactions(self) -> bool {
+        self >= Self::V7
+    }
+
+    /// Whether `admit` sees the deletes that the revocation of a lease causes.
+    pub fn admits_revocations(self) -> bool {
+        self >= Self::V7
+    }
 }
 
 impl fmt::Display for Environment {

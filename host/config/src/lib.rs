@@ -9,3 +9,6 @@ mod settings;
 
 pub use environment::{ARCHITECTURE, Environment, Unsupported, check_support};
 pub use settings::*;
+
+/// The Wasm custom section whose content replaces the name that a module gives itself.
+pub const MODULE_NAME_SECTION: &str = "instar-module-name";

@@ -60,10 +60,10 @@ pub use machine::load::as_activated;
 pub use machine::schema::{check_dry_runs, check_successor};
 pub use machine::shadow::{ShadowRejected, ShadowRun};
 pub use machine::standby::Standby;
-pub use module::active::check_module_settings;
 pub use module::commands::{is_disabled_by_failures, module_slots, row_prefix};
 pub use module::query::{ModuleQuery, query_module};
 pub use module::reader::{MachineReader, Origin, ReadMode, SharedQuerier};
+pub use module::validation::check_module_settings;
 
 pub use observer::Observer;
 pub use operation_metrics::count_query;

@@ -118,7 +118,8 @@ impl Runtime {
     ) -> Result<Module, RuntimeError> {
         let digest = checked_digest(component)?;
         let (runtime, component) = (self.clone(), component.to_vec());
-        let compile = move |it| Code::new(runtime.compile_module(it, &digest, &component)?);
+        let compile =
+            move |it| Code::new(runtime.compile_module(it, &digest, &component)?, &component);
         Ok(Module::new(Variants::new(self.preferred, compile)?, digest, telemetry))
     }
 

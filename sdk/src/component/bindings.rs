@@ -906,8 +906,8 @@ pub trait Guest {
         moment: Moment,
     ) -> Result<_rt::Vec<_rt::String>, Rejection>;
     /// Receives an entry's changes under the module's prefixes. Its writes join the same revision,
-    /// and must not touch a key that the entry wrote. It is not called for a lease that ends with
-    /// too many keys.
+    /// and must not touch a key that the entry wrote. Many changes come in several calls, each of
+    /// which reads the state as if the earlier ones had been requests of their own.
     #[allow(async_fn_in_trait)]
     fn react(events: _rt::Vec<Event>, moment: Moment) -> ();
     /// Handles a timer that is due. Its writes are applied like those of `call`. The timer has

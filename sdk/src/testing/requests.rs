@@ -7,10 +7,14 @@ use super::run::{Export, Ran};
 use super::state::{Effects, Expiry, KeyChanges};
 use crate::context::Caller;
 use crate::error::Rejection;
-use crate::module::{Module, Moment, Operation, Page};
+use crate::module::{Event, Module, Moment, Operation, Page};
 
 /// A query with more pages than this is taken to be endless.
 const MAX_PAGES: usize = 100_000;
+/// The keys that `react` receives at once, and their size with their values. The same limits split
+/// a revocation for `admit`.
+const PAGE_KEYS: usize = 1_000;
+const PAGE_BYTES: usize = 2 << 20;
 
 impl Host {
     /// Calls a procedure as a client. As on a cluster, its writes skip the module's own `admit`,
@@ -107,10 +111,7 @@ impl Host {
         let (moment, caller) = (self.next_entry(), self.caller.clone());
         let mut visible = operations.clone();
         visible.retain(|operation| self.state.is_granted(operation));
-        if M::SERVES.admit && !visible.is_empty() {
-            let reply = self.run::<M>(Export::Admit(&visible), moment, &caller).reply?;
-            self.warnings.extend(reply.warnings);
-        }
+        self.admit::<M>(&visible, moment)?;
         let mut requested = Effects { keys: self.state.changes(operations), ..Effects::default() };
         self.state.check_leases(&requested)?;
         let mut effects = self.react::<M>(&requested.keys, moment, &caller);
@@ -151,11 +152,46 @@ impl Host {
         self.end_lease::<M>(lease, moment, &Caller::LeaseExpiry);
     }
 
-    /// Revokes a lease as a client. It differs from [`Self::expire`] only in the caller.
+    /// Like [`Self::try_revoke`].
+    ///
+    /// # Panics
+    ///
+    /// The module rejected the revocation.
     pub fn revoke<M: Module>(&mut self, lease: i64) {
+        self.try_revoke::<M>(lease).expect("`admit` rejected the revocation: use `try_revoke`");
+    }
+
+    /// Revokes a lease as a client. Unlike in [`Self::expire`], `admit` sees each of its keys, as
+    /// the delete of a range with only that key.
+    ///
+    /// # Errors
+    ///
+    /// The module rejected the revocation.
+    pub fn try_revoke<M: Module>(&mut self, lease: i64) -> Result<(), Rejection> {
         self.expect_lease(lease);
-        let moment = self.next_entry();
+        let (moment, state) = (self.next_entry(), self.state.clone());
+        let (mut page, mut bytes) = (Vec::new(), 0);
+        for key in state.attached(lease).map(|kv| &kv.key).filter(|key| state.covers(key)) {
+            let range_end = Some([key, &[0][..]].concat());
+            page.push(Operation::Delete { key: key.clone(), range_end });
+            bytes += 2 * key.len();
+            if page.len() == PAGE_KEYS || bytes >= PAGE_BYTES {
+                self.admit::<M>(&mem::take(&mut page), moment)?;
+                bytes = 0;
+            }
+        }
+        self.admit::<M>(&page, moment)?;
+        drop(state);
         self.end_lease::<M>(lease, moment, &self.caller.clone());
+        Ok(())
+    }
+
+    fn admit<M: Module>(&mut self, visible: &[Operation], at: Moment) -> Result<(), Rejection> {
+        if M::SERVES.admit && !visible.is_empty() {
+            let reply = self.run::<M>(Export::Admit(visible), at, &self.caller.clone()).reply?;
+            self.warnings.extend(reply.warnings);
+        }
+        Ok(())
     }
 
     /// Runs `call` or `on_timer` as a log entry, and applies its effects unless it is rejected.
@@ -201,19 +237,29 @@ impl Host {
         state.write(reaction, moment.time_ms);
     }
 
-    /// Calls `react` with the changes under the granted prefixes, if there are any.
+    /// Calls `react` with the changes under the granted prefixes, page by page, and returns all its
+    /// writes. Each call sees the earlier pages and its writes for them.
     fn react<M: Module>(&mut self, changes: &KeyChanges, at: Moment, caller: &Caller) -> Effects {
         let mut events = self.state.events(changes);
-        events.retain(|event| self.state.covers(&event.key));
-        if !M::SERVES.react || events.is_empty() {
-            return Effects::default();
+        events.retain(|event| M::SERVES.react && self.state.covers(&event.key));
+        let (before, mut rest, mut all) = (self.state.clone(), &events[..], Effects::default());
+        while !rest.is_empty() {
+            let page;
+            (page, rest) = rest.split_at(page_length(rest));
+            let mut effects = self.run::<M>(Export::React(page), at, caller).effects;
+            if let Some(conflict) = page.iter().find(|event| effects.keys.contains_key(&event.key))
+            {
+                let key = String::from_utf8_lossy(&conflict.key);
+                panic!("`react` wrote a key that the entry also writes: {key}");
+            }
+            effects.keys.retain(|key, _| events.binary_search_by(|it| it.key.cmp(key)).is_err());
+            if !rest.is_empty() {
+                self.state_mut().pass_page(page, &effects);
+            }
+            all.append(effects);
         }
-        let effects = self.run::<M>(Export::React(&events), at, caller).effects;
-        if let Some(conflict) = effects.keys.keys().find(|key| changes.contains_key(*key)) {
-            let key = String::from_utf8_lossy(conflict);
-            panic!("`react` wrote a key that the entry also writes: {key}");
-        }
-        effects
+        self.state = before;
+        all
     }
 
     fn add_lease(&mut self, lease: i64, expiry: Option<Expiry>) {
@@ -237,4 +283,15 @@ impl Host {
     pub(super) fn moment(&self) -> Moment {
         Moment { index: self.index, time_ms: self.time_ms, revision: self.state.revision }
     }
+}
+
+/// The number of events that form the next page. The first may have any size.
+fn page_length(events: &[Event]) -> usize {
+    let mut bytes = 0;
+    let fits = |event: &&Event| {
+        let values = event.current.iter().chain(&event.previous).map(|kv| kv.value.len());
+        bytes += event.key.len() + values.sum::<usize>();
+        bytes <= PAGE_BYTES
+    };
+    events.iter().take(PAGE_KEYS).take_while(fits).count().max(1)
 }

@@ -46,6 +46,17 @@ pub struct Effects {
     pub revoked: BTreeSet<i64>,
 }
 
+impl Effects {
+    /// Adds those of a later call.
+    pub fn append(&mut self, mut later: Effects) {
+        self.keys.append(&mut later.keys);
+        self.rows.append(&mut later.rows);
+        self.timers.append(&mut later.timers);
+        self.granted.append(&mut later.granted);
+        self.revoked.append(&mut later.revoked);
+    }
+}
+
 #[derive(Debug, Clone, Default)]
 pub struct State {
     pub grants: Vec<Vec<u8>>,
@@ -137,6 +148,22 @@ impl State {
         };
         let events = changes.iter().map(event);
         events.filter(|event| event.current.is_some() || event.previous.is_some()).collect()
+    }
+
+    /// Becomes the state that `react` reads after a page of events and its reaction to them.
+    pub fn pass_page(&mut self, page: &[Event], reaction: &Effects) {
+        let unwritten = |key: &Vec<u8>, (value, lease): (Vec<u8>, i64)| KeyValue {
+            key: key.clone(),
+            value,
+            lease,
+            ..KeyValue::default()
+        };
+        let own = reaction.keys.iter();
+        let own = own.map(|(key, put)| (key.clone(), put.clone().map(|it| unwritten(key, it))));
+        let changed = page.iter().map(|event| (event.key.clone(), event.current.clone()));
+        apply(&mut self.keys, changed.chain(own));
+        apply(&mut self.rows, reaction.rows.clone());
+        self.leases.extend(reaction.granted.keys().map(|id| (*id, None)));
     }
 
     /// Applies everything but the revocations. The keys form one revision.

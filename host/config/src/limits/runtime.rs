@@ -60,12 +60,17 @@ pub const MODULE_WRITE_BYTES: usize = 4 << 20;
 /// Keys or rows that one read returns, as the WIT interface specifies.
 pub const MODULE_READ_ROWS: u32 = 1_000;
 /// Operations of one entry that are passed to a module, and changed keys that all modules together
-/// are notified of (about 10 ms to read). A request with more is rejected. Lease expiry cannot be
-/// rejected: it is split into batches, and modules are not notified of a single lease with more
-/// keys.
+/// are notified of at once (about 10 ms to read). A request with more operations is rejected.
+/// More changes come in pages. In earlier environments such a request is rejected too, and modules
+/// are not notified of a single lease with more keys.
 pub const MODULE_EVENTS: usize = 1_000;
 /// The size of those keys and their old and new values.
 pub const MODULE_EVENT_BYTES: usize = 2 << 20;
+/// The keys of each page, if there are several and a module of interface version 1 reacts. The
+/// operator cannot raise its fuel.
+pub const MODULE_V1_PAGE_EVENTS: usize = 100;
+/// What one module writes for all pages of a request. The host keeps it in memory.
+pub const MODULE_REACTION_BYTES: usize = 512 << 20;
 /// The result of a call.
 pub const MODULE_RESULT_BYTES: usize = 2 << 20;
 /// The length of a key prefix that a module is granted.

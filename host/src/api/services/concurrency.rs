@@ -2,7 +2,8 @@
 //! which runs as an ordinary client inside the server. Each holder or candidate has a key under a
 //! common prefix, attached to its lease. The oldest key owns the prefix.
 //!
-//! As in etcd, clients get the local client's error message without its status code.
+//! As in etcd, clients get the local client's error message without its status code. A module's
+//! rejection keeps its code.
 
 use std::sync::Arc;
 
@@ -47,8 +48,12 @@ pub(crate) struct Revisioned<T> {
     pub(crate) message: T,
 }
 
+/// Hides the code of an error that etcd has too.
 fn unknown(status: Status) -> Status {
-    Status::new(Code::Unknown, status.message)
+    let is_etcds =
+        ["etcdserver: ", "auth: ", "grpc: "].iter().any(|it| status.message.starts_with(it))
+            || status == RequestError::NotProposed.into();
+    if is_etcds { Status::new(Code::Unknown, status.message) } else { status }
 }
 
 impl<C: KvBackend + WatchBackend> LocalClient<'_, C> {
@@ -319,6 +324,20 @@ impl<C: KvBackend> Drop for ReleaseGuard<C> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_errors_of_etcd_lose_their_code() {
+        for status in [
+            RequestError::NoLeader.into(),
+            RequestError::NotProposed.into(),
+            RequestError::Corrupt.into(),
+            Status::new(Code::NotFound, "etcdserver: requested lease not found"),
+        ] {
+            assert_eq!(unknown(status).code, Code::Unknown as u32);
+        }
+        let rejection = Status::new(Code::ResourceExhausted, "quota: too many keys");
+        assert_eq!(unknown(rejection.clone()), rejection);
+    }
 
     #[test]
     fn holder_keys_match_etcd() {

@@ -1,19 +1,22 @@
 //! The enabled modules, compiled and initialised, and which entries involve them.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
 
 use bytes::Bytes;
 use instar_config::Environment;
+use instar_env::thread;
 use instar_storage::host_table::HOST_TABLE;
-use instar_storage::{Overlay, StorageError, Tables, View};
+use instar_storage::{Overlay, StorageError, Tables};
 use proto::instar::log as pb;
 use proto::instar::log::host_command::Kind;
-use proto::instar::v1::{FailurePolicy, ModuleSettings};
+use proto::instar::v1::FailurePolicy;
 
 use super::commands::{module_slot, module_slots, row_prefix};
 use super::kv_access::{Effects, effects, touches};
 use super::reader::SharedQuerier;
-use super::settings::{self, Settings};
+use super::settings::Settings;
 use crate::apply::compile::compile;
 use crate::apply::entries::{command_of, host_command_of, kind_of};
 use crate::apply::failure::ApplyFailure;
@@ -59,8 +62,9 @@ impl ActiveModules {
         tables: &impl Tables,
         registry: &Arc<ComponentRegistry>,
     ) -> Result<Self, ApplyFailure> {
-        let mut modules = Vec::new();
-        for slot in module_slots(tables)? {
+        let (mut modules, slots) = (Vec::new(), module_slots(tables)?);
+        compile_missing(tables, registry, &slots)?;
+        for slot in slots {
             metrics().modules.set_state(&slot.name, slot.enabled, slot.failures);
             if slot.enabled {
                 // `init` succeeded when the slot was written, so a failure now is this member's.
@@ -139,7 +143,10 @@ impl ActiveModules {
         let is_involved = match &effects {
             Effects::Nothing => false,
             Effects::Unknown => self.has_module_settings(),
-            Effects::OfLeases { .. } => self.reacting().next().is_some(),
+            Effects::OfLeases { is_expiry } => {
+                let is_admitted = self.environment.is_some_and(Environment::admits_revocations);
+                (is_admitted && !is_expiry) || self.reacting().next().is_some()
+            }
             Effects::Operations(requested) => {
                 watching.any(|module| requested.iter().any(|it| module.sees(&it.operation)))
             }
@@ -205,8 +212,20 @@ impl ActiveModule {
     }
 }
 
-fn environment_of(tables: &impl Tables) -> Result<Environment, StorageError> {
+pub(super) fn environment_of(tables: &impl Tables) -> Result<Environment, StorageError> {
     Ok(environment::of(&host_table::slots(tables)?))
+}
+
+fn digest_of(slot: &pb::ModuleSlot) -> Result<MachineDigest, ApplyFailure> {
+    slot.digest.as_ref().try_into().map_err(|_| lost(slot))
+}
+
+fn lost(slot: &pb::ModuleSlot) -> ApplyFailure {
+    ApplyFailure::CannotRun(format!("the component of the module {:?} is missing", slot.name))
+}
+
+fn component_of(tables: &impl Tables, slot: &pb::ModuleSlot) -> Result<Vec<u8>, ApplyFailure> {
+    host_table::component(tables, &digest_of(slot)?)?.ok_or_else(|| lost(slot))
 }
 
 fn obtain(
@@ -214,17 +233,60 @@ fn obtain(
     registry: &Arc<ComponentRegistry>,
     slot: &pb::ModuleSlot,
 ) -> Result<Module, ApplyFailure> {
-    let lost = || {
-        ApplyFailure::CannotRun(format!("the component of the module {:?} is missing", slot.name))
-    };
-    let digest: MachineDigest = slot.digest.as_ref().try_into().map_err(|_| lost())?;
-    if let Some(module) = registry.compiled_module(&digest) {
-        return Ok(module);
+    match registry.compiled_module(&digest_of(slot)?) {
+        Some(module) => Ok(module),
+        None => compile_module(registry, &slot.name, component_of(tables, slot)?),
     }
-    let component = host_table::component(tables, &digest)?.ok_or_else(lost)?;
+}
+
+fn compile_module(
+    registry: &Arc<ComponentRegistry>,
+    name: &str,
+    component: Vec<u8>,
+) -> Result<Module, ApplyFailure> {
     let registry = registry.clone();
-    let what = format!("the module {:?}", slot.name);
-    compile(&what, move || registry.compile_module(&component))
+    compile(&format!("the module {name:?}"), move || registry.compile_module(&component))
+}
+
+/// Compiles the enabled modules that this process lacks, on all cores. Without a cache, as after a
+/// restore, that takes seconds per module, so the log says what the member is waiting for.
+fn compile_missing(
+    tables: &impl Tables,
+    registry: &Arc<ComponentRegistry>,
+    slots: &[pb::ModuleSlot],
+) -> Result<(), ApplyFailure> {
+    let mut missing = Vec::new();
+    for slot in slots.iter().filter(|slot| slot.enabled) {
+        if registry.compiled_module(&digest_of(slot)?).is_none() {
+            missing.push((slot.name.as_str(), component_of(tables, slot)?));
+        }
+    }
+    if missing.is_empty() {
+        return Ok(());
+    }
+    tracing::info!(
+        modules = missing.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(","),
+        "not ready until the modules are loaded; compiling one that is not cached takes seconds"
+    );
+    // The largest is taken first, so that the threads end together.
+    missing.sort_by_key(|(_, component)| component.len());
+    let (environment, threads) = (environment_of(tables)?, thread::cores().min(missing.len()));
+    let (left, missing) = (AtomicUsize::new(missing.len()), Mutex::new(missing));
+    let next = || missing.lock().unwrap_or_else(PoisonError::into_inner).pop();
+    let work = |_| {
+        while let Some((name, component)) = next() {
+            let started = Instant::now();
+            let module = compile_module(registry, name, component)?;
+            compile(&format!("the module {name:?}"), move || module.compile(environment))?;
+            let left = left.fetch_sub(1, Ordering::Relaxed) - 1;
+            tracing::info!(module = name, took = ?started.elapsed(), left, "loaded a module");
+        }
+        Ok(())
+    };
+    let cannot = |reason| ApplyFailure::CannotRun(format!("cannot compile the modules: {reason}"));
+    let results = thread::map_in_parallel("compile", 0..threads, work);
+    let mut results = results.map_err(|error| cannot(error.to_string()))?.into_iter();
+    results.try_for_each(|result| result.map_err(|_| cannot("a thread panicked".to_owned()))?)
 }
 
 /// Runs `init` for a module whose slot was just written. If that rejects, so must the command.
@@ -249,23 +311,4 @@ pub(crate) fn try_init_enabled(
         }
     }
     Ok(Ok(()))
-}
-
-/// Checks changes to a module's settings before they are proposed, so that an `init` that fails or
-/// never ends does not block every member. Blocks while `init` runs.
-///
-/// # Errors
-/// [`QueryError::Rejected`] if the settings are invalid or the module rejects them.
-pub fn check_module_settings(
-    view: &View,
-    module: &Module,
-    changes: Option<&ModuleSettings>,
-) -> Result<(), QueryError> {
-    let description = module.description();
-    if let Some(changes) = changes.filter(|_| description.interface == 1) {
-        settings::check_for_version_1(changes)?;
-    }
-    let stored = module_slot(view, &description.name)?.and_then(|slot| slot.settings);
-    let settings = Settings::of(settings::merge(stored, changes)?.as_ref());
-    module.configure(&settings.config, settings.memory_bytes, environment_of(view)?).map(drop)
 }

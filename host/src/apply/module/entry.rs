@@ -3,11 +3,10 @@
 //!
 //! A module that fails changes nothing except its failure count.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_config::limits;
+use instar_config::{Environment, limits};
 use instar_storage::{Overlay, StorageError, Tables};
 use proto::instar::log as pb;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
@@ -21,7 +20,7 @@ use crate::apply::command::{INTERNAL, RESOURCE_EXHAUSTED, reject};
 use crate::apply::failure::ApplyFailure;
 use crate::runtime::{
     self, Access, CallError, Fault, Finished, Hook, LocalFailure, Moment, Outcome, QueryError,
-    Rejection, TouchedKey, Written,
+    Rejection, Written,
 };
 
 /// A version 1 module that runs out of fuel is charged with a failure only if it started with at
@@ -76,8 +75,26 @@ impl From<QueryError> for Stop {
 }
 
 /// Rejects a request that exceeds a limit on module work.
-pub(super) fn over_limit(what: String) -> Stop {
+fn over_limit(what: String) -> Stop {
     reject(RESOURCE_EXHAUSTED, format!("this request touches {what}")).into()
+}
+
+pub(super) fn check_count(count: usize) -> Result<(), Stop> {
+    let limit = limits::MODULE_EVENTS;
+    if count <= limit {
+        return Ok(());
+    }
+    Err(over_limit(format!(
+        "{count} keys that modules look at; {limit} are allowed at once: do it in parts"
+    )))
+}
+
+pub(super) fn check_bytes(bytes: usize) -> Result<(), Stop> {
+    let limit = limits::MODULE_EVENT_BYTES;
+    if bytes <= limit {
+        return Ok(());
+    }
+    Err(over_limit(format!("more than {limit} bytes of keys and values that modules look at")))
 }
 
 /// One run of a hook.
@@ -100,8 +117,7 @@ pub(super) struct EntryContext<'a, 'b> {
     pub index: u64,
     pub time_ms: u64,
     pub origin: Origin,
-    /// Whether the entry ends leases. If so, modules cannot reject it, and miss events beyond the
-    /// limits.
+    /// Whether the entry ends leases. If so, a reaction that fails cannot reject it.
     pub ends_leases: bool,
     /// The state before the entry.
     pub start: Checkpoint,
@@ -110,6 +126,8 @@ pub(super) struct EntryContext<'a, 'b> {
     /// The wall-clock time, if a module asked for it.
     told_wall_time_ms: Option<u64>,
     usage: Vec<Usage<'a>>,
+    /// The first run in `usage` that counts against the modules' fuel.
+    charged_from: usize,
 }
 
 /// An executed entry.
@@ -138,11 +156,16 @@ impl<'a, 'b> EntryContext<'a, 'b> {
             wall_time_ms,
             told_wall_time_ms: None,
             usage: Vec::new(),
+            charged_from: 0,
         })
     }
 
+    pub fn environment(&self) -> Environment {
+        self.draft.context.environment()
+    }
+
     pub fn has_module_settings(&self) -> bool {
-        self.draft.context.environment().has_module_settings()
+        self.environment().has_module_settings()
     }
 
     /// The revision that clients would be told now.
@@ -189,14 +212,9 @@ impl<'a, 'b> EntryContext<'a, 'b> {
         })
     }
 
-    fn access(
-        &self,
-        module: &ActiveModule,
-        changes: Option<&Arc<BTreeMap<Bytes, TouchedKey>>>,
-    ) -> Result<Access, Stop> {
-        let (tables, environment) =
-            (self.draft.tables()?.clone(), self.draft.context.environment());
-        if module.is_version_1() {
+    fn access(&self, module: &ActiveModule, mode: ReadMode) -> Result<Access, Stop> {
+        let (tables, environment) = (self.draft.tables()?.clone(), self.environment());
+        if module.is_version_1() && !matches!(mode, ReadMode::Page(_)) {
             // Such an entry is alone in its batch, so the committed view is the state before it.
             let reader = self.reader_of(self.draft.context.view(), ReadMode::Metered)?;
             return Ok(module.access(Box::new(reader), tables, 0, environment));
@@ -205,7 +223,7 @@ impl<'a, 'b> EntryContext<'a, 'b> {
         let seed =
             [self.index, self.time_ms, self.wall_time_ms, earlier_runs].map(u64::to_le_bytes);
         let seed = xxh3_128(seed.as_flattened());
-        let reader = self.reader(ReadMode::Before(changes.cloned()))?;
+        let reader = self.reader(mode)?;
         Ok(module.access(Box::new(reader), tables, seed, environment))
     }
 
@@ -219,24 +237,30 @@ impl<'a, 'b> EntryContext<'a, 'b> {
             true => it.module.is_version_1(),
             false => std::ptr::eq(it.module, module),
         };
-        budget - self.usage.iter().filter(counts).map(|it| it.fuel_used).sum::<u64>()
+        let charged = self.usage[self.charged_from..].iter().filter(counts);
+        budget - charged.map(|it| it.fuel_used).sum::<u64>()
+    }
+
+    /// Gives every module its full fuel again, for the next page of a large request.
+    pub fn renew_fuel(&mut self) {
+        self.charged_from = self.usage.len();
     }
 
     /// Runs a hook that reads the state after the last step.
     pub fn run(&mut self, module: &'a ActiveModule, hook: Hook<'_>) -> Result<Finished, Stop> {
-        self.run_checked(module, hook, (self.revision(), None), |_| Ok(()))
+        self.run_checked(module, hook, (self.revision(), ReadMode::Before(None)), |_| Ok(()))
     }
 
-    /// Runs a hook that reads `revision`, which `changes` have followed, and records whether it
-    /// failed. It also fails if `check` finds fault with its writes.
+    /// Runs a hook that reads `revision` through `mode`, and records whether it failed. It also
+    /// fails if `check` finds fault with its writes.
     pub fn run_checked(
         &mut self,
         module: &'a ActiveModule,
         hook: Hook<'_>,
-        (revision, changes): (u64, Option<&Arc<BTreeMap<Bytes, TouchedKey>>>),
+        (revision, mode): (u64, ReadMode),
         check: impl FnOnce(&Written) -> Result<(), Fault>,
     ) -> Result<Finished, Stop> {
-        let (access, before) = (self.access(module, changes)?, self.fuel_left(module));
+        let (access, before) = (self.access(module, mode)?, self.fuel_left(module));
         let (moment, mut fuel) =
             (Moment { index: self.index, time_ms: self.time_ms, revision }, before);
         let result = module.code.run(hook, access, moment, &mut fuel).and_then(|finished| {

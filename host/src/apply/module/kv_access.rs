@@ -19,6 +19,11 @@ use crate::runtime::{KeyValue, Operation, Outcome, Written};
 /// etcd's range end for "all following keys". It is also the smallest possible key.
 pub(super) const NO_END: &[u8] = &[0];
 
+/// Changed keys with their new state, or `None` for deleted ones.
+pub type Touched = BTreeMap<Bytes, Option<KeyValue>>;
+/// A module's writes, as in [`Written::keys`].
+pub type KeyWrites = BTreeMap<Bytes, Option<(Bytes, i64)>>;
+
 pub(super) fn key_value(kv: proto::mvccpb::KeyValue) -> KeyValue {
     KeyValue {
         key: kv.key,
@@ -202,11 +207,8 @@ pub fn touches(operation: &Operation, prefix: &[u8]) -> bool {
     }
 }
 
-/// The keys that an outcome changed, with `None` for deleted ones. Its writes are in `overlay`.
-pub fn touched(
-    overlay: &Overlay,
-    outcome: &Outcome,
-) -> Result<BTreeMap<Bytes, Option<KeyValue>>, StorageError> {
+/// The keys that an outcome changed. Its writes are in `overlay`.
+pub fn touched(overlay: &Overlay, outcome: &Outcome) -> Result<Touched, StorageError> {
     let mut touched = BTreeMap::new();
     let Some(keys) = overlay.base().table_named(KEYS) else { return Ok(touched) };
     for row in outcome.events.iter().filter(|row| row.table == keys) {

@@ -13,7 +13,7 @@ use proto::instar::log as pb;
 use super::active::ActiveModule;
 use super::commands::{module_slot, not_enabled};
 use super::entry::{EntryContext, Stop};
-use super::hooks::{apply_request, grant_leases};
+use super::hooks::apply_request;
 use super::kv_access::{self, effects};
 use super::reader::ReadMode;
 use super::{permissions, timers};
@@ -96,7 +96,9 @@ fn apply_writes(
     if written.rows.values().any(Option::is_some) || written.timers.values().any(Option::is_some) {
         check_alarms(entry)?;
     }
-    grant_leases(entry, &written)?;
+    for (id, ttl_s) in &written.granted {
+        entry.run_machine(kv_access::lease_grant(*id, *ttl_s))?;
+    }
     let txn = (!written.keys.is_empty()).then(|| kv_access::txn(&written));
     let revoked = std::mem::take(&mut written.revoked);
     // The module's own `react` sees its rows, except in version 1, where they are written last.

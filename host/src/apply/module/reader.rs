@@ -1,7 +1,7 @@
 //! Answers a module's questions by querying the KV machine.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use proto::instar::kv::auth_check::Right;
 use proto::instar::kv::request::Kind;
 
 use super::commands::wall_clock_ms;
-use super::kv_access::{NO_END, key_value};
+use super::kv_access::{KeyWrites, NO_END, Touched, key_value};
 use crate::apply::command::{FAILED_PRECONDITION, NOT_FOUND, reject};
 use crate::apply::internal_request::internal_request;
 use crate::runtime::{
@@ -54,6 +54,8 @@ pub enum ReadMode {
     Metered,
     /// The latest keys, as they were before these changes.
     Before(Option<Arc<BTreeMap<Bytes, TouchedKey>>>),
+    /// For one of several pages of changes.
+    Page(BeforePage),
     /// For a query.
     Query {
         /// Whether the client chose the revision, at which private rows cannot be read.
@@ -61,6 +63,18 @@ pub enum ReadMode {
         /// The user whose permissions limit the reads, and the module's prefixes.
         restriction: Option<(kv::Identity, Arc<[Bytes]>)>,
     },
+}
+
+/// How the state that a page's reaction reads differs from the latest one.
+#[derive(Clone)]
+pub struct BeforePage {
+    /// The changes of all pages. Those from the key `from` on are undone.
+    pub changes: Arc<Touched>,
+    pub from: Bytes,
+    /// The revision before the changes.
+    pub revision: u64,
+    /// The module's writes for the earlier pages. None is to a key of `changes`.
+    pub written: Arc<KeyWrites>,
 }
 
 pub struct MachineReader<T> {
@@ -128,7 +142,16 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
     /// Reads at `self.revision`. A range is one step of a stream, which does not count the keys
     /// beyond it. Also returns the machine's fuel, which `fuel` limits.
     fn fetch(&self, read: Read<'_>, fuel: u64) -> Result<(Vec<KeyValue>, u64), QueryError> {
-        let revision = self.revision as i64;
+        self.fetch_at(self.revision, read, fuel)
+    }
+
+    fn fetch_at(
+        &self,
+        revision: u64,
+        read: Read<'_>,
+        fuel: u64,
+    ) -> Result<(Vec<KeyValue>, u64), QueryError> {
+        let revision = revision as i64;
         let range = Some(pb::RangeRequest { revision, limit: 0, ..range_request(read) });
         let kind = match read.end {
             None => Kind::Etcd(InternalRaftRequest { range, ..Default::default() }),
@@ -152,13 +175,7 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
         read: Read<'_>,
         changes: &BTreeMap<Bytes, TouchedKey>,
     ) -> Result<(Vec<KeyValue>, u64), QueryError> {
-        let end = match read.end {
-            None => Bound::Included(read.start),
-            Some([]) => Bound::Unbounded,
-            Some(end) => Bound::Excluded(end),
-        };
-        let changed: Vec<_> =
-            changes.range::<[u8], _>((Bound::Included(read.start), end)).collect();
+        let changed: Vec<_> = changes.range::<[u8], _>(bounds(read)).collect();
         let mut found = match read.end.is_none() && !changed.is_empty() {
             true => Vec::new(),
             false => {
@@ -172,6 +189,62 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
         found.truncate(read.limit as usize);
         Ok((found, used))
     }
+
+    /// Like [`Self::fetch_before`], at a cost that does not depend on the number of changes: it
+    /// looks only at those that can be among the first keys of the range.
+    fn fetch_before_page(
+        &self,
+        read: Read<'_>,
+        page: &BeforePage,
+    ) -> Result<(Vec<KeyValue>, u64), QueryError> {
+        let (mut replaced, mut used) = (BTreeMap::new(), 0);
+        let (mut restored, mut bytes) = (0, 0);
+        let undone = (Bound::Included(read.start.max(&page.from[..])), Bound::Unbounded);
+        for (key, _) in page.changes.range::<[u8], _>(undone) {
+            if restored == read.limit || !RangeBounds::<[u8]>::contains(&bounds(read), &key[..]) {
+                break;
+            }
+            let one = Read { start: key, end: None, limit: 1, ..read };
+            let mut previous = self.fetch_at(page.revision, one, u64::MAX)?.0;
+            used += charge(&previous);
+            let previous = previous.pop();
+            restored += u32::from(previous.is_some());
+            bytes += previous.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len());
+            if bytes > read.max_bytes {
+                return Err(Fault::answer_too_long().into());
+            }
+            replaced.insert(key, previous);
+        }
+        let mut put = 0;
+        for (key, value) in page.written.range::<[u8], _>(bounds(read)) {
+            if put == read.limit {
+                break;
+            }
+            put += u32::from(value.is_some());
+            used += PER_ROW_READ;
+            replaced.insert(key, value.clone().map(|it| KeyValue::unwritten(key.clone(), it)));
+        }
+        let limit = read.limit.saturating_add(replaced.len() as u32);
+        let mut found = match read.end.is_none() && !replaced.is_empty() {
+            true => Vec::new(),
+            false => self.fetch(Read { limit, ..read }, u64::MAX)?.0,
+        };
+        used += charge(&found);
+        found.retain(|kv| !replaced.contains_key(&kv.key));
+        found.extend(replaced.into_values().flatten());
+        found.sort_by(|a, b| a.key.cmp(&b.key));
+        found.truncate(read.limit as usize);
+        Ok((found, used))
+    }
+}
+
+fn bounds<'a>(read: Read<'a>) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
+    let end = match read.end {
+        None => Bound::Included(read.start),
+        Some([]) => Bound::Unbounded,
+        Some(end) => Bound::Excluded(end),
+    };
+    (Bound::Included(read.start), end)
 }
 
 fn decode<R: Message + Default>(body: Bytes) -> Result<R, QueryError> {
@@ -214,6 +287,7 @@ impl<T: Tables + Send + Sync + 'static> StateReader for MachineReader<T> {
                 Ok((response.kvs.into_iter().map(key_value).collect(), used))
             }
             ReadMode::Before(Some(changes)) => self.fetch_before(read, changes),
+            ReadMode::Page(page) => self.fetch_before_page(read, page),
             ReadMode::Before(None) => {
                 let (found, _) = self.fetch(read, u64::MAX)?;
                 let used = charge(&found);

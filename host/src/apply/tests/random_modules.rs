@@ -397,7 +397,7 @@ fn ended(replica: &Replica, index: u64) -> u32 {
 }
 
 /// Regression test: one expiry gave modules up to 10,000 events, and blocked applying for 200 ms.
-/// Large expiries are now split. Modules miss events only if a single lease exceeds the limit.
+/// Large expiries are now split, and a single lease that exceeds the limit comes in pages.
 #[test]
 fn large_expiry_is_split_to_fit_the_event_limit() {
     let cache = tempfile::tempdir().expect("a directory");
@@ -416,10 +416,7 @@ fn large_expiry_is_split_to_fit_the_event_limit() {
         ended(&replica, index)
     });
     assert_eq!(parts, [2, 1, 1]);
-    let keys = replica.keys();
-    let is_of_large = |key: &Bytes| key.starts_with(b"/users-by-email/a@b/4-");
-    assert!(keys.keys().all(is_of_large), "the index does not follow, or a lease has keys left");
-    assert_eq!(keys.len(), MODULE_EVENTS + 1, "the module got more events than the limit");
+    assert!(replica.keys().is_empty(), "the index does not follow, or a lease has keys left");
     let mut other = Replica::new(2, shared);
     other.apply_to(&log, log.last_index());
     expect_equal(&[replica, other]);
@@ -440,18 +437,13 @@ fn modules_cannot_block_lease_expiry() {
         let digest = log.put_module(component, name);
         log.activate_module(name, digest, prefix);
     }
-    // The index has its own fuel, but the machine rejects all reactions together.
-    for (how, failures, index_follows) in
-        [("panic", 1, true), ("same-key", 1, true), ("loop", 1, true), ("lease", 0, false)]
-    {
+    for (how, failures) in [("panic", 1), ("same-key", 1), ("loop", 1), ("lease", 0)] {
         let lease = lease_users(&mut log, 1, 1);
         log.put_all(&["/hostile/key".to_owned()], &format!("gone:{how}"), lease.0);
         let index = log.expire(&[lease]);
         replica.apply_to(&log, index);
         assert_eq!(ended(&replica, index), 1, "{how}");
-        let keys: Vec<Bytes> = replica.keys().into_keys().collect();
-        let indexed: &[&[u8]] = if index_follows { &[] } else { &[b"/users-by-email/a@b/1-0"] };
-        assert_eq!(keys, indexed, "{how}");
+        assert!(replica.keys().is_empty(), "{how}: the index does not follow");
         let slots = module_slots(&*replica.view()).expect("slots");
         let hostile = slots.iter().find(|slot| slot.name == "hostile").expect("it is there");
         assert_eq!(hostile.failures, failures, "{how}");

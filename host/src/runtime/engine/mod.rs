@@ -286,6 +286,8 @@ mod tests {
             MODULE_V2_WRITES => 10_000,
             MODULE_V2_WRITE_BYTES => 8 << 20,
             MODULE_LEASES => 100,
+            MODULE_V1_PAGE_EVENTS => 100,
+            MODULE_REACTION_BYTES => 512 << 20,
             MODULE_TIMER_BYTES => 4 << 10,
             MODULE_TIMER_INTERVAL_MS => 10,
             MODULE_RANDOM_BYTES => 64 << 10,

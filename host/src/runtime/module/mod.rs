@@ -23,8 +23,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use instar_config::Environment;
 use instar_config::limits::{MACHINE_NAME_BYTES, MODULE_RESULT_BYTES};
+use instar_config::{Environment, MODULE_NAME_SECTION};
+use wasmtime::wasmparser::{Parser, Payload};
 
 use log::{Level, Lines};
 use telemetry::Run;
@@ -67,11 +68,13 @@ pub(in crate::runtime) struct Code {
 }
 
 impl Code {
-    pub fn new(program: Program) -> Result<Self, RuntimeError> {
-        let description = match &program {
+    /// `component` is what the program was compiled from.
+    pub fn new(program: Program, component: &[u8]) -> Result<Self, RuntimeError> {
+        let mut description = match &program {
             Program::V1(program) => program.describe()?,
             Program::V2(program) => program.describe()?,
         };
+        description.name = given_name(component).unwrap_or(description.name);
         for (what, text) in [("name", &description.name), ("version", &description.version)] {
             // Names are used in paths.
             if !is_name(text) || text.contains('/') {
@@ -83,6 +86,17 @@ impl Code {
         }
         Ok(Code { program, description: Arc::new(description) })
     }
+}
+
+/// The name that `--as` has appended to a component. Each instance of a module is thereby a
+/// component of its own, which is versioned and removed independently.
+fn given_name(component: &[u8]) -> Option<String> {
+    let sections = Parser::new(0).parse_all(component).map_while(Result::ok);
+    let names = sections.filter_map(|section| match section {
+        Payload::CustomSection(it) if it.name() == MODULE_NAME_SECTION => Some(it.data()),
+        _ => None,
+    });
+    names.last().map(|name| String::from_utf8_lossy(name).into_owned())
 }
 
 impl Module {
@@ -179,18 +193,43 @@ impl Configured {
         fuel: &mut u64,
     ) -> Result<Finished, CallError> {
         let (started, before, mut lines) = (Instant::now(), *fuel, Lines::default());
-        let result = match &self.runner {
-            Runner::V1(program) => program.run(hook, access, moment, fuel, &mut lines),
-            Runner::V2(image) => image.run(hook, access, moment, fuel, &mut lines),
-        };
+        let result = self.run_checked(hook, access, moment, fuel, &mut lines);
         let (fuel, time) = (before - *fuel, started.elapsed());
         metrics().guest.fuel.inc_by(fuel);
         let (description, telemetry) = (&self.description, &self.module.inner.telemetry);
-        let result = result.and_then(checked);
         let run = Run { export: hook.export(), failed: result.is_err(), fuel, started, time };
         telemetry.record(&description.name, run);
         telemetry.log(&description.name, moment.index, lines);
         result
+    }
+
+    /// Like [`Self::run`], for a question of the host's own, which leaves no log line or count.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::run`].
+    pub fn run_unrecorded(
+        &self,
+        hook: Hook<'_>,
+        access: Access,
+        moment: Moment,
+        mut fuel: u64,
+    ) -> Result<Finished, CallError> {
+        self.run_checked(hook, access, moment, &mut fuel, &mut Lines::default())
+    }
+
+    fn run_checked(
+        &self,
+        hook: Hook<'_>,
+        access: Access,
+        moment: Moment,
+        fuel: &mut u64,
+        lines: &mut Lines,
+    ) -> Result<Finished, CallError> {
+        checked(match &self.runner {
+            Runner::V1(program) => program.run(hook, access, moment, fuel, lines),
+            Runner::V2(image) => image.run(hook, access, moment, fuel, lines),
+        }?)
     }
 
     /// Logs and counts a warning about a request that was admitted.

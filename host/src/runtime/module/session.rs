@@ -141,7 +141,7 @@ impl Session {
         }
         if let Some(written) = self.written.keys.get(key) {
             let key = Bytes::copy_from_slice(key);
-            let own = written.clone().map(|written| own(key, written));
+            let own = written.clone().map(|written| KeyValue::unwritten(key, written));
             let used = PER_ROW_READ + own.as_ref().map_or(0, |kv| kv.value.len() as u64);
             return Ok((Ok(own), used));
         }
@@ -191,7 +191,8 @@ impl Session {
         if !complete && let Some(last) = last {
             rows.retain(|key, _| *key <= last);
         }
-        merged.extend(rows.into_iter().filter_map(|(key, row)| row.map(|row| own(key, row))));
+        merged
+            .extend(rows.into_iter().filter_map(|(key, row)| Some(KeyValue::unwritten(key, row?))));
         merged.sort_by(|a, b| a.key.cmp(&b.key));
         merged.truncate(limit as usize);
         if keys_only {
@@ -514,9 +515,4 @@ fn first_written<T: Clone>(
 /// The fuel cost of returning a key to the guest.
 fn units_of(kv: &KeyValue) -> u64 {
     PER_ROW_READ + (kv.key.len() + kv.value.len()) as u64
-}
-
-/// A key as the call that wrote it sees it. Its revisions are not known yet.
-fn own(key: Bytes, (value, lease): (Bytes, i64)) -> KeyValue {
-    KeyValue { key, value, create_revision: 0, mod_revision: 0, version: 0, lease }
 }

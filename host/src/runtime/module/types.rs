@@ -117,6 +117,13 @@ pub struct KeyValue {
     pub lease: i64,
 }
 
+impl KeyValue {
+    /// A key as the module that put it sees it. Its revisions are not known yet.
+    pub fn unwritten(key: Bytes, (value, lease): (Bytes, i64)) -> Self {
+        KeyValue { key, value, create_revision: 0, mod_revision: 0, version: 0, lease }
+    }
+}
+
 /// A write that a client requested.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
@@ -232,4 +239,16 @@ pub struct Written {
     pub granted: Vec<(i64, u32)>,
     /// The leases to revoke afterwards.
     pub revoked: Vec<i64>,
+}
+
+impl Written {
+    /// The size of the keys, rows and timers.
+    pub fn bytes(&self) -> usize {
+        fn sum<T>(writes: &BTreeMap<Bytes, Option<T>>, size: impl Fn(&T) -> usize) -> usize {
+            writes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, &size)).sum()
+        }
+        sum(&self.keys, |(value, _)| value.len())
+            + sum(&self.rows, Bytes::len)
+            + sum(&self.timers, |timer| timer.payload.len())
+    }
 }

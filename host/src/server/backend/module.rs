@@ -45,13 +45,14 @@ pub async fn serve(
                 false => digest,
             };
             prepare(shared, &digest).await?;
-            if upgrade::environment(shared)?.has_module_settings() {
-                check_settings(shared, &name, &digest, settings.clone()).await?;
-            }
             let prefixes = match grants.is_empty() {
                 true => default_grants(shared, &name, &digest)?,
                 false => grants,
             };
+            if upgrade::environment(shared)?.has_module_settings() {
+                check_settings(shared, (&name, &digest), settings.clone(), prefixes.clone())
+                    .await?;
+            }
             let failure_policy = policy.into();
             let activate =
                 log_pb::ActivateModule { name, digest, prefixes, failure_policy, settings };
@@ -103,7 +104,7 @@ async fn configure(
         return Err(reject(FAILED_PRECONDITION, format!("the module {name:?} is being removed")));
     }
     let settings = Some(settings);
-    check_settings(shared, &name, &slot.digest, settings.clone()).await?;
+    check_settings(shared, (&name, &slot.digest), settings.clone(), slot.prefixes).await?;
     propose(handle, Kind::ConfigureModule(log_pb::ConfigureModule { name, settings })).await
 }
 
@@ -111,9 +112,9 @@ async fn configure(
 /// fails or does not end never blocks the apply thread.
 async fn check_settings(
     shared: &Shared,
-    name: &str,
-    digest: &[u8],
+    (name, digest): (&str, &[u8]),
     changes: Option<pb::ModuleSettings>,
+    grants: Vec<Bytes>,
 ) -> Result<(), RequestError> {
     let digest = digest_of(digest)?;
     let module = match shared.machines.compiled_module(&digest) {
@@ -124,8 +125,10 @@ async fn check_settings(
         // Applying the command rejects it with that reason.
         return Ok(());
     }
-    let view = shared.views.latest();
-    let checked = blocking(move || apply::check_module_settings(&view, &module, changes.as_ref()));
+    let (view, registry) = (shared.views.latest(), shared.machines.clone());
+    let checked = blocking(move || {
+        apply::check_module_settings((&view, &registry), &module, changes.as_ref(), &grants)
+    });
     checked.await?.map_err(|error| shared.query_error(error))
 }
 

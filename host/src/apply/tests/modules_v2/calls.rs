@@ -166,11 +166,9 @@ fn range_delete_beyond_a_limit_deletes_nothing() {
     let delete =
         |limit| json!({"op": "delete_range", "start": "/p/", "end": "/p0", "limit": limit});
     assert_eq!(fixture.step(delete(MODULE_V2_WRITES + 1)), refusal("too-much"));
-    // The probe reacts to its own deletions.
-    let rejected = fixture.try_run(json!([delete(MODULE_EVENTS + 1)])).expect_err("too many");
-    assert!(rejected.message.contains("do it in parts"), "{rejected:?}");
-    assert_eq!(fixture.step(delete(MODULE_EVENTS)), MODULE_EVENTS);
-    assert_eq!(fixture.keys().len(), MODULE_V2_WRITES + 1 - MODULE_EVENTS);
+    // The probe reacts to its own deletions, in pages.
+    assert_eq!(fixture.step(delete(MODULE_EVENTS + 1)), MODULE_EVENTS + 1);
+    assert_eq!(fixture.keys().len(), MODULE_V2_WRITES - MODULE_EVENTS);
 
     fixture.change(ModuleSettings { fuel: Some(MODULE_MAX_FUEL), ..ModuleSettings::default() });
     let put = json!({"op": "row_put", "key": "{index}/{i}", "value": ""});

@@ -581,8 +581,8 @@ pub trait Guest {
     #[allow(async_fn_in_trait)]
     fn admit(operations: _rt::Vec<Operation>, moment: Moment) -> Result<(), Rejection>;
     /// Receives an entry's changes under the module's prefixes. Its writes join the same revision,
-    /// and must not touch a key that the entry wrote. It is not called for a lease that ends with
-    /// too many keys.
+    /// and must not touch a key that the entry wrote. Many changes come in several calls, each of
+    /// which reads the state as if the earlier ones had been requests of their own.
     #[allow(async_fn_in_trait)]
     fn react(events: _rt::Vec<Event>, moment: Moment) -> ();
 }

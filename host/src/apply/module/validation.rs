@@ -1,0 +1,136 @@
+//! Checks a module's settings and grants before they are proposed.
+//!
+//! One member decides this, outside the log, so none of it is part of an execution environment.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use instar_config::limits::MODULE_DEFAULT_FUEL;
+use instar_storage::View;
+use instar_storage::host_table::HOST_TABLE;
+use proto::instar::v1::ModuleSettings;
+use serde::Deserialize;
+
+use super::active::environment_of;
+use super::commands::{module_slot, row_prefix};
+use super::reader::{MachineReader, Origin, ReadMode, SharedQuerier};
+use super::settings::{self, Settings};
+use crate::apply::command::{INVALID_ARGUMENT, reject};
+use crate::runtime::{
+    Access, CallError, ComponentRegistry, Hook, Module, Moment, QueryError, Rejection,
+};
+
+/// The query in which a module lists the prefixes of its configuration. `init` cannot check them:
+/// it does not know the grants, and is not run again when they change.
+const PREFIXES_QUERY: &str = "instar.prefixes";
+
+/// The field has the query's name, so that no module gives this response by accident.
+#[derive(Deserialize)]
+struct Response {
+    #[serde(rename = "instar.prefixes")]
+    prefixes: Vec<Prefix>,
+}
+
+#[derive(Deserialize)]
+struct Prefix {
+    /// Its place in the configuration.
+    setting: String,
+    prefix: String,
+    /// Whether the module needs all keys under it. Otherwise some are enough.
+    #[serde(default)]
+    whole: bool,
+}
+
+/// Runs `init` on the changed settings, so that one that fails or never ends does not block every
+/// member, and checks the configuration against the grants. Blocks while the module runs.
+///
+/// # Errors
+/// [`QueryError::Rejected`] if the settings are invalid or the module rejects them.
+pub fn check_module_settings(
+    (view, registry): (&Arc<View>, &ComponentRegistry),
+    module: &Module,
+    changes: Option<&ModuleSettings>,
+    grants: &[Bytes],
+) -> Result<(), QueryError> {
+    let description = module.description();
+    if let Some(changes) = changes.filter(|_| description.interface == 1) {
+        settings::check_for_version_1(changes)?;
+    }
+    let stored = module_slot(&**view, &description.name)?.and_then(|slot| slot.settings);
+    let settings = Settings::of(settings::merge(stored, changes)?.as_ref());
+    let environment = environment_of(&**view)?;
+    let code = module.configure(&settings.config, settings.memory_bytes, environment)?;
+
+    let applied = view.applied_state();
+    let (index, revision) = (applied.applied_index(), applied.revision.max(1));
+    let machine = registry.compiled(&applied.machine).unwrap_or_else(|| registry.active());
+    let reader = MachineReader {
+        tables: view.clone(),
+        querier: SharedQuerier::new(&machine),
+        mode: ReadMode::Query { is_historical: false, restriction: None },
+        revision,
+        origin: Origin::Client(None),
+        wall_time_ms: 0,
+    };
+    let access = Access {
+        prefixes: grants.into(),
+        reader: Box::new(reader),
+        tables: view.clone(),
+        table: HOST_TABLE,
+        row_prefix: row_prefix(&description.name).into(),
+        seed: 0,
+        environment,
+    };
+    let hook = Hook::Query { procedure: PREFIXES_QUERY, argument: b"", cursor: b"" };
+    let moment = Moment { index, time_ms: applied.time_ms, revision };
+    // A module that does not know the query may reject it, fail on it, or return anything.
+    let response = match code.run_unrecorded(hook, access, moment, MODULE_DEFAULT_FUEL) {
+        Ok(finished) => finished.reply.ok().and_then(|it| serde_json::from_slice(&it.body).ok()),
+        Err(CallError::Fault(_)) => None,
+        Err(local) => return Err(local.into()),
+    };
+    let Some(Response { prefixes }) = response else { return Ok(()) };
+    Ok(prefixes.iter().try_for_each(|prefix| check_prefix(&description.name, prefix, grants))?)
+}
+
+fn check_prefix(module: &str, needed: &Prefix, grants: &[Bytes]) -> Result<(), Rejection> {
+    let Prefix { setting, prefix, whole } = needed;
+    let suffices = |grant: &Bytes| {
+        prefix.as_bytes().starts_with(grant) || (!whole && grant.starts_with(prefix.as_bytes()))
+    };
+    if grants.iter().any(suffices) {
+        return Ok(());
+    }
+    let quoted = |text: &str| format!("{:?}", format!("{text:.100}"));
+    let grants: Vec<_> = grants.iter().map(|it| quoted(&String::from_utf8_lossy(it))).collect();
+    let grants = if grants.is_empty() { "no keys".to_owned() } else { grants.join(", ") };
+    let message = format!(
+        "{setting:.100}: the prefix {} is not under a grant, so it would have no effect; the \
+         module {module:?} is granted {grants}: correct the prefix, or add it with --grant",
+        quoted(prefix)
+    );
+    Err(reject(INVALID_ARGUMENT, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prefix_must_overlap_a_grant_or_lie_under_one() {
+        let grants = [Bytes::from_static(b"/a/"), Bytes::from_static(b"/config/")];
+        let check = |prefix: &str, whole| {
+            let needed = Prefix { setting: "rules[0]".into(), prefix: prefix.into(), whole };
+            check_prefix("m", &needed, &grants).is_ok()
+        };
+        for (prefix, expected) in [
+            ("/config/", [true, true]),
+            ("/config/x", [true, true]),
+            ("/config", [true, false]),
+            ("", [true, false]),
+            ("/confg/", [false, false]),
+        ] {
+            assert_eq!([false, true].map(|whole| check(prefix, whole)), expected, "{prefix}");
+        }
+    }
+}
