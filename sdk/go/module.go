@@ -38,7 +38,8 @@ type Module struct {
 
 	// React receives an entry's changes under the module's prefixes. Its writes join the same
 	// revision, and must not touch a key that the entry wrote. It cannot reject: an error is a
-	// module failure, to which the operator's failure policy applies.
+	// module failure, to which the operator's failure policy applies. Many changes come in several
+	// calls.
 	React func(c *Context, events []Event) error
 
 	// OnTimer handles a timer that is due. The timer has fired even if it returns an error.

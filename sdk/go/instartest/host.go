@@ -79,7 +79,7 @@ func (h *Host) Call(procedure, argument string) (string, error) {
 		return string(body), err
 	})
 	if err == nil {
-		err = h.commit(run)
+		err = h.transact(run)
 	}
 	if err != nil {
 		return "", err
@@ -131,22 +131,34 @@ func (h *Host) Txn(operations ...instar.Operation) error {
 	if err := h.admit(operations); err != nil {
 		return err
 	}
-	changes := h.changesOf(operations)
-	if err := h.checkLeases(changes); err != nil {
-		return err
-	}
-	run, err := h.react(changes, h.Caller)
-	if err != nil {
-		return err
-	}
-	maps.Copy(run.changes, changes)
-	return h.commit(run)
+	request := h.newCall(hookCall, h.Caller)
+	request.changes = h.changesOf(operations)
+	return h.transact(request)
 }
 
 // Grant grants a lease, which expires during [Host.Advance].
 func (h *Host) Grant(ttl time.Duration) instar.LeaseID {
 	h.moment.Index++
 	return h.grant(h.moment.Time + ttl)
+}
+
+// Revoke revokes a lease. Admit sees each of its keys as a DeleteRange with only that key.
+func (h *Host) Revoke(lease instar.LeaseID) error {
+	h.t.Helper()
+	h.moment.Index++
+	if err := h.checkLease(lease); err != nil {
+		return err
+	}
+	keys := slices.DeleteFunc(slices.Sorted(maps.Keys(h.deletionsOf(lease))), func(key string) bool {
+		return !h.isGranted(key)
+	})
+	for _, page := range revocationPages(keys) {
+		if err := h.admit(page); err != nil {
+			return err
+		}
+	}
+	h.endLease(lease, h.Caller)
+	return nil
 }
 
 // Advance lets time pass. Timers fire and leases expire in order, each at its own time. The test
@@ -166,7 +178,7 @@ func (h *Host) Advance(d time.Duration) {
 		if timerDue <= leaseDue {
 			h.fire(name)
 		} else {
-			h.expire(lease)
+			h.endLease(lease, instar.Caller{Kind: instar.LeaseExpiry})
 		}
 	}
 }
@@ -251,29 +263,53 @@ func (h *Host) admit(operations []instar.Operation) error {
 	return err
 }
 
-// react runs React if any of the changes is granted, and returns its writes.
+// react runs React on the granted changes, page by page, and returns all its writes. Each run sees
+// the earlier pages, and its writes for them.
 func (h *Host) react(changes changes, caller instar.Caller) (*call, error) {
 	h.t.Helper()
-	events := func() []instar.Event {
-		return slices.DeleteFunc(h.events(changes), func(e instar.Event) bool {
-			return !h.isGranted(e.Key)
-		})
+	all := h.newCall(hookReact, caller)
+	if h.module.React == nil {
+		return all, nil
 	}
-	if h.module.React == nil || len(events()) == 0 {
-		return h.newCall(hookReact, caller), nil
-	}
-	_, run, err := execute(h, hookReact, caller, func(c *instar.Context) (struct{}, error) {
-		return struct{}{}, h.module.React(c, events())
+	events := slices.DeleteFunc(h.events(changes), func(e instar.Event) bool {
+		return !h.isGranted(e.Key)
 	})
-	for _, key := range slices.Sorted(maps.Keys(run.changes)) {
-		if _, conflict := changes[key]; conflict && err == nil {
-			err = fmt.Errorf("it wrote %q, which the entry writes too", key)
+	isChanged := map[string]bool{}
+	for _, event := range events {
+		isChanged[event.Key] = true
+	}
+	defer func(before state) { h.state = before }(h.state)
+	for _, page := range eventPages(events) {
+		run, err := h.reactToPage(page, caller)
+		if err != nil {
+			return nil, instar.Reject(instar.Internal, "React failed: %v", err)
+		}
+		for key, put := range run.changes {
+			if isChanged[key] {
+				run.set(key, h.Get(key))
+			} else {
+				all.changes[key] = put
+			}
+		}
+		for _, event := range page {
+			run.set(event.Key, event.Current)
+		}
+		h.state, all.state = run.state, run.state
+	}
+	return all, nil
+}
+
+func (h *Host) reactToPage(page []instar.Event, caller instar.Caller) (*call, error) {
+	h.t.Helper()
+	_, run, err := execute(h, hookReact, caller, func(c *instar.Context) (struct{}, error) {
+		return struct{}{}, h.module.React(c, copyOfEvents(page))
+	})
+	for _, event := range page {
+		if _, conflict := run.changes[event.Key]; conflict && err == nil {
+			err = fmt.Errorf("it wrote %q, which the entry writes too", event.Key)
 		}
 	}
-	if err != nil {
-		return nil, instar.Reject(instar.Internal, "React failed: %v", err)
-	}
-	return run, nil
+	return run, err
 }
 
 func (h *Host) fire(name string) {
@@ -288,18 +324,18 @@ func (h *Host) fire(name string) {
 		return struct{}{}, h.module.RunTimer(c, name, []byte(fired.payload))
 	})
 	if err == nil {
-		err = h.commit(run)
+		err = h.transact(run)
 	}
 	if err != nil {
 		h.t.Errorf("timer %q: %v", name, err)
 	}
 }
 
-// expire deletes a lease's keys in one revision. The writes of React follow in the next.
-func (h *Host) expire(lease instar.LeaseID) {
+// endLease deletes a lease's keys in one revision. The writes of React follow in the next.
+func (h *Host) endLease(lease instar.LeaseID, caller instar.Caller) {
 	h.t.Helper()
 	deletions := h.deletionsOf(lease)
-	run, err := h.react(deletions, instar.Caller{Kind: instar.LeaseExpiry})
+	run, err := h.react(deletions, caller)
 	delete(h.leases, lease)
 	h.apply(deletions)
 	if err == nil {
@@ -310,8 +346,34 @@ func (h *Host) expire(lease instar.LeaseID) {
 		err = h.commit(run)
 	}
 	if err != nil {
-		h.t.Errorf("expiry of lease %d: %v", lease, err)
+		h.t.Errorf("end of lease %d: %v", lease, err)
 	}
+}
+
+// transact applies the effects of a request, a procedure or a timer, and the reaction to its keys.
+func (h *Host) transact(run *call) error {
+	h.t.Helper()
+	if err := run.checkLeases(run.changes); err != nil {
+		return err
+	}
+	// React sees everything but the keys.
+	before := h.state
+	h.state = run.state
+	h.keys = before.keys
+	reaction, err := h.react(run.changes, run.caller)
+	if err == nil {
+		maps.Copy(run.changes, reaction.changes)
+		reaction.changes = run.changes
+		err = h.commit(reaction)
+	}
+	if err != nil {
+		h.state = before
+		return err
+	}
+	for _, lease := range run.revoked {
+		h.endLease(lease, run.caller)
+	}
+	return nil
 }
 
 // commit makes the effects of a hook permanent.
@@ -321,10 +383,6 @@ func (h *Host) commit(run *call) error {
 	}
 	h.rows, h.leases, h.timers, h.lastLease = run.rows, run.leases, run.timers, run.lastLease
 	h.apply(run.changes)
-	for _, lease := range run.revoked {
-		delete(h.leases, lease)
-		h.apply(h.deletionsOf(lease))
-	}
 	return nil
 }
 
@@ -332,11 +390,7 @@ func (h *Host) commit(run *call) error {
 func (h *Host) apply(changes changes) {
 	events := h.events(changes)
 	for _, event := range events {
-		if event.Current == nil {
-			delete(h.keys, event.Key)
-		} else {
-			h.keys[event.Key] = *event.Current
-		}
+		h.set(event.Key, event.Current)
 	}
 	if len(events) > 0 {
 		h.moment.Revision++

@@ -48,11 +48,27 @@ func (s *state) checkLeases(changes changes) error {
 		if put == nil || put.Lease == 0 {
 			continue
 		}
-		if _, exists := s.leases[put.Lease]; !exists {
-			return instar.Reject(instar.NotFound, "etcdserver: requested lease not found")
+		if err := s.checkLease(put.Lease); err != nil {
+			return err
 		}
 	}
 	return nil
+}
+
+func (s *state) checkLease(lease instar.LeaseID) error {
+	if _, exists := s.leases[lease]; !exists {
+		return instar.Reject(instar.NotFound, "etcdserver: requested lease not found")
+	}
+	return nil
+}
+
+// set replaces a key, or deletes it if current is nil.
+func (s *state) set(key string, current *instar.KeyValue) {
+	if current == nil {
+		delete(s.keys, key)
+	} else {
+		s.keys[key] = *current
+	}
 }
 
 func (s *state) changesOf(operations []instar.Operation) changes {

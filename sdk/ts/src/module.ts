@@ -74,7 +74,10 @@ export interface Module<Config = undefined> {
   /** Inspects a request before it is applied, and may return warnings. It cannot write. */
   admit?: (operations: Operation[], call: Call<Config>) => string[] | undefined;
 
-  /** Receives an entry's changes, and may add writes to the same revision. It cannot reject. */
+  /**
+   * Receives an entry's changes, and may add writes to the same revision. It cannot reject. Many
+   * changes come in several calls.
+   */
   react?: (events: Event[], call: Call<Config>) => undefined;
 
   /** Handles a timer that is due. The timer has fired even if this throws. */

@@ -10,17 +10,19 @@ import (
 	"instar"
 )
 
+var module = instar.Module{
+	Name:       "probe",
+	Version:    "0.1.0",
+	Init:       configure,
+	Procedures: map[string]instar.Procedure{instar.AnyName: call},
+	Queries:    map[string]instar.Query{instar.AnyName: query},
+	Admit:      admit,
+	React:      react,
+	OnTimer:    onTimer,
+}
+
 func init() {
-	instar.Register(instar.Module{
-		Name:       "probe",
-		Version:    "0.1.0",
-		Init:       configure,
-		Procedures: map[string]instar.Procedure{instar.AnyName: call},
-		Queries:    map[string]instar.Query{instar.AnyName: query},
-		Admit:      admit,
-		React:      react,
-		OnTimer:    onTimer,
-	})
+	instar.Register(module)
 	instar.Prepare[scripts]()
 	instar.Prepare[object]()
 }
@@ -34,13 +36,15 @@ var config struct {
 	text        string
 	initResults []any
 	heapCounter *uint64
-	settings    struct {
-		Init     []step   `json:"init"`
-		Admit    []step   `json:"admit"`
-		React    []step   `json:"react"`
-		Warnings []string `json:"warnings"`
-		Record   *string  `json:"record"`
-	}
+	settings    settings
+}
+
+type settings struct {
+	Init     []step   `json:"init"`
+	Admit    []step   `json:"admit"`
+	React    []step   `json:"react"`
+	Warnings []string `json:"warnings"`
+	Record   *string  `json:"record"`
 }
 
 // scripts are the scripts in a value.
@@ -80,6 +84,8 @@ func encode(value any) []byte {
 }
 
 func configure(env instar.Env, text []byte) error {
+	// A native test runs Init again in the same memory.
+	config.settings = settings{}
 	if err := instar.ParseConfig(text, &config.settings); err != nil {
 		return err
 	}

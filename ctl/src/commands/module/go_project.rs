@@ -50,6 +50,7 @@ const SDK: Files = embed!("sdk/go":
     "imports_wasip1.go",
     "instartest/call.go",
     "instartest/host.go",
+    "instartest/pages.go",
     "instartest/state.go",
     "json.go",
     "kv.go",

@@ -56,6 +56,7 @@ const SDK: &[(&str, &str)] = sdk![
     "src/testing/call.ts",
     "src/testing/globals.ts",
     "src/testing/index.ts",
+    "src/testing/pages.ts",
     "src/testing/state.ts",
     "src/testing/table.ts",
     "src/timer.ts",

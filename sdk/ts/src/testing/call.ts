@@ -9,7 +9,7 @@ import type { KeyValue } from "../kv.ts";
 import type { Level } from "../log.ts";
 import type { Row } from "../store.ts";
 import type { Grants, State, Write } from "./state.ts";
-import { Table } from "./table.ts";
+import { id, Table } from "./table.ts";
 
 const WRITES = 10_000;
 const WRITE_BYTES = 8 << 20;
@@ -46,7 +46,9 @@ export class TestCall implements Imports {
 
   readonly #environment: Environment;
   readonly #keys: Table<KeyValue>;
-  readonly #used = { keys: 0, rows: 0, bytes: 0, leases: 0, random: 0 };
+  readonly #used = { bytes: 0, leases: 0, random: 0 };
+  /** A name that is written twice counts once. */
+  readonly #written = { keys: new Set<string>(), rows: new Set<string>(), timers: new Set<string>() };
 
   constructor(environment: Environment) {
     this.#environment = environment;
@@ -63,10 +65,13 @@ export class TestCall implements Imports {
     if (["admit", "query"].includes(this.#entry.hook)) throw new Refusal("read-only");
   }
 
-  #charge(kind: "keys" | "rows", count: number, ...data: Uint8Array[]): void {
-    const bytes = data.reduce((sum, it) => sum + it.length, this.#used.bytes);
-    if (this.#used[kind] + count > WRITES || bytes > WRITE_BYTES) throw new Refusal("too-much");
-    this.#used[kind] += count;
+  #charge(kind: "keys" | "rows" | "timers", names: Uint8Array[], valueBytes = 0): void {
+    const { keys, rows, timers } = this.#written;
+    const added = names.map(id).filter((name) => !this.#written[kind].has(name));
+    const count = added.length + (kind === "keys" ? keys.size : rows.size + timers.size);
+    const bytes = names.reduce((sum, it) => sum + it.length, this.#used.bytes + valueBytes);
+    if (count > WRITES || bytes > WRITE_BYTES) throw new Refusal("too-much");
+    for (const name of added) this.#written[kind].add(name);
     this.#used.bytes = bytes;
   }
 
@@ -81,7 +86,7 @@ export class TestCall implements Imports {
   }
 
   #deleteKeys(keys: Uint8Array[]): number {
-    this.#charge("keys", keys.length, ...keys);
+    this.#charge("keys", keys);
     for (const key of keys) {
       this.#keys.delete(key);
       this.writes.set({ key: copy(key), lease: 0n });
@@ -91,7 +96,7 @@ export class TestCall implements Imports {
 
   #deleteRows(keys: Uint8Array[]): number {
     this.#checkWritable();
-    this.#charge("rows", keys.length, ...keys);
+    this.#charge("rows", keys);
     for (const key of keys) this.#entry.state.rows.delete(key);
     return keys.length;
   }
@@ -107,23 +112,24 @@ export class TestCall implements Imports {
   }
 
   kvPut(key: Uint8Array, value: Uint8Array, lease: bigint): void {
-    this.#checkWritable();
     this.#checkKey(key);
-    this.#charge("keys", 1, key, value);
+    this.#checkWritable();
+    this.#charge("keys", [key], value.length);
     const write = { key: copy(key), value: copy(value), lease };
     this.writes.set(write);
     this.#keys.set({ ...write, createRevision: 0, modRevision: 0, version: 0 });
   }
 
   kvDelete(key: Uint8Array): void {
-    this.#checkWritable();
     this.#checkKey(key);
+    this.#checkWritable();
     this.#deleteKeys([key]);
   }
 
   kvDeleteRange(start: Uint8Array, end: Uint8Array, limit: number): number {
+    const keys = this.#range(start, end, limit).map((it) => it.key);
     this.#checkWritable();
-    return this.#deleteKeys(this.#range(start, end, limit).map((it) => it.key));
+    return this.#deleteKeys(keys);
   }
 
   storeGet(key: Uint8Array): Uint8Array | undefined {
@@ -137,7 +143,7 @@ export class TestCall implements Imports {
 
   storePut(key: Uint8Array, value: Uint8Array): void {
     this.#checkWritable();
-    this.#charge("rows", 1, key, value);
+    this.#charge("rows", [key], value.length);
     this.#entry.state.rows.set({ key: copy(key), value: copy(value) });
   }
 
@@ -161,21 +167,21 @@ export class TestCall implements Imports {
     return this.#entry.state.grantLease(this.#entry.timeMs + 1000 * ttlSeconds);
   }
 
-  leaseRevoke(id: bigint): void {
+  leaseRevoke(lease: bigint): void {
     const { hook, state, keys, grants } = this.#entry;
     if (hook !== "call" && hook !== "onTimer") throw new Refusal("read-only");
-    if (!state.leases.has(id) || this.revoked.has(id)) throw new Refusal("not-found");
-    if (keys.all().some((it) => it.lease === id && !grants.has(it.key))) {
+    if (!state.leases.has(lease) || this.revoked.has(lease)) throw new Refusal("not-found");
+    if (keys.all().some((it) => it.lease === lease && !grants.has(it.key))) {
       throw new Refusal("not-granted");
     }
     this.#chargeLease();
-    this.revoked.add(id);
+    this.revoked.add(lease);
   }
 
   timerSet(name: Uint8Array, afterMs: number, everyMs: number, payload: Uint8Array): void {
     this.#checkWritable();
     if (Math.max(name.length, payload.length) > TIMER_BYTES) throw new Refusal("too-much");
-    this.#charge("rows", 1, name, payload);
+    this.#charge("timers", [name], payload.length);
     this.#entry.state.timers.set({
       key: copy(name),
       dueMs: this.#entry.timeMs + afterMs,
@@ -186,7 +192,7 @@ export class TestCall implements Imports {
 
   timerCancel(name: Uint8Array): void {
     this.#checkWritable();
-    this.#charge("rows", 1, name);
+    this.#charge("timers", [name]);
     this.#entry.state.timers.delete(name);
   }
 

@@ -8,7 +8,9 @@ import type { KeyValue } from "../kv.ts";
 import type { Event, Module, Moment, Operation } from "../module.ts";
 import { copy, type Environment, type LogLine, TestCall } from "./call.ts";
 import { inCall } from "./globals.ts";
+import { eventPages, revocationPages } from "./pages.ts";
 import { Grants, State, type Timer, type Write } from "./state.ts";
+import { id, Table } from "./table.ts";
 
 export type { LogLine };
 
@@ -103,6 +105,16 @@ export class Host<Config> {
     return this.#state.grantLease(this.#timeMs + 1000 * ttlSeconds);
   }
 
+  /** Revokes a lease as a client does. `admit` sees each key as the delete of a range. */
+  revokeLease(lease: bigint): void {
+    this.#state.checkLease(lease);
+    this.#index += 1;
+    const attached = this.#state.keys.all().filter((it) => it.lease === lease);
+    const keys = attached.map((it) => it.key).filter((key) => this.#grants.has(key));
+    for (const page of revocationPages(keys)) this.#admit(page);
+    this.#endLease(lease, this.caller);
+  }
+
   get(key: Data): KeyValue | undefined {
     return structuredClone(this.#state.keys.get(bytes(key)));
   }
@@ -165,7 +177,12 @@ export class Host<Config> {
     const events = this.#state.apply(deletes);
     const state = new State(this.#state);
     const writes = this.#react(before, state, caller, events);
-    state.apply(writes.filter((it) => it.lease !== lease));
+    const kept = writes.filter((it) => it.lease !== lease);
+    if (kept.some((it) => it.lease !== 0n && !state.leases.has(it.lease))) {
+      this.logs.push({ level: "warn", message: "react had no effect: it used an unknown lease" });
+      return;
+    }
+    state.apply(kept);
     this.#state = state;
   }
 
@@ -173,37 +190,50 @@ export class Host<Config> {
     this.#index += 1;
     const state = new State(this.#state);
     const [result, call] = this.#run(hook, state, caller, run);
-    state.apply(call.writes.all());
-    this.#state = state;
+    this.#commit(state, caller, call.writes.all());
     for (const lease of call.revoked) this.#endLease(lease, caller);
     return result;
   }
 
   #request(operation: Operation, isShown: boolean, writes: Write[]): void {
     this.#index += 1;
-    const state = new State(this.#state);
-    if (isShown) {
-      const [warnings] = this.#run("admit", state, this.caller, (moment) =>
-        this.#hooks.admit([structuredClone(operation)], moment),
-      );
-      this.warnings.push(...warnings);
-    }
+    if (isShown) this.#admit([operation]);
+    this.#commit(new State(this.#state), this.caller, writes);
+  }
+
+  #admit(operations: Operation[]): void {
+    const [warnings] = this.#run("admit", this.#state, this.caller, (moment) =>
+      this.#hooks.admit(structuredClone(operations), moment),
+    );
+    this.warnings.push(...warnings);
+  }
+
+  /** Applies the writes and the reaction to them in one revision, and keeps the resulting state. */
+  #commit(state: State, caller: Actor, writes: Write[]): void {
     const events = state.apply(writes);
-    const reaction = this.#react(this.#state, state, this.caller, events);
-    if (reaction.some((it) => writes.some(({ key }) => Buffer.compare(key, it.key) === 0))) {
-      throw new Error("react wrote a key that the request writes");
-    }
-    state.apply(reaction, state.revision);
+    state.apply(this.#react(this.#state, state, caller, events), state.revision);
     this.#state = state;
   }
 
+  /** Runs `react` page by page. Each run sees the earlier pages, and its writes for them. */
   #react(before: State, state: State, caller: Actor, events: Event[]): Write[] {
-    const shown = structuredClone(events.filter((it) => this.#grants.has(it.key)));
-    if (shown.length === 0) return [];
-    const react = (moment: Moment) => {
-      this.#hooks.react(shown, moment);
-    };
-    return this.#run("react", state, caller, react, before)[1].writes.all();
+    if (!this.#hooks.module.react) return [];
+    const shown = events.filter((it) => this.#grants.has(it.key));
+    const changed = new Set(shown.map((it) => id(it.key)));
+    const [seen, all] = [new State(before), new Table<Write>()];
+    for (const page of eventPages(shown)) {
+      const react = (moment: Moment) => {
+        this.#hooks.react(structuredClone(page), moment);
+      };
+      const { writes } = this.#run("react", state, caller, react, seen)[1];
+      if (page.some((it) => writes.get(it.key))) {
+        throw new Error("react wrote a key that the request writes");
+      }
+      const kept = writes.all().filter((it) => !changed.has(id(it.key)));
+      for (const write of kept) all.set(write);
+      seen.passPage(page, kept);
+    }
+    return all.all();
   }
 
   #run<T>(

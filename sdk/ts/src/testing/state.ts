@@ -46,6 +46,24 @@ export class State {
     return this.lastLease;
   }
 
+  checkLease(lease: bigint): void {
+    if (!this.leases.has(lease)) {
+      throw new Rejection(Code.NotFound, "etcdserver: requested lease not found");
+    }
+  }
+
+  /** Updates the keys that `react` reads, after a page of events and its writes for them. */
+  passPage(page: Event[], writes: Write[]): void {
+    const own = writes.map(({ key, value, lease }) => ({
+      key,
+      current: value && { key, value, lease, createRevision: 0, modRevision: 0, version: 0 },
+    }));
+    for (const { key, current } of [...page, ...own]) {
+      if (current) this.keys.set(current);
+      else this.keys.delete(key);
+    }
+  }
+
   /** Removes a lease, and returns the deletes of its keys. */
   endLease(lease: bigint): Write[] {
     this.leases.delete(lease);
@@ -56,9 +74,7 @@ export class State {
   apply(writes: Write[], revision = this.revision + 1): Event[] {
     const events: Event[] = [];
     for (const { key, value, lease } of writes) {
-      if (lease !== 0n && !this.leases.has(lease)) {
-        throw new Rejection(Code.NotFound, "etcdserver: requested lease not found");
-      }
+      if (lease !== 0n) this.checkLease(lease);
       const previous = this.keys.get(key);
       const current = value && {
         key,
