@@ -12,6 +12,13 @@ macro_rules! with_settings {
         &[
             $($flag,)*
             flag("config", Kind::Text, "", "file with the module's configuration; - for stdin"),
+            flag(
+                "include",
+                Kind::Repeated,
+                "",
+                "file or directory that the configuration refers to, such as a schema of `policy`; \
+                 repeatable",
+            ),
             flag("fuel", Kind::Unsigned, "", "fuel per log entry; 0 for the default of 2 billion"),
             flag(
                 "query-fuel",
@@ -57,6 +64,13 @@ const GRANT: Flag = flag(
     Kind::List,
     "",
     "key prefixes that the module may read and write, and whose changes it receives",
+);
+
+const AS: Flag = flag(
+    "as",
+    Kind::Text,
+    "",
+    "name for a separate instance, with its own data, grants and settings",
 );
 
 pub(super) const SERVER: Flag = flag(
@@ -111,7 +125,7 @@ pub const MODULE: Command = Command::new(
         ("instarctl module deploy --grant /limits/ --allow-role apps", "build and deploy"),
         ("instarctl module deploy limiter.wasm", "deploy a file, and keep the grants and settings"),
     ])
-    .flags(with_settings![GRANT, ON_FAILURE])
+    .flags(with_settings![AS, GRANT, ON_FAILURE])
     .run(|invocation| Box::pin(deploy::deploy(invocation))),
     Command::new(
         "install",
@@ -121,8 +135,9 @@ pub const MODULE: Command = Command::new(
     .examples(&[
         ("instarctl module install", "list the standard modules"),
         ("instarctl module install policy --grant /config/ --config rules.yaml", "install one"),
+        ("instarctl module install queue --as mail --config mail.yaml", "install a second queue"),
     ])
-    .flags(with_settings![GRANT, ON_FAILURE])
+    .flags(with_settings![AS, GRANT, ON_FAILURE])
     .run(|invocation| Box::pin(deploy::install(invocation))),
     Command::new("bench", "[file] [options]", "Benchmarks a module on a temporary server")
         .flags(with_settings![

@@ -15,14 +15,22 @@ use crate::Settings;
 const HEAD: &[u8] = b"h";
 pub const RECORDS: &[u8] = b"r";
 const TIMER: &[u8] = b"expiry";
-/// Records that one entry deletes. It is more than a request adds, so a lowered limit is reached.
+/// Records that one entry deletes. It is more than a call of `react` adds, so a lowered limit is reached.
 const DELETED_AT_ONCE: u64 = 1_100;
 /// The least and the most time between checks for old records. The first saves log entries, and the
 /// second lets a new `max_age` take effect. The timer repeats in case its writes are rejected.
 const CHECK_MS: (u64, u64) = (1_000, 3_600_000);
+/// The length of the ID in the key of a published record.
+const ID_DIGITS: usize = 20;
 
 pub fn row(id: u64) -> Vec<u8> {
     [RECORDS, &pack([!id])].concat()
+}
+
+/// Whether a key has the form of a published record.
+pub fn is_published(settings: &Settings, key: &[u8]) -> bool {
+    let id = settings.publish.as_ref().and_then(|prefix| key.strip_prefix(prefix.as_bytes()));
+    id.is_some_and(|id| id.len() == ID_DIGITS && id.iter().all(u8::is_ascii_digit))
 }
 
 pub struct Journal<'a> {
@@ -106,7 +114,7 @@ impl<'a> Journal<'a> {
     /// Writes or deletes the key of a record. The row is the record, so a failure is only logged.
     fn publish(&self, id: u64, record: Option<&[u8]>) {
         let Some(prefix) = &self.settings.publish else { return };
-        let key = format!("{prefix}{id:020}").into_bytes();
+        let key = format!("{prefix}{id:0ID_DIGITS$}").into_bytes();
         let written = match record {
             _ if self.may_conflict && self.events.iter().any(|event| event.key == key) => {
                 Err(Rejection::failed_precondition("the request itself changes it"))

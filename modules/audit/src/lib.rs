@@ -8,13 +8,13 @@ mod record;
 
 use std::num::NonZeroU64;
 
-use common::config::{Millis, parse};
-use common::{argument, require, unknown_procedure};
+use common::config::{Millis, parse, scalar};
+use common::{PREFIXES_QUERY, Prefix, argument, require, unknown_procedure};
 use instar_sdk::context::{self, Caller};
 use instar_sdk::{Config, ConfigError, Event, Module, Moment, Page, Rejection, Served, export};
 use serde::Deserialize;
 
-use journal::Journal;
+use journal::{Journal, is_published};
 use record::Request;
 
 const DEFAULT_RECORDS: NonZeroU64 = NonZeroU64::new(100_000).unwrap();
@@ -26,8 +26,10 @@ pub struct Audit;
 #[derive(Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Settings {
+    #[serde(deserialize_with = "scalar")]
     max_records: NonZeroU64,
     max_age: Option<Millis>,
+    #[serde(deserialize_with = "scalar")]
     values: bool,
     publish: Option<String>,
 }
@@ -65,6 +67,10 @@ impl Module for Audit {
     fn query(procedure: &str, json: &[u8], cursor: &[u8], _: Moment) -> Result<Page, Rejection> {
         match procedure {
             "list" => list::page(&argument(json)?, cursor),
+            PREFIXES_QUERY => {
+                let publish = SETTINGS.get().publish.as_deref();
+                common::prefixes(publish.map(|it| Prefix::written("publish", it)).as_slice())
+            }
             _ => Err(unknown_procedure(procedure, "query `list`")),
         }
     }
@@ -79,13 +85,18 @@ export!(Audit);
 fn record_all(events: &[Event], moment: Moment) -> Result<(), Rejection> {
     let settings = SETTINGS.get();
     let caller = context::caller();
-    // Otherwise each published record that expires would cause a new one.
-    if matches!(&caller, Caller::Timer(module) if module == Audit::NAME) {
+    // Otherwise each published record that expires would cause a new one. The timer cannot be
+    // recognised by its module's name, which `--as` changes.
+    let is_timer = matches!(caller, Caller::Timer(_));
+    let is_expiry =
+        |event: &&Event| is_timer && event.current.is_none() && is_published(settings, &event.key);
+    let mut recorded = events.iter().filter(|event| !is_expiry(event)).peekable();
+    if recorded.peek().is_none() {
         return Ok(());
     }
     let mut journal = Journal::open(settings, events)?;
     let mut request = Request::new(caller, settings.values, moment);
-    for event in events {
+    for event in recorded {
         journal.append(&request.record(journal.next_id(), event)?, moment.time_ms)?;
     }
     journal.close()

@@ -109,16 +109,31 @@ fn the_largest_request_is_recorded() {
     assert!(found.len() == 1 && found[0]["truncated"] == true && found[0]["key"].is_string());
 }
 
-/// A cluster passes the writes of a module's timer to its own `react`.
+/// The writes of a module's timer reach its own `react`, under whatever name it is installed.
 #[test]
-fn own_deletes_are_not_recorded() {
-    let host = &mut host("");
-    for module in ["audit", "ttl"] {
-        host.put::<Audit>("/p/a", "").unwrap();
+fn expiry_of_published_records_is_not_recorded() {
+    let host = &mut host("publish: /audit/");
+    host.put::<Audit>("/p/a", "").unwrap();
+    for (module, key) in [("trail", "/audit/00000000000000000001"), ("ttl", "/p/a")] {
         host.set_caller(Caller::Timer(module.to_owned()));
-        host.delete::<Audit>("/p/a").unwrap();
-        host.set_caller(Caller::Anonymous);
+        host.delete::<Audit>(key).unwrap();
     }
     let records = list(host, json!({}));
-    assert_eq!((records.len(), &records[0]["module"]), (3, &json!("ttl")));
+    assert_eq!((records.len(), &records[0]["module"]), (2, &json!("ttl")));
+}
+
+#[test]
+fn every_delete_of_a_large_lease_is_recorded() {
+    let host = &mut host("");
+    host.grant(1);
+    for part in 0..3 {
+        let key = |at| format!("/p/{part}/{at}").into();
+        let put = |at| Operation::Put { key: key(at), value: vec![b'v'; 3_000], lease: 1 };
+        host.request::<Audit>((0..500).map(put).collect()).unwrap();
+    }
+    let before = host.revision();
+    host.expire::<Audit>(1);
+    let records = list(host, json!({"after_revision": before}));
+    assert_eq!(records.len(), 1_500);
+    assert!(records.iter().all(|it| it["action"] == "delete" && it["revision"] == before + 1));
 }

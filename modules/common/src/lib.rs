@@ -3,12 +3,14 @@
 pub mod config;
 pub mod heap;
 mod json;
+mod prefixes;
 mod reading;
 
-use instar_sdk::{Code, Rejection};
+use instar_sdk::{Code, Operation, Rejection};
 
 pub use json::{Bytes, OwnedBytes, Time, argument, embed, respond, timestamp};
-pub use reading::{Budget, values};
+pub use prefixes::{PREFIXES_QUERY, Prefix, prefixes};
+pub use reading::{Budget, values, values_in};
 
 /// A page of a query ends once its body has this size. The host accepts twice as much.
 pub const PAGE_BYTES: usize = 1 << 20;
@@ -19,6 +21,13 @@ const SHOWN_BYTES: usize = 200;
 pub fn quoted(key: &[u8]) -> String {
     let shown = String::from_utf8_lossy(&key[..key.len().min(SHOWN_BYTES)]);
     format!("{shown:?}{}", if key.len() > SHOWN_BYTES { "…" } else { "" })
+}
+
+/// The key of a delete whose range has room for only one. The revocation of a lease reaches `admit`
+/// as such deletes.
+pub fn single_key_range(operation: &Operation) -> Option<&[u8]> {
+    let Operation::Delete { key, range_end: Some(end) } = operation else { return None };
+    (end.split_last() == Some((&0, &key[..]))).then_some(&key[..])
 }
 
 /// `known` lists what the module offers.

@@ -12,10 +12,21 @@ pub fn values(
     after: &[u8],
     batch: u32,
 ) -> impl Iterator<Item = Result<KeyValue, Refusal>> + use<> {
-    let end = kv::behind(prefix);
-    let following = |key: &[u8]| [key, &[0]].concat();
     // `after` may be a client's cursor, so it must not move the start out of the range.
-    let mut start = Some(following(after).max(prefix.to_vec()));
+    values_in(following(after).max(prefix.to_vec()), kv::behind(prefix), batch)
+}
+
+fn following(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
+/// Like [`values`], for a range. An empty `end` means no upper bound.
+pub fn values_in(
+    start: Vec<u8>,
+    end: Vec<u8>,
+    batch: u32,
+) -> impl Iterator<Item = Result<KeyValue, Refusal>> {
+    let mut start = Some(start);
     let mut read = Vec::new().into_iter();
     std::iter::from_fn(move || {
         if read.len() == 0 {

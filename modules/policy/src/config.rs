@@ -1,6 +1,7 @@
 //! Validates the configuration, and compiles its rules.
 
-use common::config::{check_unique, parse};
+use common::Prefix;
+use common::config::{check_unique, parse_with_files, scalar};
 use expression::{Expression, Functions, Variables, pattern};
 use instar_sdk::context::fuel_left;
 use regex::bytes::Regex;
@@ -8,12 +9,11 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::Rules;
-use crate::rule::{Rule, VARIABLES};
-use crate::schema::Schema;
+use crate::deletes::CHECKED_KEYS;
+use crate::rule::{DELETE_VARIABLES, Rule, VARIABLES};
+use crate::schema::{Files, Schema};
 
 const NAME_BYTES: usize = 100;
-/// The highest `max_delete`. A request is checked by reading that many keys.
-const COUNTED_KEYS: u32 = 10_000;
 /// The fuel that `init` spends on warming patterns, of its 20 billion. Warming is optional.
 const WARMING_FUEL: u64 = 2_000_000_000;
 
@@ -30,57 +30,63 @@ struct Entry {
     #[serde(default)]
     prefix: String,
     message: Option<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "scalar")]
     warn: bool,
     #[serde(default)]
     except_roles: Vec<String>,
     schema: Option<Value>,
     cel: Option<String>,
+    cel_delete: Option<String>,
     regex: Option<String>,
     key_regex: Option<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "scalar")]
     immutable: bool,
+    #[serde(default, deserialize_with = "scalar")]
     max_delete: Option<u32>,
 }
 
 pub fn compile(config: &[u8]) -> Result<Rules, String> {
-    let File { rules: entries } = parse(config)?;
+    let (File { rules: entries }, included) = parse_with_files(config)?;
     if entries.is_empty() {
         return Err("there are no rules: pass --config with a file such as \
                     `rules: [{name: replicas, cel: object.replicas <= 5}]`"
             .to_owned());
     }
     check_unique("rules", &entries, "name", |entry| entry.name.clone())?;
-    let functions = Functions::new()?;
+    let (functions, files) = (Functions::new()?, Files::new(&included)?);
+    let with_prefix = entries.iter().enumerate().filter(|(_, entry)| !entry.prefix.is_empty());
+    let prefixes = with_prefix.map(|(at, it)| Prefix::of_rule("rules", at, &it.prefix)).collect();
     let (mut rules, mut variables) = (Vec::new(), Variables::default());
     for (at, entry) in entries.into_iter().enumerate() {
         let place = format!("rules[{at}] ({})", common::quoted(entry.name.as_bytes()));
-        let rule = entry.compile(&functions).map_err(|why| format!("{place}: {why:.800}"))?;
+        let rule =
+            entry.compile(&functions, &files).map_err(|why| format!("{place}: {why:.800}"))?;
         rule.cel.iter().for_each(|(expression, _)| variables.extend(&expression.variables));
         rules.push(rule);
     }
     warm(&rules);
-    Ok(Rules { rules, functions, variables })
+    Ok(Rules { rules, functions, variables, prefixes })
 }
 
 impl Entry {
-    fn compile(self, functions: &Functions) -> Result<Rule, String> {
+    fn compile(self, functions: &Functions, files: &Files) -> Result<Rule, String> {
         if !(1..=NAME_BYTES).contains(&self.name.len()) {
             return Err(format!("name: it must have 1 to {NAME_BYTES} bytes"));
         }
-        if self.max_delete.is_some_and(|limit| limit > COUNTED_KEYS) {
-            return Err(format!("max_delete: it must be at most {COUNTED_KEYS}"));
+        if self.max_delete.is_some_and(|limit| limit > CHECKED_KEYS) {
+            return Err(format!("max_delete: it must be at most {CHECKED_KEYS}"));
         }
-        let checks_puts = [&self.cel, &self.regex, &self.key_regex].iter().any(|it| it.is_some());
-        if !(checks_puts || self.schema.is_some() || self.immutable || self.max_delete.is_some()) {
+        let texts = [&self.cel, &self.cel_delete, &self.regex, &self.key_regex];
+        let has_text = texts.iter().any(|it| it.is_some());
+        if !(has_text || self.schema.is_some() || self.immutable || self.max_delete.is_some()) {
             return Err("the rule checks nothing: give it schema, cel, regex, key_regex, \
-                        immutable or max_delete"
+                        immutable, cel_delete or max_delete"
                 .to_owned());
         }
         let regex = |source: String| Regex::new(&source).map_err(|error| error.to_string());
-        let cel = |source: String| {
+        let cel = |source: String, variables: &[&str]| {
             let expression = Expression::compile(&source, functions)?;
-            expression.check_variables(&VARIABLES, functions)?;
+            expression.check_variables(variables, functions)?;
             Ok((expression, source.trim().to_owned()))
         };
         Ok(Rule {
@@ -89,8 +95,9 @@ impl Entry {
             message: self.message,
             warns: self.warn,
             except_roles: self.except_roles,
-            schema: field("schema", self.schema, Schema::compile)?,
-            cel: field("cel", self.cel, cel)?,
+            schema: field("schema", self.schema, |source| Schema::compile(source, files))?,
+            cel: field("cel", self.cel, |source| cel(source, &VARIABLES))?,
+            cel_delete: field("cel_delete", self.cel_delete, |it| cel(it, &DELETE_VARIABLES))?,
             regex: field("regex", self.regex, regex)?,
             key_regex: field("key_regex", self.key_regex, regex)?,
             is_immutable: self.immutable,

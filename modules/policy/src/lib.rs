@@ -1,16 +1,20 @@
 //! Checks writes against the operator's rules. `init` compiles them, so `admit` only evaluates.
 
 mod config;
+mod deletes;
 mod document;
 mod rule;
 mod schema;
+mod violations;
 
 use std::cell::LazyCell;
 
-use common::quoted;
+use common::{PREFIXES_QUERY, Prefix, argument, quoted, unknown_procedure};
 use expression::{Functions, Variables};
 use instar_sdk::context::{self, Caller};
-use instar_sdk::{Config, ConfigError, Module, Moment, Operation, Rejection, Served, export, warn};
+use instar_sdk::{
+    Config, ConfigError, Module, Moment, Operation, Page, Rejection, Served, export, warn,
+};
 
 use rule::{Put, Rule};
 
@@ -24,10 +28,18 @@ struct Rules {
     functions: Functions,
     /// What the CEL expressions of all rules read.
     variables: Variables,
+    prefixes: Vec<Prefix>,
 }
 
 /// The caller, which is only requested from the host if a rule needs it.
 type LazyCaller = LazyCell<Caller>;
+
+/// What the checks of one request share.
+#[derive(Clone, Copy)]
+struct Request<'a> {
+    rules: &'a Rules,
+    caller: &'a LazyCaller,
+}
 
 static RULES: Config<Rules> = Config::new();
 
@@ -44,6 +56,7 @@ impl Module for Policy {
 
     fn admit(operations: &[Operation], _: Moment) -> Result<(), Rejection> {
         let (all, caller) = (RULES.get(), LazyCaller::new(context::caller));
+        let request = Request { rules: all, caller: &caller };
         let rules = || all.rules.iter().filter(|rule| !rule.exempts(&caller));
         let mut has_deletes = false;
         for operation in operations {
@@ -51,7 +64,7 @@ impl Module for Policy {
                 has_deletes = true;
                 continue;
             };
-            let put = Put::new(all, &caller, key, value, *lease);
+            let put = Put::new(request, key, value, *lease);
             for rule in rules().filter(|rule| key.starts_with(&rule.prefix)) {
                 report(rule, Some(key), rule.check_put(&put))?;
             }
@@ -61,8 +74,18 @@ impl Module for Policy {
             }
         }
         match has_deletes {
-            true => rules().try_for_each(|rule| report(rule, None, rule.check_deletes(operations))),
+            true => rules()
+                .try_for_each(|rule| report(rule, None, rule.check_deletes(request, operations))),
             false => Ok(()),
+        }
+    }
+
+    fn query(procedure: &str, json: &[u8], cursor: &[u8], _: Moment) -> Result<Page, Rejection> {
+        let (rules, caller) = (RULES.get(), &LazyCaller::new(context::caller));
+        match procedure {
+            "violations" => violations::page(Request { rules, caller }, &argument(json)?, cursor),
+            PREFIXES_QUERY => common::prefixes(&rules.prefixes),
+            _ => Err(unknown_procedure(procedure, "query `violations`")),
         }
     }
 }

@@ -4,19 +4,19 @@ use std::cell::OnceCell;
 
 use common::quoted;
 use expression::{Expression, Scope, from_json, null, strings, text};
+use instar_sdk::Rejection;
 use instar_sdk::context::Caller;
 use instar_sdk::kv::{self, KeyValue};
-use instar_sdk::{Operation, Rejection};
 use regex::bytes::Regex;
 use serde_json::Value;
 
 use crate::schema::Schema;
-use crate::{LazyCaller, Rules, document};
+use crate::{LazyCaller, Request, Rules, document};
 
 /// The variables of CEL expressions.
 pub const VARIABLES: [&str; 6] = ["object", "oldObject", "key", "value", "user", "roles"];
-/// The most keys that the host returns at once.
-const READ_KEYS: u32 = 1_000;
+/// Those of `cel_delete`.
+pub const DELETE_VARIABLES: [&str; 5] = ["oldObject", "key", "value", "user", "roles"];
 
 pub struct Rule {
     pub name: String,
@@ -27,6 +27,7 @@ pub struct Rule {
     pub schema: Option<Schema>,
     /// With its source.
     pub cel: Option<(Expression, String)>,
+    pub cel_delete: Option<(Expression, String)>,
     pub regex: Option<Regex>,
     pub key_regex: Option<Regex>,
     pub is_immutable: bool,
@@ -35,25 +36,25 @@ pub struct Rule {
 
 /// A put, with what has been computed from it for earlier rules.
 pub struct Put<'a> {
-    rules: &'a Rules,
-    caller: &'a LazyCaller,
+    request: Request<'a>,
     key: &'a [u8],
     value: &'a [u8],
     lease: i64,
+    /// Whether it stands for a key that exists, which no request is writing.
+    is_stored: bool,
     document: OnceCell<serde_json::Result<Value>>,
     /// With the reason why it lacks `object`, if it does.
     scope: OnceCell<(Scope<'a>, Option<serde_json::Error>)>,
 }
 
 impl<'a> Put<'a> {
-    pub fn new(
-        rules: &'a Rules,
-        caller: &'a LazyCaller,
-        key: &'a [u8],
-        value: &'a [u8],
-        lease: i64,
-    ) -> Put<'a> {
-        Put { rules, caller, key, value, lease, document: OnceCell::new(), scope: OnceCell::new() }
+    pub fn new(request: Request<'a>, key: &'a [u8], value: &'a [u8], lease: i64) -> Put<'a> {
+        let (document, scope) = (OnceCell::new(), OnceCell::new());
+        Put { request, key, value, lease, is_stored: false, document, scope }
+    }
+
+    pub fn of_stored(request: Request<'a>, stored: &'a KeyValue) -> Put<'a> {
+        Put { is_stored: true, ..Put::new(request, &stored.key, &stored.value, stored.lease) }
     }
 
     fn stored(&self) -> Result<Option<KeyValue>, String> {
@@ -61,29 +62,22 @@ impl<'a> Put<'a> {
     }
 
     fn new_scope(&self) -> (Scope<'a>, Option<serde_json::Error>) {
-        let Rules { functions, variables, .. } = self.rules;
+        let Rules { functions, variables, .. } = self.request.rules;
         let (mut scope, mut invalid) = (functions.scope(), None);
-        let user = || match LazyCaller::force(self.caller) {
-            Caller::User(user) => (user.name.as_str(), user.roles.as_slice()),
-            _ => ("", &[][..]),
-        };
         for (name, fields) in variables.iter() {
             match name {
                 "object" => match from_json(self.value, fields) {
                     Ok(object) => scope.set(name, object),
                     Err(error) => invalid = Some(error),
                 },
+                "oldObject" if self.is_stored => {}
                 // If the read is refused, the variable is missing and the rule fails.
                 "oldObject" => self.stored().into_iter().for_each(|stored| {
                     // The scope borrows from it. Parsing costs enough fuel to bound the leak.
                     let old = stored.and_then(|it| from_json(it.value.leak(), fields).ok());
                     scope.set(name, old.unwrap_or_else(null));
                 }),
-                "key" => scope.set(name, text(self.key)),
-                "value" => scope.set(name, text(self.value)),
-                "user" => scope.set(name, text(user().0.as_bytes())),
-                "roles" => scope.set(name, strings(user().1)),
-                _ => {}
+                _ => set_common(&mut scope, name, self.request.caller, self.key, self.value),
             }
         }
         (scope, invalid)
@@ -95,12 +89,12 @@ impl Rule {
         self.except_roles.iter().any(|role| caller.has_role(role))
     }
 
-    fn violated(&self, explanation: String) -> String {
+    pub fn violated(&self, explanation: String) -> String {
         self.message.clone().unwrap_or(explanation)
     }
 
     /// The operator's message alone would be misleading if the check could not be made.
-    fn undecided(&self, reason: String) -> String {
+    pub fn undecided(&self, reason: String) -> String {
         self.message.as_ref().map(|message| format!("{message} ({reason})")).unwrap_or(reason)
     }
 
@@ -113,14 +107,14 @@ impl Rule {
                 return Err(self.violated(format!("the {what} does not match {regex}")));
             }
         }
-        if self.is_immutable {
-            // The end of a lease would delete the key, and no module can prevent that.
-            if put.lease != 0 {
-                return Err(self.violated("an immutable key cannot have a lease".to_owned()));
-            }
-            if put.stored()?.is_some_and(|stored| stored.value != put.value) {
-                return Err(self.immutable(put.key));
-            }
+        if put.lease != 0 {
+            self.check_lease(put)?;
+        }
+        if self.is_immutable
+            && !put.is_stored
+            && put.stored()?.is_some_and(|stored| stored.value != put.value)
+        {
+            return Err(self.immutable(put.key));
         }
         if let Some(schema) = &self.schema {
             let document = put.document.get_or_init(|| document::parse(put.value));
@@ -128,6 +122,9 @@ impl Rule {
             schema.validate(document).map_err(|violation| self.violated(violation))?;
         }
         let Some((expression, source)) = &self.cel else { return Ok(()) };
+        if put.is_stored && self.needs_request() {
+            return Ok(());
+        }
         let (scope, invalid) = put.scope.get_or_init(|| put.new_scope());
         match (expression.holds(scope), invalid) {
             (Ok(true), _) => Ok(()),
@@ -139,59 +136,81 @@ impl Rule {
         }
     }
 
-    fn immutable(&self, key: &[u8]) -> String {
+    /// No module can keep a lease from expiring, so a put with a lease is also a later delete.
+    fn check_lease(&self, put: &Put<'_>) -> Result<(), String> {
+        if self.is_immutable {
+            return Err(self.violated("an immutable key cannot have a lease".to_owned()));
+        }
+        if put.is_stored {
+            return Ok(());
+        }
+        // A key that is created with a lease, such as a lock, is meant to expire.
+        if self.max_delete.is_some() && put.stored()?.is_some_and(|stored| stored.lease == 0) {
+            let key = quoted(put.key);
+            let explanation = format!("{key} cannot get a lease, whose end would avoid max_delete");
+            return Err(self.violated(explanation));
+        }
+        self.check_delete(put.request, put.key, put.value)
+            .map_err(|why| format!("{why}, so the key cannot have a lease"))
+    }
+
+    pub fn immutable(&self, key: &[u8]) -> String {
         self.violated(format!("{} is immutable", quoted(key)))
     }
 
-    /// Checks all deletes of a request together, so that splitting a range does not avoid a limit.
-    pub fn check_deletes(&self, operations: &[Operation]) -> Result<(), String> {
-        let mut counted = 0;
-        for operation in operations {
-            let Operation::Delete { key, range_end } = operation else { continue };
-            let single = || [key, &[0][..]].concat();
-            let Some((start, end)) = self.covered(key, range_end.clone().unwrap_or_else(single))
-            else {
-                continue;
-            };
-            if self.is_immutable
-                && let Some(first) = self.keys(&start, &end, 1)?.first()
-            {
-                return Err(self.immutable(&first.key));
-            }
-            if let (Some(limit), Some(_)) = (self.max_delete, range_end) {
-                counted += self.count(start, &end, limit + 1 - counted)?;
-                if counted > limit {
-                    let explanation = format!("a request may delete at most {limit} keys by range");
-                    return Err(self.violated(explanation));
-                }
+    /// Whether its `cel` depends on a request, and so cannot be evaluated for a stored key.
+    pub fn needs_request(&self) -> bool {
+        let reads = |expression: &Expression| {
+            ["oldObject", "user", "roles"]
+                .iter()
+                .any(|name| expression.variables.get(name).is_some())
+        };
+        self.cel.as_ref().is_some_and(|(expression, _)| reads(expression))
+    }
+
+    /// Evaluates `cel_delete` for a key with this value.
+    pub fn check_delete(
+        &self,
+        request: Request<'_>,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<(), String> {
+        let Some((expression, source)) = &self.cel_delete else { return Ok(()) };
+        let mut scope = request.rules.functions.scope();
+        for (name, fields) in expression.variables.iter() {
+            match name {
+                "oldObject" => scope.set(name, from_json(value, fields).unwrap_or_else(|_| null())),
+                _ => set_common(&mut scope, name, request.caller, key, value),
             }
         }
-        Ok(())
-    }
-
-    /// The part of a range that lies under the rule's prefix. An empty end means no upper bound.
-    fn covered(&self, start: &[u8], end: Vec<u8>) -> Option<(Vec<u8>, Vec<u8>)> {
-        let start = start.max(&self.prefix).to_vec();
-        let ends = [end, kv::behind(&self.prefix)];
-        let end = ends.into_iter().filter(|end| !end.is_empty()).min().unwrap_or_default();
-        (end.is_empty() || start < end).then_some((start, end))
-    }
-
-    /// Counts the keys of a range, up to `limit`.
-    fn count(&self, mut start: Vec<u8>, end: &[u8], limit: u32) -> Result<u32, String> {
-        let mut counted = 0;
-        while counted < limit && (end.is_empty() || *start < *end) {
-            let keys = self.keys(&start, end, (limit - counted).min(READ_KEYS))?;
-            let Some(last) = keys.last() else { break };
-            start = [&last.key, &[0][..]].concat();
-            counted += keys.len() as u32;
+        let key = quoted(key);
+        match expression.holds(&scope) {
+            Ok(true) => Ok(()),
+            Ok(false) => {
+                Err(self.violated(format!("{key} cannot be deleted: `{source}` is false")))
+            }
+            Err(why) => Err(self.undecided(format!("{key} cannot be deleted: {why}"))),
         }
-        Ok(counted)
     }
+}
 
-    fn keys(&self, start: &[u8], end: &[u8], limit: u32) -> Result<Vec<KeyValue>, String> {
-        kv::range_keys(start, end, limit).map_err(|_| {
-            self.undecided("the range extends beyond a grant, so it cannot be checked".to_owned())
-        })
+/// Sets a variable that puts and deletes share, if `name` is one.
+fn set_common<'a>(
+    scope: &mut Scope<'a>,
+    name: &str,
+    caller: &'a LazyCaller,
+    key: &'a [u8],
+    value: &'a [u8],
+) {
+    let user = || match LazyCaller::force(caller) {
+        Caller::User(user) => (user.name.as_str(), user.roles.as_slice()),
+        _ => ("", &[][..]),
+    };
+    match name {
+        "key" => scope.set(name, text(key)),
+        "value" => scope.set(name, text(value)),
+        "user" => scope.set(name, text(user().0.as_bytes())),
+        "roles" => scope.set(name, strings(user().1)),
+        _ => {}
     }
 }

@@ -1,8 +1,24 @@
 //! Tests of the rules, through a client's requests.
 
 use instar_sdk::testing::Host;
+use serde_json::{Value, json};
 
 use super::*;
+
+/// Writes keys that `Policy` does not see.
+struct Unseen;
+
+impl Module for Unseen {
+    const NAME: &'static str = "unseen";
+    const VERSION: &'static str = "1";
+    const SERVES: Served = Served::NONE;
+}
+
+fn fill(host: &mut Host, prefix: &str, count: usize, value: &str, lease: i64) {
+    let key = |at| format!("{prefix}{at:05}").into();
+    let put = |at| Operation::Put { key: key(at), value: value.into(), lease };
+    host.request::<Unseen>((0..count).map(put).collect()).unwrap();
+}
 
 fn host(rule: &str) -> Host {
     let mut host = Host::granting(["/c/"]);
@@ -96,7 +112,7 @@ fn range_deletes_are_counted_together() {
     for key in ["/c/a", "/c/b", "/c/c"] {
         put(host, key, "");
     }
-    let refusal = "a request may delete at most 2 keys by range";
+    let refusal = "a request may delete at most 2 keys by range or by lease";
     assert_eq!(delete(host, &[("/c/", "/c0")]), refusal);
     assert_eq!(delete(host, &[("/c/", "/c/c"), ("/c/c", "/c0")]), refusal);
     assert!(delete(host, &[("/", "")]).ends_with("cannot be checked"));
@@ -122,10 +138,144 @@ fn invalid_configurations_name_the_place() {
         ("name: b, key_regex: (", "key_regex: regex parse error"),
         ("name: b, schema: {type: text}", "schema: at /type: "),
         ("name: b, schema: {$ref: 'file:///a.json'}", "can only refer to itself"),
+        ("name: b, schema: a.json", "cannot load a.json"),
+        ("name: b, cel_delete: object.a", "cel_delete: unknown variable `object`"),
+        ("name: b, cel: ! has(object.a)", "rules[1].cel: YAML reads a leading `!`"),
         ("name: b, max_delete: 10001", "max_delete: it must be at most 10000"),
     ] {
         let config = format!("rules: [{{name: a, regex: x}}, {{{rule}}}]");
         let error = host.configure::<Policy>(&config).unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
+}
+
+#[test]
+fn leases_do_not_avoid_max_delete() {
+    let host = &mut host("max_delete: 2");
+    [1, 2].into_iter().for_each(|lease| host.grant(lease));
+    put(host, "/c/kept", "");
+    assert!(outcome(host.put_with_lease::<Policy>("/c/kept", "", 1)).ends_with("max_delete"));
+    for (key, lease) in [("/c/a", 1), ("/c/b", 1), ("/c/c", 1)] {
+        host.put_with_lease::<Policy>(key, "", lease).unwrap();
+    }
+    assert!(outcome(host.try_revoke::<Policy>(1)).ends_with("by lease"));
+    host.put_with_lease::<Policy>("/c/c", "", 2).unwrap();
+    assert_eq!(outcome(host.try_revoke::<Policy>(1)), "ok");
+    assert_eq!(host.contents().len(), 2);
+}
+
+#[test]
+fn large_revocation_is_counted_across_its_pages() {
+    for (before, limit, keys) in [(998, 3, 3), (998, 3, 4), (0, 1_500, 1_500), (0, 1_500, 1_501)] {
+        let host = &mut host(&format!("prefix: /c/p/, max_delete: {limit}"));
+        host.grant(1);
+        fill(host, "/c/a/", before, "", 1);
+        fill(host, "/c/p/", keys, "", 1);
+        fill(host, "/c/p/without-lease/", 10, "", 0);
+        assert_eq!(host.try_revoke::<Policy>(1).is_ok(), keys <= limit, "{keys} of {limit}");
+    }
+}
+
+#[test]
+fn cel_delete_checks_every_deleted_key() {
+    let host = &mut host(r#"prefix: /c/, cel_delete: "!oldObject.locked || 'admin' in roles""#);
+    fill(host, "/c/a", 30, r#"{"locked":false}"#, 0);
+    assert_eq!(put(host, "/c/b", r#"{"locked":true}"#), "ok");
+    assert_eq!(put(host, "/c/c", "text"), "ok");
+    assert!(delete(host, &[("/", "")]).starts_with(r#""/c/b" cannot be deleted: `!oldObject"#));
+    assert!(outcome(host.delete::<Policy>("/c/c")).starts_with(r#""/c/c" cannot be deleted"#));
+    assert_eq!(outcome(host.delete::<Policy>("/c/none")), "ok");
+    assert_eq!(delete(host, &[("/", "/c/b")]), "ok");
+
+    host.grant(1);
+    let leased = host.put_with_lease::<Policy>("/c/b", r#"{"locked":true}"#, 1);
+    assert!(outcome(leased).ends_with("cannot have a lease"));
+    host.put_with_lease::<Unseen>("/c/b", r#"{"locked":true}"#, 1).unwrap();
+    assert!(host.try_revoke::<Policy>(1).is_err());
+    host.set_caller(Caller::user("alice", &["admin"]));
+    assert_eq!(outcome(host.try_revoke::<Policy>(1)), "ok");
+}
+
+#[test]
+fn cel_delete_rejects_more_keys_than_it_can_check() {
+    let host = &mut host("cel_delete: value == ''");
+    fill(host, "/c/", 10_001, "", 0);
+    assert!(delete(host, &[("/c/", "/c0")]).ends_with("10000 checked keys"));
+    assert_eq!(delete(host, &[("/c/", "/c/10000")]), "ok");
+}
+
+#[test]
+fn schema_may_have_any_id() {
+    for id in ["https://example.com/a.json", "urn:a", "a.schema.json", "/schemas/a", "a", "../a#"] {
+        let host = &mut host(&format!(
+            "schema: {{$id: '{id}', items: {{$ref: '#/$defs/a'}}, $defs: {{a: {{type: integer}}}}}}"
+        ));
+        assert_eq!(put(host, "/c/a", "[1]"), "ok", "{id}");
+        assert!(put(host, "/c/a", "[true]").starts_with("at /0: "), "{id}");
+    }
+}
+
+#[test]
+fn schemas_refer_to_included_files_by_path_or_id() {
+    let files = [
+        ("s/list of ports.json", r#"{"items": {"$ref": "port.yaml"}}"#),
+        ("s/port.yaml", "{$id: 'https://example.com/port', $ref: 'types#/$defs/small'}"),
+        (
+            "../types.json",
+            r#"{"$id": "https://example.com/types", "$defs": {"small": {"maximum": 9}}}"#,
+        ),
+    ];
+    let included = files.map(|(name, text)| format!("\n--- # instar include: {name}\n{text}"));
+    let mut host = Host::granting(["/c/"]);
+    for schema in ["s/list of ports.json", "{items: {$ref: '../types.json#/$defs/small'}}"] {
+        let config = format!("rules: [{{name: r, schema: {schema}}}]{}", included.concat());
+        host.configure::<Policy>(&config).unwrap();
+        assert_eq!(put(&mut host, "/c/a", "[9]"), "ok");
+        assert!(put(&mut host, "/c/a", "[10]").starts_with("at /0: "), "{schema}");
+    }
+    let invalid = "rules: [{name: r, schema: a.json}]\n--- # instar include: a.json\ntype: text";
+    let error = host.configure::<Policy>(invalid).unwrap_err();
+    assert!(error.contains("schema: a.json: at /type"), "{error}");
+}
+
+/// The key and the rule of each violation, and the pages.
+fn violations(host: &mut Host, selection: Value) -> (Vec<String>, Vec<Value>) {
+    let pages = host.query::<Policy>("violations", &selection.to_string()).unwrap();
+    let pages: Vec<Value> = pages.iter().map(|it| serde_json::from_slice(it).unwrap()).collect();
+    let all = pages.iter().flat_map(|page| page["violations"].as_array().unwrap());
+    let text = |value: &Value| value.as_str().unwrap().to_owned();
+    (all.map(|it| format!("{} {}", text(&it["key"]), text(&it["rule"]))).collect(), pages)
+}
+
+#[test]
+fn violations_lists_the_stored_keys_that_break_rules() {
+    let mut host = Host::granting(["/c/"]);
+    host.grant(1);
+    for (key, value, lease) in
+        [("/c/a/1", "7", 0), ("/c/a/b/1", "x", 0), ("/c/free", "x", 0), ("/c/z/1", "1", 1)]
+    {
+        host.put_with_lease::<Unseen>(key, value, lease).unwrap();
+    }
+    let rules = "rules: [{name: fixed, prefix: /c/z/, immutable: true, warn: true}, \
+                 {name: digits, prefix: /c/a/b/, regex: '^[0-9]$', cel: user != ''}, \
+                 {name: small, prefix: /c/a/, cel: object < 5}, {name: few, max_delete: 1}]";
+    host.configure::<Policy>(rules).unwrap();
+    let (all, pages) = violations(&mut host, json!({}));
+    assert_eq!(all, ["/c/a/1 small", "/c/a/b/1 digits", "/c/a/b/1 small", "/c/z/1 fixed"]);
+    assert_eq!((&pages[0]["checked"], &pages[0]["skipped_cel"]), (&json!(3), &json!(["digits"])));
+    assert_eq!(pages[0]["violations"][0]["message"], "`object < 5` is false");
+    let selection = json!({"prefix": "/c/a/b", "rule": "small"});
+    assert_eq!(violations(&mut host, selection).0, ["/c/a/b/1 small"]);
+    assert!(host.query::<Policy>("violations", r#"{"rule":"smal"}"#).is_err());
+}
+
+#[test]
+fn violations_come_in_pages() {
+    let host = &mut host(&format!("regex: x, message: {}", "m".repeat(500)));
+    fill(host, "/c/", 5_000, "y", 0);
+    let (all, pages) = violations(host, json!({"prefix": "/c/"}));
+    assert_eq!(all, (0..5_000).map(|at| format!("/c/{at:05} r")).collect::<Vec<_>>());
+    assert!(pages.len() > 1);
+    let rejection = host.query::<Policy>("violations", "").unwrap_err();
+    assert!(rejection.message.contains("pass a granted `prefix`"));
 }

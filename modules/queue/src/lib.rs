@@ -1,13 +1,14 @@
 //! Job queues with visibility timeouts, fencing tokens, delays and dead-letter queues.
 
+mod bulk;
 mod rows;
 
 use std::num::{NonZeroU32, NonZeroU64};
 
-use common::config::{Millis, parse};
+use common::config::{Millis, parse, scalar};
 use common::{PAGE_BYTES, argument, embed, respond, timestamp, unknown_procedure};
 use instar_sdk::{Code, Config, ConfigError, Module, Moment, Page, Rejection, Served, export};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;
 
@@ -21,8 +22,8 @@ const JOBS_AT_ONCE: u32 = 100;
 /// dead-letter queue.
 const DEAD_AT_ONCE: u32 = 100;
 const DEAD_SUFFIX: &str = ".dead";
-const PROCEDURES: &str =
-    "call `push`, `take`, `ack`, `extend` or `release`, or query `length` or `peek`";
+const PROCEDURES: &str = "call `push`, `take`, `ack`, `extend`, `release`, `purge` or `redrive`, \
+                          or query `length` or `peek`";
 
 pub struct Queue;
 
@@ -30,7 +31,9 @@ pub struct Queue;
 #[serde(default, deny_unknown_fields)]
 struct Settings {
     timeout: Millis,
+    #[serde(deserialize_with = "scalar")]
     max_length: u64,
+    #[serde(deserialize_with = "scalar")]
     max_attempts: Option<NonZeroU64>,
 }
 
@@ -44,23 +47,33 @@ static SETTINGS: Config<Settings> = Config::new();
 
 /// Declares the argument of a procedure, which always names a queue.
 macro_rules! request {
-    ($name:ident { $($field:ident: $type:ty),* }) => {
+    ($name:ident { $($(#[$attribute:meta])* $field:ident: $type:ty),* $(,)? }) => {
         #[derive(Deserialize)]
         #[serde(deny_unknown_fields)]
         struct $name {
             queue: String,
-            $($field: $type),*
+            $($(#[$attribute])* $field: $type),*
         }
     };
 }
 
-request!(Push { body: Box<RawValue>, delay: Option<Millis> });
+request!(Push {
+    #[serde(default, deserialize_with = "present")]
+    body: Option<Box<RawValue>>,
+    delay: Option<Millis>,
+    jobs: Option<Vec<bulk::NewJob>>,
+});
 request!(Take { count: Option<NonZeroU32>, timeout: Option<Millis> });
-request!(Ack { id: u64, token: u64 });
+request!(Ack { id: Option<u64>, token: Option<u64>, jobs: Option<Vec<bulk::Receipt>> });
 request!(Extend { id: u64, token: u64, timeout: Option<Millis> });
 request!(Release { id: u64, token: u64, delay: Option<Millis> });
 request!(Length {});
-request!(Peek { count: Option<NonZeroU32> });
+request!(Counted { count: Option<NonZeroU32> });
+
+/// `null` is a body like any other.
+fn present<'de, D: Deserializer<'de>>(parser: D) -> Result<Option<Box<RawValue>>, D::Error> {
+    Deserialize::deserialize(parser).map(Some)
+}
 
 #[derive(Default, Serialize)]
 struct Jobs {
@@ -103,12 +116,19 @@ impl Module for Queue {
     fn call(procedure: &str, json: &[u8], moment: Moment) -> Result<Vec<u8>, Rejection> {
         let now_ms = moment.time_ms;
         match procedure {
-            "push" => return respond(&json!({"id": push(&argument(json)?, now_ms)?})),
+            "push" => return push_any(argument(json)?, now_ms),
             "take" => return respond(&take(&argument(json)?, now_ms)?),
-            "ack" => {
-                let Ack { queue, id, token } = argument(json)?;
-                Rows(&queue).remove(held(&queue, id, token)?)?;
-            }
+            "purge" => return respond(&bulk::purge(&argument(json)?)?),
+            "redrive" => return respond(&bulk::redrive(&argument(json)?, now_ms)?),
+            "ack" => match argument(json)? {
+                Ack { queue, id: Some(id), token: Some(token), jobs: None } => {
+                    Rows(&queue).remove(held(&queue, id, token)?)?;
+                }
+                Ack { queue, id: None, token: None, jobs: Some(jobs) } => {
+                    return respond(&bulk::ack(open(&queue)?, &jobs)?);
+                }
+                _ => return Err(Rejection::invalid_argument("pass `id` and `token`, or `jobs`")),
+            },
             "extend" => {
                 let Extend { queue, id, token, timeout } = argument(json)?;
                 Rows(&queue).reschedule(held(&queue, id, token)?, now_ms, timeout_ms(timeout)?)?;
@@ -154,32 +174,57 @@ fn timeout_ms(timeout: Option<Millis>) -> Result<u64, Rejection> {
     }
 }
 
-fn checked_count(count: Option<NonZeroU32>) -> Result<u32, Rejection> {
-    match count.map_or(1, NonZeroU32::get) {
-        count @ ..=JOBS_AT_ONCE => Ok(count),
-        _ => Err(Rejection::invalid_argument(format!("`count` must be at most {JOBS_AT_ONCE}"))),
+fn checked_count(count: Option<NonZeroU32>, default: u32, limit: u32) -> Result<u32, Rejection> {
+    match count.map_or(default, NonZeroU32::get) {
+        count if count <= limit => Ok(count),
+        _ => Err(Rejection::invalid_argument(format!("`count` must be at most {limit}"))),
     }
 }
 
-fn push(request: &Push, now_ms: u64) -> Result<u64, Rejection> {
-    let (rows, body) = (open(&request.queue)?, request.body.get().as_bytes());
+fn push_any(request: Push, now_ms: u64) -> Result<Vec<u8>, Rejection> {
+    let rows = open(&request.queue)?;
+    match (&request.body, &request.jobs) {
+        (Some(body), None) => respond(&json!({"id": push(rows, body, request.delay, now_ms)?})),
+        (None, Some(jobs)) => {
+            respond(&json!({"ids": bulk::push(rows, jobs, request.delay, now_ms)?}))
+        }
+        _ => Err(Rejection::invalid_argument("pass either `body` or `jobs`")),
+    }
+}
+
+fn push(
+    rows: Rows<'_>,
+    body: &RawValue,
+    delay: Option<Millis>,
+    now_ms: u64,
+) -> Result<u64, Rejection> {
+    let body = body.get().as_bytes();
     if body.len() > BODY_BYTES {
         let message = format!("`body` has {} bytes, but the limit is {BODY_BYTES}", body.len());
         return Err(Rejection::invalid_argument(message));
     }
-    let max_length = SETTINGS.get().max_length;
-    if rows.length()? >= max_length {
-        let message = format!("the queue {:?} is full: `max_length` is {max_length}", rows.0);
-        return Err(Rejection::new(Code::ResourceExhausted, message));
-    }
+    room(rows)?;
     let job = Job::new(next_serial()?);
-    rows.insert(job, body, now_ms, request.delay.map_or(0, |delay| delay.0))?;
+    rows.insert(job, body, now_ms, delay.map_or(0, |delay| delay.0))?;
     Ok(job.id)
+}
+
+/// The number of jobs that still fit a queue. Rejects the call if it is full.
+fn room(rows: Rows<'_>) -> Result<u64, Rejection> {
+    let max_length = SETTINGS.get().max_length;
+    match max_length.saturating_sub(rows.length()?) {
+        0 => {
+            let message = format!("the queue {:?} is full: `max_length` is {max_length}", rows.0);
+            Err(Rejection::new(Code::ResourceExhausted, message))
+        }
+        room => Ok(room),
+    }
 }
 
 fn take(request: &Take, now_ms: u64) -> Result<Jobs, Rejection> {
     let (rows, settings) = (open(&request.queue)?, SETTINGS.get());
-    let (count, timeout_ms) = (checked_count(request.count)?, timeout_ms(request.timeout)?);
+    let (count, timeout_ms) =
+        (checked_count(request.count, 1, JOBS_AT_ONCE)?, timeout_ms(request.timeout)?);
     let max_attempts = settings.max_attempts.filter(|_| !rows.0.ends_with(DEAD_SUFFIX));
     let dead = format!("{}{DEAD_SUFFIX}", rows.0);
     let (mut taken, mut bytes, mut seen) = (Jobs::default(), 0, 0);
@@ -223,9 +268,9 @@ fn held(queue: &str, id: u64, token: u64) -> Result<Job, Rejection> {
 }
 
 /// Tokens are left out, because they would let a reader acknowledge jobs that others hold.
-fn peek(request: &Peek) -> Result<Jobs, Rejection> {
+fn peek(request: &Counted) -> Result<Jobs, Rejection> {
     let (rows, mut next, mut bytes) = (open(&request.queue)?, Jobs::default(), 0);
-    for job in rows.first(u64::MAX, checked_count(request.count)?)? {
+    for job in rows.first(u64::MAX, checked_count(request.count, 1, JOBS_AT_ONCE)?)? {
         let (body, available_at) = (rows.body(job)?, Some(timestamp(job.available_wall_ms)));
         next.jobs.push(Shown { available_at, ..Shown::new(job, &body)? });
         bytes += body.len();

@@ -123,3 +123,82 @@ fn limits_are_enforced() {
         assert_eq!(call(host, procedure, fields), Err(Code::InvalidArgument));
     }
 }
+
+fn push_many(host: &mut Host, count: usize, body: &str) -> Result<Value, Code> {
+    call(host, "push", json!({"jobs": vec![json!({"body": body}); count]}))
+}
+
+#[test]
+fn batch_is_pushed_in_order_or_not_at_all() {
+    let host = &mut host("max_length: 4");
+    let jobs = json!([{"body": null}, {"body": "now", "delay": "0s"}, {"body": "last"}]);
+    let pushed = call(host, "push", json!({"jobs": jobs, "delay": "1s"}));
+    assert_eq!(pushed, Ok(json!({"ids": [1, 2, 3]})));
+    assert_eq!(push_many(host, 2, "x"), Err(Code::ResourceExhausted));
+    assert_eq!(call(host, "push", json!({"body": null, "delay": "1s"})), Ok(json!({"id": 4})));
+    assert_eq!(bodies(&take(host, json!({"count": 9}))), ["now"]);
+    host.pass_ms(1_000);
+    assert_eq!(json!(bodies(&take(host, json!({"count": 9})))), json!([null, "last", null]));
+    assert_eq!(push_many(host, 1_001, ""), Err(Code::InvalidArgument));
+    assert_eq!(call(host, "push", json!({"body": 1, "jobs": []})), Err(Code::InvalidArgument));
+}
+
+#[test]
+fn batch_ack_reports_the_jobs_that_it_skips() {
+    let host = &mut host("");
+    push_many(host, 4, "x").unwrap();
+    let jobs = take(host, json!({"count": 4}));
+    call(host, "release", receipt(&jobs[1])).unwrap();
+    call(host, "ack", receipt(&jobs[2])).unwrap();
+    let result = call(host, "ack", json!({"jobs": jobs}));
+    assert_eq!(result, Ok(json!({"acked": 2, "stale": [2], "missing": [3]})));
+    assert_eq!(call(host, "length", json!({})), Ok(json!({"length": 1})));
+    assert_eq!(call(host, "ack", json!({"id": 2})), Err(Code::InvalidArgument));
+}
+
+#[test]
+fn purge_deletes_every_kind_of_job_in_steps() {
+    let host = &mut host("");
+    push_many(host, 1_000, "x").unwrap();
+    call(host, "push", json!({"body": 1, "delay": "1h"})).unwrap();
+    call(host, "push", json!({"body": 1, "queue": "q2"})).unwrap();
+    let taken = receipt(&take(host, json!({}))[0]);
+    assert_eq!(call(host, "purge", json!({})), Ok(json!({"purged": 1_000, "remaining": 1})));
+    assert_eq!(call(host, "purge", json!({})), Ok(json!({"purged": 1, "remaining": 0})));
+    assert_eq!(call(host, "ack", taken), Err(Code::NotFound));
+    assert_eq!(host.rows().len(), 5, "the serial number and the other queue remain");
+}
+
+fn push_dead(host: &mut Host, count: usize, body: &str) {
+    let jobs = vec![json!({"body": body}); count];
+    call(host, "push", json!({"queue": "q.dead", "jobs": jobs})).unwrap();
+}
+
+#[test]
+fn redrive_gives_dead_jobs_new_attempts() {
+    let host = &mut host("{max_attempts: 1, max_length: 3}");
+    push_many(host, 3, "bad").unwrap();
+    let first = receipt(&take(host, json!({"count": 3}))[1]);
+    host.pass_ms(30_000);
+    assert!(take(host, json!({"count": 3})).is_empty());
+    take(host, json!({"queue": "q.dead"}));
+    push_many(host, 2, "new").unwrap();
+    assert_eq!(call(host, "redrive", json!({})), Ok(json!({"moved": 1, "remaining": 2})));
+    assert_eq!(call(host, "redrive", json!({})), Err(Code::ResourceExhausted));
+    assert_eq!(call(host, "ack", first), Err(Code::Aborted));
+    let again = take(host, json!({})).remove(0);
+    assert_eq!((&again["id"], &again["attempts"]), (&json!(2), &json!(1)));
+    call(host, "purge", json!({})).unwrap();
+    let held_stays = Ok(json!({"moved": 1, "remaining": 1}));
+    assert_eq!(call(host, "redrive", json!({})), held_stays);
+    assert_eq!(call(host, "redrive", json!({"queue": "q.dead"})), Err(Code::InvalidArgument));
+}
+
+#[test]
+fn largest_redrive_fits_one_call() {
+    let (many, large) = (&mut host(""), &mut host(""));
+    push_dead(many, 1_000, &"x".repeat(2_000));
+    assert_eq!(call(many, "redrive", json!({})), Ok(json!({"moved": 1_000, "remaining": 0})));
+    push_dead(large, 10, &"x".repeat(BODY_BYTES - 2));
+    assert_eq!(call(large, "redrive", json!({})), Ok(json!({"moved": 8, "remaining": 2})));
+}

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use common::config::{Size, check_unique, parse};
+use common::config::{Scalar, Size, check_unique, keyword, parse, scalar};
 use common::pack;
 use serde::{Deserialize, Serialize};
 
@@ -19,8 +19,9 @@ struct File {
 #[serde(deny_unknown_fields)]
 pub struct Quota {
     pub prefix: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "scalar")]
     pub per: Per,
+    #[serde(default, deserialize_with = "scalar")]
     max_keys: Option<u64>,
     max_bytes: Option<Size>,
     #[serde(default)]
@@ -32,7 +33,7 @@ pub struct Quota {
 }
 
 /// How the keys under a prefix are divided into accounts, each of which has the limits.
-#[derive(Clone, Copy, Default, PartialEq, Deserialize, Serialize)]
+#[derive(Clone, Copy, Default, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Per {
     // The numbers are part of stored rows.
@@ -42,9 +43,18 @@ pub enum Per {
     User = 2,
 }
 
+impl Scalar for Per {
+    const EXPECTED: &'static str = "`prefix`, `child` or `user`";
+
+    fn parse(text: &str) -> Result<Self, Option<&'static str>> {
+        keyword(text, &[("prefix", Per::Prefix), ("child", Per::Child), ("user", Per::User)])
+    }
+}
+
 #[derive(Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Limits {
+    #[serde(default, deserialize_with = "scalar")]
     pub max_keys: Option<u64>,
     pub max_bytes: Option<Size>,
 }

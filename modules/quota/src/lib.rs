@@ -6,7 +6,10 @@ mod config;
 mod counting;
 mod ledger;
 
-use common::{Bytes, PAGE_BYTES, argument, invalid_cursor, pack, quoted, require, unpack};
+use common::{
+    Bytes, PAGE_BYTES, PREFIXES_QUERY, Prefix, argument, invalid_cursor, pack, quoted, require,
+    unpack,
+};
 use instar_sdk::context::{self, Caller};
 use instar_sdk::{
     Config, ConfigError, Event, Module, Moment, Operation, Page, Rejection, Served, export, kv,
@@ -107,6 +110,11 @@ impl Module for Quota {
     }
 
     fn query(procedure: &str, json: &[u8], cursor: &[u8], _: Moment) -> Result<Page, Rejection> {
+        if procedure == PREFIXES_QUERY {
+            let quotas = QUOTAS.get().all.iter().enumerate();
+            let all = quotas.map(|(at, quota)| Prefix::of_rule("quotas", at, &quota.prefix));
+            return common::prefixes(&all.collect::<Vec<_>>());
+        }
         if procedure != "usage" {
             return Err(common::unknown_procedure(procedure, PROCEDURES));
         }

@@ -118,11 +118,25 @@ fn counting_takes_steps_and_repairs_unseen_changes() {
 }
 
 #[test]
+fn large_lease_is_subtracted() {
+    let host = &mut host("per: Child, max_keys: '5000'");
+    host.grant(1);
+    for part in 0..3 {
+        let key = |at| format!("/q/a/{part}/{at}").into();
+        let put = |at| Operation::Put { key: key(at), value: Vec::new(), lease: 1 };
+        host.request::<Quota>((0..800).map(put).collect()).unwrap();
+    }
+    assert_eq!(usage(host)[0][1], 2_400);
+    host.revoke::<Quota>(1);
+    assert_eq!(usage(host), json!([]));
+}
+
+#[test]
 fn invalid_configurations_name_the_place() {
     for (config, expected) in [
         ("", "--config"),
         ("quotas: [{prefix: a}]", "quotas[0]: it limits nothing"),
-        ("quotas: [{prefix: a, max_bytes: 1TB}]", "quotas[0].max_bytes: invalid value"),
+        ("quotas: [{prefix: a, max_bytes: 1XB}]", "quotas[0].max_bytes: invalid value"),
         ("quotas: [{prefix: a, overrides: {b: {}}}]", "quotas[0].overrides: they need"),
         ("quotas: [{prefix: a, max_keys: 1}, {prefix: a, max_keys: 2}]", "quotas[1]: quotas[0]"),
     ] {

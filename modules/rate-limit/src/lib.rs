@@ -1,15 +1,22 @@
 //! Token buckets. Applications take tokens with a call, and clients' writes take them implicitly:
 //! `admit` checks the bucket, and `react` charges it for a request that did change keys.
+//!
+//! Deleting a key that has a lease is free. That is how a lock is released, and refusing it would
+//! block everyone who waits for the lock.
 
 mod bucket;
 
 use std::borrow::Cow;
 
-use common::config::{Millis, check_unique, parse};
-use common::{argument, pack, quoted, require, respond, unknown_procedure};
+use common::config::{Millis, check_unique, parse, scalar};
+use common::{
+    PREFIXES_QUERY, Prefix, argument, pack, quoted, require, respond, single_key_range,
+    unknown_procedure,
+};
 use instar_sdk::context::{self, Caller};
 use instar_sdk::{
-    Code, Config, ConfigError, Event, Module, Moment, Operation, Rejection, Served, export, kv,
+    Code, Config, ConfigError, Event, Module, Moment, Operation, Page, Rejection, Served, export,
+    kv,
 };
 use serde::Deserialize;
 
@@ -37,10 +44,12 @@ struct File {
 struct Entry {
     #[serde(default)]
     prefix: String,
+    #[serde(deserialize_with = "scalar")]
     rate: u32,
     per: Option<Millis>,
+    #[serde(default, deserialize_with = "scalar")]
     burst: Option<u32>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "scalar")]
     per_user: bool,
 }
 
@@ -68,6 +77,7 @@ struct Rules {
 }
 
 static RULES: Config<Rules> = Config::new();
+static PREFIXES: Config<Vec<Prefix>> = Config::new();
 
 impl Module for RateLimit {
     const NAME: &'static str = "rate-limit";
@@ -76,6 +86,8 @@ impl Module for RateLimit {
 
     fn init(config: &[u8]) -> Result<(), ConfigError> {
         let File { buckets, writes } = parse(config)?;
+        let prefix = |(at, entry): (usize, &Entry)| Prefix::of_rule("writes", at, &entry.prefix);
+        PREFIXES.set(writes.iter().enumerate().map(prefix).collect());
         RULES.set(Rules { buckets: rules("buckets", buckets)?, writes: rules("writes", writes)? });
         common::heap::prepare();
         Ok(())
@@ -91,7 +103,7 @@ impl Module for RateLimit {
     fn admit(operations: &[Operation], moment: Moment) -> Result<(), Rejection> {
         for rule in limited(|rule| operations.iter().any(|operation| touches(operation, rule))) {
             let decision = write_bucket(rule, moment.time_ms)?.decide(1);
-            if !decision.allowed {
+            if !decision.allowed && operations.iter().any(|it| touches(it, rule) && !is_free(it)) {
                 let (prefix, wait_ms) = (quoted(&rule.prefix), decision.retry_after_ms);
                 let message =
                     format!("rate-limit: too many writes under {prefix}: retry in {wait_ms} ms");
@@ -102,8 +114,19 @@ impl Module for RateLimit {
     }
 
     fn react(events: &[Event], moment: Moment) {
-        for rule in limited(|rule| events.iter().any(|event| applies(rule, &event.key))) {
+        let is_charged = |event: &&Event| {
+            event.current.is_some() || event.previous.as_ref().is_some_and(|it| it.lease == 0)
+        };
+        let charged = || events.iter().filter(is_charged);
+        for rule in limited(|rule| charged().any(|event| applies(rule, &event.key))) {
             require(write_bucket(rule, moment.time_ms).and_then(|bucket| bucket.take(1)));
+        }
+    }
+
+    fn query(procedure: &str, _: &[u8], _: &[u8], _: Moment) -> Result<Page, Rejection> {
+        match procedure {
+            PREFIXES_QUERY => common::prefixes(PREFIXES.get()),
+            _ => Err(unknown_procedure(procedure, "call `take`")),
         }
     }
 
@@ -187,6 +210,16 @@ fn limited(is_touched: impl Fn(&Rule) -> bool) -> impl Iterator<Item = &'static 
 
 fn applies(rule: &Rule, key: &[u8]) -> bool {
     rule_for(&RULES.get().writes, key).is_some_and(|longest| std::ptr::eq(longest, rule))
+}
+
+/// Whether it deletes a single key that has a lease, or that does not exist: a client repeats an
+/// unlock whose response was lost.
+fn is_free(operation: &Operation) -> bool {
+    let key = match operation {
+        Operation::Delete { key, range_end: None } => Some(&key[..]),
+        _ => single_key_range(operation),
+    };
+    key.is_some_and(|key| kv::get(key).is_ok_and(|stored| stored.is_none_or(|it| it.lease != 0)))
 }
 
 fn touches(operation: &Operation, rule: &Rule) -> bool {

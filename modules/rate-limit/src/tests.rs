@@ -74,6 +74,23 @@ fn writes_take_one_token_per_request() {
 }
 
 #[test]
+fn releasing_a_lock_needs_no_token() {
+    let host = &mut host("writes: [{prefix: /w/, rate: 4, per: 1h}]");
+    host.grant(1);
+    host.put_with_lease::<RateLimit>("/w/first", "", 1).unwrap();
+    host.delete::<RateLimit>("/w/first").unwrap();
+    for (key, lease) in [("/w/lock", 1), ("/w/other", 1), ("/w/plain", 0)] {
+        host.put_with_lease::<RateLimit>(key, "", lease).unwrap();
+    }
+    assert!(host.delete::<RateLimit>("/w/plain").is_err());
+    for _ in 0..2 {
+        host.delete::<RateLimit>("/w/lock").unwrap();
+    }
+    host.try_revoke::<RateLimit>(1).unwrap();
+    assert_eq!(host.contents().len(), 1);
+}
+
+#[test]
 fn mistakes_are_explained() {
     for (config, json, expected) in [
         ("", r#"{"key":"a"}"#, "pass `rate`"),

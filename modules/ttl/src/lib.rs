@@ -4,11 +4,12 @@
 //! When the timer fires, they are compared with the key and its rule, because either may have
 //! changed without a call to `react`.
 
-use common::config::{Millis, check_unique, parse};
-use common::{argument, pack, quoted, require, unknown_procedure, unpack};
+use common::config::{Millis, Scalar, check_unique, keyword, parse, scalar};
+use common::{PREFIXES_QUERY, Prefix, argument, pack, quoted, require, unknown_procedure, unpack};
 use instar_sdk::kv::{self, KeyValue};
 use instar_sdk::{
-    Config, ConfigError, Event, Module, Moment, Operation, Rejection, Served, export, log, timer,
+    Config, ConfigError, Event, Module, Moment, Operation, Page, Rejection, Served, export, log,
+    timer,
 };
 use serde::Deserialize;
 
@@ -35,16 +36,23 @@ struct Rules {
 struct Rule {
     prefix: String,
     ttl: Millis,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "scalar")]
     from: Start,
 }
 
-#[derive(Clone, Copy, Default, Deserialize)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Copy, Default)]
 enum Start {
     #[default]
     LastWrite,
     Creation,
+}
+
+impl Scalar for Start {
+    const EXPECTED: &'static str = "`last-write` or `creation`";
+
+    fn parse(text: &str) -> Result<Self, Option<&'static str>> {
+        keyword(text, &[("last-write", Start::LastWrite), ("creation", Start::Creation)])
+    }
 }
 
 #[derive(Deserialize)]
@@ -55,6 +63,7 @@ struct Adopt {
 
 /// The longest prefix comes first.
 static RULES: Config<Vec<Rule>> = Config::new();
+static PREFIXES: Config<Vec<Prefix>> = Config::new();
 
 impl Module for Ttl {
     const NAME: &'static str = "ttl";
@@ -72,6 +81,8 @@ impl Module for Ttl {
         if let Some(at) = rules.iter().position(|rule| rule.ttl.0 == 0) {
             return Err(format!("rules[{at}].ttl: it must be more than 0").into());
         }
+        let prefix = |(at, rule): (usize, &Rule)| Prefix::of_rule("rules", at, &rule.prefix);
+        PREFIXES.set(rules.iter().enumerate().map(prefix).collect());
         rules.sort_by_key(|rule| std::cmp::Reverse(rule.prefix.len()));
         RULES.set(rules);
         common::heap::prepare();
@@ -111,6 +122,13 @@ impl Module for Ttl {
             timer::set(name(ADOPTION, prefix.as_bytes()), 0, RETRY_MS, &prefix)?;
         }
         Ok(b"{}".to_vec())
+    }
+
+    fn query(procedure: &str, _: &[u8], _: &[u8], _: Moment) -> Result<Page, Rejection> {
+        match procedure {
+            PREFIXES_QUERY => common::prefixes(PREFIXES.get()),
+            _ => Err(unknown_procedure(procedure, "call `adopt`")),
+        }
     }
 
     fn on_timer(name: &[u8], payload: &[u8], moment: Moment) -> Result<(), Rejection> {

@@ -83,7 +83,7 @@ fn invalid_configurations_name_the_place() {
     for (config, expected) in [
         ("", "--config"),
         ("rules: [{prefix: a, ttl: 0s}]", "rules[0].ttl: it must be more than 0"),
-        ("rules: [{prefix: a, ttl: 1s, from: x}]", "rules[0].from: unknown variant"),
+        ("rules: [{prefix: a, ttl: 1s, from: x}]", "rules[0].from: invalid value"),
         ("rules: [{prefix: a, ttl: 1s}, {prefix: a, ttl: 2s}]", "rules[1]: rules[0] has the same"),
     ] {
         let error = host().configure::<Ttl>(config).unwrap_err();

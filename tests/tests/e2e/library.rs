@@ -3,6 +3,8 @@
 //! Compiling them takes most of the time, so all checks share one member and its restored copy.
 
 mod applications;
+mod configurations;
+mod leases;
 mod rules;
 mod search;
 
@@ -92,7 +94,7 @@ impl Users<'_> {
     }
 
     /// Writes a configuration, and returns the flag that names it.
-    fn config(&self, module: &str, yaml: &str) -> Result<String> {
+    fn config(&self, module: &str, yaml: impl AsRef<[u8]>) -> Result<String> {
         let path = self.directory.join(format!("{module}.yaml"));
         fs::write(&path, yaml)?;
         Ok(format!("--config={}", path.display()))
@@ -120,6 +122,9 @@ pub async fn standard_modules_work_with_auth_and_after_restore(
     let users = Users::of(&original, &ctx.directory)?;
     rules::write_earlier_keys(&users).await?;
     install(&users).await?;
+    configurations::examples_are_read_in_every_form(&users).await?;
+    configurations::prefixes_outside_the_grants_are_rejected(&users).await?;
+    applications::second_instance_is_independent(&users).await?;
     rules::before_backup(&users).await?;
     let job = applications::before_backup(&users).await?;
     rules::start_a_ttl(&users).await?;
@@ -131,9 +136,16 @@ pub async fn standard_modules_work_with_auth_and_after_restore(
     Ctl::instarctl()?.restore(&restored, &backup, &[]).await?;
     restored.start_all().await?;
     log_in(&mut restored).await?;
+    let log = restored.members[0].log();
+    let explains = log.contains("not ready until the modules are loaded");
+    ensure!(explains && log.matches("loaded a module").count() == MODULES.len() + 1, "{log}");
     let users = Users::of(&restored, &ctx.directory)?;
     rules::after_restore(&users).await?;
     applications::after_restore(&users, job).await?;
+    leases::large_lease_reaches_audit_and_quota(&users, &restored.client(0)).await?;
+    leases::lease_does_not_avoid_max_delete(&users, &restored.client(0)).await?;
+    leases::locks_report_a_rejection_and_can_be_released(&users, &restored.client(0)).await?;
+    configurations::schemas_come_from_files(&users).await?;
     rules::large_document_fits_the_default_budget(&users, &restored.client(0)).await?;
     search::many_values_come_in_pages(&users, &restored.client(0)).await?;
     Ok(Verdict::Passed)
@@ -153,12 +165,16 @@ async fn enable_auth(cluster: &Cluster) -> Result<()> {
     ctl.succeeds(&["auth", "enable"]).await.map(drop)
 }
 
+/// The first configuration on a page.
+fn example(page: &str) -> Option<&str> {
+    Some(page.split_once("```yaml\n")?.1.split_once("```")?.0)
+}
+
 async fn install(users: &Users<'_>) -> Result<()> {
     let listed = users.root.succeeds(&["module", "install"]).await?;
     for ((name, page), grants) in MODULES {
         ensure!(listed.contains(name), "{name} is not listed: {listed}");
-        let yaml = page.split_once("```yaml\n").and_then(|(_, rest)| rest.split_once("```"));
-        let config = yaml.map(|(yaml, _)| users.config(name, yaml)).transpose()?;
+        let config = example(page).map(|yaml| users.config(name, yaml)).transpose()?;
         let mut arguments = vec!["module", "install", name, "--allow-role", "apps"];
         arguments.extend(grants.iter().flat_map(|grant| ["--grant", grant]));
         arguments.extend(config.as_deref());

@@ -65,7 +65,7 @@ pub async fn bench(mut invocation: Invocation) -> Result<(), Failure> {
         _ => line(report.to_string()).map(|()| report),
     };
     let mut reports = vec![print(load.puts(&settings, BASELINE_PREFIX).await?)?];
-    let (name, _) = activation.deploy(&client, &settings.output, &component.into()).await?;
+    let (name, _) = activation.deploy(&client, &settings.output, &component.into(), None).await?;
     let (report, mut rates) = measure(&client, load.puts(&settings, &load.key)).await?;
     reports.push(print(report)?);
     if !load.procedure.is_empty() {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use instar_library::{LIBRARY, Shipped};
 use proto::instar::v1 as pb;
 
+use super::instance;
 use super::project::Project;
 use super::rollout::Activation;
 use crate::command_line::Invocation;
@@ -17,13 +18,13 @@ const WITHOUT_KEYS: [&str; 2] = ["queue", "rate-limit"];
 
 /// Deploys the project in the current directory, or a file that is already built.
 pub async fn deploy(mut invocation: Invocation) -> Result<(), Failure> {
-    let activation = Activation::read(&invocation)?;
+    let (activation, name) = (Activation::read(&invocation)?, instance::name(&invocation)?);
     let component = match invocation.arguments.as_slice() {
         [] => read_module(&Project::in_current_dir()?.build()?)?,
         [file] => read_module(file)?,
         _ => return Err(Failure::arguments("module deploy command accepts 1 argument, a file")),
     };
-    let (name, modules) = roll_out(&mut invocation, &activation, &component).await?;
+    let (name, modules) = roll_out(&mut invocation, &activation, &component, name).await?;
     if has_no_grant(&modules, &name) {
         eprintln!("note: {name} is granted no keys; if it needs some, add --grant PREFIX");
     }
@@ -38,12 +39,19 @@ pub async fn install(mut invocation: Invocation) -> Result<(), Failure> {
         _ => return Err(Failure::arguments("module install command accepts 1 argument, a name")),
     };
     let activation = Activation::read(&invocation)?;
+    let name = instance::name(&invocation)?.filter(|name| name != shipped.name);
+    if let Some(other) = LIBRARY.iter().find(|other| name.as_deref() == Some(other.name)) {
+        let message = format!("--as {} would replace the standard module of that name", other.name);
+        return Err(Failure::arguments(message));
+    }
+    let flag = name.as_ref().map(|name| format!(" --as {name}")).unwrap_or_default();
     let component = Bytes::from_static(shipped.component);
-    let (name, modules) = roll_out(&mut invocation, &activation, &component).await?;
+    let (name, modules) = roll_out(&mut invocation, &activation, &component, name).await?;
     if has_no_grant(&modules, &name) && !WITHOUT_KEYS.contains(&shipped.name) {
         eprintln!(
             "warning: {name} is granted no keys, and can do nothing until it is: run `instarctl \
-             module install {name} --grant PREFIX`"
+             module install {}{flag} --grant PREFIX`",
+            shipped.name
         );
     }
     Ok(())
@@ -53,9 +61,10 @@ async fn roll_out(
     invocation: &mut Invocation,
     activation: &Activation,
     component: &Bytes,
+    name: Option<String>,
 ) -> Result<(String, pb::Modules), Failure> {
     let (client, output) = connect_for_long_request(invocation).await?;
-    let (name, modules) = activation.deploy(&client, &output, component).await?;
+    let (name, modules) = activation.deploy(&client, &output, component, name.as_deref()).await?;
     output.print(&Reply::Modules(modules.clone()))?;
     Ok((name, modules))
 }

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use proto::instar::v1 as pb;
 use tokio::sync::watch;
 
+use super::config_files::ConfigFiles;
 use super::local_server::{LocalServer, is_free};
 use super::monitor::print_logs;
 use super::project::Project;
 use super::rollout::{Activation, upload_and_compile};
-use super::settings::read_config;
 use super::source_files::SourceFiles;
 use crate::client::Client;
 use crate::command_line::Invocation;
@@ -30,7 +30,7 @@ pub async fn dev(mut invocation: Invocation) -> Result<(), Failure> {
     if activation.grants.is_empty() {
         activation.grants = vec![Bytes::new()];
     }
-    let config = Some(invocation.text("config")).filter(|path| !["", "-"].contains(&&**path));
+    let config = ConfigFiles::of(&invocation)?.filter(ConfigFiles::can_be_read_again);
     let settings = Settings::read(&mut invocation)?;
     // From here on a signal ends this function, which drops the server.
     let mut interrupts = Interrupts::install()?;
@@ -83,8 +83,8 @@ struct Reloader<'a> {
     output: &'a Output,
     project: Project,
     activation: Activation,
-    /// The path of the configuration, which is reloaded like a source file.
-    config: Option<String>,
+    /// The configuration, which is reloaded like a source file.
+    config: Option<ConfigFiles>,
     /// The name of the module that was uploaded last.
     name: watch::Sender<String>,
 }
@@ -97,7 +97,8 @@ struct Loaded {
 
 impl Reloader<'_> {
     async fn run(mut self) -> Result<Infallible, Failure> {
-        let roots: Vec<PathBuf> = self.config.iter().map(Into::into).chain([".".into()]).collect();
+        let roots: Vec<PathBuf> =
+            self.config.iter().flat_map(ConfigFiles::paths).chain([".".into()]).collect();
         let (mut files, mut loaded) = (SourceFiles::scan(&roots), None);
         loop {
             match self.reload(loaded.as_ref()).await {
@@ -118,8 +119,8 @@ impl Reloader<'_> {
 
     /// Builds the project and activates the result, unless that is what is already running.
     async fn reload(&mut self, loaded: Option<&Loaded>) -> Result<Loaded, Failure> {
-        if let Some(path) = &self.config {
-            self.activation.settings.get_or_insert_default().config = Some(read_config(path)?);
+        if let Some(files) = &self.config {
+            self.activation.settings.get_or_insert_default().config = Some(files.read()?);
         }
         let project = self.project;
         // On another thread, so that logs and signals are handled during the build.

@@ -4,9 +4,11 @@
 pub mod bench;
 mod build_output;
 mod c_project;
+mod config_files;
 pub mod deploy;
 pub mod dev;
 mod go_project;
+mod instance;
 pub mod local_server;
 pub mod monitor;
 pub mod procedure;

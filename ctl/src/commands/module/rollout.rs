@@ -8,7 +8,7 @@ use instar_config::logging::one_line;
 use proto::instar::v1 as pb;
 use tonic::Code;
 
-use super::settings;
+use super::{instance, settings};
 use crate::client::{Client, Retry};
 use crate::command_line::Invocation;
 use crate::commands::machine::component::{unavailable_members, upload_chunks};
@@ -52,15 +52,25 @@ impl Activation {
         Ok(())
     }
 
-    /// Uploads a component and activates it. Returns the module's name and the resulting state.
+    /// Uploads a component and activates it, under `name` if that is given. Returns the module's
+    /// name and the resulting state.
     pub(super) async fn deploy(
         &self,
         client: &Client,
         output: &Output,
         component: &Bytes,
+        name: Option<&str>,
     ) -> Result<(String, pb::Modules), Failure> {
         self.check_supported(client).await?;
-        let compiled = upload_and_compile(client, output, component).await?;
+        let renamed = name.map(|name| instance::renamed(component, name));
+        let compiled =
+            upload_and_compile(client, output, renamed.as_ref().unwrap_or(component)).await?;
+        // An older server ignores the name, and would replace the first instance.
+        if name.is_some_and(|name| name != compiled.name) {
+            return Err(
+                Failure::error("this cluster is too old for --as").with_hint(settings::UPGRADE)
+            );
+        }
         let modules = self.activate(client, output, &compiled.name, compiled.digest).await?;
         Ok((compiled.name, modules))
     }

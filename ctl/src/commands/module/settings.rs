@@ -1,11 +1,10 @@
 //! The flags that choose a module's grants, failure policy and settings.
 
-use std::io::Read;
-
 use bytes::Bytes;
-use instar_config::{Environment, limits};
+use instar_config::Environment;
 use proto::instar::v1 as pb;
 
+use super::config_files::ConfigFiles;
 use crate::client::Client;
 use crate::command_line::Invocation;
 use crate::commands::rpc;
@@ -47,7 +46,7 @@ pub(super) fn changes(invocation: &Invocation) -> Result<Option<pb::ModuleSettin
     let number = |name| invocation.is_given(name).then(|| invocation.unsigned(name));
     let switch = |name| invocation.is_given(name).then(|| invocation.flag(name));
     let settings = pb::ModuleSettings {
-        config: text("config").map(|path| read_config(&path)).transpose()?,
+        config: ConfigFiles::of(invocation)?.map(|files| files.read()).transpose()?,
         fuel: number("fuel"),
         query_fuel: number("query-fuel"),
         memory_bytes: text("memory").map(|size| parse_size(&size)).transpose()?,
@@ -56,26 +55,6 @@ pub(super) fn changes(invocation: &Invocation) -> Result<Option<pb::ModuleSettin
         permissions: permissions(&invocation.list("allow-role"), invocation.flag("root-only"))?,
     };
     Ok((settings != pb::ModuleSettings::default()).then_some(settings))
-}
-
-/// Reads a configuration from a file, or from standard input for `-`.
-pub(super) fn read_config(path: &str) -> Result<Bytes, Failure> {
-    let unreadable = |error| Failure::error(format!("cannot read {path}: {error}"));
-    let source: Box<dyn Read> = match path {
-        "" => {
-            let hint = "name a file, or use --config /dev/null to remove the configuration";
-            return Err(Failure::arguments("--config is empty").with_hint(hint));
-        }
-        "-" => Box::new(std::io::stdin()),
-        path => Box::new(std::fs::File::open(path).map_err(unreadable)?),
-    };
-    let (limit, mut config) = (limits::MODULE_CONFIG_BYTES, Vec::new());
-    source.take(limit as u64 + 1).read_to_end(&mut config).map_err(unreadable)?;
-    if config.len() > limit {
-        let message = format!("the configuration exceeds the limit of {} KiB", limit >> 10);
-        return Err(Failure::error(message));
-    }
-    Ok(config.into())
 }
 
 fn parse_size(text: &str) -> Result<u64, Failure> {

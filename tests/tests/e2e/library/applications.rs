@@ -10,6 +10,20 @@ use super::Users;
 const LIMITS: &str = "{buckets: [{rate: 2, per: 100d, per_user: true}], \
                       writes: [{prefix: /events/, rate: 1, per: 100d}]}";
 
+/// The instance stays, so that the restored member loads it too.
+pub async fn second_instance_is_independent(users: &Users<'_>) -> Result<()> {
+    let (root, config) = (&users.root, users.config("second", "max_length: 2")?);
+    root.fails(&["module", "install", "queue", "--as=ttl"], "would replace").await?;
+    root.succeeds(&["module", "install", "queue", "--as=second", &config]).await?;
+    let batch = json!({"queue": "mail", "jobs": [{"body": 1}, {"body": 2}]});
+    let pushed = root.module("call second push", batch.clone()).await?;
+    ensure!(pushed == json!({"ids": [1, 2]}), "{pushed}");
+    root.fails(&["module", "call", "second", "push", &batch.to_string()], "is full").await?;
+    let length = root.module("query queue length", json!({"queue": "mail"})).await?;
+    ensure!(length == json!({"length": 0}), "{length}");
+    Ok(())
+}
+
 /// Returns the argument that acknowledges a job that is still taken.
 pub async fn before_backup(users: &Users<'_>) -> Result<Value> {
     let app = &users.app;
@@ -53,5 +67,12 @@ pub async fn after_restore(users: &Users<'_>, held: Value) -> Result<()> {
     app.module("call queue ack", held).await?;
     let length = app.module("query queue length", json!({"queue": "mail"})).await?;
     ensure!(length == json!({"length": 1}), "{length}");
+
+    let purged = root.module("call second purge", json!({"queue": "mail"})).await?;
+    ensure!(purged == json!({"purged": 2, "remaining": 0}), "{purged}");
+    for command in ["disable", "remove"] {
+        root.succeeds(&["module", command, "second"]).await?;
+    }
+    ensure!(app.module("query queue length", json!({"queue": "mail"})).await? == length);
     Ok(())
 }
