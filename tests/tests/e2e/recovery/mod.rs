@@ -13,7 +13,9 @@ pub use self::s3::SERVER as S3_SERVER;
 pub const CASES: &[Case] = &tests::cases![
     undo::revision_is_found_and_reverted,
     undo::prefix_returns_to_a_revision_or_a_backup,
-    undo::million_keys_are_restored_after_an_interruption: alone slow,
+    undo::million_keys_return_from_a_revision: alone slow,
+    undo::million_keys_return_to_a_revision: alone slow,
+    undo::million_keys_return_from_a_backup: alone slow,
     archive::export_replays_machines_modules_and_users,
     archive::leader_changes_leave_no_hole,
     archive::outage_blocks_nothing_and_a_gap_is_reported,

@@ -1,6 +1,7 @@
 //! `history` and `undo`, against Instar and against etcd.
 
 use std::fs;
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
@@ -194,42 +195,50 @@ fn peak_bytes(child: &Child) -> Result<u64> {
     Ok(peak.context("no VmHWM")?.parse::<u64>()? << 10)
 }
 
-/// The keys take 500 MB, and no way of planning holds them in memory.
-pub async fn million_keys_are_restored_after_an_interruption(ctx: TestContext) -> Result<Verdict> {
-    const KEYS: usize = 1_000_000;
+pub async fn million_keys_return_from_a_revision(ctx: TestContext) -> Result<Verdict> {
+    undo_a_million(ctx, |mistake| format!("--rev {mistake}")).await
+}
+
+pub async fn million_keys_return_to_a_revision(ctx: TestContext) -> Result<Verdict> {
+    undo_a_million(ctx, |mistake| format!("--to-rev {}", mistake - 1)).await
+}
+
+pub async fn million_keys_return_from_a_backup(ctx: TestContext) -> Result<Verdict> {
+    undo_a_million(ctx, |_| "--from-backup backup.db".to_owned()).await
+}
+
+/// The values take more memory than the command may. It is interrupted, and run again. A test build
+/// is too slow for a million keys.
+async fn undo_a_million(ctx: TestContext, source: fn(i64) -> String) -> Result<Verdict> {
+    let is_release = Program::Instar.binary()?.parent().is_some_and(|it| it.ends_with("release"));
+    let (keys, value_bytes) = if is_release { (1_000_000, 300) } else { (100_000, 3_000) };
     let (_cluster, client, ctl) = start(&ctx, ctx.subject).await?;
-    fill(&client, KEYS, &"v".repeat(500)).await?;
+    fill(&client, keys, &"v".repeat(value_bytes)).await?;
     ctl.succeeds("snapshot save backup.db").await?;
-    let mistake = revision(client.get("any").await?.header) + 1;
+    let undo =
+        format!("undo --prefix /app/ {}", source(revision(client.get("any").await?.header) + 1));
     // It may take longer than the request timeout.
     let deleted = client.delete("/app/", "/app0").await;
     let count = async || {
-        anyhow::Ok(
-            client.range(pb::RangeRequest { count_only: true, ..prefix("/app/") }).await?.count,
-        )
+        let counted = client.range(pb::RangeRequest { count_only: true, ..prefix("/app/") }).await;
+        counted.map(|range| range.count as usize)
     };
     let is_deleted = async || Ok(count().await.is_ok_and(|count| count == 0));
     until("the keys are deleted", is_deleted).await.with_context(|| format!("{deleted:?}"))?;
-    let sources = [
-        format!("--rev {mistake}"),
-        format!("--to-rev {}", mistake - 1),
-        "--from-backup backup.db".into(),
-    ];
-    for source in &sources {
-        let (began, before) = (std::time::Instant::now(), count().await?);
-        let mut child = asking(&ctl, &format!("undo --prefix /app/ {source}")).await?;
-        let planned = began.elapsed();
-        agree(&mut child).await?;
-        until("more keys are written", async || Ok(count().await? > before + 100_000)).await?;
-        let peak = peak_bytes(&child)?;
-        ctx.note(format!("{source}: planned in {planned:.1?}, with {} MiB", peak >> 20));
-        ensure!(peak < 256 << 20, "{source} takes {peak} bytes");
-        child.kill().await?;
-    }
-    let printed = ctl.succeeds(&format!("undo {} --yes", sources[0])).await?;
-    ensure!(
-        printed.ends_with("written, 0 skipped.\n") && count().await? == KEYS as i64,
-        "{printed}"
-    );
+
+    let began = Instant::now();
+    let mut child = asking(&ctl, &undo).await?;
+    let planned = began.elapsed();
+    agree(&mut child).await?;
+    until("half of the keys are written", async || Ok(count().await? > keys / 2)).await?;
+    let (peak, half) = (peak_bytes(&child)?, began.elapsed() - planned);
+    ctx.note(format!(
+        "{keys} keys: plan {planned:.1?}, half written in {half:.1?}, {} MiB",
+        peak >> 20
+    ));
+    ensure!(peak < 256 << 20, "it takes {peak} bytes");
+    child.kill().await?;
+    let printed = ctl.succeeds(&format!("{undo} --yes")).await?;
+    ensure!(printed.ends_with("written, 0 skipped.\n") && count().await? == keys, "{printed}");
     Ok(Verdict::Passed)
 }
