@@ -231,6 +231,7 @@ declare namespace Api {
     warn_only?: boolean;
     unrestricted_queries?: boolean;
     permissions?: { roles?: { role: string; procedures?: string[] }[] };
+    mount?: string;
   };
   type Module = {
     name: string;
@@ -262,6 +263,7 @@ declare namespace Api {
     time_us?: Int;
   };
   type Procedure = { name: string; procedure: string; argument: Base64; page_token?: Base64 };
+  type Described = { name: string; kind: string; summary?: string };
   type ProcedureResult = { result?: Base64; revision?: Int; next_page_token?: Base64 };
   type LogLine = { level?: string; text?: string; index?: Int };
 

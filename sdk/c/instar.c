@@ -42,6 +42,16 @@ bool instar_is(const module_string_t *procedure, const char *name) {
   return instar_equals((instar_bytes){procedure->ptr, procedure->len}, name);
 }
 
+bool instar_has_path(const module_string_t *procedure, const char *name, instar_bytes *path) {
+  instar_bytes whole = {procedure->ptr, procedure->len};
+  size_t slash = strlen(name);
+  if (whole.len <= slash || whole.ptr[slash] != '/' || !instar_starts_with(whole, name)) {
+    return false;
+  }
+  *path = (instar_bytes){whole.ptr + slash + 1, whole.len - slash - 1};
+  return true;
+}
+
 bool instar_parse_number(instar_bytes text, uint64_t *number) {
   while (text.len > 0 && memchr(" \t\r\n", text.ptr[text.len - 1], 4) != NULL) {
     text.len--;
@@ -104,6 +114,39 @@ bool instar_refused(module_rejection_t *rejection, instar_module_kv_refusal_t re
   default:
     return instar_reject(rejection, INSTAR_INVALID_ARGUMENT, "key is not provided");
   }
+}
+
+static instar_bytes hex(instar_bytes bytes) {
+  static const char DIGITS[] = "0123456789abcdef";
+  instar_bytes text = {allocate(2 * bytes.len), 2 * bytes.len};
+  for (size_t at = 0; at < bytes.len; at++) {
+    text.ptr[2 * at] = (uint8_t)DIGITS[bytes.ptr[at] >> 4];
+    text.ptr[2 * at + 1] = (uint8_t)DIGITS[bytes.ptr[at] & 15];
+  }
+  return text;
+}
+
+static void append(instar_bytes *message, const char *name, instar_bytes value) {
+  *message = instar_concat(instar_concat(*message, instar_text(name)), value);
+}
+
+bool instar_wait(module_rejection_t *rejection, instar_condition condition) {
+  instar_bytes message = instar_text("instar.wait");
+  for (size_t at = 0; at < condition.key_count; at++) {
+    append(&message, " key=", hex(condition.keys[at]));
+  }
+  for (size_t at = 0; at < condition.row_count; at++) {
+    append(&message, " row=", hex(condition.rows[at]));
+  }
+  if (condition.after_ms > 0) {
+    append(&message, " after_ms=", instar_format_number(condition.after_ms));
+  }
+  if (condition.timeout_ms > 0) {
+    append(&message, " timeout_ms=", instar_format_number(condition.timeout_ms));
+    append(&message, " result=", hex(condition.result));
+  }
+  *rejection = (module_rejection_t){INSTAR_FAILED_PRECONDITION, {message.ptr, message.len}};
+  return false;
 }
 
 // The linker uses a weak definition only if the module has none of its own.

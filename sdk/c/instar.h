@@ -32,6 +32,14 @@ bool instar_equals(instar_bytes bytes, const char *text);
 bool instar_starts_with(instar_bytes bytes, const char *prefix);
 // Whether a procedure has this name.
 bool instar_is(const module_string_t *procedure, const char *name);
+// Whether a procedure has this name, a slash and a path, as `push/mail` does. Under a mount,
+// operators grant permissions by path, so it must act only on what that names.
+bool instar_has_path(const module_string_t *procedure, const char *name, instar_bytes *path);
+
+// The query that lists a module's procedures, and the timer of its activation hook: see
+// wit/README.md.
+#define INSTAR_DESCRIBE_QUERY "instar.describe"
+#define INSTAR_ACTIVATE_TIMER "instar.activate"
 
 // Parses a decimal number, which white space may follow. Returns false if there is none, or if it
 // is too large.
@@ -45,5 +53,21 @@ void instar_log(instar_module_log_level_t level, const char *message);
 // These two fill in a rejection and return false, for an export to return.
 bool instar_reject(module_rejection_t *rejection, instar_code code, const char *message);
 bool instar_refused(module_rejection_t *rejection, instar_module_kv_refusal_t refusal);
+
+// What a call waits for. Fields that are zero are not used.
+typedef struct {
+  // Prefixes of keys and of private rows. The call waits for a put or delete under one of them.
+  const instar_bytes *keys, *rows;
+  size_t key_count, row_count;
+  // Runs the procedure again after this time, even if nothing has changed.
+  uint64_t after_ms;
+  // Ends the call with `result` this long after it has arrived, or at once in a transaction.
+  uint64_t timeout_ms;
+  instar_bytes result;
+} instar_condition;
+
+// Makes a call wait, and returns false. Its writes are discarded. The host runs the procedure again
+// when the condition may hold. The prefixes and the result may have about 2,000 bytes in all.
+bool instar_wait(module_rejection_t *rejection, instar_condition condition);
 
 #endif

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -21,6 +22,13 @@ type Context struct {
 	Store  Store
 	Leases Leases
 	Timers Timers
+}
+
+// Path is what follows the first slash of Procedure. Under a mount, operators grant permissions by
+// path, so a procedure that takes one must act only on what it names.
+func (c *Context) Path() string {
+	_, path, _ := strings.Cut(c.Procedure, "/")
+	return path
 }
 
 // Moment is a call's position in the cluster's history. It is the same on every member.

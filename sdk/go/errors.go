@@ -54,6 +54,9 @@ const maxMessage = 4 << 10
 // AsRejection returns what the client receives if a hook returns err. The code is that of the
 // [Rejection] or [Refusal] that err wraps, or else Unknown. The message is cut to 4 KiB.
 func AsRejection(err error) *Rejection {
+	if wait, ok := errors.AsType[*Wait](err); ok {
+		return &Rejection{FailedPrecondition, wait.Error()}
+	}
 	code := Unknown
 	if rejection, ok := errors.AsType[*Rejection](err); ok && rejection.Code != 0 {
 		code = rejection.Code

@@ -9,7 +9,10 @@
 // [KV] or [Store].
 package instar
 
-import "errors"
+import (
+	"errors"
+	"strings"
+)
 
 // Module describes a module and its hooks. Only Name and Version are required.
 //
@@ -26,7 +29,8 @@ type Module struct {
 	// without Init accepts no configuration.
 	Init func(env Env, config []byte) error
 
-	// Procedures are called by clients. The writes of a call form one revision.
+	// Procedures are called by clients. The writes of a call form one revision, and a [Wait] makes
+	// its client wait. A key such as "push/*" takes a path: see [Context.Path].
 	Procedures map[string]Procedure
 
 	// Queries are read-only procedures, which run on one member and without a log entry.
@@ -44,6 +48,11 @@ type Module struct {
 
 	// OnTimer handles a timer that is due. The timer has fired even if it returns an error.
 	OnTimer func(c *Context, name string, payload []byte) error
+
+	// OnActivate runs once after a new version is activated, for example to migrate rows. It is
+	// called in steps, each with the cursor that the previous one has returned, until that is empty.
+	// Each step is a log entry like a timer's, and calls are served between them. An error ends them.
+	OnActivate func(c *Context, cursor string) (next string, err error)
 
 	// Memory is the module's --memory setting in bytes, if that is not [DefaultMemory]. Garbage is
 	// collected only when a call comes close to this size.
@@ -139,6 +148,9 @@ func (m *Module) RunProcedure(c *Context, name string, argument []byte) ([]byte,
 
 // RunQuery runs one of Queries for one page.
 func (m *Module) RunQuery(c *Context, name string, argument []byte, cursor string) (Page, error) {
+	if name == describeQuery {
+		return m.describe()
+	}
 	c.Procedure = name
 	if query, found := lookUp(m.Queries, name); found {
 		return query(c, argument, cursor)
@@ -150,14 +162,23 @@ func (m *Module) RunQuery(c *Context, name string, argument []byte, cursor strin
 }
 
 func lookUp[H any](handlers map[string]H, name string) (handler H, found bool) {
-	if handler, found = handlers[name]; !found {
-		handler, found = handlers[AnyName]
+	if handler, found = handlers[name]; found {
+		return handler, true
 	}
+	if first, _, hasPath := strings.Cut(name, "/"); hasPath {
+		if handler, found = handlers[first+"/*"]; found {
+			return handler, true
+		}
+	}
+	handler, found = handlers[AnyName]
 	return handler, found
 }
 
-// RunTimer runs OnTimer.
+// RunTimer runs OnTimer, or a step of OnActivate.
 func (m *Module) RunTimer(c *Context, name string, payload []byte) error {
+	if name == ActivationTimer && m.OnActivate != nil {
+		return m.activate(c, string(payload))
+	}
 	if m.OnTimer == nil {
 		return Reject(Unimplemented, "timer %q fired, but the module has no OnTimer", name)
 	}

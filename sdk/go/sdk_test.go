@@ -302,3 +302,37 @@ func TestStateInMemoryIsDetected(t *testing.T) {
 	}))
 	expect(t, strings.HasPrefix(failures.failure, "two runs of the same call differ"), true)
 }
+
+func TestWaitHasTheDocumentedFormat(t *testing.T) {
+	wait := &instar.Wait{
+		Keys: []string{"/a", ""}, Rows: []string{"\x00\xff"},
+		After: 5 * time.Millisecond, Timeout: 30 * time.Second, Result: []byte("{}"),
+	}
+	err := newScript(t, instar.Module{}).call(func(*context) error { return fmt.Errorf("no: %w", wait) })
+	message := "instar.wait key=2f61 key= row=00ff after_ms=5 timeout_ms=30000 result=7b7d"
+	expect(t, instar.AsRejection(err), &instar.Rejection{Code: instar.FailedPrecondition, Message: message})
+}
+
+func TestOnlyAProcedureThatAsksForAPathGetsOne(t *testing.T) {
+	path := func(c *context, _ []byte) ([]byte, error) { return []byte(c.Path()), nil }
+	procedures := map[string]instar.Procedure{"push/*": path, "plain": path}
+	host := instartest.New(t, instar.Module{Name: "m", Procedures: procedures})
+	result, err := host.Call("push/a/b", "")
+	must(t, err)
+	expect(t, result, "a/b")
+	_, err = host.Call("plain/a", "")
+	expect(t, codeOf(err), instar.Unimplemented)
+	pages, err := host.Query("instar.describe", "")
+	must(t, err)
+	listed := `[{"kind":"call","name":"plain"},{"kind":"call","name":"push/*"}]`
+	expect(t, pages, []string{`{"instar.describe":{"on_activate":false,"procedures":` + listed + `}}`})
+}
+
+func TestActivationHookRunsInSteps(t *testing.T) {
+	s := newScript(t, instar.Module{OnActivate: func(c *context, cursor string) (string, error) {
+		return map[string]string{"": "a", "a": "b"}[cursor], c.Store.Put("step"+cursor, nil)
+	}})
+	s.Activate()
+	expect(t, s.Rows(), map[string]string{"step": "", "stepa": "", "stepb": ""})
+	expect(t, len(s.Timers()), 0)
+}

@@ -19,7 +19,7 @@ use bindings as wit;
 
 use crate::kv::KeyValue;
 use crate::module::{Event, Module, Moment, Operation};
-use crate::{Rejection, log, warnings};
+use crate::{Rejection, log, reserved, warnings};
 
 fn key_value(kv: wit::KeyValue) -> KeyValue {
     let wit::KeyValue { key, value, create_revision, mod_revision, version, lease } = kv;
@@ -63,7 +63,7 @@ pub fn query<M: Module>(
     cursor: &[u8],
     at: wit::Moment,
 ) -> Result<wit::Page, wit::Rejection> {
-    let page = M::query(procedure, argument, cursor, moment(at)).map_err(rejection)?;
+    let page = reserved::query::<M>(procedure, argument, cursor, moment(at)).map_err(rejection)?;
     Ok(wit::Page { body: page.body, next: page.next })
 }
 
@@ -98,7 +98,7 @@ pub fn on_timer<M: Module>(
     payload: &[u8],
     at: wit::Moment,
 ) -> Result<(), wit::Rejection> {
-    M::on_timer(name, payload, moment(at)).map_err(rejection)
+    reserved::on_timer::<M>(name, payload, moment(at)).map_err(rejection)
 }
 
 #[doc(hidden)]

@@ -6,12 +6,14 @@
 //! - [`Module::init`]: validates the operator's configuration, and stores what it computes from it
 //!   in a [`Config`].
 //! - [`Module::call`]: procedures that clients call. A call's writes are atomic, in one revision.
+//!   It can make its client [`Wait`].
 //! - [`Module::query`]: read-only procedures, which run on one member and return [`Page`]s.
 //! - [`Module::admit`]: inspects client writes under the module's prefixes, and may reject them or
 //!   [`warn`] about them.
 //! - [`Module::react`]: receives the changes under those prefixes, and may add writes to the same
 //!   revision.
 //! - [`Module::on_timer`]: handles the timers that the module has set with [`timer`].
+//! - [`Module::ON_ACTIVATE`]: migrates the module's rows when a new version is activated.
 //!
 //! A module must be deterministic, because every member runs it independently: it may depend only
 //! on its arguments and on what it reads through [`kv`], [`store`] and [`context`]. Every call
@@ -36,17 +38,23 @@ pub mod lease;
 pub mod log;
 mod module;
 mod paging;
+mod reserved;
 pub mod store;
 #[cfg(not(target_arch = "wasm32"))]
 pub mod testing;
 pub mod timer;
+mod wait;
 mod warnings;
 
 #[cfg(target_arch = "wasm32")]
 use component::imports as host;
 pub use config::{Config, ConfigError};
 pub use error::{Code, Rejection};
-pub use module::{Event, Module, Moment, Operation, Page, Served, json, parse_json};
+pub use module::{
+    ActivationStep, Event, Module, Moment, Operation, Page, Procedure, Served, json, parse_json,
+    split_path,
+};
 #[cfg(not(target_arch = "wasm32"))]
 use testing::imports as host;
+pub use wait::Wait;
 pub use warnings::warn;

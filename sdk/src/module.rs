@@ -99,12 +99,40 @@ impl Page {
     }
 }
 
+/// A procedure, as `instarctl module describe` and the console list it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct Procedure {
+    pub name: &'static str,
+    /// `call` or `query`.
+    pub kind: &'static str,
+    pub summary: &'static str,
+}
+
+impl Procedure {
+    pub const fn call(name: &'static str, summary: &'static str) -> Self {
+        Procedure { name, kind: "call", summary }
+    }
+
+    pub const fn query(name: &'static str, summary: &'static str) -> Self {
+        Procedure { name, kind: "query", summary }
+    }
+}
+
+/// One step of [`Module::ON_ACTIVATE`]. It receives the cursor that the previous step has returned,
+/// which is empty at first, and returns the next, of at most 4 KiB, or `None` when it is done.
+pub type ActivationStep = fn(cursor: &[u8], moment: Moment) -> Result<Option<Vec<u8>>, Rejection>;
+
 /// A module. The type is never instantiated, because no state may be kept between calls.
 pub trait Module {
     /// The name under which the module is activated and called.
     const NAME: &'static str;
     const VERSION: &'static str;
     const SERVES: Served;
+    /// What `instarctl module describe` and the console list.
+    const PROCEDURES: &'static [Procedure] = &[];
+    /// Runs once after a new version is activated, for example to migrate rows. Each step is a log
+    /// entry like a timer's, and calls are served between them. A rejection ends the steps.
+    const ON_ACTIVATE: Option<ActivationStep> = None;
 
     /// Validates the operator's configuration, which is empty if there is none, and stores what
     /// later calls share in a [`Config`](crate::Config). It costs those calls nothing. After an
@@ -162,6 +190,12 @@ pub trait Module {
     }
 }
 
+/// Splits a name such as `push/mail` into the procedure and its path. Under a mount, operators grant
+/// permissions by path, so a procedure that accepts one must act only on what it names.
+pub fn split_path(procedure: &str) -> (&str, Option<&str>) {
+    procedure.split_once('/').map_or((procedure, None), |(name, path)| (name, Some(path)))
+}
+
 /// Parses the argument as JSON, runs `procedure`, and serialises the result as JSON. An empty
 /// argument is read as `null`.
 ///
@@ -198,6 +232,7 @@ macro_rules! export {
         const _: () = {
             let _ = <$module as $crate::Module>::init;
             let _ = <$module as $crate::Module>::call;
+            let _ = <$module as $crate::Module>::ON_ACTIVATE;
             let _ = <$module as $crate::Module>::query;
             let _ = <$module as $crate::Module>::on_timer;
             let _ = <$module as $crate::Module>::admit;

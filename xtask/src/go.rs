@@ -5,9 +5,11 @@ use std::process::Command;
 
 use crate::setup;
 
-/// The directories with a `go.mod`.
+/// The directories with a `go.mod` whose code is compiled to WebAssembly.
 const MODULES: [&str; 4] =
     ["sdk/go", "ctl/templates/go", "examples/limiter-go", "tests/modules/probe-go"];
+/// A native program, which an end-to-end test runs.
+const CLIENT: &str = "examples/workers";
 
 /// Whether Go is installed. If not, reports a skip.
 pub fn is_installed() -> Result<bool, String> {
@@ -36,14 +38,14 @@ pub fn run() -> Result<(), String> {
         setup::run(go(&["vet", "-trimpath"]).env("GOOS", "wasip1").env("GOARCH", "wasm"))?;
         setup::run(&mut go(&["test"]))?;
     }
-    Ok(())
+    setup::run(Command::new("go").arg("vet").current_dir(setup::workspace().join(CLIENT)))
 }
 
 fn check_format() -> Result<(), String> {
     // `gofmt` need not be on the path, but it is part of every toolchain.
     let root = setup::output(Command::new("go").args(["env", "GOROOT"]))?;
     let mut gofmt = Command::new(Path::new(&root).join("bin/gofmt"));
-    gofmt.arg("-l").args(MODULES).current_dir(setup::workspace());
+    gofmt.arg("-l").args(MODULES).arg(CLIENT).current_dir(setup::workspace());
     let unformatted = setup::output(&mut gofmt)?;
     match unformatted.is_empty() {
         true => Ok(()),

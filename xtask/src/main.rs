@@ -13,6 +13,7 @@ mod go;
 mod kubernetes;
 mod library;
 mod manifests;
+mod python;
 mod released;
 mod setup;
 mod shipped;

@@ -97,12 +97,7 @@ fn plain_manifest(rendered: &str) -> Result<(), String> {
 }
 
 fn schemas(directory: &Path, manifests: &[PathBuf]) -> Result<(), String> {
-    let programs = directory.join("bin");
-    setup::run(Command::new("python3").args(["-m", "venv"]).arg(directory))?;
-    let mut install = Command::new(programs.join("pip"));
-    setup::run(
-        install.args(["install", "--quiet", "--disable-pip-version-check"]).args(VALIDATORS),
-    )?;
+    let programs = setup::python_programs(directory, &VALIDATORS)?;
     let mut kubernetes = Command::new(programs.join("kubernetes-validate"));
     setup::run(kubernetes.current_dir(setup::workspace()).arg("--strict").args(manifests))?;
     let mut compose = Command::new(programs.join("check-jsonschema"));

@@ -200,3 +200,12 @@ fn add_target(target: &str, why: &str) -> Result<(), String> {
         |error| format!("{error}\nthe target {target} is missing and could not be added; without rustup, install it with your Rust"),
     )
 }
+
+/// Installs packages from PyPI into a virtual environment, and returns the directory of its programs.
+pub fn python_programs(directory: &Path, packages: &[&str]) -> Result<PathBuf, String> {
+    let programs = directory.join("bin");
+    run(Command::new("python3").args(["-m", "venv"]).arg(directory))?;
+    let mut install = Command::new(programs.join("pip"));
+    run(install.args(["install", "--quiet", "--disable-pip-version-check"]).args(packages))?;
+    Ok(programs)
+}

@@ -152,6 +152,7 @@ export async function auditSaysWhoChangedAKey(tab, cluster) {
   await cluster.put("/audited/a", "v");
   await run(tab, "query", "list", '{"limit":1}');
   await tab.sees('"/audited/a"', tab.card("Result"));
+  await tab.sees("Lists records of changes", tab.card("Calls and queries"));
   await tab.visit("keys/key", { key: "/audited/a" });
   await tab.sees(cluster.hasAuth ? /^root, / : /^anonymous, /);
 }

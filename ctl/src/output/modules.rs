@@ -67,7 +67,8 @@ fn settings_text(settings: &ModuleSettings) -> Vec<String> {
         true => it.role.clone(),
         false => format!("{} ({})", it.role, it.procedures.join(", ")),
     };
-    let lists: [(_, Vec<_>); 2] = [
+    let lists: [(_, Vec<_>); 3] = [
+        ("mount", settings.mount.iter().cloned().collect()),
         ("settings", chosen.into_iter().flatten().collect()),
         ("allowed roles", roles(settings).map(role).collect()),
     ];
@@ -90,6 +91,7 @@ fn settings_json(settings: &ModuleSettings) -> String {
         .raw("warn_only", settings.warn_only())
         .raw("unrestricted_queries", settings.unrestricted_queries())
         .raw("permissions", array(roles(settings).map(role).collect()))
+        .quoted("mount", settings.mount())
         .end()
 }
 

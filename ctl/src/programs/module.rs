@@ -41,6 +41,13 @@ macro_rules! with_settings {
                 "let ROLE call and query the module, or with ROLE:PROC1,PROC2 only those \
                  procedures; repeatable, and replaces the current list",
             ),
+            flag(
+                "mount",
+                Kind::Text,
+                "",
+                "key prefix under which etcd clients call the module, such as /rpc/queue/",
+            ),
+            flag("unmount", Kind::Bool, "", "remove the module's mount"),
             flag("root-only", Kind::Bool, "", "let only the root role call and query the module"),
         ]
     };
@@ -135,6 +142,7 @@ pub const MODULE: Command = Command::new(
     .examples(&[
         ("instarctl module install", "list the standard modules"),
         ("instarctl module install policy --grant /config/ --config rules.yaml", "install one"),
+        ("instarctl module install queue --mount /rpc/queue/", "let any etcd client call it"),
         ("instarctl module install queue --as mail --config mail.yaml", "install a second queue"),
     ])
     .flags(with_settings![AS, GRANT, ON_FAILURE])
@@ -192,6 +200,8 @@ pub const MODULE: Command = Command::new(
             OUTPUT,
         ])
         .run(|invocation| Box::pin(module::get(invocation))),
+    Command::new("describe", "<name>", "Lists a module's procedures")
+        .run(|invocation| Box::pin(procedure::describe(invocation))),
     Command::new("disable", "<name>", "Disables a module, and keeps its private data")
         .abbreviation("d")
         .run(|invocation| Box::pin(module::disable(invocation))),
@@ -203,6 +213,12 @@ pub const MODULE: Command = Command::new(
         "Calls a module's procedure; the argument can also be read from stdin",
     )
     .abbreviation("c")
+    .flags(&[flag(
+        "request-id",
+        Kind::Text,
+        "",
+        "unique ID of the call; a repeat gets the first result, and is not applied again",
+    )])
     .examples(&[
         ("instarctl module call counter add 2", "print the result"),
         (

@@ -106,6 +106,21 @@ impl Environment {
     pub fn admits_revocations(self) -> bool {
         self >= Self::V7
     }
+
+    /// Whether a module can be mounted at a key prefix.
+    pub fn has_mounts(self) -> bool {
+        self >= Self::V7
+    }
+
+    /// Whether a call can have a request ID.
+    pub fn has_request_ids(self) -> bool {
+        self >= Self::V7
+    }
+
+    /// Whether the activation of a new version sets the timer of the module's hook.
+    pub fn has_activation_hooks(self) -> bool {
+        self >= Self::V7
+    }
 }
 
 impl fmt::Display for Environment {

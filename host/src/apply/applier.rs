@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use arc_swap::ArcSwap;
 use instar_env::{Bug, RarePath};
 use instar_storage::host_table::digest_name;
 use instar_storage::{
@@ -40,6 +41,8 @@ use super::machine::shadow::{ShadowBatch, ShadowSlot};
 use super::machine::upload_views::UploadViews;
 use super::machine::{auto_rollback, environment};
 use super::module::active::ActiveModules;
+use super::module::mounts::Mounts;
+use super::module::waiters::Waiters;
 use super::observer::Observer;
 use super::stall::{LogReplay, Stall};
 use super::{deferred_reads, dispatch, operation_metrics};
@@ -85,6 +88,8 @@ pub struct ApplyOutputs {
     pub feed: Arc<EventFeed>,
     pub shadows: Arc<ShadowSlot>,
     pub upload_views: Arc<UploadViews>,
+    pub mounts: Arc<ArcSwap<Mounts>>,
+    pub waiters: Arc<Waiters>,
 }
 
 /// The state and the active components. The apply thread owns it.
@@ -138,6 +143,8 @@ impl Applier {
             feed: Arc::new(EventFeed::new(applied_state.revision, raft.handles.client_count())),
             shadows: Arc::default(),
             upload_views: Arc::default(),
+            mounts: Arc::new(ArcSwap::from_pointee(active.modules.mounts().clone())),
+            waiters: Arc::default(),
         };
         outputs.digests.restart_from(Digest {
             index: applied_state.applied_index(),
@@ -392,6 +399,7 @@ impl Applier {
         let (time_ms, revision) = (applied_state.time_ms, applied_state.revision);
         let events = self.outputs.feed.collect(&overlay, keys, &outcomes);
         let writes = overlay.into_writes();
+        let rows = if has_modules { Waiters::rows_of(&writes) } else { Vec::new() };
         match has_modules {
             true => self.outputs.shadows.skip(commands.len()),
             false => self.feed_shadow_run(entries, &commands, &outcomes, &writes, cost),
@@ -399,8 +407,15 @@ impl Applier {
         let timer = metrics().state_commit_seconds.start_timer();
         let view = self.state.commit(writes, applied_state).map_err(io::Error::other)?;
         timer.observe_duration();
+        // A client can change a module's failure count, and must not wake every call with that.
+        if modules.is_some() && !has_modules {
+            self.outputs.waiters.reset();
+        }
         self.activate(switch, modules)?;
 
+        if let Err(error) = self.outputs.waiters.applied(&view, &rows, &outcomes) {
+            self.raft.status.storage_failed(&error);
+        }
         operation_metrics::applied(&commands, &outcomes, keys);
         self.change_log.applied(&commands, &outcomes);
         self.outputs.feed.publish(revision, events);
@@ -442,9 +457,14 @@ impl Applier {
             self.load_active(false).map_err(io::Error::other)?;
         }
         if let Some(modules) = modules {
-            self.active.modules = modules;
+            self.switch_modules(modules);
         }
         Ok(())
+    }
+
+    fn switch_modules(&mut self, modules: ActiveModules) {
+        self.outputs.mounts.store(Arc::new(modules.mounts().clone()));
+        self.active.modules = modules;
     }
 
     fn feed_shadow_run(
@@ -612,11 +632,12 @@ impl Applier {
             ActiveComponents::of(&mut self.state, &self.registry)?;
         self.switch_machine(machine, slots);
         if !Bug::SnapshotKeepsModules.is_planted() {
-            self.active.modules = modules;
+            self.switch_modules(modules);
         }
         if must_rebuild {
             load_derived(&self.active.machine, &mut self.state)?;
         }
+        self.outputs.waiters.reset();
         Ok(())
     }
 

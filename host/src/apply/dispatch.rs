@@ -16,7 +16,7 @@ use super::failure::ApplyFailure;
 use super::machine::context::MachineContext;
 use super::machine::{auto_rollback, environment, migration, schema};
 use super::module::active::{self, ActiveModules};
-use super::module::{batch, removal};
+use super::module::{activation, batch, removal};
 use super::{host_commands, host_table};
 use crate::raft::status::MemberStatus;
 use crate::raft::types::Entry;
@@ -83,14 +83,16 @@ fn execute_host_command(
     };
     let mut overlay = Overlay::new(view);
     let configured = match &command {
-        Some(Kind::ActivateModule(activate)) => Some(activate.name.clone()),
-        Some(Kind::ConfigureModule(configure)) => Some(configure.name.clone()),
+        Some(Kind::ActivateModule(activate)) => {
+            Some((activate.name.clone(), activate.has_activation_hook))
+        }
+        Some(Kind::ConfigureModule(configure)) => Some((configure.name.clone(), false)),
         _ => None,
     };
     let changes_code = matches!(command, Some(Kind::Settle(_) | Kind::Activate(_)));
     let mut response = host_commands::execute(command, &mut overlay, &command_context)?;
-    if let Some(name) = configured.filter(|_| response.is_ok())
-        && let Err(rejection) = active::try_init(&overlay, context.registry, &name)?
+    if let Some((name, has_hook)) = configured.filter(|_| response.is_ok())
+        && let Err(rejection) = activation::complete(context, &mut overlay, &name, has_hook)?
     {
         overlay.discard_entry();
         response = Err(rejection);

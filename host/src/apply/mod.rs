@@ -61,9 +61,15 @@ pub use machine::schema::{check_dry_runs, check_successor};
 pub use machine::shadow::{ShadowRejected, ShadowRun};
 pub use machine::standby::Standby;
 pub use module::commands::{is_disabled_by_failures, module_slots, row_prefix};
-pub use module::query::{ModuleQuery, query_module};
+pub use module::mounted::call_result;
+pub use module::mounts::{Mount, Mounts, Via};
+pub use module::query::{ModuleQuery, query_module, would_wait};
 pub use module::reader::{MachineReader, Origin, ReadMode, SharedQuerier};
-pub use module::validation::check_module_settings;
+pub use module::request_ids::{Fingerprint, fingerprint};
+pub use module::target::{ID_MARK, Target};
+pub use module::validation::{Checked, check_module_settings};
+pub use module::wait::Wait;
+pub use module::waiters::Waiters;
 
 pub use observer::Observer;
 pub use operation_metrics::count_query;

@@ -18,6 +18,8 @@ pub enum Stage {
     Raft,
     /// A query thread, to read a range or run a module's query.
     Read,
+    /// What a module's procedure has told it to wait for.
+    Wait,
     /// The client, to read the response.
     Send,
 }
@@ -57,6 +59,11 @@ impl Account {
     pub fn received(&self, request: Bytes) {
         let mut notes = self.notes();
         (notes.request_bytes, notes.request) = (request.len(), request);
+    }
+
+    /// The time that the server took. A call that its procedure has told to wait is not slow.
+    pub fn without_waiting(&self, elapsed: Duration) -> Duration {
+        elapsed.saturating_sub(self.notes().time(Stage::Wait))
     }
 
     /// Adds the time that `work` waits to a stage, even if it is dropped meanwhile. Work that does

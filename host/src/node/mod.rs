@@ -26,6 +26,7 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use instar_config::{limits, logging};
 use instar_env::thread::JoinHandle;
@@ -42,8 +43,8 @@ use crate::apply::handles::{Handle, Handles};
 use crate::apply::machine::auto_rollback;
 use crate::apply::machine::shadow::ShadowSlot;
 use crate::apply::{
-    Applier, ApplyOutputs, ApplyThread, DigestComparison, EventFeed, Observer, RaftLinks,
-    RecoveredState,
+    Applier, ApplyOutputs, ApplyThread, DigestComparison, EventFeed, Mounts, Observer, RaftLinks,
+    RecoveredState, Waiters,
 };
 use crate::raft::builder::Shared;
 use crate::raft::state_machine::SnapshotData;
@@ -69,6 +70,8 @@ pub struct Node {
     /// The events of applied entries.
     pub feed: Arc<EventFeed>,
     pub shadows: Arc<ShadowSlot>,
+    pub mounts: Arc<ArcSwap<Mounts>>,
+    pub waiters: Arc<Waiters>,
     pub upgrade: Arc<Upgrade>,
     /// Taken when the member stops, which ends the thread.
     apply: Mutex<Option<ApplyThread>>,
@@ -99,15 +102,11 @@ impl Node {
         let (builder, log_thread) = ConsensusBuilder::new(options.raft, log, views.clone())?;
         let shared = builder.shared();
         let (status, handles) = (shared.status.clone(), shared.handles.clone());
-        let module_timers = module_timers::ModuleTimers {
-            views: views.clone(),
-            status: status.clone(),
-            clock: shared.clock.clone(),
-            handle: handles.own(),
-        };
+        let module_timers = module_timers::ModuleTimers::new(shared, views.clone());
         let upgrade = Upgrade::start(builder.options(), shared, &views, &log_state, options.commit);
         let applier = Applier::new(replica, raft_links(shared), observers, options.slow_apply);
-        let ApplyOutputs { digests, feed, shadows, upload_views } = applier.outputs().clone();
+        let outputs = applier.outputs().clone();
+        let ApplyOutputs { digests, feed, shadows, upload_views, mounts, waiters } = outputs;
         let (apply, thread) = ApplyThread::start(applier)?;
         let preparer = Preparer::new(shared, machines.clone(), views.clone(), upload_views);
 
@@ -146,6 +145,8 @@ impl Node {
             defragmenting: tokio::sync::Mutex::new(()),
             feed,
             shadows,
+            mounts,
+            waiters,
             upgrade,
             handles,
             threads: Mutex::new(vec![log_thread, thread]),

@@ -20,9 +20,11 @@ use proto::instar::log::host_command::Kind;
 
 use crate::apply::handles::Handle;
 use crate::apply::module::timers;
+use crate::raft::builder::Shared;
 use crate::raft::clock::ReplicatedClock;
 use crate::raft::status::MemberStatus;
 use crate::raft::types::Command;
+use crate::runtime::Outcome;
 
 /// The pause between two looks at the state while entries are being applied.
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
@@ -37,10 +39,10 @@ const ROUND_GROWTH: usize = 4;
 const TIME_CHECKPOINT_MS: u64 = 10_000;
 
 pub struct ModuleTimers {
-    pub views: Views,
-    pub status: Arc<MemberStatus>,
-    pub clock: Arc<ReplicatedClock>,
-    pub handle: Arc<Handle>,
+    views: Views,
+    status: Arc<MemberStatus>,
+    clock: Arc<ReplicatedClock>,
+    handle: Arc<Handle>,
 }
 
 /// What to do at one point in time.
@@ -77,6 +79,11 @@ fn next_round(timers: usize, apply_time: Duration) -> usize {
 }
 
 impl ModuleTimers {
+    pub fn new(shared: &Shared<Outcome>, views: Views) -> Self {
+        let (status, clock) = (shared.status.clone(), shared.clock.clone());
+        ModuleTimers { views, status, clock, handle: shared.handles.own() }
+    }
+
     pub async fn run(self) {
         let (mut firing, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
         loop {

@@ -11,7 +11,9 @@ use std::num::NonZeroU64;
 use common::config::{Millis, parse, scalar};
 use common::{PREFIXES_QUERY, Prefix, argument, require, unknown_procedure};
 use instar_sdk::context::{self, Caller};
-use instar_sdk::{Config, ConfigError, Event, Module, Moment, Page, Rejection, Served, export};
+use instar_sdk::{
+    Config, ConfigError, Event, Module, Moment, Page, Procedure, Rejection, Served, export,
+};
 use serde::Deserialize;
 
 use journal::{Journal, is_published};
@@ -46,6 +48,8 @@ impl Module for Audit {
     const NAME: &'static str = "audit";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
     const SERVES: Served = Served::REACT;
+    const PROCEDURES: &'static [Procedure] =
+        &[Procedure::query("list", "Lists records of changes")];
 
     fn init(config: &[u8]) -> Result<(), ConfigError> {
         let settings: Settings = parse(config)?;
@@ -71,7 +75,7 @@ impl Module for Audit {
                 let publish = SETTINGS.get().publish.as_deref();
                 common::prefixes(publish.map(|it| Prefix::written("publish", it)).as_slice())
             }
-            _ => Err(unknown_procedure(procedure, "query `list`")),
+            _ => Err(unknown_procedure::<Self>(procedure)),
         }
     }
 

@@ -6,7 +6,7 @@ mod json;
 mod prefixes;
 mod reading;
 
-use instar_sdk::{Code, Operation, Rejection};
+use instar_sdk::{Code, Module, Operation, Rejection};
 
 pub use json::{Bytes, OwnedBytes, Time, argument, embed, respond, timestamp};
 pub use prefixes::{PREFIXES_QUERY, Prefix, prefixes};
@@ -30,12 +30,11 @@ pub fn single_key_range(operation: &Operation) -> Option<&[u8]> {
     (end.split_last() == Some((&0, &key[..]))).then_some(&key[..])
 }
 
-/// `known` lists what the module offers.
-pub fn unknown_procedure(procedure: &str, known: &str) -> Rejection {
-    Rejection::new(
-        Code::Unimplemented,
-        format!("there is no such procedure {procedure:?}: {known}"),
-    )
+/// The message lists what the module offers.
+pub fn unknown_procedure<M: Module>(procedure: &str) -> Rejection {
+    let known = Vec::from_iter(M::PROCEDURES.iter().map(|it| format!("{} `{}`", it.kind, it.name)));
+    let message = format!("there is no such procedure {procedure:?}: {}", known.join(", "));
+    Rejection::new(Code::Unimplemented, message)
 }
 
 /// For a cursor that this query did not return.

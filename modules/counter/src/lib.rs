@@ -4,10 +4,10 @@ use std::borrow::Cow;
 use std::num::NonZeroU32;
 
 use common::{argument, quoted, respond, unknown_procedure};
-use instar_sdk::{Code, ConfigError, Module, Moment, Page, Rejection, Served, export, kv};
+use instar_sdk::{
+    Code, ConfigError, Module, Moment, Page, Procedure, Rejection, Served, export, kv,
+};
 use serde::{Deserialize, Serialize};
-
-const PROCEDURES: &str = "call `add` or `next`, or query `get`";
 
 pub struct Counter;
 
@@ -50,6 +50,11 @@ impl Module for Counter {
     const NAME: &'static str = "counter";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
     const SERVES: Served = Served::CALL;
+    const PROCEDURES: &'static [Procedure] = &[
+        Procedure::call("add", "Adds to a counter, and returns its value"),
+        Procedure::call("next", "Reserves consecutive numbers"),
+        Procedure::query("get", "Returns a counter's value"),
+    ];
 
     fn init(config: &[u8]) -> Result<(), ConfigError> {
         common::config::check_empty(config)?;
@@ -66,14 +71,14 @@ impl Module for Counter {
                 let last = add(&Add { key, by: Some(count), min: None, max: None })?;
                 respond(&Numbers { first: last - (count - 1), last })
             }
-            _ => Err(unknown_procedure(procedure, PROCEDURES)),
+            _ => Err(unknown_procedure::<Self>(procedure)),
         }
     }
 
     fn query(procedure: &str, json: &[u8], _: &[u8], _: Moment) -> Result<Page, Rejection> {
         match procedure {
             "get" => Page::json(&Count { value: read(&argument::<Get>(json)?.key)?.0 }),
-            _ => Err(unknown_procedure(procedure, PROCEDURES)),
+            _ => Err(unknown_procedure::<Self>(procedure)),
         }
     }
 }

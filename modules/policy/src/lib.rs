@@ -13,7 +13,8 @@ use common::{PREFIXES_QUERY, Prefix, argument, quoted, unknown_procedure};
 use expression::{Functions, Variables};
 use instar_sdk::context::{self, Caller};
 use instar_sdk::{
-    Config, ConfigError, Module, Moment, Operation, Page, Rejection, Served, export, warn,
+    Config, ConfigError, Module, Moment, Operation, Page, Procedure, Rejection, Served, export,
+    warn,
 };
 
 use rule::{Put, Rule};
@@ -47,6 +48,8 @@ impl Module for Policy {
     const NAME: &'static str = "policy";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
     const SERVES: Served = Served::ADMIT;
+    const PROCEDURES: &'static [Procedure] =
+        &[Procedure::query("violations", "Lists the existing keys that break a rule")];
 
     fn init(config: &[u8]) -> Result<(), ConfigError> {
         RULES.set(config::compile(config)?);
@@ -85,7 +88,7 @@ impl Module for Policy {
         match procedure {
             "violations" => violations::page(Request { rules, caller }, &argument(json)?, cursor),
             PREFIXES_QUERY => common::prefixes(&rules.prefixes),
-            _ => Err(unknown_procedure(procedure, "query `violations`")),
+            _ => Err(unknown_procedure::<Self>(procedure)),
         }
     }
 }

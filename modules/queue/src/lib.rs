@@ -7,7 +7,11 @@ use std::num::{NonZeroU32, NonZeroU64};
 
 use common::config::{Millis, parse, scalar};
 use common::{PAGE_BYTES, argument, embed, respond, timestamp, unknown_procedure};
-use instar_sdk::{Code, Config, ConfigError, Module, Moment, Page, Rejection, Served, export};
+use instar_sdk::{
+    Code, Config, ConfigError, Module, Moment, Page, Procedure, Rejection, Served, Wait, export,
+    split_path,
+};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -22,8 +26,6 @@ const JOBS_AT_ONCE: u32 = 100;
 /// dead-letter queue.
 const DEAD_AT_ONCE: u32 = 100;
 const DEAD_SUFFIX: &str = ".dead";
-const PROCEDURES: &str = "call `push`, `take`, `ack`, `extend`, `release`, `purge` or `redrive`, \
-                          or query `length` or `peek`";
 
 pub struct Queue;
 
@@ -45,14 +47,40 @@ impl Default for Settings {
 
 static SETTINGS: Config<Settings> = Config::new();
 
-/// Declares the argument of a procedure, which always names a queue.
+/// The argument of a procedure.
+trait Request: DeserializeOwned {
+    fn queue(&mut self) -> &mut String;
+}
+
+/// Parses an argument. The queue is named there or in the procedure's path.
+fn parsed<T: Request>(path: Option<&str>, json: &[u8]) -> Result<T, Rejection> {
+    let mut request: T = argument(json)?;
+    match (path, request.queue()) {
+        (Some(path), queue) if queue.is_empty() => path.clone_into(queue),
+        // A client may have permission for this path alone.
+        (Some(path), queue) if queue != path => {
+            return Err(Rejection::invalid_argument("`queue` differs from the name in the path"));
+        }
+        _ => {}
+    }
+    Ok(request)
+}
+
+/// Declares a [`Request`].
 macro_rules! request {
     ($name:ident { $($(#[$attribute:meta])* $field:ident: $type:ty),* $(,)? }) => {
         #[derive(Deserialize)]
         #[serde(deny_unknown_fields)]
         struct $name {
+            #[serde(default)]
             queue: String,
             $($(#[$attribute])* $field: $type),*
+        }
+
+        impl Request for $name {
+            fn queue(&mut self) -> &mut String {
+                &mut self.queue
+            }
         }
     };
 }
@@ -63,7 +91,7 @@ request!(Push {
     delay: Option<Millis>,
     jobs: Option<Vec<bulk::NewJob>>,
 });
-request!(Take { count: Option<NonZeroU32>, timeout: Option<Millis> });
+request!(Take { count: Option<NonZeroU32>, timeout: Option<Millis>, wait: Option<Millis> });
 request!(Ack { id: Option<u64>, token: Option<u64>, jobs: Option<Vec<bulk::Receipt>> });
 request!(Extend { id: u64, token: u64, timeout: Option<Millis> });
 request!(Release { id: u64, token: u64, delay: Option<Millis> });
@@ -102,6 +130,17 @@ impl Module for Queue {
     const NAME: &'static str = "queue";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
     const SERVES: Served = Served::CALL;
+    const PROCEDURES: &'static [Procedure] = &[
+        Procedure::call("push", "Adds jobs"),
+        Procedure::call("take", "Returns available jobs, or waits for one"),
+        Procedure::call("ack", "Deletes jobs that are done"),
+        Procedure::call("extend", "Starts a taken job's timeout again"),
+        Procedure::call("release", "Returns a taken job to the queue"),
+        Procedure::call("purge", "Deletes jobs"),
+        Procedure::call("redrive", "Moves dead jobs back"),
+        Procedure::query("length", "Counts the jobs"),
+        Procedure::query("peek", "Shows the next jobs"),
+    ];
 
     fn init(config: &[u8]) -> Result<(), ConfigError> {
         let settings: Settings = parse(config)?;
@@ -114,13 +153,13 @@ impl Module for Queue {
     }
 
     fn call(procedure: &str, json: &[u8], moment: Moment) -> Result<Vec<u8>, Rejection> {
-        let now_ms = moment.time_ms;
-        match procedure {
-            "push" => return push_any(argument(json)?, now_ms),
-            "take" => return respond(&take(&argument(json)?, now_ms)?),
-            "purge" => return respond(&bulk::purge(&argument(json)?)?),
-            "redrive" => return respond(&bulk::redrive(&argument(json)?, now_ms)?),
-            "ack" => match argument(json)? {
+        let ((name, path), now_ms) = (split_path(procedure), moment.time_ms);
+        match name {
+            "push" => return push_any(parsed(path, json)?, now_ms),
+            "take" => return respond(&take(&parsed(path, json)?, now_ms)?),
+            "purge" => return respond(&bulk::purge(&parsed(path, json)?)?),
+            "redrive" => return respond(&bulk::redrive(&parsed(path, json)?, now_ms)?),
+            "ack" => match parsed(path, json)? {
                 Ack { queue, id: Some(id), token: Some(token), jobs: None } => {
                     Rows(&queue).remove(held(&queue, id, token)?)?;
                 }
@@ -130,28 +169,29 @@ impl Module for Queue {
                 _ => return Err(Rejection::invalid_argument("pass `id` and `token`, or `jobs`")),
             },
             "extend" => {
-                let Extend { queue, id, token, timeout } = argument(json)?;
+                let Extend { queue, id, token, timeout } = parsed(path, json)?;
                 Rows(&queue).reschedule(held(&queue, id, token)?, now_ms, timeout_ms(timeout)?)?;
             }
             "release" => {
-                let Release { queue, id, token, delay } = argument(json)?;
+                let Release { queue, id, token, delay } = parsed(path, json)?;
                 let mut job = held(&queue, id, token)?;
                 job.token = 0;
                 Rows(&queue).reschedule(job, now_ms, delay.map_or(0, |delay| delay.0))?;
             }
-            _ => return Err(unknown_procedure(procedure, PROCEDURES)),
+            _ => return Err(unknown_procedure::<Self>(procedure)),
         }
         Ok(b"{}".to_vec())
     }
 
     fn query(procedure: &str, json: &[u8], _: &[u8], _: Moment) -> Result<Page, Rejection> {
-        match procedure {
+        let (name, path) = split_path(procedure);
+        match name {
             "length" => {
-                let Length { queue } = argument(json)?;
+                let Length { queue } = parsed(path, json)?;
                 Page::json(&json!({"length": open(&queue)?.length()?}))
             }
-            "peek" => Page::json(&peek(&argument(json)?)?),
-            _ => Err(unknown_procedure(procedure, PROCEDURES)),
+            "peek" => Page::json(&peek(&parsed(path, json)?)?),
+            _ => Err(unknown_procedure::<Self>(procedure)),
         }
     }
 }
@@ -252,7 +292,20 @@ fn take(request: &Take, now_ms: u64) -> Result<Jobs, Rejection> {
             }
         }
     }
-    Ok(taken)
+    match request.wait {
+        // Waiting would discard the moves to the dead-letter queue.
+        Some(Millis(wait_ms @ 1..)) if seen == 0 => Err(next_job(rows, now_ms, wait_ms)?.into()),
+        _ => Ok(taken),
+    }
+}
+
+/// Waits until a job is added, or one that is delayed or taken becomes available.
+fn next_job(rows: Rows<'_>, now_ms: u64, wait_ms: u64) -> Result<Wait, Rejection> {
+    let wait = Wait::new().row(rows.order_prefix()).timeout_ms(wait_ms, respond(&Jobs::default())?);
+    Ok(match rows.first(u64::MAX, 1)?.first() {
+        Some(job) => wait.after_ms(job.available_ms.saturating_sub(now_ms)),
+        None => wait,
+    })
 }
 
 /// Returns a job if `token` is that of its latest delivery.

@@ -27,7 +27,7 @@ pub fn next_serial() -> Result<u64, Rejection> {
 pub struct Job {
     pub id: u64,
     /// In replicated time.
-    available_ms: u64,
+    pub available_ms: u64,
     /// The same on the wall clock, for display. A query's replicated time is that of the last
     /// entry, which may be old.
     pub available_wall_ms: u64,
@@ -77,9 +77,14 @@ impl Rows<'_> {
         store::get(self.key(b'b', [job.id])).ok_or_else(incomplete)
     }
 
+    /// The prefix of the rows that hold the order of delivery.
+    pub fn order_prefix(self) -> Vec<u8> {
+        self.key(b'o', [])
+    }
+
     /// The first `count` jobs that are available before `before_ms`.
     pub fn first(self, before_ms: u64, count: u32) -> Result<Vec<Job>, Rejection> {
-        let start = self.key(b'o', []);
+        let start = self.order_prefix();
         let job = |(key, _): &(Vec<u8>, Vec<u8>)| {
             let ([_, id], _) = unpack(&key[start.len()..])?;
             self.job(id)?.ok_or_else(incomplete)

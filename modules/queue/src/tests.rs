@@ -202,3 +202,29 @@ fn largest_redrive_fits_one_call() {
     push_dead(large, 10, &"x".repeat(BODY_BYTES - 2));
     assert_eq!(call(large, "redrive", json!({})), Ok(json!({"moved": 8, "remaining": 2})));
 }
+
+#[test]
+fn path_names_the_queue_and_the_argument_cannot_name_another() {
+    let host = &mut host("");
+    host.call::<Queue>("push/q", r#"{"body":1}"#).unwrap();
+    assert_eq!(host.query::<Queue>("length/q", "").unwrap().concat(), br#"{"length":1}"#);
+    assert_eq!(call(host, "take/other", json!({})), Err(Code::InvalidArgument));
+    assert_eq!(host.call::<Queue>("take", "").unwrap_err().code, Code::InvalidArgument);
+    assert_eq!(call(host, "take/q", json!({})).unwrap()["jobs"][0]["body"], 1);
+}
+
+#[test]
+fn take_waits_for_a_push_or_for_the_next_job_to_be_available() {
+    let host = &mut host("max_attempts: 1");
+    let take = |host: &mut Host| host.call::<Queue>("take/q", r#"{"wait":"9s","timeout":"2s"}"#);
+    let wait = Wait::new().row("oq\0").timeout_ms(9_000, r#"{"jobs":[]}"#);
+    assert_eq!(take(host), Err(wait.clone().into()));
+    call(host, "push", json!({"body": 1, "delay": "5s"})).unwrap();
+    assert_eq!(take(host), Err(wait.clone().after_ms(5_000).into()));
+    host.pass_ms(5_000);
+    take(host).unwrap();
+    assert_eq!(take(host), Err(wait.after_ms(2_000).into()));
+    host.pass_ms(2_000);
+    assert_eq!(take(host).unwrap(), br#"{"jobs":[]}"#, "the job is dead now, which must be stored");
+    assert_eq!(call(host, "length", json!({"queue": "q.dead"})), Ok(json!({"length": 1})));
+}

@@ -12,16 +12,14 @@ use common::{
 };
 use instar_sdk::context::{self, Caller};
 use instar_sdk::{
-    Config, ConfigError, Event, Module, Moment, Operation, Page, Rejection, Served, export, kv,
-    store,
+    Config, ConfigError, Event, Module, Moment, Operation, Page, Procedure, Rejection, Served,
+    export, kv, store,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use config::Per;
 use ledger::{ACCOUNTS, Charge};
-
-const PROCEDURES: &str = "call `recount`, or query `usage`";
 
 pub struct Quota;
 
@@ -75,6 +73,10 @@ impl Module for Quota {
     const NAME: &'static str = "quota";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
     const SERVES: Served = Served::CALL.and(Served::ADMIT).and(Served::REACT);
+    const PROCEDURES: &'static [Procedure] = &[
+        Procedure::call("recount", "Counts the existing keys again"),
+        Procedure::query("usage", "Lists what each quota has used"),
+    ];
 
     fn init(config: &[u8]) -> Result<(), ConfigError> {
         let all = config::read(config)?;
@@ -96,7 +98,7 @@ impl Module for Quota {
 
     fn call(procedure: &str, json: &[u8], _: Moment) -> Result<Vec<u8>, Rejection> {
         if procedure != "recount" {
-            return Err(common::unknown_procedure(procedure, PROCEDURES));
+            return Err(common::unknown_procedure::<Self>(procedure));
         }
         let NoFields {} = argument(json)?;
         for quota in QUOTAS.get().all.iter().filter(|quota| quota.per != Per::User) {
@@ -116,7 +118,7 @@ impl Module for Quota {
             return common::prefixes(&all.collect::<Vec<_>>());
         }
         if procedure != "usage" {
-            return Err(common::unknown_procedure(procedure, PROCEDURES));
+            return Err(common::unknown_procedure::<Self>(procedure));
         }
         let NoFields {} = argument(json)?;
         report(QUOTAS.get(), cursor)

@@ -15,8 +15,8 @@ use common::{
 };
 use instar_sdk::context::{self, Caller};
 use instar_sdk::{
-    Code, Config, ConfigError, Event, Module, Moment, Operation, Page, Rejection, Served, export,
-    kv,
+    Code, Config, ConfigError, Event, Module, Moment, Operation, Page, Procedure, Rejection,
+    Served, export, kv,
 };
 use serde::Deserialize;
 
@@ -83,6 +83,8 @@ impl Module for RateLimit {
     const NAME: &'static str = "rate-limit";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
     const SERVES: Served = Served::CALL.and(Served::ADMIT).and(Served::REACT);
+    const PROCEDURES: &'static [Procedure] =
+        &[Procedure::call("take", "Takes tokens from a bucket")];
 
     fn init(config: &[u8]) -> Result<(), ConfigError> {
         let File { buckets, writes } = parse(config)?;
@@ -96,7 +98,7 @@ impl Module for RateLimit {
     fn call(procedure: &str, json: &[u8], moment: Moment) -> Result<Vec<u8>, Rejection> {
         match procedure {
             "take" => take(&argument(json)?, moment.time_ms),
-            _ => Err(unknown_procedure(procedure, "call `take`")),
+            _ => Err(unknown_procedure::<Self>(procedure)),
         }
     }
 
@@ -126,7 +128,7 @@ impl Module for RateLimit {
     fn query(procedure: &str, _: &[u8], _: &[u8], _: Moment) -> Result<Page, Rejection> {
         match procedure {
             PREFIXES_QUERY => common::prefixes(PREFIXES.get()),
-            _ => Err(unknown_procedure(procedure, "call `take`")),
+            _ => Err(unknown_procedure::<Self>(procedure)),
         }
     }
 

@@ -5,7 +5,7 @@ mod list;
 
 use common::{argument, unknown_procedure};
 use expression::Functions;
-use instar_sdk::{Config, ConfigError, Module, Moment, Page, Rejection, Served, export};
+use instar_sdk::{Config, ConfigError, Module, Moment, Page, Procedure, Rejection, Served, export};
 
 pub struct Search;
 
@@ -15,6 +15,10 @@ impl Module for Search {
     const NAME: &'static str = "search";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
     const SERVES: Served = Served::NONE;
+    const PROCEDURES: &'static [Procedure] = &[
+        Procedure::query("find", "Lists the keys whose values match a filter"),
+        Procedure::query("list", "Lists one level of a hierarchy"),
+    ];
 
     fn init(config: &[u8]) -> Result<(), ConfigError> {
         common::config::check_empty(config)?;
@@ -27,7 +31,7 @@ impl Module for Search {
         match procedure {
             "find" => find::page(&argument(json)?, cursor, FUNCTIONS.get()),
             "list" => list::page(&argument(json)?, cursor),
-            _ => Err(unknown_procedure(procedure, "query `find` or `list`")),
+            _ => Err(unknown_procedure::<Self>(procedure)),
         }
     }
 }

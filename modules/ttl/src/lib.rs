@@ -8,8 +8,8 @@ use common::config::{Millis, Scalar, check_unique, keyword, parse, scalar};
 use common::{PREFIXES_QUERY, Prefix, argument, pack, quoted, require, unknown_procedure, unpack};
 use instar_sdk::kv::{self, KeyValue};
 use instar_sdk::{
-    Config, ConfigError, Event, Module, Moment, Operation, Page, Rejection, Served, export, log,
-    timer,
+    Config, ConfigError, Event, Module, Moment, Operation, Page, Procedure, Rejection, Served,
+    export, log, timer,
 };
 use serde::Deserialize;
 
@@ -69,6 +69,8 @@ impl Module for Ttl {
     const NAME: &'static str = "ttl";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
     const SERVES: Served = Served::CALL.and(Served::ADMIT).and(Served::REACT);
+    const PROCEDURES: &'static [Procedure] =
+        &[Procedure::call("adopt", "Makes existing keys expire too")];
 
     fn init(config: &[u8]) -> Result<(), ConfigError> {
         let Rules { mut rules } = parse(config)?;
@@ -108,7 +110,7 @@ impl Module for Ttl {
 
     fn call(procedure: &str, json: &[u8], _: Moment) -> Result<Vec<u8>, Rejection> {
         if procedure != "adopt" {
-            return Err(unknown_procedure(procedure, "call `adopt`"));
+            return Err(unknown_procedure::<Self>(procedure));
         }
         let prefixes = match &argument::<Adopt>(json)?.prefix {
             Some(prefix) => vec![prefix.clone()],
@@ -127,7 +129,7 @@ impl Module for Ttl {
     fn query(procedure: &str, _: &[u8], _: &[u8], _: Moment) -> Result<Page, Rejection> {
         match procedure {
             PREFIXES_QUERY => common::prefixes(PREFIXES.get()),
-            _ => Err(unknown_procedure(procedure, "call `adopt`")),
+            _ => Err(unknown_procedure::<Self>(procedure)),
         }
     }
 

@@ -183,6 +183,14 @@ func (h *Host) Advance(d time.Duration) {
 	}
 }
 
+// Activate runs all steps of OnActivate, as after the activation of a new version. Other timers that
+// are due fire too.
+func (h *Host) Activate() {
+	h.t.Helper()
+	h.timers[instar.ActivationTimer] = timer{due: h.moment.Time}
+	h.Advance(0)
+}
+
 // Get returns a key, or nil if it does not exist.
 func (h *Host) Get(key string) *instar.KeyValue {
 	if found, ok := h.keys[key]; ok {

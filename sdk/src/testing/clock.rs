@@ -5,6 +5,7 @@ use super::run::Export;
 use crate::context::Caller;
 use crate::error::Rejection;
 use crate::module::Module;
+use crate::reserved::ACTIVATE_TIMER;
 
 /// More firings than this at one instant are taken to be a timer that sets itself endlessly.
 const MAX_FIRINGS_AT_ONCE: usize = 100_000;
@@ -69,6 +70,15 @@ impl Host {
         fired
     }
 
+    /// Runs all steps of [`Module::ON_ACTIVATE`], as after the activation of a new version, and
+    /// returns them. Other timers that are due fire too.
+    pub fn activate<M: Module>(&mut self) -> Vec<Fired> {
+        assert!(M::ON_ACTIVATE.is_some(), "the module has no `ON_ACTIVATE`");
+        let mut steps = vec![self.run_timer::<M>(ACTIVATE_TIMER.into(), &[])];
+        steps.extend(self.advance::<M>(0));
+        steps
+    }
+
     fn next_due(&self) -> Option<(u64, Due)> {
         let leases = self.state.leases.iter();
         let leases = leases.filter_map(|(id, expiry)| Some(((*expiry)?.due_ms, Due::Lease(*id))));
@@ -85,8 +95,12 @@ impl Host {
             timer.due_ms = timer.due_ms.saturating_add((missed + 1).saturating_mul(timer.every_ms));
             timers.insert(name.clone(), timer);
         }
-        let caller = Caller::Timer(M::NAME.to_owned());
-        let result = self.transact::<M>(Export::Timer(&name, &payload), &caller).map(drop);
+        self.run_timer::<M>(name, &payload)
+    }
+
+    fn run_timer<M: Module>(&mut self, name: Vec<u8>, payload: &[u8]) -> Fired {
+        let (time_ms, caller) = (self.time_ms, Caller::Timer(M::NAME.to_owned()));
+        let result = self.transact::<M>(Export::Timer(&name, payload), &caller).map(drop);
         Fired { name, time_ms, result }
     }
 }

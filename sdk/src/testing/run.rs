@@ -13,6 +13,7 @@ use crate::config::{self, Values};
 use crate::context::Caller;
 use crate::error::{Code, Rejection};
 use crate::module::{Event, Module, Moment, Operation};
+use crate::reserved;
 use crate::warnings;
 
 /// The real host's default fuel for an entry, for a page of a query, and for `init`.
@@ -155,7 +156,7 @@ fn invoke<M: Module>(invocation: Invocation<'_>) -> Result<Reply, Rejection> {
             .map_err(|error| Rejection::new(Code::InvalidArgument, error.to_string()))?,
         Export::Call(procedure, argument) => reply.body = M::call(procedure, argument, moment)?,
         Export::Query(procedure, argument, cursor) => {
-            let page = M::query(procedure, argument, cursor, moment)?;
+            let page = reserved::query::<M>(procedure, argument, cursor, moment)?;
             (reply.body, reply.next) = (page.body, page.next);
         }
         Export::Admit(operations) => {
@@ -167,7 +168,7 @@ fn invoke<M: Module>(invocation: Invocation<'_>) -> Result<Reply, Rejection> {
             }
         }
         Export::React(events) => M::react(events, moment),
-        Export::Timer(name, payload) => M::on_timer(name, payload, moment)?,
+        Export::Timer(name, payload) => reserved::on_timer::<M>(name, payload, moment)?,
     }
     Ok(reply)
 }

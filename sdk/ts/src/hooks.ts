@@ -1,10 +1,14 @@
 // Calls a module's hooks and checks their results, for both the Wasm runtime and the test host.
 
-import { bytes } from "./data.ts";
+import { bytes, text } from "./data.ts";
 import { Code, Rejection } from "./errors.ts";
 import type { Event, Module, Moment, Operation } from "./module.ts";
+import { timer } from "./timer.ts";
 
 const EMPTY = new Uint8Array();
+/** The query and the timer whose names the host reserves. */
+const DESCRIBE_QUERY = "instar.describe";
+export const ACTIVATE_TIMER = "instar.activate";
 
 export class Hooks<Config> {
   readonly module: Module<Config>;
@@ -25,14 +29,15 @@ export class Hooks<Config> {
   }
 
   call(procedure: string, argument: Uint8Array, moment: Moment): Uint8Array {
-    const run = find(this.module.procedures, procedure);
-    const result = synchronous(run(argument, { config: this.#config, moment }));
+    const [run, path] = find(this.module.procedures, procedure);
+    const result = synchronous(run(argument, { config: this.#config, moment, path }));
     return result === undefined ? EMPTY : bytes(result);
   }
 
   query(procedure: string, argument: Uint8Array, cursor: Uint8Array, moment: Moment) {
-    const run = find(this.module.queries, procedure);
-    const page = synchronous(run(argument, { config: this.#config, moment, cursor }));
+    if (procedure === DESCRIBE_QUERY) return { body: bytes(this.#describe()), next: EMPTY };
+    const [run, path] = find(this.module.queries, procedure);
+    const page = synchronous(run(argument, { config: this.#config, moment, cursor, path }));
     if (typeof page === "string" || page instanceof Uint8Array) {
       return { body: bytes(page), next: EMPTY };
     }
@@ -48,14 +53,38 @@ export class Hooks<Config> {
   }
 
   onTimer(name: Uint8Array, payload: Uint8Array, moment: Moment): void {
+    if (this.module.onActivate && text(name) === ACTIVATE_TIMER) {
+      const next = synchronous(this.module.onActivate(payload, { config: this.#config, moment }));
+      if (next !== undefined) timer.set(ACTIVATE_TIMER, { afterMs: 0, payload: next });
+      return;
+    }
     if (!this.module.onTimer) throw new Rejection(Code.Unimplemented, "there is no onTimer hook");
     synchronous(this.module.onTimer(name, payload, { config: this.#config, moment }));
   }
+
+  /** Lists the procedures for `instarctl module describe`, and tells the host of the hook. */
+  #describe(): string {
+    const listed = (kind: string, all: object = {}) =>
+      Object.keys(all)
+        .sort()
+        .map((name) => ({ name, kind }));
+    const procedures = [
+      ...listed("call", this.module.procedures),
+      ...listed("query", this.module.queries),
+    ];
+    const description = { procedures, on_activate: this.module.onActivate !== undefined };
+    return JSON.stringify({ [DESCRIBE_QUERY]: description });
+  }
 }
 
-function find<T>(procedures: Record<string, T> | undefined, name: string): T {
+/** Returns a procedure and its path. */
+function find<T>(procedures: Record<string, T> | undefined, name: string): [T, string | undefined] {
+  const slash = name.indexOf("/");
+  const path = slash < 0 ? undefined : name.slice(slash + 1);
+  const keys = path === undefined ? [name] : [name, `${name.slice(0, slash)}/*`];
   // The name comes from a client, and must not select an inherited method such as `toString`.
-  if (procedures && Object.hasOwn(procedures, name)) return procedures[name];
+  const key = keys.find((it) => procedures && Object.hasOwn(procedures, it));
+  if (procedures && key !== undefined) return [procedures[key], path];
   throw new Rejection(Code.Unimplemented, `there is no procedure ${JSON.stringify(name)}`);
 }
 

@@ -18,3 +18,4 @@ export {
 } from "./module.ts";
 export { type Row, store } from "./store.ts";
 export { type Schedule, timer } from "./timer.ts";
+export { type Condition, Wait } from "./wait.ts";

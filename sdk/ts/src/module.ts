@@ -18,6 +18,11 @@ export interface Call<Config> {
   /** What `init` returned. */
   config: Config;
   moment: Moment;
+  /**
+   * For a procedure or query with a name such as `push/*`, what follows the first slash. Under a
+   * mount, operators grant permissions by path, so it must act only on what that names.
+   */
+  path?: string;
 }
 
 export interface Query<Config> extends Call<Config> {
@@ -65,7 +70,7 @@ export interface Module<Config = undefined> {
    */
   init?: (config: Uint8Array) => Config;
 
-  /** Procedures for `module call`. The writes of each form one revision. */
+  /** Procedures for `module call`. The writes of each form one revision. It may throw a `Wait`. */
   procedures?: Record<string, (argument: Uint8Array, call: Call<Config>) => Data | undefined>;
 
   /** Read-only procedures for `module query`. They run on one member, without a log entry. */
@@ -82,6 +87,13 @@ export interface Module<Config = undefined> {
 
   /** Handles a timer that is due. The timer has fired even if this throws. */
   onTimer?: (name: Uint8Array, payload: Uint8Array, call: Call<Config>) => undefined;
+
+  /**
+   * Runs once after a new version is activated, for example to migrate rows. It is called in steps,
+   * each with the cursor that the previous one has returned, until it returns none. Each step is a
+   * log entry like a timer's, and calls are served between them. An exception ends them.
+   */
+  onActivate?: (cursor: Uint8Array, call: Call<Config>) => Data | undefined;
 }
 
 /** Returns `module`. It lets TypeScript infer the types of the hooks' parameters. */

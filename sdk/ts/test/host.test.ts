@@ -14,6 +14,7 @@ import {
   store,
   text,
   timer,
+  Wait,
 } from "instar-sdk";
 import { Host } from "instar-sdk/testing";
 
@@ -211,4 +212,35 @@ test("inherited methods are not procedures, and hooks cannot be async", () => {
   assert.throws(() => host.call("toString"), { code: Code.Unimplemented });
   assert.throws(() => host.query("later"), { code: Code.Unimplemented });
   assert.throws(() => host.call("later"), /must not be async/);
+});
+
+test("a wait has the documented format", () => {
+  const rows = [Uint8Array.of(0, 255)];
+  const wait = new Wait({ keys: ["/a", ""], rows, afterMs: 5, timeoutMs: 30000, result: "{}" });
+  const message = "instar.wait key=2f61 key= row=00ff after_ms=5 timeout_ms=30000 result=7b7d";
+  assert.deepEqual([wait.code, wait.message], [Code.FailedPrecondition, message]);
+});
+
+test("only a procedure that asks for a path gets one", () => {
+  const host = start({ procedures: { "push/*": (_, { path }) => path, plain: () => "" } });
+  assert.equal(text(host.call("push/a/b")), "a/b");
+  assert.throws(() => host.call("plain/a"), { code: Code.Unimplemented });
+  const procedures = ["plain", "push/*"].map((name) => ({ name, kind: "call" }));
+  assert.deepEqual(JSON.parse(host.query("instar.describe").map(text).join("")), {
+    "instar.describe": { procedures, on_activate: false },
+  });
+});
+
+test("the activation hook runs in steps", () => {
+  const { host, run } = scripted({
+    onActivate(cursor) {
+      store.put(`step${text(cursor)}`, "");
+      return cursor.length < 2 ? `${text(cursor)}+` : undefined;
+    },
+  });
+  host.activate();
+  run(() => {
+    assert.notEqual(store.get("step++"), undefined);
+    assert.equal(store.get("step+++"), undefined);
+  });
 });

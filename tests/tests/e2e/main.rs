@@ -39,6 +39,7 @@ mod membership;
 mod membership_differential;
 mod metrics;
 mod migration;
+mod module_calls;
 mod module_faults;
 mod module_settings;
 mod modules;
@@ -313,6 +314,7 @@ fn main() -> ExitCode {
         damage::CASES,
         faults::CASES,
         load::CASES,
+        module_calls::CASES,
         module_faults::CASES,
         module_settings::CASES,
         recovery::CASES,

@@ -8,7 +8,7 @@ use std::process::Command;
 use self::Phase::{Background, Compile, Test};
 use self::Tier::{Default, Full};
 use crate::{
-    compat, console, e2e, fuzz, go, kubernetes, library, manifests, setup, sim, typescript,
+    compat, console, e2e, fuzz, go, kubernetes, library, manifests, python, setup, sim, typescript,
 };
 
 pub struct Step {
@@ -52,6 +52,7 @@ pub const STEPS: &[Step] = &[
     step(BUILD, (Default, Compile), "the test build of all binaries and tests", build),
     step("go", (Default, Background), "gofmt, go vet and the tests of the Go code", go::run),
     step("typescript", (Default, Background), "tsc, ESLint and the SDK's tests", typescript::run),
+    step("python", (Default, Background), "ruff and mypy", python::run),
     step("manifests", (Default, Background), "the files in compose/", manifests::run),
     step("etcd", (Default, Background), "compiles the real etcd, for comparisons", build_etcd),
     step("unit", (Default, Test), "unit tests and examples in doc comments", unit),

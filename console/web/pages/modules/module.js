@@ -114,6 +114,7 @@ function overview(name, signal) {
         ["Version", component?.version],
         ["Size", size(component?.size_bytes)],
         ["Grants", grantList(module)],
+        ["Mount", module.settings?.mount ? code(module.settings.mount) : "None"],
         ["Digest", code(digestName(module.digest))],
       ]);
       const failures = module.failures

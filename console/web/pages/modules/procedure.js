@@ -1,13 +1,13 @@
-// Calls or queries a module's procedure, and shows the result.
+// Lists a module's procedures, calls or queries one, and shows the result.
 
 import { call } from "../../api/client.js";
-import { decode, encode, fromText } from "../../lib/bytes.js";
+import { decode, encode, fromText, text } from "../../lib/bytes.js";
 import { count } from "../../lib/format.js";
 import { mayWrite } from "../../state/session.js";
 import { fill, h } from "../../ui/dom.js";
 import { button } from "../../ui/feedback.js";
 import { field, form, input, select, submit, textarea } from "../../ui/form.js";
-import { card, muted } from "../../ui/parts.js";
+import { card, muted, row, table } from "../../ui/parts.js";
 import { valueView } from "../../ui/value.js";
 import { EXAMPLES } from "./parts.js";
 
@@ -16,6 +16,27 @@ const KINDS = [
   ["query", "Query: only reads"],
   ["call", "Call: may write"],
 ];
+
+const DESCRIBE = "instar.describe";
+/** @type {import("../../ui/parts.js").Column[]} */
+const COLUMNS = ["Name", "Kind", "Purpose"];
+
+/**
+ * @param {string} name @param {AbortSignal} signal
+ * @param {(chosen: Api.Described) => void} choose
+ */
+async function procedureList(name, signal, choose) {
+  const request = { name, procedure: DESCRIBE, argument: "" };
+  const { result } = await call("Module/Query", request, { signal });
+  /** @type {unknown} */
+  const parsed = JSON.parse(text(decode(result)));
+  const response = /** @type {Record<string, { procedures: Api.Described[] }>} */ (parsed);
+  const rows = response[DESCRIBE].procedures.map((it) => {
+    const cells = [button(`${it.name}`, () => choose(it), "small"), `${it.kind}`];
+    return row(COLUMNS, `${it.kind} ${it.name}`, [...cells, `${it.summary ?? ""}`]);
+  });
+  return card("Calls and queries", "", table("Calls and queries", COLUMNS, rows));
+}
 
 /** @param {string} name @param {AbortSignal} signal */
 export function procedureView(name, signal) {
@@ -53,5 +74,16 @@ export function procedureView(name, signal) {
       argument: encode(fromText(argument.value)),
     });
   });
-  return [card("", "", request), output];
+  const listed = h("div", "stack");
+  const choose = (/** @type {Api.Described} */ chosen) => {
+    procedure.value = chosen.name;
+    if (mayWrite()) kind.value = chosen.kind;
+    argument.focus();
+  };
+  // The form works without the list, which a module need not have and a role may not read.
+  void procedureList(name, signal, choose).then(
+    (list) => fill(listed, list),
+    () => fill(listed, muted("The module's procedures cannot be listed.")),
+  );
+  return [card("", "", request), output, listed];
 }

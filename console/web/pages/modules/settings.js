@@ -49,6 +49,7 @@ function settingsFields(name, settings) {
     rows: 2,
     class: "mono",
   });
+  const mount = input({ class: "mono", placeholder: `/rpc/${name}/`, value: settings.mount ?? "" });
   const [fuel, queryFuel] = [settings.fuel, settings.query_fuel].map((it) =>
     budget(Number(it ?? 0)),
   );
@@ -63,6 +64,7 @@ function settingsFields(name, settings) {
   const read = () => ({
     config: encode(fromText(config.value)),
     permissions: { roles: lines(roles).map(parseRole) },
+    mount: mount.value.trim(),
     fuel: whole(Number(fuel.value)),
     query_fuel: whole(Number(queryFuel.value)),
     memory_bytes: whole(Number(memory.value) * MIB),
@@ -82,6 +84,7 @@ function settingsFields(name, settings) {
       roles,
       "One per line, as ROLE or ROLE:PROCEDURE,… The root role always may.",
     ),
+    mount: field("Mount", mount, "Optional. Any etcd client can call it under this key prefix."),
     advanced: [
       h(
         "div",
@@ -124,6 +127,7 @@ export function activationForm(name, module) {
     all.element,
     settings.config,
     settings.roles,
+    settings.mount,
     h(
       "details",
       "",

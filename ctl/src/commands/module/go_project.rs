@@ -56,7 +56,9 @@ const SDK: Files = embed!("sdk/go":
     "kv.go",
     "memory_wasip1.go",
     "module.go",
+    "reserved.go",
     "store.go",
+    "wait.go",
 );
 
 /// The same sources give the same bytes, and so the same digest, in any directory or checkout.

@@ -94,13 +94,16 @@ pub async fn activate(mut invocation: Invocation) -> Result<(), Failure> {
 
 pub async fn configure(mut invocation: Invocation) -> Result<(), Failure> {
     let (name, settings) = (name(&invocation)?, settings::changes(&invocation)?);
-    if settings.is_none() {
+    let Some(changes) = settings else {
         let hint = "`module configure --help` lists the settings, and `module list` shows them";
         return Err(Failure::arguments("module configure command needs a setting").with_hint(hint));
-    }
+    };
     let (client, output) = connect_for_long_request(&mut invocation).await?;
-    let request = pb::ConfigureModuleRequest { name, settings };
-    output.print(&Reply::Modules(rpc!(client, Never, module.configure(request))?))
+    let request =
+        pb::ConfigureModuleRequest { name: name.clone(), settings: Some(changes.clone()) };
+    let modules = rpc!(client, Never, module.configure(request))?;
+    settings::check_applied(&modules, &name, &changes)?;
+    output.print(&Reply::Modules(modules))
 }
 
 /// Downloads a module's component, or prints its configuration.

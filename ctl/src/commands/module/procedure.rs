@@ -1,4 +1,4 @@
-//! `module call` and `module query`. They send no admin request, so any user whom the module's
+//! `module call`, `query` and `describe`. They send no admin request, so any user whom the module's
 //! permissions admit can run them.
 
 use std::io::{IsTerminal as _, Read as _};
@@ -7,7 +7,9 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
+use instar_config::logging::one_line;
 use proto::instar::v1 as pb;
+use serde_json::Value;
 use tonic::Code;
 
 use crate::command_line::Invocation;
@@ -19,9 +21,41 @@ use crate::output::{Format, line, result_json, write_out};
 /// The time for one page, unless `--command-timeout` is given. The default budget of a page allows
 /// more than that flag's default.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The query in which a module lists its procedures, and the field of its response.
+const DESCRIBE: &str = "instar.describe";
+
+pub async fn describe(mut invocation: Invocation) -> Result<(), Failure> {
+    let name = super::name(&invocation)?;
+    let (client, output) = connect(&mut invocation).await?;
+    let undescribed = || {
+        Failure::error(format!("the module {name:?} does not list its procedures"))
+            .with_hint("see its documentation; docs/modules.md says how a module lists them")
+    };
+    let (name, procedure) = (name.clone(), DESCRIBE.to_owned());
+    let request = pb::QueryModuleRequest { name, procedure, ..Default::default() };
+    let page = match rpc!(client, Read, module.query(request.clone())) {
+        Err(failure) if failure.has_code(Code::Unimplemented) => return Err(undescribed()),
+        page => page?,
+    };
+    let response: Value = serde_json::from_slice(&page.result).map_err(|_| undescribed())?;
+    let procedures = response[DESCRIBE]["procedures"].as_array().ok_or_else(undescribed)?;
+    if output.format == Format::Json {
+        return line(response[DESCRIBE].to_string());
+    }
+    let text = |it: &Value, field: &str| one_line(it[field].as_str().unwrap_or_default());
+    let width = procedures.iter().map(|it| text(it, "name").chars().count()).max().unwrap_or(0);
+    for procedure in procedures {
+        let [kind, name, summary] = ["kind", "name", "summary"].map(|it| text(procedure, it));
+        line(format!("{kind:5}  {name:width$}  {summary}").trim_end())?;
+    }
+    if procedures.is_empty() { line("no procedures") } else { Ok(()) }
+}
 
 pub async fn call(mut invocation: Invocation) -> Result<(), Failure> {
-    let (name, procedure, argument) = arguments(&invocation)?;
+    let (name, mut procedure, argument) = arguments(&invocation)?;
+    if invocation.is_given("request-id") {
+        procedure = format!("{procedure}?id={}", invocation.text("request-id"));
+    }
     let (client, output) = connect(&mut invocation).await?;
     let request = pb::CallModuleRequest { name, procedure, argument };
     let response = rpc!(client, Never, module.call(request)).map_err(without_version_hint)?;

@@ -103,8 +103,8 @@ impl Activation {
             }
         };
         let modules = with_progress(output, activated, async || voters(client, name).await).await?;
-        if self.settings.is_some() {
-            settings::check_applied(&modules, name)?;
+        if let Some(changes) = &self.settings {
+            settings::check_applied(&modules, name, changes)?;
         }
         Ok(modules)
     }

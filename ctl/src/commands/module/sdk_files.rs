@@ -24,6 +24,7 @@ pub(super) const SDK: &[(&str, &str)] = sdk![
     "src/log.rs",
     "src/module.rs",
     "src/paging.rs",
+    "src/reserved.rs",
     "src/store.rs",
     "src/testing.rs",
     "src/testing/clock.rs",
@@ -34,6 +35,7 @@ pub(super) const SDK: &[(&str, &str)] = sdk![
     "src/testing/state.rs",
     "src/testing/wire.rs",
     "src/timer.rs",
+    "src/wait.rs",
     "src/warnings.rs",
 ];
 

@@ -53,8 +53,20 @@ pub(super) fn changes(invocation: &Invocation) -> Result<Option<pb::ModuleSettin
         warn_only: switch("warn-only"),
         unrestricted_queries: switch("unrestricted-queries"),
         permissions: permissions(&invocation.list("allow-role"), invocation.flag("root-only"))?,
+        mount: mount(text("mount"), invocation.flag("unmount"))?,
     };
     Ok((settings != pb::ModuleSettings::default()).then_some(settings))
+}
+
+/// An empty `--mount` is an error, because it may be an unset shell variable.
+fn mount(prefix: Option<String>, unmounts: bool) -> Result<Option<String>, Failure> {
+    match prefix {
+        None => Ok(unmounts.then(String::new)),
+        Some(_) if unmounts => Err(Failure::arguments("--unmount cannot be combined with --mount")),
+        Some(prefix) if prefix.ends_with('/') => Ok(Some(prefix)),
+        Some(prefix) => Err(Failure::arguments(format!("invalid --mount {prefix:?}"))
+            .with_hint("name a prefix that ends with a slash, such as /rpc/queue/")),
+    }
 }
 
 fn parse_size(text: &str) -> Result<u64, Failure> {
@@ -123,13 +135,23 @@ pub(super) async fn check_supported(client: &Client) -> Result<(), Failure> {
     }
 }
 
-/// Fails if the response to an activation shows that the server ignored the settings.
-pub(super) fn check_applied(modules: &pb::Modules, name: &str) -> Result<(), Failure> {
-    if modules.modules.iter().any(|module| module.name == name && module.settings.is_none()) {
-        let message = format!("{name} is active, but the server is too old to apply its settings");
-        return Err(Failure::error(message).with_hint(UPGRADE));
-    }
-    Ok(())
+/// Fails if the response to a change shows that the server ignored the settings.
+pub(super) fn check_applied(
+    modules: &pb::Modules,
+    name: &str,
+    changes: &pb::ModuleSettings,
+) -> Result<(), Failure> {
+    let ignored = match modules.modules.iter().find(|module| module.name == name) {
+        Some(pb::ModuleStatus { settings: None, .. }) => "its settings",
+        Some(pb::ModuleStatus { settings: Some(settings), .. })
+            if !changes.mount().is_empty() && settings.mount.is_none() =>
+        {
+            "--mount"
+        }
+        _ => return Ok(()),
+    };
+    let message = format!("{name} is installed, but the server is too old to apply {ignored}");
+    Err(Failure::error(message).with_hint(UPGRADE))
 }
 
 #[cfg(test)]
@@ -174,7 +196,10 @@ mod tests {
             let status = pb::ModuleStatus { name: "a".to_owned(), settings, ..Default::default() };
             pb::Modules { modules: vec![status], ..Default::default() }
         };
-        assert!(check_applied(&response(None), "a").is_err());
-        assert_eq!(check_applied(&response(Some(Default::default())), "a"), Ok(()));
+        let none = pb::ModuleSettings::default();
+        assert!(check_applied(&response(None), "a", &none).is_err());
+        assert_eq!(check_applied(&response(Some(none.clone())), "a", &none), Ok(()));
+        let mounted = pb::ModuleSettings { mount: Some("/rpc/".to_owned()), ..none.clone() };
+        assert!(check_applied(&response(Some(none)), "a", &mounted).is_err());
     }
 }

@@ -60,6 +60,7 @@ const SDK: &[(&str, &str)] = sdk![
     "src/testing/state.ts",
     "src/testing/table.ts",
     "src/timer.ts",
+    "src/wait.ts",
     "tools/build.js",
     "tools/check.js",
     "tools/link.js",

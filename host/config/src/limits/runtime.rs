@@ -125,6 +125,19 @@ pub const MODULE_TIMER_BYTES: usize = 4 << 10;
 pub const MODULE_TIMER_INTERVAL_MS: u64 = 10;
 /// Random bytes that one import call returns.
 pub const MODULE_RANDOM_BYTES: u32 = 64 << 10;
+/// Calls through mounts that one transaction makes. Each has the full limits on writes.
+pub const MODULE_CALLS_PER_TXN: usize = 16;
+/// The length of a call's request ID.
+pub const MODULE_REQUEST_ID_BYTES: usize = 128;
+/// How long the result for a request ID is kept at least, in replicated time.
+pub const MODULE_REQUEST_ID_MS: u64 = 600_000;
+/// The results that are kept for one module. The last may exceed it.
+pub const MODULE_REQUEST_TABLE_BYTES: u64 = 256 << 20;
+/// A prefix that a call waits for is cut to this length.
+pub const MODULE_WAIT_PREFIX_BYTES: usize = 256;
+/// The different calls of which a member remembers that they have waited. One that it has forgotten
+/// costs a log entry.
+pub const MODULE_WAITING_KINDS: usize = 65_536;
 /// The cursor of a query.
 pub const MODULE_CURSOR_BYTES: usize = 64 << 10;
 

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use super::error::RequestError;
 use super::identity::IdentityBackend;
 use super::kv::KvBackend;
-use crate::apply::{MachineDigest, Standby};
+use crate::apply::{MachineDigest, Mount, Standby, Via, Wait, Waiters};
 use crate::runtime::Telemetry;
 use crate::scheduler::Slot;
 
@@ -84,9 +84,24 @@ pub trait ProcedureBackend: KvBackend {
     fn query_module(
         &self,
         query: QueryModuleRequest,
-        identity: Option<Identity>,
+        caller: (Option<Identity>, Via),
         slot: Slot,
     ) -> impl Future<Output = Result<QueryModuleResponse, RequestError>> + Send;
+
+    /// Runs a call on this member's state, without applying it or checking permissions. Returns what
+    /// it would wait for, or `None` if it would end in any other way.
+    fn would_wait(
+        &self,
+        call: CallModuleRequest,
+        identity: Option<Identity>,
+        slot: Slot,
+    ) -> impl Future<Output = Result<Option<Wait>, RequestError>> + Send;
+
+    /// The calls that wait on this member, which all backends share.
+    fn waiters(&self) -> &Waiters;
+
+    /// The mount that a key lies under. Called for every put and get, so it must be cheap.
+    fn mount_of(&self, key: &[u8]) -> Option<Mount>;
 }
 
 /// A component to download. An empty digest means the current one.

@@ -26,6 +26,7 @@ use crate::api::grpc::status::{Code, Status};
 use crate::api::identity::{self, Address, Caller};
 use crate::api::services::checks::reject_learner;
 use crate::api::services::procedure;
+use crate::apply::{ID_MARK, Via};
 use crate::load::Account;
 
 const REVISION: HeaderName = HeaderName::from_static("instar-revision");
@@ -33,7 +34,7 @@ const NEXT_PAGE_TOKEN: HeaderName = HeaderName::from_static("instar-next-page-to
 /// Lets the scripts of an origin that `--cors` allows read those headers.
 const EXPOSED: HeaderValue = HeaderValue::from_static("instar-revision, instar-next-page-token");
 
-/// `POST /instar/v1/modules/<name>/<procedure>`.
+/// `POST /instar/v1/modules/<name>/<procedure>?id=ID`. The request ID is optional.
 pub(crate) async fn call<C: ProcedureBackend>(
     service: &Service<C>,
     address: &Address,
@@ -43,12 +44,16 @@ pub(crate) async fn call<C: ProcedureBackend>(
     let ((head, body), account) = (request.into_parts(), Account::default());
     let caller = Caller::of_http1(&head.headers, address, &account);
     let served = async {
-        let (name, procedure) = target(path, &head.method)?;
+        let (name, mut procedure) = target(path, &head.method)?;
+        if let Some(id) = Query::parse(head.uri.query().unwrap_or_default()).first("id") {
+            procedure.extend([ID_MARK, id]);
+        }
         reject_learner(service.backend.raft_status())?;
-        let principal = identity::of_module_caller(service, caller).await?;
+        // The body of a client without a user is not read.
+        identity::of_module_caller(service, caller).await?;
         let argument = argument(service, caller, body).await?;
         let request = pb::CallModuleRequest { name, procedure, argument };
-        let response = procedure::call(service, caller, request, principal).await?;
+        let response = procedure::call(service, caller, request).await?;
         Ok(result(response.result, response.revision))
     };
     recorded(service, caller, (GrpcMethod::ModuleCall, "/instar.v1.Module/Call"), served).await
@@ -72,7 +77,7 @@ pub(crate) async fn query<C: ProcedureBackend>(
         }
         let argument = argument(service, caller, body).await?;
         let request = pb::QueryModuleRequest { name, procedure, argument, ..options };
-        let page = procedure::query(service, caller, request).await?;
+        let page = procedure::query(service, caller, request, Via::Service).await?;
         let mut response = result(page.result, page.revision);
         if !page.next_page_token.is_empty() {
             let token = HeaderValue::try_from(URL_SAFE_NO_PAD.encode(page.next_page_token));
@@ -94,7 +99,7 @@ async fn recorded<C: ProcedureBackend>(
     let started = Instant::now();
     let served = serve.await;
     let sent_bytes = served.as_ref().map_or(0, |it| it.body().size_hint().lower() as usize);
-    let (error, took) = (served.as_ref().err(), started.elapsed());
+    let (error, took) = (served.as_ref().err(), caller.account.without_waiting(started.elapsed()));
     accounting::record(service, caller, &Ended { method, path, error, sent_bytes, started, took });
     served.unwrap_or_else(|status| gateway::reject(&status))
 }

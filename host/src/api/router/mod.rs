@@ -1,8 +1,6 @@
 //! Routes a gRPC call: validates its headers, finds the method and runs it under the client's
 //! deadline. If the client disconnects, the call's future is dropped.
 
-mod stream_abort;
-
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,7 +15,6 @@ use http::header::CONTENT_TYPE;
 use http::{Method as HttpMethod, Request, StatusCode, request};
 use instar_config::limits;
 
-use self::stream_abort::interrupted;
 use super::accounting::{self, Ended};
 use super::backend::{Backend, RequestError};
 use super::context::Service;
@@ -32,6 +29,7 @@ use super::grpc::streaming::{self, Requests, Responses};
 use super::grpc::wire::Frame;
 use super::identity::{self, Address, Caller};
 use super::services::checks::check_stream_metadata;
+use super::services::interruption::interrupted;
 use super::services::{
     auth, browse, cluster, cluster_status, election, health, kv, lease, load, lock, machine,
     maintenance, module, procedure, reflection, watch,
@@ -98,12 +96,13 @@ pub(crate) async fn serve<C: Backend>(
             }
         }
     };
-    let (took, cancelled) = (started.elapsed(), Status::new(Code::Cancelled, ""));
+    let (elapsed, cancelled) = (started.elapsed(), Status::new(Code::Cancelled, ""));
+    let took = account.without_waiting(elapsed);
     let error = outcome.as_ref().map_or(Some(&cancelled), |result| result.as_ref().err());
     let (code, message) = error.map_or((0, ""), |status| (status.code, &status.message));
     meter.handled(code, took);
     if let Some(spans) = &service.spans {
-        spans.record(&head, took, code, message);
+        spans.record(&head, elapsed, code, message);
     }
     // These streams record each of their requests.
     if let Some(method) = method.filter(|it| !matches!(it, Method::Watch | Method::LeaseKeepAlive))
@@ -256,7 +255,7 @@ async fn serve_stream<C: Backend>(
         let mut aborted = Box::pin(async {
             tokio::select! {
                 biased;
-                status = interrupted(service, method, caller.headers) => Some(status),
+                status = interrupted(service, method.needs_service(), caller.headers) => Some(status),
                 // An error means that the server was dropped, which also ends the stream.
                 _ = stopping.wait_for(|stopping| *stopping) => None,
             }

@@ -1,6 +1,6 @@
 //! The KV service, and the hash and alarm methods of Maintenance. The state machine serves these
-//! requests. The host decodes only Compact, to know whether to wait, and the field numbers of a
-//! put.
+//! requests. The host decodes only Compact, to know whether to wait, the field numbers of a put,
+//! and the key of a put or get, to know whether it is for a module (`mount`).
 
 use std::pin::pin;
 
@@ -8,9 +8,9 @@ use bytes::Bytes;
 use proto::etcdserverpb::CompactionRequest;
 
 use super::checks::{check_metadata, check_stream_metadata};
-use super::quota;
+use super::{mount, quota};
 use crate::api::admission;
-use crate::api::backend::{KvBackend, ReadResponse};
+use crate::api::backend::{KvBackend, ProcedureBackend, ReadResponse, RequestError};
 use crate::api::context::Service;
 use crate::api::grpc::backpressure::SendPermit;
 use crate::api::grpc::call::{Disconnected, Responder, unless_disconnected};
@@ -19,12 +19,13 @@ use crate::api::grpc::method::Method;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::{self, EtcdRequest, Frame, InternalRequest};
 use crate::api::identity::{self, Caller};
+use crate::apply::Wait;
 use crate::load::Stage;
 use crate::metrics::metrics;
 use crate::runtime::{Admission, Route};
 
 /// Serves a unary call.
-pub(crate) async fn unary<C: KvBackend>(
+pub(crate) async fn unary<C: ProcedureBackend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -48,9 +49,47 @@ pub(crate) async fn unary<C: KvBackend>(
         |admission: &Admission| kind == EtcdRequest::Range && admission.route == Route::LocalRead;
     let for_learners = admitted.as_ref().is_ok_and(is_local_range);
     check_metadata(service, caller, for_learners)?;
+    if kind == EtcdRequest::Put {
+        return put(service, caller, (message, request), admitted.map(drop)).await;
+    }
     quota::check(service, kind, message).await?;
-    let admission = admitted?;
+    let mut admission = admitted?;
+    if kind == EtcdRequest::Range {
+        // The mounts must be as recent as the keys.
+        if std::mem::replace(&mut admission.route, Route::LocalRead) == Route::Read {
+            caller.account.time(Stage::Raft, pin!(service.backend.read_index())).await?;
+        }
+        if let Some(mount) = mount::of_get(service, message) {
+            // Boxed, like the call below, to keep the future small for other keys.
+            return Box::pin(mount::get(service, caller, (mount, message), permit)).await;
+        }
+    }
     serve(service, caller, (kind, request, message.len()), admission, permit).await
+}
+
+async fn put<C: ProcedureBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    (message, request): (&Bytes, Bytes),
+    admitted: Result<(), RequestError>,
+) -> Result<Frame, Status> {
+    let kind = EtcdRequest::Put;
+    let mount = match mount::of_put(service, message) {
+        Some(mount) => admitted.map(|()| mount)?,
+        None => {
+            quota::check(service, kind, message).await?;
+            admitted?;
+            match propose(service, caller, kind, request, message.len()).await {
+                // This member has learnt of the mount while it applied the put.
+                Err(status) if Wait::parse(status.code, &status.message).is_some() => {
+                    mount::of_put(service, message).ok_or(status)?
+                }
+                result => return result,
+            }
+        }
+    };
+    let again = || propose(service, caller, kind, wire::etcd_request(kind, message), message.len());
+    Box::pin(mount::put(service, caller, (mount, message), again)).await
 }
 
 /// Serves an admitted request. `message_bytes` is the size of the client's message.
@@ -68,7 +107,7 @@ pub(crate) async fn serve<C: KvBackend>(
 }
 
 /// Serves the unary calls that operators make.
-pub(crate) async fn unary_admin<C: KvBackend>(
+pub(crate) async fn unary_admin<C: ProcedureBackend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,

@@ -1,4 +1,5 @@
-//! The gRPC services, one file each, and their shared helpers: `checks`, `concurrency` and `quota`.
+//! The gRPC services, one file each, and their helpers: `checks`, `concurrency`, `interruption`,
+//! `mount`, `quota` and `waiting`.
 
 pub(crate) mod auth;
 pub(crate) mod browse;
@@ -8,6 +9,7 @@ pub(crate) mod cluster_status;
 pub(crate) mod concurrency;
 pub(crate) mod election;
 pub(crate) mod health;
+pub(crate) mod interruption;
 pub(crate) mod kv;
 pub(crate) mod lease;
 pub(crate) mod load;
@@ -15,7 +17,9 @@ pub(crate) mod lock;
 pub(crate) mod machine;
 pub(crate) mod maintenance;
 pub(crate) mod module;
+mod mount;
 pub(crate) mod procedure;
 pub(crate) mod quota;
 pub(crate) mod reflection;
+mod waiting;
 pub(crate) mod watch;

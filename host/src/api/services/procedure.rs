@@ -4,19 +4,20 @@
 use std::pin::pin;
 
 use bytes::Bytes;
-use instar_config::limits;
 use proto::instar::v1 as pb;
 
 use super::checks::check_metadata;
 use super::quota;
+use super::waiting::{Call, Ended, Needs};
 use crate::api::admission;
-use crate::api::backend::ProcedureBackend;
+use crate::api::backend::{ProcedureBackend, RequestError};
 use crate::api::context::Service;
 use crate::api::grpc::backpressure::{SendPermit, Traffic};
 use crate::api::grpc::decode::decode;
-use crate::api::grpc::status::{Code, Status};
+use crate::api::grpc::status::Status;
 use crate::api::grpc::wire::Frame;
 use crate::api::identity::{self, Caller, Principal};
+use crate::apply::{Target, Via};
 use crate::load::Stage;
 use crate::scheduler::{Slot, Work};
 
@@ -26,8 +27,7 @@ pub(crate) async fn unary_call<C: ProcedureBackend>(
     message: &Bytes,
 ) -> Result<Frame, Status> {
     check_metadata(service, caller, false)?;
-    let principal = identity::of_module_caller(service, caller).await?;
-    Ok(Frame::message(&call(service, caller, decode(message)?, principal).await?))
+    Ok(Frame::message(&call(service, caller, decode(message)?).await?))
 }
 
 pub(crate) async fn unary_query<C: ProcedureBackend>(
@@ -40,16 +40,31 @@ pub(crate) async fn unary_query<C: ProcedureBackend>(
     // Like a range, a serializable query is served by a learner too.
     check_metadata(service, caller, request.serializable)?;
     permit.wait_for_room(Traffic::Large).await;
-    Ok(Frame::message(&query(service, caller, request).await?))
+    Ok(Frame::message(&query(service, caller, request, Via::Service).await?))
 }
 
-/// Calls a procedure for a caller that [`identity::of_module_caller`] has accepted.
+/// Calls a procedure, and waits if it says so.
 pub(crate) async fn call<C: ProcedureBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     request: pb::CallModuleRequest,
-    principal: Principal,
 ) -> Result<pb::CallModuleResponse, Status> {
+    let propose = || propose(service, caller, request.clone());
+    let call = Call { service, caller, request: &request, needs: Needs::Role, propose };
+    Ok(match call.run().await? {
+        Ended::Applied(response) => response,
+        Ended::TimedOut(result) => {
+            pb::CallModuleResponse { result, revision: service.backend.revision().cast_signed() }
+        }
+    })
+}
+
+async fn propose<C: ProcedureBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    request: pb::CallModuleRequest,
+) -> Result<pb::CallModuleResponse, Status> {
+    let principal = identity::of_module_caller(service, caller).await?;
     check_name(&request.procedure)?;
     quota::check_procedure(service, &request.argument).await;
     let work = Work::Write { bytes: request.argument.len() };
@@ -66,6 +81,7 @@ pub(crate) async fn query<C: ProcedureBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     request: pb::QueryModuleRequest,
+    via: Via,
 ) -> Result<pb::QueryModuleResponse, Status> {
     check_name(&request.procedure)?;
     if !request.serializable {
@@ -73,7 +89,7 @@ pub(crate) async fn query<C: ProcedureBackend>(
     }
     let principal = identity::of_module_caller(service, caller).await?;
     let (principal, slot) = admit(service, caller, principal, Work::ModuleQuery).await?;
-    let query = pin!(service.backend.query_module(request, principal.identity(), slot));
+    let query = pin!(service.backend.query_module(request, (principal.identity(), via), slot));
     Ok(caller.account.time(Stage::Read, query).await?)
 }
 
@@ -91,11 +107,6 @@ async fn admit<C: ProcedureBackend>(
     }
 }
 
-fn check_name(procedure: &str) -> Result<(), Status> {
-    let limit = limits::MODULE_PROCEDURE_BYTES;
-    if procedure.len() > limit {
-        let message = format!("instar: the procedure name exceeds the limit of {limit} bytes");
-        return Err(Status::new(Code::InvalidArgument, message));
-    }
-    Ok(())
+fn check_name(procedure: &str) -> Result<(), RequestError> {
+    Target::parse(procedure.as_bytes()).map(drop).map_err(RequestError::Rejected)
 }

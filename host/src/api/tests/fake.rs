@@ -17,7 +17,9 @@ use tokio::sync::{Notify, mpsc, watch};
 
 use super::auth::FakeUsers;
 use crate::api::backend::*;
-use crate::apply::{EventFeed, MachineDigest, Standby, TokenKey, WatchEvent};
+use crate::apply::{
+    EventFeed, MachineDigest, Mount, Standby, TokenKey, Via, Wait, Waiters, WatchEvent,
+};
 use crate::metrics::MachineGauge;
 use crate::node::{LoadRequests, StatusRequests};
 use crate::raft::{ChangeRejected, MembershipChange};
@@ -53,6 +55,7 @@ pub(super) struct Fake {
     pub(super) watches: FakeHub,
     pub(super) scheduler: FakeScheduler,
     pub(super) users: FakeUsers,
+    pub(super) waiters: Waiters,
     /// The body of every read. If it is set, no request is decoded.
     pub(super) benchmark_response: Option<Bytes>,
 }
@@ -533,9 +536,26 @@ impl ProcedureBackend for Fake {
     async fn query_module(
         &self,
         _: QueryModuleRequest,
-        _: Option<Identity>,
+        _: (Option<Identity>, Via),
         _: Slot,
     ) -> Result<QueryModuleResponse, RequestError> {
         unsupported()
+    }
+
+    async fn would_wait(
+        &self,
+        _: CallModuleRequest,
+        _: Option<Identity>,
+        _: Slot,
+    ) -> Result<Option<Wait>, RequestError> {
+        unsupported()
+    }
+
+    fn waiters(&self) -> &Waiters {
+        &self.waiters
+    }
+
+    fn mount_of(&self, _: &[u8]) -> Option<Mount> {
+        None
     }
 }

@@ -13,8 +13,9 @@ use proto::instar::log as pb;
 use proto::instar::log::host_command::Kind;
 use proto::instar::v1::FailurePolicy;
 
-use super::commands::{module_slot, module_slots, row_prefix};
-use super::kv_access::{Effects, effects, touches};
+use super::commands::{module_slots, row_prefix};
+use super::kv_access::{Effects, Requested, effects, touches};
+use super::mounts::Mounts;
 use super::reader::SharedQuerier;
 use super::settings::Settings;
 use crate::apply::compile::compile;
@@ -33,6 +34,8 @@ use crate::runtime::{
 #[derive(Default)]
 pub struct ActiveModules {
     modules: Vec<ActiveModule>,
+    /// Those of disabled modules too.
+    mounts: Mounts,
     /// The state's environment. `None` if they were not loaded from a state.
     environment: Option<Environment>,
     /// The instance that serves their reads, and the machine that it belongs to.
@@ -51,6 +54,8 @@ pub(super) struct ActiveModule {
 pub(super) enum Work {
     /// A request for the machine, with its possible effects.
     Request(Bytes, Effects),
+    /// A put or a transaction with a put under a mount.
+    Mounted(Bytes),
     Call(pb::CallModule),
     Timer(pb::FireTimer),
 }
@@ -64,6 +69,7 @@ impl ActiveModules {
     ) -> Result<Self, ApplyFailure> {
         let (mut modules, slots) = (Vec::new(), module_slots(tables)?);
         compile_missing(tables, registry, &slots)?;
+        let mounts = Mounts::of(&slots);
         for slot in slots {
             metrics().modules.set_state(&slot.name, slot.enabled, slot.failures);
             if slot.enabled {
@@ -72,18 +78,19 @@ impl ActiveModules {
                 modules.push(active.map_err(|it| ApplyFailure::CannotRun(it.message))?);
             }
         }
-        Ok(Self { modules, environment: Some(environment_of(tables)?), querier: Mutex::default() })
+        let environment = Some(environment_of(tables)?);
+        Ok(Self { modules, mounts, environment, querier: Mutex::default() })
     }
 
-    /// Loads the enabled modules of `overlay`, if they or the environment have changed.
+    /// Loads the enabled modules of `overlay`, if they, the mounts or the environment have changed.
     pub fn reload(
         &self,
         overlay: &Overlay,
         registry: &Arc<ComponentRegistry>,
     ) -> Result<Option<Self>, ApplyFailure> {
-        let mut slots = module_slots(overlay)?;
-        slots.retain(|slot| slot.enabled);
-        if slots.iter().eq(self.iter().map(|it| &it.slot))
+        let slots = module_slots(overlay)?;
+        if slots.iter().filter(|slot| slot.enabled).eq(self.iter().map(|it| &it.slot))
+            && Mounts::of(&slots) == self.mounts
             && Some(environment_of(overlay)?) == self.environment
         {
             return Ok(None);
@@ -93,6 +100,10 @@ impl ActiveModules {
 
     fn has_module_settings(&self) -> bool {
         self.environment.is_some_and(Environment::has_module_settings)
+    }
+
+    pub(crate) fn mounts(&self) -> &Mounts {
+        &self.mounts
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &ActiveModule> + Clone {
@@ -126,7 +137,7 @@ impl ActiveModules {
         entries.iter().take_while(|entry| is_plain(entry)).count()
     }
 
-    /// Depends only on the entry, the enabled modules and the environment.
+    /// Depends only on the entry, the enabled modules, the mounts and the environment.
     pub(super) fn work_of(&self, entry: &Entry) -> Option<Work> {
         let command = command_of(entry)?;
         if command.for_host {
@@ -138,14 +149,24 @@ impl ActiveModules {
         }
         let mut watching =
             self.iter().filter(|it| it.serves().admit || it.serves().react).peekable();
-        watching.peek()?;
+        let is_watched = watching.peek().is_some();
+        if !is_watched && self.mounts.is_empty() {
+            return None;
+        }
+        let is_call = |it: &Requested| match &it.operation {
+            Operation::Put { key, .. } => self.mounts.find(key).is_some(),
+            Operation::Delete { .. } => false,
+        };
         let effects = effects(&command.request);
         let is_involved = match &effects {
+            Effects::Operations(requested) if requested.iter().any(is_call) => {
+                return Some(Work::Mounted(command.request.clone()));
+            }
             Effects::Nothing => false,
             Effects::Unknown => self.has_module_settings(),
             Effects::OfLeases { is_expiry } => {
                 let is_admitted = self.environment.is_some_and(Environment::admits_revocations);
-                (is_admitted && !is_expiry) || self.reacting().next().is_some()
+                (is_watched && is_admitted && !is_expiry) || self.reacting().next().is_some()
             }
             Effects::Operations(requested) => {
                 watching.any(|module| requested.iter().any(|it| module.sees(&it.operation)))
@@ -289,17 +310,8 @@ fn compile_missing(
     results.try_for_each(|result| result.map_err(|_| cannot("a thread panicked".to_owned()))?)
 }
 
-/// Runs `init` for a module whose slot was just written. If that rejects, so must the command.
-pub(crate) fn try_init(
-    overlay: &Overlay,
-    registry: &Arc<ComponentRegistry>,
-    name: &str,
-) -> Result<Result<(), Rejection>, ApplyFailure> {
-    let Some(slot) = module_slot(overlay, name)? else { return Ok(Ok(())) };
-    Ok(ActiveModule::load(overlay, registry, slot)?.map(drop))
-}
-
-/// Like [`try_init`], for all enabled modules after a change of the environment.
+/// Runs `init` for all enabled modules after a change of the environment. If one rejects, so must
+/// the command.
 pub(crate) fn try_init_enabled(
     overlay: &Overlay,
     registry: &Arc<ComponentRegistry>,

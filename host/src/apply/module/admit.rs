@@ -7,9 +7,10 @@ use instar_config::limits::{MODULE_EVENT_BYTES, MODULE_EVENTS};
 
 use super::active::{ActiveModule, ActiveModules};
 use super::entry::{EntryContext, Stop, check_bytes, check_count};
-use super::kv_access::{self, Requested, touched};
+use super::kv_access::{self, Effects, Requested, effects, touched};
 use super::reader::ReadMode;
 use crate::apply::auth_state;
+use crate::apply::command::{INVALID_ARGUMENT, reject};
 use crate::runtime::{Hook, LocalFailure, Operation, Rejection};
 
 /// The modules that inspect a request. `author` is the module that made it, if any.
@@ -18,6 +19,26 @@ fn admitting<'a>(
     author: Option<&str>,
 ) -> impl Iterator<Item = &'a ActiveModule> {
     modules.iter().filter(move |it| it.serves().admit && Some(it.name()) != author)
+}
+
+/// For a put, delete or transaction that the host has encoded.
+pub(super) fn request(
+    entry: &mut EntryContext<'_, '_>,
+    request: &Bytes,
+    author: Option<&str>,
+) -> Result<(), Stop> {
+    match effects(request) {
+        Effects::Operations(requested) => operations(entry, request, &requested, author),
+        Effects::Nothing | Effects::OfLeases { .. } => Ok(()),
+        Effects::Unknown => Err(not_inspectable()),
+    }
+}
+
+/// Otherwise a client could hide its writes from the modules.
+pub(super) fn not_inspectable() -> Stop {
+    let message = "modules cannot inspect this request: it has a malformed field, or nests \
+                   transactions too deeply";
+    reject(INVALID_ARGUMENT, message).into()
 }
 
 pub(super) fn operations(
@@ -111,12 +132,15 @@ fn ask<'a>(
 
 /// Has the machine check the client's permissions before `admit` runs. Otherwise anyone could use
 /// up a module's fuel, and learn from its rejections.
-fn check_permission(entry: &mut EntryContext<'_, '_>, request: &Bytes) -> Result<(), Stop> {
+pub(super) fn check_permission(
+    entry: &mut EntryContext<'_, '_>,
+    request: &Bytes,
+) -> Result<(), Stop> {
     let tables = entry.draft.tables()?;
     if !entry.has_module_settings() || !auth_state::is_enabled_in(tables.base(), &**tables)? {
         return Ok(());
     }
-    let Some(check) = kv_access::permission_check(request) else { return Ok(()) };
+    let check = kv_access::permission_check(request).ok_or_else(not_inspectable)?;
     let before = entry.draft.checkpoint()?;
     entry.run_machine(check)?;
     Ok(entry.draft.roll_back(before)?)

@@ -12,8 +12,8 @@ use super::draft::Draft;
 use super::entry::{EntryContext, Executed};
 use super::hooks::apply_request;
 use super::kv_access::Effects;
-use super::procedures;
 use super::reader::Origin;
+use super::{mounted, procedures};
 use crate::apply::entries::{command_of, commands_of};
 use crate::apply::execution::Execution;
 use crate::apply::failure::ApplyFailure;
@@ -81,13 +81,14 @@ fn execute_entry<'a>(
 ) -> Result<Executed, ApplyFailure> {
     let origin = match work {
         Work::Request(_, Effects::OfLeases { is_expiry: true }) => Origin::LeaseExpiry,
-        Work::Request(request, _) => Origin::ClientOf(request.clone()),
+        Work::Request(request, _) | Work::Mounted(request) => Origin::ClientOf(request.clone()),
         Work::Call(call) => Origin::Client(call.identity.clone()),
         Work::Timer(timer) => Origin::Timer(timer.name.clone()),
     };
     let mut entry = EntryContext::new(draft, modules, command, (origin, wall_time_ms))?;
     let result = match work {
         Work::Request(request, effects) => apply_request(&mut entry, (request, effects), None),
+        Work::Mounted(request) => mounted::apply(&mut entry, request),
         Work::Call(call) => procedures::call(&mut entry, call),
         Work::Timer(timer) => procedures::fire_timer(&mut entry, &timer.name),
     };

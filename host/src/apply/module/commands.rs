@@ -26,6 +26,9 @@ const ROW: u8 = 17;
 pub(super) const TIMER: u8 = 18;
 pub(super) const TIMER_BY_DUE_TIME: u8 = 19;
 const WALL_CLOCK_ROW: &[u8] = &[20];
+pub(super) const REQUEST: u8 = 21;
+pub(super) const REQUEST_BY_TIME: u8 = 22;
+pub(super) const REQUEST_SIZE: u8 = 23;
 
 fn slot_key(name: &str) -> Vec<u8> {
     [&[SLOT], name.as_bytes()].concat()
@@ -42,8 +45,9 @@ pub fn row_prefix(name: &str) -> Vec<u8> {
 }
 
 /// The key prefixes of everything that a module has stored.
-pub(super) fn data_prefixes(name: &str) -> [Vec<u8>; 3] {
-    [ROW, TIMER, TIMER_BY_DUE_TIME].map(|tag| prefix(tag, name))
+pub(super) fn data_prefixes(name: &str) -> [Vec<u8>; 6] {
+    [ROW, TIMER, TIMER_BY_DUE_TIME, REQUEST, REQUEST_BY_TIME, REQUEST_SIZE]
+        .map(|tag| prefix(tag, name))
 }
 
 /// The latest wall-clock time that a module was told.
@@ -127,7 +131,8 @@ pub(crate) fn activate(
     let before = slots.iter().find(|slot| slot.name == *name);
     let environment = environment::of(&host_table::slots(overlay)?);
     let changes = activate.settings.as_ref().filter(|_| environment.has_module_settings());
-    let settings = settings::merge(before.and_then(|it| it.settings.clone()), changes)?;
+    let settings =
+        settings::merge(before.and_then(|it| it.settings.clone()), changes, environment)?;
     let policy = match environment.has_failure_policies() {
         true => policy_after(activate, before),
         false => FailurePolicy::Unspecified,
@@ -159,12 +164,13 @@ pub(crate) fn configure(
     configure: &pb::ConfigureModule,
     overlay: &mut Overlay,
 ) -> Result<(), Failed> {
-    if !environment::of(&host_table::slots(overlay)?).has_module_settings() {
+    let environment = environment::of(&host_table::slots(overlay)?);
+    if !environment.has_module_settings() {
         return Err(command::unknown_command().into());
     }
     let slot = module_slot(overlay, &configure.name)?.filter(|slot| !slot.removing);
     let mut slot = slot.ok_or_else(|| unknown(&configure.name))?;
-    slot.settings = settings::merge(slot.settings, configure.settings.as_ref())?;
+    slot.settings = settings::merge(slot.settings, configure.settings.as_ref(), environment)?;
     Ok(write_slot(overlay, &slot)?)
 }
 

@@ -16,7 +16,7 @@ use super::commands::{self, after_failure, write_slot};
 use super::draft::{Checkpoint, Draft};
 use super::reader::{MachineReader, Origin, ReadMode, SharedQuerier};
 use super::timers;
-use crate::apply::command::{INTERNAL, RESOURCE_EXHAUSTED, reject};
+use crate::apply::command::{Failed, INTERNAL, RESOURCE_EXHAUSTED, reject};
 use crate::apply::failure::ApplyFailure;
 use crate::runtime::{
     self, Access, CallError, Fault, Finished, Hook, LocalFailure, Moment, Outcome, QueryError,
@@ -58,6 +58,15 @@ impl From<LocalFailure> for Stop {
 impl From<Rejection> for Stop {
     fn from(rejection: Rejection) -> Self {
         Stop::Rejected(rejection)
+    }
+}
+
+impl From<Failed> for Stop {
+    fn from(failed: Failed) -> Self {
+        match failed {
+            Failed::Rejected(rejection) => rejection.into(),
+            Failed::Storage(error) => error.into(),
+        }
     }
 }
 
@@ -265,6 +274,7 @@ impl<'a, 'b> EntryContext<'a, 'b> {
             (Moment { index: self.index, time_ms: self.time_ms, revision }, before);
         let result = module.code.run(hook, access, moment, &mut fuel).and_then(|finished| {
             self.told_wall_time_ms = self.told_wall_time_ms.or(finished.wall_time_ms);
+            self.modules.mounts().check_writes(&finished.written)?;
             Ok(check(&finished.written).map(|()| finished)?)
         });
         let (name, fuel_used) = (module.name(), before - fuel);
@@ -307,7 +317,7 @@ impl<'a, 'b> EntryContext<'a, 'b> {
         let response = match result {
             Ok(body) => Ok(body),
             // The machine has written nothing, and its outcome may have rolled it back.
-            Err(Stop::RejectedByMachine(rejection)) if self.draft.steps.len() == 1 => {
+            Err(Stop::RejectedByMachine(rejection)) if matches!(&self.draft.steps[..], [only] if only.response.is_err()) => {
                 Err(rejection)
             }
             Err(Stop::Rejected(rejection) | Stop::RejectedByMachine(rejection)) => {

@@ -17,7 +17,6 @@ use super::changes::{self, Changed};
 use super::entry::{EntryContext, Stop};
 use super::kv_access::{self, Effects};
 use super::react::{Reactions, log_missed_reaction};
-use crate::apply::command::{INVALID_ARGUMENT, reject};
 
 /// Applies a request, and returns the machine's response. `author` is the module that made the
 /// request, if any; its own `admit` is skipped.
@@ -31,12 +30,7 @@ pub(super) fn apply_request(
         Effects::Operations(requested) => admit::operations(entry, request, requested, author)?,
         Effects::OfLeases { .. } => is_retry = std::mem::replace(&mut entry.ends_leases, true),
         Effects::Nothing => {}
-        // Otherwise a client could hide its writes from the modules.
-        Effects::Unknown => {
-            let message = "modules cannot inspect this request: it has a malformed field, or \
-                           nests transactions too deeply";
-            return Err(reject(INVALID_ARGUMENT, message).into());
-        }
+        Effects::Unknown => return Err(admit::not_inspectable()),
     }
     let (before, revision) = (entry.draft.checkpoint()?, entry.revision());
     let mut body = entry.run_machine(request.clone())?;

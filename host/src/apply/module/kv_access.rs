@@ -42,7 +42,7 @@ pub(super) fn etcd(request: InternalRaftRequest) -> Bytes {
 
 /// The transaction that performs a call's writes.
 pub fn txn(written: &Written) -> Bytes {
-    let txn = pb::TxnRequest { success: operations_for(written), ..Default::default() };
+    let txn = pb::TxnRequest { success: operations_for(&written.keys), ..Default::default() };
     etcd(InternalRaftRequest { txn: Some(txn), ..Default::default() })
 }
 
@@ -70,14 +70,18 @@ pub fn permission_check(request: &Bytes) -> Option<Bytes> {
     let InternalRaftRequest { put, delete_range, txn, .. } = original;
     let operation = put.map(Op::RequestPut).or(delete_range.map(Op::RequestDeleteRange));
     let failure = vec![pb::RequestOp { request: operation.or(txn.map(Op::RequestTxn)) }];
-    let txn = Some(pb::TxnRequest { failure, ..Default::default() });
-    let kind = Some(Kind::Etcd(InternalRaftRequest { txn, ..Default::default() }));
-    Some([kv::Request { kind }.encode_to_vec(), asker(request).encode_to_vec()].concat().into())
+    Some(txn_of(pb::TxnRequest { failure, ..Default::default() }, &asker(request)))
+}
+
+/// A transaction with the permissions of `asker`.
+pub(super) fn txn_of(txn: pb::TxnRequest, asker: &kv::Asker) -> Bytes {
+    let kind = Some(Kind::Etcd(InternalRaftRequest { txn: Some(txn), ..Default::default() }));
+    [kv::Request { kind }.encode_to_vec(), asker.encode_to_vec()].concat().into()
 }
 
 /// Appends operations to a request. They are applied in the same revision.
 pub fn with_also(request: &Bytes, written: &Written) -> Bytes {
-    let also = kv::Also { operations: operations_for(written) };
+    let also = kv::Also { operations: operations_for(&written.keys) };
     // Concatenating protobuf messages merges their fields.
     [request, &*also.encode_to_vec()].concat().into()
 }
@@ -114,7 +118,7 @@ fn expiry(leases: Vec<kv::lease_expiry::Lease>) -> Bytes {
     kv::Request { kind: Some(Kind::LeaseExpiry(kv::LeaseExpiry { leases })) }.encode_to_vec().into()
 }
 
-fn operations_for(written: &Written) -> Vec<pb::RequestOp> {
+pub(super) fn operations_for(keys: &KeyWrites) -> Vec<pb::RequestOp> {
     let operation = |(key, value): (&Bytes, &Option<(Bytes, i64)>)| {
         let key = key.clone();
         let request = match value.clone() {
@@ -125,7 +129,7 @@ fn operations_for(written: &Written) -> Vec<pb::RequestOp> {
         };
         pb::RequestOp { request: Some(request) }
     };
-    written.keys.iter().map(operation).collect()
+    keys.iter().map(operation).collect()
 }
 
 /// The effects that a request may have on keys.

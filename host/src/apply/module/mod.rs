@@ -1,10 +1,12 @@
 //! Modules: their life cycle, their part in applying entries, and their queries.
 //!
 //! ```text
-//! batch > procedures > hooks > admit, react > changes > entry > draft
-//! batch, query, validation > active, permissions, timers > reader, commands, removal > kv_access, settings
+//! batch > mounted > procedures > hooks > admit, react > changes > entry > draft
+//! batch, activation, query, validation, waiters > active, permissions, request_ids, timers
+//!     > reader, commands, removal > kv_access, settings > mounts, target, wait
 //! ```
 
+pub(crate) mod activation;
 pub(crate) mod active;
 mod admit;
 pub(crate) mod batch;
@@ -14,12 +16,18 @@ mod draft;
 mod entry;
 mod hooks;
 pub(crate) mod kv_access;
+pub(crate) mod mounted;
+pub(crate) mod mounts;
 mod permissions;
 mod procedures;
 pub(crate) mod query;
 mod react;
 pub(crate) mod reader;
 pub(crate) mod removal;
+pub(crate) mod request_ids;
 pub(crate) mod settings;
+pub(crate) mod target;
 pub(crate) mod timers;
 pub(crate) mod validation;
+pub(crate) mod wait;
+pub(crate) mod waiters;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use instar_storage::Tables;
-use proto::instar::log as pb;
+use proto::instar::{kv, log as pb};
 
 use super::active::ActiveModule;
 use super::commands::{module_slot, not_enabled};
@@ -16,6 +16,8 @@ use super::entry::{EntryContext, Stop};
 use super::hooks::apply_request;
 use super::kv_access::{self, effects};
 use super::reader::ReadMode;
+use super::request_ids::Request;
+use super::target::Target;
 use super::{permissions, timers};
 use crate::apply::auth_state;
 use crate::apply::command::{FAILED_PRECONDITION, reject};
@@ -24,7 +26,10 @@ use crate::runtime::{Hook, Written};
 /// The machine's alarm table, as in etcd. It is empty unless an alarm is active.
 const ALARMS: &str = "alarm";
 
-fn enabled<'a>(entry: &EntryContext<'a, '_>, name: &str) -> Result<&'a ActiveModule, Stop> {
+pub(super) fn enabled<'a>(
+    entry: &EntryContext<'a, '_>,
+    name: &str,
+) -> Result<&'a ActiveModule, Stop> {
     match entry.modules.named(name) {
         Some(module) => Ok(module),
         None => {
@@ -46,17 +51,45 @@ pub(super) fn call(entry: &mut EntryContext<'_, '_>, call: &pb::CallModule) -> R
             false => None,
         };
     let module = enabled(entry, name)?;
+    let target = match entry.environment().has_request_ids() {
+        true => Target::parse(procedure.as_bytes())?,
+        false => Target { procedure, request_id: None },
+    };
     if let Some(roles) = roles {
-        permissions::check(&roles, &module.settings, procedure)?;
+        permissions::check(&roles, &module.settings, target.procedure)?;
+    }
+    let (call, mode) = ((target, &argument[..]), ReadMode::Before(None));
+    let (result, written) = run(entry, module, call, identity.as_ref(), mode)?;
+    apply_writes(entry, module, written)?;
+    Ok(result)
+}
+
+/// Runs a procedure, unless its request ID has a result already. Returns the result and the writes
+/// to apply.
+pub(super) fn run<'a>(
+    entry: &mut EntryContext<'a, '_>,
+    module: &'a ActiveModule,
+    (target, argument): (Target<'_>, &[u8]),
+    identity: Option<&kv::Identity>,
+    mode: ReadMode,
+) -> Result<(Bytes, Written), Stop> {
+    let request = Request::of(module.name(), (target, argument), identity);
+    if let Some(request) = &request
+        && let Some(result) = request.first_result(&**entry.draft.tables()?)?
+    {
+        return Ok((result, Written::default()));
     }
     if !module.serves().call {
-        let message = format!("the module {name:?} has no procedures to call");
+        let message = format!("the module {:?} has no procedures to call", module.name());
         return Err(reject(FAILED_PRECONDITION, message).into());
     }
-    let finished = entry.run(module, Hook::Call { procedure, argument })?;
-    let reply = finished.reply?;
-    apply_writes(entry, module, finished.written)?;
-    Ok(reply.body)
+    let (hook, revision) = (Hook::Call { procedure: target.procedure, argument }, entry.revision());
+    let finished = entry.run_checked(module, hook, (revision, mode), |_| Ok(()))?;
+    let result = finished.reply?.body;
+    if let Some(request) = request {
+        request.record(entry.draft.overlay()?, &result, entry.time_ms)?;
+    }
+    Ok((result, finished.written))
 }
 
 /// Fires a module's earliest timer. The entry is rejected if none has fired.
@@ -88,17 +121,23 @@ pub(super) fn fire_timer(entry: &mut EntryContext<'_, '_>, name: &str) -> Result
     Ok(Bytes::new())
 }
 
-fn apply_writes(
-    entry: &mut EntryContext<'_, '_>,
-    module: &ActiveModule,
-    mut written: Written,
-) -> Result<(), Stop> {
+/// Checks that the rows and timers may be stored, and grants the leases.
+pub(super) fn prepare(entry: &mut EntryContext<'_, '_>, written: &Written) -> Result<(), Stop> {
     if written.rows.values().any(Option::is_some) || written.timers.values().any(Option::is_some) {
         check_alarms(entry)?;
     }
     for (id, ttl_s) in &written.granted {
         entry.run_machine(kv_access::lease_grant(*id, *ttl_s))?;
     }
+    Ok(())
+}
+
+fn apply_writes(
+    entry: &mut EntryContext<'_, '_>,
+    module: &ActiveModule,
+    mut written: Written,
+) -> Result<(), Stop> {
+    prepare(entry, &written)?;
     let txn = (!written.keys.is_empty()).then(|| kv_access::txn(&written));
     let revoked = std::mem::take(&mut written.revoked);
     // The module's own `react` sees its rows, except in version 1, where they are written last.
@@ -108,19 +147,22 @@ fn apply_writes(
     };
     entry.store(module, first)?;
     match txn {
-        Some(txn) => apply_own(entry, module, &txn)?,
+        Some(txn) => apply_own(entry, module.name(), &txn)?,
         None => entry.draft.host_step(Ok(Bytes::new()))?,
     }
     entry.store(module, last)?;
-    revoked.into_iter().try_for_each(|id| apply_own(entry, module, &kv_access::lease_revoke(id)))
+    revoked
+        .into_iter()
+        .try_for_each(|id| apply_own(entry, module.name(), &kv_access::lease_revoke(id)))
 }
 
-fn apply_own(
+/// Applies a request that the module with this name makes.
+pub(super) fn apply_own(
     entry: &mut EntryContext<'_, '_>,
-    module: &ActiveModule,
+    module: &str,
     request: &Bytes,
 ) -> Result<(), Stop> {
-    apply_request(entry, (request, &effects(request)), Some(module.name())).map(drop)
+    apply_request(entry, (request, &effects(request)), Some(module)).map(drop)
 }
 
 fn has_alarm(entry: &EntryContext<'_, '_>) -> Result<bool, Stop> {

@@ -1,6 +1,6 @@
-//! Serves one page of a module's read-only procedure from a view, outside the log.
+//! Runs a module on a view, outside the log: one page of a query, or the dry run of a call.
 //!
-//! A query changes nothing, not even the module's failure count, so it need not be deterministic.
+//! Neither changes anything, not even the module's failure count, so they need not be deterministic.
 
 use std::sync::Arc;
 
@@ -9,14 +9,18 @@ use instar_config::Environment;
 use instar_config::limits::MODULE_CURSOR_BYTES;
 use instar_storage::View;
 use proto::instar::kv;
-use proto::instar::v1::{QueryModuleRequest, QueryModuleResponse};
+use proto::instar::v1::{CallModuleRequest, QueryModuleRequest, QueryModuleResponse};
 
 use super::active::ActiveModule;
 use super::commands::{failed, module_slot, not_enabled};
+use super::mounts::Via;
 use super::permissions;
 use super::reader::{MachineReader, Origin, ReadMode, SharedQuerier};
+use super::request_ids::Request;
+use super::target::Target;
+use super::wait::Wait;
 use crate::apply::auth_state;
-use crate::apply::command::{INVALID_ARGUMENT, reject};
+use crate::apply::command::{Failed, INVALID_ARGUMENT, reject};
 use crate::raft::clock::wall_time_ms;
 use crate::runtime::{
     CallError, ComponentRegistry, Hook, LocalFailure, Moment, QueryError, Rejection,
@@ -25,6 +29,8 @@ use crate::runtime::{
 pub struct ModuleQuery {
     pub request: QueryModuleRequest,
     pub identity: Option<kv::Identity>,
+    /// Through a mount, the API has checked the caller's permission for the key.
+    pub via: Via,
     /// The replicated time.
     pub time_ms: u64,
 }
@@ -36,25 +42,17 @@ pub struct ModuleQuery {
 pub fn query_module(
     view: &Arc<View>,
     registry: &Arc<ComponentRegistry>,
-    ModuleQuery { request, identity, time_ms }: ModuleQuery,
+    ModuleQuery { request, identity, via, time_ms }: ModuleQuery,
 ) -> Result<QueryModuleResponse, QueryError> {
     let QueryModuleRequest { name, procedure, argument, .. } = &request;
     let applied = view.applied_state();
     let (revision, cursor) = position(&request, applied.revision.max(1))?;
-    let machine = registry.compiled(&applied.machine).unwrap_or_else(|| registry.active());
-    let mut reader = MachineReader {
-        tables: view.clone(),
-        querier: SharedQuerier::new(&machine),
-        mode: ReadMode::Before(None),
-        revision,
-        origin: Origin::Client(identity.clone()),
-        wall_time_ms: wall_time_ms(),
-    };
+    let mut reader = reader(view, registry, revision, identity.clone());
     let is_authenticated = auth_state::is_enabled(view)?;
     let roles =
         is_authenticated.then(|| permissions::roles(&reader, identity.as_ref())).transpose()?;
     let module = load(view, registry, name)?;
-    if let Some(roles) = roles {
+    if let Some(roles) = roles.filter(|_| via == Via::Service) {
         permissions::check(&roles, &module.settings, procedure)?;
     }
     let restricted = identity.filter(|_| is_authenticated && !module.settings.unrestricted_queries);
@@ -80,6 +78,60 @@ pub fn query_module(
         false => [&revision.to_be_bytes(), &*reply.next].concat().into(),
     };
     Ok(QueryModuleResponse { result: reply.body, revision: revision as i64, next_page_token })
+}
+
+/// Runs a call without applying it, and returns what it would wait for. Returns `None` if it would
+/// end in any other way. It checks no permission.
+///
+/// # Errors
+/// A failure of this member.
+pub fn would_wait(
+    (view, registry): (&Arc<View>, &Arc<ComponentRegistry>),
+    CallModuleRequest { name, procedure, argument }: &CallModuleRequest,
+    identity: Option<kv::Identity>,
+    time_ms: u64,
+) -> Result<Option<Wait>, QueryError> {
+    let (module, target) = match (load(view, registry, name), Target::parse(procedure.as_bytes())) {
+        // The instances of version 1 are few, and applying needs one.
+        (Ok(module), Ok(target)) if !module.is_version_1() => (module, target),
+        (Err(failure @ QueryError::Failed(_)), _) => return Err(failure),
+        _ => return Ok(None),
+    };
+    let request = Request::of(name, (target, argument), identity.as_ref());
+    match request.map(|request| request.first_result(&**view)) {
+        None | Some(Ok(None)) => {}
+        Some(Ok(Some(_)) | Err(Failed::Rejected(_))) => return Ok(None),
+        Some(Err(Failed::Storage(error))) => return Err(error.into()),
+    }
+    let applied = view.applied_state();
+    let (index, revision) = (applied.applied_index(), applied.revision.max(1));
+    let reader = Box::new(reader(view, registry, revision, identity));
+    let access = module.access(reader, view.clone(), rand::random(), Environment::NEWEST);
+    let hook = Hook::Call { procedure: target.procedure, argument };
+    let moment = Moment { index, time_ms: time_ms.max(applied.time_ms), revision };
+    match module.code.run_unrecorded(hook, access, moment, module.settings.fuel) {
+        Ok(finished) => Ok(finished.reply.err().and_then(|it| Wait::parse(it.code, &it.message))),
+        Err(CallError::Fault(_)) => Ok(None),
+        Err(local) => Err(local.into()),
+    }
+}
+
+/// Reads keys at `revision`, with no restriction.
+pub(super) fn reader(
+    view: &Arc<View>,
+    registry: &ComponentRegistry,
+    revision: u64,
+    identity: Option<kv::Identity>,
+) -> MachineReader<View> {
+    let machine = registry.compiled(&view.applied_state().machine);
+    MachineReader {
+        tables: view.clone(),
+        querier: SharedQuerier::new(&machine.unwrap_or_else(|| registry.active())),
+        mode: ReadMode::Before(None),
+        revision,
+        origin: Origin::Client(identity),
+        wall_time_ms: wall_time_ms(),
+    }
 }
 
 /// The revision to read at, and the module's cursor. A page token is the two concatenated.

@@ -54,7 +54,7 @@ pub enum ReadMode {
     Metered,
     /// The latest keys, as they were before these changes.
     Before(Option<Arc<BTreeMap<Bytes, TouchedKey>>>),
-    /// For one of several pages of changes.
+    /// For one of several pages of changes, or a later call of a transaction.
     Page(BeforePage),
     /// For a query.
     Query {
@@ -75,6 +75,13 @@ pub struct BeforePage {
     pub revision: u64,
     /// The module's writes for the earlier pages. None is to a key of `changes`.
     pub written: Arc<KeyWrites>,
+}
+
+impl BeforePage {
+    /// The state at `revision`, which is the latest, with these writes.
+    pub(super) fn with_writes(written: Arc<KeyWrites>, revision: u64) -> Self {
+        BeforePage { changes: Arc::default(), from: Bytes::new(), revision, written }
+    }
 }
 
 pub struct MachineReader<T> {

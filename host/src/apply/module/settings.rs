@@ -1,6 +1,7 @@
 //! The operator's settings for a module: how changes are merged, and what the defaults are.
 
 use bytes::Bytes;
+use instar_config::Environment;
 use instar_config::limits::{
     MODULE_CONFIG_BYTES, MODULE_DEFAULT_FUEL, MODULE_DEFAULT_MEMORY_BYTES,
     MODULE_DEFAULT_QUERY_FUEL, MODULE_MAX_FUEL, MODULE_MAX_MEMORY_BYTES, MODULE_MAX_QUERY_FUEL,
@@ -9,6 +10,7 @@ use instar_config::limits::{
 use prost::Message;
 use proto::instar::v1::{ModulePermission, ModuleSettings};
 
+use super::mounts;
 use crate::apply::command::{INVALID_ARGUMENT, reject};
 use crate::runtime::Rejection;
 
@@ -43,8 +45,11 @@ impl Settings {
 pub(super) fn merge(
     stored: Option<ModuleSettings>,
     changes: Option<&ModuleSettings>,
+    environment: Environment,
 ) -> Result<Option<ModuleSettings>, Rejection> {
-    let Some(changes) = changes.cloned() else { return Ok(stored) };
+    let Some(mut changes) = changes.cloned() else { return Ok(stored) };
+    // Members that run an older binary do not see the field.
+    changes.mount.take_if(|_| !environment.has_mounts());
     check(&changes)?;
     let stored = stored.unwrap_or_default();
     let budget = |changed: Option<u64>, stored| changed.or(stored).filter(|it| *it != 0);
@@ -56,10 +61,12 @@ pub(super) fn merge(
         warn_only: changes.warn_only.or(stored.warn_only),
         unrestricted_queries: changes.unrestricted_queries.or(stored.unrestricted_queries),
         permissions: changes.permissions.or(stored.permissions),
+        mount: changes.mount.or(stored.mount).filter(|prefix| !prefix.is_empty()),
     }))
 }
 
 fn check(changes: &ModuleSettings) -> Result<(), Rejection> {
+    mounts::check_prefix(changes.mount())?;
     let config_bytes = changes.config.as_ref().map(|it| it.len() as u64);
     let permission_bytes = changes.permissions.as_ref().map(|it| it.encoded_len() as u64);
     for (flag, unit, given, limit) in [
@@ -101,16 +108,21 @@ mod tests {
         let (config, fuel) = (Some(Bytes::from_static(b"rules")), Some(7));
         let stored = ModuleSettings { config, fuel, query_fuel: Some(9), ..Default::default() };
         let changes = ModuleSettings { fuel: Some(0), warn_only: Some(true), ..Default::default() };
-        let merged = Settings::of(merge(Some(stored), Some(&changes)).unwrap().as_ref());
+        let merged = merge(Some(stored), Some(&changes), Environment::NEWEST);
+        let merged = Settings::of(merged.unwrap().as_ref());
         assert_eq!((&*merged.config, merged.warn_only), (&b"rules"[..], true));
         assert_eq!((merged.fuel, merged.query_fuel), (MODULE_DEFAULT_FUEL, 9));
-        assert_eq!(merge(None, None), Ok(None), "older environments store no settings");
+        assert_eq!(
+            merge(None, None, Environment::V4),
+            Ok(None),
+            "older environments store no settings"
+        );
     }
 
     #[test]
     fn refusal_names_the_flag_the_figure_and_the_limit() {
         let changes = ModuleSettings { memory_bytes: Some(1 << 30), ..Default::default() };
-        let message = merge(None, Some(&changes)).unwrap_err().message;
+        let message = merge(None, Some(&changes), Environment::NEWEST).unwrap_err().message;
         assert_eq!(message, "instar: --memory has 1073741824 bytes, and the limit is 536870912");
     }
 }

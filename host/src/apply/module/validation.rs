@@ -10,25 +10,30 @@ use instar_storage::View;
 use instar_storage::host_table::HOST_TABLE;
 use proto::instar::v1::ModuleSettings;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use super::active::environment_of;
 use super::commands::{module_slot, row_prefix};
-use super::reader::{MachineReader, Origin, ReadMode, SharedQuerier};
+use super::query;
+use super::reader::{MachineReader, ReadMode};
 use super::settings::{self, Settings};
-use crate::apply::command::{INVALID_ARGUMENT, reject};
+use crate::apply::command::{FAILED_PRECONDITION, INVALID_ARGUMENT, reject};
 use crate::runtime::{
-    Access, CallError, ComponentRegistry, Hook, Module, Moment, QueryError, Rejection,
+    Access, CallError, ComponentRegistry, Configured, Hook, Module, Moment, QueryError, Rejection,
 };
 
 /// The query in which a module lists the prefixes of its configuration. `init` cannot check them:
 /// it does not know the grants, and is not run again when they change.
 const PREFIXES_QUERY: &str = "instar.prefixes";
 
-/// The field has the query's name, so that no module gives this response by accident.
-#[derive(Deserialize)]
-struct Response {
-    #[serde(rename = "instar.prefixes")]
-    prefixes: Vec<Prefix>,
+/// The query in which a module lists its procedures and says whether it has an activation hook.
+const DESCRIBE_QUERY: &str = "instar.describe";
+
+/// What the activation of a module that has passed the checks must know.
+#[derive(Debug, Default, Deserialize)]
+pub struct Checked {
+    #[serde(default, rename = "on_activate")]
+    pub has_activation_hook: bool,
 }
 
 #[derive(Deserialize)]
@@ -51,46 +56,61 @@ pub fn check_module_settings(
     module: &Module,
     changes: Option<&ModuleSettings>,
     grants: &[Bytes],
-) -> Result<(), QueryError> {
+) -> Result<Checked, QueryError> {
     let description = module.description();
     if let Some(changes) = changes.filter(|_| description.interface == 1) {
         settings::check_for_version_1(changes)?;
     }
-    let stored = module_slot(&**view, &description.name)?.and_then(|slot| slot.settings);
-    let settings = Settings::of(settings::merge(stored, changes)?.as_ref());
     let environment = environment_of(&**view)?;
+    if changes.is_some_and(|it| it.mount.is_some()) && !environment.has_mounts() {
+        let message = "mounts need a finalised upgrade: run `instarctl upgrade finalise`";
+        return Err(reject(FAILED_PRECONDITION, message).into());
+    }
+    let stored = module_slot(&**view, &description.name)?.and_then(|slot| slot.settings);
+    let settings = Settings::of(settings::merge(stored, changes, environment)?.as_ref());
     let code = module.configure(&settings.config, settings.memory_bytes, environment)?;
 
+    let prefixes: Vec<Prefix> = ask((view, registry), &code, grants, PREFIXES_QUERY)?;
+    prefixes.iter().try_for_each(|prefix| check_prefix(&description.name, prefix, grants))?;
+    let checked: Checked = ask((view, registry), &code, grants, DESCRIBE_QUERY)?;
+    if checked.has_activation_hook && !environment.has_activation_hooks() {
+        let message = "this module has an activation hook, which needs a finalised upgrade: run \
+                       `instarctl upgrade finalise`";
+        return Err(reject(FAILED_PRECONDITION, message).into());
+    }
+    Ok(checked)
+}
+
+/// Runs one of the host's queries. Its response is a JSON object whose field has the query's name,
+/// so that no module gives one by accident. Returns the default if the module does not know it.
+fn ask<T: DeserializeOwned + Default>(
+    (view, registry): (&Arc<View>, &ComponentRegistry),
+    code: &Configured,
+    grants: &[Bytes],
+    procedure: &str,
+) -> Result<T, QueryError> {
     let applied = view.applied_state();
     let (index, revision) = (applied.applied_index(), applied.revision.max(1));
-    let machine = registry.compiled(&applied.machine).unwrap_or_else(|| registry.active());
-    let reader = MachineReader {
-        tables: view.clone(),
-        querier: SharedQuerier::new(&machine),
-        mode: ReadMode::Query { is_historical: false, restriction: None },
-        revision,
-        origin: Origin::Client(None),
-        wall_time_ms: 0,
-    };
+    let mode = ReadMode::Query { is_historical: false, restriction: None };
     let access = Access {
         prefixes: grants.into(),
-        reader: Box::new(reader),
+        reader: Box::new(MachineReader { mode, ..query::reader(view, registry, revision, None) }),
         tables: view.clone(),
         table: HOST_TABLE,
-        row_prefix: row_prefix(&description.name).into(),
+        row_prefix: row_prefix(&code.description().name).into(),
         seed: 0,
-        environment,
+        environment: environment_of(&**view)?,
     };
-    let hook = Hook::Query { procedure: PREFIXES_QUERY, argument: b"", cursor: b"" };
+    let hook = Hook::Query { procedure, argument: b"", cursor: b"" };
     let moment = Moment { index, time_ms: applied.time_ms, revision };
     // A module that does not know the query may reject it, fail on it, or return anything.
-    let response = match code.run_unrecorded(hook, access, moment, MODULE_DEFAULT_FUEL) {
-        Ok(finished) => finished.reply.ok().and_then(|it| serde_json::from_slice(&it.body).ok()),
-        Err(CallError::Fault(_)) => None,
+    let page = match code.run_unrecorded(hook, access, moment, MODULE_DEFAULT_FUEL) {
+        Ok(finished) => finished.reply.unwrap_or_default(),
+        Err(CallError::Fault(_)) => return Ok(T::default()),
         Err(local) => return Err(local.into()),
     };
-    let Some(Response { prefixes }) = response else { return Ok(()) };
-    Ok(prefixes.iter().try_for_each(|prefix| check_prefix(&description.name, prefix, grants))?)
+    let response: serde_json::Value = serde_json::from_slice(&page.body).unwrap_or_default();
+    Ok(T::deserialize(&response[procedure]).unwrap_or_default())
 }
 
 fn check_prefix(module: &str, needed: &Prefix, grants: &[Bytes]) -> Result<(), Rejection> {

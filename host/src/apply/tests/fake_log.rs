@@ -301,7 +301,7 @@ impl Log {
             digest: Bytes::copy_from_slice(&digest),
             prefixes: vec![prefix.to_owned().into()],
             failure_policy: policy.into(),
-            settings: None,
+            ..Default::default()
         }))
     }
 

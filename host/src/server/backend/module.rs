@@ -12,7 +12,7 @@ use super::admin::{
 use super::shared::Shared;
 use super::upgrade;
 use crate::api::backend::{ModuleRequest, RequestError};
-use crate::apply::{self, Handle, MachineDigest};
+use crate::apply::{self, Checked, Handle, MachineDigest};
 use crate::raft::MemberRecord;
 use crate::runtime::{Fault, Module};
 
@@ -49,13 +49,16 @@ pub async fn serve(
                 true => default_grants(shared, &name, &digest)?,
                 false => grants,
             };
-            if upgrade::environment(shared)?.has_module_settings() {
-                check_settings(shared, (&name, &digest), settings.clone(), prefixes.clone())
-                    .await?;
-            }
-            let failure_policy = policy.into();
-            let activate =
-                log_pb::ActivateModule { name, digest, prefixes, failure_policy, settings };
+            let checked =
+                check_settings(shared, (&name, &digest), settings.clone(), prefixes.clone());
+            let activate = log_pb::ActivateModule {
+                has_activation_hook: checked.await?.has_activation_hook,
+                name,
+                digest,
+                prefixes,
+                failure_policy: policy.into(),
+                settings,
+            };
             propose(handle, Kind::ActivateModule(activate)).await?;
         }
         ModuleRequest::Configure { name, settings } => {
@@ -115,7 +118,10 @@ async fn check_settings(
     (name, digest): (&str, &[u8]),
     changes: Option<pb::ModuleSettings>,
     grants: Vec<Bytes>,
-) -> Result<(), RequestError> {
+) -> Result<Checked, RequestError> {
+    if !upgrade::environment(shared)?.has_module_settings() {
+        return Ok(Checked::default());
+    }
     let digest = digest_of(digest)?;
     let module = match shared.machines.compiled_module(&digest) {
         Some(module) => module,
@@ -123,7 +129,7 @@ async fn check_settings(
     };
     if module.description().name != name {
         // Applying the command rejects it with that reason.
-        return Ok(());
+        return Ok(Checked::default());
     }
     let (view, registry) = (shared.views.latest(), shared.machines.clone());
     let checked = blocking(move || {

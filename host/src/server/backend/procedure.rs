@@ -3,13 +3,13 @@
 use proto::instar::log::host_command::Kind;
 use proto::instar::{kv, log as log_pb, v1 as pb};
 
-use super::admin::{FAILED_PRECONDITION, INTERNAL, NOT_FOUND};
+use super::admin::{FAILED_PRECONDITION, INTERNAL, NOT_FOUND, reject};
 use super::module::{is_uploaded, slot};
 use super::query_pool::QueryPool;
 use super::shared::Shared;
 use super::upgrade;
 use crate::api::backend::RequestError;
-use crate::apply::{self, Handle, MachineDigest, ModuleQuery};
+use crate::apply::{self, Handle, ID_MARK, MachineDigest, ModuleQuery, Via, Wait};
 use crate::runtime::{OUT_OF_FUEL, QueryError, Rejection};
 use crate::scheduler::Slot;
 
@@ -21,6 +21,10 @@ pub async fn call(
     identity: Option<kv::Identity>,
 ) -> Result<pb::CallModuleResponse, RequestError> {
     let pb::CallModuleRequest { name, procedure, argument } = call;
+    if procedure.contains(ID_MARK) && !upgrade::environment(shared)?.has_request_ids() {
+        let message = "request IDs need a finalised upgrade: run `instarctl upgrade finalise`";
+        return Err(reject(FAILED_PRECONDITION, message));
+    }
     let call = log_pb::CallModule { name: name.clone(), procedure, argument, identity };
     let outcome = handle.propose_for_host(Kind::CallModule(call)).await?;
     let result = outcome.response.map_err(|rejection| with_advice(shared, &name, rejection))?;
@@ -32,11 +36,11 @@ pub async fn query(
     shared: &Shared,
     (pool, slot): (&QueryPool, Slot),
     request: pb::QueryModuleRequest,
-    identity: Option<kv::Identity>,
+    (identity, via): (Option<kv::Identity>, Via),
 ) -> Result<pb::QueryModuleResponse, RequestError> {
     upgrade::require_module_settings(shared, "module queries")?;
     let name = request.name.clone();
-    let query = ModuleQuery { request, identity, time_ms: shared.node.raft.time_ms() };
+    let query = ModuleQuery { request, identity, via, time_ms: shared.node.raft.time_ms() };
     let (views, machines) = (shared.views.clone(), shared.machines.clone());
     let reply =
         pool.run_charged(slot, move |_| apply::query_module(&views.latest(), &machines, query));
@@ -44,6 +48,21 @@ pub async fn query(
         QueryError::Rejected(rejection) => with_advice(shared, &name, rejection),
         failed => shared.query_error(failed),
     })
+}
+
+/// Runs a call on this member's state without applying it.
+pub async fn would_wait(
+    shared: &Shared,
+    (pool, slot): (&QueryPool, Slot),
+    call: pb::CallModuleRequest,
+    identity: Option<kv::Identity>,
+) -> Result<Option<Wait>, RequestError> {
+    let (views, machines) = (shared.views.clone(), shared.machines.clone());
+    let time_ms = shared.node.raft.time_ms();
+    let wait = pool.run_charged(slot, move |_| {
+        apply::would_wait((&views.latest(), &machines), &call, identity, time_ms)
+    });
+    wait.await?.map_err(|error| shared.query_error(error))
 }
 
 /// Appends advice to the rejection for a module that is inactive or ran out of fuel. The advice is

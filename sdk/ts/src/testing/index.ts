@@ -3,7 +3,7 @@
 import type { Actor } from "../context.ts";
 import { bytes, type Data, text } from "../data.ts";
 import { Rejection } from "../errors.ts";
-import { Hooks } from "../hooks.ts";
+import { ACTIVATE_TIMER, Hooks } from "../hooks.ts";
 import type { KeyValue } from "../kv.ts";
 import type { Event, Module, Moment, Operation } from "../module.ts";
 import { copy, type Environment, type LogLine, TestCall } from "./call.ts";
@@ -148,6 +148,13 @@ export class Host<Config> {
       else this.#expire(next.lease);
     }
     throw new Error(`more than ${DUE_EVENTS} timers and leases were due`);
+  }
+
+  /** Runs all steps of `onActivate`, as after the activation of a new version. */
+  activate(): void {
+    const [key, payload] = [bytes(ACTIVATE_TIMER), new Uint8Array()];
+    this.#fire({ key, dueMs: this.#timeMs, everyMs: 0, payload });
+    this.advance(0);
   }
 
   #fire(timer: Timer): void {

@@ -37,6 +37,7 @@
 //! | `grow` | `mib` | Nothing, after allocating that much and writing to every page |
 //! | `page` | `of` | The page's number, from 0. The query ends after `of` pages. |
 //! | `repeat` | `times`, `steps` | The results of the last round, or of the first with a refusal |
+//! | `await` | `key`, \[`timeout_ms`\] | The value. The call waits for it; a timeout ends it with `[null]`. Only in Rust. |
 //! | `spin`, `trap` | | Never returns |
 //! | `reject` | \[`message`\] | Ends the script with FAILED_PRECONDITION |
 //!

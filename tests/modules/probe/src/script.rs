@@ -5,7 +5,9 @@ use std::hint::black_box;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use instar_sdk::kv::KeyValue;
-use instar_sdk::{Moment, Rejection, context, kv, lease, log, parse_json, store, timer, warn};
+use instar_sdk::{
+    Moment, Rejection, Wait, context, kv, lease, log, parse_json, store, timer, warn,
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -96,6 +98,7 @@ impl<'a> Script<'a> {
             Step::Spin => loop {
                 black_box(step);
             },
+            Step::Await { key, timeout_ms } => awaited(key, *timeout_ms)?,
             Step::Trap => panic!("on demand"),
             Step::Reject { message } => {
                 return Err(Rejection::failed_precondition(self.or_results(message)));
@@ -169,6 +172,15 @@ fn refused(refusal: &dyn Debug) -> Value {
 fn read_range(range: &Range) -> Result<Vec<Value>, kv::Refusal> {
     let read = if range.keys_only { kv::range_keys } else { kv::range };
     Ok(read(&range.start, &range.end, range.limit)?.iter().map(key_value).collect())
+}
+
+fn awaited(key: &str, timeout_ms: Option<u64>) -> Result<Value, Rejection> {
+    let wait = Wait::new().key(key);
+    match (kv::get(key)?, timeout_ms) {
+        (Some(found), _) => Ok(json!(text(&found.value))),
+        (None, Some(timeout_ms)) => Err(wait.timeout_ms(timeout_ms, "[null]").into()),
+        (None, None) => Err(wait.into()),
+    }
 }
 
 fn add(key: &str) -> Result<Value, Rejection> {

@@ -35,6 +35,7 @@ pub enum Step {
     Grow { mib: usize },
     Page { of: u64 },
     Repeat { times: u64, steps: Vec<Step> },
+    Await { key: String, timeout_ms: Option<u64> },
     Spin,
     Trap,
     Reject { message: Option<String> },

@@ -6,6 +6,7 @@ pub mod archive;
 pub mod auth;
 pub mod backups;
 pub mod bursts;
+mod calls;
 pub mod heavy;
 pub mod history;
 pub mod leases;

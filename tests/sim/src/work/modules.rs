@@ -1,6 +1,6 @@
 //! A module whose calls set timers, and which is disabled now and then. Checks that each call is
 //! applied at most once, and that its timer fires exactly once and not early, unless another call
-//! replaces it first.
+//! replaces it first. In between, `calls` uses the same module through its mount.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,6 +14,7 @@ use tests::client::{Client, Service, prefix, within};
 use tokio::time::sleep;
 use tonic::Status;
 
+use super::calls::{self, Calls};
 use super::{Actor, RECOVERY_TIMEOUT, REQUEST_TIMEOUT, operate};
 use crate::world::world;
 
@@ -47,13 +48,14 @@ pub async fn run(mut actor: Actor) -> Result<()> {
             return Ok(());
         }
     };
-    let mut is_active = false;
-    let mut calls = Vec::new();
+    let (mut is_active, mut is_mounted) = (false, false);
+    let (mut calls, mut mounted) = (Vec::new(), Calls::default());
     while actor.continues_after(Duration::from_millis(300)).await {
         if !is_active {
             let mut client = client(&mut actor);
             is_active =
                 operate("activate a module", client.activate(activation.clone())).await.is_ok();
+            is_mounted |= is_active;
         } else if actor.random.random_ratio(1, 15) {
             let request = pb::DisableModuleRequest { name: NAME.to_owned() };
             drop(operate("disable a module", client(&mut actor).disable(request)).await);
@@ -66,6 +68,9 @@ pub async fn run(mut actor: Actor) -> Result<()> {
             set_timer(&mut actor, &mut calls, timer, 40).await;
         }
         set_timer(&mut actor, &mut calls, timer, 3_000).await;
+        if is_mounted {
+            mounted.step(&mut actor).await?;
+        }
     }
     let acknowledged = calls.iter().filter(|call| call.is_acknowledged).count();
     world().count("work: module calls with a timer", acknowledged as u64);
@@ -76,16 +81,23 @@ pub async fn run(mut actor: Actor) -> Result<()> {
         drop(within(REQUEST_TIMEOUT, client(&mut actor).activate(activation.clone())).await);
         sleep(Duration::from_millis(500)).await;
     }
-    Ok(())
+    let deadline = actor.now() + RECOVERY_TIMEOUT;
+    while is_mounted && !mounted.wait(&mut actor).await? {
+        ensure!(actor.now() < deadline, "without faults, a call that waits is not woken");
+        drop(within(REQUEST_TIMEOUT, client(&mut actor).activate(activation.clone())).await);
+    }
+    mounted.check(&mut actor).await
 }
 
 /// Returns the request that activates the module.
 async fn upload(actor: &mut Actor) -> Result<pb::ActivateModuleRequest, Status> {
-    let grants = vec![PREFIX.into()];
+    let grants = vec![PREFIX.into(), calls::PREFIX.into()];
     let upload = pb::PutModuleRequest { data: modules::PROBE.into(), grants: grants.clone() };
     let upload = futures_util::stream::iter([upload]);
     let digest = operate("put a module", client(actor).put(upload)).await?.into_inner().digest;
-    Ok(pb::ActivateModuleRequest { name: NAME.to_owned(), digest, grants, ..Default::default() })
+    let (name, mount) = (NAME.to_owned(), Some(calls::MOUNT.to_owned()));
+    let settings = Some(pb::ModuleSettings { mount, ..Default::default() });
+    Ok(pb::ActivateModuleRequest { name, digest, grants, settings, ..Default::default() })
 }
 
 /// The script records the replicated time in a key, and so does the timer.

@@ -278,6 +278,7 @@ async fn check_c_templates(ctx: &TestContext, cli: &Ctl, client: &Client) -> Res
         cli.trimmed(&new).await?;
         let directory = ctx.directory.join(template);
         let project = cli.in_directory(&directory);
+        std::fs::write(directory.join("sdk_test.c"), include_str!("sdk_test.c"))?;
         project.trimmed(&["test"]).await?;
         if has_clang() {
             project.trimmed(&[&["deploy"], flags].concat()).await?;

@@ -8,6 +8,7 @@ use proto::instar::v1::QueryModuleRequest;
 use serde_json::Value;
 
 use super::fixture::{Fixture, PROBE};
+use crate::apply::module::mounts::Via;
 use crate::apply::module::query::{ModuleQuery, query_module};
 use crate::runtime::Rejection;
 
@@ -46,7 +47,8 @@ impl Scenario {
     fn query(&self, script: String) -> Bytes {
         let (name, procedure, argument) = (PROBE.to_owned(), "run".to_owned(), script.into());
         let request = QueryModuleRequest { name, procedure, argument, ..Default::default() };
-        let query = ModuleQuery { request, identity: None, time_ms: self.time_ms };
+        let query =
+            ModuleQuery { request, identity: None, via: Via::Service, time_ms: self.time_ms };
         let replica = &self.fixture.replica;
         query_module(&replica.view(), &replica.machines, query).expect("a page").result
     }

@@ -3,9 +3,12 @@
 use instar_config::limits::{MODULE_TIMER_INTERVAL_MS, MODULE_TIMERS_AT_ONCE};
 use proto::etcdserverpb::AlarmType;
 use proto::etcdserverpb::alarm_request::AlarmAction;
+use proto::instar::log::ActivateModule;
+use proto::instar::log::host_command::Kind;
 use serde_json::{Value, json};
 
 use super::fixture::{Fixture, PROBE};
+use super::probes;
 use crate::apply::module::removal::next_step;
 use crate::apply::module::timers::earliest;
 use crate::node::module_timers::{Plan, plan};
@@ -172,4 +175,24 @@ fn leader_proposes_due_timers_and_waits_for_the_next() {
     let timer = json!({"op": "timer_set", "name": "{i}"});
     fixture.step(json!({"op": "repeat", "times": MODULE_TIMERS_AT_ONCE + 1, "steps": [timer]}));
     assert_eq!(plan_at(&fixture, 20_000), (MODULE_TIMERS_AT_ONCE, None));
+}
+
+#[test]
+fn activation_sets_the_hooks_timer_once_for_each_new_version() {
+    let mut fixture = Fixture::new();
+    let first = fixture.digest;
+    // An empty custom section makes another component of the same code.
+    let second = fixture.log.put_module(&[probes::rust(), &[0, 1, 0]].concat(), PROBE);
+    let activate = |fixture: &mut Fixture, digest: [u8; 32], has_activation_hook| {
+        let (name, digest) = (PROBE.to_owned(), digest.to_vec().into());
+        let activate = ActivateModule { name, digest, has_activation_hook, ..Default::default() };
+        fixture.accept(|log| log.host_command(Some(Kind::ActivateModule(activate))));
+        due_times(fixture).len()
+    };
+    assert_eq!(activate(&mut fixture, first, true), 0);
+    assert_eq!(activate(&mut fixture, second, true), 1);
+    assert!(fire(&mut fixture, 0));
+    assert_eq!(activate(&mut fixture, second, true), 0);
+    assert_eq!(activate(&mut fixture, first, true), 1);
+    assert_eq!(activate(&mut fixture, second, false), 0, "the earlier steps are cancelled");
 }

@@ -14,7 +14,7 @@ use crate::api::backend::{
     ComponentBackend, ComponentRequest, MachineBackend, MachineRequest, MemberBackend,
     ModuleBackend, ModuleRequest, ProcedureBackend, RequestError,
 };
-use crate::apply::{MachineDigest, Standby};
+use crate::apply::{MachineDigest, Mount, Standby, Via, Wait, Waiters};
 use crate::runtime::Telemetry;
 use crate::scheduler::Slot;
 use crate::server::backend::node_backend::NodeBackend;
@@ -92,10 +92,28 @@ impl ProcedureBackend for NodeBackend {
     async fn query_module(
         &self,
         query: QueryModuleRequest,
-        identity: Option<kv::Identity>,
+        caller: (Option<kv::Identity>, Via),
         slot: Slot,
     ) -> Result<QueryModuleResponse, RequestError> {
         self.check_service()?;
-        procedure::query(&self.shared, (&self.module_pool, slot), query, identity).await
+        procedure::query(&self.shared, (&self.module_pool, slot), query, caller).await
+    }
+
+    async fn would_wait(
+        &self,
+        call: CallModuleRequest,
+        identity: Option<kv::Identity>,
+        slot: Slot,
+    ) -> Result<Option<Wait>, RequestError> {
+        self.check_service()?;
+        procedure::would_wait(&self.shared, (&self.module_pool, slot), call, identity).await
+    }
+
+    fn waiters(&self) -> &Waiters {
+        &self.shared.node.waiters
+    }
+
+    fn mount_of(&self, key: &[u8]) -> Option<Mount> {
+        self.shared.node.mounts.load().find(key).cloned()
     }
 }

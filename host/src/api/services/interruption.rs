@@ -1,28 +1,27 @@
-//! Ends a stream when this member goes out of service, or when it loses its leader and the client
-//! requires one.
+//! Ends a stream or a waiting call when this member goes out of service, or when it loses its leader
+//! and the client requires one.
 
 use std::future::pending;
 
 use http::HeaderMap;
 use tokio::time::sleep;
 
+use super::checks::requires_leader;
 use crate::api::backend::{MemberBackend, RequestError};
 use crate::api::context::Service;
-use crate::api::grpc::method::Method;
 use crate::api::grpc::status::Status;
-use crate::api::services::checks::requires_leader;
 
 /// Consecutive checks without a leader after which such a stream ends (etcd's maxNoLeaderCnt).
 const MAX_LEADERLESS_CHECKS: u32 = 3;
 
-/// Waits until the stream must be aborted, and returns the status to end it with.
+/// Waits until the call must be aborted, and returns the status to end it with.
 pub(crate) async fn interrupted<C: MemberBackend>(
     service: &Service<C>,
-    method: Method,
+    needs_service: bool,
     headers: &HeaderMap,
 ) -> Status {
     let out_of_service = async {
-        match method.needs_service() {
+        match needs_service {
             true => service.backend.out_of_service().await,
             false => pending().await,
         }

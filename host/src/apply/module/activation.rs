@@ -1,0 +1,77 @@
+//! Completes an activation or a change of settings, once the module's slot is written: the steps
+//! that run the module or the state machine.
+
+use bytes::Bytes;
+use instar_storage::Overlay;
+use proto::after_prefix;
+
+use super::active::ActiveModule;
+use super::commands::{module_slot, module_slots};
+use super::mounts::{Mount, Mounts};
+use super::reader::{MachineReader, Origin, ReadMode, SharedQuerier};
+use super::timers;
+use crate::apply::command::{FAILED_PRECONDITION, INTERNAL, reject};
+use crate::apply::failure::ApplyFailure;
+use crate::apply::machine::context::MachineContext;
+use crate::runtime::{CallError, QueryError, Read, Rejection, StateReader, Timer};
+
+/// The timer that runs a module's activation hook. The module sets it again for each further step.
+const HOOK_TIMER: &str = "instar.activate";
+
+/// If this rejects, so must the command. `has_hook` is set for a version with an activation hook.
+pub(crate) fn complete(
+    context: MachineContext<'_>,
+    overlay: &mut Overlay,
+    name: &str,
+    has_hook: bool,
+) -> Result<Result<(), Rejection>, ApplyFailure> {
+    let Some(slot) = module_slot(overlay, name)? else { return Ok(Ok(())) };
+    let view = context.view();
+    let is_new_version = module_slot(&*view, name)?.is_none_or(|it| it.digest != slot.digest);
+    if let Err(rejection) = ActiveModule::load(overlay, context.registry, slot)? {
+        return Ok(Err(rejection));
+    }
+    if is_new_version && context.environment().has_activation_hooks() {
+        // Without a hook, the steps that the previous version has left are cancelled.
+        let timer = has_hook.then(|| Timer { after_ms: 0, every_ms: 0, payload: Bytes::new() });
+        timers::write(overlay, name, (HOOK_TIMER.into(), timer), view.applied_state().time_ms)?;
+    }
+    let (before, mounts) =
+        (Mounts::of(&module_slots(&*view)?), Mounts::of(&module_slots(overlay)?));
+    match mounts.of_module(name).filter(|mount| before.of_module(name) != Some(*mount)) {
+        None => Ok(Ok(())),
+        Some(mount) => match mounts.check_overlap(mount) {
+            Ok(()) => check_no_keys(context, mount),
+            rejected => Ok(rejected),
+        },
+    }
+}
+
+fn check_no_keys(
+    context: MachineContext<'_>,
+    Mount { prefix, .. }: &Mount,
+) -> Result<Result<(), Rejection>, ApplyFailure> {
+    let view = context.view();
+    let mut reader = MachineReader {
+        revision: view.applied_state().revision.max(1),
+        tables: view,
+        querier: SharedQuerier::new(context.machine),
+        mode: ReadMode::Before(None),
+        origin: Origin::Client(None),
+        wall_time_ms: 0,
+    };
+    let end = after_prefix(prefix.as_bytes());
+    let first = Read { end: Some(&end), keys_only: true, ..Read::key(prefix.as_bytes()) };
+    Ok(match reader.range(first, u64::MAX) {
+        Ok((keys, _)) if keys.is_empty() => Ok(()),
+        Ok(_) => Err(reject(
+            FAILED_PRECONDITION,
+            format!("cannot mount at {prefix:?}, which has keys: choose another, or delete them"),
+        )),
+        Err(QueryError::Rejected(rejection)) => Err(rejection),
+        Err(QueryError::Failed(CallError::Fault(fault))) => {
+            Err(reject(INTERNAL, format!("cannot read the keys under {prefix:?}: {fault}")))
+        }
+        Err(QueryError::Failed(CallError::Local(failure))) => return Err(failure.into()),
+    })
+}

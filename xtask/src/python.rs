@@ -1,0 +1,25 @@
+//! Checks the Python code with ruff and mypy, which it installs from PyPI below `target`.
+
+use std::process::Command;
+
+use crate::setup;
+
+const TOOLS: [&str; 2] = ["ruff==0.17.8", "mypy==2.5.0"];
+const DIRECTORY: &str = "examples/workers";
+
+pub fn run() -> Result<(), String> {
+    if !setup::has("python3") {
+        return setup::skip("cannot run python3; install Python 3.10 or later");
+    }
+    let tools = setup::target_directory().join("python-tools");
+    let programs = setup::python_programs(&tools, &TOOLS)?;
+    let checks: [(&str, &[&str]); 3] = [
+        ("ruff", &["format", "--check", "--no-cache"]),
+        ("ruff", &["check", "--no-cache"]),
+        ("mypy", &["--cache-dir=/dev/null", "."]),
+    ];
+    checks.into_iter().try_for_each(|(program, arguments)| {
+        let mut check = Command::new(programs.join(program));
+        setup::run(check.args(arguments).current_dir(setup::workspace().join(DIRECTORY)))
+    })
+}
