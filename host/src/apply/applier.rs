@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use instar_env::{Bug, RarePath};
 use instar_storage::host_table::digest_name;
 use instar_storage::{
@@ -408,14 +409,10 @@ impl Applier {
         let view = self.state.commit(writes, applied_state).map_err(io::Error::other)?;
         timer.observe_duration();
         // A client can change a module's failure count, and must not wake every call with that.
-        if modules.is_some() && !has_modules {
-            self.outputs.waiters.reset();
-        }
+        let is_reconfigured = modules.is_some() && !has_modules;
         self.activate(switch, modules)?;
 
-        if let Err(error) = self.outputs.waiters.applied(&view, &rows, &outcomes) {
-            self.raft.status.storage_failed(&error);
-        }
+        self.wake_calls(is_reconfigured, (&view, &rows), &outcomes);
         operation_metrics::applied(&commands, &outcomes, keys);
         self.change_log.applied(&commands, &outcomes);
         self.outputs.feed.publish(revision, events);
@@ -439,6 +436,15 @@ impl Applier {
         self.raft.handles.fail(entries.iter().filter_map(out_of_term), ProposeError::TermOver);
         self.active.machine.keep_warm(used_instance, &self.state.view());
         self.state.flush_if_half_full().map_err(io::Error::other)
+    }
+
+    /// Wakes the module calls that wait for a committed batch. `rows` are those of the host table.
+    fn wake_calls(&self, all: bool, (view, rows): (&View, &[Bytes]), outcomes: &[Outcome]) {
+        if all {
+            self.outputs.waiters.reset();
+        } else if let Err(error) = self.outputs.waiters.applied(view, rows, outcomes) {
+            self.raft.status.storage_failed(&error);
+        }
     }
 
     /// Switches to the components that a committed batch has made active.

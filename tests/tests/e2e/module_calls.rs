@@ -106,12 +106,15 @@ async fn permissions_apply_to_paths(ctl: &Ctl, client: &Client) -> Result<()> {
     for path in ["readwrite /rpc/queue/take/empty", "read /rpc/queue/length/mail"] {
         ctl.flags("role grant-permission app").succeeds(path).await?;
     }
-    ctl.succeeds("auth enable").await?;
-    let (root, app) = (client.as_user(ROOT.0, ROOT.1).await?, client.as_user("app", ROOT.1).await?);
-    ensure!(app.get("/rpc/queue/length/mail?arg={}").await?.kvs.len() == 1);
     let take = async |client: &Client, queue: &str| {
         call(client, &format!("/rpc/queue/take/{queue}"), json!({"wait": "20ms"})).await
     };
+    ensure!(take(client, "empty").await? == json!({"jobs": []}));
+    ctl.succeeds("auth enable").await?;
+    let status = take(client, "empty").await.err().context("a client without a user may wait")?;
+    ensure!(status.message() == "etcdserver: user name is empty", "{status}");
+    let (root, app) = (client.as_user(ROOT.0, ROOT.1).await?, client.as_user("app", ROOT.1).await?);
+    ensure!(app.get("/rpc/queue/length/mail?arg={}").await?.kvs.len() == 1);
     // An equal call of another user has waited before, which must not let this one wait.
     ensure!(take(&root, "other").await? == json!({"jobs": []}));
     ensure!(take(&app, "empty").await? == json!({"jobs": []}));

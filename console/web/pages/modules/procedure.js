@@ -29,7 +29,7 @@ async function procedureList(name, signal, choose) {
   const request = { name, procedure: DESCRIBE, argument: "" };
   const { result } = await call("Module/Query", request, { signal });
   /** @type {unknown} */
-  const parsed = JSON.parse(text(decode(result)));
+  const parsed = JSON.parse(text(decode(result)) ?? "");
   const response = /** @type {Record<string, { procedures: Api.Described[] }>} */ (parsed);
   const rows = response[DESCRIBE].procedures.map((it) => {
     const cells = [button(`${it.name}`, () => choose(it), "small"), `${it.kind}`];

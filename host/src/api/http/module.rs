@@ -34,7 +34,7 @@ const NEXT_PAGE_TOKEN: HeaderName = HeaderName::from_static("instar-next-page-to
 /// Lets the scripts of an origin that `--cors` allows read those headers.
 const EXPOSED: HeaderValue = HeaderValue::from_static("instar-revision, instar-next-page-token");
 
-/// `POST /instar/v1/modules/<name>/<procedure>?id=ID`. The request ID is optional.
+/// `POST /instar/v1/modules/<name>/<procedure>?request_id=ID`. The request ID is optional.
 pub(crate) async fn call<C: ProcedureBackend>(
     service: &Service<C>,
     address: &Address,
@@ -45,7 +45,7 @@ pub(crate) async fn call<C: ProcedureBackend>(
     let caller = Caller::of_http1(&head.headers, address, &account);
     let served = async {
         let (name, mut procedure) = target(path, &head.method)?;
-        if let Some(id) = Query::parse(head.uri.query().unwrap_or_default()).first("id") {
+        if let Some(id) = Query::parse(head.uri.query().unwrap_or_default()).first("request_id") {
             procedure.extend([ID_MARK, id]);
         }
         reject_learner(service.backend.raft_status())?;

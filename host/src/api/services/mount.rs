@@ -67,13 +67,22 @@ pub(super) async fn put<C: ProcedureBackend, F: Future<Output = Result<Frame, St
     Target::parse(name).map_err(RequestError::Rejected)?;
     quota::check_procedure(service, &put.value).await;
     let procedure = String::from_utf8_lossy(name).into_owned();
-    let request = CallModuleRequest { name: mount.module, procedure, argument: put.value };
+    let request = CallModuleRequest { name: mount.module.clone(), procedure, argument: put.value };
+    // Without its mount, a call that has waited would be stored as a key.
+    let propose = || {
+        let is_mounted = service.backend.mount_of(&put.key).as_ref() == Some(&mount);
+        let proposal = is_mounted.then(&propose);
+        async {
+            let unmounted = "instar: the module was unmounted while the call waited";
+            proposal.ok_or_else(|| Status::new(Code::FailedPrecondition, unmounted))?.await
+        }
+    };
     let needs = if put.prev_kv { Needs::ReadAndWriteKey } else { Needs::WriteKey };
     let call = Call { service, caller, request: &request, needs, propose };
     Ok(match call.run().await? {
         Ended::Applied(frame) => frame,
         Ended::TimedOut(result) => {
-            let prev_kv = put.prev_kv.then(|| call_result(put.key, result));
+            let prev_kv = put.prev_kv.then(|| call_result(put.key.clone(), result));
             let response = pb::PutResponse { header: None, prev_kv };
             service.response(service.backend.revision(), &response)
         }
@@ -107,7 +116,9 @@ pub(super) async fn get<C: ProcedureBackend>(
     };
     let kvs = vec![call_result(key, page.result)];
     let body = pb::RangeResponse { header: None, kvs, more, count: 1 }.encode_to_vec().into();
-    Ok(Frame::response(&service.header(service.backend.revision()), &body))
+    // A client may watch from the header's revision on, so that must not be newer than the result.
+    let latest = if revision > 0 { service.backend.revision() } else { page.revision as u64 };
+    Ok(Frame::response(&service.header(latest), &body))
 }
 
 /// Splits at the first `separator`. The second part is empty if there is none.

@@ -87,7 +87,8 @@ where
     async fn park(&self, mut wait: Wait, deadline: Option<Instant>) -> Result<Option<T>, Status> {
         let (waiters, module) = (self.service.backend.waiters(), &self.request.name);
         let number = waiters.arrive();
-        let equal = self.fingerprint(&identity::principal(self.service, self.caller).await?)?;
+        let principal = identity::principal(self.service, self.caller).await?;
+        let equal = self.fingerprint(&principal, self.auth_revision()?)?;
         let Some(_first) = self.before(deadline, waiters.queue(equal)).await? else {
             return Ok(None);
         };
@@ -139,9 +140,10 @@ where
     }
 
     async fn attempt(&self) -> Result<Result<T, Wait>, Status> {
-        let waiters = self.service.backend.waiters();
+        // Read first, so that a permission that is revoked meanwhile is not remembered.
+        let (waiters, auth_revision) = (self.service.backend.waiters(), self.auth_revision()?);
         if waiters.knows_any()
-            && let Some(wait) = Box::pin(self.dry_run()).await?
+            && let Some(wait) = Box::pin(self.dry_run(auth_revision)).await?
         {
             return Ok(Err(wait));
         }
@@ -151,15 +153,15 @@ where
         };
         let wait = Wait::parse(status.code, &status.message).ok_or(status)?;
         let principal = identity::principal(self.service, self.caller).await?;
-        waiters.note(self.fingerprint(&principal)?);
+        waiters.note(self.fingerprint(&principal, auth_revision)?);
         Ok(Err(wait))
     }
 
     /// Returns what the call would wait for, or `None` if only the log can tell.
-    async fn dry_run(&self) -> Result<Option<Wait>, Status> {
+    async fn dry_run(&self, auth_revision: u64) -> Result<Option<Wait>, Status> {
         let Call { service, caller, request, .. } = *self;
         let principal = identity::principal(service, caller).await?;
-        if !service.backend.waiters().knows(&self.fingerprint(&principal)?) {
+        if !service.backend.waiters().knows(&self.fingerprint(&principal, auth_revision)?) {
             return Ok(None);
         }
         let slot = match admission::admit_as(service, caller, &principal, Work::ModuleQuery).await {
@@ -171,16 +173,29 @@ where
         Ok(caller.account.time(Stage::Read, run).await?)
     }
 
-    /// The same for calls that differ only in their request IDs, until users or roles change.
-    fn fingerprint(&self, principal: &Principal) -> Result<Fingerprint, RequestError> {
+    /// Changes whenever users or roles do. 0 while authentication is off.
+    fn auth_revision(&self) -> Result<u64, RequestError> {
+        match self.service.backend.is_authentication_on()? {
+            true => Ok(identity::user(self.service, "")?.auth_revision),
+            false => Ok(0),
+        }
+    }
+
+    /// The same for calls that differ only in their request IDs.
+    fn fingerprint(
+        &self,
+        principal: &Principal,
+        auth_revision: u64,
+    ) -> Result<Fingerprint, RequestError> {
         let CallModuleRequest { name, procedure, argument } = self.request;
         let target = Target::parse(procedure.as_bytes()).map_err(RequestError::Rejected)?;
-        let (user, auth_revision) = principal.user().map_or(("", 0), |(user, at)| (&**user, at));
+        let (user, token_revision) = principal.user().map_or(("", 0), |(user, at)| (&**user, at));
         Ok(fingerprint(&[
             name.as_bytes(),
             target.procedure.as_bytes(),
             argument,
             user.as_bytes(),
+            &token_revision.to_be_bytes(),
             &auth_revision.to_be_bytes(),
             &[self.needs as u8],
         ]))

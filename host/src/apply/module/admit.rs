@@ -21,17 +21,29 @@ fn admitting<'a>(
     modules.iter().filter(move |it| it.serves().admit && Some(it.name()) != author)
 }
 
-/// For a put, delete or transaction that the host has encoded.
-pub(super) fn request(
+/// For a request whose parts have different authors, and whose permissions have been checked. Each
+/// module is asked once, about all that others write, so that it can limit their sum.
+pub(super) fn parts(
     entry: &mut EntryContext<'_, '_>,
-    request: &Bytes,
-    author: Option<&str>,
+    parts: &[(Option<&str>, Bytes)],
 ) -> Result<(), Stop> {
-    match effects(request) {
-        Effects::Operations(requested) => operations(entry, request, &requested, author),
-        Effects::Nothing | Effects::OfLeases { .. } => Ok(()),
-        Effects::Unknown => Err(not_inspectable()),
+    let mut all = Vec::new();
+    for (author, request) in parts {
+        match effects(request) {
+            Effects::Operations(requested) => all.push((*author, requested)),
+            Effects::Nothing | Effects::OfLeases { .. } => {}
+            Effects::Unknown => return Err(not_inspectable()),
+        }
     }
+    for module in admitting(entry.modules, None) {
+        let others = all.iter().filter(|(author, _)| *author != Some(module.name()));
+        let visible = others.flat_map(|(_, it)| it).filter(|it| module.sees(&it.operation));
+        let visible: Vec<_> = visible.collect();
+        if !visible.is_empty() {
+            ask_about(entry, module, &visible)?;
+        }
+    }
+    Ok(())
 }
 
 /// Otherwise a client could hide its writes from the modules.
@@ -49,21 +61,28 @@ pub(super) fn operations(
 ) -> Result<(), Stop> {
     let mut is_authorised = author.is_some();
     for module in admitting(entry.modules, author) {
-        let visible = requested.iter().filter(|it| module.sees(&it.operation));
-        let count = visible.clone().count();
-        if count == 0 {
+        let visible: Vec<_> = requested.iter().filter(|it| module.sees(&it.operation)).collect();
+        if visible.is_empty() {
             continue;
         }
         if !std::mem::replace(&mut is_authorised, true) {
             check_permission(entry, request)?;
         }
-        check_count(count)?;
-        let mut kept_bytes = 0;
-        let operations = visible.map(|it| as_seen_by(entry, module, it, &mut kept_bytes));
-        let operations = operations.collect::<Result<Vec<_>, _>>()?;
-        ask(entry, module, &operations)?;
+        ask_about(entry, module, &visible)?;
     }
     Ok(())
+}
+
+fn ask_about<'a>(
+    entry: &mut EntryContext<'a, '_>,
+    module: &'a ActiveModule,
+    requested: &[&Requested],
+) -> Result<(), Stop> {
+    check_count(requested.len())?;
+    let mut kept_bytes = 0;
+    let operations = requested.iter().map(|it| as_seen_by(entry, module, it, &mut kept_bytes));
+    let operations = operations.collect::<Result<Vec<_>, _>>()?;
+    ask(entry, module, &operations)
 }
 
 /// The keys that the last step, a revocation, has deleted, and that a module must admit.

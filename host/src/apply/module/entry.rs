@@ -128,6 +128,8 @@ pub(super) struct EntryContext<'a, 'b> {
     pub origin: Origin,
     /// Whether the entry ends leases. If so, a reaction that fails cannot reject it.
     pub ends_leases: bool,
+    /// Whether it is a transaction with several calls, which share each module's fuel.
+    pub has_several_calls: bool,
     /// The state before the entry.
     pub start: Checkpoint,
     /// The leader's stamp.
@@ -162,6 +164,7 @@ impl<'a, 'b> EntryContext<'a, 'b> {
             time_ms: command.time_ms,
             origin,
             ends_leases: false,
+            has_several_calls: false,
             wall_time_ms,
             told_wall_time_ms: None,
             usage: Vec::new(),
@@ -278,6 +281,7 @@ impl<'a, 'b> EntryContext<'a, 'b> {
             Ok(check(&finished.written).map(|()| finished)?)
         });
         let (name, fuel_used) = (module.name(), before - fuel);
+        let is_out_of_fuel = matches!(&result, Err(CallError::Fault(it)) if it.is_out_of_fuel());
         let fault = match result {
             Ok(finished) => {
                 self.usage.push(Usage { module, fuel_used, end: End::Succeeded });
@@ -290,11 +294,20 @@ impl<'a, 'b> EntryContext<'a, 'b> {
             }
         };
         // The module is not at fault if earlier modules left it little fuel.
-        if module.is_version_1() && fault.is_out_of_fuel() && before < ENOUGH_FUEL {
+        if module.is_version_1() && is_out_of_fuel && before < ENOUGH_FUEL {
             self.usage.push(Usage { module, fuel_used, end: End::Starved });
             return Err(over_limit(format!(
                 "several modules, which compute longer than they may in one entry; the last of them is {name:?}"
             )));
+        }
+        let has_shared = self.has_several_calls && before < module.settings.fuel;
+        if has_shared && is_out_of_fuel && !module.is_version_1() {
+            self.usage.push(Usage { module, fuel_used, end: End::Starved });
+            let message = format!(
+                "the calls of this transaction need more fuel than the module {name:?} has for one \
+                 request: make fewer at once, or raise its --fuel"
+            );
+            return Err(reject(RESOURCE_EXHAUSTED, message).into());
         }
         tracing::warn!(module = name, index = self.index, "module failed: {fault}");
         let rejection = commands::failed(name, &fault);

@@ -1,7 +1,7 @@
 //! Applies a put or a transaction in which puts under a mount stand for calls.
 //!
 //! ```text
-//! permissions -> compares -> the calls on the taken branches -> one transaction -> their results
+//! permissions -> compares -> the calls on the taken branches -> admit -> one transaction
 //! ```
 //!
 //! That transaction is the client's, with an empty nested one in place of each call, followed by the
@@ -56,12 +56,14 @@ pub(super) fn apply(entry: &mut EntryContext<'_, '_>, request: &Bytes) -> Result
         Some(_) => placeholder(),
         None => op.clone(),
     });
-    admit::request(entry, &from_host(rest.clone()), None)?;
-    let made = make_calls(entry, &calls, asker.identity.as_ref(), is_put)?;
+    entry.has_several_calls = calls.len() > 1;
+    let mut made = make_calls(entry, &calls, asker.identity.as_ref(), is_put)?;
+    made.parts.push((None, from_host(rest.clone())));
+    admit::parts(entry, &made.parts)?;
 
     let taken = if branches.succeeded { &mut rest.success } else { &mut rest.failure };
     taken.extend(kv_access::operations_for(&made.keys));
-    // `admit` has seen each part, so only `react` is left.
+    // Only `react` is left.
     let body = apply_request(entry, (&from_host(rest), &Effects::Nothing), None)?;
     let revision = entry.revision() as i64;
     for (module, lease) in made.revoked {
@@ -175,6 +177,8 @@ fn collect_calls<'a>(
 struct Made<'a> {
     results: Vec<Bytes>,
     keys: Arc<KeyWrites>,
+    /// For `admit`: each call's module, and its keys as a request.
+    parts: Vec<(Option<&'a str>, Bytes)>,
     /// Each lease with the module that revokes it.
     revoked: Vec<(&'a str, i64)>,
 }
@@ -207,9 +211,7 @@ fn make_calls<'c>(
             ran => ran?,
         };
         procedures::prepare(entry, &written)?;
-        if !written.keys.is_empty() {
-            admit::request(entry, &kv_access::txn(&written), Some(module.name()))?;
-        }
+        made.parts.push((Some(&mount.module), kv_access::txn(&written)));
         Arc::make_mut(&mut made.keys).append(&mut written.keys);
         made.revoked.extend(written.revoked.drain(..).map(|lease| (mount.module.as_str(), lease)));
         made.results.push(result);

@@ -57,10 +57,16 @@ pub async fn waiting_calls_cost_no_entries_and_are_woken(ctx: TestContext) -> Re
     client.put("/p/a", "there").await?;
     ensure!(reader.await?? == json!(["there"]));
 
-    let worker = parked(&client, "/rpc/queue/take/none", long()).await?;
-    ctl.succeeds("module disable queue").await?;
-    let status = worker.await?.err().context("the call has outlived its module")?;
-    ensure!(status.message().contains("is disabled"), "{status}");
+    for (command, reason) in [
+        ("module configure queue --unmount", "was unmounted"),
+        ("module disable queue", "is disabled"),
+    ] {
+        ctl.succeeds("module configure queue --mount /rpc/queue/").await?;
+        let worker = parked(&client, "/rpc/queue/take/none", long()).await?;
+        ctl.succeeds(command).await?;
+        let status = worker.await?.err().context("the call has outlived its module")?;
+        ensure!(status.message().contains(reason), "{status}");
+    }
     stopping_ends_the_wait(&mut cluster).await?;
     Ok(Verdict::Passed)
 }
@@ -76,8 +82,8 @@ async fn idle_workers_cost_no_entries(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// A worker that has only just arrived may compete with those that wait, so the first of them is
-/// given a round trip, and the count of entries has room for the others.
+/// A worker that has only just arrived may compete with those that wait, so the count of entries has
+/// room for some.
 async fn each_job_wakes_one_worker(client: &Client) -> Result<()> {
     const JOBS: usize = 50;
     let argument = json!({"wait": "1h", "timeout": "1h"});

@@ -1,8 +1,8 @@
 //! Tests of calls through a mount, alone and in transactions.
 
 use bytes::Bytes;
-use instar_config::Environment;
 use instar_config::limits::MODULE_CALLS_PER_TXN;
+use instar_config::{Environment, MODULE_NAME_SECTION};
 use prost::Message;
 use proto::authpb::{Permission, permission};
 use proto::etcdserverpb::alarm_request::AlarmAction;
@@ -12,7 +12,7 @@ use proto::etcdserverpb::{self as pb, AlarmType, InternalRaftRequest};
 use proto::instar::v1::ModuleSettings;
 use serde_json::{Value, json};
 
-use super::fixture::{Fixture, PROBE, user};
+use super::fixture::{Fixture, PROBE, user, with_config};
 use super::probes;
 use crate::apply::module::wait::Wait;
 use crate::runtime::{Export, Rejection};
@@ -234,4 +234,41 @@ fn call_that_frees_space_is_allowed_under_nospace() {
     let delete = json!([{"op": "row_delete", "key": "r"}]);
     assert_eq!(call(&mut fixture, put("/rpc/run?id=1", delete)), Ok(json!([null])));
     assert_eq!(fixture.row("r"), Value::Null);
+}
+
+#[test]
+fn admit_is_asked_once_about_all_that_others_write() {
+    let mut fixture = mounted();
+    let guard = named(probes::rust(), "guard");
+    let digest = fixture.log.put_module(&guard, "guard");
+    fixture.accept(|log| log.activate_module("guard", digest, "/p/"));
+    let report = with_config(&json!({"admit": [{"op": "input"}, {"op": "reject"}]}));
+    fixture.accept(|log| log.configure_module("guard", report));
+    let ops = [put("/rpc/run1", add("/p/a")), put("/rpc/run2", add("/p/b")), put("/p/c", 0)];
+    let rejected = txn(&mut fixture, unless("/none", ops.map(Op::RequestPut).into(), vec![]));
+    let seen: Value = serde_json::from_str(&rejected.expect_err("a report").message).expect("JSON");
+    let keys = seen[0].as_array().expect("operations").iter().map(|it| &it["put"]);
+    assert_eq!(Vec::from_iter(keys), ["/p/a", "/p/b", "/p/c"]);
+}
+
+/// A component with the custom section that `--as` appends.
+fn named(component: &[u8], name: &str) -> Vec<u8> {
+    let section =
+        [&[MODULE_NAME_SECTION.len() as u8], MODULE_NAME_SECTION.as_bytes(), name.as_bytes()];
+    let section = section.concat();
+    [component, &[0, section.len() as u8], &section].concat()
+}
+
+#[test]
+fn module_is_not_blamed_for_fuel_that_earlier_calls_have_used() {
+    let mut fixture = mounted();
+    let spin = || Op::RequestPut(put(RUN, json!([{"op": "spin"}])));
+    fixture.change(ModuleSettings { fuel: Some(5_000_000), ..ModuleSettings::default() });
+    let cheap = || Op::RequestPut(put("/rpc/run1", "[]"));
+    for (ops, failures) in [(vec![cheap(), spin()], 0), (vec![spin(), cheap()], 1)] {
+        let rejected =
+            txn(&mut fixture, unless("/none", ops, vec![])).expect_err("no fuel is left");
+        assert!(rejected.message.contains("--fuel"), "{rejected:?}");
+        assert_eq!(fixture.slot().failures, failures);
+    }
 }
