@@ -31,7 +31,7 @@ pub struct Summary {
     pub end: Point,
     pub bases: usize,
     pub bytes: u64,
-    /// Names the segment that the chain lacks after the end, if it has later objects.
+    /// Names the segment or base that is missing after the end, if there are later objects.
     pub missing: Option<String>,
 }
 
@@ -121,7 +121,20 @@ impl Catalog {
 
     /// The ranges of each cluster, from its oldest to its newest.
     pub fn ranges(&self) -> Vec<Range> {
-        self.chains.values().flat_map(|objects| ranges_of(objects, &self.damaged)).collect()
+        let mut ranges =
+            Vec::from_iter(self.chains.values().flat_map(|it| ranges_of(it, &self.damaged)));
+        // A chain without a base has no range, so the range before it reports it. One that is older
+        // than that range is what an interrupted expiry has left.
+        for (chain, objects) in self.chains.iter().filter(|(_, it)| is_without_base(it)) {
+            let order = |it: &Summary| (it.cluster == chain.cluster, it.end.time_ms);
+            let summaries = ranges.iter_mut().map(|range| &mut range.summary);
+            if let Some(before) = summaries.max_by_key(|it| order(it))
+                && objects.iter().any(|it| it.end.time_ms > before.end.time_ms)
+            {
+                before.missing.get_or_insert_with(|| format!("{chain}/base lacks a base snapshot"));
+            }
+        }
+        ranges
     }
 
     /// Chooses the objects that restore `target`. A time after the last write is that write's.
@@ -179,7 +192,6 @@ impl Catalog {
             objects.first().is_some_and(|it| target.against(&it.end).is_ge())
                 && objects.last().is_some_and(|it| target.against(&it.end).is_le())
         };
-        let is_without_base = |objects: &[Object]| objects.iter().all(|it| it.kind != Kind::Base);
         let is_open_ended = after.is_none() && !matches!(target, Target::Revision(_));
         let chain = self
             .chains
@@ -194,6 +206,10 @@ impl Catalog {
         };
         PlanError::Unreachable { target, cause, before: before.map(|it| it.end), after }
     }
+}
+
+fn is_without_base(objects: &[Object]) -> bool {
+    objects.iter().all(|it| it.kind != Kind::Base)
 }
 
 /// The ranges of one chain.

@@ -177,6 +177,15 @@ fn unreachable_point_gets_its_cause_and_its_neighbours() {
 }
 
 #[test]
+fn newest_chain_without_a_base_is_reported() {
+    let missing =
+        |objects: Vec<Object>| Catalog::new(objects, "").ranges().remove(0).summary.missing;
+    let lost = missing(vec![base(1, 10), segment(1, 11, 20), segment(2, 31, 40)]);
+    assert!(lost.is_some_and(|it| it.ends_with("/base lacks a base snapshot")));
+    assert_eq!(missing(vec![segment(1, 11, 20), base(2, 30), segment(2, 31, 40)]), None);
+}
+
+#[test]
 fn restored_cluster_is_told_apart_from_its_ancestor() {
     let later = |object: Object| {
         let end = Point { time_ms: object.end.time_ms + 50_000, ..object.end };

@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_config::limits::{MODULE_EVENTS, MODULE_REACTION_BYTES, MODULE_V1_PAGE_EVENTS};
+use instar_config::limits::{
+    ENTRY_WRITE_BYTES, MODULE_EVENTS, MODULE_REACTION_BYTES, MODULE_V1_PAGE_EVENTS,
+};
 
 use super::active::ActiveModule;
 use super::changes::{Changed, Changes, Page};
@@ -17,6 +19,10 @@ use super::entry::{EntryContext, Stop};
 use super::kv_access::{self, KeyWrites, Touched, touched};
 use super::reader::{BeforePage, ReadMode};
 use crate::runtime::{Fault, Hook, LocalFailure, Rejection, TouchedKey, Written};
+
+/// The keys and values that all modules write for one request. The machine applies them in one entry,
+/// together with the request.
+const KEY_BYTES: usize = ENTRY_WRITE_BYTES as usize / 2;
 
 /// The writes of all `react` hooks for one request.
 #[derive(Default)]
@@ -34,6 +40,8 @@ struct Reaction<'a> {
     /// The rows and timers of each page.
     stored: Vec<Written>,
     bytes: usize,
+    /// The part of `bytes` that is in `keys`.
+    key_bytes: usize,
     has_failed: bool,
 }
 
@@ -131,7 +139,8 @@ impl<'a> Reactions<'a> {
     fn position(&mut self, module: &'a ActiveModule) -> usize {
         self.all.iter().position(|it| std::ptr::eq(it.module, module)).unwrap_or_else(|| {
             let (keys, granted, stored) = Default::default();
-            self.all.push(Reaction { module, keys, granted, stored, bytes: 0, has_failed: false });
+            let (bytes, key_bytes, has_failed) = (0, 0, false);
+            self.all.push(Reaction { module, keys, granted, stored, bytes, key_bytes, has_failed });
             self.all.len() - 1
         })
     }
@@ -143,6 +152,13 @@ impl<'a> Reactions<'a> {
         };
         if written.keys.keys().any(is_taken) {
             return Err(Fault::new("it wrote a key that the entry itself writes"));
+        }
+        // Earlier environments have one page, and no such limit.
+        let earlier: usize = self.all.iter().map(|it| it.key_bytes).sum();
+        if self.are_stored && earlier + written.key_bytes() > KEY_BYTES {
+            let reason =
+                format!("modules wrote more than {KEY_BYTES} bytes of keys for one request");
+            return Err(Fault::new(reason));
         }
         match own.bytes + written.bytes() <= MODULE_REACTION_BYTES {
             true => Ok(()),
@@ -209,6 +225,7 @@ impl Reaction<'_> {
         changes: Option<&Touched>,
     ) -> Result<(), Stop> {
         self.bytes += written.bytes();
+        self.key_bytes += written.key_bytes();
         self.granted.append(&mut written.granted);
         let (keys, mut lost) = (Arc::make_mut(&mut self.keys), None);
         for (key, value) in std::mem::take(&mut written.keys) {

@@ -244,11 +244,17 @@ pub struct Written {
 impl Written {
     /// The size of the keys, rows and timers.
     pub fn bytes(&self) -> usize {
-        fn sum<T>(writes: &BTreeMap<Bytes, Option<T>>, size: impl Fn(&T) -> usize) -> usize {
-            writes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, &size)).sum()
-        }
-        sum(&self.keys, |(value, _)| value.len())
-            + sum(&self.rows, Bytes::len)
-            + sum(&self.timers, |timer| timer.payload.len())
+        self.key_bytes()
+            + size_of_writes(&self.rows, Bytes::len)
+            + size_of_writes(&self.timers, |timer| timer.payload.len())
     }
+
+    /// The size of the keys and their values.
+    pub fn key_bytes(&self) -> usize {
+        size_of_writes(&self.keys, |(value, _)| value.len())
+    }
+}
+
+fn size_of_writes<T>(writes: &BTreeMap<Bytes, Option<T>>, size: impl Fn(&T) -> usize) -> usize {
+    writes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, &size)).sum()
 }

@@ -204,3 +204,14 @@ fn lease_of_a_reaction_does_not_block_a_delete_under_nospace() {
         assert_eq!(lines.iter().any(|it| it.text.contains("dropped a lease")), result.is_ok());
     }
 }
+
+#[test]
+fn keys_that_one_entry_could_not_hold_are_the_modules_failure() {
+    let (mut fixture, _) = with_lease(V7, 40, &"x".repeat(MODULE_EVENT_BYTES * 3 / 4));
+    // Each key is a page of its own, for which the module writes 4 MiB.
+    let put = json!({"op": "put", "key": "/p/copy/{i}", "value": "x".repeat(64 << 10)});
+    fixture.configure(json!({"react": [{"op": "repeat", "times": 64, "steps": [put]}]}));
+    let message = fixture.reject(|log| log.delete("/p/k/", "/p/k0"));
+    assert!(message.contains("bytes of keys for one request"), "{message}");
+    assert_eq!(fixture.slot().failures, 1);
+}

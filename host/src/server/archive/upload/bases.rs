@@ -58,15 +58,15 @@ impl Bases {
             self.last = last.map(|base| (base, Instant::now()));
             progress.set_has_base(&chain, self.last.is_some());
         }
-        if self.is_due() && !progress.is_failing(Task::Segments) {
-            self.upload(&chain)?;
-        }
+        // Expiry follows even if the upload fails, because it may make the room that is missing.
+        let is_due = self.is_due() && !progress.is_failing(Task::Segments);
+        let uploaded = if is_due { self.upload(&chain) } else { Ok(()) };
         let interval = config.base_interval.min(EXPIRY_INTERVAL);
         if source.status.leads() && self.expired.is_none_or(|at| at.elapsed() >= interval) {
             self.expired = Some(Instant::now());
             progress.report(Task::Retention, self.delete_expired(&chain));
         }
-        Ok(())
+        uploaded
     }
 
     fn is_due(&self) -> bool {
