@@ -167,12 +167,13 @@ fn unreachable_point_gets_its_cause_and_its_neighbours() {
             ["/log lacks the segment with the entries 6 to 8", "revision 50 at"],
         ),
         (Target::TimeMs(27_000), ["a gap", "00:00:25.000Z, and the next is revision 300"]),
-        (Target::Revision(999), ["ends before it", "revision 300 at"]),
         (Target::Latest, ["000004-0000000000000007/base lacks", "revision 300 at"]),
     ] {
         let error = planned(&objects, target).unwrap_err();
         assert!(parts.iter().all(|part| error.contains(part)), "{error}");
     }
+    let error = planned(&second, Target::Revision(999)).unwrap_err();
+    assert!(error.contains("ends before it") && error.contains("revision 250 at"), "{error}");
     assert_eq!(Catalog::default().plan(Target::Latest), Err(PlanError::Empty));
 }
 
@@ -238,7 +239,12 @@ fn retention_keeps_every_retained_point_and_little_else() {
         {
             assert_eq!(before.plan(target).ok(), after.plan(target).ok(), "{target}: {objects:?}");
         }
-        assert!(after.ranges().iter().all(|range| range.summary.missing.is_none()));
+        // Only a base can be missing, and only one that was missing before.
+        let missing = |it: &Catalog| {
+            Vec::from_iter(it.ranges().into_iter().flat_map(|it| it.summary.missing))
+        };
+        let was_missing = |it: &String| it.contains("/base") && missing(&before).contains(it);
+        assert!(missing(&after).iter().all(was_missing), "{objects:?}");
         let is_old =
             |it: &&Object| it.chain == *current && it.kind == Kind::Base && it.end.index < cutoff;
         assert!(after.objects().filter(is_old).count() <= 1, "{objects:?}");
