@@ -71,12 +71,15 @@ where
             Err(wait) => wait,
         };
         let deadline = wait.timeout.and_then(|timeout| started.checked_add(timeout));
+        let rivals = self.rivals(&wait);
         // Boxed, to keep the future small for calls that do not wait.
         if let Some(response) = Box::pin(self.park(wait, deadline)).await? {
             return Ok(Ended::Applied(response));
         }
         // This member may lag, and the result of a timeout is linearizable like any other.
         self.service.backend.read_index().await?;
+        // Many calls may time out together, just as there is something for one of them.
+        let _turn = self.before(None, self.service.backend.waiters().queue(rivals)).await?;
         Ok(match Box::pin(self.attempt()).await? {
             Ok(response) => Ended::Applied(response),
             Err(wait) => Ended::TimedOut(wait.result),
@@ -94,9 +97,7 @@ where
         };
         loop {
             let subscription = waiters.subscribe(number, module, &wait);
-            let prefixes = wait.keys.iter().chain(&wait.rows).map(Vec::as_slice);
-            let rivals = fingerprint(&Vec::from_iter(prefixes.chain([module.as_bytes()])));
-            let Some(turn) = self.before(deadline, waiters.queue(rivals)).await? else {
+            let Some(turn) = self.before(deadline, waiters.queue(self.rivals(&wait))).await? else {
                 return Ok(None);
             };
             let next = match self.attempt().await? {
@@ -171,6 +172,12 @@ where
         };
         let run = pin!(service.backend.would_wait(request.clone(), principal.identity(), slot));
         Ok(caller.account.time(Stage::Read, run).await?)
+    }
+
+    /// The same for calls that wait for the same prefixes.
+    fn rivals(&self, wait: &Wait) -> Fingerprint {
+        let prefixes = wait.keys.iter().chain(&wait.rows).map(Vec::as_slice);
+        fingerprint(&Vec::from_iter(prefixes.chain([self.request.name.as_bytes()])))
     }
 
     /// Changes whenever users or roles do. 0 while authentication is off.
