@@ -15,7 +15,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb::RangeRequest;
 use tests::case::{Case, TestContext, Verdict};
-use tests::cluster::{Cluster, Member, READY_TIMEOUT};
+use tests::cluster::{Cluster, Member};
 use tests::ctl::Ctl;
 
 use self::clients::released_clients_and_components_work;
@@ -115,12 +115,18 @@ async fn roll(
     Ok(())
 }
 
-/// After finalisation, the released binary rejects the state's format, and leaves the data usable.
+/// After finalisation, the released binary serves nothing, and leaves the data usable. It exits if it
+/// does not know the state's format, and stalls if it lacks only the environment.
 async fn must_not_serve_as_released(cluster: &mut Cluster) -> Result<()> {
     let member = &mut cluster.members[0];
     Released.install(member)?;
     member.spawn()?;
-    member.wait_exit(READY_TIMEOUT).await.context("the released binary runs on finalised data")?;
+    let has_refused = async || {
+        let is_stalled = member.log().contains("member starts stalled and serves no requests");
+        Ok(is_stalled || member.ended()?.is_some())
+    };
+    tests::wait::until("the released binary refuses the finalised data", has_refused).await?;
+    member.kill();
     Current.install(member)?;
     cluster.start_all().await?;
     cluster.wait_equal().await.map(drop)
