@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use instar_net::discovery::Tls;
 
 pub use disk::{Flip, Fsync};
 pub use faults::Fault;
@@ -27,6 +28,7 @@ pub use program::{Program, etcd_programs, instarctl};
 pub use proxy::Proxy;
 pub use wire::Shape;
 
+use crate::certificates::{Authority, Identity};
 use crate::client::{Client, within};
 use crate::wait::Wait;
 use links::{Links, PeerPort};
@@ -54,6 +56,8 @@ pub struct ClusterSpec {
     has_test_flags: bool,
     /// Overrides the default binary of `program`.
     binary: Option<PathBuf>,
+    /// How clients connect, if the members use TLS.
+    tls: Option<Tls>,
 }
 
 impl ClusterSpec {
@@ -69,6 +73,7 @@ impl ClusterSpec {
             has_disks: false,
             has_test_flags: true,
             binary: None,
+            tls: None,
         }
     }
 
@@ -98,6 +103,18 @@ impl ClusterSpec {
     pub fn with_binary(mut self, binary: &Path) -> Self {
         self.binary = Some(binary.to_owned());
         self
+    }
+
+    /// Makes clients and peers use mutual TLS. All of them present `identity`.
+    pub fn with_mutual_tls(mut self, authority: &Authority, identity: &Identity) -> Result<Self> {
+        for prefix in ["", "peer-"] {
+            self = self
+                .flag(&format!("{prefix}cert-file"), &identity.cert)
+                .flag(&format!("{prefix}key-file"), &identity.key)
+                .flag(&format!("{prefix}trusted-ca-file"), &authority.file)
+                .flag(&format!("{prefix}client-cert-auth"), true);
+        }
+        Ok(Self { tls: Some(authority.client_tls(identity)?), ..self })
     }
 
     /// Makes each member cache compiled state machines in its own data directory, which is the
@@ -151,9 +168,9 @@ impl ClusterSpec {
             flags.extend(self.flags.iter().cloned());
             let mut member = Member::new(&binary, name, &directory, port, flags);
             member.has_disk_faults = self.has_disks;
-            member
+            member.with_tls(self.tls.as_ref())
         });
-        Ok(Cluster { members: members.collect(), links })
+        Ok(Cluster { members: members.collect::<Result<_>>()?, links, tls: self.tls.clone() })
     }
 }
 
@@ -162,6 +179,7 @@ impl ClusterSpec {
 pub struct Cluster {
     pub members: Vec<Member>,
     links: Option<Links>,
+    tls: Option<Tls>,
 }
 
 impl Cluster {

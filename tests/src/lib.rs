@@ -4,6 +4,7 @@
 //! - `skip`: skips a case that cannot run here.
 //! - `cluster`: starts real server processes: Instar, or etcd as built by `etcd`.
 //! - `client`, `watching`, `ctl`: talk to those servers.
+//! - `certificates`: generates what they need for TLS.
 //! - `wait`: polls for a condition.
 //! - `differential`: sends the same requests to both servers and compares the responses.
 //! - `load`, `check`: record histories of concurrent clients and check them.
@@ -12,6 +13,7 @@
 
 pub mod cargo;
 pub mod case;
+pub mod certificates;
 pub mod check;
 pub mod client;
 pub mod cluster;

@@ -10,8 +10,9 @@ use proto::etcdserverpb::{StatusRequest, StatusResponse};
 use tempfile::TempDir;
 use tests::cluster::{ClusterSpec, Member};
 
-use crate::grpc::{self, Api};
+use crate::grpc::{self, Api, Endpoint};
 use crate::options::{Config, Program};
+use crate::tls::Certificates;
 use crate::usage;
 
 /// How long members may take to load their data, elect a leader and respond.
@@ -52,6 +53,8 @@ pub struct Setup<'a> {
     pub config: &'a Config,
     /// A directory on disk that all runs share.
     pub directory: &'a Path,
+    /// If set, clients and peers use mutual TLS.
+    pub tls: Option<&'static Certificates>,
 }
 
 impl Setup<'_> {
@@ -69,17 +72,25 @@ impl Setup<'_> {
         if self.config.is_host_busy {
             spec = spec.flag("election-timeout", BUSY_ELECTION_TIMEOUT_MS);
         }
+        if let Some(tls) = self.tls {
+            spec = spec.with_mutual_tls(&tls.authority, &tls.identity)?;
+        }
         let mut harness = spec.prepare()?;
         // As on a user's host, only the very first start compiles the built-in state machine.
         std::os::unix::fs::symlink(self.directory, harness.members[0].user_cache())?;
         if self.subject.program == Program::Floor {
             for member in &mut harness.members {
-                member.flags = vec![format!("--serve-floor={}", address(member).port())];
+                member.flags = vec![
+                    format!("--serve-floor={}", address(member).port()),
+                    format!("--data-dir={}", directory.path().display()),
+                ];
+                let certificates = format!("--floor-certificates={}", self.directory.display());
+                member.flags.extend(self.tls.map(|_| certificates));
             }
         }
         let (program, is_host_busy) = (self.subject.program, self.config.is_host_busy);
-        let started_in = Duration::ZERO;
-        Ok(Cluster { harness, leader: 0, program, is_host_busy, started_in, directory })
+        let (started_in, tls) = (Duration::ZERO, self.tls);
+        Ok(Cluster { harness, leader: 0, program, tls, is_host_busy, started_in, directory })
     }
 
     /// Runs `work` on a fresh cluster.
@@ -94,6 +105,7 @@ pub struct Cluster {
     /// The leader's index when the cluster was last found ready.
     leader: usize,
     program: Program,
+    tls: Option<&'static Certificates>,
     /// Whether the load must adapt to a host that has other work.
     pub is_host_busy: bool,
     /// The time from spawning the processes until all responded.
@@ -222,12 +234,13 @@ impl Cluster {
     }
 
     /// Every member's client address.
-    pub fn members(&self) -> Vec<SocketAddr> {
-        self.harness.members.iter().map(address).collect()
+    pub fn members(&self) -> Vec<Endpoint> {
+        let tls = self.tls.map(|tls| &tls.connector);
+        self.harness.members.iter().map(|it| Endpoint { socket: address(it), tls }).collect()
     }
 
-    pub fn leader(&self) -> SocketAddr {
-        address(&self.harness.members[self.leader])
+    pub fn leader(&self) -> Endpoint {
+        self.members()[self.leader]
     }
 
     /// The index of a follower, if the cluster has one.

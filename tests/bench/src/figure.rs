@@ -21,6 +21,12 @@ pub const SAVE: &str = "snapshot save, ms";
 pub const GET: &str = "get, ms";
 pub const TOOL_MEMORY: &str = "peak of restore and save / (64 MiB + a fifth of the backup)";
 
+pub const STEADY_CPU: &str = "CPU, ms per s";
+pub const WRITE_P50: &str = "write p50, ms";
+pub const EVENT_P50: &str = "put to event p50, ms";
+pub const STREAMED_LIST: &str = "list by RangeStream, ms";
+pub const BACKUP_P99: &str = "backup: write p99, ms";
+pub const NEW_MEMBER: &str = "new member, s";
 pub const CREATE_CPU: &str = "CPU per create, µs";
 pub const UPDATE_CPU: &str = "CPU per update, µs";
 pub const LIST_CPU: &str = "CPU per listed key, µs";

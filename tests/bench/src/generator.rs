@@ -5,7 +5,6 @@
 //! an error response, fails the run.
 
 use std::cell::RefCell;
-use std::net::SocketAddr;
 use std::ops::Range;
 use std::pin::pin;
 use std::rc::Rc;
@@ -20,7 +19,7 @@ use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
-use crate::grpc::{Api, Rejected};
+use crate::grpc::{Api, Endpoint, Rejected};
 use crate::meter::{Cost, Failures, Histogram, Meter, Sample, now_ns};
 use crate::options::Config;
 use crate::progress::Member;
@@ -54,7 +53,7 @@ pub fn block_on<T>(threads: usize, work: impl Future<Output = Result<T>>) -> Res
 /// Runs a bulk transfer on its own thread and connection, so that receiving it does not delay the
 /// requests whose latency is measured.
 pub async fn in_background<T: Send + 'static>(
-    address: SocketAddr,
+    address: Endpoint,
     work: impl AsyncFnOnce(Api) -> Result<T> + Send + 'static,
 ) -> Result<T> {
     let run = move || block_on(1, async { work(Api::connect(address).await?).await });
@@ -81,7 +80,7 @@ pub async fn join_all(tasks: &mut Tasks) -> Result<()> {
 
 /// Calls `request` once for each number, with `clients` calls in flight.
 pub async fn closed_loop(
-    members: &[SocketAddr],
+    members: &[Endpoint],
     clients: usize,
     numbers: Range<usize>,
     request: impl AsyncFn(&Api, usize) -> Result<()> + 'static,
@@ -292,7 +291,7 @@ impl Load {
         Self::on(&cluster.members(), cluster.pids(), cluster.is_host_busy)
     }
 
-    pub fn on(members: &[SocketAddr], pids: Vec<u32>, is_paced: bool) -> Self {
+    pub fn on(members: &[Endpoint], pids: Vec<u32>, is_paced: bool) -> Self {
         let shared = Arc::new(Shared {
             phase: watch::Sender::new(Phase::Connect),
             next: 0.into(),
@@ -306,10 +305,14 @@ impl Load {
     }
 
     /// Connects a group of clients, to the members in turn.
-    pub async fn connect(&self, members: &[SocketAddr], group: Group) -> Result<Vec<Client>> {
+    pub async fn connect(&self, members: &[Endpoint], group: Group) -> Result<Vec<Client>> {
         let mut clients = Vec::new();
         for api in Api::connect_all(members, group.0).await? {
-            let member = self.shared.members.iter().find(|member| member.address == api.address);
+            let member = self
+                .shared
+                .members
+                .iter()
+                .find(|member| member.address.socket == api.address.socket);
             let member = member.context("a client's member is not in the cluster")?;
             for _ in 0..group.1 {
                 let (api, shared, member) = (api.clone(), self.shared.clone(), member.clone());

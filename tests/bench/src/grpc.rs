@@ -3,6 +3,7 @@
 //! It shares the cores with the servers, so it has no channel, service stack or codec, and can
 //! discard a large response as it arrives.
 
+use std::fmt;
 use std::future::poll_fn;
 use std::net::SocketAddr;
 
@@ -11,8 +12,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, HeaderValue, Request};
+use instar_net::tls::Connector;
 use prost::Message;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 pub const PUT: &str = "/etcdserverpb.KV/Put";
@@ -47,19 +50,49 @@ pub fn framed(message: &impl Message) -> Bytes {
     frame.freeze()
 }
 
+/// How to reach a member.
+#[derive(Clone, Copy, Debug)]
+pub struct Endpoint {
+    pub socket: SocketAddr,
+    pub tls: Option<&'static Connector>,
+}
+
+#[cfg(test)]
+impl Endpoint {
+    pub fn plain(socket: SocketAddr) -> Self {
+        Self { socket, tls: None }
+    }
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}", if self.tls.is_some() { "https" } else { "http" }, self.socket)
+    }
+}
+
 /// One connection. Clones share it.
 #[derive(Clone)]
 pub struct Api {
     sender: SendRequest<Bytes>,
-    pub address: SocketAddr,
+    pub address: Endpoint,
     token: Option<HeaderValue>,
 }
 
 impl Api {
     /// A task of the current runtime drives the connection.
-    pub async fn connect(address: SocketAddr) -> Result<Self> {
-        let socket = TcpStream::connect(address).await.context(address)?;
+    pub async fn connect(address: Endpoint) -> Result<Self> {
+        let socket = TcpStream::connect(address.socket).await.context(address)?;
         socket.set_nodelay(true)?;
+        match address.tls {
+            Some(tls) => Self::over(tls.connect("localhost", socket).await?, address).await,
+            None => Self::over(socket, address).await,
+        }
+    }
+
+    async fn over(
+        socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        address: Endpoint,
+    ) -> Result<Self> {
         let (sender, connection) = h2::client::Builder::new()
             .enable_push(false)
             .initial_window_size(STREAM_WINDOW_BYTES)
@@ -77,12 +110,12 @@ impl Api {
     }
 
     /// A new connection for the same user.
-    pub async fn connect_to(&self, address: SocketAddr) -> Result<Self> {
+    pub async fn connect_to(&self, address: Endpoint) -> Result<Self> {
         Ok(Self { token: self.token.clone(), ..Self::connect(address).await? })
     }
 
     /// Opens `count` connections, to the members in turn.
-    pub async fn connect_all(members: &[SocketAddr], count: usize) -> Result<Vec<Self>> {
+    pub async fn connect_all(members: &[Endpoint], count: usize) -> Result<Vec<Self>> {
         let mut all = Vec::new();
         for &member in members.iter().cycle().take(count) {
             all.push(Self::connect(member).await?);
@@ -91,7 +124,7 @@ impl Api {
     }
 
     pub fn method(&self, path: &str) -> Result<Method> {
-        let mut head = Request::post(format!("http://{}{path}", self.address))
+        let mut head = Request::post(format!("{}{path}", self.address))
             .header("content-type", "application/grpc")
             .header("te", "trailers")
             .body(())?;

@@ -18,6 +18,7 @@ mod options;
 mod progress;
 mod report;
 mod targets;
+mod tls;
 mod usage;
 mod workload;
 
@@ -32,7 +33,8 @@ use cluster::{Setup, Subject};
 use generator::block_on;
 use options::{Options, Program};
 use report::{Comparison, Runs};
-use workload::{WORKLOADS, Workload};
+use tls::Certificates;
+use workload::{Shape, WORKLOADS, Workload};
 
 fn main() -> ExitCode {
     match run(&Options::parse()) {
@@ -48,7 +50,8 @@ fn main() -> ExitCode {
 /// Returns true if no run failed and, with `--check`, all targets were met.
 fn run(options: &Options) -> Result<bool> {
     if let Some(port) = options.serve_floor {
-        return block_on(1, floor::serve(port)).map(|()| true);
+        let tls = options.floor_certificates.as_deref().map(tls::acceptor).transpose()?;
+        return block_on(1, floor::serve(port, options.data_dir.as_deref(), tls)).map(|()| true);
     }
     if options.list {
         WORKLOADS.iter().for_each(|workload| println!("{}", workload.name));
@@ -114,15 +117,17 @@ fn subjects_of(workload: &Workload, all: &[Subject]) -> Vec<Subject> {
         *other = Subject { label: "no module", has_modules: false, ..instar.clone() };
     }
     subjects.retain(|subject| !workload.is_instar_only() || subject.is_instar());
-    subjects.retain(|subject| !workload.is_scenario() || subject.program != Program::Floor);
+    let fits_floor = !workload.is_scenario() || workload.shape == Shape::Steady;
+    subjects.retain(|subject| fits_floor || subject.program != Program::Floor);
     subjects
 }
 
 fn measure_all(options: &Options, all: &[Subject], directory: &Path) -> Result<Vec<Comparison>> {
-    let config = &options.config();
+    let (config, certificates) = (&options.config(), Certificates::create(directory)?);
     // The very first start compiles the built-in state machine, which no run should include.
     for subject in all.iter().filter(|subject| subject.is_instar()) {
-        block_on(1, Setup { subject, members: 1, config, directory }.run(async |_| Ok(())))?;
+        let setup = Setup { subject, members: 1, config, directory, tls: None };
+        block_on(1, setup.run(async |_| Ok(())))?;
     }
     let mut comparisons = Vec::new();
     for (members, workload) in options.plan() {
@@ -134,13 +139,14 @@ fn measure_all(options: &Options, all: &[Subject], directory: &Path) -> Result<V
             eprintln!("{} is skipped: {reason}", workload.name);
             continue;
         }
+        let tls = (workload.has_tls() && !options.plaintext).then_some(certificates);
         let blank = |subject: &Subject| Runs { label: subject.label, ..Runs::default() };
         let mut results: Vec<Runs> = subjects.iter().map(blank).collect();
         for run in 1..=options.runs_of(workload) {
             for (subject, runs) in subjects.iter().zip(&mut results) {
                 let place = format!("{members} member(s), {}, {}", workload.name, subject.label);
                 let (setup, started_at) =
-                    (Setup { subject, members, config, directory }, Instant::now());
+                    (Setup { subject, members, config, directory, tls }, Instant::now());
                 match block_on(options.threads, workload.measure(&setup)) {
                     Ok(sample) => {
                         eprintln!("{place}, run {run}: took {:.0?}", started_at.elapsed());

@@ -37,7 +37,7 @@ pub struct Options {
     /// Cluster sizes [default: per workload, see docs/benchmark-method.md]
     #[arg(long, value_name = "1,3", value_delimiter = ',', value_parser = up_to::<usize>(7))]
     members: Option<Vec<usize>>,
-    /// Measure one server only; floor is a no-op server
+    /// Measure one server only; floor is a minimal server
     #[arg(long, value_name = "NAME", conflicts_with_all = ["against", "check"])]
     pub program: Option<Program>,
     /// The Instar binary [default: next to this binary]
@@ -57,7 +57,7 @@ pub struct Options {
     #[arg(long, value_name = "N", value_parser = up_to::<usize>(1_000))]
     runs: Option<usize>,
     /// Measured time per run, after a warm-up of 1 s [default: 2; for the steady phase of
-    /// `kubernetes` and `browse` 20, of `pods` 10, of `delay` 5, of `neighbours` at least 4]
+    /// `kubernetes` and `browse` 20, of `pods` 10, of `steady` and `delay` 5, of `neighbours` at least 4]
     #[arg(long, value_name = "S", value_parser = up_to::<u64>(3_600))]
     seconds: Option<u64>,
     /// Keys of `load`, `browse`, `tools` and `machine-prepare` [default: 1000000], and of `scale`
@@ -76,6 +76,9 @@ pub struct Options {
     /// State machine switches in `machine-switch` [default: 100]
     #[arg(long, value_name = "N", value_parser = up_to::<u64>(1_000_000))]
     switches: Option<u64>,
+    /// Run `kubernetes`, `pods` and `steady` without mutual TLS
+    #[arg(long)]
+    pub plaintext: bool,
     /// Threads of the load generator
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = up_to::<usize>(64))]
     pub threads: usize,
@@ -99,6 +102,8 @@ pub struct Options {
     pub list: bool,
     #[arg(long, hide = true)]
     pub serve_floor: Option<u16>,
+    #[arg(long, hide = true)]
+    pub floor_certificates: Option<PathBuf>,
 }
 
 /// The kind of server under test.

@@ -1,8 +1,9 @@
 //! Tracks a member's responses across all of its clients: their gaps, and how far it has applied.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::grpc::Endpoint;
 
 /// On a busy host, how many acknowledged requests the slowest member may be behind. With the
 /// requests in flight, that stays below the 5,000 entries at which a member rejects writes.
@@ -12,7 +13,7 @@ const NO_CALLERS: u64 = u64::MAX;
 
 /// State shared by all clients of one member. Times are in nanoseconds on the generator's clock.
 pub struct Member {
-    pub address: SocketAddr,
+    pub address: Endpoint,
     last_response_ns: AtomicU64,
     longest_pause_ns: AtomicU64,
     /// How many of the cluster's acknowledged requests this member is known to have applied.
@@ -21,7 +22,7 @@ pub struct Member {
 
 impl Member {
     /// Starts the first gap at `now_ns`.
-    pub fn new(address: SocketAddr, now_ns: u64) -> Self {
+    pub fn new(address: Endpoint, now_ns: u64) -> Self {
         let progress = NO_CALLERS.into();
         Self { address, last_response_ns: now_ns.into(), longest_pause_ns: 0.into(), progress }
     }
@@ -80,7 +81,7 @@ mod tests {
 
     #[test]
     fn longest_pause_is_reported_once_and_includes_the_current_gap() {
-        let member = Member::new(SocketAddr::from(([127, 0, 0, 1], 1)), 100);
+        let member = Member::new(Endpoint::plain(([127, 0, 0, 1], 1).into()), 100);
         for now_ns in [105, 125, 128] {
             member.record_response(now_ns);
         }

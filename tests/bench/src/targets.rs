@@ -55,7 +55,14 @@ const fn own(workload: &'static str, figure: &'static str, bound: Bound) -> Targ
 
 /// The second subject is etcd, or the same server without the module.
 const TARGETS: &[Target] = &[
-    ratio("pods", CREATE_CPU, Near(0.35)),
+    ratio("kubernetes", STEADY_CPU, Near(0.5)),
+    ratio("kubernetes", WRITE_P50, Near(0.8)),
+    ratio("kubernetes", EVENT_P50, Near(0.8)),
+    ratio("kubernetes", STREAMED_LIST, Near(0.6)),
+    ratio("kubernetes", BACKUP_P99, Near(1.0)),
+    ratio("kubernetes", ANONYMOUS, Near(1.0)),
+    ratio("steady", UPDATE_CPU, Near(0.5)),
+    ratio("pods", CREATE_CPU, Near(0.4)),
     ratio("pods", UPDATE_CPU, Near(0.5)),
     ratio("pods", LIST_CPU, Near(0.2)),
     ratio("pods", LIST_CPU_WITH_WRITES, Near(0.2)),
@@ -72,8 +79,9 @@ const TARGETS: &[Target] = &[
     own("scale", GET_GROWTH, Near(1.5)),
     own("scale", PAGE_GROWTH, Near(1.5)),
     own("scale", INDEX_BYTES, Near(100.0)),
-    own("scale", RESTART, Near(5_000.0)),
-    own("scale", CRASH_RESTART, Near(5_000.0)),
+    own("scale", RESTART, Near(3_000.0)),
+    own("scale", CRASH_RESTART, Near(3_000.0)),
+    own("scale", NEW_MEMBER, Near(200.0)),
     own("browse", SLOWEST_LEVEL, Near(200.0)),
     own("browse", FIRST_MATCH, Near(500.0)),
     ratio("tools", RESTORE, AtMost(1.0)),

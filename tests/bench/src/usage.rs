@@ -62,6 +62,19 @@ pub fn host_busy_time() -> Result<Duration> {
     Ok(Duration::from_millis(ticks * TICK_MS))
 }
 
+/// How often the threads of these processes have gone to sleep, and so been woken. Threads that have
+/// exited do not count.
+pub fn wake_ups(pids: &[u32]) -> Result<u64> {
+    let mut sum = 0;
+    for pid in pids {
+        for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
+            let file = format!("task/{}/status", thread?.file_name().display());
+            sum += sum_of(&[*pid], &file, "voluntary_ctxt_switches:").unwrap_or(0);
+        }
+    }
+    Ok(sum)
+}
+
 pub fn memory_of(pids: &[u32]) -> Result<Memory> {
     let mib = |name| sum_of(pids, "status", name).map(|kib| kib as f64 / 1024.0);
     Ok(Memory { peak: mib("VmHWM:")?, resident: mib("VmRSS:")?, anonymous: mib("RssAnon:")? })

@@ -83,7 +83,8 @@ impl Cluster {
     /// Creates a member that will join this cluster. `name` must never have been used. See
     /// `Member::set_initial_cluster`.
     pub fn new_member(&mut self, name: &str) -> Result<Member> {
-        Ok(self.members[0].sibling(name, PeerPort::free(self.links.as_mut())?))
+        let port = PeerPort::free(self.links.as_mut())?;
+        self.members[0].sibling(name, port).with_tls(self.tls.as_ref())
     }
 
     fn wires(&self) -> Result<MutexGuard<'_, Wires>> {

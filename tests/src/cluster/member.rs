@@ -8,12 +8,14 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use instar_net::discovery::Tls;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use tonic::transport::Endpoint;
 
 use super::links::PeerPort;
 use super::{READY_TIMEOUT, dialers, free_port};
-use crate::client::{Client, Target, within};
+use crate::client::{Client, Target, Token, within};
 use crate::wait::Wait;
 
 /// The line that a member logs when it is ready. The text is etcd's.
@@ -104,6 +106,15 @@ impl Member {
         sibling.has_disk_faults = self.has_disk_faults;
         sibling.token.clone_from(&self.token);
         sibling
+    }
+
+    /// With `tls`, switches all its URLs to https, and makes its clients connect that way.
+    pub(super) fn with_tls(mut self, tls: Option<&Tls>) -> Result<Self> {
+        let Some(tls) = tls else { return Ok(self) };
+        self.flags.iter_mut().for_each(|flag| *flag = flag.replace("=http://", "=https://"));
+        let endpoint = tls.secure(Endpoint::from_shared(format!("https://{}", self.address))?)?;
+        self.target = Some(Target { endpoint, token: Token::default() });
+        Ok(self)
     }
 
     /// Sets the `--initial-cluster` flags for joining an existing cluster of `members`.

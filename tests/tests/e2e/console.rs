@@ -16,9 +16,9 @@ use tests::wait::{Wait, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::certificates::{Authority, Identity};
 use crate::console;
 use crate::raw::{self, HttpResponse};
+use tests::certificates::{Authority, Identity};
 
 pub const CASES: &[Case] = &tests::cases![
     console::pages_are_served_only_to_their_own_origin,

@@ -7,7 +7,6 @@ mod bad_clients;
 mod bench;
 mod browse;
 mod browsers;
-mod certificates;
 mod clients;
 mod console;
 mod containers;

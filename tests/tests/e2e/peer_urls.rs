@@ -7,7 +7,7 @@ use tests::cluster::{ClusterSpec, Member};
 use tests::needs_instar;
 use tonic::Status;
 
-use crate::certificates::Authority;
+use tests::certificates::Authority;
 
 fn set(member: &mut Member, flag: &str, value: &str) {
     let prefix = format!("--{flag}=");

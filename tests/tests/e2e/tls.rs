@@ -2,9 +2,7 @@
 
 use std::convert::Infallible;
 
-use anyhow::{Context, Result, ensure};
-use instar_config::ClientTls;
-use instar_net::discovery::Tls;
+use anyhow::{Result, ensure};
 use proto::etcdserverpb::PutRequest;
 use proto::etcdserverpb::kv_client::KvClient;
 use rcgen::date_time_ymd;
@@ -15,8 +13,8 @@ use tests::wait::until;
 use tests::{needs_etcd, needs_program};
 use tonic::transport::Endpoint;
 
-use crate::certificates::{Authority, CLIENT, Identity, REVOKED, write};
 use crate::ctl::scenarios::{next_lines, printed};
+use tests::certificates::{Authority, CLIENT, Identity, REVOKED, write};
 
 /// The log line with which a member reports reloaded certificates.
 const RELOADED: &str = "reloaded TLS certificates";
@@ -43,17 +41,8 @@ pub async fn mutual_tls_with_certificate_rotation(ctx: TestContext) -> Result<Ve
     let authority = Authority::new(&ctx.directory, "authority")?;
     let own = authority.sign("member", |_| {})?;
     let client = authority.sign("client", |_| {})?;
-    let mut plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory);
-    for prefix in ["", "peer-"] {
-        plan = plan
-            .flag(&format!("{prefix}cert-file"), &own.cert)
-            .flag(&format!("{prefix}key-file"), &own.key)
-            .flag(&format!("{prefix}trusted-ca-file"), &authority.file)
-            .flag(&format!("{prefix}client-cert-auth"), true);
-    }
-    let mut cluster = plan.prepare()?;
-    secure(&mut cluster);
-    cluster.start_all().await?;
+    let spec = ClusterSpec::new(ctx.subject, 3, &ctx.directory);
+    let mut cluster = spec.with_mutual_tls(&authority, &own)?.start().await?;
     let flags = authority.flags(&client);
     let [first, second, third] = &cluster.members[..] else {
         unreachable!("the cluster has three members")
@@ -86,13 +75,7 @@ async fn write_continuously(
     authority: &Authority,
     client: &Identity,
 ) -> Result<Infallible> {
-    let tls = Tls::read(&ClientTls {
-        cert: client.cert.clone(),
-        key: client.key.clone(),
-        cacert: authority.file.clone(),
-        ..ClientTls::default()
-    });
-    let tls = tls?.context("TLS is not configured")?;
+    let tls = authority.client_tls(client)?;
     loop {
         for member in &cluster.members {
             let endpoint = Endpoint::from_shared(format!("https://{}", member.address))?;

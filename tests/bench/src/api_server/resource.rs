@@ -2,7 +2,6 @@
 //! needed to check lists and watches.
 
 use std::cell::{Cell, RefCell};
-use std::net::SocketAddr;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -13,7 +12,7 @@ use proto::etcdserverpb::{self as pb, request_op};
 use super::calls::Listing;
 use super::objects::{Objects, stamp_of};
 use crate::generator::{RETRY_DELAY, closed_loop};
-use crate::grpc::{self, Api, Rejected};
+use crate::grpc::{self, Api, Endpoint, Rejected};
 use crate::message::{conflict, guarded, operation};
 use crate::meter::{Failures, now_ns};
 
@@ -90,14 +89,14 @@ impl Resource {
     }
 
     /// Creates objects, one per request, until there are `count`.
-    pub async fn grow_to(self: &Rc<Self>, count: usize, members: &[SocketAddr]) -> Result<()> {
+    pub async fn grow_to(self: &Rc<Self>, count: usize, members: &[Endpoint]) -> Result<()> {
         let resource = self.clone();
         let create = async move |api: &Api, number| resource.write(api, number, now_ns()).await;
         closed_loop(members, CLIENTS, self.count()..count, create).await
     }
 
     /// Creates objects in transactions, which is faster, until there are `count`.
-    pub async fn load_to(self: &Rc<Self>, count: usize, members: &[SocketAddr]) -> Result<()> {
+    pub async fn load_to(self: &Rc<Self>, count: usize, members: &[Endpoint]) -> Result<()> {
         let (first, resource) = (self.count(), self.clone());
         let transactions = (count - first).div_ceil(KEYS_PER_TRANSACTION);
         closed_loop(members, LOADERS, 0..transactions, async move |api: &Api, number| {

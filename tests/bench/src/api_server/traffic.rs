@@ -5,7 +5,6 @@
 //! every write.
 
 use std::cell::{Cell, RefCell};
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ use super::resource::{Resource, scattered};
 use super::watcher::Watcher;
 use crate::cluster::Cluster;
 use crate::generator::{Tasks, open_loop, supervise};
-use crate::grpc::Api;
+use crate::grpc::{Api, Endpoint};
 use crate::meter::{Histogram, now_ns};
 
 const API_SERVERS: usize = 3;
@@ -92,7 +91,7 @@ impl Traffic {
     /// Runs the traffic on `members` until `work` has finished.
     pub async fn during<T>(
         &self,
-        members: &[SocketAddr],
+        members: &[Endpoint],
         work: impl Future<Output = Result<T>>,
     ) -> Result<(T, Rc<Latencies>)> {
         let servers = Api::connect_all(members, API_SERVERS).await?;

@@ -16,7 +16,7 @@ use crate::api_server::traffic::Traffic;
 use crate::cluster::Cluster;
 use crate::figure;
 use crate::generator::in_background;
-use crate::grpc::Api;
+use crate::grpc::{Api, Endpoint};
 use crate::meter::{Histogram, Meter, Sample, ms};
 use crate::options::Config;
 
@@ -116,13 +116,13 @@ async fn with_writes<T>(
 }
 
 /// Polls as a console does, and opens one level each time. Returns the time of the slowest level.
-async fn console(api: &Api, address: SocketAddr, time: Duration) -> Result<Duration> {
+async fn console(api: &Api, address: Endpoint, time: Duration) -> Result<Duration> {
     let (started_at, mut slowest) = (Instant::now(), Duration::ZERO);
     let (mut ticks, mut turn) = (tokio::time::interval(POLL_INTERVAL), 0);
     while started_at.elapsed() < time {
         ticks.tick().await;
         api.call::<pb::ClusterStatus>(CLUSTER_STATUS, &pb::ClusterStatusRequest {}).await?;
-        scrape(address).await?;
+        scrape(address.socket).await?;
         let (_, prefix, separator) = LEVELS[turn % LEVELS.len()];
         slowest = slowest.max(level(api, prefix, separator).await?);
         turn += 1;

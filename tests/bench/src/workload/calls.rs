@@ -1,7 +1,6 @@
 //! Closed-loop clients of unary calls: each sends its next request when the response to the
 //! previous one has arrived and been checked.
 
-use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use proto::instar::v1::{CallModuleRequest, CallModuleResponse};
 use super::THOUSAND;
 use crate::cluster::Cluster;
 use crate::generator::{Client, Group, Load, RETRY_DELAY};
-use crate::grpc::{self, Method, framed};
+use crate::grpc::{self, Endpoint, Method, framed};
 use crate::message::{self, KEY_PREFIX, VALUE, key};
 use crate::meter::{Sample, now_ns};
 use crate::options::Config;
@@ -112,7 +111,7 @@ async fn counted(cluster: &Cluster, action: Action, group: Group, requests: u64)
 
 pub async fn add_callers(
     load: &mut Load,
-    members: &[SocketAddr],
+    members: &[Endpoint],
     group: Group,
     action: Action,
 ) -> Result<()> {
@@ -302,17 +301,18 @@ mod tests {
     }
 
     /// Starts the no-op server on a thread that lives until the process exits.
-    fn floor_server() -> SocketAddr {
-        let address = SocketAddr::from(([127, 0, 0, 1], ::tests::cluster::free_port()));
-        std::thread::spawn(move || block_on(1, crate::floor::serve(address.port())).unwrap());
+    fn floor_server() -> Endpoint {
+        let address = std::net::SocketAddr::from(([127, 0, 0, 1], ::tests::cluster::free_port()));
+        let serve = move || block_on(1, crate::floor::serve(address.port(), None, None));
+        std::thread::spawn(move || serve().unwrap());
         while TcpStream::connect(address).is_err() {
             std::thread::yield_now();
         }
-        address
+        Endpoint::plain(address)
     }
 
     /// Sends this many requests, or requests for a short time.
-    fn run(action: Action, address: SocketAddr, requests: Option<u64>) -> Result<Outcome> {
+    fn run(action: Action, address: Endpoint, requests: Option<u64>) -> Result<Outcome> {
         let config = Config { measured: Duration::from_millis(100), ..Config::default() };
         block_on(2, async {
             let mut load = Load::on(&[address], Vec::new(), false);

@@ -1,7 +1,6 @@
 //! The `kubernetes` workloads: the traffic of a control plane, with a backup and the replacement of
 //! a member while it goes on.
 
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -14,7 +13,7 @@ use crate::api_server::traffic::{Flow, Traffic};
 use crate::cluster::Cluster;
 use crate::figure;
 use crate::generator::in_background;
-use crate::grpc::Api;
+use crate::grpc::{Api, Endpoint};
 use crate::meter::{DiskMeter, MIB, Meter, Sample, ms};
 use crate::options::Config;
 
@@ -107,15 +106,15 @@ async fn steady(cluster: &Cluster, traffic: &Traffic, time: Duration) -> Result<
     let (writes, events) = (latencies.writes.take(), latencies.events.take());
     let mut sample = cost.sample(&writes);
     sample.add("writes per s", cost.per_s(writes.count()));
-    sample.add("CPU, ms per s", ms(cost.cpu) / cost.elapsed.as_secs_f64());
-    sample.add("write p50, ms", writes.quantile_ms(0.5));
+    sample.add(figure::STEADY_CPU, ms(cost.cpu) / cost.elapsed.as_secs_f64());
+    sample.add(figure::WRITE_P50, writes.quantile_ms(0.5));
     sample.add("write p99, ms", writes.quantile_ms(0.99));
     sample.add("write p99.9, ms", writes.quantile_ms(0.999));
-    sample.add("put to event p50, ms", events.quantile_ms(0.5));
+    sample.add(figure::EVENT_P50, events.quantile_ms(0.5));
     sample.add("put to event p99, ms", events.quantile_ms(0.99));
     sample.add("probe and progress p99, ms", latencies.probes.take().quantile_ms(0.99));
     sample.add("list in pages, ms", ms(paged));
-    sample.add("list by RangeStream, ms", ms(streamed));
+    sample.add(figure::STREAMED_LIST, ms(streamed));
     sample
         .add("disk bytes per byte put", disk.per_byte(cluster, traffic.put_bytes() - put_before)?);
     Ok(sample)
@@ -124,7 +123,7 @@ async fn steady(cluster: &Cluster, traffic: &Traffic, time: Duration) -> Result<
 /// Two rounds in `time`. Each lists at a past revision and then compacts that revision. The first
 /// lists in pages and the second by RangeStream. Returns how long the lists took.
 async fn list_and_compact(
-    member: SocketAddr,
+    member: Endpoint,
     listed: [Listing; 2],
     time: Duration,
 ) -> Result<[Duration; 2]> {
@@ -168,7 +167,7 @@ async fn back_up(sample: &mut Sample, cluster: &Cluster, traffic: &Traffic) -> R
     let writes = latencies.writes.take();
     sample.add("backup: writes", writes.count() as f64);
     sample.add("backup: write p50, ms", writes.quantile_ms(0.5));
-    sample.add("backup: write p99, ms", writes.quantile_ms(0.99));
+    sample.add(figure::BACKUP_P99, writes.quantile_ms(0.99));
     Ok(())
 }
 

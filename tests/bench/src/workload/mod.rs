@@ -15,6 +15,7 @@ mod neighbours;
 mod pods;
 mod scale;
 mod sizes;
+mod steady;
 mod tools;
 mod watches;
 
@@ -40,6 +41,7 @@ pub enum Shape {
     /// The number of nodes, and the content of their objects.
     Kubernetes(usize, Content),
     Pods(Content),
+    Steady,
     Sizes,
     Start,
     Delay,
@@ -102,6 +104,7 @@ pub static WORKLOADS: &[Workload] = {
         on(&[3], "kubernetes-500-random", Kubernetes(500, Content::Random)),
         on(&[1], "pods-realistic", Pods(Content::Realistic)),
         on(&[1], "pods-random", Pods(Content::Random)),
+        on(&[1, 3], "steady", Steady),
         on(&[1], "sizes", Sizes),
         on(&[1], "start", Start),
         on(&[1], "delay", Delay),
@@ -192,9 +195,14 @@ impl Workload {
 
     pub fn is_scenario(&self) -> bool {
         use Shape::*;
-        let shape = self.shape;
-        matches!(shape, Kubernetes(..) | Pods(_) | Sizes | Start | Delay | Scale | Browse | Tools)
+        matches!(self.shape, Sizes | Start | Delay | Scale | Browse | Tools)
+            || self.has_tls()
             || self.has_victim()
+    }
+
+    /// Whether it stands for Kubernetes, which uses mutual TLS.
+    pub fn has_tls(&self) -> bool {
+        matches!(self.shape, Shape::Kubernetes(..) | Shape::Pods(_) | Shape::Steady)
     }
 
     pub fn has_victim(&self) -> bool {
@@ -244,6 +252,7 @@ impl Workload {
         match self.shape {
             Kubernetes(nodes, content) => kubernetes::run(cluster, config, nodes, content).await,
             Pods(content) => pods::run(cluster, config, content).await,
+            Steady => steady::run(cluster, config).await,
             Delay => delay::run(cluster, config).await,
             Scale => scale::run(cluster, config).await,
             Browse => browse::run(cluster, config).await,

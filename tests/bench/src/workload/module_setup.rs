@@ -1,6 +1,5 @@
 //! How the modules of the workloads are built, configured and installed.
 
-use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use std::sync::LazyLock;
@@ -10,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::calls::Action;
+use crate::grpc::Endpoint;
 
 /// The key that all clients of a counter increment. The C template derives it from its name.
 pub const COUNTER_KEY: &str = "/bench/count";
@@ -124,7 +124,7 @@ pub fn policy_rules() -> String {
 /// Installs a standard module. `instarctl` is the only program that contains them.
 pub fn install(
     instarctl: &Path,
-    member: SocketAddr,
+    member: Endpoint,
     (name, grant): (&str, &str),
     config: &str,
 ) -> Result<()> {

@@ -141,7 +141,7 @@ async fn join(sample: &mut Sample, cluster: &mut Cluster, pods: &Rc<Resource>) -
     let traffic = Traffic::updates(cluster, pods, WRITES_PER_S_WHILE_JOINING);
     let (meter, old) = (Meter::start(&cluster.pids())?, cluster.members());
     let (new, latencies) = traffic.during(&old, cluster.add_member()).await?;
-    sample.add("new member, s", meter.cost(&cluster.pids())?.elapsed.as_secs_f64());
+    sample.add(figure::NEW_MEMBER, meter.cost(&cluster.pids())?.elapsed.as_secs_f64());
     sample.add("new member: write p99, ms", latencies.writes.take().quantile_ms(0.99));
     let count = RangeRequest { count_only: true, ..prefix_range(PREFIX) };
     let found = Api::connect(cluster.members()[new]).await?.range(&count).await?.count;

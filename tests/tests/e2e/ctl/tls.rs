@@ -11,7 +11,7 @@ use tests::wait::until;
 
 use super::runner::{Side, finish, sides};
 use super::scenarios::{next_lines, printed, text};
-use crate::certificates::Authority;
+use tests::certificates::Authority;
 
 /// The paths of a CA certificate, a certificate and key that it issued, and an unrelated CA
 /// certificate.

@@ -13,7 +13,7 @@ use tests::wait::{eventually, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::certificates::{Authority, Identity};
+use tests::certificates::{Authority, Identity};
 
 /// The flags that kubeadm and Talos have in common.
 const FLAGS: &str = "

@@ -13,8 +13,8 @@ use tests::ctl::ROOT;
 use tokio::task::JoinSet;
 use tonic::transport::Endpoint;
 
-use crate::certificates::{Authority, Identity};
 use crate::watch::REQUEST_TIMEOUT;
+use tests::certificates::{Authority, Identity};
 
 /// How often the tokens are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(150);

@@ -18,9 +18,9 @@ use super::{
     Files, REFUSAL_TIMEOUT, TOOK_OVER, doctor_prints, etcd, is_forwarded, put, replace,
     replace_and_forward, replace_the_rest, server, without_etcd,
 };
-use crate::certificates::{Authority, Identity};
 use crate::raw::{http, http_with};
 use crate::restore::AS_ROOT;
+use tests::certificates::{Authority, Identity};
 
 /// The key `dir/00`, for the JSON gateway.
 const RANGE: &str = r#"{"key":"ZGlyLzAw"}"#;

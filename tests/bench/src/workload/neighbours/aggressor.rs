@@ -1,7 +1,6 @@
 //! The heavy loads of the `neighbours` workloads. Their sizes are fractions of `--keys`; the comments
 //! give them for its default of a million.
 
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -13,7 +12,7 @@ use rand::RngCore;
 use tokio::task::JoinSet;
 
 use crate::cluster::Cluster;
-use crate::grpc::{self, Api, Rejected, framed};
+use crate::grpc::{self, Api, Endpoint, Rejected, framed};
 use crate::message::{self, KEY_PREFIX, key};
 use crate::meter::Failures;
 use crate::workload::modules;
@@ -173,7 +172,7 @@ fn random_bytes(length: usize) -> Vec<u8> {
 
 impl Work {
     /// Runs one round, and further ones until `until` if the data allows it.
-    pub async fn run(self, api: Api, members: &[SocketAddr], until: Instant) -> Result<Rounds> {
+    pub async fn run(self, api: Api, members: &[Endpoint], until: Instant) -> Result<Rounds> {
         let (started_at, mut count, mut failures) = (Instant::now(), 0, Failures::default());
         let requests = self.requests(api.revision().await?);
         while count == 0 || !self.aggressor.runs_once() && Instant::now() < until {
@@ -248,7 +247,7 @@ impl Work {
     }
 
     /// Waits until every member has deleted the keys. A request that times out still does that.
-    async fn deleted(&self, api: &Api, members: &[SocketAddr]) -> Result<()> {
+    async fn deleted(&self, api: &Api, members: &[Endpoint]) -> Result<()> {
         let request = pb::RangeRequest { serializable: true, ..message::get(self.data.key(0)) };
         for member in members {
             let api = api.connect_to(*member).await?;

@@ -6,7 +6,6 @@
 mod aggressor;
 mod victim;
 
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -18,7 +17,7 @@ use self::victim::Victim;
 use crate::cluster::Cluster;
 use crate::figure;
 use crate::generator::in_background;
-use crate::grpc::{self, Api};
+use crate::grpc::{self, Api, Endpoint};
 use crate::meter::{Meter, Sample, ms};
 use crate::options::Config;
 
@@ -85,7 +84,7 @@ pub async fn run(
 }
 
 /// Returns the tokens of two users. Both have the root role, which backups and compactions need.
-async fn enable_authentication(member: SocketAddr) -> Result<(String, String)> {
+async fn enable_authentication(member: Endpoint) -> Result<(String, String)> {
     let client = tests::client::Client::new(&member.to_string());
     let mut auth = client.auth.clone();
     client.add_user("root", PASSWORD).await?;
@@ -99,7 +98,7 @@ async fn enable_authentication(member: SocketAddr) -> Result<(String, String)> {
     Ok((victim, client.authenticate("aggressor", PASSWORD).await?))
 }
 
-async fn highest_term(members: &[SocketAddr], token: &str) -> Result<u64> {
+async fn highest_term(members: &[Endpoint], token: &str) -> Result<u64> {
     let mut term = 0;
     for member in members {
         let api = Api::connect(*member).await?.with_token(token)?;

@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
+use instar_config::ClientTls;
+use instar_net::discovery::Tls;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer,
     KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, date_time_ymd,
@@ -80,6 +82,12 @@ impl Authority {
             key_identifier_method: KeyIdMethod::Sha256,
         };
         write(self.directory.join("crl"), list.signed_by(&self.issuer)?.der())
+    }
+
+    /// The configuration of a client that trusts this CA and presents `client`.
+    pub fn client_tls(&self, client: &Identity) -> Result<Tls> {
+        let (cert, key, cacert) = (client.cert.clone(), client.key.clone(), self.file.clone());
+        Tls::read(&ClientTls { cert, key, cacert, ..ClientTls::default() })?.context("no TLS")
     }
 
     /// Returns the etcdctl flags that trust this CA and present `client`.

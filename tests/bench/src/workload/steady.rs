@@ -1,0 +1,49 @@
+//! The `steady` workload: what an idle cluster costs, and what one update costs when it shares its
+//! work with no other.
+
+use std::time::Duration;
+
+use anyhow::Result;
+
+use crate::api_server::objects::{Content, Objects};
+use crate::api_server::resource::Resource;
+use crate::api_server::traffic::Traffic;
+use crate::cluster::Cluster;
+use crate::meter::{Meter, Sample, ms};
+use crate::options::Config;
+use crate::{figure, usage};
+
+const PODS: usize = 1_000;
+/// Low enough that an update is finished before the next one is due.
+const UPDATES_PER_S: f64 = 200.0;
+const PHASE_TIME: Duration = Duration::from_secs(5);
+
+pub async fn run(cluster: &mut Cluster, config: &Config) -> Result<Sample> {
+    let pods = Resource::new(Objects::new("/registry/pods/", 2_000..=9_000, Content::Realistic));
+    pods.grow_to(PODS, &cluster.members()).await?;
+    tokio::time::sleep(config.flush_time).await;
+    let (pids, time) = (cluster.pids(), config.steady.unwrap_or(PHASE_TIME));
+
+    let (meter, before) = (Meter::start(&pids)?, usage::wake_ups(&pids)?);
+    tokio::time::sleep(time).await;
+    let (idle, after_idle) = (meter.cost(&pids)?, usage::wake_ups(&pids)?);
+
+    let traffic = Traffic { watches: &[true], ..Traffic::updates(cluster, &pods, UPDATES_PER_S) };
+    let (meter, wait) = (Meter::start(&pids)?, async {
+        tokio::time::sleep(time).await;
+        Ok(())
+    });
+    let ((), latencies) = traffic.during(&cluster.members(), wait).await?;
+    let (cost, writes) = (meter.cost(&pids)?, latencies.writes.take());
+    let wake_ups = usage::wake_ups(&pids)?.saturating_sub(after_idle);
+
+    let mut sample = cost.sample(&writes);
+    sample.add(figure::UPDATE_CPU, cost.cpu_us_per(writes.count()));
+    sample.add("wake-ups per update", wake_ups as f64 / writes.count() as f64);
+    sample.add(figure::WRITE_P50, writes.quantile_ms(0.5));
+    sample.add(figure::EVENT_P50, latencies.events.take().quantile_ms(0.5));
+    sample.add("idle: CPU, ms per s", ms(idle.cpu) / idle.elapsed.as_secs_f64());
+    sample.add("idle: wake-ups per s", idle.per_s(after_idle.saturating_sub(before)));
+    sample.failures.merge(pods.failures.take());
+    Ok(sample)
+}
