@@ -32,6 +32,7 @@ use crate::message::{VALUE, key};
 /// metadata.
 const LOG_BYTES: usize = 16 << 20;
 const PAGE_BYTES: usize = 4 << 10;
+const UNIMPLEMENTED: &str = "12";
 
 #[derive(Default)]
 struct Store {
@@ -96,9 +97,12 @@ async fn serve_request(
         message.extend_from_slice(&chunk);
     }
     let store = &mut *store.borrow_mut();
-    let reply = store.respond(path, message.freeze())?;
-    let head = Response::builder().header("content-type", "application/grpc").body(())?;
-    let mut stream = response.send_response(head, false)?;
+    let head = Response::builder().header("content-type", "application/grpc");
+    let Some(reply) = store.respond(path, message.freeze())? else {
+        response.send_response(head.header("grpc-status", UNIMPLEMENTED).body(())?, true)?;
+        return Ok(());
+    };
+    let mut stream = response.send_response(head.body(())?, false)?;
     stream.send_data(reply, false)?;
     if path == WATCH {
         store.watchers.push(stream);
@@ -115,10 +119,10 @@ impl Store {
         Some(pb::ResponseHeader { member_id: 1, revision, raft_term: 1, ..Default::default() })
     }
 
-    /// The framed response.
-    fn respond(&mut self, path: &str, request: Bytes) -> Result<Bytes> {
+    /// The framed response. `None` for an unsupported method.
+    fn respond(&mut self, path: &str, request: Bytes) -> Result<Option<Bytes>> {
         let header = self.header();
-        Ok(match path {
+        Ok(Some(match path {
             PUT => framed(&pb::PutResponse { header, ..Default::default() }),
             RANGE => {
                 let value = Bytes::from_static(&VALUE);
@@ -127,13 +131,13 @@ impl Store {
             }
             STATUS => framed(&pb::StatusResponse { header, leader: 1, ..Default::default() }),
             WATCH => framed(&pb::WatchResponse { header, created: true, ..Default::default() }),
-            TXN => {
+            TXN if self.log.is_some() => {
                 self.write(&request)?;
                 let header = self.header();
                 framed(&pb::TxnResponse { header, succeeded: true, ..Default::default() })
             }
-            _ => bail!("the floor has no method {path}"),
-        })
+            _ => return Ok(None),
+        }))
     }
 
     fn write(&mut self, request: &Bytes) -> Result<()> {

@@ -65,7 +65,9 @@ mod tests {
 
     #[test]
     fn clients_wait_only_for_a_slower_member_that_has_callers() {
-        let all = [1, 2, 3].map(|port| Arc::new(Member::new(([127, 0, 0, 1], port).into(), 0)));
+        let all = [1, 2, 3].map(|port| {
+            Arc::new(Member::new(crate::grpc::Endpoint::plain(([127, 0, 0, 1], port).into()), 0))
+        });
         let waiting =
             |acknowledged| all.each_ref().map(|it| it.is_too_far_ahead(&all, acknowledged));
         assert_eq!(waiting(10_000), [false; 3]);

@@ -344,6 +344,6 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("its address");
         std::thread::spawn(move || listener.incoming().for_each(drop));
-        assert!(run(Action::Put, address, Some(1)).is_err());
+        assert!(run(Action::Put, Endpoint::plain(address), Some(1)).is_err());
     }
 }

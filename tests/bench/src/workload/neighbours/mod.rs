@@ -85,7 +85,7 @@ pub async fn run(
 
 /// Returns the tokens of two users. Both have the root role, which backups and compactions need.
 async fn enable_authentication(member: Endpoint) -> Result<(String, String)> {
-    let client = tests::client::Client::new(&member.to_string());
+    let client = tests::client::Client::new(&member.socket.to_string());
     let mut auth = client.auth.clone();
     client.add_user("root", PASSWORD).await?;
     for user in ["victim", "aggressor"] {
