@@ -111,6 +111,9 @@ declare namespace Api {
     status?: Status;
     reachable?: boolean;
     error?: string;
+    is_replica?: boolean;
+    zone?: string;
+    leader_priority?: number;
   };
   type ClusterStatus = { header: Header; members?: MemberStatus[] };
 
@@ -306,6 +309,7 @@ declare namespace Api {
       { peerURLs: string[]; isLearner: boolean },
       { member: Member; members: Member[] },
     ];
+    "Cluster/AddReplica": [{ peer_urls: string[] }, { member: Member; members: Member[] }];
     "Cluster/MemberPromote": [{ ID: Int }, unknown];
     "Cluster/MemberRemove": [{ ID: Int }, unknown];
     "Load/Top": [TopRequest, Top];

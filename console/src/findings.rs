@@ -20,6 +20,12 @@ pub(crate) async fn check(
 ) -> Result<Response<Body>, Error> {
     let cluster: pb::ClusterStatus = get(member, "instar.v1.Cluster/Status", token).await?;
     let mut found = members(&cluster);
+    if doctor::has_zones(&cluster) {
+        match get(member, "instar.v1.Cluster/RoundTrips", token).await {
+            Ok(round_trips) => found.extend(doctor::zones(&cluster, &round_trips)),
+            Err(why) => found.push(doctor::not_checked("the zones", why)),
+        }
+    }
     if can_read_components(&cluster) {
         let (upgrade, machines, modules) = tokio::join!(
             get(member, "instar.v1.Upgrade/Status", token),
@@ -85,7 +91,7 @@ async fn call<M: Message + Default>(
 
 fn members(cluster: &pb::ClusterStatus) -> Vec<Finding> {
     let mut found = Vec::new();
-    for pb::MemberStatus { member, status, reachable, error } in &cluster.members {
+    for pb::MemberStatus { member, status, reachable, error, .. } in &cluster.members {
         let Some(member) = member else { continue };
         let name = match member.name.as_str() {
             "" => format!("member {:x}", member.id),
@@ -106,9 +112,12 @@ fn members(cluster: &pb::ClusterStatus) -> Vec<Finding> {
     found
 }
 
-/// Whether the member that serves the console is a voter that has a leader.
+/// Whether the member that serves the console is a voter or a replica that has a leader.
 fn can_read_components(cluster: &pb::ClusterStatus) -> bool {
     let own_id = cluster.header.as_ref().map(|header| header.member_id);
     let own = cluster.members.iter().find(|it| it.member.as_ref().map(|it| it.id) == own_id);
-    own.and_then(|own| own.status.as_ref()).is_some_and(doctor::serves_linearizable_reads)
+    let serves = |own: &pb::MemberStatus| {
+        own.status.as_ref().is_some_and(|it| doctor::serves_linearizable_reads(it, own.is_replica))
+    };
+    own.is_some_and(serves)
 }

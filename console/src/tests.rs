@@ -343,6 +343,7 @@ fn cluster(leader: u64) -> pb::ClusterStatus {
         }),
         reachable,
         error: error.to_owned(),
+        ..Default::default()
     };
     pb::ClusterStatus {
         header: Some(etcd::ResponseHeader { member_id: 1, ..Default::default() }),

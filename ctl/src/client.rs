@@ -20,6 +20,7 @@ use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::watch_client::WatchClient;
+use proto::instar::v1::cluster_client::ClusterClient as InstarClusterClient;
 use proto::instar::v1::load_client::LoadClient;
 use proto::instar::v1::machine_client::MachineClient;
 use proto::instar::v1::module_client::ModuleClient;
@@ -221,6 +222,7 @@ impl Client {
         watch: WatchClient,
         lease: LeaseClient,
         cluster: ClusterClient,
+        instar_cluster: InstarClusterClient,
         maintenance: MaintenanceClient,
         load: LoadClient,
         machine: MachineClient,

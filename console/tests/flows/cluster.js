@@ -116,6 +116,32 @@ export async function memberIsAddedPromotedAndRemoved(tab, cluster) {
 }
 
 /** @type {Flow} */
+export async function replicaAndItsZoneAreShown(tab, cluster) {
+  const host = cluster.members[0].host.replace(/1$/, "5");
+  const added = new Member("infra5", host, cluster.directory);
+  await tab.visit("cluster");
+  await tab.press("Add member");
+  await tab.dialog.getByLabel("Name").fill(added.name);
+  await tab.dialog.getByLabel("Peer URL").fill(added.peerUrl);
+  await tab.dialog.getByLabel("Add it as a replica").check();
+  await tab.sees(`member add infra5 --peer-urls=${added.peerUrl} --replica`, tab.dialog);
+  await tab.confirm("Add");
+  const flags = await tab.dialog.getByLabel("Flags of the new member").innerText();
+  await tab.confirm("Done");
+  added.start([`--listen-client-urls=${added.url}`, "--zone=far", ...flags.split(" \\\n")]);
+  try {
+    await tab.sees("Replica", tab.row("infra5"));
+    await tab.sees("Zone far", tab.row("infra5"));
+    await tab.sees("Zone far: infra5 (replica)");
+    await tab.press("Remove: infra5");
+    await submitUntilAccepted(tab, "Remove");
+    await tab.row("infra5").waitFor({ state: "detached" });
+  } finally {
+    await added.kill();
+  }
+}
+
+/** @type {Flow} */
 export async function electionAndLostQuorumAreShown(tab, cluster) {
   const [, second, third] = cluster.members;
   await cluster.put("/outage/key", "still readable");

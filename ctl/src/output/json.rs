@@ -206,7 +206,7 @@ fn lease(reply: &Reply) -> Option<String> {
 /// Encodes member responses. With `--hex`, IDs are hexadecimal strings.
 fn members(reply: &Reply, hex: bool) -> Option<String> {
     let (header, added, members) = match reply {
-        Reply::MemberAdd(response) => {
+        Reply::MemberAdd { response, .. } => {
             (&response.header, Some(response.member.clone()), &response.members)
         }
         Reply::MemberList(response) | Reply::MembersChanged { response, .. } => {

@@ -21,7 +21,7 @@ pub fn render(reply: &Reply) -> Result<Vec<u8>, Failure> {
             response.cancel_reason.clear();
             response.encode_to_vec()
         }
-        Reply::MemberAdd(response) => response.encode_to_vec(),
+        Reply::MemberAdd { response, .. } => response.encode_to_vec(),
         Reply::MemberList(response) | Reply::MembersChanged { response, .. } => {
             response.encode_to_vec()
         }

@@ -62,7 +62,10 @@ pub enum Reply {
         keys: bool,
     },
     Leases(pb::LeaseLeasesResponse),
-    MemberAdd(pb::MemberAddResponse),
+    MemberAdd {
+        response: pb::MemberAddResponse,
+        is_replica: bool,
+    },
     /// The member list after a change, with a message that describes the change.
     MembersChanged {
         text: String,

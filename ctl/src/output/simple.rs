@@ -169,11 +169,12 @@ fn sentence(reply: &Reply) -> String {
             "Authentication Status: {}\nAuthRevision: {}",
             response.enabled, response.auth_revision
         ),
-        Reply::MemberAdd(response) => {
+        Reply::MemberAdd { response, is_replica } => {
             let member = response.member.clone().unwrap_or_default();
-            let learner = if member.is_learner { " as learner " } else { " " };
+            let role = if *is_replica { " as replica " } else { " as learner " };
+            let role = if member.is_learner { role } else { " " };
             let cluster = response.header.map_or(0, |header| header.cluster_id);
-            format!("Member {:16x} added{learner}to cluster {cluster:16x}", member.id)
+            format!("Member {:16x} added{role}to cluster {cluster:16x}", member.id)
         }
         Reply::UserGet { user, response } => {
             let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();

@@ -191,7 +191,16 @@ const MEMBER: Command = Command::new("member", "<subcommand>", "Manages cluster 
     .group(MAINTENANCE)
     .children(&[
         Command::new("add", "<memberName> [options]", "Adds a member")
-            .flags(&[PEER_URLS, flag("learner", Kind::Bool, "", "add it as a non-voting learner")])
+            .flags(&[
+                PEER_URLS,
+                flag("learner", Kind::Bool, "", "add it as a non-voting learner"),
+                flag(
+                    "replica",
+                    Kind::Bool,
+                    "",
+                    "add it as a replica, which serves clients but never votes",
+                ),
+            ])
             .run(|invocation| Box::pin(member::add(invocation))),
         Command::new("remove", "<memberID>", "Removes a member")
             .run(|invocation| Box::pin(member::remove(invocation))),

@@ -23,11 +23,12 @@ pub enum Environment {
     V5,
     V6,
     V7,
+    V8,
 }
 
 impl Environment {
     /// Ordered from oldest to newest.
-    pub const ALL: [Self; 5] = [Self::V3, Self::V4, Self::V5, Self::V6, Self::V7];
+    pub const ALL: [Self; 6] = [Self::V3, Self::V4, Self::V5, Self::V6, Self::V7, Self::V8];
     /// Also the environment of a state that names none.
     pub const OLDEST: Self = Self::ALL[0];
     pub const NEWEST: Self = Self::ALL[Self::ALL.len() - 1];
@@ -40,6 +41,7 @@ impl Environment {
             Self::V5 => "wasmtime-48/5",
             Self::V6 => "wasmtime-48/6",
             Self::V7 => "wasmtime-48/7",
+            Self::V8 => "wasmtime-48/8",
         }
     }
 
@@ -120,6 +122,12 @@ impl Environment {
     /// Whether the activation of a new version sets the timer of the module's hook.
     pub fn has_activation_hooks(self) -> bool {
         self >= Self::V7
+    }
+
+    /// Whether the membership records replicas, zones and leader priorities. It changes the result
+    /// of no entry.
+    pub fn has_placement(self) -> bool {
+        self >= Self::V8
     }
 }
 

@@ -5,6 +5,7 @@ mod archive;
 mod components;
 mod load;
 mod members;
+mod zones;
 
 use std::fmt::Display;
 
@@ -14,6 +15,7 @@ pub use load::{LOAD_REQUESTS, NO_LOAD_SERVICE, load, member_name, space};
 pub use members::{
     disagreements, even_voters, lacks_space, never_started, serves_linearizable_reads, status,
 };
+pub use zones::{has_zones, zones};
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Finding {

@@ -52,8 +52,8 @@ fn member_error(name: &str, error: &str) -> Finding {
 }
 
 /// Whether the member with this status can serve the requests that the other checks need.
-pub fn serves_linearizable_reads(status: &pb::StatusResponse) -> bool {
-    status.leader != 0 && !status.is_learner
+pub fn serves_linearizable_reads(status: &pb::StatusResponse, is_replica: bool) -> bool {
+    status.leader != 0 && (!status.is_learner || is_replica)
 }
 
 /// Checks that the members report the same cluster, leader and version.

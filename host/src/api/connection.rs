@@ -32,7 +32,7 @@ use super::http::body::RequestBody;
 use super::http::client::Client;
 use super::http::loopback::Loopback;
 use super::http::{self as endpoints, http2};
-use super::identity::{Address, CommonName};
+use super::identity::{Address, CertificateName};
 use super::net::drain::{Draining, Shutdown};
 use super::net::listener::{Port, Protocols, Transport};
 use super::net::ping_policy::PingPolicy;
@@ -86,7 +86,8 @@ pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientSt
     let Some(mut stream) = secured else { return };
     let Some((prefix, is_http2)) = first_bytes(&mut stream, stopping.clone()).await else { return };
     let is_secure = stream.is_secured();
-    let common_name = stream.common_name().map(|name| CommonName(name.into()));
+    let user_name = service.acceptor.as_ref().and_then(|it| it.user_name(&stream));
+    let certificate_name = user_name.map(|name| CertificateName(name.into()));
     let io = Rewind::new(prefix, stream);
     let (open, closed) = oneshot::channel();
     let client = || {
@@ -96,10 +97,10 @@ pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientSt
             protocols: port.protocols,
             has_console: port.has_console(service.settings.http.console.mode),
             is_secure,
-            common_name: common_name.clone(),
+            certificate_name: certificate_name.clone(),
             address,
             loopback: loopback(service.clone(), None, address),
-            console_loopback: loopback(service.clone(), common_name.clone(), address),
+            console_loopback: loopback(service.clone(), certificate_name.clone(), address),
         })
     };
     match (is_http2, port.protocols) {
@@ -109,7 +110,8 @@ pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientSt
         (true, _) => {
             let http_client = is_secure.then(client);
             let windows = Windows::new(Some(service.wide_connections.clone()));
-            serve_http2(service, io, (common_name, address, http_client), windows, stopping).await;
+            serve_http2(service, io, (certificate_name, address, http_client), windows, stopping)
+                .await;
         }
         (false, _) => {
             serve_http1(client(), io, stopping).await;
@@ -123,11 +125,12 @@ pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientSt
 /// address.
 fn loopback<C: Backend>(
     service: Arc<Service<C>>,
-    common_name: Option<CommonName>,
+    certificate_name: Option<CertificateName>,
     address: Address,
 ) -> Loopback {
     Loopback::new(move |io| {
-        let (client, stopping) = ((common_name.clone(), address, None), service.stopping.clone());
+        let (client, stopping) =
+            ((certificate_name.clone(), address, None), service.stopping.clone());
         tokio::spawn(serve_http2(service.clone(), io, client, Windows::new(None), stopping));
     })
 }
@@ -234,12 +237,14 @@ enum Interruption {
     Stopping,
 }
 
+type Http2Client<C> = (Option<CertificateName>, Address, Option<Arc<Client<C>>>);
+
 /// Serves gRPC on a client's or a loopback connection, and the HTTP endpoints too if
-/// `http_client` is set. `common_name` comes from the client's certificate.
+/// `http_client` is set. `certificate_name` comes from the client's certificate.
 async fn serve_http2<C: Backend>(
     service: Arc<Service<C>>,
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    (common_name, address, http_client): (Option<CommonName>, Address, Option<Arc<Client<C>>>),
+    (certificate_name, address, http_client): Http2Client<C>,
     mut windows: Windows,
     mut stopping: watch::Receiver<bool>,
 ) {
@@ -281,7 +286,7 @@ async fn serve_http2<C: Backend>(
             biased;
             accepted = connection.accept() => match accepted {
                 Some(Ok((request, response))) => {
-                    let request = with_name(request, &common_name);
+                    let request = with_name(request, &certificate_name);
                     let Some(open) = InFlightCall::new(&calls, &service) else {
                         router::reject(&service, &backlog, address, request, response);
                         continue;
@@ -308,8 +313,8 @@ async fn serve_http2<C: Backend>(
     }
 }
 
-fn with_name<B>(mut request: Request<B>, common_name: &Option<CommonName>) -> Request<B> {
-    if let Some(name) = common_name {
+fn with_name<B>(mut request: Request<B>, certificate_name: &Option<CertificateName>) -> Request<B> {
+    if let Some(name) = certificate_name {
         request.extensions_mut().insert(name.clone());
     }
     request

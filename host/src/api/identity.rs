@@ -35,11 +35,11 @@ const TOKEN: HeaderName = HeaderName::from_static("token");
 /// identifies no user.
 pub(crate) const FROM_GATEWAY: HeaderName = HeaderName::from_static("grpcgateway-accept");
 
-/// The common name of a client certificate, if that identifies the user (`--client-cert-auth`). The
+/// The name in a client certificate that identifies the user (`--client-cert-user-from`). The
 /// connection adds it to the extensions of each request. The gateway's loopback connection has
 /// none, and the console's has that of its client.
 #[derive(Debug, Clone)]
-pub(crate) struct CommonName(pub(crate) Arc<str>);
+pub(crate) struct CertificateName(pub(crate) Arc<str>);
 
 /// The address of a client. `None` for a Unix socket.
 pub(crate) type Address = Option<SocketAddr>;
@@ -48,7 +48,7 @@ pub(crate) type Address = Option<SocketAddr>;
 #[derive(Clone, Copy)]
 pub(crate) struct Caller<'a> {
     pub(crate) headers: &'a HeaderMap,
-    common_name: Option<&'a CommonName>,
+    certificate_name: Option<&'a CertificateName>,
     /// A reference, because a caller is copied into many futures.
     address: &'a Address,
     pub(crate) account: &'a Account,
@@ -56,9 +56,9 @@ pub(crate) struct Caller<'a> {
 
 impl<'a> Caller<'a> {
     pub(crate) fn of(head: &'a request::Parts, address: &'a Address, account: &'a Account) -> Self {
-        let common_name =
+        let certificate_name =
             head.extensions.get().filter(|_| !head.headers.contains_key(FROM_GATEWAY));
-        Caller { headers: &head.headers, common_name, address, account }
+        Caller { headers: &head.headers, certificate_name, address, account }
     }
 
     /// An HTTP/1.1 client, which can authenticate only with a token.
@@ -67,7 +67,7 @@ impl<'a> Caller<'a> {
         address: &'a Address,
         account: &'a Account,
     ) -> Self {
-        Caller { headers, common_name: None, address, account }
+        Caller { headers, certificate_name: None, address, account }
     }
 
     pub(crate) fn address(&self) -> Address {
@@ -76,9 +76,9 @@ impl<'a> Caller<'a> {
 
     /// A client is its user, else the name in its certificate, else its IP address.
     pub(crate) fn client_id(&self, user: Option<Arc<str>>) -> ClientId {
-        match (user, self.common_name) {
+        match (user, self.certificate_name) {
             (Some(name), _) => ClientId::User(name),
-            (None, Some(CommonName(name))) => ClientId::Certificate(name.clone()),
+            (None, Some(CertificateName(name))) => ClientId::Certificate(name.clone()),
             (None, None) => ClientId::Address(self.address.map(|address| address.ip())),
         }
     }
@@ -185,10 +185,10 @@ async fn principal_by<C: IdentityBackend>(
     by: Authority<'_>,
     caller: Caller<'_>,
 ) -> Result<Principal, Status> {
-    let principal = match (caller.token(), caller.common_name) {
+    let principal = match (caller.token(), caller.certificate_name) {
         // Boxed, to keep the future small for calls without a token.
         (Some(token), _) => Box::pin(by_token(service, by, token)).await?,
-        (None, Some(CommonName(name))) => by_common_name(service, by, name)?,
+        (None, Some(CertificateName(name))) => by_certificate(service, by, name)?,
         (None, None) => return Ok(Principal::default()),
     };
     caller.account.notes().user = principal.user().map(|(name, _)| name.clone());
@@ -200,9 +200,11 @@ pub(crate) fn note_user<C: IdentityBackend>(service: &Service<C>, caller: Caller
     if caller.account.notes().user.is_some() {
         return;
     }
-    let principal = match (caller.token(), caller.common_name) {
+    let principal = match (caller.token(), caller.certificate_name) {
         (Some(token), _) => verify_token(service, Authority::Active, token).ok().flatten(),
-        (None, Some(CommonName(name))) => by_common_name(service, Authority::Active, name).ok(),
+        (None, Some(CertificateName(name))) => {
+            by_certificate(service, Authority::Active, name).ok()
+        }
         (None, None) => None,
     };
     caller.account.notes().user = principal.and_then(|it| it.user).map(|(name, _)| name);
@@ -243,7 +245,7 @@ fn verify_token<C: IdentityBackend>(
     Ok(identity.map(Principal::of_user))
 }
 
-fn by_common_name<C: IdentityBackend>(
+fn by_certificate<C: IdentityBackend>(
     service: &Service<C>,
     by: Authority<'_>,
     name: &str,

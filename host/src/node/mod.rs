@@ -231,7 +231,7 @@ impl Node {
     pub async fn reinstall(&self) -> Result<(), PeerError> {
         let leader_id = self.status.leader_id().filter(|id| *id != self.member_id());
         let leader_id = leader_id.ok_or(PeerError::NoLeader)?;
-        let received = self.raft.peers().fetch_snapshot(leader_id).await?;
+        let received = self.raft.peers().fetch_snapshot(leader_id, 0).await?;
         let SnapshotData::File(file) = received.snapshot.snapshot else {
             return Err(PeerError::Snapshot(io::Error::new(
                 io::ErrorKind::InvalidData,

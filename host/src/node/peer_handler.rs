@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use instar_config::Environment;
 use instar_storage::host_table::{HOST_TABLE, TAKEN_OVER_ROW};
 use instar_storage::{Tables, Views};
 use proto::etcdserverpb::StatusResponse;
@@ -66,6 +67,10 @@ impl PeerHandler for NodePeerHandler {
             self.ttl_batches.send(PeerTtlBatch { requests, term, index, reply }).await.ok()?;
             Some(response.await.ok()??.into_pb())
         })
+    }
+
+    fn environment(&self) -> Option<Environment> {
+        Environment::parse(&slots(&*self.views.latest()).ok()?.environment)
     }
 
     fn describe(&self) -> pb::DescribeResponse {

@@ -29,8 +29,9 @@ use super::log::sync_scheduler::SyncScheduler;
 use super::log::writer::LogWriter;
 use super::membership::AppliedMembership;
 use super::peer_service::{self, PeerHandler, PeerListener, PeerService, ServiceInputs};
+use super::placement::handover::Handover;
 use super::proposal::proposer::Proposer;
-use super::publish::publish;
+use super::publish::Publisher;
 use super::read::leader_client::LeaderClient;
 use super::read::read_index;
 use super::reconfigure::changer::MembershipChanger;
@@ -39,7 +40,7 @@ use super::state_machine::{Apply, Raft, StateMachine, applied_state};
 use super::status::MemberStatus;
 use super::status_updater::follow_metrics;
 use super::transport::client::{Network, Peers};
-use super::types::{Member, MemberAttributes, Proposal};
+use super::types::{MemberAttributes, Proposal};
 
 /// What the state machine shares with consensus. `R` is the reply to a proposal.
 pub struct Shared<R> {
@@ -166,7 +167,8 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
             proposals: proposal_sender,
             request_timeout,
             views,
-            handler,
+            handler: handler.clone(),
+            zone: options.placement.zone.clone(),
         };
         peer_service::serve(PeerService::new(&leader, inputs), listeners)?;
 
@@ -180,8 +182,10 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         tokio::spawn(membership.clone().run());
         tokio::spawn(follow_metrics(raft, peers.clone(), flushes, elections));
         tokio::spawn(detect_eviction(peers.clone()));
-        let own = local_member(&options);
-        tokio::spawn(publish(own, peers, membership.clone(), request_timeout, published.clone()));
+        tokio::spawn(Handover::new(peers.clone(), membership.clone()).run());
+        let (own, changer) = (local_member(&options), membership.clone());
+        let publisher = Publisher { own, peers, changer, handler, request_timeout };
+        tokio::spawn(publisher.run(published.clone()));
         let consensus =
             Consensus::new(leader, clock, membership, drain_sender, published, request_timeout);
         Ok(Arc::new(consensus))
@@ -218,12 +222,13 @@ fn prepare_log(
     Ok((log, recovered))
 }
 
-fn local_member(options: &RaftOptions) -> Member {
-    Member::new(MemberAttributes {
+fn local_member(options: &RaftOptions) -> MemberAttributes {
+    MemberAttributes {
         name: options.name.clone(),
         client_urls: options.client_urls.clone(),
         data_incarnation: Bytes::copy_from_slice(&options.own.data_incarnation),
         environments: Environment::supported_names(),
+        placement: options.placement.clone(),
         ..MemberAttributes::default()
-    })
+    }
 }

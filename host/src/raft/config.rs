@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use instar_config::limits;
+use instar_config::{Placement, limits};
 use instar_env::{Bug, tunable};
 use openraft::{Config, SnapshotPolicy};
 
@@ -23,6 +23,7 @@ pub struct RaftOptions {
     pub own: LocalIdentity,
     pub name: String,
     pub client_urls: Vec<String>,
+    pub placement: Placement,
     /// The members of a new cluster, including this one: ID -> name and peer URLs. Must be the same
     /// on every member. Empty when joining a running cluster.
     pub initial_members: BTreeMap<u64, (String, Vec<String>)>,

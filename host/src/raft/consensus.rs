@@ -9,11 +9,13 @@ use std::time::Duration;
 use instar_config::limits;
 use proto::etcdserverpb::StatusResponse;
 use proto::instar::peer::{LoadRequest, LoadResponse};
+use proto::instar::v1::RoundTrips;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::clock::ReplicatedClock;
 use super::error::{ExitReason, MoveLeaderError, ProposeError};
 use super::membership::{MemberRecord, MembershipChange};
+use super::placement::probe;
 use super::read::leader_client::LeaderClient;
 use super::reconfigure::changer::{Attempt, ChangeError, MembershipChanger};
 use super::repair::{self, RepairError};
@@ -167,6 +169,14 @@ impl Consensus {
             .await
     }
 
+    /// Makes a member, which may be this one, measure its round trips. `None` if it does not.
+    pub async fn round_trips(&self, id: u64) -> Option<RoundTrips> {
+        let peers = self.peers.clone();
+        // The task is cancelled only at shutdown.
+        let probed = self.runtime.spawn(async move { probe::of(&peers, id).await }).await;
+        probed.ok()??.round_trips
+    }
+
     /// Runs a request on Raft's runtime, which has the connections.
     async fn ask_peer<T: Send + 'static>(
         &self,
@@ -279,7 +289,7 @@ impl Consensus {
     /// Transfers leadership if this member leads, then stops Raft.
     pub async fn stop(&self) {
         if self.raft.is_leader()
-            && let Some(successor) = self.membership.successor()
+            && let Some(successor) = self.membership.preferred_successor()
         {
             match self.membership.transfer(successor, limits::STOP_TRANSFER).await {
                 true => self.drain_proposals().await,

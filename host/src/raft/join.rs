@@ -11,6 +11,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use instar_config::{InitialCluster, Unsupported, Url, limits};
 use instar_env::Runtime;
+use proto::instar::log::Member;
 use proto::instar::peer as pb;
 use proto::instar::peer::peer_client::PeerClient;
 use thiserror::Error;
@@ -168,7 +169,7 @@ pub(super) async fn fetch_members(
     response.map(tonic::Response::into_inner).map_err(|error| FetchError(url.clone(), error.into()))
 }
 
-fn has_data(member: &proto::instar::log::Member) -> bool {
+fn has_data(member: &Member) -> bool {
     !member.data_incarnation.is_empty()
 }
 
@@ -186,17 +187,23 @@ fn find(
         });
         format!("[{}]", each.collect::<Vec<_>>().join("; "))
     };
-    if running.members.len() != flags.members.len() {
-        return Err(JoinError::Count { running: listed() });
-    }
-    instar_config::check_support(&running.environment, &running.architecture)?;
-    let mut own = None;
-    for member in &running.members {
+    let flag_of = |member: &Member| {
         let flag = |same| {
             flags.members.iter().find(|flag| has_urls(&flag.peer_urls, &member.peer_urls, same))
         };
         // As in etcd, host names are resolved, but only if no URL is equal as text.
-        match flag(Url::same_place).or_else(|| flag(Url::same_address)) {
+        flag(Url::same_place).or_else(|| flag(Url::same_address))
+    };
+    // Replicas come and go, so the flags need not list them.
+    let members = running.members.iter().map(|member| (member, flag_of(member)));
+    let members: Vec<_> = members.filter(|(it, flag)| !it.is_replica || flag.is_some()).collect();
+    if members.len() != flags.members.len() {
+        return Err(JoinError::Count { running: listed() });
+    }
+    instar_config::check_support(&running.environment, &running.architecture)?;
+    let mut own = None;
+    for (member, flag) in members {
+        match flag {
             Some(flag) if flag.name == name => own = Some(member),
             Some(_) => {}
             None => {
@@ -205,7 +212,7 @@ fn find(
             }
         }
     }
-    let learners = running.members.iter().filter(|member| member.is_learner).count();
+    let learners = running.members.iter().filter(|it| it.is_learner && !it.is_replica).count();
     if learners > max_learners as usize {
         return Err(JoinError::TooManyLearners { learners, max: max_learners });
     }
@@ -230,8 +237,6 @@ fn has_urls(flags: &[Url], urls: &[String], same: fn(&Url, &Url) -> bool) -> boo
 
 #[cfg(test)]
 mod tests {
-    use proto::instar::log::Member;
-
     use super::*;
     use instar_config::{ARCHITECTURE, Environment};
 
@@ -240,10 +245,9 @@ mod tests {
             id,
             name: name.to_owned(),
             peer_urls: vec![url.to_owned()],
-            client_urls: Vec::new(),
             is_learner,
             data_incarnation: data.into(),
-            environments: Vec::new(),
+            ..Member::default()
         }
     }
 
@@ -252,14 +256,25 @@ mod tests {
         let first_machine = Bytes::from_static(b"a component");
         let (environment, architecture) =
             (Environment::NEWEST.to_string(), ARCHITECTURE.to_owned());
-        let (cluster_id, is_taken_over) = (77, false);
         pb::MembersResponse {
-            cluster_id,
+            cluster_id: 77,
             members,
             first_machine,
             environment,
             architecture,
-            is_taken_over,
+            ..pb::MembersResponse::default()
+        }
+    }
+
+    #[test]
+    fn other_replicas_need_not_be_listed_and_are_no_learners() {
+        let replica = |id, url| Member { is_replica: true, ..member(id, "", url, true, b"") };
+        let mut cluster = running(replica(9, "http://127.0.0.1:2"));
+        cluster.members.push(replica(8, "http://127.0.0.1:3"));
+        for more in ["", ",c=http://127.0.0.1:3"] {
+            let flags = format!("a=http://127.0.0.1:1,b=http://127.0.0.1:2{more}");
+            let flags = InitialCluster::parse(&flags, "token").unwrap();
+            assert_eq!(find(&flags, "b", 0, &cluster).unwrap().member_id, 9);
         }
     }
 

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use bytes::Bytes;
+use instar_config::{Placement, limits};
 use instar_storage::AppliedState;
 use prost::Message;
 use thiserror::Error;
@@ -62,20 +63,30 @@ impl AppliedMembership {
 }
 
 /// A member as clients see it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MemberRecord {
     pub id: u64,
     pub name: String,
     pub peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
     pub is_learner: bool,
+    /// Whether it is a learner that serves the whole API.
+    pub is_replica: bool,
+    pub placement: Placement,
 }
 
 impl MemberRecord {
     pub(super) fn new(id: u64, member: &Member) -> Self {
-        let MemberAttributes { name, peer_urls, client_urls, is_learner, .. } =
-            member.attributes().clone();
-        Self { id, name, peer_urls, client_urls, is_learner }
+        let MemberAttributes {
+            name,
+            peer_urls,
+            client_urls,
+            is_learner,
+            is_replica,
+            placement,
+            ..
+        } = member.attributes().clone();
+        Self { id, name, peer_urls, client_urls, is_learner, is_replica, placement }
     }
 
     /// Whether the member has ever published its name.
@@ -111,12 +122,13 @@ pub fn removed_members(applied_state: &AppliedState) -> io::Result<BTreeSet<u64>
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipChange {
     Add { id: u64, peer_urls: Vec<String>, is_learner: bool },
+    AddReplica { id: u64, peer_urls: Vec<String> },
     Promote { id: u64 },
     Remove { id: u64 },
     Update { id: u64, peer_urls: Vec<String> },
 }
 
-/// Why a membership change was rejected. The messages match etcd.
+/// Why a membership change was rejected. etcd's reasons have its messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ChangeRejected {
     #[error("etcdserver: member ID already exist")]
@@ -135,6 +147,8 @@ pub enum ChangeRejected {
     NotEnoughStarted,
     #[error("etcdserver: unhealthy cluster")]
     Unhealthy,
+    #[error("instar: a cluster can have {} replicas; remove one first", limits::REPLICAS)]
+    TooManyReplicas,
 }
 
 /// The operator's restrictions on membership changes.
@@ -171,14 +185,17 @@ impl ClusterView<'_> {
                 if policy.strict {
                     self.may_add(*is_learner)?;
                 }
-                self.not_removed(*id)?;
-                if self.member(*id).is_some() {
-                    return Err(ChangeRejected::MemberExists);
-                }
-                self.check_urls_unused(*id, peer_urls)?;
-                let learners = self.members.iter().filter(|member| member.is_learner).count();
-                if *is_learner && learners >= policy.max_learners as usize {
+                self.check_is_new(*id, peer_urls)?;
+                let learners = self.members.iter().filter(|it| it.is_learner && !it.is_replica);
+                if *is_learner && learners.count() >= policy.max_learners as usize {
                     return Err(ChangeRejected::TooManyLearners);
+                }
+            }
+            // A replica is not meant to vote, so the health of the voters does not matter.
+            MembershipChange::AddReplica { id, peer_urls } => {
+                self.check_is_new(*id, peer_urls)?;
+                if self.members.iter().filter(|it| it.is_replica).count() >= limits::REPLICAS {
+                    return Err(ChangeRejected::TooManyReplicas);
                 }
             }
             MembershipChange::Promote { id } => {
@@ -206,8 +223,14 @@ impl ClusterView<'_> {
         self.members.iter().find(|member| member.id == id)
     }
 
-    fn not_removed(&self, id: u64) -> Result<(), ChangeRejected> {
-        if self.removed.contains(&id) { Err(ChangeRejected::MemberNotFound) } else { Ok(()) }
+    fn check_is_new(&self, id: u64, peer_urls: &[String]) -> Result<(), ChangeRejected> {
+        if self.removed.contains(&id) {
+            return Err(ChangeRejected::MemberNotFound);
+        }
+        if self.member(id).is_some() {
+            return Err(ChangeRejected::MemberExists);
+        }
+        self.check_urls_unused(id, peer_urls)
     }
 
     fn existing(&self, id: u64) -> Result<&MemberRecord, ChangeRejected> {

@@ -22,6 +22,7 @@ use thiserror::Error;
 
 use super::join;
 use super::membership::recorded_members;
+use super::placement::sources;
 use super::state_machine::SnapshotData;
 use super::status::MemberStatus;
 use super::temporary_file::TemporaryFile;
@@ -64,13 +65,10 @@ struct Fetched {
 async fn fetch(peers: &Peers, ids: &[u64], min_index: u64) -> Result<Fetched, RepairError> {
     let mut failures = Vec::new();
     for id in ids {
-        let failure = match peers.fetch_snapshot(*id).await.map(|received| received.snapshot) {
-            Ok(snapshot) => match (snapshot.snapshot, snapshot.meta.last_log_id) {
-                (SnapshotData::File(file), Some(last)) if last.index >= min_index => {
-                    return Ok(Fetched { file, last });
-                }
-                _ => format!("it has not applied entry {min_index} yet"),
-            },
+        let fetched = peers.fetch_snapshot(*id, min_index).await.map(|it| it.snapshot);
+        let failure = match fetched.map(|it| (it.snapshot, it.meta.last_log_id)) {
+            Ok((SnapshotData::File(file), Some(last))) => return Ok(Fetched { file, last }),
+            Ok(_) => "it sent no state".to_owned(),
             Err(error) => error.to_string(),
         };
         failures.push(format!("{id:x}: {failure}"));
@@ -80,11 +78,8 @@ async fn fetch(peers: &Peers, ids: &[u64], min_index: u64) -> Result<Fetched, Re
 
 /// Fetches a peer's state for a running member, and waits until Raft has committed all of it.
 pub(super) async fn fetch_replacement(peers: &Peers) -> Result<TemporaryFile, RepairError> {
-    let membership = peers.status().membership();
-    let others = membership.nodes().map(|(id, _)| *id).filter(|id| *id != peers.own_id());
-    let mut others: Vec<u64> = others.collect();
-    // The leader's state is the newest.
-    others.sort_by_key(|id| Some(*id) != peers.status().leader_id());
+    let (membership, leader_id) = (peers.status().membership(), peers.status().leader_id());
+    let others = sources::of_member(peers.own_id(), membership.membership(), leader_id);
     let Fetched { file, last } = fetch(peers, &others, peers.status().applied_index()).await?;
     // Raft does not know about this snapshot, so the state must not get ahead of Raft's commit
     // index.
@@ -180,7 +175,8 @@ impl StartRepair {
         Ok(last.index)
     }
 
-    /// The membership according to the first peer that responds, and the other members' IDs.
+    /// The membership according to the first peer that responds, and the other members' IDs in the
+    /// order in which to ask them.
     async fn find_members(&self) -> Result<(Membership, Vec<u64>), RepairError> {
         let query_peer = |url| {
             tokio::time::timeout(
@@ -195,10 +191,11 @@ impl StartRepair {
                 Ok(Ok(it)) if it.cluster_id == self.own.cluster_id && !it.members.is_empty() => {
                     let nodes: BTreeMap<_, _> =
                         it.members.into_iter().map(types::member_from_pb).collect();
-                    let ids = nodes.keys().copied().filter(|id| *id != self.own.member_id);
-                    let ids = ids.collect();
-                    // Only the URLs matter here, so every member counts as a voter.
-                    return Ok((Membership::from(nodes), ids));
+                    // Only the attributes matter here, so every member counts as a voter.
+                    let membership = Membership::from(nodes);
+                    let ids =
+                        sources::of_member(self.own.member_id, &membership, Some(it.leader_id));
+                    return Ok((membership, ids));
                 }
                 Ok(Ok(_)) => failure = "the peer that responded is not in this cluster".to_owned(),
                 Ok(Err(error)) => failure = error.to_string(),

@@ -14,6 +14,7 @@ use tokio::sync::{Notify, watch};
 use super::background::BackgroundCommands;
 use super::disk_health::DiskHealth;
 use super::membership::AppliedMembership;
+use super::operator_choice::OperatorChoice;
 use super::quorum_clock::QuorumClock;
 use super::types::StoredMembership;
 use crate::metrics::metrics;
@@ -89,6 +90,7 @@ pub struct MemberStatus {
     pub disk: DiskHealth,
     pub quorum_clock: QuorumClock,
     pub background: BackgroundCommands,
+    pub operator_choice: OperatorChoice,
     started: Instant,
     /// The index of the first entry that the log has not purged.
     first_log_index: AtomicU64,
@@ -102,6 +104,7 @@ pub struct MemberStatus {
     leader_changed: Notify,
     is_leader: AtomicBool,
     is_learner: AtomicBool,
+    is_replica: AtomicBool,
     blockers: watch::Sender<ServiceBlockers>,
     /// The last contact with a leader (on the leader, with a quorum), in milliseconds since
     /// `started`.
@@ -142,6 +145,7 @@ impl MemberStatus {
             disk: DiskHealth::default(),
             quorum_clock: QuorumClock::new(Instant::now()),
             background: BackgroundCommands::default(),
+            operator_choice: OperatorChoice::default(),
             started: Instant::now(),
             first_log_index: AtomicU64::new(0),
             needed_by_archive: AtomicU64::new(u64::MAX),
@@ -151,6 +155,7 @@ impl MemberStatus {
             leader_changed: Notify::new(),
             is_leader: AtomicBool::new(false),
             is_learner: AtomicBool::new(false),
+            is_replica: AtomicBool::new(false),
             blockers: watch::Sender::new(ServiceBlockers::default()),
             leader_seen_ms: AtomicU64::new(0),
             membership: ArcSwap::from_pointee(StoredMembership::default()),
@@ -209,6 +214,10 @@ impl MemberStatus {
 
     pub fn is_learner(&self) -> bool {
         self.is_learner.load(Ordering::Acquire)
+    }
+
+    pub fn is_replica(&self) -> bool {
+        self.is_replica.load(Ordering::Acquire)
     }
 
     /// Why this member is out of service, or `None` if it is serving.
@@ -407,8 +416,10 @@ impl MemberStatus {
         });
     }
 
-    pub(crate) fn set_learner(&self, is_learner: bool) {
+    pub(crate) fn set_role(&self, is_learner: bool, is_replica: bool) {
+        // In this order, a replica that is promoted never looks like an ordinary learner.
         self.is_learner.store(is_learner, Ordering::Release);
+        self.is_replica.store(is_replica, Ordering::Release);
     }
 
     pub(crate) fn set_corrupt(&self, is_corrupt: bool) {
@@ -466,7 +477,8 @@ impl MemberStatus {
         self.leader_seen_ms.fetch_max(self.elapsed_ms().saturating_sub(ago_ms), Ordering::AcqRel);
     }
 
-    fn elapsed_ms(&self) -> u64 {
+    /// The time since this member started.
+    pub fn elapsed_ms(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 }

@@ -13,7 +13,7 @@ use super::log::flush_callbacks::FlushCallbacks;
 use super::reconfigure::changer::is_leaving;
 use super::state_machine::Raft;
 use super::transport::client::Peers;
-use super::types::StoredMembership;
+use super::types::{Member, StoredMembership};
 
 /// Copies openraft's metrics into the status. Leader, term and membership are copied when
 /// they change. The commit index changes with every entry, so it is sampled.
@@ -79,6 +79,7 @@ fn update_membership(peers: &Arc<Peers>, membership: &Arc<StoredMembership>) {
     if is_new && is_leaving(membership, peers.own_id()) {
         tokio::spawn(poll_for_removal(peers.clone()));
     }
-    let own = membership.get_node(&peers.own_id());
-    peers.status().set_learner(own.is_some_and(|own| own.attributes().is_learner));
+    let own = membership.get_node(&peers.own_id()).map(Member::attributes);
+    let (is_learner, is_replica) = own.map_or((false, false), |it| (it.is_learner, it.is_replica));
+    peers.status().set_role(is_learner, is_replica);
 }

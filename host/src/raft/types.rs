@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use instar_config::Environment;
+use instar_config::{Environment, Placement};
 use openraft::entry::EntryPayload;
 use openraft::impls::leader_id_adv;
 use openraft::raft::AppendEntriesRequest;
@@ -117,6 +117,9 @@ pub struct MemberAttributes {
     /// The execution environments that it supports. For an added member, empty until it has
     /// published itself.
     pub environments: Vec<String>,
+    /// Whether it is a learner that serves the whole API.
+    pub is_replica: bool,
+    pub placement: Placement,
 }
 
 impl Member {
@@ -135,6 +138,11 @@ impl Member {
     pub fn attributes(&self) -> &MemberAttributes {
         &self.0
     }
+}
+
+/// A member's leader priority. 0 if it is not a member.
+pub fn priority(membership: &StoredMembership, id: u64) -> u32 {
+    membership.get_node(&id).map_or(0, |member| member.attributes().placement.leader_priority)
 }
 
 /// A malformed peer message or log record.
@@ -251,6 +259,9 @@ pub fn member_to_pb(id: u64, member: &Member) -> pb::Member {
         is_learner: it.is_learner,
         data_incarnation: it.data_incarnation,
         environments: it.environments,
+        is_replica: it.is_replica,
+        zone: it.placement.zone,
+        leader_priority: it.placement.leader_priority,
     }
 }
 
@@ -262,6 +273,8 @@ pub fn member_from_pb(member: pb::Member) -> (u64, Member) {
         client_urls: member.client_urls,
         data_incarnation: member.data_incarnation,
         environments: member.environments,
+        is_replica: member.is_replica,
+        placement: Placement { zone: member.zone, leader_priority: member.leader_priority },
     };
     (member.id, Member::new(attributes))
 }

@@ -162,7 +162,7 @@ fn open_log(config: &Config, data: &DataDir) -> Result<(Log, LogState), ServerEr
     if let Some(directory) = &config.wal_dir {
         data.move_log(directory)?;
     }
-    if config.unsafe_no_fsync {
+    if config.unsafe_no_fsync && !config.is_ephemeral {
         tracing::warn!(
             "fsync is disabled for the log (--unsafe-no-fsync): a power loss may lose \
              acknowledged writes"

@@ -22,6 +22,8 @@ pub enum ServerError {
          or with LimitMEMLOCK=infinity in the systemd unit"
     )]
     LockMemory(std::io::Error),
+    #[error("cannot create {0} for --ephemeral: {1}; set TMPDIR to a writable directory")]
+    Temporary(std::path::PathBuf, std::io::Error),
     #[error("--archive-url: {0}")]
     ArchiveStore(#[from] StoreError),
     #[error("--archive-recipient: {0}")]

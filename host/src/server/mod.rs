@@ -9,6 +9,7 @@ mod archive;
 mod backend;
 mod backup;
 mod bootstrap;
+mod ephemeral;
 mod error;
 mod machine_test;
 mod module_test;
@@ -35,6 +36,7 @@ use self::archive::{Archive, Source};
 pub use self::archive::{ReplayError, replay_archive, run_archive_job};
 use self::backend::{NodeBackend, Shared};
 use self::bootstrap::{check_first_start, check_name, open_files};
+use self::ephemeral::TemporaryDirectory;
 pub use self::error::ServerError;
 pub use self::machine_test::{MachineTestError, test_machine};
 pub use self::module_test::{ModuleTestError, test_module};
@@ -57,10 +59,8 @@ pub fn run(mut config: Config, build: Build, open_store: OpenStore) -> Result<()
     process::raise_file_limit();
     api::check_tokens(&config.auth)?;
     let archive = config.archive.as_ref().map(|it| Archive::open(it, open_store)).transpose()?;
-    let clients = Listeners::for_clients(&config)?.secured(&config.security.clients, "client")?;
-    let connector = Arc::new(PeerConnector::new(&config.security.peers, config.local_address)?);
-    check_first_start(&config, &connector)?;
-    let peers = Listeners::for_peers(&config)?.secured(&config.security.peers, "peer")?;
+    let _temporary = TemporaryDirectory::create(&config)?;
+    let (clients, peers, connector) = bind(&mut config)?;
     let mut signals = StopSignals::default();
     if takeover::run(&config, (&clients, &peers), &connector, &mut signals)?.is_break() {
         return Ok(());
@@ -120,6 +120,18 @@ pub fn run(mut config: Config, build: Build, open_store: OpenStore) -> Result<()
         Exit::Failed(reason) => Err(ServerError::Failed(reason)),
         Exit::Removed => Ok(()),
     }
+}
+
+/// Binds the ports for clients and for peers, and loads the certificates.
+fn bind(config: &mut Config) -> Result<(Listeners, Listeners, Arc<PeerConnector>), ServerError> {
+    let clients = Listeners::for_clients(config)?.secured(&config.security.clients, "client")?;
+    let connector = Arc::new(PeerConnector::new(&config.security.peers, config.local_address)?);
+    check_first_start(config, &connector)?;
+    let peers = Listeners::for_peers(config)?.secured(&config.security.peers, "peer")?;
+    if config.is_ephemeral {
+        config.advertise_bound_ports(&clients.addresses(), &peers.addresses());
+    }
+    Ok((clients, peers, connector))
 }
 
 /// Opens the state, repairing it if necessary. `None` if a stop signal arrived meanwhile.
@@ -206,6 +218,7 @@ fn wait_for_exit(
                 "ready to serve client requests"
             );
             systemd::notify_ready();
+            ephemeral::print_url(config);
             std::future::pending::<()>().await;
         };
         let end = tokio::select! {

@@ -67,6 +67,7 @@ pub(super) fn node_options(
         own: local_identity(data),
         name: config.name.clone(),
         client_urls: urls(&config.advertise_client_urls),
+        placement: config.placement.clone(),
         initial_members,
         heartbeat_interval_ms: u64::from(config.heartbeat_interval_ms),
         election_timeout_ms,

@@ -1,16 +1,18 @@
-//! The checks of a cluster without faults: every member serves, all have the same state, and their
-//! logs are short.
+//! The checks of a cluster without faults: every member serves, all have the same state, their
+//! logs are short, and the right one leads.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::try_join_all;
+use instar_config::limits;
 use proto::etcdserverpb as pb;
 use tests::client::{Client, everything, within};
 use tests::watching::WatchStream;
 use tokio::time::sleep;
 use tonic::Status;
 
+use crate::plan::{Fault, Work};
 use crate::work::membership::Deployment;
 use crate::work::{Actor, RECOVERY_TIMEOUT, REQUEST_TIMEOUT, member_hosts};
 use crate::world::{HOST_NAMES, world};
@@ -18,7 +20,7 @@ use crate::world::{HOST_NAMES, world};
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const KEY: &str = "probe";
 
-/// Waits until every member is a voter and serves, and the membership can be changed.
+/// Waits until every member is a voter or a replica and serves, and the membership can be changed.
 pub async fn wait_for_service(
     actor: &mut Actor,
     deployment: &mut Deployment,
@@ -29,7 +31,7 @@ pub async fn wait_for_service(
         let probes = members.iter().map(async |(host, member)| {
             let client = actor.client(*host);
             let probe = async {
-                if member.is_learner {
+                if member.is_learner && !is_replica(&client, member.id).await? {
                     let voter = members.iter().find(|(_, member)| !member.is_learner);
                     actor.client(voter.map_or(*host, |it| it.0)).member_promote(member.id).await?;
                 }
@@ -54,6 +56,12 @@ pub async fn wait_for_service(
             Err(reason) => bail!("{RECOVERY_TIMEOUT:?} after the last fault, {reason}"),
         }
     }
+}
+
+async fn is_replica(client: &Client, id: u64) -> Result<bool, Status> {
+    let mut replicas =
+        client.cluster_status().await?.members.into_iter().filter(|it| it.is_replica);
+    Ok(replicas.any(|it| it.member.is_some_and(|member| member.id == id)))
 }
 
 async fn use_every_service(client: &Client) -> Result<(), Status> {
@@ -131,6 +139,28 @@ pub async fn check_logs(actor: &Actor) -> Result<()> {
             ensure!(actor.now() < deadline, "{name} keeps {entries} log entries, above {limit}");
             sleep(Duration::from_secs(1)).await;
         }
+    }
+    Ok(())
+}
+
+/// Checks that a voter of the highest priority gets to lead, unless an operator may have chosen
+/// another.
+pub async fn check_leader(actor: &mut Actor) -> Result<()> {
+    let plan = &world().plan;
+    let is_moved = plan.has(Work::Maintenance) || plan.faults.contains(&Fault::SlowCpuAndTransfer);
+    if plan.placements.is_empty() || is_moved {
+        return Ok(());
+    }
+    let members = actor.retry("list the members", async |client| client.members().await).await?;
+    let is_voter =
+        |host: &usize| members.iter().any(|it| it.name == HOST_NAMES[*host] && !it.is_learner);
+    let priority = |host: usize| plan.placements[host].1;
+    let highest = member_hosts().filter(is_voter).map(priority).max();
+    let timeouts = limits::HANDOVER_STABLE_TIMEOUTS << limits::HANDOVER_DOUBLINGS;
+    let deadline = actor.now() + plan.election_timeout * timeouts + RECOVERY_TIMEOUT;
+    while actor.leader().await.map(priority) != highest {
+        ensure!(actor.now() < deadline, "no voter of priority {highest:?} has become the leader");
+        sleep(plan.election_timeout).await;
     }
     Ok(())
 }

@@ -24,6 +24,7 @@ const IDLE_TIME: Duration = Duration::from_millis(1_500);
 pub async fn run() -> Result<Duration> {
     let (plan, actor) = (&world().plan, &mut Actor::first());
     start_cluster(actor).await?;
+    let initial = membership::add_replicas(actor).await?;
 
     let outlasts_token = plan.faulty_time > auth::LOGIN_INTERVAL;
     let logins = start(actor, Work::Auth, outlasts_token.into(), auth::stay_logged_in);
@@ -32,7 +33,7 @@ pub async fn run() -> Result<Duration> {
     let watchers = start(actor, Work::Watches, 2, |actor| watches::run(actor, end.clone()));
     let lease_holders = start(actor, Work::Leases, 3, leases::run);
     let backup = start(actor, Work::Backups, 1, backups::run);
-    let deployment = start(actor, Work::Membership, 1, membership::run);
+    let deployment = start(actor, Work::Membership, 1, |it| membership::run(it, initial.clone()));
     let transfers = start(actor, Work::Maintenance, 1, maintenance::run);
     let others = start_others(actor);
     let injectors: Vec<_> =
@@ -46,7 +47,7 @@ pub async fn run() -> Result<Duration> {
     let healed = actor.now();
     actor.shared.healed.set(Some(healed));
 
-    let mut deployment = finished(deployment).await?.pop().unwrap_or_default();
+    let mut deployment = finished(deployment).await?.pop().unwrap_or(initial);
     finished(transfers).await?;
     recovery::wait_for_service(actor, &mut deployment, healed).await?;
     let recovered = actor.now();
@@ -72,6 +73,7 @@ pub async fn run() -> Result<Duration> {
     recovery::wait_for_service(actor, &mut deployment, actor.now()).await?;
     recovery::check_states(actor).await?;
     recovery::check_logs(actor).await?;
+    recovery::check_leader(actor).await?;
     logins.iter().for_each(JoinHandle::abort);
 
     restore(actor, backup, end, &timeline).await?;

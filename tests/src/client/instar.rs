@@ -1,8 +1,9 @@
-//! Requests to Instar's own services: state machines, modules and browsing.
+//! Requests to Instar's own services: state machines, modules, browsing and the cluster.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use proto::etcdserverpb::MemberAddResponse;
 use proto::instar::v1 as pb;
 use proto::instar::v1::browse_client::BrowseClient;
 use proto::instar::v1::cluster_client::ClusterClient;
@@ -36,6 +37,15 @@ impl Client {
 
     pub fn instar_cluster(&self) -> ClusterClient<Service> {
         ClusterClient::new(self.service())
+    }
+
+    pub async fn cluster_status(&self) -> Result<pb::ClusterStatus, Status> {
+        Ok(self.instar_cluster().status(pb::ClusterStatusRequest {}).await?.into_inner())
+    }
+
+    pub async fn add_replica(&self, peer_url: &str) -> Result<MemberAddResponse, Status> {
+        let request = pb::AddReplicaRequest { peer_urls: vec![peer_url.to_owned()] };
+        Ok(self.instar_cluster().add_replica(request).await?.into_inner())
     }
 
     pub async fn machines(&self) -> Result<pb::Machines, Status> {

@@ -142,6 +142,13 @@ impl Cluster {
         })
     }
 
+    /// Shapes the links between members of different zones. `zones` has one for each member.
+    pub fn shape_between(&self, zones: &[&str], shape: Shape) -> Result<()> {
+        let pairs = (0..zones.len()).flat_map(|from| (0..zones.len()).map(move |to| (from, to)));
+        let mut distant = pairs.filter(|(from, to)| zones[*from] != zones[*to]);
+        distant.try_for_each(|(from, to)| self.shape_link(from, to, shape))
+    }
+
     /// Shapes all links, including those of members that join later.
     pub fn shape_all(&self, shape: Shape) -> Result<()> {
         let mut wires = self.wires()?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{Cluster, READY_TIMEOUT};
+use super::{Cluster, Member, READY_TIMEOUT};
 use crate::client::within;
 use crate::wait::Wait;
 
@@ -16,13 +16,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 impl Cluster {
     /// Adds a member via the member at index `through`, without starting it. Returns its index.
     pub async fn add(&mut self, through: usize, is_learner: bool) -> Result<usize> {
-        let name = (0..).map(|at| format!("m{at}"));
-        let is_free = |name: &String| {
-            let directory = self.members[0].data_directory.with_file_name(name);
-            !directory.exists() && self.members.iter().all(|member| member.name != *name)
-        };
-        let name = name.into_iter().find(is_free).context("no unused member name")?;
-        let mut new_member = self.new_member(&name)?;
+        let mut new_member = self.next_member()?;
         let url = new_member.peer_url();
         let client = self.client(through);
         let wait = Wait::new("a member is added").at_most(READY_TIMEOUT);
@@ -42,6 +36,26 @@ impl Cluster {
         new_member.set_initial_cluster(&members);
         self.members.push(new_member);
         Ok(self.members.len() - 1)
+    }
+
+    /// Like `add`, for a replica in `zone`.
+    pub async fn add_replica(&mut self, through: usize, zone: &str) -> Result<usize> {
+        let (mut replica, client) = (self.next_member()?, self.client(through));
+        let url = replica.peer_url();
+        let added = self.members[through].retry_until_ok(async || client.add_replica(&url).await);
+        replica.set_initial_cluster(&added.await?.members);
+        replica.flags.push(format!("--zone={zone}"));
+        self.members.push(replica);
+        Ok(self.members.len() - 1)
+    }
+
+    fn next_member(&mut self) -> Result<Member> {
+        let is_free = |name: &String| {
+            let directory = self.members[0].data_directory.with_file_name(name);
+            !directory.exists() && self.members.iter().all(|member| member.name != *name)
+        };
+        let name = (0..).map(|at| format!("m{at}")).find(is_free);
+        self.new_member(&name.context("no unused member name")?)
     }
 
     /// Adds a member, starts it, and waits until it is ready.

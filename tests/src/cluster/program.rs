@@ -36,7 +36,7 @@ impl Program {
 
     /// The flag that makes members share a cache of compiled components. Without it, each member
     /// would spend over a second of CPU time compiling each uploaded state machine.
-    pub(super) fn cache_flag(self) -> Option<String> {
+    pub fn cache_flag(self) -> Option<String> {
         static CACHE: OnceLock<Option<PathBuf>> = OnceLock::new();
         let cache = CACHE.get_or_init(|| {
             let program = std::env::current_exe().ok()?;

@@ -16,6 +16,7 @@ mod deployment_tools;
 mod differential;
 mod discovery;
 mod endpoints;
+mod ephemeral;
 mod etcdctl;
 mod fault_tolerance;
 mod faults;
@@ -54,6 +55,7 @@ mod releases;
 mod restore;
 mod safeguards;
 mod shadow_runs;
+mod sites;
 mod slow;
 mod slow_clients;
 mod startup;
@@ -255,6 +257,8 @@ const CASES: &[Case] = &tests::cases![
     maintenance::diverged_member_is_detected_and_repaired,
     maintenance::damaged_pages_cause_no_panic,
     maintenance::periodic_auto_compaction_works,
+    ephemeral::servers_print_their_urls_and_keep_nothing,
+    tls::uri_names_identify_users_and_peers,
     membership::grows_and_shrinks_under_load,
     membership::member_with_lost_data_is_replaced,
     membership::new_member_receives_snapshot,
@@ -319,6 +323,7 @@ fn main() -> ExitCode {
         recovery::CASES,
         releases::CASES,
         safeguards::CASES,
+        sites::CASES,
         slow::CASES,
         takeover::CASES,
     ]

@@ -219,3 +219,53 @@ pub async fn http_endpoints_work_over_https(ctx: TestContext) -> Result<Verdict>
     cluster.client(0).put("k", "v").await?;
     Ok(Verdict::Passed)
 }
+
+/// Certificates as SPIFFE issues them: a URI, and neither a common name nor a host.
+pub async fn uri_names_identify_users_and_peers(ctx: TestContext) -> Result<Verdict> {
+    tests::needs_instar!(ctx);
+    let authority = Authority::new(&ctx.directory, "authority")?;
+    let workload = |name: &str, uri: &str| {
+        let names = vec![rcgen::SanType::URI(uri.try_into()?)];
+        authority.sign(name, |params| {
+            params.distinguished_name = rcgen::DistinguishedName::new();
+            params.subject_alt_names = names;
+        })
+    };
+    let with_peer = |spec: ClusterSpec, peer: &Identity| {
+        spec.flag("peer-cert-file", &peer.cert).flag("peer-key-file", &peer.key)
+    };
+    let spec = ClusterSpec::new(ctx.subject, 3, &ctx.directory)
+        .with_mutual_tls(&authority, &authority.sign("root", |_| {})?)?
+        .flag("client-cert-user-from", "uri,cn")
+        .flag("peer-cert-allowed-uri", "spiffe://test/instar/*");
+    let mut cluster = with_peer(spec, &workload("peer", "spiffe://test/instar/a")?).start().await?;
+    let ctl = |client: &Identity| {
+        anyhow::Ok(connect(&Ctl::instarctl()?, &cluster.members[0], &authority.flags(client)))
+    };
+    let (root, app) = (ctl(&authority.sign("root", |_| {})?)?, "spiffe://test/app");
+    for command in [
+        "user add root --no-password",
+        "user grant-role root root",
+        &format!("user add {app} --no-password"),
+        "role add writer",
+        "role grant-permission writer readwrite app/ --prefix",
+        &format!("user grant-role {app} writer"),
+        "auth enable",
+        "put by-root 1",
+    ] {
+        root.succeeds(command).await?;
+    }
+    let app = workload("app", app)?;
+    ctl(&app)?.succeeds("put app/key 1").await?;
+    ctl(&app)?.fails("put other 1", "permission denied").await?;
+    ctl(&workload("unknown", "spiffe://test/other")?)?.fails("put app/key 1", "denied").await?;
+
+    // The same CA has signed it, but not for a member.
+    let flags = [format!("--peer-cert-file={}", app.cert), format!("--peer-key-file={}", app.key)];
+    cluster.members[2].kill();
+    cluster.members[2].flags.extend(flags);
+    cluster.members[2].spawn()?;
+    cluster.members[0].wait_logged("it has none of the allowed names").await?;
+    ensure!(!cluster.members[2].log().contains("ready to serve"));
+    Ok(Verdict::Passed)
+}

@@ -122,7 +122,7 @@ function summary() {
 function role(of) {
   if (!of.member.name) return badge("warn", "Not started");
   if (!of.reachable) return badge("bad", "Unreachable");
-  if (of.member.isLearner) return badge("info", "Learner");
+  if (of.member.isLearner) return badge("info", of.is_replica ? "Replica" : "Learner");
   if (of === leader()) return badge("good", "Leader");
   return of.status && !of.status.leader ? badge("warn", "No leader") : badge("neutral", "Follower");
 }
@@ -151,9 +151,14 @@ function memberRow(of) {
   const figures = status
     ? [count(status.raftTerm), count(applied(of)), leader() ? count(lag) : "–", size(status.dbSize)]
     : ["–", "–", "–", "–"];
+  const placement = [
+    of.zone && `Zone ${of.zone}`,
+    of.leader_priority && `Leader priority ${of.leader_priority}`,
+  ].filter(Boolean);
   const title = [
     h("strong", "", name),
     of === self() && muted(" (this member)"),
+    placement.length > 0 && h("div", "hint", placement.join(" · ")),
     address,
     of.reachable && of.error && h("div", "hint", sentence(of.error)),
   ];

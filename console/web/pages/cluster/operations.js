@@ -53,7 +53,7 @@ function quorumAfter(added, addedReachable) {
 
 /** @param {Api.Int} id */
 export function transferLeadership(id) {
-  const effect = `${memberName(id)} becomes the leader. Writes pause for a moment.`;
+  const effect = `${memberName(id)} becomes the leader. Writes pause for a moment. Leader priorities are then ignored for 10 minutes.`;
   const same = command(["move-leader", hexId(id)], leader());
   return confirm("Transfer leadership", "Transfer", effect, same, async () => {
     await call("Cluster/TransferLeader", { target_id: id });
@@ -75,30 +75,39 @@ function startFlags(name, id, all) {
   return flags.map(quoted).join(" \\\n");
 }
 
+const ROLE_EFFECTS = {
+  "--learner":
+    "A learner gets the data but does not vote, so the quorum stays as it is. Promote it once it has caught up.",
+  "--replica": "A replica serves clients but never votes, so it delays no write.",
+};
+
 export async function addMember() {
   const [name, url] = [
     input({ required: true }),
     input({ required: true, placeholder: "https://10.0.0.4:2380" }),
   ];
-  const [learner, preview] = [checkbox("Add it as a learner", true), h("div", "stack")];
+  const learner = checkbox("Add it as a learner", true);
+  const replica = checkbox("Add it as a replica", false);
+  const preview = h("div", "stack");
   const describe = () => {
-    const effect = learner.box.checked
-      ? "A learner gets the data but does not vote, so the quorum stays as it is. Promote it once it has caught up."
+    learner.box.disabled = replica.box.checked;
+    const role = replica.box.checked ? "--replica" : learner.box.checked && "--learner";
+    const effect = role
+      ? ROLE_EFFECTS[role]
       : `It counts as a failed voter until it is started. ${quorumAfter(1, 0)}`;
     const words = ["member", "add", name.value || "NAME", `--peer-urls=${url.value || "URL"}`];
-    fill(
-      preview,
-      h("p", "", effect),
-      command(learner.box.checked ? [...words, "--learner"] : words),
-    );
+    fill(preview, h("p", "", effect), command(role ? [...words, role] : words));
   };
-  name.oninput = url.oninput = learner.box.onchange = describe;
+  name.oninput = url.oninput = learner.box.onchange = replica.box.onchange = describe;
   describe();
   let flags = "";
-  const fields = [field("Name", name), field("Peer URL", url), learner.element, preview];
+  const roles = [learner.element, replica.element];
+  const fields = [field("Name", name), field("Peer URL", url), ...roles, preview];
   const isAdded = await ask({ title: "Add a member", verb: "Add" }, fields, async () => {
-    const request = { peerURLs: url.value.split(","), isLearner: learner.box.checked };
-    const added = await call("Cluster/MemberAdd", request);
+    const urls = url.value.split(",");
+    const added = replica.box.checked
+      ? await call("Cluster/AddReplica", { peer_urls: urls })
+      : await call("Cluster/MemberAdd", { peerURLs: urls, isLearner: learner.box.checked });
     flags = startFlags(name.value, added.member.ID, added.members);
   });
   if (!isAdded) return;

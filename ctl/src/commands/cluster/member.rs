@@ -1,7 +1,10 @@
 //! `member add`, `remove`, `update`, `list` and `promote`.
 
 use proto::etcdserverpb as pb;
+use proto::instar::v1::AddReplicaRequest;
+use tonic::{Code, Status};
 
+use crate::client::{Client, Retry};
 use crate::command_line::Invocation;
 use crate::commands::kv::get::is_serializable;
 use crate::commands::{connect, rpc};
@@ -21,16 +24,41 @@ pub async fn add(mut invocation: Invocation) -> Result<(), Failure> {
         }
     };
     let urls = peer_urls(&invocation)?;
-    let is_learner = invocation.flag("learner");
+    let (is_learner, is_replica) = (invocation.flag("learner"), invocation.flag("replica"));
+    if is_learner && is_replica {
+        return Err(Failure::arguments("--learner and --replica cannot be combined"));
+    }
     let (client, output) = connect(&mut invocation).await?;
-    let request = pb::MemberAddRequest { peer_ur_ls: split(&urls)?, is_learner };
-    let response = rpc!(client, Never, cluster.member_add(request))?;
+    let peer_urls = split(&urls)?;
+    let response = if is_replica {
+        add_replica(&client, AddReplicaRequest { peer_urls }).await?
+    } else {
+        let request = pb::MemberAddRequest { peer_ur_ls: peer_urls, is_learner };
+        rpc!(client, Never, cluster.member_add(request))?
+    };
     let environment = environment(&name, &urls, &response);
-    output.print(&Reply::MemberAdd(response))?;
+    output.print(&Reply::MemberAdd { response, is_replica })?;
     match output.format {
         Format::Simple => write_out(environment.as_bytes()),
         _ => Ok(()),
     }
+}
+
+async fn add_replica(
+    client: &Client,
+    request: AddReplicaRequest,
+) -> Result<pb::MemberAddResponse, Failure> {
+    let unknown = |status: Status| match status.code() {
+        Code::Unimplemented => Status::failed_precondition(
+            "this server has no replicas: upgrade all members, and run `instarctl upgrade finalise`",
+        ),
+        _ => status,
+    };
+    let added = client.call(Retry::Never, |connection| {
+        let (mut service, request) = (client.instar_cluster(connection), request.clone());
+        async move { service.add_replica(request).await.map_err(unknown) }
+    });
+    added.await
 }
 
 /// Formats the environment variables to start the new member with.

@@ -1,11 +1,12 @@
-//! Makes the requests for the checks that apply only to Instar: the members' versions, upgrade
-//! status, upload settings, the state machine and modules.
+//! Makes the requests for the checks that apply only to Instar: the members' zones and versions,
+//! upgrade status, upload settings, the state machine and modules.
 
 use instar_doctor::Finding;
 use proto::instar::v1 as pb;
 use tonic::{Code, Response, Status};
 
 use crate::client::{Client, Retry};
+use crate::commands::rpc;
 use crate::failure::Failure;
 
 /// `clients` has one client for each endpoint that serves linearizable reads.
@@ -31,6 +32,22 @@ pub async fn check(clients: &[Client]) -> Vec<Finding> {
         async move { if_served(service.list(pb::ListModulesRequest {}).await) }
     });
     instar_doctor::components(status, machines.await, modules.await)
+}
+
+/// The checks of zones, which need no leader. `None` if this server lacks the service.
+pub async fn zones(client: &Client) -> Option<Vec<Finding>> {
+    let status = client.call(Retry::Read, |connection| {
+        let mut service = client.instar_cluster(connection);
+        async move { if_served(service.status(pb::ClusterStatusRequest {}).await) }
+    });
+    let status = status.await.ok()??;
+    if !instar_doctor::has_zones(&status) {
+        return Some(Vec::new());
+    }
+    Some(match rpc!(client, Read, instar_cluster.round_trips(pb::RoundTripsRequest {})) {
+        Ok(round_trips) => instar_doctor::zones(&status, &round_trips),
+        Err(why) => vec![instar_doctor::not_checked("the zones", why)],
+    })
 }
 
 async fn upgrade_status(client: &Client) -> Result<Option<pb::UpgradeStatus>, Failure> {

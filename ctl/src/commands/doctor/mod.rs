@@ -77,6 +77,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let settings = Settings::read(&mut invocation)?;
     let servers = Servers { invocation: &invocation, settings: &settings };
     let (mut statuses, mut endpoints, mut serving) = (Vec::new(), Vec::new(), Vec::new());
+    let mut zones = None;
     for address in &settings.endpoints {
         let request = async {
             let client = endpoint::connect(&invocation, &settings, address).await?;
@@ -94,7 +95,11 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
                 report.add_all(instar_doctor::status(address, &status))?;
                 check_clock(address, &mut report).await?;
                 check_disk_space(address, status.db_size, &mut report).await?;
-                if instar_doctor::serves_linearizable_reads(&status) {
+                if zones.is_none() {
+                    zones = instar_checks::zones(&client).await;
+                }
+                // Only a replica, and no other learner, has listed the members above.
+                if instar_doctor::serves_linearizable_reads(&status, status.is_learner) {
                     serving.push(client);
                 }
                 statuses.push((status, members));
@@ -106,6 +111,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         }
     }
     check_cluster(&statuses, &mut report).await?;
+    report.add_all(zones.unwrap_or_default())?;
     let mut found = instar_checks::check(&serving).await;
     if let Some((_, members)) = statuses.first() {
         found.extend(take_over::check(servers, serving.first(), &endpoints, members).await);

@@ -150,6 +150,19 @@ pub const SNAPSHOT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How many entries a new member may lag when it is promoted to voter. The leader sends that many
 /// in one message.
 pub const VOTER_LAG_ENTRIES: u64 = 1_024;
+/// Replicas in a cluster. Each has up to five connections to each other member.
+pub const REPLICAS: usize = 32;
+/// For how many election timeouts a member must be healthy before it gets the leadership for its
+/// priority.
+pub const HANDOVER_STABLE_TIMEOUTS: u32 = 5;
+/// How often that time is doubled for a member that keeps losing the leadership.
+pub const HANDOVER_DOUBLINGS: u32 = 6;
+/// After this many election timeouts without such a loss, the earlier ones no longer count.
+pub const HANDOVER_MEMORY_TIMEOUTS: u32 = 1_800;
+/// How long a leader that an operator has chosen ignores the priorities.
+pub const OPERATOR_LEADER_HOLD: Duration = Duration::from_secs(10 * 60);
+/// The longest name of a zone: that of a Kubernetes label's value.
+pub const ZONE_BYTES: usize = 63;
 /// Batches queued for a shadow run. Further ones are skipped and counted.
 pub const SHADOW_BATCHES: usize = 256;
 /// The size of the commands, responses and rows in those batches.

@@ -30,7 +30,8 @@ pub enum ConfigError {
     NotAFlag(String),
     #[error(
         "{0:?} is not supported; use a gRPC or TCP load balancer (Envoy, HAProxy, a Kubernetes \
-         Service), or give clients the members as endpoints"
+         Service), give clients the members as endpoints, or add replicas (`instarctl member add \
+         --replica`)"
     )]
     NoProxy(String),
     #[error("{0:?} is not valid UTF-8; flags and their values must be UTF-8")]
@@ -163,6 +164,24 @@ pub enum ConfigError {
          give --{side}-cert-allowed-cn or --{side}-cert-allowed-hostname"
     )]
     AllowedNames { side: &'static str, common_names: Vec<String>, hostnames: Vec<String> },
+    #[error("--{0}-cert-allowed-uri cannot be combined with allowed common names or host names")]
+    AllowedUrisAndNames(&'static str),
+    #[error(
+        "invalid {uri:?} in --{side}-cert-allowed-uri; write scheme://host/path, with * only as \
+         the whole last part of the path"
+    )]
+    AllowedUri { side: &'static str, uri: String },
+    #[error("invalid --client-cert-user-from {0:?}; write cn, uri or dns, or a list of them")]
+    UserFrom(String),
+    #[error(
+        "invalid --zone {0:?}; write up to {most} letters, digits and the characters -_./",
+        most = crate::limits::ZONE_BYTES
+    )]
+    Zone(String),
+    #[error("invalid --leader-priority {0:?}; write a number, or pairs such as east=2,west=1")]
+    LeaderPriority(String),
+    #[error("--ephemeral runs one member and keeps nothing, so it cannot be combined with --{0}")]
+    NotEphemeral(&'static str),
     #[error("--{flag}: unexpected TLS version {version:?} (must be one of: TLS1.2, TLS1.3)")]
     TlsVersion { flag: &'static str, version: String },
     #[error("min version (TLS1.3) is greater than max version (TLS1.2)")]

@@ -30,10 +30,12 @@ const GROUPS: [(&str, &str); 7] = [
 ];
 
 /// Keys whose flag name is not the group prefix plus the key.
-const RENAMED: [(&str, &str); 8] = [
+const RENAMED: [(&str, &str); 10] = [
     ("experimental-snapshot-catch-up-entries", "experimental-snapshot-catchup-entries"),
     ("allowed-hostname", "client-cert-allowed-hostname"),
     ("allowed-cn", "client-cert-allowed-cn"),
+    ("allowed-uri", "client-cert-allowed-uri"),
+    ("peer-allowed-uri", "peer-cert-allowed-uri"),
     ("peer-allowed-cn", "peer-cert-allowed-cn"),
     ("peer-allowed-hostname", "peer-cert-allowed-hostname"),
     ("skip-client-san-verification", "client-skip-client-san-verification"),

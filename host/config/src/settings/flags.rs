@@ -180,6 +180,15 @@ pub(super) static FLAGS: &[Flag] = &[
         )
     },
     flag(
+        "ephemeral",
+        Member,
+        Boolean,
+        "false",
+        "Run a single member for a test suite. Its data is in a temporary directory that is \
+         deleted when it stops. It listens on free ports unless URLs are given, logs only \
+         warnings, and prints its client URL to standard output once it is ready.",
+    ),
+    flag(
         "wal-dir",
         Member,
         Text,
@@ -419,7 +428,30 @@ pub(super) static FLAGS: &[Flag] = &[
          serves clients on non-loopback addresses. This gives those clients full control over \
          the data.",
     ),
-    flag("max-learners", Clustering, Unsigned32, "1", "Maximum number of learners in the cluster."),
+    flag(
+        "max-learners",
+        Clustering,
+        Unsigned32,
+        "1",
+        "Maximum number of learners in the cluster. Replicas do not count.",
+    ),
+    flag(
+        "zone",
+        Clustering,
+        Text,
+        "",
+        "This member's site or availability zone. A member that needs a snapshot prefers a source \
+         in its zone, and `instarctl doctor` reports which zone the quorum depends on.",
+    ),
+    flag(
+        "leader-priority",
+        Clustering,
+        Text,
+        "0",
+        "The leader hands over to a healthy voter of higher priority. A number, or comma-separated \
+         zone=number pairs, of which --zone selects one; other zones get 0. After `move-leader`, \
+         priorities are ignored for 10 minutes.",
+    ),
     flag(
         "force-new-cluster",
         Clustering,

@@ -14,6 +14,7 @@ mod deprecated;
 mod discovery;
 mod distributed_tracing;
 mod duration;
+mod ephemeral;
 mod error;
 mod feature_gates;
 mod file;
@@ -22,6 +23,7 @@ mod help;
 mod listeners;
 mod log_rotation;
 mod parse;
+mod placement;
 mod request_log;
 mod security;
 #[cfg(test)]
@@ -44,15 +46,17 @@ pub use console::{ConsoleConfig, ConsoleMode};
 pub use discovery::{ClientTls, Credentials, Discovery, DnsDiscovery, RegistryDiscovery};
 pub use distributed_tracing::DistributedTracing;
 pub use duration::{DurationError, parse_duration};
+pub use ephemeral::EPHEMERAL_PREFIX;
 pub use error::ConfigError;
 pub use feature_gates::HashChecksConfig;
 pub use help::version_text;
 pub use listeners::ListenerKind;
 pub use log_rotation::LogRotation;
 pub use parse::Notice;
+pub use placement::Placement;
 pub use request_log::RequestLogConfig;
 pub use security::{
-    AllowedNames, CIPHER_SUITES, CertificateFiles, OwnCertificate, Security, SelfSigned,
+    AllowedNames, CIPHER_SUITES, CertificateFiles, NameKind, OwnCertificate, Security, SelfSigned,
     TlsProtocol, TlsVersion, TransportSecurity,
 };
 pub use url::{Url, UrlError};
@@ -111,6 +115,8 @@ pub enum Invocation {
 pub struct Config {
     pub name: String,
     pub data_dir: PathBuf,
+    /// Whether `data_dir` is a new temporary directory, which the server deletes.
+    pub is_ephemeral: bool,
     /// The directory for the Raft log. With `None` the log stays where it is, initially the data
     /// directory.
     pub wal_dir: Option<PathBuf>,
@@ -142,6 +148,7 @@ pub struct Config {
     /// Whether clients may replace the state machine even over non-loopback addresses.
     pub machine_upgrades: bool,
     pub max_learners: u32,
+    pub placement: Placement,
     /// 0: etcd's default of 2 GiB; negative: no quota.
     pub quota_backend_bytes: i64,
     /// `None` disables it.
@@ -305,6 +312,7 @@ impl Config {
         }
         notices.extend(deprecated::translate(&mut given));
         notices.extend(given.without_effect());
+        ephemeral::imply(&mut given)?;
         Ok(Invocation::Serve(Box::new(Config::check(&given, notices)?)))
     }
 
@@ -335,6 +343,7 @@ impl Config {
         Ok(Config {
             name,
             data_dir,
+            is_ephemeral: boolean(given, "ephemeral"),
             wal_dir: path(given, "wal-dir"),
             unsafe_no_fsync: boolean(given, "unsafe-no-fsync"),
             machine_cache_dir: path(given, "machine-cache-dir"),
@@ -353,11 +362,9 @@ impl Config {
             strict_reconfig_check: boolean(given, "strict-reconfig-check"),
             machine_upgrades: boolean(given, "machine-upgrades"),
             max_learners: unsigned32(given, "max-learners"),
+            placement: Placement::read(given)?,
             quota_backend_bytes: signed(given, "quota-backend-bytes"),
-            auto_compaction: AutoCompaction::parse(
-                &text(given, "auto-compaction-mode"),
-                &text(given, "auto-compaction-retention"),
-            )?,
+            auto_compaction: auto_compaction(given)?,
             snapshot_count: snapshot_count(given),
             maintenance: maintenance_config(given),
             archive: ArchiveConfig::read(given)?,
@@ -443,6 +450,11 @@ fn grpc_config(given: &FlagValues) -> Result<GrpcConfig, ConfigError> {
             .max(MIN_WATCH_PROGRESS_NOTIFY_INTERVAL),
         tracing: DistributedTracing::read(given)?,
     })
+}
+
+fn auto_compaction(given: &FlagValues) -> Result<Option<AutoCompaction>, ConfigError> {
+    let mode = text(given, "auto-compaction-mode");
+    AutoCompaction::parse(&mode, &text(given, "auto-compaction-retention"))
 }
 
 fn snapshot_count(given: &FlagValues) -> u64 {

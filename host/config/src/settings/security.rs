@@ -60,6 +60,8 @@ pub struct TransportSecurity {
     pub authenticates_clients: bool,
     pub crl_file: Option<PathBuf>,
     pub allowed_names: AllowedNames,
+    /// The names of a client's certificate that can name its user, in order of preference.
+    pub user_names: Vec<NameKind>,
     /// Whether a client's certificate must match its source address.
     pub checks_addresses: bool,
     pub protocol: TlsProtocol,
@@ -97,6 +99,16 @@ pub enum AllowedNames {
     Any,
     CommonNames(Vec<String>),
     Hostnames(Vec<String>),
+    /// One that ends with `/*` stands for all below it.
+    Uris(Vec<String>),
+}
+
+/// A kind of name in a certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NameKind {
+    CommonName,
+    Uri,
+    Dns,
 }
 
 /// The allowed TLS versions and cipher suites.
@@ -162,6 +174,7 @@ impl Security {
                 certificate: own_certificate(given, "", &listen_urls.clients, data_dir)?,
                 crl_file: path(given, "client-crl-file"),
                 allowed_names: allowed_names(given, "client")?,
+                user_names: user_names(given)?,
                 ..TransportSecurity::read(given, "")?
             },
             peers: TransportSecurity {
@@ -294,12 +307,35 @@ fn list(given: &FlagValues, flag: &str) -> Vec<String> {
 fn allowed_names(given: &FlagValues, side: &'static str) -> Result<AllowedNames, ConfigError> {
     let common_names = list(given, &format!("{side}-cert-allowed-cn"));
     let hostnames = list(given, &format!("{side}-cert-allowed-hostname"));
+    let uris = list(given, &format!("{side}-cert-allowed-uri"));
+    if let Some(uri) = uris.iter().find(|uri| !is_uri_pattern(uri)) {
+        return Err(ConfigError::AllowedUri { side, uri: uri.clone() });
+    }
     match (common_names.is_empty(), hostnames.is_empty()) {
-        (true, true) => Ok(AllowedNames::Any),
+        (true, true) if uris.is_empty() => Ok(AllowedNames::Any),
+        (true, true) => Ok(AllowedNames::Uris(uris)),
+        _ if !uris.is_empty() => Err(ConfigError::AllowedUrisAndNames(side)),
         (false, true) => Ok(AllowedNames::CommonNames(common_names)),
         (true, false) => Ok(AllowedNames::Hostnames(hostnames)),
         (false, false) => Err(ConfigError::AllowedNames { side, common_names, hostnames }),
     }
+}
+
+fn is_uri_pattern(pattern: &str) -> bool {
+    let uri = pattern.strip_suffix("/*").unwrap_or(pattern);
+    let has_parts = |(scheme, rest): (&str, &str)| !scheme.is_empty() && !rest.is_empty();
+    !uri.contains(['*', ' ']) && !uri.ends_with(":/") && uri.split_once(':').is_some_and(has_parts)
+}
+
+fn user_names(given: &FlagValues) -> Result<Vec<NameKind>, ConfigError> {
+    let text = text(given, "client-cert-user-from");
+    let kind = |name| match name {
+        "cn" => Ok(NameKind::CommonName),
+        "uri" => Ok(NameKind::Uri),
+        "dns" => Ok(NameKind::Dns),
+        _ => Err(ConfigError::UserFrom(text.clone())),
+    };
+    text.split(',').map(kind).collect()
 }
 
 impl TlsProtocol {

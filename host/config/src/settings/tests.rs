@@ -283,7 +283,8 @@ fn malformed_command_line_is_rejected() {
 #[test]
 fn unsupported_etcd_usage_suggests_an_alternative() {
     let message = "\"grpc-proxy\" is not supported; use a gRPC or TCP load balancer (Envoy, \
-                   HAProxy, a Kubernetes Service), or give clients the members as endpoints";
+                   HAProxy, a Kubernetes Service), give clients the members as endpoints, or add \
+                   replicas (`instarctl member add --replica`)";
     assert_eq!(rejection(&["grpc-proxy", "start"]), (message.to_owned(), 1));
 }
 

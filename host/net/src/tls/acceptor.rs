@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use instar_config::{
-    CertificateFiles, OwnCertificate, TlsVersion, TransportSecurity, limits, logging,
+    CertificateFiles, NameKind, OwnCertificate, TlsVersion, TransportSecurity, limits, logging,
 };
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -19,7 +19,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::algorithms::SUPPORTED;
-use super::names::{Rules, check_address};
+use super::names::{Rules, check_address, name_of};
 use super::reload::Watched;
 use super::trusted::{self, Purpose};
 use super::{Authorities, CertificateError, ServerStream, files, protocol, self_signed};
@@ -31,6 +31,7 @@ pub struct Acceptor {
     /// `client` or `peer`, for the log.
     endpoint: &'static str,
     checks_addresses: bool,
+    user_names: Vec<NameKind>,
 }
 
 impl Acceptor {
@@ -50,11 +51,18 @@ impl Acceptor {
         let others = [&security.trusted_ca_file, &security.crl_file].into_iter().flatten().cloned();
         let files: Vec<PathBuf> =
             [own.cert.clone(), own.key.clone()].into_iter().chain(others).collect();
-        let checks_addresses = security.checks_addresses;
+        let (checks_addresses, user_names) =
+            (security.checks_addresses, security.user_names.clone());
         let security = security.clone();
         let config = Watched::new(files, move || server_config(&security, &own).map(Arc::new));
         config.current()?;
-        Ok(Some(Arc::new(Acceptor { config, endpoint, checks_addresses })))
+        Ok(Some(Arc::new(Acceptor { config, endpoint, checks_addresses, user_names })))
+    }
+
+    /// The user that the client's certificate names, if it presented one.
+    pub fn user_name<S>(&self, stream: &ServerStream<S>) -> Option<String> {
+        let ServerStream::Secured(stream) = stream else { return None };
+        name_of(stream.get_ref().1.peer_certificates()?.first()?, &self.user_names)
     }
 
     /// Performs the handshake with a connection from `remote`. On failure, logs the error and

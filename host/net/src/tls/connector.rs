@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use instar_config::{CertificateFiles, OwnCertificate, TransportSecurity, Url};
+use instar_config::{AllowedNames, CertificateFiles, OwnCertificate, TransportSecurity, Url};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
@@ -98,7 +98,10 @@ fn client_config(
         }
         _ => {
             let authorities = files::authorities(security.trusted_ca_file.as_deref())?;
-            let servers = ServerVerifier::trusting(authorities);
+            let servers = match security.allowed_names {
+                AllowedNames::Uris(_) => ServerVerifier::trusting_any_name(authorities),
+                _ => ServerVerifier::trusting(authorities),
+            };
             PeerVerifier { servers, rules: Some(Rules::names_only(security)) }
         }
     };

@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use instar_config::{AllowedNames, TransportSecurity};
+use instar_config::{AllowedNames, NameKind, TransportSecurity};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{CertificateError as Rejection, Error, OtherError};
 use thiserror::Error;
@@ -81,9 +81,14 @@ fn common_name<'a>(certificate: &'a X509Certificate<'_>) -> Option<&'a str> {
     certificate.subject().iter_common_name().last().and_then(|name| name.as_str().ok())
 }
 
-/// The certificate's common name, if it has one.
-pub(super) fn common_name_of(certificate: &CertificateDer<'_>) -> Option<String> {
-    common_name(&parse(certificate).ok()?).map(str::to_owned)
+/// The first name of the first of these kinds that the certificate has.
+pub(super) fn name_of(certificate: &CertificateDer<'_>, kinds: &[NameKind]) -> Option<String> {
+    let certificate = parse(certificate).ok()?;
+    kinds.iter().find_map(|kind| match kind {
+        NameKind::CommonName => common_name(&certificate).map(str::to_owned),
+        NameKind::Uri => Names::of(&certificate).uris.into_iter().next(),
+        NameKind::Dns => Names::of(&certificate).hosts.into_iter().next(),
+    })
 }
 
 fn is_allowed(allowed: &AllowedNames, certificate: &CertificateDer<'_>) -> Result<bool, Error> {
@@ -97,7 +102,16 @@ fn is_allowed(allowed: &AllowedNames, certificate: &CertificateDer<'_>) -> Resul
             let names = Names::of(&parse(certificate)?);
             Ok(hosts.iter().any(|host| names.include(host)))
         }
+        AllowedNames::Uris(patterns) => {
+            let uris = Names::of(&parse(certificate)?).uris;
+            Ok(patterns.iter().any(|pattern| uris.iter().any(|uri| matches_uri(pattern, uri))))
+        }
     }
+}
+
+fn matches_uri(pattern: &str, uri: &str) -> bool {
+    let Some(parent) = pattern.strip_suffix('*') else { return pattern == uri };
+    uri.strip_prefix(parent).is_some_and(|rest| rest.split('/').all(|it| !matches!(it, "" | "..")))
 }
 
 /// Checks that a server's certificate is for the name or address that was dialled.
@@ -119,6 +133,7 @@ pub(super) fn check_server_name(
 struct Names {
     hosts: Vec<String>,
     addresses: Vec<IpAddr>,
+    uris: Vec<String>,
 }
 
 impl Names {
@@ -129,6 +144,7 @@ impl Names {
             match name {
                 GeneralName::DNSName(host) => names.hosts.push((*host).to_owned()),
                 GeneralName::IPAddress(bytes) => names.addresses.extend(address(bytes)),
+                GeneralName::URI(uri) => names.uris.push((*uri).to_owned()),
                 _ => {}
             }
         }
@@ -169,8 +185,8 @@ pub(super) enum AddressError {
 }
 
 /// Checks that a certificate matches the connection's source address, as etcd does for peers: by IP
-/// address, forward lookup or reverse lookup. A certificate without alternative names matches any
-/// address.
+/// address, forward lookup or reverse lookup. A certificate without host names and addresses matches
+/// any address.
 pub(super) async fn check_address(
     certificate: &CertificateDer<'_>,
     address: IpAddr,
@@ -208,5 +224,26 @@ fn covers(host: &str, own: &str) -> bool {
     match host.strip_prefix('*') {
         Some(rest) if rest.starts_with('.') => own.ends_with(rest),
         _ => own == host,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn uri_matches_exactly_or_below_a_wildcard() {
+        assert!(matches_uri("spiffe://a/db", "spiffe://a/db"));
+        assert!(!matches_uri("spiffe://a/db", "spiffe://a/db/0"));
+        for (uri, expected) in [
+            ("spiffe://a/db/0", true),
+            ("spiffe://a/db/0/x", true),
+            ("spiffe://a/db", false),
+            ("spiffe://a/db/", false),
+            ("spiffe://a/dbx/0", false),
+            ("spiffe://a/db/../web", false),
+        ] {
+            assert_eq!(matches_uri("spiffe://a/db/*", uri), expected, "{uri}");
+        }
     }
 }

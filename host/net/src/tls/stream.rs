@@ -7,8 +7,6 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::server::TlsStream;
 
-use super::names::common_name_of;
-
 #[derive(Debug)]
 pub enum ServerStream<S> {
     Plain(S),
@@ -19,13 +17,6 @@ pub enum ServerStream<S> {
 impl<S> ServerStream<S> {
     pub fn is_secured(&self) -> bool {
         matches!(self, ServerStream::Secured(_))
-    }
-
-    /// The common name of the client's certificate, if it presented one.
-    pub fn common_name(&self) -> Option<String> {
-        let ServerStream::Secured(stream) = self else { return None };
-        let (_, connection) = stream.get_ref();
-        common_name_of(connection.peer_certificates()?.first()?)
     }
 }
 

@@ -90,6 +90,7 @@ impl Authority {
             certificate: OwnCertificate::Files(own),
             trusted_ca_file: Some(self.path("ca")),
             authenticates_clients: true,
+            user_names: vec![instar_config::NameKind::CommonName],
             ..TransportSecurity::default()
         }
     }

@@ -223,18 +223,24 @@ pub(super) fn verify_tls13_signature(
 pub struct ServerVerifier {
     /// `None` accepts any certificate.
     authorities: Option<Authorities>,
+    checks_name: bool,
 }
 
 impl ServerVerifier {
     /// Accepts a certificate that matches the server name, and is signed by a CA or directly
     /// trusted.
     pub fn trusting(authorities: Authorities) -> ServerVerifier {
-        ServerVerifier { authorities: Some(authorities) }
+        ServerVerifier { authorities: Some(authorities), checks_name: true }
+    }
+
+    /// Like `trusting`, for a caller that identifies the server in another way than by its name.
+    pub(super) fn trusting_any_name(authorities: Authorities) -> ServerVerifier {
+        ServerVerifier { checks_name: false, ..Self::trusting(authorities) }
     }
 
     /// Accepts any certificate for any name.
     pub fn all() -> ServerVerifier {
-        ServerVerifier { authorities: None }
+        ServerVerifier { authorities: None, checks_name: false }
     }
 }
 
@@ -249,6 +255,8 @@ impl ServerCertVerifier for ServerVerifier {
     ) -> Result<ServerCertVerified, Error> {
         if let Some(authorities) = &self.authorities {
             authorities.verify(certificate, chain, Purpose::Server, now)?;
+        }
+        if self.checks_name {
             check_server_name(certificate, name)?;
         }
         Ok(ServerCertVerified::assertion())

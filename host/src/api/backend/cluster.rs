@@ -3,10 +3,11 @@
 use std::fs::File;
 
 use proto::etcdserverpb::StatusResponse;
+use proto::instar::v1::RoundTrips;
 
 use super::error::RequestError;
 use super::identity::IdentityBackend;
-use super::member::{MemberInfo, StatusBackend};
+use super::member::{MemberRecord, StatusBackend};
 use crate::node::StatusRequests;
 use crate::raft::MembershipChange;
 use crate::scheduler::Slot;
@@ -17,7 +18,7 @@ pub trait ClusterBackend: StatusBackend + IdentityBackend {
     fn change_membership(
         &self,
         change: MembershipChange,
-    ) -> impl Future<Output = Result<Vec<MemberInfo>, RequestError>> + Send;
+    ) -> impl Future<Output = Result<Vec<MemberRecord>, RequestError>> + Send;
 
     /// Transfers leadership to another member. Only the leader can.
     fn move_leader(&self, to: u64) -> impl Future<Output = Result<(), RequestError>> + Send;
@@ -27,6 +28,9 @@ pub trait ClusterBackend: StatusBackend + IdentityBackend {
 
     /// Asks another member for its status, with a short timeout.
     fn peer_status(&self, id: u64) -> impl Future<Output = PeerStatus> + Send;
+
+    /// Makes a member measure its round trips to the others. `None` if it does not.
+    fn round_trips(&self, id: u64) -> impl Future<Output = Option<RoundTrips>> + Send;
 
     /// The requests of other members for this one's status. Only one backend returns them, once.
     fn status_requests(&self) -> Option<StatusRequests>;

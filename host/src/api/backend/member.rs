@@ -4,6 +4,7 @@ use proto::Alarm;
 
 use super::error::RequestError;
 use crate::metrics::MachineGauge;
+pub use crate::raft::MemberRecord;
 
 /// What every service needs: response headers, the checks of a call, and linearizable reads.
 pub trait MemberBackend: Send + Sync + 'static {
@@ -35,7 +36,7 @@ pub trait StatusBackend: MemberBackend {
     fn status(&self) -> NodeStatus;
 
     /// The members of the cluster, sorted by ID.
-    fn members(&self) -> Vec<MemberInfo>;
+    fn members(&self) -> Vec<MemberRecord>;
 }
 
 /// For `/metrics`.
@@ -59,6 +60,15 @@ pub struct RaftStatus {
     /// 0 if no leader is known.
     pub leader: u64,
     pub is_learner: bool,
+    /// Whether it is a learner that serves the whole API.
+    pub is_replica: bool,
+}
+
+impl RaftStatus {
+    /// Whether this member serves only what etcd's learners serve.
+    pub fn is_restricted(self) -> bool {
+        self.is_learner && !self.is_replica
+    }
 }
 
 /// The data behind `Maintenance.Status` and the health checks.
@@ -76,15 +86,4 @@ pub struct NodeStatus {
     pub alarms: Vec<Alarm>,
     /// Other problems of this member, as messages for the operator.
     pub errors: Vec<String>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MemberInfo {
-    pub id: u64,
-    /// Empty until the member has published it.
-    pub name: String,
-    pub peer_urls: Vec<String>,
-    /// Empty until the member has published them.
-    pub client_urls: Vec<String>,
-    pub is_learner: bool,
 }

@@ -32,7 +32,7 @@ pub use kv::{
 };
 pub use load::LoadBackend;
 pub use member::{
-    MemberBackend, MemberInfo, MetricsBackend, NodeStatus, RaftStatus, StatusBackend,
+    MemberBackend, MemberRecord, MetricsBackend, NodeStatus, RaftStatus, StatusBackend,
 };
 pub use watch::WatchBackend;
 

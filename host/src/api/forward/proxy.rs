@@ -66,11 +66,12 @@ impl Proxy {
         let Some(stream) = secure(self.acceptor.as_ref(), stream, port.transport).await else {
             return;
         };
+        let user_name = self.acceptor.as_ref().and_then(|it| it.user_name(&stream));
         let client = Arc::new(Client {
             proxy: self,
             protocols: port.protocols,
             is_secure: stream.is_secured(),
-            has_certificate: stream.common_name().is_some(),
+            has_certificate: user_name.is_some(),
             connection: Mutex::default(),
         });
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {

@@ -67,6 +67,8 @@ pub(crate) enum Method {
     BrowseMeasure,
     ClusterStatus,
     TransferLeader,
+    AddReplica,
+    RoundTrips,
     LoadTop,
     LoadSizes,
     LoadFollow,
@@ -156,6 +158,8 @@ impl Method {
             "/instar.v1.Browse/Measure" => Method::BrowseMeasure,
             "/instar.v1.Cluster/Status" => Method::ClusterStatus,
             "/instar.v1.Cluster/TransferLeader" => Method::TransferLeader,
+            "/instar.v1.Cluster/AddReplica" => Method::AddReplica,
+            "/instar.v1.Cluster/RoundTrips" => Method::RoundTrips,
             "/instar.v1.Load/Top" => Method::LoadTop,
             "/instar.v1.Load/Sizes" => Method::LoadSizes,
             "/instar.v1.Load/Follow" => Method::LoadFollow,
@@ -201,7 +205,7 @@ impl Method {
         match self {
             Put | DeleteRange | Txn | Compact | LeaseGrant | LeaseRevoke | Alarm => true,
             Lock | Unlock | Campaign | Proclaim | Resign | ModuleCall => true,
-            MemberAdd | MemberRemove | MemberUpdate | MemberPromote => true,
+            MemberAdd | MemberRemove | MemberUpdate | MemberPromote | AddReplica => true,
             MoveLeader | TransferLeader | Defragment | Downgrade | UpgradeFinalise => true,
             MachinePut | MachinePrepare | MachineActivate | MachineRollback | MachineFinalise => {
                 true

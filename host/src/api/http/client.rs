@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::loopback::Loopback;
 use crate::api::context::Service;
-use crate::api::identity::{Address, CommonName};
+use crate::api::identity::{Address, CertificateName};
 use crate::api::net::listener::Protocols;
 
 /// The state of one client connection.
@@ -18,11 +18,11 @@ pub(crate) struct Client<C> {
     pub(crate) has_console: bool,
     /// Whether the connection uses TLS.
     pub(crate) is_secure: bool,
-    pub(crate) common_name: Option<CommonName>,
+    pub(crate) certificate_name: Option<CertificateName>,
     pub(crate) address: Address,
     /// The gateway's connection to the gRPC server.
     pub(crate) loopback: Loopback,
-    /// The console's, on which `common_name` identifies the user.
+    /// The console's, on which `certificate_name` identifies the user.
     pub(crate) console_loopback: Loopback,
     /// Until it is dropped, the connection counts as open, for the limit and at shutdown.
     pub(crate) _open: oneshot::Sender<Infallible>,

@@ -27,7 +27,7 @@ pub(crate) async fn serve<C: IdentityBackend + MetricsBackend>(
     if !client.has_console {
         return instar_console::not_served(request.method());
     }
-    let certificate_name = client.common_name.as_ref().map(|name| &*name.0);
+    let certificate_name = client.certificate_name.as_ref().map(|name| &*name.0);
     let connection = Connection { member: client, is_secure: client.is_secure, certificate_name };
     client.service.console.serve(connection, request.map(BodyExt::boxed_unsync)).await
 }

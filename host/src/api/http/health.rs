@@ -8,7 +8,7 @@ use proto::etcdserverpb::RangeRequest;
 
 use super::query::Query;
 use super::response::{HttpResponse, TEXT, error, reply, text_without_sniffing};
-use crate::api::backend::{KvBackend, RequestError, StatusBackend};
+use crate::api::backend::{KvBackend, RaftStatus, RequestError, StatusBackend};
 use crate::api::context::Service;
 use crate::api::grpc::wire::{self, EtcdRequest};
 use crate::api::identity::Principal;
@@ -91,6 +91,8 @@ enum CheckError {
     Corrupt,
     #[error("not supported for learner")]
     Learner,
+    #[error("this replica is cut off from the leader, so its data may be stale")]
+    CutOff,
 }
 
 impl Check {
@@ -146,6 +148,10 @@ impl Check {
         match self {
             Check::SerializableRead => Ok(read(true).await?),
             Check::LinearizableRead => {
+                // The read would fail too, but only after a probe's timeout.
+                if let RaftStatus { is_replica: true, leader: 0, .. } = backend.raft_status() {
+                    return Err(CheckError::CutOff);
+                }
                 read(false).await?;
                 // A leader whose disk is stalled can still read.
                 backend
@@ -162,7 +168,7 @@ impl Check {
                     false => Ok(()),
                 }
             }
-            Check::NonLearner if backend.raft_status().is_learner => Err(CheckError::Learner),
+            Check::NonLearner if backend.raft_status().is_restricted() => Err(CheckError::Learner),
             Check::NonLearner => Ok(()),
         }
     }

@@ -369,6 +369,7 @@ async fn dispatch_rare<C: Backend>(
         Method::Downgrade => maintenance::downgrade(service, caller, message).await,
         Method::ClusterStatus => cluster_status::status(service, caller, message).await,
         Method::TransferLeader => cluster_status::transfer_leader(service, caller, message).await,
+        Method::RoundTrips => cluster_status::round_trips(service, caller, message).await,
         Method::BrowseLevel => browse::level(service, caller, message, permit).await,
         Method::LoadTop => load::top(service, caller, message).await,
         Method::LoadHistory => load::history(service, caller, message).await,
@@ -377,6 +378,7 @@ async fn dispatch_rare<C: Backend>(
         | Method::MemberRemove
         | Method::MemberUpdate
         | Method::MemberPromote
+        | Method::AddReplica
         | Method::MoveLeader => cluster::unary(service, method, caller, message).await,
         Method::MachineList
         | Method::MachinePrepare

@@ -53,9 +53,9 @@ fn check_call<C: MemberBackend>(
     Ok(())
 }
 
-/// Fails if this member is a learner.
+/// Fails if this member is a learner, unless it is a replica.
 pub(crate) fn reject_learner(raft_status: RaftStatus) -> Result<(), Status> {
-    if raft_status.is_learner {
+    if raft_status.is_restricted() {
         let message = "etcdserver: rpc not supported for learner";
         return Err(Status::new(Code::FailedPrecondition, message));
     }

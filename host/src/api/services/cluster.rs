@@ -1,4 +1,4 @@
-//! The Cluster service, and Maintenance.MoveLeader.
+//! etcd's Cluster service, Maintenance.MoveLeader, and Instar's AddReplica.
 //!
 //! This module parses requests and generates member IDs. The leader decides whether a change is
 //! allowed.
@@ -9,9 +9,10 @@ use bytes::Bytes;
 use instar_config::{Url, added_member_id};
 use prost::Message;
 use proto::etcdserverpb as pb;
+use proto::instar::v1::AddReplicaRequest;
 
 use super::checks::check_metadata;
-use crate::api::backend::{ClusterBackend, MemberInfo, RequestError};
+use crate::api::backend::{ClusterBackend, MemberRecord, RequestError};
 use crate::api::context::Service;
 use crate::api::grpc::decode::decode;
 use crate::api::grpc::method::Method;
@@ -35,7 +36,7 @@ pub(crate) async fn member_list<C: ClusterBackend>(
     Ok(respond(service, &pb::MemberListResponse { header: None, members }))
 }
 
-pub(super) fn member(member: MemberInfo) -> pb::Member {
+pub(super) fn member(member: MemberRecord) -> pb::Member {
     pb::Member {
         id: member.id,
         name: member.name,
@@ -54,6 +55,7 @@ pub(crate) async fn unary<C: ClusterBackend>(
 ) -> Result<Frame, Status> {
     match method {
         Method::MemberAdd => member_add(service, caller, message).await,
+        Method::AddReplica => add_replica(service, caller, message).await,
         Method::MemberPromote => {
             let request = decode::<pb::MemberPromoteRequest>(message)?;
             check_metadata(service, caller, false)?;
@@ -100,24 +102,48 @@ async fn member_add<C: ClusterBackend>(
     check_metadata(service, caller, false)?;
     let urls = peer_urls(&request.peer_ur_ls)?;
     identity::require_root(service, caller).await?;
-    // As in etcd, the ID includes the wall-clock time, so a member that is added again gets a new
-    // one.
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-    let added = MemberInfo {
-        id: added_member_id(&urls, now),
-        name: String::new(),
-        peer_urls: urls.iter().map(ToString::to_string).collect(),
-        client_urls: Vec::new(),
-        is_learner: request.is_learner,
-    };
+    let added = new_member(&urls, request.is_learner);
     let change = MembershipChange::Add {
         id: added.id,
-        peer_urls: added.peer_urls.clone(),
+        peer_urls: added.peer_ur_ls.clone(),
         is_learner: added.is_learner,
     };
     let members = change_membership(service, change).await?;
-    let response = pb::MemberAddResponse { header: None, member: Some(member(added)), members };
-    Ok(respond(service, &response))
+    Ok(respond(service, &pb::MemberAddResponse { header: None, member: Some(added), members }))
+}
+
+/// It can be repeated, so that a deployment tool can run it before each start of the replica.
+async fn add_replica<C: ClusterBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    let request = decode::<AddReplicaRequest>(message)?;
+    check_metadata(service, caller, false)?;
+    let mut added = new_member(&peer_urls(&request.peer_urls)?, true);
+    service.backend.read_index().await?;
+    identity::require_root(service, caller).await?;
+    let mut members = service.backend.members();
+    match members.iter().find(|it| it.is_replica && it.peer_urls == added.peer_ur_ls) {
+        Some(existing) => added = member(existing.clone()),
+        None => {
+            let (id, peer_urls) = (added.id, added.peer_ur_ls.clone());
+            let change = MembershipChange::AddReplica { id, peer_urls };
+            members = service.backend.change_membership(change).await?;
+        }
+    }
+    // The response becomes `--initial-cluster`, where other replicas would only go stale.
+    members.retain(|it| !it.is_replica || it.id == added.id);
+    let members = members.into_iter().map(member).collect();
+    Ok(respond(service, &pb::MemberAddResponse { header: None, member: Some(added), members }))
+}
+
+fn new_member(urls: &[Url], is_learner: bool) -> pb::Member {
+    // As in etcd, the ID includes the wall-clock time, so a member that is added again gets a new
+    // one.
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+    let peer_ur_ls = urls.iter().map(ToString::to_string).collect();
+    pb::Member { id: added_member_id(urls, now), peer_ur_ls, is_learner, ..Default::default() }
 }
 
 async fn change_membership<C: ClusterBackend>(

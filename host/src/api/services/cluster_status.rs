@@ -8,15 +8,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use instar_config::Placement;
 use proto::instar::v1::{
-    ClusterStatus, ClusterStatusRequest, MemberStatus, TransferLeaderRequest,
-    TransferLeaderResponse,
+    ClusterStatus, ClusterStatusRequest, MemberStatus, RoundTripsRequest, RoundTripsResponse,
+    TransferLeaderRequest, TransferLeaderResponse,
 };
 
 use super::checks::check_metadata;
 use super::cluster;
 use super::maintenance::own_status;
-use crate::api::backend::{ClusterBackend, MemberInfo, PeerStatus};
+use crate::api::backend::{ClusterBackend, MemberRecord, PeerStatus};
 use crate::api::context::Service;
 use crate::api::grpc::decode::decode;
 use crate::api::grpc::status::Status;
@@ -40,7 +41,7 @@ pub(crate) async fn status<C: ClusterBackend>(
 
 async fn member_status<C: ClusterBackend>(
     service: &Service<C>,
-    member: MemberInfo,
+    member: MemberRecord,
 ) -> MemberStatus {
     let outcome = match member.id == service.settings.member_id {
         true => PeerStatus::Reported(Box::new(own_status(service))),
@@ -51,7 +52,23 @@ async fn member_status<C: ClusterBackend>(
         PeerStatus::Unsupported => (None, true, UNSUPPORTED.to_owned()),
         PeerStatus::Unreachable(reason) => (None, false, reason),
     };
-    MemberStatus { member: Some(cluster::member(member)), status, reachable, error }
+    let (is_replica, Placement { zone, leader_priority }) =
+        (member.is_replica, member.placement.clone());
+    let member = Some(cluster::member(member));
+    MemberStatus { member, status, reachable, error, is_replica, zone, leader_priority }
+}
+
+pub(crate) async fn round_trips<C: ClusterBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    decode::<RoundTripsRequest>(message)?;
+    check_metadata(service, caller, true)?;
+    identity::require_authenticated(service, caller).await?;
+    let members = service.backend.members().into_iter();
+    let measured = join_all(members.map(|member| service.backend.round_trips(member.id))).await;
+    Ok(Frame::message(&RoundTripsResponse { members: measured.into_iter().flatten().collect() }))
 }
 
 pub(crate) async fn transfer_leader<C: ClusterBackend>(

@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::checks::check_metadata;
 use crate::api::accounting;
-use crate::api::backend::{LoadBackend, MemberInfo, RequestError};
+use crate::api::backend::{LoadBackend, MemberRecord, RequestError};
 use crate::api::context::{Service, ThreadRequest};
 use crate::api::grpc::call::Disconnected;
 use crate::api::grpc::decode::decode;
@@ -94,7 +94,7 @@ async fn ask_all<C: LoadBackend>(
     service: &Service<C>,
     request: &LoadRequest,
 ) -> Vec<(pb::LoadMember, LoadResponse)> {
-    let ask = |MemberInfo { id, name, .. }| async move {
+    let ask = |MemberRecord { id, name, .. }| async move {
         let part = match id == service.settings.member_id {
             true => Ok(of_member(service, request).await),
             false => service.backend.peer_load(id, request.clone()).await,

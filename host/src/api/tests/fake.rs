@@ -165,6 +165,7 @@ impl MemberBackend for Fake {
             raft_term: 2,
             leader: if has_leader { 0xa1 } else { 0 },
             is_learner: self.is_learner.load(Ordering::SeqCst),
+            is_replica: false,
         }
     }
 
@@ -214,13 +215,13 @@ impl StatusBackend for Fake {
         }
     }
 
-    fn members(&self) -> Vec<MemberInfo> {
-        vec![MemberInfo {
+    fn members(&self) -> Vec<MemberRecord> {
+        vec![MemberRecord {
             id: 0xa1,
             name: "a".into(),
             peer_urls: vec!["http://localhost:2380".into()],
             client_urls: vec!["http://localhost:2379".into()],
-            is_learner: false,
+            ..MemberRecord::default()
         }]
     }
 }
@@ -417,7 +418,7 @@ impl ClusterBackend for Fake {
     async fn change_membership(
         &self,
         change: MembershipChange,
-    ) -> Result<Vec<MemberInfo>, RequestError> {
+    ) -> Result<Vec<MemberRecord>, RequestError> {
         match change {
             MembershipChange::Add { .. } => Ok(self.members()),
             _ => Err(ChangeRejected::MemberNotFound.into()),
@@ -434,6 +435,10 @@ impl ClusterBackend for Fake {
 
     async fn peer_status(&self, _: u64) -> PeerStatus {
         PeerStatus::Unsupported
+    }
+
+    async fn round_trips(&self, _: u64) -> Option<proto::instar::v1::RoundTrips> {
+        None
     }
 
     fn status_requests(&self) -> Option<StatusRequests> {

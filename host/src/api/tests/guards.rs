@@ -66,10 +66,12 @@ fn decision(route: Route, has_gateway: bool) -> (&'static [Role], Guard, &'stati
 }
 
 /// Instar's own methods, and whether each needs `--machine-upgrades` on a public address.
-const METHODS: [(&str, bool); 30] = [
+const METHODS: [(&str, bool); 32] = [
     ("Browse/Level", false),
     ("Browse/Measure", false),
     ("Browse/Search", false),
+    ("Cluster/AddReplica", false),
+    ("Cluster/RoundTrips", false),
     ("Cluster/Status", false),
     ("Cluster/TransferLeader", false),
     ("Load/Follow", false),

@@ -133,6 +133,7 @@ impl TestCluster {
                 },
                 name: format!("m{id}"),
                 client_urls: vec![format!("http://client-{id}")],
+                placement: Default::default(),
                 initial_members: initial.clone(),
                 heartbeat_interval_ms: 100,
                 election_timeout_ms: 1_000,

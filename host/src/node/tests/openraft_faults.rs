@@ -48,7 +48,7 @@ impl Follower {
                 cluster.propose(leader, put("a", "missed"));
             }
             let running = cluster.running(other);
-            let fetching = running.node.raft.peers().fetch_snapshot(leader as u64 + 1);
+            let fetching = running.node.raft.peers().fetch_snapshot(leader as u64 + 1, 0);
             running.runtime.block_on(fetching).expect("a snapshot").snapshot
         });
         cluster.crash(leader);

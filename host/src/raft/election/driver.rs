@@ -9,6 +9,7 @@
 //! A leader steps down when no quorum has responded for two election timeouts. It transfers
 //! leadership when its disk stalls or too many log writes are queued.
 
+use std::cmp::Reverse;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -26,7 +27,7 @@ use crate::raft::reconfigure::changer::MembershipChanger;
 use crate::raft::state_machine::Raft;
 use crate::raft::status::MemberStatus;
 use crate::raft::transport::client::Peers;
-use crate::raft::types::{TypeConfig, Vote};
+use crate::raft::types::{TypeConfig, Vote, priority};
 
 /// An ID that no member has.
 const NO_MEMBER: u64 = 0;
@@ -363,10 +364,13 @@ impl Elections {
         }
     }
 
-    /// This member's place in the order in which the voters other than `absent` campaign.
+    /// This member's place in the order in which the voters other than `absent` campaign: by
+    /// priority, and then by ID.
     fn rank(&self, absent: u64) -> u32 {
         let (membership, own_id) = (self.status.membership(), self.peers.own_id());
-        let before = membership.voter_ids().filter(|id| *id != absent && *id < own_id);
+        let place = |id| (Reverse(priority(&membership, id)), id);
+        let before =
+            membership.voter_ids().filter(|id| *id != absent && place(*id) < place(own_id));
         u32::try_from(before.count()).unwrap_or(u32::MAX)
     }
 

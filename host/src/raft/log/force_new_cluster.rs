@@ -37,7 +37,8 @@ pub fn force_new_cluster(
     let next = applied.map_or(0, |log_id| log_id.index + 1);
     let membership = last_membership(log, next..last.index + 1, membership)?;
     let known = membership.stored.get_node(&own_id).cloned().unwrap_or_default();
-    let own = Member::new(MemberAttributes { is_learner: false, ..known.attributes().clone() });
+    let known = known.attributes().clone();
+    let own = Member::new(MemberAttributes { is_learner: false, is_replica: false, ..known });
     let alone = Membership::from(BTreeMap::from([(own_id, own)]));
 
     let voted_term = recovered.vote.map_or(0, |vote| vote.leader_id.term);

@@ -11,8 +11,8 @@ fn record(id: u64, name: &str, is_learner: bool) -> MemberRecord {
         id,
         name: name.to_owned(),
         peer_urls: vec![format!("http://peer:{id}")],
-        client_urls: Vec::new(),
         is_learner,
+        ..MemberRecord::default()
     }
 }
 
@@ -156,4 +156,22 @@ fn removed_members_are_persisted() {
     assert_eq!(membership.removed, BTreeSet::from([2, 3]));
     assert_eq!(AppliedMembership::decode(&membership.encode()).unwrap(), membership);
     assert_eq!(AppliedMembership::decode(&Bytes::new()).unwrap(), AppliedMembership::default());
+}
+
+#[test]
+fn replicas_have_their_own_limit_and_need_no_spare_voter() {
+    let replica = |id| MemberRecord { is_replica: true, ..record(id, "started", true) };
+    let add_replica = |id, port: u64| MembershipChange::AddReplica {
+        id,
+        peer_urls: vec![format!("http://peer:{port}")],
+    };
+    let mut members = voters(3);
+    members.extend((101..100 + limits::REPLICAS as u64).map(replica));
+    assert_eq!(checked(&members, &[2, 3], &add(4, true)), Ok(()));
+    members.push(record(4, "started", true));
+    assert_eq!(checked(&members, &[2], &add_replica(100, 100)), Ok(()));
+    assert_eq!(checked(&members, &[2], &add_replica(100, 1)), Err(ChangeRejected::PeerUrlExists));
+    assert_eq!(checked(&members, &[2], &MembershipChange::Promote { id: 101 }), Ok(()));
+    members.push(replica(100));
+    assert_eq!(checked(&members, &[2], &add_replica(5, 5)), Err(ChangeRejected::TooManyReplicas));
 }

@@ -41,16 +41,17 @@ use tonic::{Request, Response, Status, Streaming};
 use super::election::driver::Elections;
 use super::error::MoveLeaderError;
 use super::log::sync_scheduler::SyncScheduler;
+use super::placement::{probe, sources};
 use super::read::leader_client::LeaderClient;
 use super::read::leadership_check::{LeadershipCheck, ReadState};
 use super::reconfigure::changer::{Attempt, MembershipChanger};
 use super::reconfigure::wire as change_messages;
 use super::snapshot_install::SnapshotInstaller;
-use super::state_machine::{Raft, snapshot_of};
+use super::state_machine::{Raft, Snapshot, snapshot_of};
 use super::status::MemberStatus;
-use super::transport::client::Peers;
+use super::transport::client::{PeerError, Peers};
 use super::transport::snapshot as snapshot_stream;
-use super::types::{self, DecodeError, Proposal, TypeConfig};
+use super::types::{self, DecodeError, Proposal, TypeConfig, Vote};
 use append::AppendService;
 use identity::IdentityCheck;
 use response::{ResponseStream, invalid, stopped};
@@ -70,6 +71,8 @@ pub struct ServiceInputs {
     pub request_timeout: Duration,
     pub views: Views,
     pub handler: Arc<dyn PeerHandler>,
+    /// From the flag: a joining member has not published it yet.
+    pub zone: String,
 }
 
 /// The implementation of the `Peer` gRPC service.
@@ -88,6 +91,7 @@ pub struct PeerService {
     views: Views,
     peers: Arc<Peers>,
     handler: Arc<dyn PeerHandler>,
+    zone: String,
 }
 
 /// A socket that peers connect to.
@@ -220,6 +224,7 @@ impl PeerService {
             views: inputs.views,
             peers,
             handler: inputs.handler,
+            zone: inputs.zone,
         }
     }
 
@@ -235,6 +240,20 @@ impl PeerService {
 
     fn admit(&self, identity: Option<&pb::Identity>) -> Result<u64, Status> {
         self.identity_check.admit(identity)
+    }
+
+    /// Installs a snapshot for the leader that has this vote.
+    async fn install(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot,
+    ) -> Result<Response<pb::SnapshotResponse>, Status> {
+        let installed = match self.elections.heard_leader(vote) {
+            Ok(()) => self.snapshots.install(vote, snapshot).await,
+            Err(higher) => Ok(higher),
+        };
+        let vote = installed.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(Response::new(pb::SnapshotResponse { vote: Some(types::vote_to_pb(&vote)) }))
     }
 }
 
@@ -293,14 +312,30 @@ impl Peer for PeerService {
             snapshot_stream::receive(self.peers.snapshot_directory(), from, header, parts)
                 .await
                 .map_err(|error| error.into_status())?;
-        if let Err(higher) = self.elections.heard_leader(received.vote) {
-            return Ok(Response::new(pb::SnapshotResponse {
-                vote: Some(types::vote_to_pb(&higher)),
-            }));
+        self.install(received.vote, received.snapshot).await
+    }
+
+    async fn delegate_snapshot(
+        &self,
+        request: Request<pb::DelegateSnapshotRequest>,
+    ) -> Result<Response<pb::SnapshotResponse>, Status> {
+        let pb::DelegateSnapshotRequest { header, source_ids } = request.into_inner();
+        let header = header.unwrap_or_default();
+        self.admit(header.identity.as_ref())?;
+        let vote = types::vote_from_pb(header.vote).map_err(invalid)?;
+        let fetched = sources::fetch_delegated(&self.peers, &self.zone, (vote, header), source_ids);
+        match fetched.await.map_err(invalid)? {
+            Some(snapshot) => self.install(vote, snapshot).await,
+            None => Ok(Response::new(pb::SnapshotResponse { vote: None })),
         }
-        let installed = self.snapshots.install(received.vote, received.snapshot).await;
-        let vote = installed.map_err(|error| Status::unavailable(error.to_string()))?;
-        Ok(Response::new(pb::SnapshotResponse { vote: Some(types::vote_to_pb(&vote)) }))
+    }
+
+    async fn probe(
+        &self,
+        request: Request<pb::ProbeRequest>,
+    ) -> Result<Response<pb::ProbeResponse>, Status> {
+        self.admit(request.into_inner().identity.as_ref())?;
+        Ok(Response::new(probe::own(&self.peers).await))
     }
 
     async fn digests(
@@ -342,11 +377,14 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::FetchSnapshotRequest>,
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
-        let from = self.admit(request.into_inner().identity.as_ref())?;
-        // Followers serve this too: the leader may be the damaged member, or there may be no
-        // leader.
+        let pb::FetchSnapshotRequest { identity, applied_index } = request.into_inner();
+        let from = self.admit(identity.as_ref())?;
         if let Some(reason) = self.status.out_of_service() {
             return Err(Status::failed_precondition(reason.to_string()));
+        }
+        let applied = self.status.wait_applied(applied_index);
+        if tokio::time::timeout(self.peers.election_timeout() * 2, applied).await.is_err() {
+            return Err(Status::failed_precondition(PeerError::Behind(applied_index).to_string()));
         }
         let snapshot = snapshot_of(self.views.latest()).map_err(stopped)?;
         let snapshot = snapshot.ok_or_else(|| stopped("no entry has been applied yet"))?;
@@ -369,11 +407,15 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::TransferLeaderResponse>, Status> {
         let message = request.into_inner();
         self.admit(message.identity.as_ref())?;
+        let from_leader = types::vote_from_pb(message.from_leader).map_err(invalid)?;
         let transfer = TransferLeaderRequest::new(
-            types::vote_from_pb(message.from_leader).map_err(invalid)?,
+            from_leader,
             message.to_member_id,
             types::optional_log_id_from_pb(message.last_log_id).map_err(invalid)?,
         );
+        if message.by_operator {
+            self.status.operator_choice.record(message.to_member_id, from_leader.leader_id.term);
+        }
         // The transferee waits until its log is on disk.
         self.sync_scheduler.flush_now();
         let result = self.raft.handle_transfer_leader(transfer).await.map_err(stopped)?;
@@ -532,6 +574,7 @@ impl Peer for PeerService {
         let requirements = requirements.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(pb::MembersResponse {
             cluster_id: self.peers.cluster_id(),
+            leader_id: self.status.leader_id().unwrap_or(0),
             members: nodes.map(|(id, member)| types::member_to_pb(*id, member)).collect(),
             ..requirements
         }))

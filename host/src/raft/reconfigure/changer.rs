@@ -24,7 +24,7 @@ use crate::raft::membership::{
 };
 use crate::raft::state_machine::Raft;
 use crate::raft::status::MemberStatus;
-use crate::raft::types::{Member, MemberAttributes, StoredMembership, TypeConfig};
+use crate::raft::types::{Member, MemberAttributes, StoredMembership, TypeConfig, priority};
 
 /// How often the leader tries to finish an incomplete change.
 const RESUME_INTERVAL: Duration = Duration::from_millis(50);
@@ -125,6 +125,7 @@ impl MembershipChanger {
         let member = Member::new(MemberAttributes {
             peer_urls: known.attributes().peer_urls.clone(),
             is_learner: known.attributes().is_learner,
+            is_replica: known.attributes().is_replica,
             ..published.attributes().clone()
         });
         if *known == member {
@@ -241,10 +242,29 @@ impl MembershipChanger {
     /// Transfers leadership to a caught-up member before the leader removes itself. Returns false
     /// if none took over.
     async fn transfer_before_removal(&self) -> bool {
+        let Some(successor) = self.preferred_successor() else { return false };
+        self.is_able(successor) && self.transfer(successor, TRANSFER_TIMEOUT).await
+    }
+
+    /// Transfers leadership to a voter for its priority. Returns `None` if that was not tried, and
+    /// otherwise whether another member leads.
+    pub async fn hand_over(&self, to: u64, timeout: Duration) -> Option<bool> {
+        let _guard = self.change_lock.try_lock().ok()?;
         let metrics = self.raft.metrics().borrow_watched().clone();
-        let Some(successor) = self.successor() else { return false };
-        let is_able = self.is_active(successor) && has_caught_up(&metrics, successor);
-        is_able && self.transfer(successor, TRANSFER_TIMEOUT).await
+        let is_voter = self.settled(&metrics)?.voter_ids().any(|voter| voter == to);
+        if is_voter && self.is_able(to) { Some(self.transfer(to, timeout).await) } else { None }
+    }
+
+    fn is_able(&self, id: u64) -> bool {
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        self.active(&metrics).contains(&id) && has_caught_up(&metrics, id)
+    }
+
+    /// For a planned transfer: the able voter of the highest priority, or else the `successor`.
+    pub fn preferred_successor(&self) -> Option<u64> {
+        let (membership, fallback) = (self.status.membership(), self.successor()?);
+        let others = membership.voter_ids().filter(|id| *id != self.own_id && self.is_able(*id));
+        others.max_by_key(|id| (priority(&membership, *id), *id == fallback)).or(Some(fallback))
     }
 
     /// The best transferee: the voter with the longest log, preferring those that respond. `None`
@@ -268,13 +288,17 @@ impl MembershipChanger {
         if !is_voter || !leads {
             return Err(MoveLeaderError::BadTransferee);
         }
+        // A leader serves no requests during a transfer, so fail early if the target is
+        // unreachable.
+        if to != self.own_id && !self.is_active(to) {
+            return Err(MoveLeaderError::TimedOut);
+        }
+        self.status.operator_choice.record(to, self.status.term());
         if to == self.own_id {
             return Ok(());
         }
         let mut metrics = self.raft.server_metrics();
-        // A leader serves no requests during a transfer, so fail early if the target is
-        // unreachable.
-        if !self.is_active(to) || !self.transfer(to, timeout).await {
+        if !self.transfer(to, timeout).await {
             return Err(MoveLeaderError::TimedOut);
         }
         let elected = async {
@@ -384,16 +408,20 @@ fn to_openraft_changes(
         edit(&mut attributes);
         Some(ChangeMembers::SetNodes(BTreeMap::from([(*id, Member::new(attributes))])))
     };
+    let add = |id: &u64, peer_urls: &[String], is_learner, is_replica| {
+        let peer_urls = peer_urls.to_vec();
+        let attributes =
+            MemberAttributes { peer_urls, is_learner, is_replica, ..MemberAttributes::default() };
+        Some(ChangeMembers::AddNodes(BTreeMap::from([(*id, Member::new(attributes))])))
+    };
     match change {
         MembershipChange::Add { id, peer_urls, is_learner } => {
-            let attributes = MemberAttributes {
-                peer_urls: peer_urls.clone(),
-                is_learner: *is_learner,
-                ..MemberAttributes::default()
-            };
-            Some(ChangeMembers::AddNodes(BTreeMap::from([(*id, Member::new(attributes))])))
+            add(id, peer_urls, *is_learner, false)
         }
-        MembershipChange::Promote { id } => with(id, &|member| member.is_learner = false),
+        MembershipChange::AddReplica { id, peer_urls } => add(id, peer_urls, true, true),
+        MembershipChange::Promote { id } => {
+            with(id, &|member| (member.is_learner, member.is_replica) = (false, false))
+        }
         MembershipChange::Update { id, peer_urls } => {
             with(id, &|member| member.peer_urls.clone_from(peer_urls))
         }

@@ -7,11 +7,15 @@ use proto::instar::peer::change_membership_response::Outcome;
 
 use super::changer::{Attempt, Changed};
 use crate::raft::membership::{ChangeRejected, MemberRecord, MembershipChange};
+use crate::raft::types::{self, Member, MemberAttributes};
 
 pub fn change_to_pb(change: &MembershipChange) -> Change {
     match change.clone() {
         MembershipChange::Add { id, peer_urls, is_learner } => {
             Change::Add(MemberMessage { id, peer_urls, is_learner, ..MemberMessage::default() })
+        }
+        MembershipChange::AddReplica { id, peer_urls } => {
+            Change::AddReplica(MemberMessage { id, peer_urls, ..MemberMessage::default() })
         }
         MembershipChange::Promote { id } => Change::PromoteMemberId(id),
         MembershipChange::Remove { id } => Change::RemoveMemberId(id),
@@ -26,6 +30,9 @@ pub fn change_from_pb(change: Change) -> MembershipChange {
         Change::Add(MemberMessage { id, peer_urls, is_learner, .. }) => {
             MembershipChange::Add { id, peer_urls, is_learner }
         }
+        Change::AddReplica(MemberMessage { id, peer_urls, .. }) => {
+            MembershipChange::AddReplica { id, peer_urls }
+        }
         Change::PromoteMemberId(id) => MembershipChange::Promote { id },
         Change::RemoveMemberId(id) => MembershipChange::Remove { id },
         Change::Update(MemberMessage { id, peer_urls, .. }) => {
@@ -34,7 +41,7 @@ pub fn change_from_pb(change: Change) -> MembershipChange {
     }
 }
 
-const REJECTIONS: [(Outcome, ChangeRejected); 8] = [
+const REJECTIONS: [(Outcome, ChangeRejected); 9] = [
     (Outcome::MemberExists, ChangeRejected::MemberExists),
     (Outcome::MemberNotFound, ChangeRejected::MemberNotFound),
     (Outcome::PeerUrlExists, ChangeRejected::PeerUrlExists),
@@ -43,6 +50,7 @@ const REJECTIONS: [(Outcome, ChangeRejected); 8] = [
     (Outcome::TooManyLearners, ChangeRejected::TooManyLearners),
     (Outcome::NotEnoughStarted, ChangeRejected::NotEnoughStarted),
     (Outcome::Unhealthy, ChangeRejected::Unhealthy),
+    (Outcome::TooManyReplicas, ChangeRejected::TooManyReplicas),
 ];
 
 pub fn attempt_to_pb(attempt: Attempt) -> pb::ChangeMembershipResponse {
@@ -81,13 +89,23 @@ pub fn attempt_from_pb(response: pb::ChangeMembershipResponse) -> Attempt {
 }
 
 fn record_to_pb(record: MemberRecord) -> MemberMessage {
-    let MemberRecord { id, name, peer_urls, client_urls, is_learner } = record;
-    MemberMessage { id, name, peer_urls, client_urls, is_learner, ..MemberMessage::default() }
+    let MemberRecord { id, name, peer_urls, client_urls, is_learner, is_replica, placement } =
+        record;
+    let attributes = MemberAttributes {
+        name,
+        peer_urls,
+        client_urls,
+        is_learner,
+        is_replica,
+        placement,
+        ..MemberAttributes::default()
+    };
+    types::member_to_pb(id, &Member::new(attributes))
 }
 
 fn record_from_pb(member: MemberMessage) -> MemberRecord {
-    let MemberMessage { id, name, peer_urls, client_urls, is_learner, .. } = member;
-    MemberRecord { id, name, peer_urls, client_urls, is_learner }
+    let (id, member) = types::member_from_pb(member);
+    MemberRecord::new(id, &member)
 }
 
 #[cfg(test)]
@@ -99,6 +117,7 @@ mod tests {
         let peer_urls = vec!["http://a:1".to_owned(), "http://b:2".to_owned()];
         let changes = [
             MembershipChange::Add { id: 7, peer_urls: peer_urls.clone(), is_learner: true },
+            MembershipChange::AddReplica { id: 6, peer_urls: peer_urls.clone() },
             MembershipChange::Promote { id: 7 },
             MembershipChange::Remove { id: 8 },
             MembershipChange::Update { id: 9, peer_urls: peer_urls.clone() },
@@ -112,6 +131,8 @@ mod tests {
             peer_urls,
             client_urls: vec!["http://c:3".into()],
             is_learner: true,
+            is_replica: true,
+            placement: instar_config::Placement { zone: "east".into(), leader_priority: 2 },
         };
         let changed = Attempt::Changed(Changed { members: vec![record], log_index: 12 });
         let rejected = REJECTIONS.iter().map(|(_, rejected)| Attempt::Rejected(*rejected));

@@ -111,6 +111,14 @@ impl Peers {
         }
     }
 
+    /// A client with connections of its own, for the members of another membership.
+    pub fn with_membership(&self, membership: Arc<StoredMembership>) -> Self {
+        let status = Arc::new(MemberStatus::new(0));
+        status.set_membership(membership);
+        let (directory, connector) = (self.snapshot_directory.clone(), self.connector.clone());
+        Self::new(self.own.clone(), status, self.election_timeout, directory, connector)
+    }
+
     pub fn state(&self, member_id: u64) -> Arc<PeerState> {
         let mut states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
         let new = || Arc::new(PeerState::new(self.own.member_id, member_id));
@@ -235,6 +243,12 @@ impl Peers {
         if_known(self.client(peer_id, Purpose::Request)?.load(request).await)
     }
 
+    /// Asks a peer to measure its round trips.
+    pub async fn probe(&self, peer_id: u64) -> Result<pb::ProbeResponse, PeerError> {
+        let request = pb::ProbeRequest { identity: Some(self.identity(peer_id)) };
+        Ok(self.client(peer_id, Purpose::Request)?.probe(request).await?.into_inner())
+    }
+
     /// Runs a query on the leader's state machine. `None` if it could not confirm its leadership.
     pub async fn query(&self, leader_id: u64, query: Bytes) -> Result<Option<Bytes>, PeerError> {
         let request =
@@ -257,9 +271,15 @@ impl Peers {
         Ok(response.answered.then_some(response.answer))
     }
 
-    /// Fetches a snapshot of a peer's state. There is no timeout while the transfer makes progress.
-    pub async fn fetch_snapshot(&self, peer_id: u64) -> Result<Received, PeerError> {
-        let request = pb::FetchSnapshotRequest { identity: Some(self.identity(peer_id)) };
+    /// Fetches a snapshot of a peer's state that includes `applied_index`. There is no timeout while
+    /// the transfer makes progress.
+    pub async fn fetch_snapshot(
+        &self,
+        peer_id: u64,
+        applied_index: u64,
+    ) -> Result<Received, PeerError> {
+        let identity = Some(self.identity(peer_id));
+        let request = pb::FetchSnapshotRequest { identity, applied_index };
         let mut client = self.client(peer_id, Purpose::Snapshot)?;
         let fetching = async {
             let mut parts = client.fetch_snapshot(request).await?.into_inner();
@@ -267,6 +287,10 @@ impl Peers {
             let Some(pb::snapshot_request::Part::Header(header)) = first else {
                 return Err(DecodeError::Missing("header").into());
             };
+            // Older versions send what they have.
+            if header.last_log_id.is_none_or(|last| last.index < applied_index) {
+                return Err(PeerError::Behind(applied_index));
+            }
             Ok(snapshot_stream::receive(&self.snapshot_directory, peer_id, header, parts).await?)
         };
         // The peer sends nothing while it computes the size, so probe it separately.

@@ -33,6 +33,10 @@ pub enum PeerError {
     Stalled,
     #[error("the entries that the peer needs have been purged")]
     Purged,
+    #[error("it has not applied entry {0} yet")]
+    Behind(u64),
+    #[error("the peer did not get the snapshot from another member")]
+    NotDelegated,
 }
 
 /// The peer's own message, or the root cause of a transport error. tonic's `Display` dumps the

@@ -199,10 +199,13 @@ impl LazyPermits {
         Self { status, permit: Permit::default() }
     }
 
-    /// Grants no permit during a joint configuration, or to a learner, whose promotion depends on
-    /// how much of the log it has acknowledged.
+    /// A replica always gets a permit. There is none for a voter during a joint configuration, or
+    /// for another learner, whose promotion depends on how much of the log it has acknowledged.
     fn take(&self, member_id: u64) -> Option<Permit> {
         let membership = self.status.membership();
+        if membership.get_node(&member_id).is_some_and(|member| member.attributes().is_replica) {
+            return Some(Permit::default());
+        }
         let [voters] = &membership.membership().get_joint_config()[..] else { return None };
         let taken = Arc::strong_count(&self.permit) - 1;
         (voters.contains(&member_id) && taken < (voters.len() - 1) / 2).then(|| self.permit.clone())

@@ -32,6 +32,8 @@ pub struct PeerState {
     is_reachable: watch::Sender<bool>,
     is_log_busy: watch::Sender<bool>,
     snapshot: Mutex<Option<SentSnapshot>>,
+    /// Whether the leader must send the next snapshot itself.
+    has_failed_delegation: AtomicBool,
     append_reset: Notify,
 }
 
@@ -45,6 +47,7 @@ impl PeerState {
             is_reachable: watch::Sender::new(true),
             is_log_busy: watch::Sender::new(false),
             snapshot: Mutex::default(),
+            has_failed_delegation: AtomicBool::new(false),
             append_reset: Notify::new(),
         }
     }
@@ -131,6 +134,19 @@ impl PeerState {
 
     pub fn set_snapshot(&self, snapshot: Option<SentSnapshot>) {
         *self.snapshot.lock().unwrap_or_else(PoisonError::into_inner) = snapshot;
+    }
+
+    /// Whether this peer responds, and is not receiving a snapshot itself.
+    pub fn can_send_snapshot(&self) -> bool {
+        self.is_reachable() && self.snapshot().is_none_or(|sent| !sent.is_in_flight)
+    }
+
+    pub fn note_delegation_failure(&self) {
+        self.has_failed_delegation.store(true, Ordering::Relaxed);
+    }
+
+    pub fn take_delegation_failure(&self) -> bool {
+        self.has_failed_delegation.swap(false, Ordering::Relaxed)
     }
 
     /// Ends the append stream to this peer, if there is one.

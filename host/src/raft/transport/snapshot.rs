@@ -41,6 +41,17 @@ async fn blocking<T: Send + 'static>(
     spawn_blocking(work).await?
 }
 
+/// A snapshot's header, without its size.
+pub fn header(identity: pb::Identity, vote: Vote, meta: &SnapshotMeta) -> pb::SnapshotHeader {
+    pb::SnapshotHeader {
+        identity: Some(identity),
+        vote: Some(types::vote_to_pb(&vote)),
+        last_log_id: meta.last_log_id.as_ref().map(types::log_id_to_pb),
+        last_membership: Some(types::stored_membership_to_pb(&meta.last_membership)),
+        size_bytes: 0,
+    }
+}
+
 /// Returns the stream of messages for a snapshot, and a report that the caller must finish.
 pub async fn send(
     directory: &Path,
@@ -58,13 +69,7 @@ pub async fn send(
     let size_bytes = blocking(move || Ok(snapshot::size(&measured)?)).await?;
     let report =
         Arc::new(TransferReport::begin(Direction::Send, identity.to_member_id, size_bytes));
-    let header = pb::SnapshotHeader {
-        identity: Some(identity),
-        vote: Some(types::vote_to_pb(&vote)),
-        last_log_id: snapshot.meta.last_log_id.as_ref().map(types::log_id_to_pb),
-        last_membership: Some(types::stored_membership_to_pb(&snapshot.meta.last_membership)),
-        size_bytes,
-    };
+    let header = pb::SnapshotHeader { size_bytes, ..header(identity, vote, &snapshot.meta) };
     let (chunks, queue) = mpsc::channel(tunable!(limits::SNAPSHOT_CHUNKS));
     let spill_path = new_file(directory, "unsent");
     let reported = Arc::downgrade(&report);

@@ -191,7 +191,7 @@ mod tests {
         let digest =
             |cost: OperatorCost| format!("{:016x}", xxh3_64(format!("{cost:?}").as_bytes()));
         pinned! {
-            Environment::ALL.map(Environment::name) => ["wasmtime-48/3", "wasmtime-48/4", "wasmtime-48/5", "wasmtime-48/6", "wasmtime-48/7"],
+            Environment::ALL.map(Environment::name) => ["wasmtime-48/3", "wasmtime-48/4", "wasmtime-48/5", "wasmtime-48/6", "wasmtime-48/7", "wasmtime-48/8"],
             features => WasmFeatures::BULK_MEMORY | WasmFeatures::EXTENDED_CONST | WasmFeatures::MULTI_VALUE
                 | WasmFeatures::SIGN_EXTENSION | WasmFeatures::SATURATING_FLOAT_TO_INT
                 | WasmFeatures::SIMD | WasmFeatures::COMPONENT_MODEL,

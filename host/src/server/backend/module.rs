@@ -1,6 +1,7 @@
 //! Admin requests for modules: upload, download, activate, configure, disable and remove.
 
 use bytes::Bytes;
+use instar_config::Environment;
 use instar_storage::component_digest;
 use proto::instar::log::host_command::Kind;
 use proto::instar::{log as log_pb, v1 as pb};
@@ -38,7 +39,7 @@ pub async fn serve(
         ModuleRequest::Activate { name, digest, grants, policy, settings } => {
             check_policy(shared, policy)?;
             if settings.is_some() {
-                upgrade::require_module_settings(shared, "module settings")?;
+                upgrade::require(shared, Environment::has_module_settings, "module settings")?;
             }
             let digest = match digest.is_empty() {
                 true => newest(shared, &name).await?,
@@ -95,7 +96,7 @@ async fn configure(
     name: String,
     settings: pb::ModuleSettings,
 ) -> Result<(), RequestError> {
-    upgrade::require_module_settings(shared, "module settings")?;
+    upgrade::require(shared, Environment::has_module_settings, "module settings")?;
     let Some(slot) = slot(shared, &name)? else {
         let message = format!(
             "there is no activated module {name:?}: `instarctl module activate` takes the same \
@@ -213,7 +214,11 @@ async fn put(shared: &Shared, handle: &Handle, component: Bytes) -> Result<Bytes
     };
     handle.read_index().await?;
     if module.description().interface > 1 {
-        upgrade::require_module_settings(shared, "modules for version 2 of the interface")?;
+        upgrade::require(
+            shared,
+            Environment::has_module_settings,
+            "modules for version 2 of the interface",
+        )?;
     }
     // A removal in progress would delete the new component too.
     wait_removed(shared, &module.description().name).await?;

@@ -1,5 +1,6 @@
 //! Calls and queries of a module's procedures.
 
+use instar_config::Environment;
 use proto::instar::log::host_command::Kind;
 use proto::instar::{kv, log as log_pb, v1 as pb};
 
@@ -38,7 +39,7 @@ pub async fn query(
     request: pb::QueryModuleRequest,
     (identity, via): (Option<kv::Identity>, Via),
 ) -> Result<pb::QueryModuleResponse, RequestError> {
-    upgrade::require_module_settings(shared, "module queries")?;
+    upgrade::require(shared, Environment::has_module_settings, "module queries")?;
     let name = request.name.clone();
     let query = ModuleQuery { request, identity, via, time_ms: shared.node.raft.time_ms() };
     let (views, machines) = (shared.views.clone(), shared.machines.clone());

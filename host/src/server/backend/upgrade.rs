@@ -15,9 +15,13 @@ pub fn environment(shared: &Shared) -> Result<Environment, RequestError> {
     Ok(apply::environment_of(&apply::slots(&*shared.views.latest()).map_err(unavailable)?))
 }
 
-/// Rejects a request for `features`, a plural noun, in an environment without module settings.
-pub fn require_module_settings(shared: &Shared, features: &str) -> Result<(), RequestError> {
-    if environment(shared)?.has_module_settings() {
+/// Rejects a request for `features`, a plural noun, unless the cluster's environment has them.
+pub fn require(
+    shared: &Shared,
+    has_features: fn(Environment) -> bool,
+    features: &str,
+) -> Result<(), RequestError> {
+    if has_features(environment(shared)?) {
         return Ok(());
     }
     let message = format!("{features} need a finalised upgrade: run `instarctl upgrade finalise`");

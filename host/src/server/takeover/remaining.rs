@@ -87,7 +87,7 @@ mod tests {
     async fn held(is_learner: bool, runs_etcd: Duration) -> Duration {
         let (peer_urls, client_urls) = (Vec::new(), Vec::new());
         let member =
-            MemberRecord { id: 1, name: String::new(), peer_urls, client_urls, is_learner };
+            MemberRecord { id: 1, peer_urls, client_urls, is_learner, ..Default::default() };
         let (start, released) = (Instant::now(), Cell::new(None));
         let on_etcd = || {
             let found = Vec::from_iter((start.elapsed() < runs_etcd).then(|| member.clone()));

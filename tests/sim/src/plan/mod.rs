@@ -19,6 +19,11 @@ pub use self::fault::Fault;
 /// This seed and all later ones are long runs, which reach the server's slow timers and show leaks.
 pub const FIRST_LONG_SEED: u64 = 1_000_000_000;
 
+/// The most members that a cluster has, including learners and replicas.
+pub const MAX_MEMBERS: usize = 5;
+/// The hosts for members: one more, to replace any of them.
+pub const MEMBER_HOSTS: usize = MAX_MEMBERS + 1;
+
 /// The limits that a seed may lower, each with its choices. The names are those of `tunable!`.
 const LOW_LIMITS: [(&str, &[u64]); 25] = [
     ("APPEND_REQUEST_BYTES", &[1, 4_096]),
@@ -117,6 +122,10 @@ pub struct Plan {
     pub lease_ttls_s: &'static [u64],
     /// Set with `Work::Archive`.
     pub archive: Option<Archive>,
+    /// How many replicas are added at the start, on the hosts after those of the voters.
+    pub replicas: usize,
+    /// Each host's zone and leader priority. Empty if the members have none.
+    pub placements: Vec<(char, u32)>,
     /// Where compiled components are. It is the same for all seeds.
     pub machine_cache: PathBuf,
 }
@@ -156,10 +165,20 @@ impl Plan {
             pause_factor: 1,
             lease_ttls_s: &[2, 4],
             archive: None,
+            replicas: 0,
+            placements: Vec::new(),
             machine_cache,
         };
         let plan = if seed < FIRST_LONG_SEED { plan } else { plan.lengthened() };
-        if random.random_bool(0.3) { plan.archived(random) } else { plan }
+        let plan = if random.random_bool(0.3) { plan.archived(random) } else { plan };
+        if random.random_bool(0.4) { plan.spread(random) } else { plan }
+    }
+
+    /// Spreads the cluster over zones.
+    fn spread(self, random: &mut StdRng) -> Self {
+        let replicas = one_of(random, &[0, 1, 1, 2]).min(MAX_MEMBERS - self.members);
+        let place = |_| (one_of(random, &['a', 'b', 'c']), one_of(random, &[0, 0, 1, 2]));
+        Self { replicas, placements: (0..MEMBER_HOSTS).map(place).collect(), ..self }
     }
 
     fn archived(mut self, random: &mut StdRng) -> Self {
@@ -202,8 +221,8 @@ impl Plan {
             + purged_at_once.unwrap_or(limits::LOG_PURGE_ENTRIES)
     }
 
-    /// The flags that all members share.
-    pub fn flags(&self) -> Vec<String> {
+    /// The flags of a host's member, apart from its name, its URLs and the cluster.
+    pub fn flags(&self, host: usize) -> Vec<String> {
         let election_timeout_ms = self.election_timeout.as_millis();
         let archive = self.archive.iter().flat_map(|archive| {
             [
@@ -226,7 +245,10 @@ impl Plan {
             "--bcrypt-cost=4".to_owned(),
             "--console=off".to_owned(),
         ];
-        common.into_iter().chain(archive).collect()
+        let placement = self.placements.get(host).into_iter().flat_map(|(zone, priority)| {
+            [format!("--zone={zone}"), format!("--leader-priority={priority}")]
+        });
+        common.into_iter().chain(archive).chain(placement).collect()
     }
 }
 
@@ -243,6 +265,7 @@ impl std::fmt::Display for Plan {
         writeln!(f, "timing   tick {tick:?}, latency {network_latency:?}, fsync {fsync_time:?}")?;
         writeln!(f, "limits   {:?}", self.limits)?;
         writeln!(f, "work     {:?}", self.work)?;
+        writeln!(f, "sites    {} replicas, {:?}", self.replicas, self.placements)?;
         self.archive.iter().try_for_each(|archive| writeln!(f, "archive  {archive:?}"))?;
         write!(f, "faults   {:?}, {} at once, for {faulty_time:?}", self.faults, self.injectors)
     }

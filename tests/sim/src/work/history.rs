@@ -41,7 +41,8 @@ impl ReadBack {
 
 pub fn start(actor: &mut Actor) -> Recorder {
     let plan = &world().plan;
-    let hosts = if plan.has(Work::Membership) { MEMBER_HOSTS } else { plan.members };
+    let hosts =
+        if plan.has(Work::Membership) { MEMBER_HOSTS } else { plan.members + plan.replicas };
     let client = |host| Client::from_channel(channel(host, None), actor.shared.token.clone());
     let mix = Mix { writers: 3, readers: 2, think_max: plan.think_time };
     let seed = actor.random.random();

@@ -1,4 +1,4 @@
-//! An operator who adds, promotes and removes members, so that the cluster has one to five.
+//! An operator who adds, promotes and removes members and replicas, so that the cluster has one to five.
 //!
 //! The operator trusts only the member list: it starts what the list has, and deletes what it no
 //! longer has. That also handles the requests whose outcome is unknown.
@@ -12,9 +12,8 @@ use rand::seq::{IndexedRandom, IteratorRandom};
 use tests::client::Client;
 
 use super::{Actor, operate};
+use crate::plan::MAX_MEMBERS;
 use crate::world::{HOST_NAMES, MEMBER_HOSTS, world};
-
-const MAX_MEMBERS: usize = 5;
 
 /// The `--initial-cluster` of the members on these hosts.
 pub fn initial_cluster(hosts: impl Iterator<Item = usize>) -> String {
@@ -23,7 +22,7 @@ pub fn initial_cluster(hosts: impl Iterator<Item = usize>) -> String {
 }
 
 /// The ID of the member that runs on each host, once it has been in a list.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Deployment([Option<u64>; MEMBER_HOSTS]);
 
 impl Deployment {
@@ -54,9 +53,22 @@ impl Deployment {
     }
 }
 
+/// Adds and starts the replicas of the plan.
+pub async fn add_replicas(actor: &mut Actor) -> Result<Deployment> {
+    let (plan, mut deployment) = (&world().plan, Deployment::default());
+    for member in &world().members[plan.members..][..plan.replicas] {
+        let url = member.peer_url();
+        actor.retry("add a replica", async |client| client.add_replica(&url).await).await?;
+        world().count("work: add a replica", 1);
+    }
+    if plan.replicas > 0 {
+        deployment.reconcile(actor).await?;
+    }
+    Ok(deployment)
+}
+
 /// Changes the membership until the faults end.
-pub async fn run(mut actor: Actor) -> Result<Deployment> {
-    let mut deployment = Deployment::default();
+pub async fn run(mut actor: Actor, mut deployment: Deployment) -> Result<Deployment> {
     while actor.continues_after(Duration::from_secs(2)).await {
         let members = deployment.reconcile(&mut actor).await?;
         let (client, random) = (actor.any_client(), &mut actor.random);
@@ -79,8 +91,13 @@ pub async fn run(mut actor: Actor) -> Result<Deployment> {
             let free = world().members.iter().filter(|member| !member.is_deployed());
             let free = free.choose(random).context("all hosts are in use")?;
             let (url, is_learner) = (free.peer_url(), random.random_ratio(1, 3));
-            let what = format!("add a member ({}, learner: {is_learner})", free.name());
-            drop(operate(&what, client.member_add(&url, is_learner)).await);
+            if world().plan.replicas > 0 && random.random() {
+                let what = format!("add a replica ({})", free.name());
+                drop(operate(&what, client.add_replica(&url)).await);
+            } else {
+                let what = format!("add a member ({}, learner: {is_learner})", free.name());
+                drop(operate(&what, client.member_add(&url, is_learner)).await);
+            }
         }
         deployment.reconcile(&mut actor).await?;
     }

@@ -220,7 +220,7 @@ impl Member {
             format!("--listen-client-urls=http://0.0.0.0:{CLIENT_PORT}"),
             format!("--advertise-client-urls=http://{}:{CLIENT_PORT}", self.name()),
         ];
-        flags.extend(world().plan.flags());
+        flags.extend(world().plan.flags(self.host));
         flags.extend(self.cluster_flags.borrow().iter().flatten().cloned());
         match Config::from_args_and_environment(flags.into_iter().map(Into::into), []) {
             Ok(Invocation::Serve(config)) => *config,

@@ -36,10 +36,9 @@ pub use self::member::{Death, Member};
 use self::network::Network;
 pub use self::network::{CLIENT_PORT, PEER_PORT, connect};
 use self::trace::Trace;
+pub use crate::plan::MEMBER_HOSTS;
 use crate::plan::Plan;
 
-/// The hosts for members: five, and one to replace any of them.
-pub const MEMBER_HOSTS: usize = 6;
 /// The index of the clients' host.
 pub const CLIENTS: usize = MEMBER_HOSTS;
 const HOSTS: usize = MEMBER_HOSTS + 1;

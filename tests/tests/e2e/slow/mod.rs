@@ -62,7 +62,7 @@ async fn burst(cluster: &Cluster, at: usize) -> Result<()> {
 }
 
 /// Writes until the member has purged the entry at `index`.
-async fn write_until_purged(cluster: &Cluster, at: usize, index: u64) -> Result<()> {
+pub async fn write_until_purged(cluster: &Cluster, at: usize, index: u64) -> Result<()> {
     Wait::new("the log is purged")
         .every(Duration::ZERO)
         .until(async || {

@@ -16,7 +16,7 @@ const LINK_BYTES_PER_SECOND: u64 = 800_000;
 
 pub async fn one_snapshot_suffices_on_slow_link(ctx: TestContext) -> Result<Verdict> {
     let mut cluster = with_short_log(&ctx).with_links().start().await?;
-    let [leader, behind, _] = roles(&cluster).await?;
+    let [leader, behind, source] = roles(&cluster).await?;
     cluster.members[behind].kill();
     let client = cluster.client(leader);
     for number in 0..STATE_MEGABYTES {
@@ -25,9 +25,9 @@ pub async fn one_snapshot_suffices_on_slow_link(ctx: TestContext) -> Result<Verd
     }
     write_until_purged(&cluster, leader, client.status().await?.raft_index).await?;
 
-    cluster.shape_link(leader, behind, Shape::throttled(LINK_BYTES_PER_SECOND))?;
+    cluster.shape_link(source, behind, Shape::throttled(LINK_BYTES_PER_SECOND))?;
     cluster.members[behind].spawn()?;
-    let (sender, receiver) = (&cluster.members[leader], &cluster.members[behind]);
+    let (sender, receiver) = (&cluster.members[source], &cluster.members[behind]);
     until("the transfer begins", async || Ok(receiver.log().contains("receiving a snapshot")))
         .await?;
     // Enough for several purges.

@@ -28,7 +28,7 @@ macro_rules! page {
     };
 }
 
-const PAGES: [(&str, &str); 9] = [
+const PAGES: [(&str, &str); 10] = [
     page!("README.md"),
     page!("CONTRIBUTING.md"),
     page!("docs/archive.md"),
@@ -36,6 +36,7 @@ const PAGES: [(&str, &str); 9] = [
     page!("docs/deployment.md"),
     page!("docs/operations.md"),
     page!("docs/security.md"),
+    page!("docs/sites.md"),
     page!("docs/tls.md"),
     page!("docs/troubleshooting.md"),
 ];

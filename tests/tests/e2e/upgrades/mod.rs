@@ -54,7 +54,7 @@ async fn rolling_upgrade_under_load(ctx: TestContext) -> Result<Verdict> {
     let is_suggested = output.contains("upgrade finalise");
     ensure!(is_suggested == release()?.needs_finalising(), "doctor says: {output}");
     must_keep_environment(&cluster.members[0]).await?;
-    ctl.succeeds(&["upgrade", "finalise"]).await?;
+    finalise_with_placement(&mut cluster, &mut load).await?;
     load.progress(ctx.scale).await.context("finalised")?;
     let output = doctor().await?;
     ensure!(!output.contains("upgrade finalise"), "doctor still suggests finalising: {output}");
@@ -73,6 +73,27 @@ async fn rolling_upgrade_under_load(ctx: TestContext) -> Result<Verdict> {
         must_not_serve_as_released(&mut cluster).await?;
     }
     Ok(Verdict::Passed)
+}
+
+/// Finalises the upgrade. Replicas and zones are refused until then.
+async fn finalise_with_placement(cluster: &mut Cluster, load: &mut Load) -> Result<()> {
+    let (ctl, at) = (Current.ctl(&cluster.members[0])?, (cluster.leader().await? + 1) % 3);
+    let client = cluster.client(0);
+    let has_zone =
+        async || Ok(client.cluster_status().await?.members.iter().any(|it| it.zone == "east"));
+    cluster.members[at].flags.push("--zone=east".to_owned());
+    load.restart(cluster, at, Current).await?;
+    if release()?.needs_finalising() {
+        let add = format!("member add r --replica --peer-urls={}", cluster.members[0].peer_url());
+        ctl.fails(&add, "replicas need a finalised upgrade").await?;
+        cluster.members[at].wait_logged("no effect until the upgrade is finalised").await?;
+        ensure!(!has_zone().await?, "a zone was recorded before the upgrade was finalised");
+    }
+    ctl.succeeds(&["upgrade", "finalise"]).await?;
+    tests::wait::until("the zone is recorded", has_zone).await?;
+    // The released binary does not know the flag.
+    cluster.members[at].flags.pop();
+    Ok(())
 }
 
 /// Only the operator finalises an upgrade.

@@ -69,6 +69,22 @@ pub(super) static FLAGS: &[Flag] = &[
          configuration file.",
     ),
     security(
+        "client-cert-allowed-uri",
+        Text,
+        "",
+        "Comma-separated URIs, such as SPIFFE IDs. A client certificate must have one of them as a \
+         subject alternative name. A URI that ends with /* allows all below it. Cannot be \
+         combined with the other lists of allowed names.",
+    ),
+    security(
+        "client-cert-user-from",
+        Text,
+        "cn",
+        "The part of a client certificate that names the user: 'cn' for the common name, or 'uri' \
+         or 'dns' for the first subject alternative name of that kind. With a comma-separated \
+         list, the first that the certificate has counts.",
+    ),
+    security(
         "auto-tls",
         Boolean,
         "false",
@@ -129,6 +145,13 @@ pub(super) static FLAGS: &[Flag] = &[
         "",
         "Comma-separated host names and IP addresses. A peer's certificate must be valid for one \
          of them. Cannot be combined with --peer-cert-allowed-cn.",
+    ),
+    security(
+        "peer-cert-allowed-uri",
+        Text,
+        "",
+        "Like --client-cert-allowed-uri, for both incoming and outgoing peer connections. The URI \
+         then identifies a peer, so its certificate need not name the host that was dialled.",
     ),
     security(
         "peer-auto-tls",

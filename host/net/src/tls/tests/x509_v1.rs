@@ -74,7 +74,7 @@ async fn user(
     let host = "localhost".try_into().expect("a name");
     let connector = TlsConnector::from(Arc::new(config));
     let (served, _) = tokio::join!(acceptor.accept(far, None), connector.connect(host, near));
-    served.map(|stream| stream.common_name().expect("it has a name"))
+    served.map(|stream| acceptor.user_name(&stream).expect("it has a name"))
 }
 
 async fn check(

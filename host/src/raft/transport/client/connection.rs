@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt};
-use instar_config::limits;
+use instar_config::{limits, logging};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, stream_append_sequential};
@@ -163,6 +163,46 @@ impl Connection {
         Ok(response)
     }
 
+    /// The members that the peer could fetch a snapshot from instead. Empty if that has just failed.
+    fn snapshot_sources(&self) -> Vec<u64> {
+        let membership = self.peers.status().membership();
+        let is_source = |id: &u64| {
+            let is_other = ![self.target, self.peers.own_id()].contains(id);
+            is_other && self.peers.state(*id).can_send_snapshot()
+        };
+        match self.state.take_delegation_failure() {
+            true => Vec::new(),
+            false => membership.nodes().map(|(id, _)| *id).filter(is_source).collect(),
+        }
+    }
+
+    /// Asks the peer to fetch and install another member's state (`placement::sources`).
+    async fn delegate_snapshot(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot,
+        source_ids: Vec<u64>,
+    ) -> Result<SnapshotResponse<TypeConfig>, PeerError> {
+        let header =
+            snapshot_stream::header(self.peers.identity(self.target), vote, &snapshot.meta);
+        // The view would keep old pages of the state in use.
+        drop(snapshot);
+        let request = pb::DelegateSnapshotRequest { header: Some(header), source_ids };
+        let delegating = async {
+            let response = self.client(Purpose::Snapshot)?.delegate_snapshot(request).await?;
+            let vote = response.into_inner().vote.ok_or(PeerError::NotDelegated)?;
+            Ok(SnapshotResponse { vote: types::vote_from_pb(Some(vote))? })
+        };
+        let delegated = tokio::select! {
+            delegated = delegating => delegated,
+            () = self.state.wait_unreachable_for(limits::TRANSFER_STALL) => Err(PeerError::Stalled),
+        };
+        delegated.inspect_err(|error| {
+            logging::debug!(%error, "a snapshot was not delegated");
+            self.state.note_delegation_failure();
+        })
+    }
+
     /// Runs one snapshot transfer, from reading the state until the peer has installed it.
     async fn send_snapshot(
         &self,
@@ -297,16 +337,21 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             }
             let index = snapshot.meta.last_log_id.map_or(0, |log_id| log_id.index);
             let hold = LogHold::new(&self.state, index);
-            let sent = self.send_snapshot(vote, snapshot).await;
+            let sources = self.snapshot_sources();
+            let sent = match sources.is_empty() {
+                true => self.send_snapshot(vote, snapshot).await,
+                false => self.delegate_snapshot(vote, snapshot, sources).await,
+            };
             if sent.is_ok() {
                 hold.arrived();
             } else {
                 drop(hold);
                 self.peers.disconnect(self.target, Purpose::Snapshot);
                 // Back off, because each attempt scans the state.
-                let pause = match sent.as_ref().is_err_and(PeerError::is_out_of_space) {
-                    true => limits::SNAPSHOT_NO_SPACE_PAUSE,
-                    false => election_timeout,
+                let pause = match &sent {
+                    Err(error) if error.is_out_of_space() => limits::SNAPSHOT_NO_SPACE_PAUSE,
+                    Err(PeerError::NotDelegated) => Duration::ZERO,
+                    _ => election_timeout,
                 };
                 tokio::time::sleep(pause).await;
             }
@@ -323,10 +368,12 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let (to, term) = (*request.to_node_id(), request.from_leader().leader_id.term);
         let message = pb::TransferLeaderRequest {
+            by_operator: self.peers.status().operator_choice.is_requested(to, term),
             identity: Some(self.peers.identity(self.target)),
             from_leader: Some(types::vote_to_pb(request.from_leader())),
-            to_member_id: *request.to_node_id(),
+            to_member_id: to,
             last_log_id: request.last_log_id().map(types::log_id_to_pb),
         };
         let mut client = self.client(Purpose::Heartbeat)?;

@@ -2,26 +2,31 @@
 
 use std::time::Duration;
 
+use instar_config::Environment;
 use instar_env::thread::spawn_blocking;
+use proto::instar::v1::RoundTrips;
 
-use super::member::member_info;
 use crate::api::backend::{
-    ClusterBackend, MaintenanceBackend, MemberInfo, PeerStatus, RequestError, SnapshotFile,
+    ClusterBackend, MaintenanceBackend, MemberRecord, PeerStatus, RequestError, SnapshotFile,
 };
 use crate::metrics::metrics;
 use crate::node::StatusRequests;
 use crate::raft::{ChangeError, MembershipChange};
 use crate::scheduler::Slot;
 use crate::server::backend::node_backend::NodeBackend;
+use crate::server::backend::upgrade;
 use crate::server::backup;
 
 impl ClusterBackend for NodeBackend {
     async fn change_membership(
         &self,
         change: MembershipChange,
-    ) -> Result<Vec<MemberInfo>, RequestError> {
+    ) -> Result<Vec<MemberRecord>, RequestError> {
+        if matches!(change, MembershipChange::AddReplica { .. }) {
+            upgrade::require(&self.shared, Environment::has_placement, "replicas")?;
+        }
         match self.shared.node.raft.change_membership(change).await {
-            Ok(members) => Ok(members.into_iter().map(member_info).collect()),
+            Ok(members) => Ok(members),
             Err(ChangeError::Rejected(rejected)) => Err(rejected.into()),
             Err(ChangeError::Request(error)) => Err(error.into()),
         }
@@ -41,6 +46,10 @@ impl ClusterBackend for NodeBackend {
             Ok(None) => PeerStatus::Unsupported,
             Err(error) => PeerStatus::Unreachable(error.to_string()),
         }
+    }
+
+    async fn round_trips(&self, id: u64) -> Option<RoundTrips> {
+        self.shared.node.raft.round_trips(id).await
     }
 
     fn status_requests(&self) -> Option<StatusRequests> {

@@ -4,11 +4,12 @@ use instar_storage::free_bytes;
 use proto::{Alarm, AlarmKind};
 
 use crate::api::backend::{
-    MemberBackend, MemberInfo, MetricsBackend, NodeStatus, RaftStatus, RequestError, StatusBackend,
+    MemberBackend, MemberRecord, MetricsBackend, NodeStatus, RaftStatus, RequestError,
+    StatusBackend,
 };
 use crate::metrics::{MachineGauge, metrics};
 use crate::node::kv_requests;
-use crate::raft::{self, OutOfService};
+use crate::raft::OutOfService;
 use crate::server::backend::node_backend::NodeBackend;
 
 /// The revision of a store that has never been written to, as in etcd.
@@ -19,6 +20,8 @@ impl MemberBackend for NodeBackend {
         RaftStatus {
             raft_term: self.raft_term(),
             leader: self.shared.node.raft.leader_id().unwrap_or(0),
+            // Read first: see `MemberStatus::set_role`.
+            is_replica: self.shared.node.status.is_replica(),
             is_learner: self.shared.node.raft.is_learner(),
         }
     }
@@ -72,8 +75,8 @@ impl StatusBackend for NodeBackend {
         }
     }
 
-    fn members(&self) -> Vec<MemberInfo> {
-        self.shared.node.raft.members().into_iter().map(member_info).collect()
+    fn members(&self) -> Vec<MemberRecord> {
+        self.shared.node.raft.members()
     }
 }
 
@@ -124,15 +127,5 @@ impl NodeBackend {
         });
         alarms.extend(own.filter(|own| !alarms.contains(own)));
         alarms
-    }
-}
-
-pub(super) fn member_info(member: raft::MemberRecord) -> MemberInfo {
-    MemberInfo {
-        id: member.id,
-        name: member.name,
-        peer_urls: member.peer_urls,
-        client_urls: member.client_urls,
-        is_learner: member.is_learner,
     }
 }

@@ -1,0 +1,57 @@
+//! The leader that an operator has last asked for. The old leader passes it on with the transfer, so
+//! that the new one does not hand over for a priority at once.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Instant;
+
+use instar_config::limits;
+
+#[derive(Debug, Default)]
+pub struct OperatorChoice(Mutex<Option<Choice>>);
+
+#[derive(Debug, Clone, Copy)]
+struct Choice {
+    member_id: u64,
+    /// The term of the leader that got the request.
+    term: u64,
+    at: Instant,
+}
+
+impl OperatorChoice {
+    pub fn record(&self, member_id: u64, term: u64) {
+        let choice = Choice { member_id, term, at: Instant::now() };
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(choice);
+    }
+
+    /// Whether the leader of `term` was asked to transfer to this member.
+    pub fn is_requested(&self, member_id: u64, term: u64) -> bool {
+        self.get().is_some_and(|it| (it.member_id, it.term) == (member_id, term))
+    }
+
+    /// Whether this member, which leads in `term`, must stay the leader. A later election ends that.
+    pub fn holds(&self, member_id: u64, term: u64, now: Instant) -> bool {
+        self.get().is_some_and(|it| {
+            let is_recent = now < it.at + limits::OPERATOR_LEADER_HOLD;
+            it.member_id == member_id && term <= it.term.saturating_add(1) && is_recent
+        })
+    }
+
+    fn get(&self) -> Option<Choice> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn choice_holds_for_its_member_until_it_expires_or_another_election() {
+        let (choice, before) = (OperatorChoice::default(), Instant::now());
+        choice.record(2, 5);
+        assert!(choice.is_requested(2, 5) && !choice.is_requested(2, 7));
+        assert!(choice.holds(2, 6, before + limits::OPERATOR_LEADER_HOLD / 2));
+        assert!(!choice.holds(2, 6, Instant::now() + limits::OPERATOR_LEADER_HOLD));
+        assert!(!choice.holds(3, 6, before) && !choice.holds(2, 7, before));
+    }
+}

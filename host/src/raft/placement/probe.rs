@@ -1,0 +1,50 @@
+//! Measures a member's round trips to the others, and whether it serves.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use instar_config::limits;
+use proto::instar::peer::ProbeResponse;
+use proto::instar::v1::{RoundTrip, RoundTrips};
+use tokio::time::{timeout, timeout_at};
+
+use crate::raft::transport::client::Peers;
+
+/// The fastest counts: the first may have to open the connection.
+const PINGS: usize = 2;
+
+/// Probes a member, which may be this one. `None` if it does not respond, or is too old.
+pub async fn of(peers: &Peers, id: u64) -> Option<ProbeResponse> {
+    if id == peers.own_id() {
+        return Some(own(peers).await);
+    }
+    timeout(limits::PEER_PROBE_TIMEOUT * 3, peers.probe(id)).await.ok()?.ok()
+}
+
+/// Takes up to `limits::PEER_PROBE_TIMEOUT`.
+pub async fn own(peers: &Peers) -> ProbeResponse {
+    let (status, member_id) = (peers.status(), peers.own_id());
+    let membership = status.membership();
+    let others: Vec<u64> =
+        membership.nodes().map(|(id, _)| *id).filter(|id| *id != member_id).collect();
+    let measured = join_all(others.into_iter().map(|id| round_trip(peers, id))).await;
+    ProbeResponse {
+        round_trips: Some(RoundTrips { member_id, to: measured.into_iter().flatten().collect() }),
+        is_serving: status.out_of_service().is_none() && status.disk.stall().is_none(),
+        applied_index: status.applied_index(),
+        uptime_ms: status.elapsed_ms(),
+    }
+}
+
+async fn round_trip(peers: &Peers, member_id: u64) -> Option<RoundTrip> {
+    let (deadline, mut fastest) = (Instant::now() + limits::PEER_PROBE_TIMEOUT, Duration::MAX);
+    for _ in 0..PINGS {
+        let sent = Instant::now();
+        // An empty digest request serves as a ping.
+        let Ok(Ok(_)) = timeout_at(deadline.into(), peers.digests(member_id, &[])).await else {
+            break;
+        };
+        fastest = fastest.min(sent.elapsed());
+    }
+    Some(RoundTrip { member_id, microseconds: fastest.as_micros().try_into().ok()? })
+}
