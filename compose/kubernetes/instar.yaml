@@ -63,6 +63,12 @@ spec:
       terminationGracePeriodSeconds: 30
       # A Service whose name starts with "etcd" would add variables that look like settings.
       enableServiceLinks: false
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: "instar"}
       securityContext:
         fsGroup: 10001
         runAsNonRoot: true
@@ -83,6 +89,10 @@ spec:
             - name: ETCD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            # Kubernetes copies this label from the node, by default since 1.35. Empty means no zone.
+            - name: ETCD_ZONE
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
           command: [/usr/local/bin/instar]
           args:
             - --data-dir=/var/lib/instar/data

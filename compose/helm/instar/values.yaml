@@ -18,6 +18,22 @@ initialClusterState: new
 # which resolves only in their namespace. Do not change it after the installation.
 clusterDomain: cluster.local
 
+# Which zone should have the leader, such as "eu-1a=2,eu-1b=1".
+leaderPriority: ""
+
+# Members that serve clients but never vote, in the StatefulSet NAME-replica. Their clients connect
+# to NAME-replica-client. Before you lower the count, run `instarctl member remove` for the last pods.
+readReplicas:
+  count: 0
+  # Each pod adds itself to the cluster before it starts. That needs a quorum.
+  register: true
+  # Variables for that command, such as ETCDCTL_USER if authentication is on.
+  registerEnv: []
+  nodeSelector: {}
+  tolerations: []
+  topologySpreadConstraints: []
+  affinity: {}
+
 # Every member has a volume: one that loses its data cannot restart until it is added again.
 persistence:
   size: 8Gi
@@ -80,6 +96,7 @@ podAnnotations: {}
 priorityClassName: ""
 nodeSelector: {}
 tolerations: []
+# By default, the scheduler prefers to spread the members evenly over the zones.
 topologySpreadConstraints: []
 # By default, the scheduler prefers a different node for each member.
 affinity: {}

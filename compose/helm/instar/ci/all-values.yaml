@@ -4,6 +4,11 @@ image: {repository: registry.example/instar, tag: "0.3.0"}
 imagePullSecrets: [{name: registry}]
 replicas: 5
 initialClusterState: existing
+leaderPriority: east=2,west=1
+readReplicas:
+  count: 2
+  registerEnv: [{name: ETCDCTL_USER, valueFrom: {secretKeyRef: {name: store-root, key: user}}}]
+  nodeSelector: {site: far}
 persistence: {size: 20Gi, storageClassName: fast}
 tls:
   client: {secretName: store-client}

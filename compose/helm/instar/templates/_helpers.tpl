@@ -21,3 +21,26 @@
 {{- if $number }},{{ end }}{{ $pod }}={{ $scheme }}://{{ $pod }}.{{ $name }}{{ include "instar.zone" $ }}:2380
 {{- end }}
 {{- end }}
+
+{{- define "instar.replicaName" -}}
+{{ include "instar.name" . | trunc 44 | trimSuffix "-" }}-replica
+{{- end }}
+
+{{- define "instar.image" -}}
+image: {{ .Values.image.repository }}{{ with .Values.image.tag }}:{{ . }}{{ end }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+{{- end }}
+
+{{- define "instar.limits" -}}
+{{- with .Values.resources -}}
+resources: {{- toYaml . | nindent 2 }}
+{{ end -}}
+securityContext: {{- toYaml (.Values.securityContext | default dict) | nindent 2 }}
+{{- end }}
+
+{{/* The variables with which instarctl presents the certificate of `tls.client`. */}}
+{{- define "instar.clientCertificate" -}}
+- {name: ETCDCTL_CACERT, value: /etc/instar/client/ca.crt}
+- {name: ETCDCTL_CERT, value: /etc/instar/client/tls.crt}
+- {name: ETCDCTL_KEY, value: /etc/instar/client/tls.key}
+{{- end }}

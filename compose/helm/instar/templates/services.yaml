@@ -1,4 +1,9 @@
-{{- $name := include "instar.name" . -}}
+{{- $names := list (include "instar.name" .) }}
+{{- if (.Values.readReplicas | default dict).count }}
+{{- $names = append $names (include "instar.replicaName" .) }}
+{{- end }}
+{{- range $name := $names }}
+---
 apiVersion: v1
 kind: Service
 metadata:
@@ -18,11 +23,12 @@ kind: Service
 metadata:
   name: {{ $name }}-client
   labels: {app: {{ quote $name }}}
-  {{- with .Values.service.annotations }}
+  {{- with $.Values.service.annotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
-  type: {{ .Values.service.type }}
+  type: {{ $.Values.service.type }}
   selector: {app: {{ quote $name }}}
   ports:
     - {name: client, port: 2379}
+{{- end }}

@@ -1,5 +1,19 @@
-{{- $name := include "instar.name" . }}
+{{- include "instar.statefulSet" (dict "root" . "isReplica" false) }}
+{{- if (.Values.readReplicas | default dict).count }}
+---
+{{ include "instar.statefulSet" (dict "root" . "isReplica" true) }}
+{{- end }}
+
+{{- define "instar.statefulSet" }}
+{{- $isReplica := .isReplica }}
+{{- with .root }}
+{{- $root := . }}
+{{- $cluster := include "instar.name" . }}
+{{- $name := ternary (include "instar.replicaName" .) $cluster $isReplica }}
+{{- /* The values that the replicas have apart from the voters. */}}
+{{- $own := ternary .Values.readReplicas .Values $isReplica }}
 {{- $host := printf "$(ETCD_NAME).%s%s" $name (include "instar.zone" .) }}
+{{- $peerURL := printf "%s://%s:2380" (include "instar.scheme" .Values.tls.peer) $host }}
 {{- $client := .Values.tls.client }}
 {{- $peer := .Values.tls.peer }}
 {{- $archive := .Values.archive | default dict }}
@@ -17,7 +31,7 @@ metadata:
   labels: {app: {{ quote $name }}}
 spec:
   serviceName: {{ $name }}
-  replicas: {{ .Values.replicas }}
+  replicas: {{ ternary $own.count .Values.replicas $isReplica }}
   # Start all pods at once: none becomes ready without a quorum.
   podManagementPolicy: Parallel
   selector:
@@ -34,11 +48,24 @@ spec:
       terminationGracePeriodSeconds: 30
       # A Service whose name starts with "etcd" would add variables that look like settings.
       enableServiceLinks: false
-      {{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" "topologySpreadConstraints" }}
-      {{- with get $.Values $field }}
+      {{- with .Values.imagePullSecrets }}
+      imagePullSecrets: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- range $field := list "nodeSelector" "tolerations" }}
+      {{- with get $own $field }}
       {{ $field }}: {{- toYaml . | nindent 8 }}
       {{- end }}
       {{- end }}
+      topologySpreadConstraints:
+        {{- with $own.topologySpreadConstraints }}
+        {{- toYaml . | nindent 8 }}
+        {{- else }}
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: {{ quote $name }}}
+        {{- end }}
       {{- with .Values.priorityClassName }}
       priorityClassName: {{ quote . }}
       {{- end }}
@@ -46,7 +73,7 @@ spec:
       securityContext: {{- toYaml . | nindent 8 }}
       {{- end }}
       affinity:
-        {{- with .Values.affinity }}
+        {{- with $own.affinity }}
         {{- toYaml . | nindent 8 }}
         {{- else }}
         podAntiAffinity:
@@ -57,20 +84,46 @@ spec:
                 labelSelector:
                   matchLabels: {app: {{ quote $name }}}
         {{- end }}
+      {{- if and $isReplica $own.register }}
+      initContainers:
+        - name: register
+          {{- include "instar.image" . | nindent 10 }}
+          env:
+            - name: POD
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - name: ETCDCTL_ENDPOINTS
+              value: {{ include "instar.scheme" $client }}://{{ $cluster }}-client{{ include "instar.zone" . }}:2379
+            {{- if $client.secretName }}
+            {{- include "instar.clientCertificate" . | nindent 12 }}
+            {{- end }}
+            {{- with $own.registerEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          # It succeeds if the replica is a member already.
+          command: [/usr/local/bin/instarctl, member, add, $(POD), --replica]
+          args: [{{ printf "--peer-urls=%s" $peerURL | replace "ETCD_NAME" "POD" | quote }}]
+          {{- include "instar.limits" . | nindent 10 }}
+          {{- if $client.secretName }}
+          volumeMounts:
+            - {name: client-tls, mountPath: /etc/instar/client, readOnly: true}
+          {{- end }}
+      {{- end }}
       containers:
         - name: instar
-          image: {{ .Values.image.repository }}{{ with .Values.image.tag }}:{{ . }}{{ end }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "instar.image" . | nindent 10 }}
           env:
             - name: ETCD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            # Kubernetes copies this label from the node, by default since 1.35. Empty means no zone.
+            - name: ETCD_ZONE
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
             {{- if $client.secretName }}
             # For `kubectl exec POD instarctl`.
             - {name: ETCDCTL_ENDPOINTS, value: "https://{{ $host }}:2379"}
-            - {name: ETCDCTL_CACERT, value: /etc/instar/client/ca.crt}
-            - {name: ETCDCTL_CERT, value: /etc/instar/client/tls.crt}
-            - {name: ETCDCTL_KEY, value: /etc/instar/client/tls.key}
+            {{- include "instar.clientCertificate" . | nindent 12 }}
             {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
@@ -85,10 +138,13 @@ spec:
             - --listen-client-urls={{ include "instar.scheme" $client }}://0.0.0.0:2379
             - --listen-peer-urls={{ include "instar.scheme" $peer }}://0.0.0.0:2380
             - --advertise-client-urls={{ include "instar.scheme" $client }}://{{ $host }}:2379
-            - --initial-advertise-peer-urls={{ include "instar.scheme" $peer }}://{{ $host }}:2380
-            - --initial-cluster={{ include "instar.initialCluster" . }}
-            - --initial-cluster-token={{ $name }}
-            - --initial-cluster-state={{ .Values.initialClusterState }}
+            - --initial-advertise-peer-urls={{ $peerURL }}
+            - --initial-cluster={{ include "instar.initialCluster" . }}{{ if $isReplica }},$(ETCD_NAME)={{ $peerURL }}{{ end }}
+            - --initial-cluster-token={{ $cluster }}
+            - --initial-cluster-state={{ ternary "existing" .Values.initialClusterState $isReplica }}
+            {{- with .Values.leaderPriority }}
+            - --leader-priority={{ . }}
+            {{- end }}
             {{- if $client.secretName }}
             - --listen-metrics-urls=http://0.0.0.0:2381
             - --cert-file=/etc/instar/client/tls.crt
@@ -128,15 +184,11 @@ spec:
           {{- range $probe := list "startupProbe" "livenessProbe" "readinessProbe" }}
           {{ $probe }}:
             httpGet: {path: {{ eq $probe "readinessProbe" | ternary "/readyz" "/livez" }}, port: {{ $probePort }}}
-            {{- with get $.Values $probe }}
+            {{- with get $root.Values $probe }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
           {{- end }}
-          {{- range $field := list "resources" "securityContext" }}
-          {{- with get $.Values $field }}
-          {{ $field }}: {{- toYaml . | nindent 12 }}
-          {{- end }}
-          {{- end }}
+          {{- include "instar.limits" . | nindent 10 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/instar}
             {{- range $side, $tls := .Values.tls }}
@@ -164,3 +216,5 @@ spec:
         resources:
           requests:
             storage: {{ .Values.persistence.size }}
+{{- end }}
+{{- end }}
