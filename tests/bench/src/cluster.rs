@@ -60,6 +60,11 @@ pub struct Setup<'a> {
 impl Setup<'_> {
     /// Creates the members of a fresh cluster, without starting them.
     pub fn prepare(&self) -> Result<Cluster> {
+        self.prepare_with(|spec| spec)
+    }
+
+    /// Like `prepare`, with further settings.
+    pub fn prepare_with(&self, change: fn(ClusterSpec) -> ClusterSpec) -> Result<Cluster> {
         let directory = tempfile::tempdir_in(self.directory).context("create a data directory")?;
         let program = match self.subject.program {
             Program::Etcd => tests::cluster::Program::Etcd,
@@ -75,7 +80,7 @@ impl Setup<'_> {
         if let Some(tls) = self.tls {
             spec = spec.with_mutual_tls(&tls.authority, &tls.identity)?;
         }
-        let mut harness = spec.prepare()?;
+        let mut harness = change(spec).prepare()?;
         // As on a user's host, only the very first start compiles the built-in state machine.
         std::os::unix::fs::symlink(self.directory, harness.members[0].user_cache())?;
         if self.subject.program == Program::Floor {
@@ -220,6 +225,13 @@ impl Cluster {
         }
         self.wait_until_ready().await?;
         Ok(at)
+    }
+
+    /// Adds a replica, and waits until it serves.
+    pub async fn add_replica(&mut self, zone: &str) -> Result<()> {
+        let at = self.harness.add_replica(self.leader, zone).await?;
+        self.harness.members[at].spawn()?;
+        self.wait_until_ready().await
     }
 
     /// Removes a follower, and ends its process.

@@ -47,6 +47,8 @@ pub const INDEX_BYTES: &str = "memory per key beyond the key, bytes";
 pub const SLOWEST_LEVEL: &str = "slowest level, ms";
 pub const FIRST_MATCH: &str = "first search result, ms";
 
+pub const WATCHERS_COST: &str = "voters' CPU with watchers / without";
+
 pub const LOST_LEASES: &str = "victim's lost leases";
 pub const VICTIM_FAILURES: &str = "victim's failed requests";
 pub const ELECTIONS: &str = "elections";

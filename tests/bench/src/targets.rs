@@ -82,6 +82,7 @@ const TARGETS: &[Target] = &[
     own("scale", RESTART, Near(3_000.0)),
     own("scale", CRASH_RESTART, Near(3_000.0)),
     own("scale", NEW_MEMBER, Near(200.0)),
+    own("sites-watchers", WATCHERS_COST, AtMost(1.3)),
     own("browse", SLOWEST_LEVEL, Near(200.0)),
     own("browse", FIRST_MATCH, Near(500.0)),
     ratio("tools", RESTORE, AtMost(1.0)),

@@ -14,6 +14,7 @@ mod modules;
 mod neighbours;
 mod pods;
 mod scale;
+mod sites;
 mod sizes;
 mod steady;
 mod tools;
@@ -42,6 +43,9 @@ pub enum Shape {
     Kubernetes(usize, Content),
     Pods(Content),
     Steady,
+    /// The zones of the voters, and those of the replicas.
+    Sites(&'static [&'static str], &'static [&'static str]),
+    ReplicaWatchers,
     Sizes,
     Start,
     Delay,
@@ -111,6 +115,11 @@ pub static WORKLOADS: &[Workload] = {
         on(&[1], "scale", Scale),
         on(&[1], "browse", Browse),
         on(&[1], "tools", Tools),
+        on(&[3], "sites-3+replica", Sites(&["a", "a", "a"], &["b"])),
+        on(&[3], "sites-2+1", Sites(&["a", "a", "b"], &[])),
+        on(&[3], "sites-1+1+1", Sites(&["a", "b", "c"], &[])),
+        on(&[5], "sites-2+2+1", Sites(&["a", "a", "b", "b", "c"], &[])),
+        on(&[3], "sites-watchers", ReplicaWatchers),
         on(&[3], "neighbours-lists", Neighbours(Aggressor::Lists, User::Other)),
         on(&[3], "neighbours-lists-same-user", Neighbours(Aggressor::Lists, User::Same)),
         on(&[3], "neighbours-burst", Neighbours(Aggressor::Burst, User::Other)),
@@ -175,7 +184,10 @@ impl Workload {
 
     /// Whether the workload can run on a cluster of this size.
     pub fn fits(&self, members: usize) -> bool {
-        members > 1 || !matches!(self.shape, Shape::Calls(_, _, Target::Follower))
+        match self.shape {
+            Shape::Sites(voters, _) => members == voters.len(),
+            shape => members > 1 || !matches!(shape, Shape::Calls(_, _, Target::Follower)),
+        }
     }
 
     pub fn is_instar_only(&self) -> bool {
@@ -183,6 +195,7 @@ impl Workload {
         match self.shape {
             Module(load) => !matches!(load, ModuleLoad::Policy | ModuleLoad::Counter),
             Neighbours(aggressor, _) => aggressor == Aggressor::Module,
+            Sites(..) | ReplicaWatchers => true,
             shape => matches!(shape, Scale | Browse | Switches | Prepare | WithModules(_)),
         }
     }
@@ -196,6 +209,7 @@ impl Workload {
     pub fn is_scenario(&self) -> bool {
         use Shape::*;
         matches!(self.shape, Sizes | Start | Delay | Scale | Browse | Tools)
+            || matches!(self.shape, Sites(..) | ReplicaWatchers)
             || self.has_tls()
             || self.has_victim()
     }
@@ -227,6 +241,7 @@ impl Workload {
         let cluster = match self.shape {
             Shape::Sizes => return sizes::run(setup).await,
             Shape::Start => return first_start(setup).await,
+            Shape::Sites(voters, replicas) => return sites::layout(setup, voters, replicas).await,
             Shape::Tools => return tools::run(setup).await,
             Shape::Scale => setup.prepare()?.with_flag("quota-backend-bytes", scale::QUOTA_BYTES),
             // Compiling a module takes longer than a run, so the runs share the compiled code.
@@ -253,6 +268,7 @@ impl Workload {
             Kubernetes(nodes, content) => kubernetes::run(cluster, config, nodes, content).await,
             Pods(content) => pods::run(cluster, config, content).await,
             Steady => steady::run(cluster, config).await,
+            ReplicaWatchers => sites::watchers(cluster, config).await,
             Delay => delay::run(cluster, config).await,
             Scale => scale::run(cluster, config).await,
             Browse => browse::run(cluster, config).await,
@@ -270,7 +286,7 @@ impl Workload {
             Prepare => machines::prepare(cluster, config.keys).await,
             WithModules(count) => modules::version_1(cluster, config, count).await,
             Module(load) => modules::run(cluster, config, load, has_modules).await,
-            Sizes | Start | Tools => unreachable!("they start their own clusters"),
+            Sizes | Start | Tools | Sites(..) => unreachable!("they start their own clusters"),
         }
     }
 }
