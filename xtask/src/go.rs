@@ -8,8 +8,9 @@ use crate::setup;
 /// The directories with a `go.mod` whose code is compiled to WebAssembly.
 const MODULES: [&str; 4] =
     ["sdk/go", "ctl/templates/go", "examples/limiter-go", "tests/modules/probe-go"];
-/// A native program, which an end-to-end test runs.
-const CLIENT: &str = "examples/workers";
+/// Native code, which other tests run.
+const NATIVE: [&str; 2] = ["examples/workers", "tests/kubernetes-suites/server"];
+pub const KUBERNETES_SUITES: &str = "tests/kubernetes-suites";
 
 /// Whether Go is installed. If not, reports a skip.
 pub fn is_installed() -> Result<bool, String> {
@@ -38,14 +39,17 @@ pub fn run() -> Result<(), String> {
         setup::run(go(&["vet", "-trimpath"]).env("GOOS", "wasip1").env("GOARCH", "wasm"))?;
         setup::run(&mut go(&["test"]))?;
     }
-    setup::run(Command::new("go").arg("vet").current_dir(setup::workspace().join(CLIENT)))
+    NATIVE.into_iter().try_for_each(|module| {
+        let directory = setup::workspace().join(module);
+        setup::run(Command::new("go").args(["vet", "./..."]).current_dir(directory))
+    })
 }
 
 fn check_format() -> Result<(), String> {
     // `gofmt` need not be on the path, but it is part of every toolchain.
     let root = setup::output(Command::new("go").args(["env", "GOROOT"]))?;
     let mut gofmt = Command::new(Path::new(&root).join("bin/gofmt"));
-    gofmt.arg("-l").args(MODULES).arg(CLIENT).current_dir(setup::workspace());
+    gofmt.arg("-l").args(MODULES).args(NATIVE).current_dir(setup::workspace());
     let unformatted = setup::output(&mut gofmt)?;
     match unformatted.is_empty() {
         true => Ok(()),

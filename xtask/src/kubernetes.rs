@@ -1,12 +1,12 @@
-//! Runs the Kubernetes control plane on an Instar cluster.
+//! Runs the Kubernetes control plane, and Kubernetes' own tests, on Instar.
 
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::e2e;
 use crate::setup::{self, at};
+use crate::{e2e, go};
 
 /// The newest release that conda-forge has.
 const PACKAGES: [&str; 2] = ["kubernetes-server=1.34", "kubernetes-client=1.34"];
@@ -15,6 +15,12 @@ const API_SERVER: &str = "kube-apiserver";
 const CLIENTS: [&str; 3] = ["kube-controller-manager", "kube-scheduler", "kubectl"];
 /// The Go module that pins the version of `--newest`.
 const MODULE: &str = "tests/kubernetes";
+const SUITES: [&str; 4] = [
+    "k8s.io/apiserver/pkg/storage/etcd3",
+    "k8s.io/apiserver/pkg/storage/cacher",
+    "k8s.io/apiserver/pkg/storage/storagebackend/factory",
+    "sigs.k8s.io/controller-runtime/pkg/envtest",
+];
 
 /// Installs Kubernetes if needed and runs the test. `--install` only installs it, and `--newest`
 /// builds the API server from source.
@@ -23,14 +29,39 @@ pub fn run(options: &[String]) -> Result<(), String> {
         return Err(format!("the options are --install and --newest, not {other:?}"));
     }
     let has = |name: &str| options.iter().any(|option| option == name);
-    let mut programs = setup::conda_program(API_SERVER, "kubernetes", &PACKAGES)?.ok_or(
-        format!("{API_SERVER} not found; install it, or micromamba to have it downloaded"),
-    )?;
-    programs.pop();
+    let mut programs = install()?;
     if has("--newest") {
         programs = build_newest(&programs)?;
     }
     if has("--install") { Ok(()) } else { test(&programs) }
+}
+
+/// Returns the directory with Kubernetes' programs.
+fn install() -> Result<PathBuf, String> {
+    let mut programs = setup::conda_program(API_SERVER, "kubernetes", &PACKAGES)?.ok_or(
+        format!("{API_SERVER} not found; install it, or micromamba to have it downloaded"),
+    )?;
+    programs.pop();
+    Ok(programs)
+}
+
+/// Runs the storage tests of the API server and those of controller-runtime's envtest on Instar.
+pub fn suites() -> Result<(), String> {
+    if !go::is_installed()? {
+        return Ok(());
+    }
+    let (programs, instar) = (install()?, setup::test_directory().join("instar"));
+    // One of envtest's tests looks for "etcd" in the path.
+    let as_etcd = instar.with_file_name("instar-as-etcd");
+    if !as_etcd.is_symlink() {
+        symlink("instar", &as_etcd).map_err(at(&as_etcd))?;
+    }
+    let mut test = Command::new("go");
+    test.current_dir(setup::workspace().join(go::KUBERNETES_SUITES)).env("CGO_ENABLED", "0");
+    test.env("INSTAR_BINARY", &instar).env("TEST_ASSET_ETCD", as_etcd);
+    test.env("KUBEBUILDER_ASSETS", programs);
+    // One package at a time, because the tests have timeouts.
+    setup::run(test.args(["test", "-vet=off", "-count=1", "-p=1", "-timeout=30m"]).args(SUITES))
 }
 
 fn test(programs: &Path) -> Result<(), String> {

@@ -80,6 +80,7 @@ pub const STEPS: &[Step] = &[
         compat::run(&["--short".to_owned()])
     }),
     step("kubernetes", (Full, Test), "a Kubernetes control plane", || kubernetes::run(&[])),
+    step("k8s-suites", (Full, Test), "Kubernetes' storage tests, and envtest", kubernetes::suites),
     step("s3", (Full, Test), "the archive on a real S3 server", s3),
     step("native", (Full, Test), "clippy for the feature `native-guest`", native_lints),
     step(
