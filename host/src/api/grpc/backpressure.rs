@@ -128,11 +128,22 @@ impl SendPermit<'_> {
         self.response = Some(response);
     }
 
+    /// Passes on what [`Self::hold_large`] keeps, for a response that outlasts the next read.
+    pub(crate) fn take_memory(&mut self) -> Option<Memory> {
+        self.response.take()
+    }
+
+    /// Wakes the next call that waits for room. Needed if this call has been woken, but neither
+    /// sends its response nor ends.
+    pub(crate) fn wake_next(&self) {
+        self.backlog.unread(self.traffic).wake_next();
+    }
+
     /// Counts the call as another kind from now on.
     fn switch_to(&mut self, traffic: Traffic) {
         if traffic != self.traffic {
             // This call adds no response of its former kind, so the next need not wait for its end.
-            self.backlog.unread(self.traffic).wake_next();
+            self.wake_next();
             (self.traffic, self.read) = (traffic, None);
         }
     }

@@ -5,6 +5,7 @@
 use std::pin::pin;
 
 use bytes::Bytes;
+use futures_util::future::{Either, maybe_done, select};
 use proto::etcdserverpb::CompactionRequest;
 
 use super::checks::{check_metadata, check_stream_metadata};
@@ -213,8 +214,8 @@ async fn hash<C: KvBackend>(
     query(service, caller, request, admission, permit).await
 }
 
-/// Serves RangeStream. Each message is one query, run only when the client has room for the
-/// response.
+/// Serves RangeStream. Each message is one query, which runs while the previous message is sent. A
+/// client that does not read therefore holds two messages.
 pub(crate) async fn range_stream<C: KvBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
@@ -223,28 +224,43 @@ pub(crate) async fn range_stream<C: KvBackend>(
     responder: &mut Responder<'_>,
 ) -> Result<Result<(), Status>, Disconnected> {
     let target_bytes = u64::from(service.settings.max_request_bytes);
-    let mut request = wire::range_stream_request(message, target_bytes);
+    let request = wire::range_stream_request(message, target_bytes);
     let checked = check_stream_metadata(service, caller, false);
     let admitted = checked.and_then(|()| service.backend.admit(&request).map_err(Status::from));
-    let mut admission = match admitted {
+    let admission = match admitted {
         Ok(admission) => admission,
         Err(status) => return Ok(Err(streamed(status))),
     };
+    let first = read(service, caller, request, admission, permit);
+    let mut result = unless_disconnected(responder, pin!(first)).await?;
+    // Later queries read at the same revision, which this member already has.
+    let admission = Admission { route: Route::LocalRead, ..admission };
     loop {
-        let read = read(service, caller, request, admission, permit);
-        let response = match unless_disconnected(responder, pin!(read)).await? {
+        let response = match result {
             Ok(response) => response,
             Err(status) => return Ok(Err(status)),
         };
         let header = response.next.is_none().then(|| service.header(response.revision));
         let frame = Frame::range_stream(header.as_ref(), response.body);
         caller.account.notes().revision = response.revision;
-        caller.account.time(Stage::Send, pin!(responder.message(frame, permit.traffic()))).await?;
-        match response.next {
-            Some(next) => request = next,
+        let (traffic, memory) = (permit.traffic(), permit.take_memory());
+        let mut next = pin!(maybe_done(async {
+            let result = read(service, caller, response.next?, admission, permit).await;
+            permit.wake_next();
+            Some(result)
+        }));
+        {
+            let mut send = pin!(responder.message(frame, traffic));
+            match select(send.as_mut(), next.as_mut()).await {
+                Either::Left((sent, _)) => sent?,
+                Either::Right(_) => caller.account.time(Stage::Send, send).await?,
+            }
+        }
+        drop(memory);
+        unless_disconnected(responder, next.as_mut()).await?;
+        match next.take_output().flatten() {
+            Some(next) => result = next,
             None => return Ok(Ok(())),
         }
-        // Later queries read at the same revision, which this member already has.
-        admission.route = Route::LocalRead;
     }
 }
