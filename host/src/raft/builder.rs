@@ -155,9 +155,9 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         let elections =
             Arc::new(Elections::new(raft.clone(), log.clone(), peers.clone(), options.timing()));
         tokio::spawn(elections.clone().run(membership.clone()));
-        tokio::spawn(
-            Retention::new(raft.clone(), log, peers.clone(), views.clone(), &options).run(),
-        );
+        let retention =
+            Retention::new(raft.clone(), log.clone(), peers.clone(), views.clone(), &options);
+        tokio::spawn(retention.run());
         disk_watchdog::start(&handles, status)?;
 
         let inputs = ServiceInputs {
@@ -177,7 +177,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         let (own_handle, published) = (handles.own(), Arc::new(Notify::new()));
         let proposer = Proposer::new(raft.clone(), peers.clone(), clock.clone(), handles);
         tokio::spawn(proposer.run(proposals, drains));
-        tokio::spawn(read_index::serve_reads(leader.clone(), request_timeout, reads));
+        tokio::spawn(read_index::serve_reads(leader.clone(), log, request_timeout, reads));
         tokio::spawn(async move { own_handle.run().await });
         tokio::spawn(membership.clone().run());
         tokio::spawn(follow_metrics(raft, peers.clone(), flushes, elections));

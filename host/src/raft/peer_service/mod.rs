@@ -461,8 +461,13 @@ impl Peer for PeerService {
             let admitted = identity_check.admit(message.identity.as_ref());
             let (is_leader, leadership_check) = (raft.is_leader(), leadership_check.clone());
             async move {
-                admitted?;
-                let confirmed = if is_leader { leadership_check.confirm().await } else { None };
+                let from = admitted?;
+                let vote = message.highest_vote.map(|vote| types::vote_from_pb(Some(vote)));
+                let vote = vote.transpose().map_err(invalid)?;
+                let confirmed = match is_leader {
+                    true => leadership_check.confirm_for(from, vote).await,
+                    false => None,
+                };
                 Ok(pb::ReadIndexResponse {
                     confirmed: confirmed.is_some(),
                     index: confirmed.map_or(0, |confirmed| confirmed.index),

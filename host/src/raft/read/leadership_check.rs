@@ -3,6 +3,9 @@
 //! Local reads, peers' reads and lease requests share one check at a time. A caller that arrives
 //! during a check waits for the next one, because a check that began before its request proves
 //! nothing about it.
+//!
+//! A follower's request carries its highest vote, which proves what its response to a heartbeat
+//! would. If that follower and the leader are a quorum, as with three voters, no heartbeat is sent.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -15,6 +18,7 @@ use tokio::sync::oneshot;
 
 use crate::raft::state_machine::Raft;
 use crate::raft::transport::client::Peers;
+use crate::raft::types::{Membership, Vote};
 
 /// The result of a successful leadership check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,6 +60,36 @@ impl LeadershipCheck {
             tokio::spawn(self.clone().run());
         }
         response.await.ok().flatten()
+    }
+
+    /// Like [`Self::confirm`], for a read that began before `follower_id` reported `highest_vote`.
+    pub async fn confirm_for(
+        self: &Arc<Self>,
+        follower_id: u64,
+        highest_vote: Option<Vote>,
+    ) -> Option<ReadState> {
+        if let Some(vote) = highest_vote
+            && let Some(confirmed) = self.check_with(follower_id, vote).await
+        {
+            return Some(confirmed);
+        }
+        self.confirm().await
+    }
+
+    /// Returns `None` unless this member and the follower alone confirm the leadership.
+    async fn check_with(&self, follower_id: u64, highest_vote: Vote) -> Option<ReadState> {
+        // This policy only yields the index without a heartbeat. Nothing relies on the lease.
+        let linearizer = self.raft.get_read_linearizer(ReadPolicy::LeaseRead).await.ok()?;
+        let read_log_id = *linearizer.read_log_id().log_id();
+        let leader_id = read_log_id.leader_id;
+        let pair = [leader_id.node_id, follower_id];
+        let is_confirmed = self.raft.with_raft_state(move |state| {
+            state.vote_ref().leader_id == leader_id
+                && highest_vote.leader_id <= leader_id
+                && is_quorum(state.membership_state.effective().membership(), pair)
+        });
+        let confirmed = ReadState { term: leader_id.term, index: read_log_id.index };
+        is_confirmed.await.ok()?.then_some(confirmed)
     }
 
     async fn run(self: Arc<Self>) {
@@ -101,5 +135,30 @@ impl LeadershipCheck {
 
     fn callers(&self) -> MutexGuard<'_, Callers> {
         self.callers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn is_quorum(membership: &Membership, pair: [u64; 2]) -> bool {
+    membership
+        .get_joint_config()
+        .iter()
+        .all(|voters| voters.iter().filter(|id| pair.contains(id)).count() > voters.len() / 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_members_are_a_quorum_only_as_a_majority_of_each_configuration() {
+        let are_quorum = |configs: &[&[u64]]| {
+            let configs = configs.iter().map(|voters| voters.iter().copied().collect()).collect();
+            is_quorum(&Membership::new_with_defaults(configs, 1..=5), [1, 2])
+        };
+        assert!(are_quorum(&[&[1, 2, 3]]));
+        assert!(are_quorum(&[&[1]]));
+        assert!(!are_quorum(&[&[1, 3, 4]]), "the follower is a learner");
+        assert!(!are_quorum(&[&[1, 2, 3, 4]]));
+        assert!(!are_quorum(&[&[1, 2, 3], &[1, 2, 3, 4]]));
     }
 }

@@ -1,7 +1,7 @@
 //! Linearizable reads, using ReadIndex only.
 //!
 //! Lease reads are not used: despite openraft's documentation, they were shown to return stale data
-//! after a voter restarts. Each round therefore contacts a quorum, and serves all reads that were
+//! after a voter restarts. Each round therefore hears from a quorum, and serves all reads that were
 //! waiting when it began. A follower gets the index from the leader, and waits until it has applied
 //! it.
 
@@ -14,10 +14,12 @@ use super::leader_client::LeaderClient;
 use crate::metrics::metrics;
 use crate::raft::error::ProposeError;
 use crate::raft::handle::ReadIndexBatch;
+use crate::raft::log::store::LogStore;
 
 /// Runs ReadIndex rounds on the Raft runtime until all senders are gone.
 pub async fn serve_reads(
     leader: LeaderClient,
+    log: LogStore,
     request_timeout: Duration,
     mut batches: mpsc::Receiver<ReadIndexBatch>,
 ) {
@@ -27,7 +29,7 @@ pub async fn serve_reads(
             waiting.push(more);
         }
         let round = async {
-            let request = |leader_id| leader.peers().read_index(leader_id);
+            let request = |leader_id| leader.peers().read_index(leader_id, log.vote());
             let index = leader.request(|confirmed| confirmed.index, request).await;
             if !Bug::ReadBeforeApply.is_planted() {
                 leader.peers().status().wait_applied(index).await;

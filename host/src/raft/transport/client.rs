@@ -36,7 +36,7 @@ use crate::raft::membership::MembershipChange;
 use crate::raft::reconfigure::changer::Attempt;
 use crate::raft::reconfigure::wire as change_messages;
 use crate::raft::status::MemberStatus;
-use crate::raft::types::{self, DecodeError, Member, Proposal, StoredMembership};
+use crate::raft::types::{self, DecodeError, Member, Proposal, StoredMembership, Vote};
 
 /// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -168,8 +168,15 @@ impl Peers {
     }
 
     /// Asks the leader for the read index. `None` if it could not confirm its leadership.
-    pub async fn read_index(&self, leader_id: u64) -> Result<Option<u64>, PeerError> {
-        let request = pb::ReadIndexRequest { identity: Some(self.identity(leader_id)) };
+    pub async fn read_index(
+        &self,
+        leader_id: u64,
+        highest_vote: Option<Vote>,
+    ) -> Result<Option<u64>, PeerError> {
+        let request = pb::ReadIndexRequest {
+            identity: Some(self.identity(leader_id)),
+            highest_vote: highest_vote.as_ref().map(types::vote_to_pb),
+        };
         let mut client = self.client(leader_id, Purpose::Request)?;
         let open = |requests| async move { Ok(client.read_index(requests).await?.into_inner()) };
         let response = self.read_indexes.call(leader_id, request, open).await?;
