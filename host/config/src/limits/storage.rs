@@ -13,10 +13,10 @@ pub const DIRECT_READ_LOCATIONS: usize = 1 << 16;
 /// A read bypasses redb's cache once it has read this much of large values.
 pub const DIRECT_READ_FROM_BYTES: usize = 128 << 10;
 /// A batch with at most this many rows goes to the write buffer instead of the file.
-pub const SMALL_BATCH_ROWS: usize = 4;
+pub const SMALL_BATCH_ROWS: usize = 64;
 /// The capacity of the write buffer, in rows and in bytes of keys and values.
-pub const WRITE_BUFFER_ROWS: usize = 256;
-pub const WRITE_BUFFER_BYTES: usize = 1 << 20;
+pub const WRITE_BUFFER_ROWS: usize = 1_024;
+pub const WRITE_BUFFER_BYTES: usize = 4 << 20;
 /// The size of an overlay's arena blocks. A larger row gets its own allocation.
 pub const OVERLAY_ARENA_BYTES: usize = 64 << 10;
 /// The size of the first arena block. Most batches are one small entry, and small allocations are

@@ -16,6 +16,9 @@ use instar_env::tunable;
 use super::overlay::Writes;
 use crate::tables::TableId;
 
+/// Lower in this crate's tests, so that their batches of a few rows take both paths.
+const SMALL_BATCH_ROWS: usize = if cfg!(test) { 4 } else { limits::SMALL_BATCH_ROWS };
+
 /// `[key length: u32][key][value]` in one allocation, ordered by key.
 #[derive(Debug, Clone)]
 struct Row(Arc<[u8]>);
@@ -144,7 +147,7 @@ impl WriteBuffer {
     /// Whether a batch fits in the buffer. A batch that is large enough to justify its own
     /// transaction never does.
     pub(super) fn has_room(&self, rows: usize, bytes: usize) -> bool {
-        rows <= limits::SMALL_BATCH_ROWS
+        rows <= SMALL_BATCH_ROWS
             && self.rows + rows <= tunable!(limits::WRITE_BUFFER_ROWS)
             && self.bytes + bytes <= limits::WRITE_BUFFER_BYTES
     }
