@@ -15,6 +15,8 @@ use crate::generator::in_background;
 use crate::meter::{DiskMeter, Meter, Sample};
 use crate::options::Config;
 
+/// Divided by the number of members, which share the host. A watcher that falls behind a compaction
+/// gets no previous values from etcd.
 const UPDATES_PER_S: f64 = 1_000.0;
 const UPDATE_TIME: Duration = Duration::from_secs(10);
 const COMPACTIONS: u32 = 2;
@@ -71,7 +73,8 @@ async fn list(cluster: &Cluster, pods: &Resource, keys: usize) -> Result<f64> {
 }
 
 async fn update(cluster: &Cluster, pods: &Rc<Resource>, time: Duration) -> Result<Sample> {
-    let traffic = Traffic { watches: &[true], ..Traffic::updates(cluster, pods, UPDATES_PER_S) };
+    let rate = UPDATES_PER_S / cluster.members().len() as f64;
+    let traffic = Traffic { watches: &[true], ..Traffic::updates(cluster, pods, rate) };
     let api = cluster.connect().await?;
     let (disk, put_before) = (DiskMeter::start(cluster)?, traffic.put_bytes());
     let (meter, started_at) = (Meter::start(&cluster.pids())?, tokio::time::Instant::now());
