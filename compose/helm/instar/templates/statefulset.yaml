@@ -100,12 +100,17 @@ spec:
             {{- with $own.registerEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
-          # It succeeds if the replica is a member already.
-          command: [/usr/local/bin/instarctl, member, add, $(POD), --replica]
-          args: [{{ printf "--peer-urls=%s" $peerURL | replace "ETCD_NAME" "POD" | quote }}]
+          # A pod with data is a member already. It must start without a quorum, and as a voter.
+          command: [/bin/sh, -c]
+          args:
+            - >-
+              test -f /var/lib/instar/data/member/identity ||
+              /usr/local/bin/instarctl member add $(POD) --replica
+              --peer-urls={{ $peerURL | replace "ETCD_NAME" "POD" }}
           {{- include "instar.limits" . | nindent 10 }}
-          {{- if $client.secretName }}
           volumeMounts:
+            - {name: data, mountPath: /var/lib/instar, readOnly: true}
+          {{- if $client.secretName }}
             - {name: client-tls, mountPath: /etc/instar/client, readOnly: true}
           {{- end }}
       {{- end }}
