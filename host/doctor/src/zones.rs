@@ -98,7 +98,8 @@ fn losses(cluster: &ClusterStatus, zones: &BTreeMap<&str, Vec<&MemberStatus>>) -
         }
     };
     let found: Vec<Finding> = zones.keys().filter_map(loss).collect();
-    match found.is_empty() {
+    // Voters without a zone may all be at one site.
+    match found.is_empty() && voters.iter().all(|voter| !voter.zone.is_empty()) {
         true => vec![Finding::Ok("the quorum survives the loss of any one zone".to_owned())],
         false => found,
     }
@@ -141,6 +142,7 @@ mod tests {
             ("a a b b c", "ok the quorum survives"),
             ("a a b", "ok the loss of zone a would end the quorum: 1 of 3"),
             ("a a b cr", "MEND the loss of zone a would end the quorum: 1 of 3"),
+            ("a - -", "MEND no zone is set for m2, m3"),
             ("a b c!", "MEND the loss of zone b would end the quorum: 1 of 3"),
         ] {
             let lines = lines(words, &RoundTripsResponse::default());

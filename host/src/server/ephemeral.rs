@@ -3,15 +3,19 @@
 //! It is deleted when the server stops. A killed server cannot do that, so each start also deletes
 //! this user's directories that no server has locked.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder, File, Metadata};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use instar_config::{Config, EPHEMERAL_PREFIX};
+use instar_config::{Config, is_ephemeral_name};
 use instar_storage::DataDir;
 
 use super::error::ServerError;
+
+/// How long a starting server may take to lock its new directory.
+const TIME_TO_LOCK: Duration = Duration::from_secs(60);
 
 pub(super) struct TemporaryDirectory(PathBuf);
 
@@ -41,10 +45,13 @@ impl Drop for TemporaryDirectory {
 fn delete_abandoned(parent: &Path, owner: u32) {
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         let path = entry.path();
-        // A server locks its directory before it puts data there.
-        if entry.file_name().to_string_lossy().starts_with(EPHEMERAL_PREFIX)
+        let is_old = |it: Metadata| {
+            it.modified().is_ok_and(|at| at.elapsed().is_ok_and(|age| age > TIME_TO_LOCK))
+        };
+        if entry.file_name().to_str().is_some_and(is_ephemeral_name)
             && entry.metadata().is_ok_and(|it| it.is_dir() && it.uid() == owner)
-            && DataDir::exists(&path)
+            // A server locks its directory before it puts data there.
+            && (DataDir::exists(&path) || entry.metadata().is_ok_and(is_old))
             && File::open(&path).is_ok_and(|directory| directory.try_lock().is_ok())
         {
             drop(fs::remove_dir_all(path));

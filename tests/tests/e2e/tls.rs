@@ -220,12 +220,14 @@ pub async fn http_endpoints_work_over_https(ctx: TestContext) -> Result<Verdict>
     Ok(Verdict::Passed)
 }
 
-/// Certificates as SPIFFE issues them: a URI, and neither a common name nor a host.
+/// Certificates as SPIFFE issues them: a URI, and neither a common name nor the member's host.
 pub async fn uri_names_identify_users_and_peers(ctx: TestContext) -> Result<Verdict> {
     tests::needs_instar!(ctx);
     let authority = Authority::new(&ctx.directory, "authority")?;
     let workload = |name: &str, uri: &str| {
-        let names = vec![rcgen::SanType::URI(uri.try_into()?)];
+        // The DNS name does not resolve to the member's address.
+        let service = rcgen::SanType::DnsName("service.invalid".try_into()?);
+        let names = vec![rcgen::SanType::URI(uri.try_into()?), service];
         authority.sign(name, |params| {
             params.distinguished_name = rcgen::DistinguishedName::new();
             params.subject_alt_names = names;

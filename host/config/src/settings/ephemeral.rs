@@ -10,7 +10,7 @@ use super::value::Value;
 use super::{Config, InitialCluster, flags};
 
 /// What the name of an ephemeral server's data directory begins with.
-pub const EPHEMERAL_PREFIX: &str = "instar-ephemeral-";
+const PREFIX: &str = "instar-ephemeral-";
 const ANY_PORT: &str = "http://127.0.0.1:0";
 
 /// They name data to keep, or other members.
@@ -25,6 +25,18 @@ const EXCLUDED: [&str; 8] = [
     "discovery-endpoints",
 ];
 
+/// Each flag of advertised URLs, and the flag of the URLs that are bound for them.
+const ADVERTISED: [(&str, &str); 2] = [
+    ("advertise-client-urls", "listen-client-urls"),
+    ("initial-advertise-peer-urls", "listen-peer-urls"),
+];
+
+/// Whether `--ephemeral` gives its data directories such a name.
+pub fn is_ephemeral_name(name: &str) -> bool {
+    let is_unique = |rest: &str| rest.len() == 16 && rest.bytes().all(|it| it.is_ascii_hexdigit());
+    name.strip_prefix(PREFIX).is_some_and(is_unique)
+}
+
 /// If `--ephemeral` is set, fills in the flags that it implies.
 pub(super) fn imply(given: &mut FlagValues) -> Result<(), ConfigError> {
     if !boolean(given, "ephemeral") {
@@ -33,8 +45,14 @@ pub(super) fn imply(given: &mut FlagValues) -> Result<(), ConfigError> {
     if let Some(flag) = EXCLUDED.into_iter().find(|flag| given.is_set(flag)) {
         return Err(ConfigError::NotEphemeral(flag));
     }
+    // The printed URL could be that of a real server.
+    let is_alone =
+        |(advertised, listened): &(&str, &str)| given.is_set(advertised) && !given.is_set(listened);
+    if let Some((advertised, listened)) = ADVERTISED.into_iter().find(is_alone) {
+        return Err(ConfigError::EphemeralUrl { advertised, listened });
+    }
     let unique = RandomState::new().hash_one(std::process::id());
-    let directory = std::env::temp_dir().join(format!("{EPHEMERAL_PREFIX}{unique:016x}"));
+    let directory = std::env::temp_dir().join(format!("{PREFIX}{unique:016x}"));
     for (name, text) in [
         ("data-dir", directory.to_string_lossy().as_ref()),
         ("name", "ephemeral"),
@@ -46,10 +64,7 @@ pub(super) fn imply(given: &mut FlagValues) -> Result<(), ConfigError> {
         let value = flags::find(name).and_then(|flag| flag.parse(text).ok());
         given.set_if_unset(name, value.expect("the flag exists, and the text is valid"));
     }
-    for (advertised, listened) in [
-        ("advertise-client-urls", "listen-client-urls"),
-        ("initial-advertise-peer-urls", "listen-peer-urls"),
-    ] {
+    for (advertised, listened) in ADVERTISED {
         given.set_if_unset(advertised, Value::Urls(urls(given, listened)));
     }
     Ok(())
@@ -105,8 +120,16 @@ mod tests {
     }
 
     #[test]
+    fn url_of_another_server_is_not_advertised() {
+        let rejected = config(&["--advertise-client-urls=http://localhost:2379"]);
+        assert!(matches!(rejected, Err(ConfigError::EphemeralUrl { .. })), "{rejected:?}");
+    }
+
+    #[test]
     fn given_data_directory_is_rejected_instead_of_deleted() {
         assert_eq!(config(&["--data-dir=mine"]), Err(ConfigError::NotEphemeral("data-dir")));
+        assert_eq!(config(&["--config-file=mine"]), Err(ConfigError::NotEphemeral("config-file")));
+        assert!(!is_ephemeral_name("instar-ephemeral-mine"));
         assert!(EXCLUDED.iter().all(|name| flags::find(name).is_some()));
     }
 }

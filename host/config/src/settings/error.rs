@@ -182,6 +182,10 @@ pub enum ConfigError {
     LeaderPriority(String),
     #[error("--ephemeral runs one member and keeps nothing, so it cannot be combined with --{0}")]
     NotEphemeral(&'static str),
+    #[error("--ephemeral picks a free port, so --{advertised} needs --{listened}")]
+    EphemeralUrl { advertised: &'static str, listened: &'static str },
+    #[error("--{flag} needs --{prefix}trusted-ca-file, or no certificate is asked for")]
+    NoCertificateToCheck { flag: &'static str, prefix: &'static str },
     #[error("--{flag}: unexpected TLS version {version:?} (must be one of: TLS1.2, TLS1.3)")]
     TlsVersion { flag: &'static str, version: String },
     #[error("min version (TLS1.3) is greater than max version (TLS1.2)")]

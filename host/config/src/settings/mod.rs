@@ -46,7 +46,7 @@ pub use console::{ConsoleConfig, ConsoleMode};
 pub use discovery::{ClientTls, Credentials, Discovery, DnsDiscovery, RegistryDiscovery};
 pub use distributed_tracing::DistributedTracing;
 pub use duration::{DurationError, parse_duration};
-pub use ephemeral::EPHEMERAL_PREFIX;
+pub use ephemeral::is_ephemeral_name;
 pub use error::ConfigError;
 pub use feature_gates::HashChecksConfig;
 pub use help::version_text;
@@ -306,6 +306,10 @@ impl Config {
         deprecated::check_arguments(&given)?;
         let environment: Vec<(OsString, OsString)> = environment.into_iter().collect();
         if let Some(path) = config_file(&given, &environment) {
+            // The file replaces all flags, and would make a throwaway server open real data.
+            if boolean(&given, "ephemeral") {
+                return Err(ConfigError::NotEphemeral("config-file"));
+            }
             (given, notices) = file::read(&path)?;
         } else {
             notices.extend(parse::environment(&mut given, environment)?);
@@ -362,7 +366,7 @@ impl Config {
             strict_reconfig_check: boolean(given, "strict-reconfig-check"),
             machine_upgrades: boolean(given, "machine-upgrades"),
             max_learners: unsigned32(given, "max-learners"),
-            placement: Placement::read(given)?,
+            placement: Placement::read(given, &mut notices)?,
             quota_backend_bytes: signed(given, "quota-backend-bytes"),
             auto_compaction: auto_compaction(given)?,
             snapshot_count: snapshot_count(given),

@@ -1,7 +1,7 @@
 //! `--zone` and `--leader-priority`.
 
 use super::error::ConfigError;
-use super::parse::{FlagValues, text};
+use super::parse::{FlagValues, Notice, text};
 use crate::limits;
 
 /// Where a member runs, and how much it should lead.
@@ -13,8 +13,13 @@ pub struct Placement {
 }
 
 impl Placement {
-    pub(super) fn read(given: &FlagValues) -> Result<Self, ConfigError> {
-        Self::parse(text(given, "zone"), &text(given, "leader-priority"))
+    pub(super) fn read(given: &FlagValues, notices: &mut Vec<Notice>) -> Result<Self, ConfigError> {
+        let (zone, priorities) = (text(given, "zone"), text(given, "leader-priority"));
+        if zone.is_empty() && priorities.contains('=') {
+            let reason = "it names zones, but this member has no --zone";
+            notices.push(Notice::WithoutEffect { flag: "leader-priority", reason });
+        }
+        Self::parse(zone, &priorities)
     }
 
     fn parse(zone: String, priorities: &str) -> Result<Self, ConfigError> {

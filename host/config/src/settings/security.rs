@@ -182,12 +182,30 @@ impl Security {
                 client_certificate: files(given, "peer-client-cert-file", "peer-client-key-file")?,
                 crl_file: path(given, "peer-crl-file"),
                 allowed_names: allowed_names(given, "peer")?,
-                checks_addresses: !boolean(given, "peer-skip-client-san-verification"),
+                // An allowed URI identifies a peer instead of its address.
+                checks_addresses: !boolean(given, "peer-skip-client-san-verification")
+                    && list(given, "peer-cert-allowed-uri").is_empty(),
                 ..TransportSecurity::read(given, "peer-")?
             },
         };
         security.check(listen_urls)?;
+        security.check_identities()?;
         Ok(security)
+    }
+
+    /// Rejects rules for certificates that no caller would be asked for.
+    fn check_identities(&self) -> Result<(), ConfigError> {
+        let has_uris = |it: &TransportSecurity| matches!(it.allowed_names, AllowedNames::Uris(_));
+        let names_users = self.clients.user_names != [NameKind::CommonName];
+        let rules = [
+            ("client-cert-allowed-uri", "", &self.clients, has_uris(&self.clients)),
+            ("client-cert-user-from", "", &self.clients, names_users),
+            ("peer-cert-allowed-uri", "peer-", &self.peers, has_uris(&self.peers)),
+        ];
+        match rules.into_iter().find(|(.., side, is_set)| *is_set && !side.authenticates_clients) {
+            Some((flag, prefix, ..)) => Err(ConfigError::NoCertificateToCheck { flag, prefix }),
+            None => Ok(()),
+        }
     }
 
     /// Rejects TLS URLs on a side that has no certificate.

@@ -662,6 +662,10 @@ fn invalid_tls_flags_are_rejected() {
              give --peer-cert-allowed-cn or --peer-cert-allowed-hostname",
         ),
         (
+            &["--peer-auto-tls", "--peer-cert-allowed-uri=spiffe://a/b"],
+            "--peer-cert-allowed-uri needs --peer-trusted-ca-file, or no certificate is asked for",
+        ),
+        (
             &["--tls-min-version=TLS1.1"],
             "--tls-min-version: unexpected TLS version \"TLS1.1\" (must be one of: TLS1.2, TLS1.3)",
         ),
