@@ -4,7 +4,7 @@
 //! calls them.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use instar_config::limits;
 use proto::etcdserverpb::StatusResponse;
@@ -288,10 +288,12 @@ impl Consensus {
 
     /// Transfers leadership if this member leads, then stops Raft.
     pub async fn stop(&self) {
+        let began = Instant::now();
         if self.raft.is_leader()
-            && let Some(successor) = self.membership.preferred_successor()
+            && let Some(successor) = self.successor_at_stop().await
         {
-            match self.membership.transfer(successor, limits::STOP_TRANSFER).await {
+            let timeout = limits::STOP_TRANSFER.saturating_sub(began.elapsed());
+            match self.membership.transfer(successor, timeout).await {
                 true => self.drain_proposals().await,
                 false => {
                     tracing::warn!("leadership transfer timed out; an election will follow")
@@ -301,6 +303,14 @@ impl Consensus {
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(error = %error, "raft did not shut down cleanly");
         }
+    }
+
+    /// The voter of the highest priority may have stopped just before this member, so it is asked.
+    async fn successor_at_stop(&self) -> Option<u64> {
+        let preferred = self.membership.preferred_successor()?;
+        let fallback = self.membership.successor()?;
+        let serves = tokio::time::timeout(limits::STOP_PROBE, self.peers.is_serving(preferred));
+        Some(if preferred == fallback || serves.await == Ok(true) { preferred } else { fallback })
     }
 
     /// Waits until held proposals reach the new leader. Followers may have forwarded them here

@@ -109,6 +109,8 @@ pub struct MemberStatus {
     /// The last contact with a leader (on the leader, with a quorum), in milliseconds since
     /// `started`.
     leader_seen_ms: AtomicU64,
+    /// When the last leadership transfer should be over, on the same clock.
+    transfer_deadline_ms: AtomicU64,
     /// The last membership in the log, committed or not. This is the one that Raft uses.
     membership: ArcSwap<StoredMembership>,
     applied_membership: ArcSwap<AppliedMembership>,
@@ -158,6 +160,7 @@ impl MemberStatus {
             is_replica: AtomicBool::new(false),
             blockers: watch::Sender::new(ServiceBlockers::default()),
             leader_seen_ms: AtomicU64::new(0),
+            transfer_deadline_ms: AtomicU64::new(0),
             membership: ArcSwap::from_pointee(StoredMembership::default()),
             applied_membership: ArcSwap::from_pointee(AppliedMembership::default()),
             eviction: watch::Sender::new(None),
@@ -197,6 +200,17 @@ impl MemberStatus {
 
     pub fn is_leader(&self) -> bool {
         self.is_leader.load(Ordering::Acquire)
+    }
+
+    /// Records a leadership transfer, which should elect the next leader within `timeout`.
+    pub(super) fn expect_leader(&self, timeout: Duration) {
+        let deadline_ms = self.elapsed_ms() + timeout.as_millis() as u64;
+        self.transfer_deadline_ms.store(deadline_ms, Ordering::Release);
+    }
+
+    /// Whether a leadership transfer explains that no leader is known.
+    pub fn is_leader_expected(&self) -> bool {
+        self.elapsed_ms() < self.transfer_deadline_ms.load(Ordering::Acquire)
     }
 
     /// Whether the cluster has no other member.

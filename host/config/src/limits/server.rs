@@ -12,6 +12,8 @@ pub const STOP_CLIENTS: Duration = Duration::from_millis(200);
 pub const STOP_IDLE: Duration = Duration::from_millis(300);
 /// The time for a leadership transfer.
 pub const STOP_TRANSFER: Duration = Duration::from_millis(900);
+/// The part of it in which the voter of the highest priority can confirm that it serves.
+pub const STOP_PROBE: Duration = Duration::from_millis(200);
 /// The time to forward pending proposals to the new leader.
 pub const STOP_PROPOSALS: Duration = Duration::from_millis(200);
 /// The time for blocking work that cannot be cancelled, such as a DNS lookup. Its result is not

@@ -59,6 +59,8 @@ pub struct RaftStatus {
     pub raft_term: u64,
     /// 0 if no leader is known.
     pub leader: u64,
+    /// Whether no leader is known only because a leadership transfer is in progress.
+    pub is_transferring: bool,
     pub is_learner: bool,
     /// Whether it is a learner that serves the whole API.
     pub is_replica: bool,

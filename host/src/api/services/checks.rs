@@ -47,7 +47,7 @@ fn check_call<C: MemberBackend>(
         return Err(Status::new(Code::InvalidArgument, message));
     };
     service.calls.checked(service.thread, shape, version);
-    if requires_leader(headers) && raft_status.leader == 0 {
+    if requires_leader(headers) && raft_status.leader == 0 && !raft_status.is_transferring {
         return Err(Status::new(Code::Unavailable, "etcdserver: no leader"));
     }
     Ok(())

@@ -164,6 +164,7 @@ impl MemberBackend for Fake {
         RaftStatus {
             raft_term: 2,
             leader: if has_leader { 0xa1 } else { 0 },
+            is_transferring: false,
             is_learner: self.is_learner.load(Ordering::SeqCst),
             is_replica: false,
         }

@@ -136,7 +136,11 @@ impl HashChecks {
         let query = kv_requests::hash_kv(own.hash_revision);
         // Peers take about as long as this member did.
         let (raft, progress) = (&self.node.raft, &self.node.status);
-        let responses = query_each_peer(raft, progress, &query, started.elapsed() * 2).await;
+        let mut responses = query_each_peer(raft, progress, &query, started.elapsed() * 2).await;
+        // Replicas that are down must neither prevent a majority nor make the check repeat.
+        let membership = progress.membership();
+        let is_replica = |id| membership.get_node(&id).is_some_and(|it| it.attributes().is_replica);
+        responses.retain(|(id, reply)| reply.is_some() || !is_replica(*id));
         let members = responses.len() + 1;
         let comparable = responses.into_iter().filter_map(|(id, reply)| {
             let other = HashKvResponse::decode(reply?).ok()?;

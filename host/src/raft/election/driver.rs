@@ -160,7 +160,9 @@ impl Elections {
         if !self.can_vote() {
             return Ok(self.rejection(&request));
         }
-        if !request.leadership_transfer {
+        if request.leadership_transfer {
+            self.status.expect_leader(self.peers.election_timeout());
+        } else {
             if self.timer().has_leader(Instant::now()) {
                 return Ok(self.rejection(&request));
             }

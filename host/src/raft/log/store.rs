@@ -29,6 +29,7 @@ use std::time::Instant;
 
 use futures_util::{Stream, StreamExt, stream};
 use instar_config::limits;
+use instar_env::thread::spawn_blocking;
 use instar_env::{RarePath, tunable};
 use instar_storage::LogReader;
 use openraft::entry::EntryPayload;
@@ -408,11 +409,27 @@ impl RaftLogReader<TypeConfig> for LogStore {
     /// Only replication calls this. A stream that openraft has given up may still ask for purged
     /// entries. An error would stop the member, so it gets none, and `transport` ends it.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        if start < self.shared.status.first_log_index() {
+        let max_bytes = tunable!(limits::APPEND_REQUEST_BYTES);
+        // A lagging peer must not make this runtime wait for the disk. Only committed entries are
+        // read elsewhere, because others may be truncated meanwhile.
+        let file_end = {
+            let tail = self.tail();
+            end.min(tail.first_index()).min(tail.committed.map_or(0, |last| last.index + 1))
+        };
+        let is_purged = || start < self.shared.status.first_log_index();
+        let entries = if is_purged() {
+            Ok(Vec::new())
+        } else if start < file_end {
+            let store = self.clone();
+            spawn_blocking(move || store.read(start, file_end, max_bytes)).await?
+        } else {
+            self.read(start, end, max_bytes)
+        };
+        if is_purged() {
             RarePath::PurgedEntriesRead.reached();
             return Ok(Vec::new());
         }
-        self.read(start, end, tunable!(limits::APPEND_REQUEST_BYTES))
+        entries
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {

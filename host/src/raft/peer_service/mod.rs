@@ -324,7 +324,7 @@ impl Peer for PeerService {
         self.admit(header.identity.as_ref())?;
         let vote = types::vote_from_pb(header.vote).map_err(invalid)?;
         let fetched = sources::fetch_delegated(&self.peers, &self.zone, (vote, header), source_ids);
-        match fetched.await.map_err(invalid)? {
+        match fetched.await.map_err(|error| error.into_status())? {
             Some(snapshot) => self.install(vote, snapshot).await,
             None => Ok(Response::new(pb::SnapshotResponse { vote: None })),
         }
@@ -334,8 +334,12 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::ProbeRequest>,
     ) -> Result<Response<pb::ProbeResponse>, Status> {
-        self.admit(request.into_inner().identity.as_ref())?;
-        Ok(Response::new(probe::own(&self.peers).await))
+        let message = request.into_inner();
+        self.admit(message.identity.as_ref())?;
+        Ok(Response::new(match message.is_quick {
+            true => probe::quick(&self.status),
+            false => probe::own(&self.peers).await,
+        }))
     }
 
     async fn digests(
@@ -416,6 +420,7 @@ impl Peer for PeerService {
         if message.by_operator {
             self.status.operator_choice.record(message.to_member_id, from_leader.leader_id.term);
         }
+        self.status.expect_leader(self.peers.election_timeout());
         // The transferee waits until its log is on disk.
         self.sync_scheduler.flush_now();
         let result = self.raft.handle_transfer_leader(transfer).await.map_err(stopped)?;

@@ -8,6 +8,7 @@ use proto::instar::peer::ProbeResponse;
 use proto::instar::v1::{RoundTrip, RoundTrips};
 use tokio::time::{timeout, timeout_at};
 
+use crate::raft::status::MemberStatus;
 use crate::raft::transport::client::Peers;
 
 /// The fastest counts: the first may have to open the connection.
@@ -28,8 +29,14 @@ pub async fn own(peers: &Peers) -> ProbeResponse {
     let others: Vec<u64> =
         membership.nodes().map(|(id, _)| *id).filter(|id| *id != member_id).collect();
     let measured = join_all(others.into_iter().map(|id| round_trip(peers, id))).await;
+    let round_trips = Some(RoundTrips { member_id, to: measured.into_iter().flatten().collect() });
+    ProbeResponse { round_trips, ..quick(status) }
+}
+
+/// Without round trips.
+pub fn quick(status: &MemberStatus) -> ProbeResponse {
     ProbeResponse {
-        round_trips: Some(RoundTrips { member_id, to: measured.into_iter().flatten().collect() }),
+        round_trips: None,
         is_serving: status.out_of_service().is_none() && status.disk.stall().is_none(),
         applied_index: status.applied_index(),
         uptime_ms: status.elapsed_ms(),

@@ -10,7 +10,8 @@ use instar_env::RarePath;
 use proto::instar::peer as pb;
 
 use crate::raft::state_machine::Snapshot;
-use crate::raft::transport::client::Peers;
+use crate::raft::transport::client::{PeerError, Peers};
+use crate::raft::transport::error::SnapshotError;
 use crate::raft::types::{self, DecodeError, Membership, Vote};
 
 /// Sorts members by preference as the source for a member in `zone`.
@@ -40,7 +41,7 @@ pub async fn fetch_delegated(
     zone: &str,
     (vote, header): (Vote, pb::SnapshotHeader),
     mut source_ids: Vec<u64>,
-) -> Result<Option<Snapshot>, DecodeError> {
+) -> Result<Option<Snapshot>, SnapshotError> {
     let last = header.last_log_id.ok_or(DecodeError::Missing("log id"))?;
     let membership = header.last_membership.ok_or(DecodeError::Missing("membership"))?;
     let membership = types::stored_membership_from_pb(membership)?;
@@ -57,6 +58,7 @@ pub async fn fetch_delegated(
                 RarePath::SnapshotDelegated.reached();
                 return Ok(Some(received.snapshot));
             }
+            Err(PeerError::Transfer(error @ SnapshotError::NoSpace { .. })) => return Err(error),
             Err(error) => {
                 let peer = format!("{id:x}");
                 tracing::warn!(peer, %error, "cannot fetch a snapshot; trying another member");

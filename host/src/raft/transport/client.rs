@@ -252,8 +252,19 @@ impl Peers {
 
     /// Asks a peer to measure its round trips.
     pub async fn probe(&self, peer_id: u64) -> Result<pb::ProbeResponse, PeerError> {
-        let request = pb::ProbeRequest { identity: Some(self.identity(peer_id)) };
+        let request = pb::ProbeRequest { identity: Some(self.identity(peer_id)), is_quick: false };
         Ok(self.client(peer_id, Purpose::Request)?.probe(request).await?.into_inner())
+    }
+
+    /// Whether a peer responds, is in service, and has no stalled disk. An older version can only
+    /// show that it responds.
+    pub async fn is_serving(&self, peer_id: u64) -> bool {
+        let request = pb::ProbeRequest { identity: Some(self.identity(peer_id)), is_quick: true };
+        let Ok(mut client) = self.client(peer_id, Purpose::Request) else { return false };
+        match client.probe(request).await {
+            Ok(response) => response.into_inner().is_serving,
+            Err(status) => status.code() == tonic::Code::Unimplemented,
+        }
     }
 
     /// Runs a query on the leader's state machine. `None` if it could not confirm its leadership.
@@ -308,12 +319,12 @@ impl Peers {
         fetched.inspect_err(|_| self.disconnect(peer_id, Purpose::Snapshot))
     }
 
-    /// Waits until a peer has not responded to probes for `limits::TRANSFER_STALL`.
+    /// Waits until a peer has not been serving for `limits::TRANSFER_STALL`.
     async fn wait_silent(&self, peer_id: u64) {
         let probe = || async {
             loop {
                 tokio::time::sleep(self.election_timeout).await;
-                if self.digests(peer_id, &[]).await.is_ok() {
+                if self.is_serving(peer_id).await {
                     return;
                 }
             }

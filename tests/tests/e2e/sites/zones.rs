@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
 use tests::cluster::{Cluster, Shape};
 use tests::ctl::Ctl;
 use tests::load::Ledger;
 use tests::needs_instar;
 use tests::wait::eventually;
+use tonic::metadata::MetadataValue;
 
 use super::{in_zones, purge_log, wait_for_leader};
 
@@ -65,5 +67,26 @@ pub async fn cluster_survives_the_loss_and_return_of_a_zone(ctx: TestContext) ->
     ledger.wait_progress(20).await?;
     ledger.stop_and_audit(&cluster.client(replica)).await?;
     cluster.wait_equal().await?;
+    check_transfer_rejects_no_read(&cluster).await?;
     Ok(Verdict::Passed)
+}
+
+/// The old leader knows no leader for a round trip, but must serve clients that require one.
+async fn check_transfer_rejects_no_read(cluster: &Cluster) -> Result<()> {
+    let (client, target) = (cluster.client(0), cluster.id(0, 2).await?);
+    let reading = async {
+        loop {
+            let get =
+                pb::RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
+            let mut request = tonic::Request::new(get);
+            request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+            if let Err(status) = client.kv.clone().range(request).await {
+                return status;
+            }
+        }
+    };
+    tokio::select! {
+        moved = client.move_leader(target) => moved.map(drop).context("the transfer failed"),
+        status = reading => Err(status).context("a read failed during the transfer"),
+    }
 }

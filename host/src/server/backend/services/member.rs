@@ -17,9 +17,11 @@ const FIRST_REVISION: u64 = 1;
 
 impl MemberBackend for NodeBackend {
     fn raft_status(&self) -> RaftStatus {
+        let leader = self.shared.node.raft.leader_id();
         RaftStatus {
             raft_term: self.raft_term(),
-            leader: self.shared.node.raft.leader_id().unwrap_or(0),
+            leader: leader.unwrap_or(0),
+            is_transferring: leader.is_none() && self.shared.node.status.is_leader_expected(),
             // Read first: see `MemberStatus::set_role`.
             is_replica: self.shared.node.status.is_replica(),
             is_learner: self.shared.node.raft.is_learner(),
