@@ -34,7 +34,7 @@ pub const CLIENT_SNAPSHOTS: usize = 4;
 pub const CLIENT_SNAPSHOT_RESERVE_BYTES: u64 = 64 << 20;
 
 /// The default of `--cache-bytes`. It is small, because the kernel's page cache holds the files.
-pub const CACHE_BYTES: usize = 80 << 20;
+pub const CACHE_BYTES: usize = 48 << 20;
 /// The default is at most the container's memory limit divided by this. The rest is for the key
 /// index, requests in flight and the page cache.
 pub const CACHE_MEMORY_DIVISOR: u64 = 8;

@@ -173,7 +173,7 @@ mod tests {
             caches.map(|caches| caches.total_bytes >> 20).map_err(|error| error.to_string())
         };
         let defaults = [None, Some(8_192), Some(256), Some(16)].map(|limit| mebibytes(0, limit));
-        assert_eq!(defaults, [Ok(80), Ok(80), Ok(32), Ok(8)]);
+        assert_eq!(defaults, [Ok(48), Ok(48), Ok(32), Ok(8)]);
         assert_eq!(mebibytes(200, Some(256)), Ok(200));
         assert!(mebibytes(256, Some(256)).is_err_and(|error| error.contains("memory limit")));
         assert!(mebibytes(7, None).is_err_and(|error| error.contains("at least 8388608")));

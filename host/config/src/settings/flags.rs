@@ -213,7 +213,7 @@ pub(super) static FLAGS: &[Flag] = &[
         Unsigned64,
         "0",
         "Total size (in bytes) of the caches for the database, the Raft log and watch events. At \
-         least 8 MiB. 0 means 80 MiB, or an eighth of the container's (cgroup's) memory limit if \
+         least 8 MiB. 0 means 48 MiB, or an eighth of the container's (cgroup's) memory limit if \
          that is less.",
     ),
     flag(
