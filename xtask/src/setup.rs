@@ -123,7 +123,7 @@ pub fn build_for_tests(targets: &[&str]) -> Result<(), String> {
 pub fn build_release(binaries: &[&str]) -> Result<PathBuf, String> {
     wasm_target()?;
     if binaries.contains(&"instar") && !release_directory().join("instar").exists() {
-        eprintln!("the first build compiles wasmtime, and takes about ten minutes on two cores");
+        eprintln!("the first build compiles wasmtime, and takes about 15 minutes on two cores");
     }
     let mut build = cargo();
     // The packages are always the same, so that the dependencies keep their features.
