@@ -18,6 +18,11 @@ use super::membership::ChangePolicy;
 use super::transport::client::LocalIdentity;
 use super::transport::connector::PeerConnector;
 
+/// The delays before replication is retried. They can be short, because it resumes only after the
+/// peer responds to a heartbeat. Without the cap they would double during each snapshot transfer,
+/// and delay the first entries after it.
+const BACKOFF: &str = "50ms 100ms ...100ms";
+
 /// The options that a member starts with.
 pub struct RaftOptions {
     pub own: LocalIdentity,
@@ -87,11 +92,20 @@ pub fn openraft_config(options: &RaftOptions) -> Result<Arc<Config>, StartError>
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_entries),
         // `retention` purges the log.
         max_in_snapshot_log_to_keep: u64::MAX,
-        // The backoff can be short: replication to a peer resumes only after it responds to a
-        // heartbeat.
-        backoff: "50ms 100ms".to_owned(),
+        backoff: BACKOFF.to_owned(),
         broadcast_submitted_on_append: Some(true),
         ..Config::default()
     };
     Ok(Arc::new(config.validate().map_err(Box::new)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backoff_does_not_grow() {
+        let config = Config { backoff: BACKOFF.to_owned(), ..Config::default() };
+        assert_eq!(config.build_backoff().take(20).max(), Some(Duration::from_millis(100)));
+    }
 }
