@@ -101,6 +101,10 @@ pub async fn cluster_that_split_from_etcd_is_not_joined(ctx: TestContext) -> Res
         cluster.promote(0, cluster.id(0, at).await?).await?;
     }
     wait_published(&cluster).await?;
+    // etcd saves that the promotions are committed only with a later entry.
+    for at in learners {
+        put(&cluster.members[at], "promoted", "").await?;
+    }
     cluster.kill_all();
     revert_directory(&mut cluster.members[0], &saved)?;
     replace(&mut cluster.members[0])?;
