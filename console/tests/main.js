@@ -32,6 +32,7 @@ const FLOWS = [
   components.shadowRunShowsDifferences,
   members.historyIsCompactedAndDefragmented,
   members.memberIsAddedPromotedAndRemoved,
+  members.replicaAndItsZoneAreShown,
   members.electionAndLostQuorumAreShown,
   members.watchResumesAfterItsMemberIsKilled,
 ];
