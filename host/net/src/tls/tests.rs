@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use instar_config::NameKind::{CommonName, Dns, Uri};
 use instar_config::{
     AllowedNames, CIPHER_SUITES, CertificateFiles, OwnCertificate, SelfSigned, TlsProtocol,
     TlsVersion, TransportSecurity,
@@ -21,7 +22,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
-use super::names::check_address;
+use super::names::{check_address, name_of};
 use super::trusted::Purpose;
 use super::*;
 
@@ -90,7 +91,7 @@ impl Authority {
             certificate: OwnCertificate::Files(own),
             trusted_ca_file: Some(self.path("ca")),
             authenticates_clients: true,
-            user_names: vec![instar_config::NameKind::CommonName],
+            user_names: vec![CommonName],
             ..TransportSecurity::default()
         }
     }
@@ -156,6 +157,30 @@ fn write_pem(path: &Path, label: &str, der: &[u8]) {
 fn append(path: &Path, other: &Path) {
     let both = [path, other].map(|each| std::fs::read_to_string(each).expect("a file"));
     std::fs::write(path, both.concat()).expect("a file");
+}
+
+#[tokio::test]
+async fn clients_are_allowed_by_uri_and_named_by_the_first_kind_that_they_have() {
+    let authority = Authority::new();
+    let with_uri = |name, uri: &str| {
+        let uri = SanType::URI(uri.try_into().expect("a URI"));
+        authority.sign(name, |params| params.subject_alt_names.push(uri))
+    };
+    let (inside, outside) = (with_uri("in", "spiffe://a/db/0"), with_uri("out", "spiffe://a/web"));
+    let plain = authority.sign("plain", |_| {});
+    let name = |files: &CertificateFiles, kinds| name_of(&certificate(&files.cert), kinds);
+    assert_eq!(name(&inside, &[Dns, Uri]).as_deref(), Some("localhost"));
+    assert_eq!(name(&inside, &[Uri, CommonName]).as_deref(), Some("spiffe://a/db/0"));
+    assert_eq!(name(&plain, &[Uri, CommonName]).as_deref(), Some("plain"));
+    assert_eq!(name(&plain, &[Uri]), None);
+
+    let acceptor = acceptor(&TransportSecurity {
+        allowed_names: AllowedNames::Uris(vec!["spiffe://a/db/*".to_owned()]),
+        ..authority.side(authority.sign("server", |_| {}))
+    });
+    for (client, is_allowed) in [(inside, true), (outside, false), (plain, false)] {
+        assert_eq!(handshake(&acceptor, &authority.side(client)).await.is_some(), is_allowed);
+    }
 }
 
 #[tokio::test]
