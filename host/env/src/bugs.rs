@@ -19,8 +19,6 @@ listed_enum! {
         CheckpointWithoutFsync,
         /// A defragmentation misses the writes that arrive while it copies.
         DefragmentationLosesWrites,
-        /// A restarted leader resumes its term (openraft's `enable_leader_restore`).
-        LeaderRestored,
         /// A new leader does not finish the membership change of its predecessor.
         JointConfigurationKept,
         /// A forwarded proposal is sent again although the leader may have accepted it.

@@ -1,6 +1,6 @@
 //! Consensus options, and the openraft settings derived from them.
 //!
-//! Some of openraft's defaults lose data. The settings that prevent this are here, each with its
+//! Every setting that differs from openraft's default, or that safety depends on, is here with its
 //! reason.
 
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use instar_config::{Placement, limits};
-use instar_env::{Bug, tunable};
+use instar_env::tunable;
 use openraft::{Config, SnapshotPolicy};
 
 use super::election::timer::Timing;
@@ -73,15 +73,14 @@ pub fn openraft_config(options: &RaftOptions) -> Result<Arc<Config>, StartError>
     let vote_timeout_ms = heartbeat_timeout_ms + limits::SLOW_PEER_ALLOWANCE.as_millis() as u64;
     let config = Config {
         cluster_name: format!("{:x}", options.own.cluster_id),
-        // `election::driver` runs the timers, so the next three settings only act as RPC timeouts.
+        // `election::driver` runs the timers, so the three durations only act as RPC timeouts.
         enable_tick: false,
+        enable_elect: false,
         heartbeat_interval: heartbeat_timeout_ms,
         election_timeout_min: vote_timeout_ms,
         election_timeout_max: vote_timeout_ms + 1,
-        // Never change this: the default loses acknowledged writes. A leader that crashes with an
-        // unsynced log tail and restarts at once would resume its term and reuse a log ID for a
-        // different entry (see the test `restarted_leader_does_not_reuse_log_ids`).
-        enable_leader_restore: Some(Bug::LeaderRestored.is_planted()),
+        // A restarted leader would campaign without a pre-vote, and depose its successor.
+        enable_leader_restore: Some(false),
         // A follower that has lost its log must not be mistaken for one that only lags.
         allow_log_reversion: None,
         // A leader without a quorum steps down instead.
@@ -92,7 +91,7 @@ pub fn openraft_config(options: &RaftOptions) -> Result<Arc<Config>, StartError>
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_entries),
         // `retention` purges the log.
         max_in_snapshot_log_to_keep: u64::MAX,
-        backoff: BACKOFF.to_owned(),
+        backoff: Some(BACKOFF.to_owned()),
         broadcast_submitted_on_append: Some(true),
         ..Config::default()
     };
@@ -105,7 +104,7 @@ mod tests {
 
     #[test]
     fn backoff_does_not_grow() {
-        let config = Config { backoff: BACKOFF.to_owned(), ..Config::default() };
+        let config = Config { backoff: Some(BACKOFF.to_owned()), ..Config::default() };
         assert_eq!(config.build_backoff().take(20).max(), Some(Duration::from_millis(100)));
     }
 }

@@ -13,7 +13,7 @@
 //! state machine is reached only through [`Apply`] and [`PeerHandler`].
 //!
 //! Only this module uses openraft. The safety settings in [`config`] must not be changed.
-//! docs/openraft.md lists the faults of the pinned version, and the guard against each.
+//! docs/openraft.md lists what Instar relies on in the pinned version.
 
 pub(crate) mod background;
 pub(crate) mod builder;
@@ -40,7 +40,6 @@ pub(crate) mod read;
 pub(crate) mod reconfigure;
 pub(crate) mod repair;
 pub(crate) mod retention;
-pub(crate) mod snapshot_install;
 pub(crate) mod state_machine;
 pub(crate) mod status;
 mod status_updater;

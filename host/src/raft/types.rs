@@ -33,7 +33,9 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
-    type Payload = EntryPayload<Command, u64, Member>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, Member>;
+    type Payload = EntryPayload<Command, Membership>;
     type Entry = openraft::Entry<LeaderId, Self::Payload>;
     type AsyncRuntime = openraft::impls::TokioRuntime;
     type Responder<T>
@@ -51,7 +53,7 @@ pub type LeaderId = leader_id_adv::LeaderId<u64, u64>;
 pub type LogId = openraft::LogId<LeaderId>;
 pub type Vote = openraft::Vote<LeaderId>;
 pub type Membership = openraft::Membership<u64, Member>;
-pub type StoredMembership = openraft::StoredMembership<LeaderId, u64, Member>;
+pub type StoredMembership = openraft::StoredMembership<LeaderId, Membership>;
 pub type Entry = openraft::alias::EntryOf<TypeConfig>;
 
 /// Identifies a command's waiter: one request of one process incarnation of one member.

@@ -76,8 +76,7 @@ pub async fn under_kills_and_pauses(ctx: TestContext) -> Result<Verdict> {
 /// still leads.
 ///
 /// Regression test for a stale read that the test above found with seed 10377112633558014431: an
-/// acknowledgement from before the pause confirmed a read from after it
-/// (see `raft/transport/append_acks.rs`).
+/// acknowledgement from before the pause confirmed a read from after it.
 pub async fn under_leader_pauses(ctx: TestContext) -> Result<Verdict> {
     let plan = ClusterSpec::new(ctx.subject, 3, &ctx.directory)
         .flag("heartbeat-interval", 50)

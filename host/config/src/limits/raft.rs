@@ -54,9 +54,8 @@ pub const STATE_STALL: Duration = Duration::from_secs(30);
 pub const APPLY_TASKS: usize = 16;
 /// Apply commands that Raft queues before it blocks.
 pub const APPLY_COMMANDS: u64 = 65_536;
-/// Notifications that Raft's tasks queue for it. Raft also notifies itself, and would deadlock on a
-/// full queue, so this must exceed the results of all apply commands and log writes in progress.
-pub const RAFT_NOTIFICATIONS: u64 = 2 * (APPLY_COMMANDS + LOG_TASKS as u64);
+/// Notifications that Raft's tasks queue for it before they wait.
+pub const RAFT_NOTIFICATIONS: u64 = 65_536;
 /// Steps of one background task, such as a compaction, that are in flight at once. With a round trip
 /// of 100 ms, they remove 48,000 revisions per second.
 pub const BACKGROUND_STEPS: usize = 32;

@@ -153,15 +153,19 @@ impl Elections {
         Ok(response)
     }
 
+    /// `is_transfer` says that a leader has asked the candidate to campaign.
     pub async fn vote(
         &self,
-        request: VoteRequest<TypeConfig>,
+        mut request: VoteRequest<TypeConfig>,
+        is_transfer: bool,
     ) -> Result<VoteResponse<TypeConfig>, Stopped> {
         if !self.can_vote() {
             return Ok(self.rejection(&request));
         }
-        if request.leadership_transfer {
+        if is_transfer {
             self.status.expect_leader(self.peers.election_timeout());
+            // The message does not name that leader. It would matter only for lease reads.
+            request.leadership_transfer_from = self.log.vote();
         } else {
             if self.timer().has_leader(Instant::now()) {
                 return Ok(self.rejection(&request));
@@ -170,6 +174,12 @@ impl Elections {
         }
         let response = self.raft.vote(request).await?;
         if response.vote_granted {
+            // Heartbeats and read requests report the log's vote as the highest one granted.
+            let recorded = self.log.vote().map(|vote| vote.leader_id);
+            assert!(
+                recorded >= Some(response.vote.leader_id),
+                "a vote is recorded before it is granted"
+            );
             *lock(&self.granted_vote) = Some(response.vote);
         }
         Ok(response)
@@ -261,6 +271,7 @@ impl Elections {
 
     /// Sends heartbeats for as long as this member leads in one term.
     async fn lead(&self, vote: Vote, membership: &MembershipChanger) -> Result<(), Stopped> {
+        debug_assert_eq!(vote.leader_id.node_id, self.peers.own_id(), "a leader has its own vote");
         let Timing { heartbeat_interval, election_timeout } = self.timing;
         let mut changes = self.raft.server_metrics();
         let mut acknowledged = None;
@@ -330,7 +341,8 @@ impl Elections {
             None => Vote::new(term + 1, NO_MEMBER),
         };
         let last_log_id = self.log.last_log_id();
-        self.raft.vote(VoteRequest { vote, last_log_id, leadership_transfer: true }).await.map(drop)
+        let leadership_transfer_from = Some(Vote { committed: true, ..own });
+        self.raft.vote(VoteRequest { vote, last_log_id, leadership_transfer_from }).await.map(drop)
     }
 
     /// This member cannot store a vote, so the others must form a quorum without it.

@@ -406,8 +406,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.read(start, end, usize::MAX)
     }
 
-    /// Only replication calls this. A stream that openraft has given up may still ask for purged
-    /// entries. An error would stop the member, so it gets none, and `transport` ends it.
+    /// Only replication calls this. openraft purges nothing that a stream is reading.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let max_bytes = tunable!(limits::APPEND_REQUEST_BYTES);
         // A lagging peer must not make this runtime wait for the disk. Only committed entries are
@@ -416,20 +415,11 @@ impl RaftLogReader<TypeConfig> for LogStore {
             let tail = self.tail();
             end.min(tail.first_index()).min(tail.committed.map_or(0, |last| last.index + 1))
         };
-        let is_purged = || start < self.shared.status.first_log_index();
-        let entries = if is_purged() {
-            Ok(Vec::new())
-        } else if start < file_end {
+        if start < file_end {
             let store = self.clone();
-            spawn_blocking(move || store.read(start, file_end, max_bytes)).await?
-        } else {
-            self.read(start, end, max_bytes)
-        };
-        if is_purged() {
-            RarePath::PurgedEntriesRead.reached();
-            return Ok(Vec::new());
+            return spawn_blocking(move || store.read(start, file_end, max_bytes)).await?;
         }
-        entries
+        self.read(start, end, max_bytes)
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use futures_util::{Stream, StreamExt, stream};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use prost::Message;
 use proto::instar::peer as pb;
 use tokio::sync::mpsc;
@@ -86,7 +86,7 @@ impl AppendService {
             let request = append_request(message).map_err(invalid)?;
             let result = match open.elections().heard_leader(request.vote) {
                 Ok(()) => Ok(heartbeats.accept(&request)),
-                Err(higher) => Err(StreamAppendError::HigherVote(higher)),
+                Err(higher) => Err(AppendError::HigherVote(higher)),
             };
             // If this member responded, the leader would count on it and might transfer leadership
             // to it.
@@ -192,14 +192,16 @@ pub fn append_request(
     Ok(request)
 }
 
-pub fn append_response(result: StreamAppendResult<TypeConfig>) -> pb::AppendResponse {
+pub fn append_response(result: AppendResult<TypeConfig>) -> pb::AppendResponse {
     use pb::append_response::{Appended, Result as Outcome};
     let response = match result {
         Ok(log_id) => {
             Outcome::Appended(Appended { log_id: log_id.as_ref().map(types::log_id_to_pb) })
         }
-        Err(StreamAppendError::Conflict(log_id)) => Outcome::Conflict(types::log_id_to_pb(&log_id)),
-        Err(StreamAppendError::HigherVote(vote)) => Outcome::HigherVote(types::vote_to_pb(&vote)),
+        Err(AppendError::Conflict { log_id, .. }) => {
+            Outcome::Conflict(types::log_id_to_pb(&log_id))
+        }
+        Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(types::vote_to_pb(&vote)),
     };
     pb::AppendResponse { result: Some(response), log_busy: false }
 }

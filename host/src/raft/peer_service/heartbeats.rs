@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use instar_storage::REPLACE_MEMBER;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::sync::watch;
 
 use crate::raft::state_machine::Raft;
@@ -65,7 +65,7 @@ async fn forward(
         };
         match raft.append_entries(request).await {
             // The member may also have lost votes, so resending the entries would not be safe.
-            Ok(AppendEntriesResponse::Conflict) => status.fail(format!(
+            Ok(Err(AppendError::Conflict { .. })) => status.fail(format!(
                 "its raft log lacks entry {}, which it has acknowledged to the leader: the data directory is an older \
                  copy, or the disk has lost writes; {REPLACE_MEMBER}",
                 heartbeat.acknowledged.map_or(0, |log_id| log_id.index)

@@ -46,7 +46,6 @@ use super::read::leader_client::LeaderClient;
 use super::read::leadership_check::{LeadershipCheck, ReadState};
 use super::reconfigure::changer::{Attempt, MembershipChanger};
 use super::reconfigure::wire as change_messages;
-use super::snapshot_install::SnapshotInstaller;
 use super::state_machine::{Raft, Snapshot, snapshot_of};
 use super::status::MemberStatus;
 use super::transport::client::{PeerError, Peers};
@@ -81,7 +80,6 @@ pub struct PeerService {
     leadership_check: Arc<LeadershipCheck>,
     identity_check: IdentityCheck,
     appends: AppendService,
-    snapshots: SnapshotInstaller,
     elections: Arc<Elections>,
     status: Arc<MemberStatus>,
     sync_scheduler: Arc<SyncScheduler>,
@@ -169,11 +167,8 @@ async fn reject_browsers(request: axum::extract::Request, next: Next) -> axum::r
 }
 
 pub fn vote_request(request: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, DecodeError> {
-    Ok(VoteRequest {
-        vote: types::vote_from_pb(request.vote)?,
-        last_log_id: types::optional_log_id_from_pb(request.last_log_id)?,
-        leadership_transfer: request.leader_transfer,
-    })
+    let vote = types::vote_from_pb(request.vote)?;
+    Ok(VoteRequest::new(vote, types::optional_log_id_from_pb(request.last_log_id)?))
 }
 
 fn vote_response(response: openraft::raft::VoteResponse<TypeConfig>) -> pb::VoteResponse {
@@ -210,7 +205,6 @@ impl PeerService {
             inputs.sync_scheduler.clone(),
         );
         Self {
-            snapshots: SnapshotInstaller::new(raft.clone()),
             raft,
             leadership_check: leader.leadership_check().clone(),
             identity_check,
@@ -248,11 +242,10 @@ impl PeerService {
         vote: Vote,
         snapshot: Snapshot,
     ) -> Result<Response<pb::SnapshotResponse>, Status> {
-        let installed = match self.elections.heard_leader(vote) {
-            Ok(()) => self.snapshots.install(vote, snapshot).await,
-            Err(higher) => Ok(higher),
+        let vote = match self.elections.heard_leader(vote) {
+            Ok(()) => self.raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?.vote,
+            Err(higher) => higher,
         };
-        let vote = installed.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(pb::SnapshotResponse { vote: Some(types::vote_to_pb(&vote)) }))
     }
 }
@@ -277,8 +270,9 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::VoteResponse>, Status> {
         let message = request.into_inner();
         self.admit(message.identity.as_ref())?;
-        let response =
-            self.elections.vote(vote_request(message).map_err(invalid)?).await.map_err(stopped)?;
+        let is_transfer = message.leader_transfer;
+        let request = vote_request(message).map_err(invalid)?;
+        let response = self.elections.vote(request, is_transfer).await.map_err(stopped)?;
         Ok(Response::new(vote_response(response)))
     }
 

@@ -31,8 +31,6 @@ pub enum PeerError {
     TimedOut(Duration),
     #[error("the peer does not answer heartbeats, or makes no progress")]
     Stalled,
-    #[error("the entries that the peer needs have been purged")]
-    Purged,
     #[error("it has not applied entry {0} yet")]
     Behind(u64),
     #[error("the peer did not get the snapshot from another member")]

@@ -20,8 +20,7 @@
 //! - Entries are only delayed, never reordered or dropped. To Raft this looks like a slow network.
 //!   No quorum is counted here.
 //! - A commit index is never delayed.
-//! - An empty request is omitted only if a request that ends at the same entry is still unsent. The
-//!   response to that one is newer than both, so it may confirm both (`append_acks`).
+//! - An empty request is omitted only if a request that ends at the same entry is still unsent.
 //!
 //! Without it, the benchmark `put-1` on three members uses about 30 % more CPU per put.
 
@@ -140,6 +139,10 @@ impl Follower {
         match &mut self.mode {
             Mode::Lazy { writes_left, .. } => {
                 RarePath::FollowerLazy.reached();
+                debug_assert!(
+                    self.held.back().is_none_or(|(last, _)| end_of(last) == request.prev_log_id),
+                    "held entries stay in order"
+                );
                 self.held.push_back((request, deadline));
                 match writes_left {
                     0 => self.mode = Mode::Eager,

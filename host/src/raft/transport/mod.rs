@@ -3,7 +3,6 @@
 //! [`client`] owns the connections and implements openraft's network traits. The other modules are
 //! its building blocks. Incoming requests are served by `raft::peer_service`.
 
-pub(crate) mod append_acks;
 pub(crate) mod client;
 pub(crate) mod connector;
 pub(crate) mod error;

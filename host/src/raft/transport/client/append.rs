@@ -1,33 +1,28 @@
 //! The pipelined stream of entries to one follower.
 //!
-//! Invariants:
-//! - Once the response stream has ended, no further request is taken from openraft. From then on
-//!   openraft may purge the entries, and needs the lock that its request stream holds.
-//! - A stream fails when it reaches purged entries. openraft can lose track of a stream and purge
-//!   what it needs, and would then send empty requests on it forever.
+//! Invariant: once the response stream has ended, no further request is taken from openraft. From
+//! then on openraft may purge the entries, and needs the lock that its request stream holds.
 
 use std::future::ready;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 
 use futures_util::{Stream, StreamExt, stream};
+use openraft::OptionalSend;
 use openraft::base::BoxStream;
 use openraft::errors::RPCError;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
-use openraft::{LogIdOptionExt, OptionalSend};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use prost::Message;
 use proto::instar::peer as pb;
 
 use super::connection::Connection;
 use super::{PeerError, Purpose};
 use crate::metrics::{Traffic, member_label, metrics};
-use crate::raft::transport::append_acks::AppendAcks;
 use crate::raft::transport::lazy_replication::{LazyReplication, Paced};
-use crate::raft::types::{self, DecodeError, TypeConfig, end_of};
+use crate::raft::types::{self, DecodeError, TypeConfig};
 
-type Results = BoxStream<'static, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+type Results = BoxStream<'static, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 /// Drops a stream that another task reads. hyper would keep a request body for as long as flow
 /// control blocks it.
@@ -69,21 +64,11 @@ impl Connection {
             peers.disconnect(target, Purpose::Append);
             PeerError::Stalled
         });
-        let (status, is_purged) = (self.peers.status().clone(), Arc::new(AtomicBool::new(false)));
-        let found = is_purged.clone();
-        let (owner, input) = Owner::new(input.take_while(move |request| {
-            let is_kept = request.prev_log_id.next_index() >= status.first_log_index();
-            found.store(!is_kept, Ordering::Relaxed);
-            ready(is_kept)
-        }));
-        let results = tokio::select! {
+        let (owner, input) = Owner::new(input);
+        let mut results = tokio::select! {
             opened = self.open_append_stream(input) => opened?,
             error = &mut reset => return Err(error),
         };
-        let mut results = results.chain(stream::poll_fn(move |_| {
-            let has_failed = is_purged.swap(false, Ordering::Relaxed);
-            Poll::Ready(has_failed.then(|| Err(PeerError::Purged.into())))
-        }));
         let mut open = Some((owner, reset));
         Ok(Box::pin(stream::poll_fn(move |cx| {
             let Some((_, reset)) = &mut open else { return Poll::Ready(None) };
@@ -101,22 +86,22 @@ impl Connection {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let (peers, target) = (self.peers.clone(), self.target);
-        let acks = Arc::new(AppendAcks::default());
-        let expected = acks.clone();
         let label = member_label(self.target);
         let to = [label.as_str()];
         let Traffic { sent_bytes, received_bytes } = metrics().peers.traffic(self.target);
         let failures = metrics().peers.sent_failures.with_label_values(&to);
         let lazy = LazyReplication::new(target, peers.lazy_permits.clone());
         let paced = Box::pin(lazy.clone().pace(input));
-        let mut requests = paced.map(move |Paced { request, is_deferrable }| {
-            let needs_response = expected.expect(end_of(&request), !request.entries.is_empty());
-            let mut message = append_request(&request, peers.identity(target));
-            message.unanswered = !needs_response;
-            message.unhurried = is_deferrable;
-            sent_bytes.inc_by(message.encoded_len() as u64);
-            message
-        });
+        let mut requests =
+            paced.enumerate().map(move |(number, Paced { request, is_deferrable })| {
+                let mut message = append_request(&request, peers.identity(target));
+                // An empty request only carries a commit index. For a single put, omitting its response
+                // saves a third of the messages. openraft backs off if a stream gets none at all.
+                message.unanswered = request.entries.is_empty() && number > 0;
+                message.unhurried = is_deferrable;
+                sent_bytes.inc_by(message.encoded_len() as u64);
+                message
+            });
         // After a failure, openraft backs off before producing a request, so connect only once
         // there is one.
         let Some(first) = requests.next().await else {
@@ -126,24 +111,17 @@ impl Connection {
         let responses =
             self.client(Purpose::Append)?.append(requests).await.map_err(PeerError::from);
         let responses = responses.inspect_err(|_| failures.inc())?.into_inner();
-        let results = responses.map(move |response| {
+        let flushes = self.flushes.clone();
+        Ok(Box::pin(responses.map(move |response| {
             let response = response.inspect_err(|_| failures.inc()).map_err(PeerError::from)?;
             received_bytes.inc_by(response.encoded_len() as u64);
-            Ok(append_result(response).map_err(PeerError::from)?)
-        });
-        let flushes = self.flushes.clone();
-        let forwarded = results.filter(move |result| {
-            let forward = match result {
-                Ok(Ok(matching)) => {
-                    flushes.acknowledged(*matching);
-                    lazy.acknowledged(*matching);
-                    acks.settle(*matching)
-                }
-                _ => true,
-            };
-            ready(forward)
-        });
-        Ok(Box::pin(forwarded))
+            let result = append_result(response).map_err(PeerError::from)?;
+            if let Ok(matching) = result {
+                flushes.acknowledged(matching);
+                lazy.acknowledged(matching);
+            }
+            Ok(result)
+        })))
     }
 }
 
@@ -165,15 +143,13 @@ pub(super) fn append_request(
 
 pub fn append_result(
     response: pb::AppendResponse,
-) -> Result<StreamAppendResult<TypeConfig>, DecodeError> {
+) -> Result<AppendResult<TypeConfig>, DecodeError> {
     use pb::append_response::Result as Outcome;
     Ok(match response.result.ok_or(DecodeError::Missing("result"))? {
         Outcome::Appended(appended) => Ok(types::optional_log_id_from_pb(appended.log_id)?),
         Outcome::Conflict(log_id) => {
-            Err(StreamAppendError::Conflict(types::log_id_from_pb(log_id)?))
+            Err(AppendError::Conflict { log_id: types::log_id_from_pb(log_id)?, hint: None })
         }
-        Outcome::HigherVote(vote) => {
-            Err(StreamAppendError::HigherVote(types::vote_from_pb(Some(vote))?))
-        }
+        Outcome::HigherVote(vote) => Err(AppendError::HigherVote(types::vote_from_pb(Some(vote))?)),
     })
 }

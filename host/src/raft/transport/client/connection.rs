@@ -12,8 +12,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use prost::Message;
@@ -28,7 +28,7 @@ use crate::raft::log::flush_callbacks::FlushCallbacks;
 use crate::raft::state_machine::{Snapshot, SnapshotData};
 use crate::raft::transport::peer_state::{PeerState, SentSnapshot};
 use crate::raft::transport::snapshot as snapshot_stream;
-use crate::raft::types::{self, Member, TypeConfig, Vote, end_of};
+use crate::raft::types::{self, Member, TypeConfig, Vote};
 
 /// Creates openraft's connections.
 pub struct Network {
@@ -94,7 +94,7 @@ impl Connection {
             identity: Some(self.peers.identity(self.target)),
             vote: Some(types::vote_to_pb(&request.vote)),
             last_log_id: request.last_log_id.as_ref().map(types::log_id_to_pb),
-            leader_transfer: request.leadership_transfer,
+            leader_transfer: request.leadership_transfer_from.is_some(),
         }
     }
 
@@ -120,7 +120,7 @@ impl Connection {
     async fn heartbeat(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
-    ) -> Result<StreamAppendResult<TypeConfig>, PeerError> {
+    ) -> Result<AppendResult<TypeConfig>, PeerError> {
         let label = member_label(self.target);
         let to = [label.as_str()];
         let election_timeout = self.peers.election_timeout();
@@ -263,14 +263,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let end = end_of(&request);
-        Ok(match self.heartbeat(&request).await? {
-            Ok(log_id) if log_id == end => AppendEntriesResponse::Success,
-            Ok(log_id) => AppendEntriesResponse::PartialSuccess(log_id),
-            Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
-            Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
-        })
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        Ok(self.heartbeat(&request).await?)
     }
 
     fn stream_append<'s, S>(
@@ -280,7 +274,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     ) -> BoxFuture<
         's,
         Result<
-            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
+            BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>,
             RPCError<TypeConfig>,
         >,
     >

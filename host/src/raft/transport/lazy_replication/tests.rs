@@ -13,7 +13,6 @@ use tokio::time::advance;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use super::*;
-use crate::raft::transport::append_acks::AppendAcks;
 use crate::raft::types::{Entry, LeaderId, Member, Membership, StoredMembership, Vote};
 
 const LEARNER: u64 = 9;
@@ -165,44 +164,35 @@ async fn quorum_and_learners_stay_eager() {
     }
 }
 
-/// Checks the invariants of this module and of `append_acks`, on which linearizable reads depend.
 #[tokio::test(start_paused = true)]
-async fn no_entry_is_lost_and_no_response_confirms_a_newer_request() {
+async fn no_entry_is_lost_and_no_commit_index_is_delayed() {
     let seed = std::env::var("INSTAR_SEED").ok().and_then(|seed| seed.parse().ok());
     let seed: u64 = seed.unwrap_or_else(rand::random);
     println!("INSTAR_SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let mut follower = Replication::to(2, &permits(3));
-    let acks = AppendAcks::default();
-    // The last index of each request, and the step at which it was produced or sent.
-    let (mut made, mut unanswered) = (BTreeMap::new(), VecDeque::new());
+    // The last index of each request that awaits a response.
+    let mut unanswered = VecDeque::new();
     let (mut received, mut sent_commit, mut saved) = (0, 0, 0);
-    for step in 0..20_000 {
+    for _ in 0..20_000 {
         let choice = random.random_range(0..20);
         let sent = match choice {
             0 => advance(TOO_LONG).map(|()| follower.sent()).await,
             1..10 => {
                 follower.committed = random.random_range(follower.committed..=follower.last);
-                let sent = follower.append(random.random_range(0..3));
-                made.insert(follower.last, step);
-                sent
+                follower.append(random.random_range(0..3))
             }
             _ => {
-                let Some((end, sent_at)) = unanswered.pop_front() else { continue };
+                let Some(end) = unanswered.pop_front() else { continue };
                 follower.lazy.acknowledged(Some(id(end)));
-                let is_forwarded = acks.settle(Some(id(end)));
-                assert!(
-                    !is_forwarded || made[&end] <= sent_at,
-                    "the response for {end} is too old"
-                );
                 continue;
             }
         };
         for Sent { previous, last, committed, is_deferrable } in sent {
             assert_eq!(previous, received);
             assert!(!is_deferrable || last <= follower.committed);
-            if acks.expect(Some(id(last)), last > previous) {
-                unanswered.push_back((last, step));
+            if last > previous {
+                unanswered.push_back(last);
             }
             (received, sent_commit, saved) = (last, committed, saved + u32::from(is_deferrable));
         }
