@@ -219,6 +219,7 @@ impl Retention {
                 left_behind.push((follower.index, peer));
             }
         }
+        assert!(through <= covered, "the state on disk covers what is purged");
         if through + 1 < first + tunable!(limits::LOG_PURGE_ENTRIES)
             && self.bytes_between(first.saturating_sub(1), through) < limits::LOG_PURGE_BYTES
         {

@@ -82,6 +82,10 @@ impl StateMachine {
             return Ok(());
         }
         let is_awaited = !responders.is_empty() && must_await_apply(&entries);
+        debug_assert!(
+            entries.windows(2).all(|pair| pair[0].log_id.index + 1 == pair[1].log_id.index),
+            "entries are applied in log order"
+        );
         self.wait_applied().await?;
         let timed = apply_time.map(|sender| (sender, Instant::now()));
         self.in_flight = Some(self.apply.apply(entries)?);

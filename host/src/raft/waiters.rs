@@ -125,6 +125,7 @@ impl<R> Ring<R> {
             self.slots.pop_front();
             self.first += 1;
         }
+        assert!(!self.slots.is_empty() || self.request_bytes == 0, "every waiter frees its bytes");
     }
 }
 

@@ -13,6 +13,10 @@ pub struct LogSizes {
 
 impl LogSizes {
     pub fn append(&mut self, index: u64, bytes: u64) {
+        debug_assert!(
+            self.samples.back().is_none_or(|(last, _)| *last <= index),
+            "indices increase"
+        );
         if self.samples.back().is_none_or(|(_, at)| self.appended_bytes - at >= SAMPLE_BYTES) {
             self.samples.push_back((index, self.appended_bytes));
         }

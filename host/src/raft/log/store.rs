@@ -307,6 +307,18 @@ impl Tail {
         }
     }
 
+    fn assert_invariants(&self) {
+        let Some(back) = self.entries.back() else {
+            assert_eq!(self.bytes, 0, "an empty tail has no size");
+            return;
+        };
+        assert_eq!(Some(back.log_id), self.last, "the tail ends where the log does");
+        let span = back.log_id.index + 1 - self.first_index();
+        assert_eq!(span, self.entries.len() as u64, "the tail is contiguous");
+        let purged_index = self.last_purged.map(|purged| purged.index);
+        assert!(purged_index < Some(self.first_index()), "the tail has no purged entry");
+    }
+
     fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), LogError> {
         let keep_through = last.map(|log_id| log_id.index);
         // Purged entries are committed too, even if the stored commit index lags.
@@ -323,6 +335,7 @@ impl Tail {
         self.last = last;
         self.sizes.truncate_after(keep_through.unwrap_or(0));
         self.flushed_index = self.flushed_index.min(keep_through.unwrap_or(0));
+        self.assert_invariants();
         Ok(())
     }
 
@@ -348,6 +361,7 @@ impl Tail {
         if self.last.is_none_or(|last| last.index < through.index) {
             self.last = Some(through);
         }
+        self.assert_invariants();
     }
 }
 
@@ -483,6 +497,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             tail.flushed_index = tail.flushed_index.max(self.shared.writer.flushed_index());
             tail.shrink(self.shared.cache_bytes);
+            tail.assert_invariants();
             tail.take_deferred_vote().as_ref().map(types::vote_to_row)
         };
         let is_small = entries.len() <= limits::LOG_INLINE_ENTRIES;

@@ -102,7 +102,9 @@ impl SyncScheduler {
 
     /// Called by the writer after `tasks` more tasks have reached the disk.
     pub fn wrote(&self, tasks: u64) {
-        self.tasks().written += tasks;
+        let mut counts = self.tasks();
+        counts.written += tasks;
+        assert!(counts.written <= counts.sent, "a task is counted before it is queued");
     }
 
     fn tasks(&self) -> MutexGuard<'_, Tasks> {

@@ -140,6 +140,7 @@ impl LogWriter {
             return Err(task);
         }
         let Ok(mut writer) = self.writer.try_lock() else { return Err(task) };
+        debug_assert_eq!(self.scheduler.queued(), 0, "only the Raft thread sends tasks");
         if writer.last_write_duration > limits::LOG_INLINE_WRITE_TIME {
             return Err(task);
         }
@@ -275,6 +276,10 @@ impl Writer {
         if self.failure.is_none()
             && let Some(index) = frame.last_index
         {
+            assert!(
+                index >= flushed_index || frame.batch.truncate_from.is_some(),
+                "only a truncation shortens the log on disk"
+            );
             self.flushed_index.store(index, Ordering::Release);
         }
         match frame.first_index_if_append_only() {
@@ -302,6 +307,11 @@ impl Frame {
             LogTask::Append { entries, vote, flushed } => {
                 self.batch.vote = vote.or(self.batch.vote.take());
                 for entry in &entries {
+                    let previous = self.batch.entries.last().map(|(index, _)| *index);
+                    assert!(
+                        previous.is_none_or(|previous| previous + 1 == entry.log_id.index),
+                        "entries are written in order"
+                    );
                     let row = types::entry_to_row(entry);
                     self.bytes += row.len();
                     self.last_index = Some(entry.log_id.index);

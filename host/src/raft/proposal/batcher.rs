@@ -60,10 +60,12 @@ impl Batcher {
         let in_flight = self.batches.proposals.load(Ordering::Acquire);
         let is_due = self.proposals.len() >= in_flight.min(limits::PROPOSAL_BATCH_COMMANDS)
             || now.saturating_duration_since(since) >= max_delay(in_flight);
-        is_due.then(|| {
-            self.since = None;
-            std::mem::take(&mut self.proposals)
-        })
+        if !is_due {
+            return None;
+        }
+        assert!(!self.proposals.is_empty(), "the timer runs only while proposals wait");
+        self.since = None;
+        Some(std::mem::take(&mut self.proposals))
     }
 
     /// Whether no proposal is pending or in flight.
@@ -92,7 +94,8 @@ impl Batcher {
 
 impl Drop for InFlightBatch {
     fn drop(&mut self) {
-        self.batches.proposals.fetch_sub(self.proposals, Ordering::AcqRel);
+        let before = self.batches.proposals.fetch_sub(self.proposals, Ordering::AcqRel);
+        assert!(before >= self.proposals, "a batch ends only once");
         self.batches.ended.notify_one();
     }
 }

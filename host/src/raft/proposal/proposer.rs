@@ -90,13 +90,11 @@ impl<R: Send + 'static> Proposer<R> {
         let mut batcher = Batcher::default();
         let mut drain: Option<oneshot::Sender<()>> = None;
         loop {
-            let is_drained = |_: &mut _| {
-                proposals.is_empty()
-                    && failed.is_empty()
-                    && retries.is_empty()
-                    && batcher.is_empty()
-            };
-            if let Some(drained) = drain.take_if(is_drained) {
+            let is_idle = proposals.is_empty() && failed.is_empty() && retries.is_empty();
+            if is_idle
+                && batcher.is_empty()
+                && let Some(drained) = drain.take()
+            {
                 // The caller may have timed out.
                 let _ = drained.send(());
             }
@@ -142,8 +140,12 @@ impl<R: Send + 'static> Proposer<R> {
         failures: &mpsc::UnboundedSender<Failure>,
         forwards: &Arc<Semaphore>,
     ) -> Vec<Proposal> {
-        let leader_id = self.status.leader_id_within(self.leader_timeout);
-        let Some(leader_id) = leader_id.filter(|_| !batch.is_empty()) else { return batch };
+        if batch.is_empty() {
+            return batch;
+        }
+        let Some(leader_id) = self.status.leader_id_within(self.leader_timeout) else {
+            return batch;
+        };
         if leader_id == self.peers.own_id() && self.raft.is_leader() {
             self.propose(batch, in_flight, failures).await;
             return Vec::new();

@@ -35,6 +35,7 @@ impl RetryQueue {
     pub fn add(&mut self, proposals: impl IntoIterator<Item = Proposal>, now: Instant) -> Rejected {
         let mut rejected = Rejected::default();
         for proposal in proposals {
+            assert_eq!(proposal.command.only_in_term, 0, "a retry would reorder a term's commands");
             if proposal.deadline <= now + DEADLINE_MARGIN {
                 rejected.late.push(proposal.command.origin);
                 continue;

@@ -340,6 +340,7 @@ impl MembershipChanger {
     /// Proposes the changes, provided that the membership is still the one that they were checked
     /// against.
     async fn propose(&self, changes: Changes, on: &StoredMembership) -> Attempt {
+        debug_assert!(self.change_lock.try_lock().is_err(), "changes are made one at a time");
         let takes_two_steps = matches!(changes, ChangeMembers::RemoveVoters(_));
         let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *on.log_id() };
         match self.raft.change_membership_if(changes, false, [unchanged]).await {

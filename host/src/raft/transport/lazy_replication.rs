@@ -65,6 +65,10 @@ impl LazyReplication {
     pub fn pace(self, requests: impl Stream<Item = Request> + Unpin) -> impl Stream<Item = Paced> {
         stream::unfold((self, requests.fuse()), |(pacer, mut requests)| async move {
             let paced = pacer.next(&mut requests).await?;
+            debug_assert!(
+                !paced.is_deferrable || end_of(&paced.request) <= paced.request.leader_commit,
+                "a follower may defer only entries that a quorum has persisted"
+            );
             pacer.follower().sent_commit = paced.request.leader_commit;
             Some((paced, (pacer, requests)))
         })
