@@ -4,6 +4,7 @@
 //! form cannot set headers, so the token is a field. A failed call never yields a complete
 //! response.
 
+use aws_lc_rs::digest::SHA256_OUTPUT_LEN;
 use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
 use http::header::{CONTENT_DISPOSITION, CONTENT_LENGTH};
@@ -14,7 +15,6 @@ use instar_config::limits;
 use percent_encoding::percent_decode;
 use prost::Message;
 use proto::etcdserverpb::SnapshotResponse;
-use ring::digest::SHA256_OUTPUT_LEN;
 use time::UtcDateTime;
 
 use crate::error::Error;

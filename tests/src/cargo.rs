@@ -3,7 +3,7 @@
 use std::process::Command;
 
 /// Prefixes of the variables that cargo sets for the test's own package. Build scripts that read
-/// them (ring's, for example) would see a change and rebuild all their dependents, which added
+/// them (aws-lc-sys's, for example) would see a change and rebuild all their dependents, which added
 /// seven minutes to the first test case.
 const PACKAGE_VARIABLE_PREFIXES: [&str; 2] = ["CARGO_MANIFEST_", "CARGO_PKG_"];
 

@@ -1,6 +1,6 @@
 //! The digest that identifies a Wasm component.
 
-use ring::digest::{SHA256, digest};
+use aws_lc_rs::digest::{SHA256, digest};
 
 /// The SHA-256 of a component.
 pub fn component_digest(component: &[u8]) -> [u8; 32] {

@@ -9,12 +9,12 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use bolt::Database;
 use instar_config::{Config, InitialCluster, Invocation as ServerInvocation, Url};
 use instar_etcd::backup::{Authentication, Backup, BackupError, ExtraSelection, OrphanedKey};
 use instar_etcd::restore::Restore;
 use instar_storage::NewMember;
-use ring::digest::{Context, SHA256};
 
 use super::{CHECKSUM_BYTES, SECTOR_BYTES, extra_buckets};
 use crate::command_line::Invocation;

@@ -5,9 +5,9 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::time::{Duration, Instant};
 
+use aws_lc_rs::digest::{Context, SHA256};
 use indicatif::{ProgressBar, ProgressStyle};
 use proto::etcdserverpb as pb;
-use ring::digest::{Context, SHA256};
 
 use super::{CHECKSUM_BYTES, SECTOR_BYTES};
 use crate::client::Client;

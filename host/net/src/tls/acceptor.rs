@@ -18,8 +18,8 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::algorithms::SUPPORTED;
 use super::names::{Rules, check_address, name_of};
+use super::protocol::SUPPORTED;
 use super::reload::Watched;
 use super::trusted::{self, Purpose};
 use super::{Authorities, CertificateError, ServerStream, files, protocol, self_signed};

@@ -64,7 +64,7 @@ pub(super) fn authorities(path: Option<&Path>) -> Result<Authorities, Certificat
     let (mut authorities, mut unusable) = (Authorities::default(), Vec::new());
     for certificate in certificates(path)? {
         if let Ok(parsed) = parse(&certificate)
-            && let Err(reason) = unsupported::check_trusted(&parsed)
+            && let Err(reason) = unsupported::check_key(&parsed)
         {
             let (path, subject) = (path.to_owned(), parsed.subject().to_string());
             unusable.push(CertificateError::Unsupported { path, subject, reason });

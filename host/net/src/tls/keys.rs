@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
-use p521::ecdsa::signature::Signer as _;
-use p521::pkcs8::{EncodePrivateKey, EncodePublicKey};
-use rustls::crypto::{KeyProvider, ring};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer};
+use rustls::crypto::{KeyProvider, aws_lc_rs};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{Signer, SigningKey};
 use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 use thiserror::Error;
@@ -34,7 +32,7 @@ pub(crate) fn check_pair(
     key: &PrivateKeyDer<'_>,
 ) -> Result<SignatureAlgorithm, PairError> {
     let certificate = parse(certificate).map_err(|_| PairError::Certificate)?;
-    unsupported::check_own_key(&certificate)?;
+    unsupported::check_key(&certificate)?;
     let key = load(key).map_err(|_| PairError::Key)?;
     match key.public_key().is_some_and(|public| public.as_ref() == certificate.public_key().raw) {
         true => Ok(key.algorithm()),
@@ -46,19 +44,7 @@ fn load(key: &PrivateKeyDer<'_>) -> Result<Arc<dyn SigningKey>, Error> {
     let der = key.secret_der();
     // As in Go, the contents decide the format, not the PEM label.
     let key = PrivateKeyDer::try_from(der).map_err(|reason| Error::General(reason.to_owned()))?;
-    ring::sign::any_supported_type(&key).or_else(|error| {
-        // ring rejects an EC key that omits its public half, as those from Java do.
-        let completed = p256::SecretKey::from_der(der)
-            .map(|key| key.to_pkcs8_der())
-            .or_else(|_| p384::SecretKey::from_der(der).map(|key| key.to_pkcs8_der()));
-        match (completed, p521::SecretKey::from_der(der)) {
-            (Ok(Ok(key)), _) => {
-                ring::sign::any_ecdsa_type(&PrivateKeyDer::Pkcs8(key.as_bytes().into()))
-            }
-            (_, Ok(key)) => Ok(Arc::new(P521(key.into())) as _),
-            _ => Err(error),
-        }
-    })
+    aws_lc_rs::sign::any_supported_type(&key)
 }
 
 /// Loads keys for rustls, and withholds their public halves. rustls would compare these with the
@@ -82,34 +68,5 @@ impl SigningKey for WithoutPublicKey {
 
     fn algorithm(&self) -> SignatureAlgorithm {
         self.0.algorithm()
-    }
-}
-
-#[derive(Debug, Clone)]
-struct P521(p521::ecdsa::SigningKey);
-
-impl SigningKey for P521 {
-    fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
-        offered.contains(&self.scheme()).then(|| Box::new(self.clone()) as _)
-    }
-
-    fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {
-        Some(self.0.verifying_key().to_public_key_der().ok()?.into_vec().into())
-    }
-
-    fn algorithm(&self) -> SignatureAlgorithm {
-        SignatureAlgorithm::ECDSA
-    }
-}
-
-impl Signer for P521 {
-    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        let signature: p521::ecdsa::DerSignature =
-            self.0.try_sign(message).map_err(|error| Error::General(error.to_string()))?;
-        Ok(signature.as_bytes().to_vec())
-    }
-
-    fn scheme(&self) -> SignatureScheme {
-        SignatureScheme::ECDSA_NISTP521_SHA512
     }
 }

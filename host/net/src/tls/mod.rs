@@ -7,7 +7,6 @@
 
 mod acceptor;
 mod adapted;
-mod algorithms;
 mod connector;
 mod der;
 mod files;

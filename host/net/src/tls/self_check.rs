@@ -45,7 +45,7 @@ fn check(path: &Path, purpose: Purpose, authorities: &Authorities) -> Result<(),
         unsupported::check_presented(&presented).map_err(|reason| refuse(&presented, reason))?;
         for trusted in authorities.trusted.iter().filter_map(|each| parse(each).ok()) {
             if trusted.subject().as_raw() == presented.issuer().as_raw() {
-                unsupported::check_trusted(&trusted).map_err(|reason| refuse(&trusted, reason))?;
+                unsupported::check_key(&trusted).map_err(|reason| refuse(&trusted, reason))?;
             }
         }
     }

@@ -25,8 +25,8 @@ use x509_parser::time::ASN1Time;
 use x509_parser::x509::X509Version;
 
 use super::adapted::{Adapted, OverOriginals};
-use super::algorithms::SUPPORTED;
 use super::names::{Reason, check_server_name, parse};
+use super::protocol::SUPPORTED;
 
 /// The trusted certificates from a CA file or from the system.
 #[derive(Debug, Default)]

@@ -7,32 +7,24 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::oid_registry::OID_X509_EXT_POLICY_CONSTRAINTS;
 use x509_parser::public_key::PublicKey;
 
-use super::{algorithms, der};
+use super::der;
+use super::protocol::SUPPORTED;
 
-/// The sizes of RSA keys that ring supports. It verifies with larger keys than it signs with.
+/// The sizes of RSA keys that the cryptography library supports.
 const RSA_MIN_BITS: usize = 2_048;
 const RSA_MAX_BITS: usize = 8_192;
-const RSA_MAX_SIGNING_BITS: usize = 4_096;
 
 /// What a certificate has that is not supported.
 #[derive(Debug, Error)]
 pub enum Unsupported {
-    #[error("an RSA key of {bits} bits, but only {RSA_MIN_BITS} to {max} bits are supported")]
-    RsaSize { bits: usize, max: usize },
+    #[error(
+        "an RSA key of {bits} bits, but only {RSA_MIN_BITS} to {RSA_MAX_BITS} bits are supported"
+    )]
+    RsaSize { bits: usize },
     #[error("a key that is not RSA, Ed25519, or ECDSA on P-256, P-384 or P-521")]
     KeyType,
     #[error("a critical policyConstraints extension, which is not supported")]
     PolicyConstraints,
-}
-
-/// Checks a certificate that this process signs with.
-pub(super) fn check_own_key(certificate: &X509Certificate<'_>) -> Result<(), Unsupported> {
-    check_key(certificate, RSA_MAX_SIGNING_BITS)
-}
-
-/// Checks a trusted certificate, whose extensions need not be understood.
-pub(super) fn check_trusted(certificate: &X509Certificate<'_>) -> Result<(), Unsupported> {
-    check_key(certificate, RSA_MAX_BITS)
 }
 
 /// Checks a certificate that is presented in a handshake.
@@ -40,22 +32,25 @@ pub(super) fn check_presented(certificate: &X509Certificate<'_>) -> Result<(), U
     let mut critical = certificate.iter_extensions().filter(|extension| extension.critical);
     match critical.any(|extension| extension.oid == OID_X509_EXT_POLICY_CONSTRAINTS) {
         true => Err(Unsupported::PolicyConstraints),
-        false => check_key(certificate, RSA_MAX_BITS),
+        false => check_key(certificate),
     }
 }
 
-fn check_key(certificate: &X509Certificate<'_>, max: usize) -> Result<(), Unsupported> {
+/// Checks only the key, which is enough for a trusted certificate: its extensions need not be
+/// understood.
+pub(super) fn check_key(certificate: &X509Certificate<'_>) -> Result<(), Unsupported> {
     let key = certificate.public_key();
     let kind = der::elements(key.raw).and_then(|parts| der::contents(parts.first()?));
-    let mut known = algorithms::SUPPORTED.all.iter().map(|each| each.public_key_alg_id());
+    let mut known = SUPPORTED.all.iter().map(|each| each.public_key_alg_id());
     match (known.find(|known| Some(known.as_ref()) == kind), key.parsed()) {
         (None, _) => Err(Unsupported::KeyType),
         (Some(kind), Ok(PublicKey::RSA(rsa))) if kind == alg_id::RSA_ENCRYPTION => {
-            // Like ring, count whole bytes.
-            let bits = 8 * rsa.modulus.iter().skip_while(|byte| **byte == 0).count();
-            match (RSA_MIN_BITS..=max).contains(&bits) {
+            let zeros = rsa.modulus.iter().take_while(|byte| **byte == 0).count();
+            let first = rsa.modulus.get(zeros).map_or(0, |byte| byte.leading_zeros() as usize);
+            let bits = 8 * (rsa.modulus.len() - zeros) - first;
+            match (RSA_MIN_BITS..=RSA_MAX_BITS).contains(&bits) {
                 true => Ok(()),
-                false => Err(Unsupported::RsaSize { bits, max }),
+                false => Err(Unsupported::RsaSize { bits }),
             }
         }
         _ => Ok(()),

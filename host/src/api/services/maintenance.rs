@@ -4,12 +4,12 @@ use std::fs::File;
 use std::io::Read;
 use std::pin::pin;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
 use instar_config::{ETCD_CLUSTER_VERSION, ETCD_VERSION, limits};
 use instar_env::thread::spawn_blocking;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::{Alarm, etcdserverpb as pb};
-use ring::digest::{Context, SHA256};
 
 use super::checks::{check_metadata, check_stream_metadata};
 use super::quota::quota_bytes;

@@ -163,7 +163,7 @@ async fn snapshot_ends_with_its_checksum() {
     assert_eq!((left, last.remaining_bytes), (0, 0));
     assert_eq!(
         last.blob,
-        ring::digest::digest(&ring::digest::SHA256, &vec![b's'; 1_300_000]).as_ref()
+        aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &vec![b's'; 1_300_000]).as_ref()
     );
     running.server.stop(Duration::ZERO);
 }

@@ -7,6 +7,7 @@
 
 use std::ops::ControlFlow;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
 use instar_config::limits::{MODULE_REQUEST_ID_MS, MODULE_REQUEST_TABLE_BYTES};
 use instar_storage::host_table::HOST_TABLE;
@@ -15,7 +16,6 @@ use prost::Message;
 use proto::after_prefix;
 use proto::instar::kv::Identity;
 use proto::instar::log::{CallRecord, CallRecordSize};
-use ring::digest::{Context, SHA256};
 
 use super::commands::{REQUEST, REQUEST_BY_TIME, REQUEST_SIZE, prefix};
 use super::target::Target;

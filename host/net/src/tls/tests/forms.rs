@@ -1,10 +1,10 @@
 //! Forms of keys and certificates that Go accepts. rcgen cannot produce most of them, so the tests
 //! bring their own signers, or change its output.
 
-use p521::ecdsa::signature::hazmat::PrehashSigner;
-use p521::pkcs8::{EncodePrivateKey, EncodePublicKey};
+use aws_lc_rs::encoding::{AsBigEndian, AsDer, EcPrivateKeyRfc5915Der};
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{self, EcdsaKeyPair, KeyPair as _};
 use rcgen::{CustomExtension, GeneralSubtree, NameConstraints};
-use ring::digest::{SHA256, SHA384, SHA512, digest};
 use rustls::pki_types::alg_id;
 
 use super::super::der::{self, SEQUENCE};
@@ -70,63 +70,83 @@ fn rsa_key(bits: usize) -> Vec<u8> {
     der::join(SEQUENCE, &[&algorithm, &der::join(BIT_STRING, &[&[0], &key])])
 }
 
+/// etcd's `--auto-tls` signs with P-521 and SHA-512, and other CAs mix curves and hashes.
 #[test]
-fn ca_may_use_any_curve_with_any_hash() {
+fn ca_may_mix_curves_and_hashes() {
     let authority = Authority::new();
     let own = certificate(&authority.sign("member", |_| {}).cert);
-    let hashes = [
-        (&SHA256, alg_id::ECDSA_SHA256),
-        (&SHA384, alg_id::ECDSA_SHA384),
-        (&SHA512, alg_id::ECDSA_SHA512),
-    ];
-    macro_rules! check {
-        ($curve:ident, $bytes:literal) => {
-            let key = $curve::ecdsa::SigningKey::from_slice(&[1; $bytes]).expect("a key");
-            let public = key.verifying_key().to_public_key_der().expect("a public key");
-            authority.replace_key(&authority.path("ca"), public.as_bytes());
-            let trusted = files::authorities(Some(&authority.path("ca"))).expect("a CA");
-            for (hash, id) in hashes {
-                for (suffix, is_valid) in [(&b""[..], true), (b"other", false)] {
-                    let algorithm = der::join(SEQUENCE, &[&id]);
-                    let own = rewritten(&own, (ALGORITHM, &algorithm), |signed| {
-                        let hash = digest(hash, &[signed, suffix].concat());
-                        let signature: $curve::ecdsa::DerSignature =
-                            key.sign_prehash(hash.as_ref()).expect("a signature");
-                        signature.as_bytes().to_vec()
-                    });
-                    let result = trusted.verify(&own.into(), &[], Purpose::Client, UnixTime::now());
-                    assert_eq!(result.is_ok(), is_valid, "{} bytes, {hash:?}: {result:?}", $bytes);
-                }
-            }
-        };
+    for (signing, id) in [
+        (&signature::ECDSA_P256_SHA256_ASN1_SIGNING, alg_id::ECDSA_SHA256),
+        (&signature::ECDSA_P384_SHA384_ASN1_SIGNING, alg_id::ECDSA_SHA384),
+        (&signature::ECDSA_P521_SHA256_ASN1_SIGNING, alg_id::ECDSA_SHA256),
+        (&signature::ECDSA_P521_SHA384_ASN1_SIGNING, alg_id::ECDSA_SHA384),
+        (&signature::ECDSA_P521_SHA512_ASN1_SIGNING, alg_id::ECDSA_SHA512),
+    ] {
+        let key = EcdsaKeyPair::generate(signing).expect("a key");
+        authority.replace_key(&authority.path("ca"), &public_key(&key));
+        let trusted = files::authorities(Some(&authority.path("ca"))).expect("a CA");
+        for (suffix, is_valid) in [(&b""[..], true), (b"other", false)] {
+            let algorithm = der::join(SEQUENCE, &[&id]);
+            let own = rewritten(&own, (ALGORITHM, &algorithm), |signed| {
+                let signature = key.sign(&SystemRandom::new(), &[signed, suffix].concat());
+                signature.expect("a signature").as_ref().to_vec()
+            });
+            let result = trusted.verify(&own.into(), &[], Purpose::Client, UnixTime::now());
+            assert_eq!(result.is_ok(), is_valid, "{signing:?}: {result:?}");
+        }
     }
-    check!(p256, 32);
-    check!(p384, 48);
-    check!(p521, 66);
+}
+
+/// The library cannot sign with the other combinations, but it verifies them.
+#[test]
+fn every_curve_is_verified_with_every_hash() {
+    for curve in [alg_id::ECDSA_P256, alg_id::ECDSA_P384, alg_id::ECDSA_P521] {
+        for hash in [alg_id::ECDSA_SHA256, alg_id::ECDSA_SHA384, alg_id::ECDSA_SHA512] {
+            let mut all = super::super::protocol::SUPPORTED.all.iter();
+            assert!(all.any(|it| it.public_key_alg_id() == curve && it.signature_alg_id() == hash));
+        }
+    }
+}
+
+fn public_key(key: &EcdsaKeyPair) -> Vec<u8> {
+    key.public_key().as_der().expect("a public key").as_ref().to_vec()
 }
 
 #[tokio::test]
 async fn private_keys_in_the_forms_of_go_and_java_work() {
     let authority = Authority::new();
     let own = authority.sign("member", |_| {});
-    let large = p521::SecretKey::from_slice(&[1; 66]).expect("a key");
-    let public = large.public_key().to_public_key_der().expect("a public key");
-    authority.replace_key(&own.cert, public.as_bytes());
+    let large = EcdsaKeyPair::generate(&signature::ECDSA_P521_SHA512_ASN1_SIGNING).expect("a key");
+    authority.replace_key(&own.cert, &public_key(&large));
     // As etcd's --auto-tls writes it.
-    write_pem(&own.key, "EC PRIVATE KEY", &large.to_sec1_der().expect("a key"));
+    let sec1: EcPrivateKeyRfc5915Der<'_> = large.private_key().as_der().expect("a key");
+    write_pem(&own.key, "EC PRIVATE KEY", sec1.as_ref());
     assert!(connects(&authority.side(own.clone())).await, "P-521");
-    write_pem(&own.key, "RSA PRIVATE KEY", large.to_pkcs8_der().expect("a key").as_bytes());
+    write_pem(&own.key, "RSA PRIVATE KEY", large.to_pkcs8v1().expect("a key").as_ref());
     Acceptor::new(&authority.side(own.clone()), "peer").expect("the PEM label is ignored");
 
-    let small = p256::SecretKey::from_slice(&[1; 32]).expect("a key");
-    let public = small.public_key().to_public_key_der().expect("a public key");
-    authority.replace_key(&own.cert, public.as_bytes());
-    let complete = small.to_pkcs8_der().expect("a key");
-    let parts = der::elements(complete.as_bytes()).expect("three parts");
-    let secret = der::join(SEQUENCE, &[b"\x02\x01\x01", &der::join(4, &[&[1; 32]])]);
+    let small = EcdsaKeyPair::generate(&signature::ECDSA_P256_SHA256_ASN1_SIGNING).expect("a key");
+    authority.replace_key(&own.cert, &public_key(&small));
+    let complete = small.to_pkcs8v1().expect("a key");
+    let parts = der::elements(complete.as_ref()).expect("three parts");
+    let scalar = small.private_key().as_be_bytes().expect("a key");
+    let secret = der::join(SEQUENCE, &[b"\x02\x01\x01", &der::join(4, &[scalar.as_ref()])]);
     let key = der::join(SEQUENCE, &[parts[0], parts[1], &der::join(4, &[&secret])]);
     write_pem(&own.key, "PRIVATE KEY", &key);
     assert!(connects(&authority.side(own)).await, "without the public key");
+}
+
+#[tokio::test]
+async fn key_exchange_is_post_quantum_as_in_etcd() {
+    let authority = Authority::new();
+    let side = authority.side(authority.sign("member", |_| {}));
+    let acceptor = acceptor(&side);
+    let connector = Connector::new(&side).expect("it can be used");
+    let (near, far) = duplex(1 << 16);
+    let (_, stream) =
+        tokio::join!(acceptor.accept(far, None), connector.connect("localhost", near));
+    let group = stream.expect("a handshake").get_ref().1.negotiated_key_exchange_group();
+    assert_eq!(group.map(|group| group.name()), Some(rustls::NamedGroup::X25519MLKEM768));
 }
 
 #[tokio::test]
@@ -231,7 +251,7 @@ fn unsupported_forms_are_refused_with_their_cause() {
         started.expect_err("it is refused").to_string()
     };
     let mut cases = Vec::new();
-    for (bits, cause) in [(1_024, "RSA key of 1024 bits"), (8_192, "only 2048 to 4096 bits")] {
+    for (bits, cause) in [(1_024, "RSA key of 1024 bits"), (16_384, "only 2048 to 8192 bits")] {
         let own = authority.sign("member", |_| {});
         authority.replace_key(&own.cert, &rsa_key(bits));
         cases.push((refusal(&authority.side(own)), cause));

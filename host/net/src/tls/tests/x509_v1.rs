@@ -1,7 +1,7 @@
 //! Version 1 client certificates. rcgen cannot produce them, so the tests strip the newer fields
 //! from its output.
 
-use rustls::crypto::ring;
+use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, DistinguishedName, SupportedProtocolVersion, version};
@@ -57,8 +57,7 @@ async fn user(
     credentials: &Credentials,
     version: &'static SupportedProtocolVersion,
 ) -> Option<String> {
-    #[expect(deprecated, reason = "a client with the keys and algorithms of plain ring")]
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(aws_lc_rs::default_provider());
     let key = PrivateKeyDer::from_pem_file(&credentials.key).expect("a key");
     let key = provider.key_provider.load_private_key(key).expect("it can be used");
     let identity = SingleCertAndKey::from(CertifiedKey::new(credentials.chain.clone(), key));

@@ -5,7 +5,6 @@
 //! its user must authenticate again after any change to users or permissions.
 
 mod keys;
-mod provider;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -33,7 +32,6 @@ impl Jwt {
     /// # Errors
     /// The sign method is unsupported, or a key is missing or does not fit the method.
     pub fn new(config: &JwtConfig) -> Result<Jwt, JwtError> {
-        provider::install();
         let method = &config.sign_method;
         let algorithm = method.parse().map_err(|_| JwtError::Method(method.clone()))?;
         Ok(Jwt { algorithm, keys: Keys::load(algorithm, config)?, ttl: config.ttl })

@@ -12,10 +12,10 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use proto::instar::kv::AuthUser;
-use ring::hmac;
 
 use super::Cluster;
 use super::last_used::{LastUsed, TokenId};

@@ -6,11 +6,11 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use instar_archive::job::Exported;
 use instar_archive::{Catalog, Object, Plan, Point, Target};
 use instar_config::limits;
 use instar_storage::{View, create_private};
-use ring::digest::{Context, SHA256};
 
 use super::replayer::{ReplayError, Replayer};
 use crate::apply::Replay;

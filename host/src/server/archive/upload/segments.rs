@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use instar_archive::envelope::write_field;
 use instar_archive::{Chain, Kind, Object};
@@ -13,7 +14,6 @@ use instar_env::{RarePath, Runtime, thread};
 use prost::Message;
 use proto::instar::log::host_command::Kind as Command;
 use proto::instar::log::{self as pb, entry::Payload};
-use ring::digest::{SHA256, digest};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::progress::Task;

@@ -6,18 +6,21 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use aws_lc_rs::signature::{
+    ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair,
+};
 use instar_config::JwtConfig;
 use instar_net::tls::PublicKey;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey};
+use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
+use x509_parser::der_parser::parse_der;
 use x509_parser::oid_registry::{
     OID_EC_P256, OID_KEY_TYPE_EC_PUBLIC_KEY, OID_NIST_EC_P384, OID_PKCS1_RSAENCRYPTION,
     OID_SIG_ED25519,
 };
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
-
-use super::provider;
 
 /// Why the JWT keys cannot be used. Each message starts with etcd's text.
 #[derive(Debug, thiserror::Error)]
@@ -73,7 +76,7 @@ impl Keys {
         if configured.is_some_and(|configured| configured != public) {
             return Err(JwtError::KeyMismatch);
         }
-        Ok(Keys { signing: Some(signing(private.secret_der())), verifying: verifying(&public) })
+        Ok(Keys { signing: Some(signing(&private)), verifying: verifying(&public) })
     }
 
     fn load_secret(config: &JwtConfig) -> Result<Keys, JwtError> {
@@ -99,12 +102,25 @@ fn read(path: &Path) -> Result<Vec<u8>, JwtError> {
     fs::read(path).map_err(|error| JwtError::File { path: path.to_owned(), error })
 }
 
-/// Returns the private key and the public key derived from it.
-fn parse_private(algorithm: Algorithm, pem: &[u8]) -> Option<(PrivateKeyDer<'static>, Vec<u8>)> {
-    let private = PrivateKeyDer::from_pem_slice(pem).ok()?;
-    let key = provider::signing_key(private.secret_der())?;
-    let public = raw_public_key(algorithm, &key.public_key()?)?;
-    Some((private, public))
+/// Returns the private key in the form that `jsonwebtoken` signs with, and its public key.
+fn parse_private(algorithm: Algorithm, pem: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+    let labelled = PrivateKeyDer::from_pem_slice(pem).ok()?;
+    // The contents decide the format, not the PEM label.
+    let private = PrivateKeyDer::try_from(labelled.secret_der()).ok()?;
+    let public = raw_public_key(algorithm, &any_supported_type(&private).ok()?.public_key()?)?;
+    let der = private.secret_der();
+    let as_pkcs8 = |curve| {
+        let pair = EcdsaKeyPair::from_private_key_der(curve, der).ok()?;
+        Some(pair.to_pkcs8v1().ok()?.as_ref().to_vec())
+    };
+    let signing = match (algorithm, &private) {
+        (Algorithm::ES256, _) => as_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING)?,
+        (Algorithm::ES384, _) => as_pkcs8(&ECDSA_P384_SHA384_FIXED_SIGNING)?,
+        (Algorithm::EdDSA, _) | (_, PrivateKeyDer::Pkcs1(_)) => der.to_vec(),
+        // The third field of PKCS #8 holds an RSA key in PKCS #1.
+        _ => parse_der(der).ok()?.1.as_sequence().ok()?.get(2)?.as_slice().ok()?.to_vec(),
+    };
+    Some((signing, public))
 }
 
 fn parse_public(algorithm: Algorithm, pem: &[u8]) -> Option<Vec<u8>> {

@@ -3,11 +3,11 @@
 use std::fs;
 use std::path::PathBuf;
 
-use ring::rand::SystemRandom;
-use ring::signature::{
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{
     ECDSA_P256_SHA256_ASN1_SIGNING, ECDSA_P384_SHA384_ASN1_SIGNING, EcdsaKeyPair, Ed25519KeyPair,
 };
-use rustls::crypto::ring::sign::any_supported_type;
+use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer};
 use tempfile::TempDir;
@@ -228,8 +228,9 @@ fn tokens_of_other_issuers_may_have_extra_fields() {
     let accepts = |header: Value, claims: &Value| {
         let encode = |json: &Value| BASE64_URL_SAFE_NO_PAD.encode(json.to_string());
         let signed = format!("{}.{}", encode(&header), encode(claims));
-        let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, b"secret");
-        let signature = BASE64_URL_SAFE_NO_PAD.encode(ring::hmac::sign(&key, signed.as_bytes()));
+        let key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, b"secret");
+        let signature =
+            BASE64_URL_SAFE_NO_PAD.encode(aws_lc_rs::hmac::sign(&key, signed.as_bytes()));
         jwt.verify_at(&format!("{signed}.{signature}"), NOW).is_some()
     };
     let mut claims = json!({ "username": "alice", "revision": 7.0, "aud": "etcd", "sub": [1] });
@@ -246,11 +247,12 @@ fn token_must_have_exactly_three_segments() {
     let jwt = Files::new("HS256").private(b"secret").read().expect("a key");
     let [header, claims] = [json!({ "alg": "HS256" }), json!({ "username": "a", "revision": 7 })]
         .map(|json| BASE64_URL_SAFE_NO_PAD.encode(json.to_string()));
-    let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, b"secret");
+    let key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, b"secret");
     for (signed, is_valid) in
         [(format!("{header}.{claims}"), true), (format!("{header}.x.{claims}"), false)]
     {
-        let signature = BASE64_URL_SAFE_NO_PAD.encode(ring::hmac::sign(&key, signed.as_bytes()));
+        let signature =
+            BASE64_URL_SAFE_NO_PAD.encode(aws_lc_rs::hmac::sign(&key, signed.as_bytes()));
         assert_eq!(jwt.verify_at(&format!("{signed}.{signature}"), NOW).is_some(), is_valid);
     }
 }
