@@ -11,7 +11,7 @@ pub fn on_test_build() -> Result<Command, String> {
     Ok(against(&setup::test_directory()))
 }
 
-/// Runs the cases against the binaries that `cargo install` would build.
+/// Runs the cases against the binaries that `cargo xtask install` builds.
 pub fn on_release_build() -> Result<Command, String> {
     setup::build_for_tests(&["--bins"])?;
     Ok(against(&setup::build_release(&["instar", "instarctl"])?))

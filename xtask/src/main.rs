@@ -10,6 +10,7 @@ mod dist;
 mod e2e;
 mod fuzz;
 mod go;
+mod install;
 mod kubernetes;
 mod library;
 mod manifests;
@@ -28,6 +29,8 @@ const USAGE: &str = "\
 usage: cargo xtask COMMAND [ARGUMENTS]
 
   serve [FLAGS]     build and run a member on 127.0.0.1:2379 (FLAGS: see `instar --help`)
+  install           build instar and instarctl, and copy them to ~/.cargo/bin, or with
+                    --root DIRECTORY to DIRECTORY/bin
   cluster           run three members on 127.0.0.1, ports 2379, 22379 and 32379
   test [STEP…]      run what CI runs: all linters, and the main tests of every area; --full adds
                     the slow tests, STEP selects steps of either tier, --list lists them
@@ -58,6 +61,7 @@ fn main() -> ExitCode {
     let rest: Vec<String> = arguments.filter(|argument| argument != "--").collect();
     let result = match command.as_deref() {
         Some("serve") => serve(&rest),
+        Some("install") => install::run(&rest),
         Some("cluster") => setup::build_server().and_then(|server| cluster::run(&server)),
         Some("test") => test::run(&rest),
         Some("compat") => compat::run(&rest),
