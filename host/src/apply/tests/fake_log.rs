@@ -57,7 +57,7 @@ impl Log {
         if first > last { Vec::new() } else { self.entries[first - 1..last].to_vec() }
     }
 
-    fn append(&mut self, payload: EntryPayload<Command, u64, Member>) -> u64 {
+    fn append(&mut self, payload: EntryPayload<Command, Membership>) -> u64 {
         let index = self.last_index() + 1;
         let log_id = LogId { leader_id: LeaderId { term: 1, node_id: 1 }, index };
         self.entries.push(openraft::Entry { log_id, payload });

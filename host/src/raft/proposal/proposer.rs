@@ -15,7 +15,7 @@ use futures_util::stream::BoxStream;
 use instar_config::limits;
 use instar_env::{Bug, RarePath, tunable};
 use openraft::errors::{ClientWriteError, Fatal};
-use openraft::raft::WriteResult;
+use openraft::raft::{WriteOption, WriteResult};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::batcher::{Batcher, InFlightBatch};
@@ -183,7 +183,8 @@ impl<R: Send + 'static> Proposer<R> {
                 |proposal: &Proposal| Command { time_ms, wall_time_ms, ..proposal.command.clone() };
             let commands: Vec<Command> = rest.iter().map(command).collect();
             // openraft runs its whole engine once per message, so send all commands in one.
-            let Ok(results) = self.raft.client_write_many(commands).await else {
+            let written = self.raft.client_write_many(commands, WriteOption::default()).await;
+            let Ok(results) = written else {
                 // openraft has stopped. `status_updater` reports the reason.
                 return;
             };

@@ -123,7 +123,7 @@ impl LeadershipCheck {
         match self.raft.get_read_linearizer(option).await {
             Ok(linearizer) => {
                 self.peers.status().quorum_clock.contact(Instant::now(), election_timeout);
-                let read_log_id = linearizer.read_log_id().log_id();
+                let read_log_id = *linearizer.read_log_id().log_id();
                 // An index from an earlier term could miss writes that were acknowledged in it.
                 assert_eq!(read_log_id.leader_id.node_id, self.peers.own_id());
                 Some(ReadState { term: read_log_id.leader_id.term, index: read_log_id.index })
