@@ -3,7 +3,7 @@
 mod archive;
 mod damage;
 mod s3;
-mod support;
+pub mod support;
 mod undo;
 
 use tests::case::Case;

@@ -15,6 +15,9 @@ pub const EXPECTED: &str = "expected.json";
 /// The contents of the archive: a data directory, and a backup of the same state.
 pub const DATA: &str = "data";
 pub const BACKUP: &str = "backup.db";
+/// The same two files for a cluster with a replica, a mount and archives: see `services`.
+pub const SERVICES_ARCHIVE: &str = "services.tar.xz";
+pub const SERVICES_EXPECTED: &str = "services.json";
 /// A release's folder is named after this many digits of its commit.
 const FOLDER_DIGITS: usize = 8;
 
@@ -56,17 +59,30 @@ impl Release {
         self.environment == Environment::OLDEST
     }
 
+    /// Whether it has replicas, zones, mounts, request IDs, the archive and `top`.
+    pub fn has_services(&self) -> bool {
+        self.environment >= Environment::V8
+    }
+
     /// What the release itself reported about its data.
-    pub fn expected(&self) -> Result<Value> {
-        let path = self.folder().join(EXPECTED);
+    pub fn expected(&self, file: &str) -> Result<Value> {
+        let path = self.folder().join(file);
         let text = fs::read_to_string(&path)
             .with_context(|| format!("read {}; see tests/releases/README.md", path.display()))?;
         Ok(serde_json::from_str(&text)?)
     }
 
-    /// Writes `DATA` and `BACKUP` to a directory.
-    pub async fn unpack(&self, into: &Path) -> Result<()> {
-        let archive = text(&self.folder().join(ARCHIVE));
+    pub async fn unpack(&self, file: &str, into: &Path) -> Result<()> {
+        let archive = text(&self.folder().join(file));
         Ctl::new("tar").in_directory(into).succeeds(&["-xJf", &archive]).await.map(drop)
+    }
+
+    /// Stores entries of a directory in the release's folder.
+    pub async fn pack(&self, file: &str, directory: &Path, entries: &[&str]) -> Result<()> {
+        fs::create_dir_all(self.folder())?;
+        // Logs, states and backups hold the same components. xz's largest window finds that.
+        let tar = Ctl::new("tar").in_directory(directory).env("XZ_OPT", "-9e");
+        let tar = tar.flags("--sort=name --owner=0 --group=0 --numeric-owner --mtime=@0 -cJf");
+        tar.flags(&[text(&self.folder().join(file))]).succeeds(entries).await.map(drop)
     }
 }

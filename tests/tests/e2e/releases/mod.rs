@@ -3,6 +3,7 @@
 mod contents;
 pub mod list;
 mod record;
+mod services;
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +17,7 @@ use tests::ctl::Ctl;
 use tests::wait::eventually;
 use tests::{needs_instar, needs_program};
 
-use self::list::{BACKUP, DATA, Release};
+use self::list::{ARCHIVE, BACKUP, DATA, EXPECTED, Release};
 use crate::backups::fixture::{self, Populated};
 use crate::upgrades::version::{applied_state_on_disk, is_finalised, plan};
 use crate::{releases, state_file};
@@ -24,11 +25,13 @@ use crate::{releases, state_file};
 pub const CASES: &[Case] = &tests::cases![
     releases::log_replays_to_the_recorded_digest: early,
     releases::backups_restore,
+    services::replica_mounts_and_archives_of_a_release_work,
     releases::values_are_packed_after_finalising: slow,
 ];
 /// Selects `RECORD_CASES`.
 pub const RECORD: &str = "INSTAR_RECORD";
-pub const RECORD_CASES: &[Case] = &tests::cases![record::release_writes_its_data];
+pub const RECORD_CASES: &[Case] =
+    &tests::cases![record::release_writes_its_data, services::release_writes_its_services];
 
 /// The prefix and number of the values that each release stores outside redb's leaf pages.
 const LARGE: &str = "large/";
@@ -37,7 +40,7 @@ const LARGE_VALUES: usize = 3;
 /// A member that has not started, and the directory with the release's files.
 async fn prepare(ctx: &TestContext, release: &Release) -> Result<Cluster> {
     let cluster = plan(ctx, 1, release.name()).prepare()?;
-    release.unpack(files(&cluster.members[0])).await?;
+    release.unpack(ARCHIVE, files(&cluster.members[0])).await?;
     Ok(cluster)
 }
 
@@ -57,7 +60,7 @@ async fn log_replays_to_the_recorded_digest(ctx: TestContext) -> Result<Verdict>
     needs_instar!(ctx);
     needs_program!("xz");
     for release in Release::all()? {
-        let expected = release.expected()?;
+        let expected = release.expected(EXPECTED)?;
         // A member refuses a data directory from another architecture.
         if expected["architecture"] != ARCHITECTURE {
             return Ok(Verdict::Skipped(format!("the data is for {}", expected["architecture"])));
@@ -104,7 +107,7 @@ async fn backups_restore(ctx: TestContext) -> Result<Verdict> {
 }
 
 async fn restore(ctx: &TestContext, release: &Release) -> Result<()> {
-    let (mut cluster, expected) = (prepare(ctx, release).await?, release.expected()?);
+    let (mut cluster, expected) = (prepare(ctx, release).await?, release.expected(EXPECTED)?);
     Ctl::instarctl()?.restore(&cluster, &files(&cluster.members[0]).join(BACKUP), &[]).await?;
     cluster.start_all().await?;
     fixture::log_in(&mut cluster).await?;

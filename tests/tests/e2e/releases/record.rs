@@ -6,7 +6,6 @@ use anyhow::{Result, ensure};
 use instar_config::ARCHITECTURE;
 use serde_json::json;
 use tests::case::{TestContext, Verdict};
-use tests::ctl::Ctl;
 
 use super::list::{ARCHIVE, BACKUP, DATA, EXPECTED};
 use super::{LARGE, LARGE_VALUES, contents};
@@ -46,14 +45,10 @@ pub async fn release_writes_its_data(ctx: TestContext) -> Result<Verdict> {
         "components": components,
     });
 
-    let folder = release()?.folder();
-    fs::create_dir_all(&folder)?;
-    fs::write(folder.join(EXPECTED), format!("{expected:#}\n"))?;
+    let release = release()?;
     fs::rename(&member.data_directory, ctx.directory.join(DATA))?;
-    // The log, the state and the backup hold the same components. xz's largest window finds that.
-    let tar = Ctl::new("tar").in_directory(&ctx.directory).env("XZ_OPT", "-9e");
-    let tar = tar.flags("--sort=name --owner=0 --group=0 --numeric-owner --mtime=@0 -cJf");
-    tar.succeeds(&[&tests::ctl::text(&folder.join(ARCHIVE)), DATA, BACKUP]).await?;
-    ctx.note(format!("wrote {}", folder.display()));
+    release.pack(ARCHIVE, &ctx.directory, &[DATA, BACKUP]).await?;
+    fs::write(release.folder().join(EXPECTED), format!("{expected:#}\n"))?;
+    ctx.note(format!("wrote {}", release.folder().display()));
     Ok(Verdict::Passed)
 }

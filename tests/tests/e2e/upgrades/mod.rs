@@ -75,7 +75,7 @@ async fn rolling_upgrade_under_load(ctx: TestContext) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// Finalises the upgrade. Replicas and zones are refused until then.
+/// Finalises the upgrade. Until then, replicas and zones are refused if the release lacks them.
 async fn finalise_with_placement(cluster: &mut Cluster, load: &mut Load) -> Result<()> {
     let (ctl, at) = (Current.ctl(&cluster.members[0])?, (cluster.leader().await? + 1) % 3);
     let client = cluster.client(0);
@@ -83,7 +83,7 @@ async fn finalise_with_placement(cluster: &mut Cluster, load: &mut Load) -> Resu
         async || Ok(client.cluster_status().await?.members.iter().any(|it| it.zone == "east"));
     cluster.members[at].flags.push("--zone=east".to_owned());
     load.restart(cluster, at, Current).await?;
-    if release()?.needs_finalising() {
+    if !release()?.has_services() {
         let add = format!("member add r --replica --peer-urls={}", cluster.members[0].peer_url());
         ctl.fails(&add, "replicas need a finalised upgrade").await?;
         cluster.members[at].wait_logged("no effect until the upgrade is finalised").await?;
@@ -125,7 +125,8 @@ async fn roll(
     let version = format!("runs Instar {}", env!("CARGO_PKG_VERSION"));
     ensure!(doctor.contains(&version), "doctor does not show the new version: {doctor}");
     let top = Current.ctl(&cluster.members[current])?.succeeds("top --once").await?;
-    ensure!(top.contains("is not included: it runs an older release"), "{top}");
+    let is_partial = top.contains("is not included: it runs an older release");
+    ensure!(is_partial != release()?.has_services(), "{top}");
     make_leader(cluster, first).await?;
     load.progress(ctx.scale).await.context("the replaced member leads")?;
     for at in [second, leader] {
