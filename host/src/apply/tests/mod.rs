@@ -9,6 +9,7 @@ mod failure_policies;
 mod fake_cluster;
 pub(crate) mod fake_log;
 mod faulty_machines;
+mod fuel_corpus;
 mod import_bench;
 mod large_deletes;
 mod module_alarms;

@@ -1,0 +1,68 @@
+;; A module of interface version 1 around a case. `call` returns the result of `$case`.
+(component
+  (core module $guest
+    ;; CASE
+    (export "memory" (memory 0))
+    (data (i32.const 100) "\80\00\00\00\04\00\00\00\84\00\00\00\01\00\00\00\01")
+    (data (i32.const 128) "case1")
+    (data (i32.const 204) "\28\00\00\00\08")
+    (func (export "realloc") (param i32 i32 i32 i32) (result i32) (i32.const 512))
+    (func (export "describe") (result i32) (i32.const 100))
+    (func (export "call") (param i32 i32 i32 i32 i64 i64 i64) (result i32)
+      (i64.store (i32.const 40) (call $case))
+      (i32.const 200))
+    (func (export "admit") (param i32 i32 i64 i64 i64) (result i32) unreachable)
+    (func (export "react") (param i32 i32 i64 i64 i64) unreachable))
+  (core instance $guest (instantiate $guest))
+  (alias core export $guest "memory" (core memory $memory))
+  (alias core export $guest "realloc" (core func $realloc))
+
+  (type $served-type (flags "call" "admit" "react"))
+  (export $served "served" (type $served-type))
+  (type $description-type (record
+    (field "name" string)
+    (field "version" string)
+    (field "serves" $served)))
+  (export $description "description" (type $description-type))
+  (type $moment-type (record
+    (field "index" u64)
+    (field "time-ms" u64)
+    (field "revision" u64)))
+  (export $moment "moment" (type $moment-type))
+  (type $rejection-type (record (field "code" u32) (field "message" string)))
+  (export $rejection "rejection" (type $rejection-type))
+  (type $put-operation-type (record
+    (field "key" (list u8))
+    (field "value" (list u8))
+    (field "lease" s64)))
+  (export $put-operation "put-operation" (type $put-operation-type))
+  (type $delete-operation-type (record
+    (field "key" (list u8))
+    (field "range-end" (option (list u8)))))
+  (export $delete-operation "delete-operation" (type $delete-operation-type))
+  (type $operation-type (variant (case "put" $put-operation) (case "delete" $delete-operation)))
+  (export $operation "operation" (type $operation-type))
+  (type $key-value-type (record
+    (field "key" (list u8))
+    (field "value" (list u8))
+    (field "create-revision" u64)
+    (field "mod-revision" u64)
+    (field "version" u64)
+    (field "lease" s64)))
+  (export $key-value "key-value" (type $key-value-type))
+  (type $event-type (record
+    (field "key" (list u8))
+    (field "current" (option $key-value))
+    (field "previous" (option $key-value))))
+  (export $event "event" (type $event-type))
+
+  (func (export "describe") (result $description)
+    (canon lift (core func $guest "describe") (memory $memory) (realloc $realloc)))
+  (func (export "call") (param "procedure" string) (param "argument" (list u8))
+    (param "moment" $moment) (result (result (list u8) (error $rejection)))
+    (canon lift (core func $guest "call") (memory $memory) (realloc $realloc)))
+  (func (export "admit") (param "operations" (list $operation)) (param "moment" $moment)
+    (result (result (error $rejection)))
+    (canon lift (core func $guest "admit") (memory $memory) (realloc $realloc)))
+  (func (export "react") (param "events" (list $event)) (param "moment" $moment)
+    (canon lift (core func $guest "react") (memory $memory) (realloc $realloc))))
