@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use host::api::{Build, ConsoleFile};
 use host::runtime::{BUILT_IN, BuiltInCode};
-use host::{panics, server};
+use host::{archive, machine_test, module_test, panics, server};
 use include_dir::{Dir, include_dir};
 use instar_config::{Config, Invocation, LogConfig, LogFormat, LogLevel, LogOutput, logging};
 
@@ -66,7 +66,7 @@ fn files_in(directory: &'static Dir<'static>) -> Vec<ConsoleFile> {
 
 /// Logging is not set up in this mode: a module's log lines are returned to its tests.
 fn test_module(component: &Path) -> ExitCode {
-    match server::test_module(component, io::stdin().lock(), io::stdout().lock()) {
+    match module_test::test_module(component, io::stdin().lock(), io::stdout().lock()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             print_error(&error);
@@ -83,7 +83,7 @@ fn test_machine(component: &Path) -> ExitCode {
     let Ok(log) = logging::set_up(&config).inspect_err(|error| print_error(error)) else {
         return ExitCode::FAILURE;
     };
-    let tested = server::test_machine(component, io::stdin().lock(), io::stdout().lock());
+    let tested = machine_test::test_machine(component, io::stdin().lock(), io::stdout().lock());
     log.flush();
     match tested.inspect_err(|error| print_error(error)) {
         Ok(()) => ExitCode::SUCCESS,
@@ -93,7 +93,7 @@ fn test_machine(component: &Path) -> ExitCode {
 
 /// The exit code reports whether the job's result was written. Logging is not set up.
 fn replay_archive() -> ExitCode {
-    match server::run_archive_job(io::stdin().lock(), io::stdout().lock()) {
+    match archive::run_archive_job(io::stdin().lock(), io::stdout().lock()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             print_error(&error);

@@ -5,23 +5,13 @@
 //! over first. Then come the state machine, the state, Raft, and finally the client API. Shutdown
 //! runs in reverse order.
 
-mod archive;
 mod backend;
-mod backup;
 mod bootstrap;
 mod ephemeral;
 mod error;
-mod machine_test;
-mod module_test;
-mod open_state;
 mod options;
-mod process;
 mod raft_thread;
 pub(crate) mod repair;
-mod systemd;
-mod takeover;
-mod takeover_error;
-mod temporary_file;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -32,24 +22,24 @@ use instar_config::{Config, PRODUCT_VERSION, limits};
 use instar_env::{Runtime, StopSignals, thread};
 use instar_storage::{Log, LogState, Views};
 
-use self::archive::{Archive, Source};
-pub use self::archive::{ReplayError, replay_archive, run_archive_job};
 use self::backend::{NodeBackend, Shared};
 use self::bootstrap::{check_first_start, check_name, open_files};
 use self::ephemeral::TemporaryDirectory;
 pub use self::error::ServerError;
-pub use self::machine_test::{MachineTestError, test_machine};
-pub use self::module_test::{ModuleTestError, test_module};
-use self::options::{api_settings, new_lessor, node_options, uploads, urls};
+use self::options::{api_settings, new_lessor, node_options, uploads};
 use self::raft_thread::{RaftStart, RaftThread};
 use self::repair::Repair;
 use crate::api::{self, Build, Listeners};
 use crate::apply::RecoveredState;
+use crate::archive::{Archive, Source};
 use crate::lease::{LeaseClient, Lessor, LessorLinks};
 use crate::node::Node;
 use crate::raft::PeerConnector;
 use crate::raft::error::ExitReason;
 use crate::scheduler::Scheduler;
+use crate::startup::settings::urls;
+use crate::startup::{StartupError, process, systemd};
+use crate::takeover;
 
 /// How long a removed member keeps running, so that it can respond to the client that removed it.
 const REMOVAL_GRACE: Duration = Duration::from_millis(250);
@@ -62,7 +52,7 @@ pub fn run(mut config: Config, build: Build, open_store: OpenStore) -> Result<()
     let _temporary = TemporaryDirectory::create(&config)?;
     let (clients, peers, connector) = bind(&mut config)?;
     let mut signals = StopSignals::default();
-    if takeover::run(&config, (&clients, &peers), &connector, &mut signals)?.is_break() {
+    if takeover::run(&config, &clients, &peers, &connector, &mut signals)?.is_break() {
         return Ok(());
     }
     let opened = open_files(&mut config, &connector, &mut signals)?;
@@ -74,7 +64,7 @@ pub fn run(mut config: Config, build: Build, open_store: OpenStore) -> Result<()
     if config.mlock {
         // Only after the engine has reserved its memory. Otherwise it would hit the lock limit and
         // fail with a misleading error.
-        process::lock_memory().map_err(ServerError::LockMemory)?;
+        process::lock_memory().map_err(StartupError::LockMemory)?;
     }
     check_name(&config, identity.member_id, &replica.state)?;
     let (views, machines) = (replica.views(), replica.machines.clone());

@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use instar_config::{ClusterState, Config, Discovery, Url};
+use instar_config::{ClusterState, Config, Discovery};
 use instar_storage::{DataDir, Identity};
 use proto::instar::v1::Uploads;
 
 use crate::api;
 use crate::lease::Lessor;
 use crate::node::NodeOptions;
-use crate::raft::{ChangePolicy, LocalIdentity, PeerConnector, RaftOptions};
+use crate::raft::{ChangePolicy, PeerConnector, RaftOptions};
 use crate::runtime::Machine;
+use crate::startup::settings::{local_identity, minimum_lease_ttl_s, urls};
 
 pub(super) fn api_settings(
     config: &Config,
@@ -97,25 +98,9 @@ fn bootstraps_cluster(config: &Config, identity: &Identity) -> bool {
         && config.member_id == identity.member_id
 }
 
-pub(super) fn local_identity(data: &DataDir) -> LocalIdentity {
-    let Identity { cluster_id, member_id, incarnation } = *data.identity();
-    LocalIdentity { cluster_id, member_id, data_incarnation: incarnation }
-}
-
-pub(super) fn urls(urls: &[Url]) -> Vec<String> {
-    urls.iter().map(ToString::to_string).collect()
-}
-
 pub(super) fn new_lessor(config: &Config, machine: &Machine) -> Lessor {
     let extension = Duration::from_millis(u64::from(config.election_timeout_ms));
     Lessor::new(&machine.description().tables, minimum_lease_ttl_s(config), extension)
-}
-
-/// As in etcd: 1.5 election timeouts, rounded up to whole seconds.
-pub(super) fn minimum_lease_ttl_s(config: &Config) -> i64 {
-    let ticks = config.election_timeout_ms / config.heartbeat_interval_ms.max(1);
-    let minimum_ms = u64::from(3 * ticks / 2) * u64::from(config.heartbeat_interval_ms);
-    minimum_ms.div_ceil(1_000) as i64
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use instar_storage::{DataDir, Log, LogState, Scrub, Views};
 use tokio::sync::oneshot;
 
 use super::error::ServerError;
-use super::{repair, takeover};
+use super::repair;
 use crate::api::{EtcdPeers, Listeners};
 use crate::apply::RecoveredState;
 use crate::lease::Lessor;
@@ -19,6 +19,7 @@ use crate::node::{LocalQueries, Node, NodeOptions};
 use crate::panics;
 use crate::raft::error::StartError;
 use crate::runtime::ComponentRegistry;
+use crate::takeover;
 
 /// The inputs of the Raft thread.
 pub(super) struct RaftStart {

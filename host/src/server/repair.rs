@@ -13,12 +13,12 @@ use instar_env::{RarePath, Runtime, StopSignals};
 use instar_storage::{AppliedState, DataDir, Log, LogState, State, StorageError, files};
 
 use super::error::ServerError;
-use super::open_state;
-use super::options::local_identity;
 use crate::apply::RecoveredState;
 use crate::metrics::metrics;
 use crate::node::Node;
 use crate::raft::{PeerConnector, RepairError, StartRepair};
+use crate::startup::settings::local_identity;
+use crate::startup::{StartupError, open_state};
 
 const DETECTED: &str = "the state is damaged; this member serves nothing until it has a peer's";
 const FAILED: &str = "the damaged state is not repaired yet; retrying";
@@ -85,8 +85,8 @@ impl Repair<'_> {
         log: &mut (Log, LogState),
     ) -> Result<Option<RecoveredState>, ServerError> {
         let damage = match self.load(&log.1) {
-            Err(ServerError::Storage(damage)) if damage.is_damage() => damage,
-            loaded => return loaded.map(Some),
+            Err(StartupError::Storage(damage)) if damage.is_damage() => damage,
+            loaded => return Ok(Some(loaded?)),
         };
         // Opened only for the peers' addresses. The log or the flags may also have them.
         let state = State::open(
@@ -95,10 +95,11 @@ impl Repair<'_> {
             &instar_storage::host_table::with_host_tables(&[]),
         );
         let applied_state = state.ok().map(|state| state.view().applied_state().clone());
-        self.replace(damage, log, applied_state.as_ref())?.map(|()| self.load(&log.1)).transpose()
+        let Some(()) = self.replace(damage, log, applied_state.as_ref())? else { return Ok(None) };
+        Ok(Some(self.load(&log.1)?))
     }
 
-    fn load(&self, log: &LogState) -> Result<RecoveredState, ServerError> {
+    fn load(&self, log: &LogState) -> Result<RecoveredState, StartupError> {
         let Config { machine_cache_dir, caches, .. } = self.config;
         let replica = open_state::open(self.data, machine_cache_dir.clone(), caches)?;
         let applied = replica.state.view().applied_state().applied.map(|applied| applied.index);

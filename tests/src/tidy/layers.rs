@@ -7,13 +7,14 @@ const HOST: &str = "host/src";
 
 /// The host's modules, highest first. A module may use those in later groups, but not the others
 /// of its own group.
-const LAYERS: [&[&str]; 9] = [
+const LAYERS: [&[&str]; 10] = [
     &["main"],
-    &["server"],
+    &["server", "module_test", "machine_test"],
+    &["takeover", "archive"],
     &["api"],
     &["load"],
     &["watch", "lease", "scheduler"],
-    &["node"],
+    &["node", "backup", "startup"],
     &["apply"],
     &["raft", "runtime"],
     &["metrics", "panics"],

@@ -1,13 +1,12 @@
 //! The operator's requests: membership, leadership and maintenance.
 
-use std::fs::File;
-
 use proto::etcdserverpb::StatusResponse;
 use proto::instar::v1::RoundTrips;
 
 use super::error::RequestError;
 use super::identity::IdentityBackend;
 use super::member::{MemberRecord, StatusBackend};
+pub use crate::backup::SnapshotFile;
 use crate::node::StatusRequests;
 use crate::raft::MembershipChange;
 use crate::scheduler::Slot;
@@ -56,11 +55,4 @@ pub enum PeerStatus {
     Unsupported,
     /// With the reason.
     Unreachable(String),
-}
-
-/// A complete snapshot, positioned at its start. The file is deleted when this is dropped.
-#[derive(Debug)]
-pub struct SnapshotFile {
-    pub file: File,
-    pub size_bytes: u64,
 }

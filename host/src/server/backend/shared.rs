@@ -9,10 +9,10 @@ use instar_storage::{StorageError, Views};
 
 use super::admin::reject;
 use crate::api::backend::RequestError;
+use crate::archive::Progress;
 use crate::node::Node;
 use crate::runtime::{CallError, ComponentRegistry, Fault, LocalFailure, QueryError};
 use crate::scheduler::Scheduler;
-use crate::server::archive::Progress;
 
 /// A gRPC status code that etcd's clients do not retry.
 const RESOURCE_EXHAUSTED: u32 = 8;

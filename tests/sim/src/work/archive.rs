@@ -89,7 +89,7 @@ fn replay(actor: &mut Actor, export: Option<(Target, std::path::PathBuf)>) -> Re
     let seed = actor.random.random();
     let replaying = std::thread::spawn(move || {
         libc_calls::simulate_entropy(seed);
-        let replayed = host::server::replay_archive(&job, &bucket, Some(cache), &mut |_| Ok(()));
+        let replayed = host::archive::replay_archive(&job, &bucket, Some(cache), &mut |_| Ok(()));
         replayed.map_err(|error| anyhow::anyhow!("{error}"))
     });
     replaying.join().expect("the replay does not panic").context("replay the archive")

@@ -10,6 +10,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use host::server::{self, ServerError};
+use host::startup::StartupError;
 use instar_config::{Config, Invocation};
 use tokio::sync::Notify;
 
@@ -268,7 +269,9 @@ impl Member {
             Err(ServerError::Join(_)) => true,
             Err(ServerError::Unrepaired { .. }) => self.may_be_damaged.get(),
             // A start repairs the state only once.
-            Err(ServerError::Storage(error)) if error.is_damage() && self.may_be_damaged.get() => {
+            Err(ServerError::Startup(StartupError::Storage(error)))
+                if error.is_damage() && self.may_be_damaged.get() =>
+            {
                 true
             }
             Err(_) => self.disk.has_failed.get(),

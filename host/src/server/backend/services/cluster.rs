@@ -9,13 +9,13 @@ use proto::instar::v1::RoundTrips;
 use crate::api::backend::{
     ClusterBackend, MaintenanceBackend, MemberRecord, PeerStatus, RequestError, SnapshotFile,
 };
+use crate::backup;
 use crate::metrics::metrics;
 use crate::node::StatusRequests;
 use crate::raft::{ChangeError, MembershipChange};
 use crate::scheduler::Slot;
 use crate::server::backend::node_backend::NodeBackend;
 use crate::server::backend::upgrade;
-use crate::server::backup;
 
 impl ClusterBackend for NodeBackend {
     async fn change_membership(

@@ -6,4 +6,5 @@ mod replay;
 mod upload;
 
 pub use replay::{ReplayError, replay_archive, run_archive_job};
-pub use upload::{Archive, Progress, Source};
+pub use upload::SettingsError;
+pub(crate) use upload::{Archive, Progress, Source};

@@ -19,11 +19,10 @@ use proto::instar::kv::request::Kind;
 use proto::instar::kv::{AuthUser, AuthUserQuery};
 use proto::instar::log as pb;
 
+use super::error::TakeoverError;
 use crate::apply::{RecoveredState, internal_request};
 use crate::runtime::{Entry, Machine};
-use crate::server::error::ServerError;
-use crate::server::open_state;
-use crate::server::takeover_error::TakeoverError;
+use crate::startup::open_state;
 
 /// What a replay needs, so that it can run on another thread.
 #[derive(Clone)]
@@ -37,13 +36,13 @@ pub struct Replay {
 
 impl Replay {
     /// Creates a durable staged directory with the state after the last entry.
-    pub fn run(&self, staged: &Staged, environment: Environment) -> Result<(), ServerError> {
+    pub fn run(&self, staged: &Staged, environment: Environment) -> Result<(), TakeoverError> {
         self.convert_database(staged, environment)?;
         let data = DataDir::open(staged.path(), self.identity)?;
         let RecoveredState { mut state, running, stall, .. } =
             open_state::open(&data, self.machine_cache_dir.clone(), &self.caches)?;
         if let Some((_, reason)) = stall {
-            return Err(TakeoverError::Machine(reason.to_string()).into());
+            return Err(TakeoverError::Machine(reason.to_string()));
         }
         for write in &self.etcd.writes {
             self.apply(write, &running.machine, &mut state)?;
@@ -63,7 +62,7 @@ impl Replay {
         &self,
         staged: &Staged,
         environment: Environment,
-    ) -> Result<(), ServerError> {
+    ) -> Result<(), TakeoverError> {
         let slots = pb::Slots {
             environment: environment.to_string(),
             architecture: ARCHITECTURE.to_owned(),
@@ -103,7 +102,7 @@ impl Replay {
         write: &Write,
         machine: &Machine,
         state: &mut State,
-    ) -> Result<(), ServerError> {
+    ) -> Result<(), TakeoverError> {
         let refused = |reason: &str| TakeoverError::from(MemberError::entry(write.index, reason));
         let view = state.view();
         let (before, auth_revision) =
@@ -113,13 +112,13 @@ impl Replay {
         let applied = machine.apply(state.overlay(), before.revision, &[entry]).map_err(failed)?;
         let outcome = applied.outcomes.first().ok_or_else(|| failed("an entry has no outcome"))?;
         if let Some(fault) = &outcome.fault {
-            return Err(refused(&format!("it exceeds a limit of Instar ({fault})")).into());
+            return Err(refused(&format!("it exceeds a limit of Instar ({fault})")));
         }
         let rejection = outcome.response.as_ref().err().map(|rejection| rejection.code);
         let (revision, digest) = (outcome.revision, before.digest ^ outcome.digest);
         let changed_keys = revision != before.revision;
         if let Some(reason) = write.ambiguity(Replayed { rejection, changed_keys, auth_revision }) {
-            return Err(refused(reason).into());
+            return Err(refused(reason));
         }
         state.commit(applied.overlay.into_writes(), AppliedState { revision, digest, ..before })?;
         Ok(state.flush_if_half_full()?)

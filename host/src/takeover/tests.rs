@@ -82,7 +82,7 @@ fn too_little_disk_space_is_refused_before_anything_changes() {
         assert!(contents(root) == before, "a file changed before the check");
         Ok(34 * MIB)
     };
-    let refusal = run_with(&config, (&none, &none), &connector, &mut signals, &too_little);
+    let refusal = run_with(&config, &none, &none, &connector, &mut signals, &too_little);
     let expected = format!(
         "it needs 35 MiB of free disk space in {}, which has 34 MiB; free some space, or start \
          etcd again and compact its history",

@@ -14,10 +14,9 @@ use instar_storage::{
 };
 
 use crate::apply::Replay;
+use crate::backup::SnapshotError;
 use crate::raft::types::{self, Entry};
-use crate::server::backup::SnapshotError;
-use crate::server::error::ServerError;
-use crate::server::open_state;
+use crate::startup::{StartupError, open_state};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ReplayError {
@@ -34,13 +33,13 @@ pub enum ReplayError {
     #[error("cannot replay the archive on this host: {0}")]
     Local(#[from] io::Error),
     #[error("cannot replay the archive on this host: {0}")]
-    State(Box<ServerError>),
+    State(Box<StartupError>),
     #[error(transparent)]
     Backup(#[from] SnapshotError),
 }
 
-impl From<ServerError> for ReplayError {
-    fn from(error: ServerError) -> Self {
+impl From<StartupError> for ReplayError {
+    fn from(error: StartupError) -> Self {
         Self::State(Box::new(error))
     }
 }
@@ -176,7 +175,7 @@ impl<'a> Replayer<'a> {
             Some(machine) => DataDir::begin(&path, identity, machine),
             None => DataDir::open(&path, identity),
         };
-        let data = data.map_err(ServerError::from)?;
+        let data = data.map_err(StartupError::from)?;
         State::replace(data.files(), &snapshot).map_err(|error| in_snapshot(base, error))?;
         fs::remove_file(snapshot)?;
         let recovered = open_state::open(&data, self.machine_cache.clone(), &Caches::default())?;

@@ -2,7 +2,7 @@
 
 /// Raises the open file limit to the hard limit, as Go's runtime does. Each client connection needs
 /// a descriptor.
-pub(super) fn raise_file_limit() {
+pub fn raise_file_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
     if limit.current == limit.maximum {
@@ -16,7 +16,7 @@ pub(super) fn raise_file_limit() {
 
 /// Locks current and future pages in memory on first use, because far more is reserved than is ever
 /// touched.
-pub(super) fn lock_memory() -> std::io::Result<()> {
+pub fn lock_memory() -> std::io::Result<()> {
     use rustix::mm::{MlockAllFlags, mlockall};
     Ok(mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)?)
 }

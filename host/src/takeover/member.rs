@@ -15,17 +15,16 @@ use proto::instar::peer::{AcceptedState, MembersResponse, TakeoverRecord, Takeov
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::error::TakeoverError;
 use super::notice::Notice;
 use super::replay::Replay;
 use super::survey::{Survey, client_urls};
 use crate::api::{EtcdCluster, EtcdPeers, Forwarder, Listeners};
 use crate::raft::takeover::{self, Exchange, RunningPeer, Step, TransferError};
 use crate::raft::{PeerConnector, RepairError, StartRepair};
-use crate::server::bootstrap::check_name_among;
-use crate::server::error::ServerError;
-use crate::server::options::{local_identity, minimum_lease_ttl_s, urls};
-use crate::server::systemd;
-use crate::server::takeover_error::TakeoverError;
+use crate::startup::checks::check_name_among;
+use crate::startup::settings::{local_identity, minimum_lease_ttl_s, urls};
+use crate::startup::systemd;
 
 pub struct Member<'a> {
     config: &'a Config,
@@ -50,9 +49,10 @@ impl<'a> Member<'a> {
         config: &'a Config,
         directory: &'a TakeoverDir,
         etcd: EtcdMember,
-        (clients, peers): (Listeners, Listeners),
+        clients: Listeners,
+        peers: Listeners,
         connector: &'a Arc<PeerConnector>,
-    ) -> Result<Self, ServerError> {
+    ) -> Result<Self, TakeoverError> {
         // The flags may name members that were added after this one's last entry.
         let flagged = config.initial_cluster.members.iter().filter(|it| it.name != config.name);
         let mut peer_urls: Vec<String> = flagged.flat_map(|it| urls(&it.peer_urls)).collect();
@@ -105,7 +105,7 @@ impl<'a> Member<'a> {
     }
 
     /// Returns the record once it names the state that the cluster starts from.
-    pub async fn run(mut self) -> Result<TakeoverRecord, ServerError> {
+    pub async fn run(mut self) -> Result<TakeoverRecord, TakeoverError> {
         while !self.record.is_chosen {
             let own = self.publish();
             let changed = self.exchange.changed();
@@ -214,18 +214,18 @@ impl<'a> Member<'a> {
         self.record.directory + 1
     }
 
-    fn clear_spare(&mut self) -> Result<(), ServerError> {
+    fn clear_spare(&mut self) -> Result<(), TakeoverError> {
         self.replayed_in = None;
         Ok(self.directory.keep_staged(&[self.record.directory])?)
     }
 
-    fn save(&mut self, record: TakeoverRecord) -> Result<(), ServerError> {
+    fn save(&mut self, record: TakeoverRecord) -> Result<(), TakeoverError> {
         self.directory.save(&record)?;
         self.record = record;
         Ok(())
     }
 
-    async fn replay(&mut self) -> Result<(), ServerError> {
+    async fn replay(&mut self) -> Result<(), TakeoverError> {
         self.clear_spare()?;
         let (replay, staged) = (self.replay.clone(), self.directory.staged(self.spare()));
         let (environment, started) = (self.exchange.environment(), Instant::now());
@@ -236,7 +236,7 @@ impl<'a> Member<'a> {
         Ok(())
     }
 
-    fn fence(&mut self) -> Result<(), ServerError> {
+    fn fence(&mut self) -> Result<(), TakeoverError> {
         self.forwarder.stop_forwarding();
         self.directory.fence()?;
         self.phase = Phase::Fenced;
@@ -244,7 +244,7 @@ impl<'a> Member<'a> {
         Ok(())
     }
 
-    async fn vote(&mut self, term: u64, voted_for: u64) -> Result<(), ServerError> {
+    async fn vote(&mut self, term: u64, voted_for: u64) -> Result<(), TakeoverError> {
         // Members that see different peers may both campaign. A random delay lets one of them win.
         if voted_for == self.replay.identity.member_id && self.record.term > 0 {
             sleep(limits::TAKEOVER_POLL_INTERVAL.mul_f64(rand::random())).await;
@@ -252,7 +252,7 @@ impl<'a> Member<'a> {
         self.save(TakeoverRecord { term, voted_for, ..self.record.clone() })
     }
 
-    async fn propose(&mut self, state: AcceptedState) -> Result<(), ServerError> {
+    async fn propose(&mut self, state: AcceptedState) -> Result<(), TakeoverError> {
         tracing::info!(term = state.term, index = state.last_index, "won the take-over election");
         if self.record.accepted.is_some() {
             return self.save(TakeoverRecord { accepted: Some(state), ..self.record.clone() });
@@ -263,7 +263,7 @@ impl<'a> Member<'a> {
         self.accept_spare(state)
     }
 
-    async fn fetch(&mut self, winner: u64, state: AcceptedState) -> Result<(), ServerError> {
+    async fn fetch(&mut self, winner: u64, state: AcceptedState) -> Result<(), TakeoverError> {
         self.clear_spare()?;
         let (staged, started) = (self.directory.staged(self.spare()), Instant::now());
         match self.exchange.fetch((winner, state.term), self.replay.identity, &staged).await {
@@ -281,13 +281,13 @@ impl<'a> Member<'a> {
         }
     }
 
-    fn accept_spare(&mut self, state: AcceptedState) -> Result<(), ServerError> {
+    fn accept_spare(&mut self, state: AcceptedState) -> Result<(), TakeoverError> {
         let (accepted, directory) = (Some(state), self.spare());
         self.save(TakeoverRecord { accepted, directory, ..self.record.clone() })?;
         self.clear_spare()
     }
 
-    async fn finish(&mut self) -> Result<(), ServerError> {
+    async fn finish(&mut self) -> Result<(), TakeoverError> {
         let state = self.record.accepted.as_ref().expect("only an accepted state is chosen");
         takeover::begin_log(&self.directory.staged(self.record.directory).files(), state)?;
         self.save(TakeoverRecord { is_chosen: true, ..self.record.clone() })?;
@@ -297,7 +297,10 @@ impl<'a> Member<'a> {
     }
 
     /// Copies the state of a cluster that is already running, and forwards clients meanwhile.
-    async fn join(&mut self, RunningPeer { url, cluster }: RunningPeer) -> Result<(), ServerError> {
+    async fn join(
+        &mut self,
+        RunningPeer { url, cluster }: RunningPeer,
+    ) -> Result<(), TakeoverError> {
         let identity = self.replay.identity;
         self.check_joinable(&cluster)?;
         let voters = cluster.members.iter().filter(|member| !member.is_learner);
@@ -327,18 +330,18 @@ impl<'a> Member<'a> {
                 sleep(limits::TAKEOVER_POLL_INTERVAL).await;
                 return Ok(());
             }
-            Err(error) => return Err(TakeoverError::Join(error).into()),
+            Err(error) => return Err(TakeoverError::Join(error)),
         }
         drop((log, data));
         self.fence()?;
         self.save(TakeoverRecord { directory: self.spare(), is_chosen: true, ..Default::default() })
     }
 
-    fn check_joinable(&self, cluster: &MembersResponse) -> Result<(), ServerError> {
+    fn check_joinable(&self, cluster: &MembersResponse) -> Result<(), TakeoverError> {
         let own_id = self.replay.identity.member_id;
-        check_support(&cluster.environment, &cluster.architecture).map_err(TakeoverError::from)?;
+        check_support(&cluster.environment, &cluster.architecture)?;
         if cluster.members.iter().all(|member| member.id != own_id) {
-            return Err(TakeoverError::from(MemberError::Removed).into());
+            return Err(MemberError::Removed.into());
         }
         let names: Vec<_> = cluster.members.iter().map(|it| (it.id, &*it.name)).collect();
         check_name_among(self.config, own_id, &names)?;
@@ -346,10 +349,10 @@ impl<'a> Member<'a> {
         // database has missed its promotion, and etcd can then have kept a quorum.
         let voters = self.replay.etcd.members.voter_ids();
         let demoted = cluster.members.iter().filter(|it| it.is_learner && voters.contains(&it.id));
-        match demoted.count() > voters.len() / 2 {
-            true => Err(TakeoverError::Split.into()),
-            false => Ok(()),
+        if demoted.count() > voters.len() / 2 {
+            return Err(TakeoverError::Split);
         }
+        Ok(())
     }
 }
 

@@ -14,8 +14,8 @@ use instar_storage::{View, create_private};
 
 use super::replayer::{ReplayError, Replayer};
 use crate::apply::Replay;
+use crate::backup::write_backup;
 use crate::raft::types::{self, Entry};
-use crate::server::backup::write_backup;
 
 pub fn run(
     replayer: &mut Replayer<'_>,

@@ -13,12 +13,12 @@ use proto::instar::log::PutTokenKey;
 
 use super::progress::Progress;
 use crate::apply::{Handle, TokenKey};
+use crate::backup::SpaceCheckedFile;
 use crate::metrics::metrics;
 use crate::node::Node;
 use crate::raft::clock::wall_time_ms;
 use crate::raft::{MemberStatus, ProposeError};
 use crate::runtime::ComponentRegistry;
-use crate::server::temporary_file::SpaceCheckedFile;
 
 /// After a failed upload, the next waits this many times as long as preparing it took. A full
 /// archive would otherwise keep a core busy.

@@ -18,8 +18,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use instar_archive::envelope::Recipients;
-use instar_archive::{OpenStore, Store};
+use instar_archive::envelope::{KeyError, Recipients};
+use instar_archive::{OpenStore, Store, StoreError};
 use instar_config::{ArchiveConfig, limits};
 use instar_env::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use instar_env::thread;
@@ -30,12 +30,20 @@ use self::progress::Task;
 use self::segments::Segments;
 pub use self::source::Source;
 use self::source::Uploader;
-use crate::server::error::ServerError;
 
 /// How often the lag is computed.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Compressing a whole state must not take the CPU from requests.
 const BASES_NICENESS: i32 = 10;
+
+/// Why the flags of the archive are invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum SettingsError {
+    #[error("--archive-url: {0}")]
+    Store(#[from] StoreError),
+    #[error("--archive-recipient: {0}")]
+    Key(#[from] KeyError),
+}
 
 /// An archive whose settings are valid. The store need not be reachable.
 pub struct Archive {
@@ -53,7 +61,7 @@ pub struct Archiver {
 }
 
 impl Archive {
-    pub fn open(config: &ArchiveConfig, open_store: OpenStore) -> Result<Self, ServerError> {
+    pub fn open(config: &ArchiveConfig, open_store: OpenStore) -> Result<Self, SettingsError> {
         let recipients = Recipients::parse(&config.recipients)?;
         let store = open_store(&config.url, config.instance_credentials)?;
         Ok(Self { config: config.clone(), store, recipients })

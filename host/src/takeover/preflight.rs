@@ -13,12 +13,12 @@ use instar_etcd::member::EtcdMember;
 use instar_storage::Identity;
 use instar_storage::takeover::TakeoverDir;
 
+use super::error::TakeoverError;
 use crate::api::{self, ServeError};
 use crate::runtime::Runtime;
-use crate::server::bootstrap::{check_cluster, check_name_among};
-use crate::server::error::ServerError;
-use crate::server::process::lock_memory;
-use crate::server::takeover_error::TakeoverError;
+use crate::startup::StartupError;
+use crate::startup::checks::{check_cluster, check_name_among};
+use crate::startup::process::lock_memory;
 
 /// Returns the free space on a directory's disk.
 pub type FreeBytes<'a> = &'a dyn Fn(&Path) -> io::Result<u64>;
@@ -28,7 +28,7 @@ pub fn check(
     directory: &TakeoverDir,
     etcd: &EtcdMember,
     free_bytes: FreeBytes,
-) -> Result<(), ServerError> {
+) -> Result<(), TakeoverError> {
     let EtcdMember { cluster_id, member_id, .. } = *etcd;
     check_cluster(config, &Identity { cluster_id, member_id, incarnation: [0; 16] }, true)?;
     let names: Vec<_> = etcd.members.present.values().map(|it| (it.id, &*it.name)).collect();
@@ -41,12 +41,12 @@ pub fn check(
 }
 
 /// A member that joins a running cluster makes no dry run, which would show this too.
-fn check_memory(config: &Config) -> Result<(), ServerError> {
+fn check_memory(config: &Config) -> Result<(), TakeoverError> {
     // It reserves its address space, which counts towards the limit on locked memory.
     let _engine = Runtime::new(None)?;
     if config.mlock {
         let tried = lock_memory().and_then(|()| Ok(rustix::mm::munlockall()?));
-        tried.map_err(ServerError::LockMemory)?;
+        tried.map_err(StartupError::LockMemory)?;
     }
     Ok(())
 }
@@ -56,23 +56,22 @@ fn check_rows_and_space(
     directory: &TakeoverDir,
     etcd: &EtcdMember,
     free_bytes: FreeBytes,
-) -> Result<(), ServerError> {
+) -> Result<(), TakeoverError> {
     let mut row_bytes = 0;
-    let counted = etcd.rows(&mut |_, key, value| {
+    etcd.rows(&mut |_, key, value| {
         row_bytes += (key.len() + value.len()) as u64;
         Ok(())
-    });
-    counted.map_err(TakeoverError::from)?;
-    let require = |on: &Path, path: &Path, needed: u64| match free_bytes(on)? {
-        free if free >= needed => Ok(()),
-        free => {
-            let (path, needed_mib) = (path.to_owned(), needed.div_ceil(1 << 20));
-            Err(ServerError::from(TakeoverError::NoSpace {
-                path,
-                needed_mib,
-                free_mib: free >> 20,
-            }))
+    })?;
+    let require = |on: &Path, path: &Path, needed: u64| {
+        let free = free_bytes(on)?;
+        if free >= needed {
+            return Ok(());
         }
+        Err(TakeoverError::NoSpace {
+            path: path.to_owned(),
+            needed_mib: needed.div_ceil(1 << 20),
+            free_mib: free >> 20,
+        })
     };
     let (reserve, (snap, _)) = (limits::TAKEOVER_DISK_RESERVE_BYTES, directory.etcd_directories());
     require(&snap, &config.data_dir, row_bytes * limits::TAKEOVER_DISK_PERCENT / 100 + reserve)?;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use instar_config::Caches;
 use instar_storage::{DataDir, State, files};
 
-use super::error::ServerError;
+use super::error::StartupError;
 use crate::apply::RecoveredState;
 use crate::runtime::{BUILT_IN, BuiltInCode, ComponentRegistry, Runtime};
 
@@ -21,7 +21,7 @@ pub fn open(
     data: &DataDir,
     shared_cache: Option<PathBuf>,
     caches: &Caches,
-) -> Result<RecoveredState, ServerError> {
+) -> Result<RecoveredState, StartupError> {
     let built_in = BuiltInCode::of_process();
     let runtime = match shared_cache {
         Some(directory) => Runtime::with_shared_cache(directory)?
@@ -58,7 +58,7 @@ pub fn open(
     if let Some(damage) = views.latest().damage() {
         return Err(damage.clone().into());
     }
-    replica.map_err(ServerError::State)
+    replica.map_err(StartupError::State)
 }
 
 #[cfg(test)]

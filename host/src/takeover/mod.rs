@@ -14,6 +14,7 @@
 //! - A waiting member changes no file, and a refusal before the fence leaves nothing behind.
 //! - The record is on disk before a peer learns of it, and names only a complete directory.
 
+mod error;
 mod member;
 mod notice;
 mod preflight;
@@ -32,31 +33,32 @@ use instar_env::{Runtime, StopSignals};
 use instar_etcd::member::{EtcdMember, Flags};
 use instar_storage::takeover::TakeoverDir;
 
+pub use self::error::TakeoverError;
 use self::member::Member;
 use self::preflight::FreeBytes;
-pub(super) use self::remaining::watch as watch_remaining;
-use super::error::ServerError;
-use super::takeover_error::TakeoverError;
+pub(crate) use self::remaining::watch as watch_remaining;
 use crate::api::Listeners;
 use crate::raft::PeerConnector;
 
 /// Does nothing unless the data directory is etcd's. Returns `Break` on a stop signal.
-pub(super) fn run(
+pub(crate) fn run(
     config: &Config,
-    listeners: (&Listeners, &Listeners),
+    clients: &Listeners,
+    peers: &Listeners,
     connector: &Arc<PeerConnector>,
     signals: &mut StopSignals,
-) -> Result<ControlFlow<()>, ServerError> {
-    run_with(config, listeners, connector, signals, &instar_storage::free_bytes)
+) -> Result<ControlFlow<()>, TakeoverError> {
+    run_with(config, clients, peers, connector, signals, &instar_storage::free_bytes)
 }
 
 fn run_with(
     config: &Config,
-    (clients, peers): (&Listeners, &Listeners),
+    clients: &Listeners,
+    peers: &Listeners,
     connector: &Arc<PeerConnector>,
     signals: &mut StopSignals,
     free_bytes: FreeBytes,
-) -> Result<ControlFlow<()>, ServerError> {
+) -> Result<ControlFlow<()>, TakeoverError> {
     if !TakeoverDir::is_needed(&config.data_dir) {
         return Ok(ControlFlow::Continue(()));
     }
@@ -66,10 +68,11 @@ fn run_with(
     if !record.is_chosen {
         let etcd = read(config, &directory, free_bytes)?;
         let runtime = Runtime::new()?;
-        let chosen = runtime.block_on(async {
+        let chosen: Result<_, TakeoverError> = runtime.block_on(async {
             let stop_signal = signals.listen()?;
-            let listeners = (clients.try_clone()?, peers.try_clone()?);
-            let member = Member::start(config, &directory, etcd, listeners, connector)?;
+            let clients = clients.try_clone()?;
+            let peers = peers.try_clone()?;
+            let member = Member::start(config, &directory, etcd, clients, peers, connector)?;
             tokio::select! {
                 chosen = member.run() => chosen.map(Some),
                 () = stop_signal => Ok(None),
@@ -96,11 +99,11 @@ fn read(
     config: &Config,
     directory: &TakeoverDir,
     free_bytes: FreeBytes,
-) -> Result<EtcdMember, ServerError> {
+) -> Result<EtcdMember, TakeoverError> {
     let (snap, wal) = directory.etcd_directories();
     let flags =
         Flags { max_learners: config.max_learners, force_new_cluster: config.force_new_cluster };
-    let etcd = EtcdMember::read(&snap, &wal, flags).map_err(TakeoverError::from)?;
+    let etcd = EtcdMember::read(&snap, &wal, flags)?;
     tracing::info!(
         member = format!("{:x}", etcd.member_id),
         cluster = format!("{:x}", etcd.cluster_id),

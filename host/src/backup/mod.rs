@@ -11,8 +11,10 @@
 //! If the disk lacks space, the error tells the client to use another member.
 
 mod extra_buckets;
+mod temporary_file;
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::{self, BufWriter, Seek, Write};
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -22,8 +24,7 @@ use instar_storage::backup::{AUTH_BUCKETS, META, Place, TABLE_BUCKETS, place_of_
 use instar_storage::{StorageError, TableId, Tables, View};
 use thiserror::Error;
 
-use super::temporary_file::SpaceCheckedFile;
-use crate::api::backend::SnapshotFile;
+pub(crate) use self::temporary_file::SpaceCheckedFile;
 use crate::raft::{self, MemberRecord};
 
 /// etcd's buckets, in the order in which they are written.
@@ -39,6 +40,13 @@ const BUCKETS: [&str; 10] = [
     "authUsers",
     "authRoles",
 ];
+
+/// A complete snapshot, positioned at its start. The file is deleted when this is dropped.
+#[derive(Debug)]
+pub struct SnapshotFile {
+    pub file: File,
+    pub size_bytes: u64,
+}
 
 /// Why a backup could not be written.
 #[derive(Debug, Error)]

@@ -5,10 +5,16 @@ use std::path::PathBuf;
 use instar_config::Unsupported;
 use instar_etcd::member::MemberError;
 
+use crate::api::ServeError;
 use crate::raft::RepairError;
+use crate::startup::StartupError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum TakeoverError {
+    #[error(transparent)]
+    Startup(StartupError),
+    #[error(transparent)]
+    Serve(#[from] ServeError),
     #[error("cannot take over etcd's data: {0}")]
     Etcd(#[from] MemberError),
     #[error(
@@ -32,4 +38,13 @@ pub enum TakeoverError {
          on memory and address space"
     )]
     Machine(String),
+}
+
+impl<E> From<E> for TakeoverError
+where
+    StartupError: From<E>,
+{
+    fn from(error: E) -> Self {
+        Self::Startup(error.into())
+    }
 }
