@@ -205,7 +205,7 @@ impl Applier {
     pub(super) fn tick(&mut self) {
         // The caller of a failed task may only retry it, so report the failure here too.
         if let Some(failure) = self.state.failure() {
-            self.raft.status.storage_failed(failure);
+            self.raft.status.exit.storage_failed(failure);
         }
         if self.until_resumption() == Some(Duration::ZERO) {
             let before = self.applied_index();
@@ -215,7 +215,7 @@ impl Applier {
         if self.until_save() == Some(Duration::ZERO) {
             match self.state.save_derived_step() {
                 Ok(()) => self.unpersisted.add(0),
-                Err(error) => self.raft.status.storage_failed(&error),
+                Err(error) => self.raft.status.exit.storage_failed(&error),
             }
             self.last_save = Instant::now();
         }
@@ -228,7 +228,7 @@ impl Applier {
             && let Err(error) = self.start_checkpoint()
         {
             if self.damage().is_none() {
-                self.raft.status.fail(error.to_string());
+                self.raft.status.exit.fail(error.to_string());
             }
             // Do not retry: every later task fails with the same error.
             self.unpersisted = Unpersisted::default();
@@ -285,11 +285,12 @@ impl Applier {
     pub(super) fn apply(&mut self, entries: Vec<Entry>) -> io::Result<()> {
         self.unpersisted.add(entries.len() as u64);
         // openraft would notice the error only with the next batch.
-        self.apply_or_skip(entries).inspect_err(|error| self.raft.status.fail(error.to_string()))
+        self.apply_or_skip(entries)
+            .inspect_err(|error| self.raft.status.exit.fail(error.to_string()))
     }
 
     fn apply_or_skip(&mut self, mut entries: Vec<Entry>) -> io::Result<()> {
-        if let Some(why) = self.raft.status.out_of_service() {
+        if let Some(why) = self.raft.status.service.out_of_service() {
             self.skip(&entries, why);
             return Ok(());
         }
@@ -320,7 +321,7 @@ impl Applier {
     /// If the state is damaged, takes this member out of service and returns the reason.
     fn damage(&self) -> Option<OutOfService> {
         self.raft.status.set_damaged(self.state.damage()?);
-        self.raft.status.out_of_service()
+        self.raft.status.service.out_of_service()
     }
 
     /// Applies `entries`. On failure, the vector holds those that were not applied.
@@ -340,7 +341,7 @@ impl Applier {
             let (execution, modules) = dispatch::execute(
                 self.context(),
                 &self.active.modules,
-                &self.raft.status,
+                &self.raft.status.members,
                 deferred_reads::before_compaction(entries),
             )?;
             timer.observe_duration();
@@ -443,7 +444,7 @@ impl Applier {
         if all {
             self.outputs.waiters.reset();
         } else if let Err(error) = self.outputs.waiters.applied(view, rows, outcomes) {
-            self.raft.status.storage_failed(&error);
+            self.raft.status.exit.storage_failed(&error);
         }
     }
 
@@ -510,7 +511,7 @@ impl Applier {
         for entry in entries {
             if let Some(membership) = types::membership(entry) {
                 let next = StoredMembership::new(Some(entry.log_id), membership.clone());
-                let before = || (*self.raft.status.applied_membership()).clone();
+                let before = || (*self.raft.status.members.applied()).clone();
                 changed.get_or_insert_with(before).advance(next);
             }
         }
@@ -519,11 +520,11 @@ impl Applier {
 
     fn publish_membership(&self, membership: AppliedMembership) {
         let is_removed = membership.removed.contains(&self.raft.member_id);
-        let before = self.raft.status.applied_membership().records();
+        let before = self.raft.status.members.applied().records();
         log_membership(self.raft.member_id, &before, &membership.records());
-        self.raft.status.set_applied_membership(membership);
+        self.raft.status.members.set_applied(membership);
         if is_removed {
-            self.raft.status.set_evicted(EvictionReason::Removed);
+            self.raft.status.exit.set_evicted(EvictionReason::Removed);
         }
     }
 
@@ -532,7 +533,7 @@ impl Applier {
             // Sync the log first. If a crash leaves it behind the state, openraft discards it, and
             // lagging members then need a snapshot.
             self.raft.sync_scheduler.flush_now();
-            let (started, persisting) = (Instant::now(), self.raft.status.begin_checkpoint());
+            let (started, persisting) = (Instant::now(), self.raft.status.checkpoints.begin());
             let (durable_index, status) =
                 (self.raft.durable_applied_index.clone(), self.raft.status.clone());
             let on_disk = move |applied: Result<Option<AppliedId>, StorageError>| {
@@ -546,7 +547,7 @@ impl Applier {
                     }
                     // Fail now instead of at the next entry, so that clients stop using this
                     // member.
-                    Err(error) => status.fail(error.to_string()),
+                    Err(error) => status.exit.fail(error.to_string()),
                 }
             };
             self.state.persist_in_background(on_disk).map_err(io::Error::other)?;
@@ -561,7 +562,7 @@ impl Applier {
             .map_err(io::Error::other)?
             .applied_state()
             .applied_index();
-        let applied_index = self.raft.status.applied_index();
+        let applied_index = self.raft.status.indices.applied();
         // The log may no longer have the entries in between.
         if index < applied_index {
             return Err(
@@ -621,7 +622,7 @@ impl Applier {
         self.publish_membership(membership);
         self.outputs.upload_views.reset();
         self.raft.status.set_applied(applied_index, None);
-        if self.raft.status.out_of_service() == Some(OutOfService::Corrupt) {
+        if self.raft.status.service.out_of_service() == Some(OutOfService::Corrupt) {
             tracing::info!(index = applied_index, "replaced the diverged state with a peer's");
             self.raft.status.set_corrupt(false);
         }
@@ -696,7 +697,7 @@ impl Applier {
     /// is waiting to be replaced by a peer's.
     fn until_resumption(&self) -> Option<Duration> {
         let stall = self.stall.as_ref()?;
-        match self.raft.status.out_of_service() {
+        match self.raft.status.service.out_of_service() {
             Some(OutOfService::Corrupt | OutOfService::Damaged(_)) => None,
             _ => Some(stall.remaining()),
         }
@@ -709,7 +710,7 @@ impl Applier {
             Ok(()) => {}
             Err(_) if self.damage().is_some() => {}
             Err(ApplyFailure::CannotRun(reason)) => self.stall(&reason, false),
-            Err(ApplyFailure::Fatal(error)) => self.raft.status.fail(error.to_string()),
+            Err(ApplyFailure::Fatal(error)) => self.raft.status.exit.fail(error.to_string()),
         }
     }
 

@@ -18,7 +18,7 @@ use super::machine::{auto_rollback, environment, migration, schema};
 use super::module::active::{self, ActiveModules};
 use super::module::{activation, batch, removal};
 use super::{host_commands, host_table};
-use crate::raft::status::MemberStatus;
+use crate::raft::status::MembershipStatus;
 use crate::raft::types::Entry;
 use crate::runtime::{Outcome, Rejection};
 
@@ -27,7 +27,7 @@ use crate::runtime::{Outcome, Rejection};
 pub(super) fn execute(
     context: MachineContext<'_>,
     modules: &ActiveModules,
-    status: &MemberStatus,
+    members: &MembershipStatus,
     entries: &[Entry],
 ) -> Result<(Execution, Option<ActiveModules>), ApplyFailure> {
     let entry = &entries[0];
@@ -39,7 +39,7 @@ pub(super) fn execute(
             RarePath::MigrationStepApplied.reached();
             return Ok((migration::execute_step(context, entry, &step)?, None));
         }
-        Some(command) => execute_host_command(context, status, entry, command)?,
+        Some(command) => execute_host_command(context, members, entry, command)?,
         None => {
             let plain = &entries[..modules.plain_entries(entries)];
             return Ok((auto_rollback::run_machine(context, plain)?, None));
@@ -68,13 +68,13 @@ fn check_code(
 
 fn execute_host_command(
     context: MachineContext<'_>,
-    status: &MemberStatus,
+    members: &MembershipStatus,
     entry: &Entry,
     command: Option<Kind>,
 ) -> Result<Execution, ApplyFailure> {
     let view = context.view();
     let revision = view.applied_state().revision;
-    let membership = status.applied_membership();
+    let membership = members.applied();
     let command_context = CommandContext {
         active: context.machine.digest(),
         description: context.machine.description(),

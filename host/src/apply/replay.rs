@@ -31,7 +31,7 @@ impl Replay {
         let views = recovered.views();
         let applied_state = views.latest().applied_state().clone();
         let status = Arc::new(MemberStatus::new(applied_state.applied_index()));
-        status.set_applied_membership(AppliedMembership::decode(&applied_state.membership)?);
+        status.members.set_applied(AppliedMembership::decode(&applied_state.membership)?);
         // Nothing is proposed, and no member has the ID 0.
         let channels = RaftChannels {
             member_id: 0,
@@ -56,7 +56,7 @@ impl Replay {
 
     /// The index of the last entry that was pushed, or that the state had at first.
     pub fn last_index(&self) -> u64 {
-        self.batch.last().map_or(self.status.applied_index(), |entry| entry.log_id.index)
+        self.batch.last().map_or(self.status.indices.applied(), |entry| entry.log_id.index)
     }
 
     /// Adds the next entry. It is applied once a batch is full.
@@ -80,7 +80,7 @@ impl Replay {
             self.batch_bytes = 0;
             self.applier.apply(std::mem::take(&mut self.batch))?;
         }
-        if let Some(why) = self.status.out_of_service() {
+        if let Some(why) = self.status.service.out_of_service() {
             return Err(io::Error::other(why.to_string()));
         }
         // Only a checkpoint frees overwritten pages.

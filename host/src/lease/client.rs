@@ -53,7 +53,7 @@ impl LeaseClient {
     pub async fn remaining(&self, id: i64) -> Result<Option<i64>, ProposeError> {
         let (seconds, applied_index) =
             self.request_with_retries(TtlRequest { id, renew: false }).await?;
-        let applied = self.links.status.wait_applied(applied_index);
+        let applied = self.links.status.indices.wait_applied(applied_index);
         tokio::time::timeout(self.request_timeout, applied)
             .await
             .map_err(|_| ProposeError::TimedOut)?;

@@ -19,7 +19,7 @@ use crate::metrics::metrics;
 use crate::node::{PeerTtlBatch, Ttl, TtlRequest, Ttls};
 use crate::raft::error::ProposeError;
 use crate::raft::types::Command;
-use crate::raft::{Leadership, MemberStatus};
+use crate::raft::{Leadership, LogIndices, MemberStatus};
 use crate::runtime::Outcome;
 
 /// The delay before retrying a failed proposal.
@@ -119,7 +119,7 @@ impl Lessor {
     }
 
     async fn follow_leadership(&self, links: &LessorLinks) {
-        let mut changes = links.status.subscribe_leadership();
+        let mut changes = links.status.leader.subscribe_leadership();
         loop {
             let Leadership { term, leads } = *changes.borrow_and_update();
             let known = *self.term.borrow();
@@ -143,7 +143,7 @@ impl Lessor {
         let Some(tables) = self.tables else { return std::future::pending().await };
         links.handle.retry_read_index().await;
         if let Err(error) = self.make_timers(tables, term, &links.views).await {
-            links.status.storage_failed(&error);
+            links.status.exit.storage_failed(&error);
             std::future::pending().await
         }
     }
@@ -325,7 +325,7 @@ impl Lessor {
         let mut times = vec![Ttl::Unknown; requests.len()];
         let mut open: Vec<usize> = (0..requests.len()).collect();
         while !open.is_empty() {
-            let is_applied = links.status.applied_index() >= index;
+            let is_applied = links.status.indices.applied() >= index;
             let (unknown, submitted) = self.resolve(requests, &open, &mut times, term, links)?;
             // Such a lease may be granted but not yet applied here.
             open = if is_applied { Vec::new() } else { unknown };
@@ -342,19 +342,19 @@ impl Lessor {
             }
             let ready = async {
                 if !open.is_empty() {
-                    links.status.wait_applied(index).await;
+                    links.status.indices.wait_applied(index).await;
                 }
                 match clearing {
                     Some(clearing) => clearing.await.ok().flatten(),
                     None => Some(()),
                 }
             };
-            match while_applying(&links.status, ready).await {
+            match while_applying(&links.status.indices, ready).await {
                 Some(is_ready) => is_ready?,
                 None => open.drain(..).for_each(|position| times[position] = Ttl::Pending),
             }
         }
-        Some(Ttls { times, applied_index: links.status.applied_index() })
+        Some(Ttls { times, applied_index: links.status.indices.applied() })
     }
 
     /// Waits for a command that clears these checkpoints. `None` if it fails or the term ends.
@@ -438,7 +438,7 @@ impl Lessor {
     /// Waits for the timers of `term`. `None` if that term has ended.
     async fn wait_for_timers(&self, term: u64, links: &LessorLinks) -> Option<()> {
         let mut begun = self.term.subscribe();
-        let mut leadership = links.status.subscribe_leadership();
+        let mut leadership = links.status.leader.subscribe_leadership();
         loop {
             if *begun.borrow_and_update() == term {
                 return Some(());
@@ -492,13 +492,13 @@ async fn revoke(leases: &[Grant], term: u64, links: &LessorLinks) -> Result<usiz
 }
 
 /// Waits for `work`. Returns `None` once no entry has been applied for `limits::TTL_BATCH_WAIT`.
-async fn while_applying<T>(status: &MemberStatus, work: impl Future<Output = T>) -> Option<T> {
+async fn while_applying<T>(indices: &LogIndices, work: impl Future<Output = T>) -> Option<T> {
     let mut work = std::pin::pin!(work);
     loop {
-        let before = status.applied_index();
+        let before = indices.applied();
         match tokio::time::timeout(limits::TTL_BATCH_WAIT, &mut work).await {
             Ok(done) => return Some(done),
-            Err(_) if status.applied_index() == before => return None,
+            Err(_) if indices.applied() == before => return None,
             Err(_) => {}
         }
     }

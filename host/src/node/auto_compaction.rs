@@ -30,7 +30,7 @@ pub async fn run(config: AutoCompaction, node: Arc<Node>, views: Views) {
     loop {
         schedule.sample(revision(&views));
         tokio::time::sleep(schedule.interval()).await;
-        if !node.status.leads() || is_compacting(&node, &views) {
+        if !node.status.leader.leads() || is_compacting(&node, &views) {
             continue;
         }
         let Some(revision) = schedule.due(started.elapsed(), revision(&views)) else { continue };

@@ -30,8 +30,8 @@ pub async fn run(node: Arc<Node>, views: Views, directory: PathBuf) {
     loop {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
         let sample = Sample::of(&views.latest());
-        let is_busy =
-            node.status.out_of_service().is_some() || node.defragmenting.try_lock().is_err();
+        let is_busy = node.status.service.out_of_service().is_some()
+            || node.defragmenting.try_lock().is_err();
         if is_busy {
             policy.needed_bytes.clear();
         } else if policy.is_due(&sample) {

@@ -56,8 +56,11 @@ impl LeaderTasks {
     async fn run_task(&self, task: &str, mut next_step: impl FnMut(&Arc<View>) -> Option<Command>) {
         let mut pending = self.status.subscribe_task_pending();
         loop {
-            let next = || self.status.leads().then(|| next_step(&self.views.latest())).flatten();
-            if let Err(error) = pipeline::run(next, |step| self.submit(step), &self.status).await {
+            let next =
+                || self.status.leader.leads().then(|| next_step(&self.views.latest())).flatten();
+            if let Err(error) =
+                pipeline::run(next, |step| self.submit(step), &self.status.checkpoints).await
+            {
                 match error {
                     StepError::Rejected(reason) => {
                         tracing::warn!(task, reason, "a maintenance step was rejected");
@@ -92,7 +95,7 @@ impl LeaderTasks {
         step: Result<Option<S>, StorageError>,
         kind: fn(S) -> Kind,
     ) -> Option<Command> {
-        let step = step.inspect_err(|error| self.status.storage_failed(error)).ok()??;
+        let step = step.inspect_err(|error| self.status.exit.storage_failed(error)).ok()??;
         Some(Command::of_host(kind(step)))
     }
 
@@ -100,7 +103,7 @@ impl LeaderTasks {
         match reader.next_task(view) {
             Ok(step) => step.map(|request| Command { request, ..Command::default() }),
             Err(QueryError::Failed(CallError::Local(LocalFailure::Storage(error)))) => {
-                self.status.storage_failed(&error);
+                self.status.exit.storage_failed(&error);
                 None
             }
             Err(error) => {

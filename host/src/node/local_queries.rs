@@ -12,31 +12,38 @@ use instar_env::thread::spawn_blocking;
 use instar_storage::Views;
 use tokio::sync::Mutex;
 
-use crate::raft::status::MemberStatus;
+use crate::raft::status::{LogIndices, MemberStatus, ServiceStatus};
 use crate::runtime::ComponentRegistry;
 
 /// Runs local queries on this member.
 pub struct LocalQueries {
     views: Views,
     machines: Arc<ComponentRegistry>,
-    status: Arc<MemberStatus>,
+    indices: Arc<LogIndices>,
+    service: Arc<ServiceStatus>,
     permit: Arc<Mutex<()>>,
 }
 
 impl LocalQueries {
-    pub fn new(views: Views, machines: Arc<ComponentRegistry>, status: Arc<MemberStatus>) -> Self {
-        Self { views, machines, status, permit: Arc::default() }
+    pub fn new(views: Views, machines: Arc<ComponentRegistry>, status: &MemberStatus) -> Self {
+        Self {
+            views,
+            machines,
+            indices: status.indices.clone(),
+            service: status.service.clone(),
+            permit: Arc::default(),
+        }
     }
 
     /// Waits briefly for `applied_index`, then queries the machine. Returns `None` if this member
     /// is out of service or the machine rejects the query, as it does for a compacted or future
     /// revision.
     pub async fn query(&self, query: Bytes, applied_index: u64) -> Option<Bytes> {
-        let applied = self.status.wait_applied(applied_index);
+        let applied = self.indices.wait_applied(applied_index);
         // Ignore a timeout: a lagging member may still have the revision.
         drop(tokio::time::timeout(limits::PEER_PROBE_TIMEOUT, applied).await);
         let permit = self.permit.clone().lock_owned().await;
-        if self.status.out_of_service().is_some() {
+        if self.service.out_of_service().is_some() {
             return None;
         }
         let (view, machines) = (self.views.latest(), self.machines.clone());

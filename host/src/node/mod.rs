@@ -117,7 +117,7 @@ impl Node {
             digests: digests.clone(),
             views: views.clone(),
             reader: Mutex::new(machines.reader()),
-            local_queries: LocalQueries::new(views.clone(), machines.clone(), status.clone()),
+            local_queries: LocalQueries::new(views.clone(), machines.clone(), &status),
             ttl_batches: peer_lease_sender,
             status_requests: status_sender,
             load_requests: load_sender,
@@ -213,7 +213,7 @@ impl Node {
 
     /// Compares this member's state digests with those of the voters.
     pub async fn compare_digests(&self) -> DigestComparison {
-        peer_queries::compare_digests(&self.raft, &self.status, &self.digests).await
+        peer_queries::compare_digests(&self.raft, &self.status.members, &self.digests).await
     }
 
     /// Takes this member out of service because its state has diverged. It keeps replicating the
@@ -229,7 +229,7 @@ impl Node {
     /// # Errors
     /// There is no leader, or its snapshot is incomplete or too old. The caller should retry.
     pub async fn reinstall(&self) -> Result<(), PeerError> {
-        let leader_id = self.status.leader_id().filter(|id| *id != self.member_id());
+        let leader_id = self.status.leader.id().filter(|id| *id != self.member_id());
         let leader_id = leader_id.ok_or(PeerError::NoLeader)?;
         let received = self.raft.peers().fetch_snapshot(leader_id, 0).await?;
         let SnapshotData::File(file) = received.snapshot.snapshot else {

@@ -87,7 +87,8 @@ impl ModuleTimers {
     pub async fn run(self) {
         let (mut firing, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
         loop {
-            let (applied_index, leads) = (self.status.applied_index(), self.status.leads());
+            let (applied_index, leads) =
+                (self.status.indices.applied(), self.status.leader.leads());
             let Plan { fire, wait_ms } = match leads {
                 true => self.checked(plan(&self.views.latest(), self.clock.now_ms())),
                 false => Plan::default(),
@@ -99,7 +100,7 @@ impl ModuleTimers {
                 let pause = if leads { MIN_INTERVAL.min(wait) } else { wait };
                 tokio::time::sleep(pause).await;
                 // Any entry may have set an earlier timer.
-                let changed = self.status.wait_applied(applied_index + 1);
+                let changed = self.status.indices.wait_applied(applied_index + 1);
                 drop(tokio::time::timeout(wait - pause, changed).await);
             };
             tokio::select! {
@@ -112,7 +113,7 @@ impl ModuleTimers {
     /// Proposes a module's timers until none is due, and returns its name.
     async fn fire_due(&self, module: String) -> String {
         let (mut timers, mut backoff) = (1, MIN_INTERVAL);
-        while timers > 0 && self.status.leads() {
+        while timers > 0 && self.status.leader.leads() {
             let limit = if let Some(apply_time) = self.fire(&module, timers).await {
                 // A slow handler gets half of the apply thread's time.
                 if apply_time > ROUND_TIME {
@@ -122,7 +123,7 @@ impl ModuleTimers {
                 next_round(timers, apply_time)
             } else {
                 // A proposal that has timed out may still be in the log. More would pile up there.
-                self.status.wait_applied(self.status.committed_index()).await;
+                self.status.indices.wait_applied(self.status.indices.committed()).await;
                 tokio::time::sleep(backoff).await;
                 backoff = (backoff * 2).min(MAX_INTERVAL);
                 1
@@ -156,7 +157,7 @@ impl ModuleTimers {
 
     /// Reports a failed read of the state, and continues as if it had no timers.
     fn checked<T: Default>(&self, read: Result<T, StorageError>) -> T {
-        read.inspect_err(|error| self.status.storage_failed(error)).unwrap_or_default()
+        read.inspect_err(|error| self.status.exit.storage_failed(error)).unwrap_or_default()
     }
 }
 

@@ -7,17 +7,17 @@ use futures_util::future::join_all;
 use instar_config::{limits, logging};
 
 use crate::apply::digests::{self, Digest, DigestComparison, DigestHistory};
-use crate::raft::{Consensus, MemberStatus};
+use crate::raft::{Consensus, LeaderStatus, MemberStatus, MembershipStatus};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Fetches the other voters' digests and compares this member's with them.
 pub async fn compare_digests(
     raft: &Consensus,
-    status: &MemberStatus,
+    members: &MembershipStatus,
     history: &DigestHistory,
 ) -> DigestComparison {
-    let voters: Vec<u64> = status.membership().voter_ids().collect();
+    let voters: Vec<u64> = members.latest().voter_ids().collect();
     let own = history.sample();
     let indices: Vec<u64> = own.iter().map(|digest| digest.index).collect();
     let responses = digests_of_peers(raft, &voters, &indices).await;
@@ -27,10 +27,10 @@ pub async fn compare_digests(
 /// Whether another voter has applied the entry at `index`, which is committed.
 pub async fn has_peer_applied(raft: &Consensus, status: &MemberStatus, index: u64) -> bool {
     // A peer keeps only its latest digests, and may be anywhere up to the committed index.
-    let committed = status.committed_index();
+    let committed = status.indices.committed();
     let later = (0..limits::DIGESTS_COMPARED - 1).filter_map(|it| committed.checked_sub(1 << it));
     let indices: Vec<u64> = later.filter(|it| *it > index).chain([index]).collect();
-    let voters: Vec<u64> = status.membership().voter_ids().collect();
+    let voters: Vec<u64> = status.members.latest().voter_ids().collect();
     digests_of_peers(raft, &voters, &indices).await.iter().any(|found| !found.is_empty())
 }
 
@@ -48,8 +48,8 @@ async fn digests_of_peers(raft: &Consensus, members: &[u64], indices: &[u64]) ->
 
 /// Runs a linearizable query on the leader. Returns `None` if there is no leader, it does not
 /// respond, or this member is the leader.
-pub async fn query_leader(raft: &Consensus, status: &MemberStatus, query: Bytes) -> Option<Bytes> {
-    let leader_id = status.leader_id().filter(|id| *id != raft.member_id())?;
+pub async fn query_leader(raft: &Consensus, leader: &LeaderStatus, query: Bytes) -> Option<Bytes> {
+    let leader_id = leader.id().filter(|id| *id != raft.member_id())?;
     match tokio::time::timeout(RESPONSE_TIMEOUT, raft.peers().query(leader_id, query)).await {
         Ok(Ok(response)) => response,
         Ok(Err(error)) => {
@@ -68,7 +68,7 @@ pub async fn query_each_peer(
     query: &Bytes,
     extra_time: Duration,
 ) -> Vec<(u64, Option<Bytes>)> {
-    let (membership, applied_index) = (status.membership(), status.applied_index());
+    let (membership, applied_index) = (status.members.latest(), status.indices.applied());
     let query_peer = async |id: u64| {
         let request = raft.peers().local_query(id, query.clone(), applied_index);
         let response = tokio::time::timeout(raft.request_timeout() + extra_time, request).await;

@@ -19,7 +19,8 @@ pub async fn raise(node: &Node) {
     node.raft.start_leadership_transfer().await;
     // Without another leader, no member could apply the alarm. Clients of this member still get the
     // stall error.
-    let Some(body) = query_leader(&node.raft, &node.status, kv_requests::list_alarms()).await
+    let Some(body) =
+        query_leader(&node.raft, &node.status.leader, kv_requests::list_alarms()).await
     else {
         return;
     };

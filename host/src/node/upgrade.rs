@@ -58,7 +58,7 @@ impl Upgrade {
         log: &LogState,
         commit: &'static str,
     ) -> Arc<Self> {
-        let membership = shared.status.applied_membership();
+        let membership = shared.status.members.applied();
         // A restored member has a record already. One that joins has neither a record nor initial
         // members.
         let is_initial = match membership.stored.get_node(&options.own.member_id) {
@@ -106,7 +106,7 @@ impl Upgrade {
 
     /// Asks all members, including learners, what their binaries support.
     pub async fn survey(self: &Arc<Self>) -> Vec<UpgradeMember> {
-        let membership = self.peers.status().applied_membership();
+        let membership = self.peers.status().members.applied();
         let spawn_query = |(&id, member): (&u64, &Member)| {
             let (upgrade, record) = (self.clone(), member.clone());
             let task = self.runtime.spawn(async move { upgrade.query_member(id).await });
@@ -131,7 +131,7 @@ impl Upgrade {
     async fn settle(self: Arc<Self>, views: Views, handle: Arc<Handle>, is_founder: bool) {
         let status = self.peers.status();
         loop {
-            let applied_index = status.applied_index();
+            let applied_index = status.indices.applied();
             let slots = match host_table::slots(&*views.latest()) {
                 Ok(slots) if environment::is_settled(&slots) => return self.started.notify_one(),
                 Ok(slots) => slots,
@@ -141,7 +141,7 @@ impl Upgrade {
                     continue;
                 }
             };
-            let membership = status.applied_membership();
+            let membership = status.members.applied();
             // Each member writes the first membership itself, and an older binary writes a
             // different one. A published record shows that the membership came from a leader, so
             // that all members check a `Settle` against the same one.
@@ -152,13 +152,16 @@ impl Upgrade {
                 tokio::time::sleep(IDLE_INTERVAL).await;
                 continue;
             }
-            if is_shared && status.leads() {
+            if is_shared && status.leader.leads() {
                 self.propose_due(&slots, &handle, is_founder).await;
             }
             // The timeout covers a change of leadership, which need not coincide with an entry.
             drop(
-                tokio::time::timeout(STARTING_INTERVAL, status.wait_applied(applied_index + 1))
-                    .await,
+                tokio::time::timeout(
+                    STARTING_INTERVAL,
+                    status.indices.wait_applied(applied_index + 1),
+                )
+                .await,
             );
         }
     }
@@ -166,7 +169,7 @@ impl Upgrade {
     async fn propose_due(self: &Arc<Self>, slots: &Slots, handle: &Handle, is_founder: bool) {
         let is_older = |member: &UpgradeMember| member.reachable && !has_newest(member);
         let is_new = is_founder && !self.survey().await.iter().any(is_older);
-        let membership = self.peers.status().applied_membership();
+        let membership = self.peers.status().members.applied();
         let Some(settle) = environment::due(slots, &membership.stored, is_new) else { return };
         if let Err(error) = handle.propose_for_host(Kind::Settle(settle)).await {
             logging::debug!(%error, "the execution environment is not settled yet");

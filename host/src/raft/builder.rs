@@ -80,8 +80,8 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
             return Err(StartError::Removed);
         }
         let status = Arc::new(MemberStatus::new(applied_index));
-        status.set_membership(Arc::new(membership.stored.clone()));
-        status.set_applied_membership(membership.clone());
+        status.members.set_latest(Arc::new(membership.stored.clone()));
+        status.members.set_applied(membership.clone());
 
         let (log, recovered) = prepare_log(&options, log, &views, membership)?;
         let (sync_scheduler, flushes) =

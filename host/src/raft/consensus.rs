@@ -124,18 +124,18 @@ impl Consensus {
     /// The current leader. `None` if this member has lost contact with it, or cannot follow it
     /// because its own disk is stalled.
     pub fn leader_id(&self) -> Option<u64> {
-        let can_follow = self.status.is_leader() || self.status.disk.stall().is_none();
-        self.status.leader_id_within(self.election_timeout * 3).filter(|_| can_follow)
+        let can_follow = self.status.leader.is_leader() || self.status.disk.stall().is_none();
+        self.status.leader.id_within(self.election_timeout * 3).filter(|_| can_follow)
     }
 
     /// Whether this member is a non-voting learner.
     pub fn is_learner(&self) -> bool {
-        self.status.is_learner()
+        self.status.members.is_learner()
     }
 
     /// The members as of the last entry applied on this member.
     pub fn members(&self) -> Vec<MemberRecord> {
-        self.status.applied_membership().records()
+        self.status.members.applied().records()
     }
 
     /// Whether a member responds to a probe. Always true for this member.
@@ -212,9 +212,9 @@ impl Consensus {
             let changed = attempts.map_err(|_| ChangeError::from(ProposeError::TimedOut))??;
             let applied = async {
                 tokio::select! {
-                    () = this.status.wait_applied(changed.log_index) => {}
+                    () = this.status.indices.wait_applied(changed.log_index) => {}
                     // A removed member may never apply its own removal.
-                    _ = this.status.wait_evicted() => {}
+                    _ = this.status.exit.wait_evicted() => {}
                 }
             };
             drop(tokio::time::timeout(this.election_timeout, applied).await);
@@ -224,7 +224,7 @@ impl Consensus {
     }
 
     async fn attempt_change(&self, change: &MembershipChange) -> Result<Attempt, ChangeError> {
-        match self.status.leader_id() {
+        match self.status.leader.id() {
             _ if self.raft.is_leader() => Ok(self.membership.change(change).await),
             Some(leader_id) if leader_id != self.own_id => {
                 let attempt = self.peers.change_membership(leader_id, change).await;
@@ -278,8 +278,8 @@ impl Consensus {
     /// Waits until this member fails or is removed from the cluster.
     pub async fn wait_exit(&self) -> ExitReason {
         tokio::select! {
-            reason = self.status.wait_failure() => ExitReason::Failed(reason),
-            reason = self.status.wait_evicted() => match reason {
+            reason = self.status.exit.wait_failure() => ExitReason::Failed(reason),
+            reason = self.status.exit.wait_evicted() => match reason {
                 EvictionReason::Removed => ExitReason::Removed,
                 EvictionReason::LostData => ExitReason::Failed(LOST_DATA.to_owned()),
             },

@@ -28,7 +28,7 @@ fn run<R: Send + 'static>(handles: &Weak<RaftHandles<R>>, status: &MemberStatus)
         let Some(handles) = handles.upgrade() else { return };
         let is_stalled = detector.tick(&status.disk);
         metrics().disk_stalled.set(is_stalled.into());
-        if is_stalled && !status.is_leader() {
+        if is_stalled && !status.leader.is_leader() {
             handles.time_out_all();
         }
     }

@@ -19,11 +19,11 @@ pub async fn detect_eviction(peers: Arc<Peers>) {
     let mut ticks = tokio::time::interval(peers.election_timeout());
     loop {
         ticks.tick().await;
-        if peers.status().leader_id_within(peers.election_timeout() * 2).is_some() {
+        if peers.status().leader.id_within(peers.election_timeout() * 2).is_some() {
             continue;
         }
         if let Some(reason) = check_eviction(&peers).await {
-            return peers.status().set_evicted(reason);
+            return peers.status().exit.set_evicted(reason);
         }
     }
 }
@@ -40,13 +40,13 @@ pub async fn poll_for_removal(peers: Arc<Peers>) {
         }
     };
     if let Ok(reason) = tokio::time::timeout(peers.election_timeout() * 2, probe).await {
-        peers.status().set_evicted(reason);
+        peers.status().exit.set_evicted(reason);
     }
 }
 
 /// Asks each peer whether this member was evicted. `None` if no peer says so.
 async fn check_eviction(peers: &Peers) -> Option<EvictionReason> {
-    let membership = peers.status().membership();
+    let membership = peers.status().members.latest();
     let others = membership.nodes().map(|(id, _)| *id).filter(|id| *id != peers.own_id());
     for id in others {
         // An empty digest request: only a rejection is of interest.

@@ -133,9 +133,10 @@ impl<R: Send + 'static> RaftHandle<R> {
     ) -> Result<impl Future<Output = Result<R, ProposeError>> + Send + 'static, ProposeError> {
         self.check_disk()?;
         let status = &self.channels.status;
-        let apply_lag = status.committed_index().saturating_sub(status.applied_index());
+        let apply_lag = status.indices.committed().saturating_sub(status.indices.applied());
         // An out-of-service member applies nothing, but must still be able to propose its alarm.
-        let is_lagging = apply_lag > limits::APPLY_LAG_ENTRIES && status.out_of_service().is_none();
+        let is_lagging =
+            apply_lag > limits::APPLY_LAG_ENTRIES && status.service.out_of_service().is_none();
         if is_lagging || self.waiters.is_full() {
             return Err(ProposeError::TooManyRequests);
         }
@@ -170,7 +171,7 @@ impl<R: Send + 'static> RaftHandle<R> {
     /// Fails fast on a follower with a stalled disk, whose clients would otherwise time out.
     fn check_disk(&self) -> Result<(), ProposeError> {
         let status = &self.channels.status;
-        match status.disk.stall().filter(|_| !status.is_leader()) {
+        match status.disk.stall().filter(|_| !status.leader.is_leader()) {
             Some(reason) => Err(ProposeError::DiskStalled(reason)),
             None => Ok(()),
         }
@@ -389,9 +390,9 @@ mod tests {
         let handle = RaftHandle::<()>::new(0, channels);
         let rejection = || handle.submit(Bytes::new(), 0).err();
 
-        status.set_committed(APPLIED + 5_000);
+        status.indices.set_committed(APPLIED + 5_000);
         assert_eq!(rejection(), None);
-        status.set_committed(APPLIED + 5_001);
+        status.indices.set_committed(APPLIED + 5_001);
         assert_eq!(rejection(), Some(ProposeError::TooManyRequests));
         assert_eq!(handle.pending(), 1, "a rejected command has no waiter");
         drop(handle.submit_background(Command::default()));

@@ -62,6 +62,9 @@ pub use peer_service::{HandlerError, PeerHandler};
 pub use reconfigure::changer::ChangeError;
 pub use repair::{RepairError, StartRepair};
 pub use state_machine::Apply;
-pub use status::{Leadership, MemberStatus, OutOfService};
+pub use status::{
+    ExitStatus, LeaderStatus, Leadership, LogIndices, MemberStatus, MembershipStatus, OutOfService,
+    ServiceStatus,
+};
 pub use transport::client::LocalIdentity;
 pub use transport::connector::PeerConnector;

@@ -34,8 +34,8 @@ impl Publisher {
     pub async fn run(self, published: Arc<Notify>) {
         let (status, own_id, mut has_warned) = (self.peers.status(), self.peers.own_id(), false);
         loop {
-            let (leader_id, applied_index) = (status.leader_id(), status.applied_index());
-            let (membership, environment) = (status.membership(), self.handler.environment());
+            let (leader_id, applied_index) = (status.leader.id(), status.indices.applied());
+            let (membership, environment) = (status.members.latest(), self.handler.environment());
             let known = membership.get_node(&own_id).map(Member::attributes);
             let mut own = self.own.clone();
             if !environment.is_some_and(Environment::has_placement) {
@@ -46,8 +46,8 @@ impl Publisher {
                 // Both the success of a request and the end of what made it fail show up as one of
                 // these.
                 tokio::select! {
-                    () = status.wait_leader(|id| id != leader_id) => {}
-                    () = status.wait_applied(applied_index + 1) => {}
+                    () = status.leader.wait_for(|id| id != leader_id) => {}
+                    () = status.indices.wait_applied(applied_index + 1) => {}
                     () = tokio::time::sleep(PUBLISH_INTERVAL) => {}
                 }
                 continue;
@@ -57,7 +57,7 @@ impl Publisher {
             if is_refused && !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!("{PLACEMENT_REFUSED}");
             }
-            let applied = status.applied_membership();
+            let applied = status.members.applied();
             let applied = applied.stored.get_node(&own_id).map(Member::attributes);
             if !known.is_some_and(|known| has_rest(known, &own)) {
                 self.send(leader_id, own).await;

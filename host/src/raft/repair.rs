@@ -78,13 +78,13 @@ async fn fetch(peers: &Peers, ids: &[u64], min_index: u64) -> Result<Fetched, Re
 
 /// Fetches a peer's state for a running member, and waits until Raft has committed all of it.
 pub(super) async fn fetch_replacement(peers: &Peers) -> Result<TemporaryFile, RepairError> {
-    let (membership, leader_id) = (peers.status().membership(), peers.status().leader_id());
+    let (membership, leader_id) = (peers.status().members.latest(), peers.status().leader.id());
     let others = sources::of_member(peers.own_id(), membership.membership(), leader_id);
-    let Fetched { file, last } = fetch(peers, &others, peers.status().applied_index()).await?;
+    let Fetched { file, last } = fetch(peers, &others, peers.status().indices.applied()).await?;
     // Raft does not know about this snapshot, so the state must not get ahead of Raft's commit
     // index.
     let log_catches_up = async {
-        while peers.status().committed_index() < last.index {
+        while peers.status().indices.committed() < last.index {
             tokio::time::sleep(LOG_POLL_INTERVAL).await;
         }
     };
@@ -157,7 +157,7 @@ impl StartRepair {
     ) -> Result<u64, RepairError> {
         let (membership, ids) = self.find_members().await?;
         let status = Arc::new(MemberStatus::new(0));
-        status.set_membership(Arc::new(StoredMembership::new(None, membership)));
+        status.members.set_latest(Arc::new(StoredMembership::new(None, membership)));
         let peers = Peers::new(
             self.own.clone(),
             status,

@@ -154,7 +154,7 @@ impl Retention {
 
     /// Lowers the last index to purge, so that the newest of the entries that the archive needs stay.
     fn spare_unarchived(&self, through: u64) -> u64 {
-        let needed = self.peers.status().needed_by_archive();
+        let needed = self.peers.status().indices.needed_by_archive();
         if needed > through {
             return through;
         }

@@ -196,7 +196,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.wait_applied().await?;
         self.apply.install(file).await?;
         if let Some(last) = meta.last_log_id {
-            self.status.set_committed(last.index);
+            self.status.indices.set_committed(last.index);
         }
         Ok(())
     }

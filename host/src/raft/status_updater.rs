@@ -43,18 +43,18 @@ pub async fn follow_metrics(
         peers.status().set_leader(term, leader_id, leads);
         flushes.release();
         if last.replace(current) != Some(current) {
-            peers.status().leader_seen(Duration::ZERO);
+            peers.status().leader.record_contact(Duration::ZERO);
             let leader = leader_id.map(|id| format!("{id:x}")).unwrap_or_default();
             tracing::info!(term, leader, leads, "leader or term changed");
         }
         {
             let metrics = metrics.borrow_watched();
             if let Err(fatal) = &metrics.running_state {
-                peers.status().fail(fatal.to_string());
+                peers.status().exit.fail(fatal.to_string());
                 return;
             }
             if let Some(committed) = &metrics.local_committed {
-                peers.status().set_committed(committed.index);
+                peers.status().indices.set_committed(committed.index);
             }
         }
         tokio::select! {
@@ -63,7 +63,7 @@ pub async fn follow_metrics(
             changed = changes.changed() => if changed.is_err() {
                 let running = metrics.borrow_watched().running_state.clone();
                 let reason = running.err().map(|fatal| fatal.to_string());
-                return peers.status().fail(reason.unwrap_or("raft has stopped".to_owned()));
+                return peers.status().exit.fail(reason.unwrap_or("raft has stopped".to_owned()));
             },
             _ = ticks.tick() => {}
         }
@@ -71,15 +71,15 @@ pub async fn follow_metrics(
 }
 
 fn update_membership(peers: &Arc<Peers>, membership: &Arc<StoredMembership>) {
-    let is_new = membership.log_id() != peers.status().membership().log_id();
+    let is_new = membership.log_id() != peers.status().members.latest().log_id();
     if is_new {
         peers.retain(membership);
     }
-    peers.status().set_membership(membership.clone());
+    peers.status().members.set_latest(membership.clone());
     if is_new && is_leaving(membership, peers.own_id()) {
         tokio::spawn(poll_for_removal(peers.clone()));
     }
     let own = membership.get_node(&peers.own_id()).map(Member::attributes);
     let (is_learner, is_replica) = own.map_or((false, false), |it| (it.is_learner, it.is_replica));
-    peers.status().set_role(is_learner, is_replica);
+    peers.status().members.set_role(is_learner, is_replica);
 }

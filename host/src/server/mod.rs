@@ -196,7 +196,7 @@ fn wait_for_exit(
             tokio::select! {
                 () = &mut ready => {}
                 // This may last, so let clients connect and see the reason.
-                _ = node.status.wait_out_of_service() => {
+                _ = node.status.service.wait_out_of_service() => {
                     server.open();
                     ready.await;
                 }

@@ -89,7 +89,7 @@ impl RaftThread {
                 if let Some(node) = running {
                     if start.has_archive {
                         // Before the first purge, and until the archive's end is known.
-                        node.status.keep_log_for_archive(0);
+                        node.status.indices.keep_for_archive(0);
                     }
                     tokio::spawn(crate::node::integrity::monitor::watch(
                         node.clone(),
@@ -105,7 +105,8 @@ impl RaftThread {
                     ));
                     tokio::spawn(crate::node::integrity::scrub::run(
                         start.scrub,
-                        node.status.clone(),
+                        node.status.service.clone(),
+                        node.status.exit.clone(),
                     ));
                     if let Some(bytes) = start.defragment_from_bytes {
                         tokio::spawn(defragment_at_start(bytes, node.clone(), views.clone()));
@@ -145,7 +146,7 @@ impl RaftThread {
         views: &Views,
         machines: &Arc<ComponentRegistry>,
     ) -> Result<Self, ServerError> {
-        let own = LocalQueries::new(views.clone(), machines.clone(), self.node.status.clone());
+        let own = LocalQueries::new(views.clone(), machines.clone(), &self.node.status);
         match self.runtime.block_on(HashChecks { node: self.node.clone(), own }.start(config)) {
             Ok(()) => Ok(self),
             Err(error) => {

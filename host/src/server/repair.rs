@@ -39,20 +39,20 @@ impl Backoff {
 /// Repairs damage found while the member runs. Lives as long as Raft's runtime.
 pub async fn run(node: Arc<Node>) {
     loop {
-        let damage = node.status.wait_damaged().await;
+        let damage = node.status.service.wait_damaged().await;
         tracing::error!(error = %damage, "{DETECTED}");
         node.raft.start_leadership_transfer().await;
         let mut backoff = Backoff(Backoff::FIRST);
-        while node.status.is_damaged() {
+        while node.status.service.is_damaged() {
             let repaired = tokio::select! {
                 repaired = node.repair() => repaired,
                 // The leader may send a snapshot unasked.
-                () = node.status.wait_repaired() => Ok(()),
+                () = node.status.service.wait_repaired() => Ok(()),
             };
             match repaired {
                 Ok(()) => break,
                 Err(alone @ RepairError::Alone) => {
-                    return node.status.fail(format!("{damage}; {alone}"));
+                    return node.status.exit.fail(format!("{damage}; {alone}"));
                 }
                 Err(error) => tracing::warn!(%error, "{FAILED}"),
             }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::notice::Notice;
 use crate::api::EtcdPeers;
-use crate::raft::{MemberRecord, MemberStatus};
+use crate::raft::{MemberRecord, MemberStatus, MembershipStatus};
 
 /// Ends once every member has run Instar, and at once in a cluster that was not taken over.
 pub async fn watch(status: Arc<MemberStatus>, views: Views, peers: EtcdPeers) {
@@ -24,16 +24,16 @@ pub async fn watch(status: Arc<MemberStatus>, views: Views, peers: EtcdPeers) {
     match is_taken_over {
         Ok(true) => {
             let hold = |is_held| status.quorum_clock.set_stopped(is_held);
-            follow(|| on_etcd(&status, &peers), hold).await;
+            follow(|| on_etcd(&status.members, &peers), hold).await;
         }
         Ok(false) => {}
-        Err(error) => status.storage_failed(&error),
+        Err(error) => status.exit.storage_failed(&error),
     }
 }
 
 /// The members that run etcd. `None` if none can, because all have run Instar.
-async fn on_etcd(status: &MemberStatus, peers: &EtcdPeers) -> Option<Vec<MemberRecord>> {
-    let members = status.applied_membership().without_data();
+async fn on_etcd(membership: &MembershipStatus, peers: &EtcdPeers) -> Option<Vec<MemberRecord>> {
+    let members = membership.applied().without_data();
     if members.is_empty() {
         return None;
     }

@@ -43,7 +43,7 @@ async fn member_stops_when_its_state_cannot_be_written() {
         members.push((status, apply, thread));
     }
     for (status, apply, thread) in members {
-        let failure = tokio::time::timeout(TIMEOUT, status.wait_failure()).await;
+        let failure = tokio::time::timeout(TIMEOUT, status.exit.wait_failure()).await;
         assert!(failure.is_ok(), "the member kept running");
         drop(apply);
         thread.join().expect("no panic");
@@ -63,7 +63,7 @@ async fn member_stops_when_its_state_file_cannot_be_replaced() {
     work.copy().expect("it is copied");
     fs::remove_file(replica.state().join("state.defragmented")).expect("it is there");
     apply.finish_defragment(work).await.expect_err("there is nothing to put in place");
-    let failure = tokio::time::timeout(TIMEOUT, status.wait_failure()).await;
+    let failure = tokio::time::timeout(TIMEOUT, status.exit.wait_failure()).await;
     assert!(failure.is_ok(), "the member kept running");
     drop(apply);
     thread.join().expect("no panic");

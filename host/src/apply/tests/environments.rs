@@ -128,6 +128,6 @@ fn member_with_another_architecture_stalls() {
     log.put("/key", "value");
     replica.apply_to(&log, log.last_index());
     assert_eq!(replica.applied_index(), switch - 1);
-    let why = replica.applier().status().out_of_service();
+    let why = replica.applier().status().service.out_of_service();
     assert!(matches!(&why, Some(OutOfService::Stalled(why)) if why.contains("on vax")), "{why:?}");
 }

@@ -141,7 +141,7 @@ impl Replica {
         let status = Arc::new(MemberStatus::new(applied_state.applied_index()));
         let membership =
             AppliedMembership::decode(&applied_state.membership).expect("a membership");
-        status.set_applied_membership(membership);
+        status.members.set_applied(membership);
         let kept = self.kept.clone();
         let raft = RaftLinks {
             member_id: self.id,
@@ -248,7 +248,7 @@ impl Replica {
         for _ in 0..100 {
             self.applier().resume();
         }
-        assert_eq!(self.applier().status().out_of_service(), None);
+        assert_eq!(self.applier().status().service.out_of_service(), None);
         was_stalled
     }
 

@@ -52,10 +52,10 @@ fn skipped_entries_are_replayed_after_an_older_snapshot() {
     diverged.apply_to(&log, last);
 
     diverged.applier().reinstall(&path).expect("it is installed");
-    let why = diverged.applier().status().out_of_service();
+    let why = diverged.applier().status().service.out_of_service();
     assert!(matches!(why, Some(OutOfService::Stalled(_))), "it lacks an entry: {why:?}");
     diverged.applier().resume();
-    assert_eq!(diverged.applier().status().out_of_service(), None);
+    assert_eq!(diverged.applier().status().service.out_of_service(), None);
     expect_equal(&[leader, diverged]);
 }
 
@@ -74,6 +74,6 @@ fn replay_into_an_empty_state_starts_at_index_zero() {
 
     replica.applier().reinstall(&path).expect("the snapshot is installed");
     replica.applier().resume();
-    assert_eq!(replica.applier().status().out_of_service(), None);
+    assert_eq!(replica.applier().status().service.out_of_service(), None);
     assert_eq!(replica.view().applied_state().applied.map(|applied| applied.index), Some(0));
 }

@@ -62,7 +62,7 @@ impl Bases {
         let is_due = self.is_due() && !progress.is_failing(Task::Segments);
         let uploaded = if is_due { self.upload(&chain) } else { Ok(()) };
         let interval = config.base_interval.min(EXPIRY_INTERVAL);
-        if source.status.leads() && self.expired.is_none_or(|at| at.elapsed() >= interval) {
+        if source.status.leader.leads() && self.expired.is_none_or(|at| at.elapsed() >= interval) {
             self.expired = Some(Instant::now());
             progress.report(Task::Retention, self.delete_expired(&chain));
         }
@@ -74,9 +74,9 @@ impl Bases {
         // A base from the future is as suspect as an old one.
         let is_outdated = |(base, _): &(Object, Instant)| {
             Duration::from_millis(wall_time_ms().abs_diff(base.end.time_ms)) >= config.base_interval
-                && source.status.applied_index() > base.end.index
+                && source.status.indices.applied() > base.end.index
         };
-        source.status.leads() && self.last.as_ref().is_none_or(is_outdated)
+        source.status.leader.leads() && self.last.as_ref().is_none_or(is_outdated)
     }
 
     fn upload(&mut self, chain: &Chain) -> Result<(), UploadError> {
@@ -97,7 +97,9 @@ impl Bases {
                 Some(end) if end.end.index >= base.end.index => break,
                 // The log's upload reports its own failure.
                 _ if progress.is_stopping() || progress.is_failing(Task::Segments) => return Ok(()),
-                Some(_) if source.status.out_of_service().is_none() => thread::sleep(POLL_INTERVAL),
+                Some(_) if source.status.service.out_of_service().is_none() => {
+                    thread::sleep(POLL_INTERVAL)
+                }
                 _ => return Ok(()),
             }
         }

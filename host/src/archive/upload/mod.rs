@@ -77,7 +77,7 @@ impl Archive {
 
         let (sampled, sample_interval) = (progress.clone(), interval.min(SAMPLE_INTERVAL));
         let sampling = repeat("archive-lag", move |_| {
-            sampled.sample(status.applied_index());
+            sampled.sample(status.indices.applied());
             sample_interval
         })?;
         let (ending, segments_ended) = mpsc::sync_channel::<()>(1);

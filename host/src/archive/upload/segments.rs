@@ -97,11 +97,11 @@ impl Segments {
         let uploader = self.uploader.clone();
         let (status, progress) = (&uploader.source.status, &uploader.progress);
         let intervals = |count: u32| uploader.config.interval.saturating_mul(count);
-        let (term, known) = (status.leads().then(|| status.term()), progress.end());
-        let is_archived = |end: &Object| end.end.index >= status.applied_index();
+        let (term, known) = (status.leader.leads().then(|| status.leader.term()), progress.end());
+        let is_archived = |end: &Object| end.end.index >= status.indices.applied();
         let is_recent = self.looked_up.is_some_and(|at| at.elapsed() < intervals(LOOKUP_INTERVALS));
         self.uploaded_in.take_if(|uploaded_in| Some(*uploaded_in) != term);
-        if status.out_of_service().is_some()
+        if status.service.out_of_service().is_some()
             || known.as_ref().is_some_and(is_archived)
             || term.is_none() && (is_recent || progress.is_stopping())
         {
@@ -109,7 +109,8 @@ impl Segments {
         }
         let Some(cluster) = self.cluster_directory(term.is_some())? else { return Ok(()) };
         let lost_since = self.lost_since.take().unwrap_or_else(Instant::now);
-        let may_be_filled = !status.is_alone() && lost_since.elapsed() < intervals(GAP_INTERVALS);
+        let may_be_filled =
+            !status.members.is_alone() && lost_since.elapsed() < intervals(GAP_INTERVALS);
         let end = match known.filter(|_| self.uploaded_in.take().is_some()) {
             Some(known) => End::Own(known),
             None => self.look_up(&cluster, term.is_some())?,
@@ -174,7 +175,7 @@ impl Segments {
             let (index, Kind::Segment { checksum, .. }) = (end.end.index, end.kind) else {
                 continue;
             };
-            if index > source.status.applied_index() {
+            if index > source.status.indices.applied() {
                 if leads {
                     continue;
                 }
@@ -213,7 +214,7 @@ impl Segments {
         let source = &self.uploader.source;
         let number = self.ends.keys().next_back().map_or(0, |last| last.number).saturating_add(1);
         let chain = Chain { cluster, number, member_id: source.identity.member_id };
-        self.upload(&chain, source.status.applied_index())
+        self.upload(&chain, source.status.indices.applied())
     }
 
     /// Uploads the entries from `first` to the last applied one.
@@ -244,7 +245,7 @@ impl Segments {
 
     fn advance(&mut self, end: &Object) {
         // Its last entry stays in the log, for the next lookup.
-        self.uploader.source.status.keep_log_for_archive(end.end.index);
+        self.uploader.source.status.indices.keep_for_archive(end.end.index);
         self.uploader.progress.set_end(end);
         self.ends.insert(end.chain.clone(), end.clone());
     }
@@ -258,7 +259,7 @@ impl Segments {
             if rows.first().is_some_and(|(index, _)| *index == first) {
                 return rows.into_iter().map(|(_, row)| without_token_key(row)).collect();
             }
-            if !rows.is_empty() || first < source.status.first_log_index() {
+            if !rows.is_empty() || first < source.status.indices.first() {
                 return Ok(Vec::new());
             }
             thread::sleep(DISK_PAUSE);

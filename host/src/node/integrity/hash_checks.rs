@@ -88,7 +88,7 @@ impl HashChecks {
     async fn periodically(self: Arc<Self>, interval: Duration) {
         loop {
             tokio::time::sleep(interval).await;
-            if self.node.status.leads() {
+            if self.node.status.leader.leads() {
                 self.check("finished peer corruption check").await;
             }
         }
@@ -101,7 +101,7 @@ impl HashChecks {
             let progress = self.own.query(kv_requests::compaction_progress(), 0).await;
             let finished = progress.and_then(|body| kv_requests::finished_compaction(&body));
             if let Some(finished) = finished.filter(|finished| *finished > checked)
-                && self.node.status.leads()
+                && self.node.status.leader.leads()
                 && self.check("finished compaction hash check").await
             {
                 checked = finished;

@@ -93,16 +93,16 @@ pub async fn watch(node: Arc<Node>, views: Views, mut reader: ActiveQuerier) {
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        let why = node.status.out_of_service();
+        let why = node.status.service.out_of_service();
         if why == Some(OutOfService::Corrupt) {
             node.raft.start_leadership_transfer().await;
             stage = handle_quarantine(&node, stage).await;
             continue;
         }
         stage = Stage::ToBeRaised;
-        let (applied, committed) = (node.status.applied_index(), node.status.committed_index());
+        let (applied, committed) = (node.status.indices.applied(), node.status.indices.committed());
         if let Some(awaited) = watchdog.observe(applied, committed)
-            && node.status.leads()
+            && node.status.leader.leads()
             && has_peer_applied(&node.raft, &node.status, awaited).await
             && watchdog.is_left_behind()
         {
@@ -148,13 +148,14 @@ fn corrupt(member_id: u64) -> Alarm {
 
 /// Whether the leader has the CORRUPT alarm for a member. Also true if the leader does not respond.
 async fn is_alarm_active(node: &Node, member_id: u64) -> bool {
-    let alarms = query_leader(&node.raft, &node.status, kv_requests::list_alarms()).await;
+    let alarms = query_leader(&node.raft, &node.status.leader, kv_requests::list_alarms()).await;
     alarms.is_none_or(|body| kv_requests::alarms(&body).contains(&corrupt(member_id)))
 }
 
 /// The stage according to the leader's alarms. Unchanged if the leader does not respond.
 async fn poll_stage(node: &Node, stage: Stage) -> Stage {
-    let Some(body) = query_leader(&node.raft, &node.status, kv_requests::list_alarms()).await
+    let Some(body) =
+        query_leader(&node.raft, &node.status.leader, kv_requests::list_alarms()).await
     else {
         return stage;
     };

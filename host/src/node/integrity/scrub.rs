@@ -9,10 +9,10 @@ use instar_env::thread::spawn_blocking;
 use instar_storage::Scrub;
 
 use crate::metrics::metrics;
-use crate::raft::MemberStatus;
+use crate::raft::{ExitStatus, ServiceStatus};
 
 /// Runs on the Raft runtime until it shuts down. The first pass starts with the member.
-pub async fn run(mut scrub: Scrub, status: Arc<MemberStatus>) {
+pub async fn run(mut scrub: Scrub, service: Arc<ServiceStatus>, exit: Arc<ExitStatus>) {
     let mut started = Instant::now();
     loop {
         tokio::time::sleep(limits::SCRUB_STEP_PAUSE).await;
@@ -24,7 +24,7 @@ pub async fn run(mut scrub: Scrub, status: Arc<MemberStatus>) {
         (scrub, scrubbed) = match step.await {
             Ok(step) => step,
             Err(ended) if ended.is_cancelled() => return,
-            Err(ended) => return status.fail(format!("the scrub has failed: {ended}")),
+            Err(ended) => return exit.fail(format!("the scrub has failed: {ended}")),
         };
         match scrubbed {
             Ok(scrubbed) => {
@@ -37,7 +37,7 @@ pub async fn run(mut scrub: Scrub, status: Arc<MemberStatus>) {
                 }
             }
             Err(damage) if damage.is_damage() => {
-                status.wait_repaired().await;
+                service.wait_repaired().await;
                 started = Instant::now();
             }
             Err(error) => {

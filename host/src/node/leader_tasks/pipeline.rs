@@ -19,7 +19,7 @@ use instar_env::RarePath;
 use tokio::time::{Instant, sleep_until};
 
 use crate::raft::error::ProposeError;
-use crate::raft::status::MemberStatus;
+use crate::raft::status::Checkpoints;
 
 /// The shortest interval between overlapping steps: the resolution of timers.
 const MIN_INTERVAL: Duration = Duration::from_millis(1);
@@ -46,7 +46,7 @@ pub enum StepError {
 pub async fn run<C, F>(
     mut next: impl FnMut() -> Option<C>,
     submit: impl Fn(C) -> F,
-    status: &MemberStatus,
+    checkpoints: &Checkpoints,
 ) -> Result<(), StepError>
 where
     C: Clone + PartialEq,
@@ -61,7 +61,7 @@ where
         }
         let is_due = in_flight.len() < window && Instant::now() >= sent_at + interval;
         if is_due || in_flight.is_empty() {
-            throttle.step(status).await;
+            throttle.step(checkpoints).await;
             if !in_flight.is_empty() {
                 RarePath::StepsOverlapped.reached();
             }
@@ -96,13 +96,13 @@ struct DiskThrottle {
 
 impl DiskThrottle {
     /// Waits until another step is allowed.
-    async fn step(&mut self, status: &MemberStatus) {
-        let on_disk = status.wait_persisted();
+    async fn step(&mut self, checkpoints: &Checkpoints) {
+        let on_disk = checkpoints.wait_ended();
         match self.steps < MAX_STEPS_PER_CHECKPOINT {
             true => drop(tokio::time::timeout(DISK_WAIT, on_disk).await),
             false => on_disk.await,
         }
-        let persisted = status.persisted();
+        let persisted = checkpoints.ended();
         if persisted != self.persisted {
             *self = Self { persisted, steps: 0 };
         }
@@ -115,6 +115,10 @@ mod tests {
     use std::cell::{Cell, RefCell};
 
     use super::*;
+
+    fn no_checkpoints() -> Checkpoints {
+        Checkpoints::new(Default::default())
+    }
 
     const ROUND_TRIP: Duration = Duration::from_millis(20);
     const STEPS: u32 = 400;
@@ -146,7 +150,7 @@ mod tests {
                 false => Ok(apply_time),
             })
         };
-        assert_eq!(run(next, submit, &MemberStatus::new(0)).await, Ok(()));
+        assert_eq!(run(next, submit, &no_checkpoints()).await, Ok(()));
         let proposed = ends.borrow().len() as u32;
         Run { took: began.elapsed(), proposed, longest_wait: longest_wait.get() }
     }
@@ -178,9 +182,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_the_rejection_of_a_current_step_is_an_error() {
         let rejection = || StepError::Rejected("rejected by the test".to_owned());
-        let (submit, status) = (|_| std::future::ready(Err(rejection())), MemberStatus::new(0));
+        let submit = |_| std::future::ready(Err(rejection()));
         let mut steps = [1, 2, 2, 2].into_iter();
-        assert_eq!(run(|| steps.next(), submit, &status).await, Err(rejection()));
+        assert_eq!(run(|| steps.next(), submit, &no_checkpoints()).await, Err(rejection()));
         assert_eq!(steps.next(), None, "the first step was stale, and the second was proposed");
     }
 }

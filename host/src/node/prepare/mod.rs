@@ -97,10 +97,10 @@ impl Preparer {
             let all_reported = match module::log_warnings(&self.views, &mut warnings).and(scanned) {
                 Ok(all_reported) => all_reported,
                 Err(error) if error.is_damage() => {
-                    self.status.wait_repaired().await;
+                    self.status.service.wait_repaired().await;
                     false
                 }
-                Err(error) => return self.status.fail(error.to_string()),
+                Err(error) => return self.status.exit.fail(error.to_string()),
             };
             tokio::time::sleep(INTERVAL).await;
             if all_reported {
@@ -160,7 +160,7 @@ impl Preparer {
     /// The latest view, once it counts as applied. Its upload view is recorded between the two.
     async fn applied_view(&self) -> Arc<View> {
         let view = self.views.latest();
-        self.status.wait_applied(view.applied_state().applied_index()).await;
+        self.status.indices.wait_applied(view.applied_state().applied_index()).await;
         view
     }
 

@@ -68,7 +68,9 @@ fn diverged_member_detects_it_and_resyncs_from_the_leader() {
     wait_until("the member has the leader's state", || {
         running.runtime.block_on(running.node.reinstall()).is_ok()
     });
-    wait_until("the member serves again", || running.node.status.out_of_service().is_none());
+    wait_until("the member serves again", || {
+        running.node.status.service.out_of_service().is_none()
+    });
     cluster.propose(diverged, put("a", "3"));
     cluster.expect_equal_states();
     assert_eq!(cluster.get(diverged, "b").unwrap(), "299");

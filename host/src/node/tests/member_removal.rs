@@ -28,6 +28,6 @@ fn removed_voter_exits_promptly() {
         assert_eq!(runtime.block_on(ended), Ok(ExitReason::Removed));
     }
     let last = (leader + 2) % 3;
-    wait_until("the remaining member leads", || cluster.node(last).status.is_leader());
+    wait_until("the remaining member leads", || cluster.node(last).status.leader.is_leader());
     cluster.propose(last, put("a", "1"));
 }

@@ -51,11 +51,11 @@ fn next_leader_finishes_an_incomplete_change() {
     cluster.crash(leader);
 
     let other = (leader + 1) % 3;
-    while !cluster.node(other).status.applied_membership().removed.contains(&own_id) {
+    while !cluster.node(other).status.members.applied().removed.contains(&own_id) {
         assert!(Instant::now() < deadline, "the change was not finished");
         std::thread::sleep(Duration::from_millis(5));
     }
-    let membership = cluster.node(other).status.applied_membership();
+    let membership = cluster.node(other).status.members.applied();
     assert_eq!(membership.stored.membership().get_joint_config().len(), 1);
     assert!(membership.stored.get_node(&own_id).is_none());
     cluster.propose(other, put("a", "2"));

@@ -205,7 +205,7 @@ impl TestCluster {
         while Instant::now() < deadline {
             for (number, member) in self.members.iter().enumerate() {
                 if let Some(running) = &member.running
-                    && running.node.status.is_leader()
+                    && running.node.status.leader.is_leader()
                 {
                     return number;
                 }

@@ -154,7 +154,7 @@ fn apply_does_not_overtake_a_second_snapshot() {
 
     assert!(follower.within(TIMEOUT, first).is_some());
     assert_eq!(follower.within(TIMEOUT, second), Some(true));
-    assert_eq!(follower.running().node.status.applied_index(), second_end.index);
+    assert_eq!(follower.running().node.status.indices.applied(), second_end.index);
 }
 
 /// Installing it must not make openraft forget that it has the later entries.
@@ -165,6 +165,6 @@ fn entries_after_a_snapshot_within_the_log_are_applied() {
     follower.send(append(follower.vote, follower.applied, end, None));
     assert_eq!(follower.within(TIMEOUT, follower.install(follower.vote, snapshot)), Some(true));
     follower.send(append(follower.vote, end, end, Some(end)));
-    let applied = follower.running().node.status.wait_applied(end.index);
+    let applied = follower.running().node.status.indices.wait_applied(end.index);
     assert_eq!(follower.within(TIMEOUT, applied), Some(()));
 }

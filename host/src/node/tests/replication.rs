@@ -89,7 +89,7 @@ fn term_bound_command_has_no_effect_in_another_term() {
     let (mut leader, mut term) = (0, 0);
     wait_until("a leader keeps its term for one command", || {
         leader = cluster.leader();
-        term = cluster.node(leader).status.term();
+        term = cluster.node(leader).status.leader.term();
         submit(&cluster, leader, put("a", "in its term"), term) == Some(true)
     });
 
@@ -97,7 +97,7 @@ fn term_bound_command_has_no_effect_in_another_term() {
     let mut next = leader;
     wait_until("another term has a leader", || {
         next = cluster.leader();
-        cluster.node(next).status.term() > term
+        cluster.node(next).status.leader.term() > term
     });
     for through in [next, 3 - leader - next] {
         wait_until("the command is rejected for its term", || {

@@ -51,7 +51,7 @@ impl TestCluster {
         let views = sender.views.clone();
         sender.runtime.spawn(async move {
             let id = to as u64 + 1;
-            let member = node.status.membership().get_node(&id).expect("a member").clone();
+            let member = node.status.members.latest().get_node(&id).expect("a member").clone();
             let mut network = Network::new(node.raft.peers().clone(), Arc::default());
             let mut connection = network.new_snapshot_client(id, &member).await;
             let deadline = Instant::now() + TIMEOUT;

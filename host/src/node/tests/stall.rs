@@ -39,7 +39,7 @@ impl TestCluster {
     }
 
     fn out_of_service(&self, number: usize) -> Option<OutOfService> {
-        self.node(number).status.out_of_service()
+        self.node(number).status.service.out_of_service()
     }
 }
 
@@ -74,7 +74,7 @@ fn stalled_member_keeps_replicating_and_recovers() {
     assert!(matches!(cluster.out_of_service(stalled), Some(OutOfService::Stalled(_))));
     wait_until("the member reports its lag", || {
         let status = &cluster.node(stalled).status;
-        status.committed_index() >= status.applied_index() + 300
+        status.indices.committed() >= status.indices.applied() + 300
     });
 
     // The member restarts, and is still stalled.

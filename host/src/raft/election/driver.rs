@@ -119,7 +119,7 @@ impl Elections {
             self.status.set_leader(vote.leader_id.term, Some(vote.leader_id.node_id), false);
         }
         self.timer().heard_leader(Instant::now());
-        self.status.leader_seen(Duration::ZERO);
+        self.status.leader.record_contact(Duration::ZERO);
         Ok(())
     }
 
@@ -163,7 +163,7 @@ impl Elections {
             return Ok(self.rejection(&request));
         }
         if is_transfer {
-            self.status.expect_leader(self.peers.election_timeout());
+            self.status.leader.expect_within(self.peers.election_timeout());
             // The message does not name that leader. It would matter only for lease reads.
             request.leadership_transfer_from = self.log.vote();
         } else {
@@ -286,7 +286,7 @@ impl Elections {
                 // as round-trip time, not as silence.
                 let age = latest.filter(|_| !is_only_voter).map(|sent| sent.elapsed());
                 let silence = age.unwrap_or_default().saturating_sub(election_timeout);
-                self.status.leader_seen(silence);
+                self.status.leader.record_contact(silence);
                 self.status.quorum_clock.contact(now, election_timeout);
                 step_down_at = now + (election_timeout * 2).saturating_sub(silence);
             }
@@ -364,11 +364,11 @@ impl Elections {
         loop {
             self.stream_closed.notified().await;
             let own_id = self.peers.own_id();
-            let Some(leader_id) = self.status.leader_id().filter(|id| *id != own_id) else {
+            let Some(leader_id) = self.status.leader.id().filter(|id| *id != own_id) else {
                 continue;
             };
             if self.refuses_connections(leader_id).await
-                && self.status.leader_id() == Some(leader_id)
+                && self.status.leader.id() == Some(leader_id)
             {
                 RarePath::LeaderCrashDetected.reached();
                 let rank = self.rank(leader_id);
@@ -381,7 +381,7 @@ impl Elections {
     /// This member's place in the order in which the voters other than `absent` campaign: by
     /// priority, and then by ID.
     fn rank(&self, absent: u64) -> u32 {
-        let (membership, own_id) = (self.status.membership(), self.peers.own_id());
+        let (membership, own_id) = (self.status.members.latest(), self.peers.own_id());
         let place = |id| (Reverse(priority(&membership, id)), id);
         let before =
             membership.voter_ids().filter(|id| *id != absent && place(*id) < place(own_id));

@@ -118,7 +118,7 @@ impl LogStore {
             flushed_index: recovered.last.map_or(0, |log_id| log_id.index),
             ..Tail::default()
         };
-        status.set_first_log_index(recovered.last_purged.map_or(0, |purged| purged.index + 1));
+        status.indices.set_first(recovered.last_purged.map_or(0, |purged| purged.index + 1));
         Self {
             shared: Arc::new(Shared {
                 writer,
@@ -505,7 +505,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let status = &self.shared.status;
         // A leader with followers must not block here: it has to replicate and send heartbeats
         // meanwhile.
-        if !is_small || status.is_leader() && !status.is_alone() {
+        if !is_small || status.leader.is_leader() && !status.members.is_alone() {
             return self.shared.writer.send(task);
         }
         self.shared.writer.write_inline(task).or_else(|task| self.shared.writer.send(task))
@@ -525,7 +525,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if log_id.index > durable {
             return Err(LogError::PurgesUnpersisted { through: log_id.index, durable }.into());
         }
-        self.shared.status.set_first_log_index(log_id.index + 1);
+        self.shared.status.indices.set_first(log_id.index + 1);
         self.tail().purge(log_id);
         let row = types::log_id_to_row(&log_id);
         self.shared.writer.send(LogTask::Purge { through: log_id.index, row })

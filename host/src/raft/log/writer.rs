@@ -261,7 +261,7 @@ impl Writer {
         {
             tracing::error!(error = %error, "cannot write the raft log; this member stops acknowledging");
             self.failure = Some(error.to_string());
-            self.status.fail(error.to_string());
+            self.status.exit.fail(error.to_string());
         }
         self.status.disk.log_writes().end();
         drop(busy);
@@ -415,7 +415,8 @@ mod tests {
                 .expect("a thread");
         let purge = LogTask::Purge { through: 1, row: Bytes::new() };
         thread.send(purge).expect("a thread");
-        let failure = tokio::time::timeout(Duration::from_secs(20), status.wait_failure()).await;
+        let failure =
+            tokio::time::timeout(Duration::from_secs(20), status.exit.wait_failure()).await;
         assert!(failure.is_ok_and(|reason| reason.contains("log.wal")));
         drop(thread);
         handle.join().expect("no panic");

@@ -14,6 +14,7 @@ use super::heartbeats::Heartbeats;
 use super::identity::IdentityCheck;
 use super::response::{ResponseStream, invalid, stopped};
 use crate::metrics::metrics;
+use crate::raft::disk_health::DiskHealth;
 use crate::raft::election::driver::Elections;
 use crate::raft::log::sync_scheduler::SyncScheduler;
 use crate::raft::state_machine::Raft;
@@ -41,7 +42,7 @@ pub struct AppendService {
     identity_check: IdentityCheck,
     elections: Arc<Elections>,
     heartbeats: Heartbeats,
-    status: Arc<MemberStatus>,
+    disk: Arc<DiskHealth>,
     sync_scheduler: Arc<SyncScheduler>,
 }
 
@@ -51,11 +52,18 @@ impl AppendService {
         raft: Raft,
         identity_check: IdentityCheck,
         elections: Arc<Elections>,
-        status: Arc<MemberStatus>,
+        status: &MemberStatus,
         sync_scheduler: Arc<SyncScheduler>,
     ) -> Self {
-        let heartbeats = Heartbeats::start(raft.clone(), status.clone());
-        Self { raft, identity_check, elections, heartbeats, status, sync_scheduler }
+        let heartbeats = Heartbeats::start(raft.clone(), status.exit.clone());
+        Self {
+            raft,
+            identity_check,
+            elections,
+            heartbeats,
+            disk: status.disk.clone(),
+            sync_scheduler,
+        }
     }
 
     pub async fn serve(
@@ -78,7 +86,8 @@ impl AppendService {
         open: OpenStream,
     ) -> ResponseStream<pb::AppendResponse> {
         let (identity_check, heartbeats) = (self.identity_check.clone(), self.heartbeats.clone());
-        let (status, sync_scheduler) = (self.status.clone(), self.sync_scheduler.clone());
+        let disk = self.disk.clone();
+        let sync_scheduler = self.sync_scheduler.clone();
         Box::pin(messages.map(move |message| {
             let message = message?;
             let traffic = metrics().peers.traffic(identity_check.admit(message.identity.as_ref())?);
@@ -90,7 +99,7 @@ impl AppendService {
             };
             // If this member responded, the leader would count on it and might transfer leadership
             // to it.
-            if let Some(stall) = status.disk.stall() {
+            if let Some(stall) = disk.stall() {
                 return Err(Status::unavailable(stall.as_str()));
             }
             let response = pb::AppendResponse {

@@ -13,7 +13,7 @@ use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::sync::watch;
 
 use crate::raft::state_machine::Raft;
-use crate::raft::status::MemberStatus;
+use crate::raft::status::ExitStatus;
 use crate::raft::types::{LogId, TypeConfig, Vote};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,9 +31,9 @@ pub struct Heartbeats {
 
 impl Heartbeats {
     /// Must be called on the Raft runtime.
-    pub fn start(raft: Raft, status: Arc<MemberStatus>) -> Self {
+    pub fn start(raft: Raft, exit: Arc<ExitStatus>) -> Self {
         let (latest, updates) = watch::channel(None);
-        tokio::spawn(forward(updates, raft, status));
+        tokio::spawn(forward(updates, raft, exit));
         Self { latest }
     }
 
@@ -53,7 +53,7 @@ impl Heartbeats {
 async fn forward(
     mut updates: watch::Receiver<Option<Heartbeat>>,
     raft: Raft,
-    status: Arc<MemberStatus>,
+    exit: Arc<ExitStatus>,
 ) {
     while updates.changed().await.is_ok() {
         let Some(heartbeat) = *updates.borrow_and_update() else { continue };
@@ -65,7 +65,7 @@ async fn forward(
         };
         match raft.append_entries(request).await {
             // The member may also have lost votes, so resending the entries would not be safe.
-            Ok(Err(AppendError::Conflict { .. })) => status.fail(format!(
+            Ok(Err(AppendError::Conflict { .. })) => exit.fail(format!(
                 "its raft log lacks entry {}, which it has acknowledged to the leader: the data directory is an older \
                  copy, or the disk has lost writes; {REPLACE_MEMBER}",
                 heartbeat.acknowledged.map_or(0, |log_id| log_id.index)

@@ -50,14 +50,14 @@ impl IdentityCheck {
                 "this member connected to itself; check the peer URLs",
             ));
         }
-        if self.peers.status().applied_membership().removed.contains(&from) {
+        if self.peers.status().members.applied().removed.contains(&from) {
             // No other rejection uses this code: see `PeerError::eviction`.
             return Err(Status::not_found(format!(
                 "member {from:x} has been permanently removed from the cluster"
             )));
         }
         // An unknown member may be new: it can become leader before this member learns of it.
-        if let Some(member) = self.peers.status().membership().get_node(&from) {
+        if let Some(member) = self.peers.status().members.latest().get_node(&from) {
             let known = &member.attributes().data_incarnation;
             if !known.is_empty() && *known != identity.data_incarnation {
                 return Err(Status::data_loss(format!(

@@ -110,7 +110,7 @@ pub fn serve(service: PeerService, listeners: Vec<PeerListener>) -> io::Result<(
         .max_decoding_message_size(limits::PEER_MESSAGE_BYTES)
         .max_encoding_message_size(limits::PEER_MESSAGE_BYTES);
     let routes = routes(server, status.clone());
-    serve_routes(routes, listeners, move |reason| status.fail(reason))
+    serve_routes(routes, listeners, move |reason| status.exit.fail(reason))
 }
 
 /// Serves these routes, and no browser, on the peer ports. Calls `failed` if a listener stops.
@@ -151,7 +151,7 @@ pub(crate) fn serve_routes(
 /// Routes the peer service and `/version`, which etcd also serves on its peer port.
 fn routes(server: PeerServer<PeerService>, status: Arc<MemberStatus>) -> Routes {
     let version = move || {
-        let body = versions(status.applied_index());
+        let body = versions(status.indices.applied());
         async move { ([(CONTENT_TYPE, "application/json")], body) }
     };
     Routes::new(server).into_axum_router().route("/version", get(version)).into()
@@ -201,7 +201,7 @@ impl PeerService {
             raft.clone(),
             identity_check.clone(),
             inputs.elections.clone(),
-            peers.status().clone(),
+            peers.status(),
             inputs.sync_scheduler.clone(),
         );
         Self {
@@ -224,7 +224,7 @@ impl PeerService {
 
     /// Whether this member leads and is in service, so that its state is authoritative.
     fn serves_as_leader(&self) -> bool {
-        self.raft.is_leader() && self.status.out_of_service().is_none()
+        self.raft.is_leader() && self.status.service.out_of_service().is_none()
     }
 
     /// Like `serves_as_leader`, but confirmed by a quorum.
@@ -355,7 +355,7 @@ impl Peer for PeerService {
         let Some(ReadState { index, .. }) = self.confirm().await else {
             return Ok(Response::new(pb::QueryResponse::default()));
         };
-        self.status.wait_applied(index).await;
+        self.status.indices.wait_applied(index).await;
         let answer = self.handler.query(&message.query).map_err(stopped)?;
         Ok(Response::new(pb::QueryResponse { answered: true, answer }))
     }
@@ -377,10 +377,10 @@ impl Peer for PeerService {
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
         let pb::FetchSnapshotRequest { identity, applied_index } = request.into_inner();
         let from = self.admit(identity.as_ref())?;
-        if let Some(reason) = self.status.out_of_service() {
+        if let Some(reason) = self.status.service.out_of_service() {
             return Err(Status::failed_precondition(reason.to_string()));
         }
-        let applied = self.status.wait_applied(applied_index);
+        let applied = self.status.indices.wait_applied(applied_index);
         if tokio::time::timeout(self.peers.election_timeout() * 2, applied).await.is_err() {
             return Err(Status::failed_precondition(PeerError::Behind(applied_index).to_string()));
         }
@@ -414,7 +414,7 @@ impl Peer for PeerService {
         if message.by_operator {
             self.status.operator_choice.record(message.to_member_id, from_leader.leader_id.term);
         }
-        self.status.expect_leader(self.peers.election_timeout());
+        self.status.leader.expect_within(self.peers.election_timeout());
         // The transferee waits until its log is on disk.
         self.sync_scheduler.flush_now();
         let result = self.raft.handle_transfer_leader(transfer).await.map_err(stopped)?;
@@ -435,8 +435,8 @@ impl Peer for PeerService {
                 .map(|_| identity_check.time_left(message.identity.as_ref()));
             // Rejected proposals wait at the follower, which knows whether their clients are still
             // there.
-            let is_leader =
-                status.is_leader() && status.leader_id_within(election_timeout * 2).is_some();
+            let is_leader = status.leader.is_leader()
+                && status.leader.id_within(election_timeout * 2).is_some();
             let proposals = proposals.clone();
             async move {
                 let time_left = time_left?.filter(|_| is_leader);
@@ -572,13 +572,13 @@ impl Peer for PeerService {
         &self,
         _request: Request<pb::MembersRequest>,
     ) -> Result<Response<pb::MembersResponse>, Status> {
-        let membership = self.status.applied_membership();
+        let membership = self.status.members.applied();
         let nodes = membership.stored.nodes();
         let requirements = self.handler.join_requirements();
         let requirements = requirements.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(pb::MembersResponse {
             cluster_id: self.peers.cluster_id(),
-            leader_id: self.status.leader_id().unwrap_or(0),
+            leader_id: self.status.leader.id().unwrap_or(0),
             members: nodes.map(|(id, member)| types::member_to_pb(*id, member)).collect(),
             ..requirements
         }))

@@ -78,10 +78,10 @@ impl Handover {
         let mut last_leader = None;
         loop {
             // A candidate has until the next probe to apply this.
-            let applied_index = status.applied_index();
-            let changed = status.wait_leader(|id| id.is_some() && id != last_leader);
+            let applied_index = status.indices.applied();
+            let changed = status.leader.wait_for(|id| id.is_some() && id != last_leader);
             drop(tokio::time::timeout(timeout / 2, changed).await);
-            if let Some(leader) = status.leader_id()
+            if let Some(leader) = status.leader.id()
                 && let Some(previous) = last_leader.replace(leader).filter(|id| *id != leader)
             {
                 self.leader_changed(previous, leader);
@@ -96,11 +96,12 @@ impl Handover {
 
     fn may_hand_over(&self) -> bool {
         let (status, own_id) = (self.peers.status(), self.peers.own_id());
-        status.leads() && !status.operator_choice.holds(own_id, status.term(), Instant::now())
+        status.leader.leads()
+            && !status.operator_choice.holds(own_id, status.leader.term(), Instant::now())
     }
 
     fn leader_changed(&mut self, previous: u64, leader: u64) {
-        let membership = self.peers.status().membership();
+        let membership = self.peers.status().members.latest();
         self.candidates.retain(|id, _| membership.get_node(id).is_some());
         if priority(&membership, previous) > priority(&membership, leader) {
             self.count_loss(previous);
@@ -114,7 +115,7 @@ impl Handover {
 
     async fn review(&mut self, applied_index: u64) {
         let (peers, timeout) = (self.peers.clone(), self.peers.election_timeout());
-        let membership = peers.status().membership();
+        let membership = peers.status().members.latest();
         let (voters, own): (Vec<u64>, _) =
             (membership.voter_ids().collect(), priority(&membership, peers.own_id()));
         let higher: Vec<u64> =

@@ -25,7 +25,7 @@ pub async fn of(peers: &Peers, id: u64) -> Option<ProbeResponse> {
 /// Takes up to `limits::PEER_PROBE_TIMEOUT`.
 pub async fn own(peers: &Peers) -> ProbeResponse {
     let (status, member_id) = (peers.status(), peers.own_id());
-    let membership = status.membership();
+    let membership = status.members.latest();
     let others: Vec<u64> =
         membership.nodes().map(|(id, _)| *id).filter(|id| *id != member_id).collect();
     let measured = join_all(others.into_iter().map(|id| round_trip(peers, id))).await;
@@ -37,9 +37,9 @@ pub async fn own(peers: &Peers) -> ProbeResponse {
 pub fn quick(status: &MemberStatus) -> ProbeResponse {
     ProbeResponse {
         round_trips: None,
-        is_serving: status.out_of_service().is_none() && status.disk.stall().is_none(),
-        applied_index: status.applied_index(),
-        uptime_ms: status.elapsed_ms(),
+        is_serving: status.service.out_of_service().is_none() && status.disk.stall().is_none(),
+        applied_index: status.indices.applied(),
+        uptime_ms: status.leader.elapsed_ms(),
     }
 }
 

@@ -143,7 +143,7 @@ impl<R: Send + 'static> Proposer<R> {
         if batch.is_empty() {
             return batch;
         }
-        let Some(leader_id) = self.status.leader_id_within(self.leader_timeout) else {
+        let Some(leader_id) = self.status.leader.id_within(self.leader_timeout) else {
             return batch;
         };
         if leader_id == self.peers.own_id() && self.raft.is_leader() {

@@ -8,7 +8,7 @@ use instar_config::logging;
 
 use super::leadership_check::{LeadershipCheck, ReadState};
 use crate::raft::state_machine::Raft;
-use crate::raft::status::MemberStatus;
+use crate::raft::status::LeaderStatus;
 use crate::raft::transport::client::{PeerError, Peers};
 
 /// The longest delay before retrying when there is no leader, or it gave no response.
@@ -20,13 +20,13 @@ pub struct LeaderClient {
     raft: Raft,
     leadership_check: Arc<LeadershipCheck>,
     peers: Arc<Peers>,
-    status: Arc<MemberStatus>,
+    leader: Arc<LeaderStatus>,
 }
 
 impl LeaderClient {
     pub fn new(raft: Raft, peers: Arc<Peers>) -> Self {
         let leadership_check = Arc::new(LeadershipCheck::new(raft.clone(), peers.clone()));
-        Self { raft, leadership_check, status: peers.status().clone(), peers }
+        Self { raft, leadership_check, leader: peers.status().leader.clone(), peers }
     }
 
     pub fn peers(&self) -> &Arc<Peers> {
@@ -53,7 +53,7 @@ impl LeaderClient {
         Pending: Future<Output = Result<Option<Response>, PeerError>>,
     {
         loop {
-            let known = self.status.leader_id();
+            let known = self.leader.id();
             let response = match known {
                 Some(leader_id) if leader_id != self.peers.own_id() => {
                     // No timeout, since it would have to exceed any round trip. Pings detect a dead
@@ -63,7 +63,7 @@ impl LeaderClient {
                             logging::debug!(error = %error, "request to the leader failed");
                             None
                         }),
-                        () = self.status.wait_leader(|id| id != Some(leader_id)) => None,
+                        () = self.leader.wait_for(|id| id != Some(leader_id)) => None,
                     }
                 }
                 _ if self.raft.is_leader() => self.leadership_check.confirm().await.map(&local),
@@ -72,7 +72,7 @@ impl LeaderClient {
             if let Some(response) = response {
                 return response;
             }
-            let changed = self.status.wait_leader(|id| id != known);
+            let changed = self.leader.wait_for(|id| id != known);
             drop(tokio::time::timeout(RETRY_DELAY, changed).await);
         }
     }

@@ -113,8 +113,8 @@ impl LeadershipCheck {
     async fn check_once(&self) -> Option<ReadState> {
         if Bug::ReadWithoutQuorum.is_planted() {
             let status = self.peers.status();
-            let term = status.subscribe_leadership().borrow().term;
-            return Some(ReadState { term, index: status.committed_index() });
+            let term = status.leader.subscribe_leadership().borrow().term;
+            return Some(ReadState { term, index: status.indices.committed() });
         }
         // Any later heartbeat also confirms it, and stepping down ends the wait.
         let election_timeout = self.peers.election_timeout();

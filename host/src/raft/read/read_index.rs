@@ -32,7 +32,7 @@ pub async fn serve_reads(
             let request = |leader_id| leader.peers().read_index(leader_id, log.vote());
             let index = leader.request(|confirmed| confirmed.index, request).await;
             if !Bug::ReadBeforeApply.is_planted() {
-                leader.peers().status().wait_applied(index).await;
+                leader.peers().status().indices.wait_applied(index).await;
             }
         };
         let result = tokio::time::timeout(request_timeout, round)

@@ -196,7 +196,7 @@ impl MembershipChanger {
     fn settled(&self, metrics: &Metrics) -> Option<Arc<StoredMembership>> {
         let membership = metrics.membership_config.clone();
         let is_uniform = membership.membership().get_joint_config().len() == 1;
-        let applied = self.status.applied_index();
+        let applied = self.status.indices.applied();
         let is_applied = membership.log_id().is_some_and(|log_id| log_id.index <= applied);
         // A new leader rejects changes until a quorum has responded, and a rejected removal cannot
         // be told apart from an incomplete one.
@@ -213,7 +213,7 @@ impl MembershipChanger {
         membership: &StoredMembership,
         metrics: &Metrics,
     ) -> Result<(), ChangeRejected> {
-        let applied = self.status.applied_membership();
+        let applied = self.status.members.applied();
         let view = ClusterView {
             own_id: self.own_id,
             members: &records(membership.membership()),
@@ -262,7 +262,7 @@ impl MembershipChanger {
 
     /// For a planned transfer: the able voter of the highest priority, or else the `successor`.
     pub fn preferred_successor(&self) -> Option<u64> {
-        let (membership, fallback) = (self.status.membership(), self.successor()?);
+        let (membership, fallback) = (self.status.members.latest(), self.successor()?);
         let others = membership.voter_ids().filter(|id| *id != self.own_id && self.is_able(*id));
         others.max_by_key(|id| (priority(&membership, *id), *id == fallback)).or(Some(fallback))
     }
@@ -282,7 +282,7 @@ impl MembershipChanger {
         if !self.raft.is_leader() {
             return Err(MoveLeaderError::NotLeader);
         }
-        let membership = self.status.membership();
+        let membership = self.status.members.latest();
         let is_voter = membership.voter_ids().any(|voter| voter == to);
         let leads = membership.get_node(&to).is_some_and(|member| !member.attributes().is_learner);
         if !is_voter || !leads {
@@ -293,7 +293,7 @@ impl MembershipChanger {
         if to != self.own_id && !self.is_active(to) {
             return Err(MoveLeaderError::TimedOut);
         }
-        self.status.operator_choice.record(to, self.status.term());
+        self.status.operator_choice.record(to, self.status.leader.term());
         if to == self.own_id {
             return Ok(());
         }
@@ -318,7 +318,7 @@ impl MembershipChanger {
             return false;
         }
         // openraft's metrics would name the new leader only once its vote is on this member's disk.
-        let replaced = self.status.wait_leader(|id| id.is_some_and(|id| id != self.own_id));
+        let replaced = self.status.leader.wait_for(|id| id.is_some_and(|id| id != self.own_id));
         tokio::time::timeout(timeout, replaced).await.is_ok()
     }
 

@@ -98,7 +98,7 @@ impl Peers {
         Self {
             own,
             timestamps: PeerTimestamps::new(),
-            lazy_permits: Arc::new(LazyPermits::new(status.clone())),
+            lazy_permits: Arc::new(LazyPermits::new(status.members.clone())),
             status,
             election_timeout,
             snapshot_directory,
@@ -114,7 +114,7 @@ impl Peers {
     /// A client with connections of its own, for the members of another membership.
     pub fn with_membership(&self, membership: Arc<StoredMembership>) -> Self {
         let status = Arc::new(MemberStatus::new(0));
-        status.set_membership(membership);
+        status.members.set_latest(membership);
         let (directory, connector) = (self.snapshot_directory.clone(), self.connector.clone());
         Self::new(self.own.clone(), status, self.election_timeout, directory, connector)
     }
@@ -392,7 +392,7 @@ impl Peers {
     }
 
     fn client(&self, member_id: u64, purpose: Purpose) -> Result<PeerClient<Channel>, PeerError> {
-        let membership = self.status.membership();
+        let membership = self.status.members.latest();
         let member = membership.get_node(&member_id).ok_or(PeerError::Unknown(member_id))?;
         self.client_at(member_id, member, purpose)
     }

@@ -33,7 +33,7 @@ use instar_env::RarePath;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Instant, timeout_at};
 
-use crate::raft::status::MemberStatus;
+use crate::raft::status::MembershipStatus;
 use crate::raft::types::{LogId, TypeConfig, end_of};
 
 #[cfg(test)]
@@ -194,7 +194,7 @@ impl Follower {
 /// Limits the lazy followers to as many as a quorum can spare. Otherwise two followers could both
 /// become lazy and wait for each other.
 pub struct LazyPermits {
-    status: Arc<MemberStatus>,
+    members: Arc<MembershipStatus>,
     /// Each lazy follower holds a clone.
     permit: Permit,
 }
@@ -202,14 +202,14 @@ pub struct LazyPermits {
 type Permit = Arc<()>;
 
 impl LazyPermits {
-    pub fn new(status: Arc<MemberStatus>) -> Self {
-        Self { status, permit: Permit::default() }
+    pub fn new(members: Arc<MembershipStatus>) -> Self {
+        Self { members, permit: Permit::default() }
     }
 
     /// A replica always gets a permit. There is none for a voter during a joint configuration, or
     /// for another learner, whose promotion depends on how much of the log it has acknowledged.
     fn take(&self, member_id: u64) -> Option<Permit> {
-        let membership = self.status.membership();
+        let membership = self.members.latest();
         if membership.get_node(&member_id).is_some_and(|member| member.attributes().is_replica) {
             return Some(Permit::default());
         }

@@ -70,6 +70,6 @@ impl NodeBackend {
 
     /// Fails while this member is out of service.
     pub(super) fn check_service(&self) -> Result<(), RequestError> {
-        self.shared.node.status.out_of_service().map_or(Ok(()), |why| Err(why.into()))
+        self.shared.node.status.service.out_of_service().map_or(Ok(()), |why| Err(why.into()))
     }
 }

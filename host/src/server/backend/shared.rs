@@ -47,7 +47,7 @@ impl Shared {
     }
 
     pub(super) fn storage_error(&self, error: &StorageError) -> RequestError {
-        self.node.status.storage_failed(error);
+        self.node.status.exit.storage_failed(error);
         match error.is_damage() {
             true => RequestError::Unavailable(error.to_string()),
             false => RequestError::Stopped,

@@ -84,7 +84,7 @@ impl Connection {
     /// A client for the member's current URL. openraft only knows the URL from when it created the
     /// connection.
     pub(super) fn client(&self, purpose: Purpose) -> Result<PeerClient<Channel>, PeerError> {
-        let membership = self.peers.status().membership();
+        let membership = self.peers.status().members.latest();
         let member = membership.get_node(&self.target).unwrap_or(&self.node);
         self.peers.client_at(self.target, member, purpose)
     }
@@ -105,7 +105,7 @@ impl Connection {
         // A removed member first learns of it here, because it never receives the entry that
         // removes it.
         if let Some(reason) = response.as_ref().err().and_then(PeerError::eviction) {
-            self.peers.status().set_evicted(reason);
+            self.peers.status().exit.set_evicted(reason);
         }
         self.state.note_response(response.as_ref().err());
         let response = response?.into_inner();
@@ -165,7 +165,7 @@ impl Connection {
 
     /// The members that the peer could fetch a snapshot from instead. Empty if that has just failed.
     fn snapshot_sources(&self) -> Vec<u64> {
-        let membership = self.peers.status().membership();
+        let membership = self.peers.status().members.latest();
         let is_source = |id: &u64| {
             let is_other = ![self.target, self.peers.own_id()].contains(id);
             is_other && self.peers.state(*id).can_send_snapshot()

@@ -27,8 +27,8 @@ fn permits(voters: u64) -> Arc<LazyPermits> {
     let member = |id: &u64| (*id, Member::initial(String::new(), Vec::new()));
     let members: BTreeMap<_, _> = voters.iter().chain([&LEARNER]).map(member).collect();
     let membership = Membership::new(vec![voters], members).expect("a membership");
-    let status = Arc::new(MemberStatus::new(0));
-    status.set_membership(Arc::new(StoredMembership::new(None, membership)));
+    let status = Arc::new(MembershipStatus::default());
+    status.set_latest(Arc::new(StoredMembership::new(None, membership)));
     Arc::new(LazyPermits::new(status))
 }
 

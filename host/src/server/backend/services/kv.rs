@@ -81,12 +81,12 @@ impl KvBackend for NodeBackend {
     /// Compaction proceeds in steps through the log, so check again after each applied entry.
     async fn compacted(&self, revision: i64) -> Result<(), RequestError> {
         loop {
-            let applied_index = self.shared.node.status.applied_index();
+            let applied_index = self.shared.node.status.indices.applied();
             if self.finished_compaction()? >= revision {
                 return Ok(());
             }
             self.check_service()?;
-            let next = self.shared.node.status.wait_applied(applied_index + 1);
+            let next = self.shared.node.status.indices.wait_applied(applied_index + 1);
             tokio::time::timeout(self.shared.request_timeout, next)
                 .await
                 .map_err(|_| RequestError::Timeout)?;

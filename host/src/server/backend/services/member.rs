@@ -21,15 +21,15 @@ impl MemberBackend for NodeBackend {
         RaftStatus {
             raft_term: self.raft_term(),
             leader: leader.unwrap_or(0),
-            is_transferring: leader.is_none() && self.shared.node.status.is_leader_expected(),
-            // Read first: see `MemberStatus::set_role`.
-            is_replica: self.shared.node.status.is_replica(),
+            is_transferring: leader.is_none() && self.shared.node.status.leader.is_expected(),
+            // Read first: see `MembershipStatus::set_role`.
+            is_replica: self.shared.node.status.members.is_replica(),
             is_learner: self.shared.node.raft.is_learner(),
         }
     }
 
     fn raft_term(&self) -> u64 {
-        self.shared.node.status.term()
+        self.shared.node.status.leader.term()
     }
 
     fn revision(&self) -> u64 {
@@ -47,12 +47,12 @@ impl MemberBackend for NodeBackend {
     }
 
     async fn out_of_service(&self) -> RequestError {
-        let why = self.shared.node.status.wait_out_of_service().await;
+        let why = self.shared.node.status.service.wait_out_of_service().await;
         RequestError::Unavailable(why.to_string())
     }
 
     async fn in_service(&self) {
-        self.shared.node.status.wait_in_service().await;
+        self.shared.node.status.service.wait_in_service().await;
     }
 }
 
@@ -62,13 +62,13 @@ impl StatusBackend for NodeBackend {
         NodeStatus {
             raft_status: self.raft_status(),
             revision: self.revision(),
-            raft_index: self.shared.node.status.committed_index(),
-            raft_applied_index: self.shared.node.status.applied_index(),
+            raft_index: self.shared.node.status.indices.committed(),
+            raft_applied_index: self.shared.node.status.indices.applied(),
             db_size_bytes: view.size().peak_bytes(),
             db_size_in_use_bytes: view.size().in_use_bytes(),
             state_file_bytes: view.size().file_bytes(),
             alarms: self.alarms(),
-            errors: match self.shared.node.status.out_of_service() {
+            errors: match self.shared.node.status.service.out_of_service() {
                 None | Some(OutOfService::Corrupt) => {
                     self.shared.node.status.disk.stall().iter().map(ToString::to_string).collect()
                 }
@@ -120,7 +120,7 @@ impl NodeBackend {
                 Vec::new()
             }
         };
-        let own = self.shared.node.status.out_of_service().map(|why| Alarm {
+        let own = self.shared.node.status.service.out_of_service().map(|why| Alarm {
             member_id: self.shared.node.member_id(),
             kind: match why {
                 OutOfService::Corrupt => AlarmKind::Corrupt,

@@ -1,0 +1,56 @@
+//! Counts the checkpoints of the state, so that background work can keep to the pace of the disk.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use crate::raft::disk_health::DiskHealth;
+
+#[derive(Debug)]
+pub struct Checkpoints {
+    counts: watch::Sender<Counts>,
+    disk: Arc<DiskHealth>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Counts {
+    begun: u64,
+    /// Completed or failed.
+    ended: u64,
+}
+
+/// Marks a checkpoint of the state as in progress until dropped.
+pub struct CheckpointGuard(Arc<Checkpoints>);
+
+impl Drop for CheckpointGuard {
+    fn drop(&mut self) {
+        self.0.disk.state_writes().end();
+        self.0.counts.send_modify(|counts| counts.ended += 1);
+    }
+}
+
+impl Checkpoints {
+    pub(crate) fn new(disk: Arc<DiskHealth>) -> Self {
+        Self { counts: watch::Sender::default(), disk }
+    }
+
+    /// Waits until the checkpoints that are in progress now have ended.
+    pub async fn wait_ended(&self) {
+        let mut counts = self.counts.subscribe();
+        let begun = counts.borrow().begun;
+        // The sender lives as long as `self`.
+        drop(counts.wait_for(|counts| counts.ended >= begun).await);
+    }
+
+    /// The number of checkpoints that have ended.
+    pub fn ended(&self) -> u64 {
+        self.counts.borrow().ended
+    }
+
+    /// Returns a guard to hold while the state is being persisted.
+    pub(crate) fn begin(self: &Arc<Self>) -> CheckpointGuard {
+        self.disk.state_writes().begin();
+        self.counts.send_modify(|counts| counts.begun += 1);
+        CheckpointGuard(self.clone())
+    }
+}

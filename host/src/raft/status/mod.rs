@@ -1,0 +1,110 @@
+//! A member's current status, in parts. A reader of one part holds only that part.
+//!
+//! The apply thread and the task that follows openraft's metrics write it. Any thread can read it
+//! without waiting.
+
+mod checkpoints;
+mod exit;
+mod indices;
+mod leader;
+mod members;
+mod service;
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use instar_storage::StorageError;
+use tokio::sync::watch;
+
+pub use self::checkpoints::Checkpoints;
+pub use self::exit::{EvictionReason, ExitStatus};
+pub use self::indices::LogIndices;
+pub use self::leader::{LeaderStatus, Leadership};
+pub use self::members::MembershipStatus;
+pub(crate) use self::service::CATCHING_UP;
+pub use self::service::{OutOfService, ServiceStatus};
+use super::background::BackgroundCommands;
+use super::disk_health::DiskHealth;
+use super::operator_choice::OperatorChoice;
+use super::quorum_clock::QuorumClock;
+
+/// All parts of the status. Its methods are those that involve more than one part.
+#[derive(Debug)]
+pub struct MemberStatus {
+    pub indices: Arc<LogIndices>,
+    pub leader: Arc<LeaderStatus>,
+    pub members: Arc<MembershipStatus>,
+    pub service: Arc<ServiceStatus>,
+    pub exit: Arc<ExitStatus>,
+    pub checkpoints: Arc<Checkpoints>,
+    pub disk: Arc<DiskHealth>,
+    pub quorum_clock: QuorumClock,
+    pub background: BackgroundCommands,
+    pub operator_choice: OperatorChoice,
+    task_pending: watch::Sender<bool>,
+}
+
+impl MemberStatus {
+    pub fn new(applied_index: u64) -> Self {
+        let disk = Arc::new(DiskHealth::default());
+        Self {
+            indices: Arc::new(LogIndices::new(applied_index)),
+            leader: Arc::new(LeaderStatus::new()),
+            members: Arc::default(),
+            service: Arc::default(),
+            exit: Arc::default(),
+            checkpoints: Arc::new(Checkpoints::new(disk.clone())),
+            disk,
+            quorum_clock: QuorumClock::new(Instant::now()),
+            background: BackgroundCommands::default(),
+            operator_choice: OperatorChoice::default(),
+            task_pending: watch::Sender::new(false),
+        }
+    }
+
+    /// Whether this member leads and needs a follower to form a quorum.
+    pub fn needs_followers(&self) -> bool {
+        self.leader.is_leader() && self.members.has_several_voters()
+    }
+
+    /// Subscribes to whether the state machine has background maintenance pending.
+    pub fn subscribe_task_pending(&self) -> watch::Receiver<bool> {
+        self.task_pending.subscribe()
+    }
+
+    pub(crate) fn set_applied(&self, index: u64, task_pending: Option<bool>) {
+        if let Some(pending) = task_pending {
+            self.task_pending
+                .send_if_modified(|current| std::mem::replace(current, pending) != pending);
+        }
+        self.indices.set_applied(index);
+    }
+
+    pub(crate) fn set_leader(&self, term: u64, leader_id: Option<u64>, is_leader: bool) {
+        self.leader.set(term, leader_id, is_leader);
+        self.leader.publish_leadership(&self.service);
+    }
+
+    pub(crate) fn set_corrupt(&self, is_corrupt: bool) {
+        self.service.set_corrupt(is_corrupt);
+        self.leader.publish_leadership(&self.service);
+    }
+
+    pub(crate) fn set_damaged(&self, damage: &StorageError) {
+        self.service.set_damaged(damage);
+        self.leader.publish_leadership(&self.service);
+    }
+
+    /// Clears the damage. Returns false if the state was not damaged.
+    pub(crate) fn set_repaired(&self) -> bool {
+        let was_damaged = self.service.set_repaired();
+        self.leader.publish_leadership(&self.service);
+        was_damaged
+    }
+
+    /// `None` clears the stall.
+    pub(crate) fn set_stalled(&self, reason: Option<Arc<str>>) {
+        self.service.set_stalled(reason);
+        self.leader.publish_leadership(&self.service);
+    }
+}
