@@ -48,30 +48,49 @@ enum End {
     Lost(Object),
 }
 
+/// This member's role at the start of a step.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Leader { term: u64 },
+    Follower,
+}
+
+impl Role {
+    fn leads(self) -> bool {
+        self != Self::Follower
+    }
+}
+
+/// What earlier steps have found out about the archive's end.
+#[derive(Clone, Copy)]
+enum State {
+    /// Another member may have moved the end, so it has to be looked up.
+    Unknown,
+    /// This member has found or uploaded the end as the leader of this term.
+    Leading { term: u64 },
+    /// Every lookup since then has found an end that this member cannot continue.
+    Lost { since: Instant },
+}
+
 pub struct Segments {
     uploader: Arc<Uploader>,
     /// For the timeouts of requests to Raft.
     runtime: Runtime,
     /// The last segment of each of the newest chains.
     ends: BTreeMap<Chain, Object>,
+    state: State,
     looked_up: Option<Instant>,
-    /// The term in which this member leads, if it has made the last upload in it.
-    uploaded_in: Option<u64>,
-    /// Since when every lookup has found an end that this member cannot continue.
-    lost_since: Option<Instant>,
     backoff: Duration,
 }
 
 impl Segments {
     pub fn new(uploader: Arc<Uploader>) -> io::Result<Self> {
-        let (runtime, ends) = (Runtime::new()?, BTreeMap::new());
         Ok(Self {
             uploader,
-            runtime,
-            ends,
+            runtime: Runtime::new()?,
+            ends: BTreeMap::new(),
+            state: State::Unknown,
             looked_up: None,
-            uploaded_in: None,
-            lost_since: None,
             backoff: Duration::ZERO,
         })
     }
@@ -80,67 +99,130 @@ impl Segments {
     /// uploads without waiting for an interval.
     pub fn pause(&self) -> Duration {
         let Uploader { config, progress, .. } = &*self.uploader;
-        match self.uploaded_in {
-            _ if progress.is_failing(Task::Segments) => config.interval.max(self.backoff),
-            None if self.looked_up.is_none() => config.interval.min(START_POLL),
-            None if self.lost_since.is_none() => config.interval.min(LEADERSHIP_POLL),
-            _ => config.interval,
+        if progress.is_failing(Task::Segments) {
+            return config.interval.max(self.backoff);
+        }
+        match self.state {
+            State::Unknown | State::Lost { .. } if self.looked_up.is_none() => {
+                config.interval.min(START_POLL)
+            }
+            State::Unknown => config.interval.min(LEADERSHIP_POLL),
+            State::Lost { .. } | State::Leading { .. } => config.interval,
         }
     }
 
     pub fn step(&mut self) -> Result<(), UploadError> {
         self.backoff = Duration::ZERO;
-        self.try_step().inspect_err(|_| self.looked_up = None)
+        let result = self.try_step();
+        if result.is_err() {
+            self.looked_up = None;
+        }
+        result
     }
 
     fn try_step(&mut self) -> Result<(), UploadError> {
-        let uploader = self.uploader.clone();
-        let (status, progress) = (&uploader.source.status, &uploader.progress);
-        let intervals = |count: u32| uploader.config.interval.saturating_mul(count);
-        let (term, known) = (status.leader.leads().then(|| status.leader.term()), progress.end());
-        let is_archived = |end: &Object| end.end.index >= status.indices.applied();
-        let is_recent = self.looked_up.is_some_and(|at| at.elapsed() < intervals(LOOKUP_INTERVALS));
-        self.uploaded_in.take_if(|uploaded_in| Some(*uploaded_in) != term);
-        if status.service.out_of_service().is_some()
-            || known.as_ref().is_some_and(is_archived)
-            || term.is_none() && (is_recent || progress.is_stopping())
+        let role = self.role();
+        if let State::Leading { term } = self.state
+            && role != (Role::Leader { term })
         {
+            self.state = State::Unknown;
+        }
+        if !self.has_work(role) {
             return Ok(());
         }
-        let Some(cluster) = self.cluster_directory(term.is_some())? else { return Ok(()) };
-        let lost_since = self.lost_since.take().unwrap_or_else(Instant::now);
-        let may_be_filled =
-            !status.members.is_alone() && lost_since.elapsed() < intervals(GAP_INTERVALS);
-        let end = match known.filter(|_| self.uploaded_in.take().is_some()) {
-            Some(known) => End::Own(known),
-            None => self.look_up(&cluster, term.is_some())?,
+        let Some(cluster) = self.cluster_directory(role.leads())? else { return Ok(()) };
+
+        // After a failure below, the next step looks the end up again.
+        let before = std::mem::replace(&mut self.state, State::Unknown);
+        let lost_since = match before {
+            State::Lost { since } => since,
+            State::Unknown | State::Leading { .. } => Instant::now(),
+        };
+        let accepts_gap = role.leads() && !self.may_peer_fill_gap(lost_since);
+        let end = match before {
+            State::Leading { .. } => {
+                End::Own(self.uploader.progress.end().expect("the leader has recorded its end"))
+            }
+            State::Unknown | State::Lost { .. } => self.look_up(&cluster, role.leads())?,
         };
         match end {
-            End::Own(end) => {
-                self.advance(&end);
-                let is_due = term.is_some() || progress.log_lag() > intervals(FOLLOWER_INTERVALS);
-                if is_due && !is_archived(&end) {
-                    self.upload(&end.chain, end.end.index + 1)?;
-                    if term.is_none() {
-                        RarePath::ArchivedByFollower.reached();
-                    }
-                }
+            End::Own(end) => self.continue_chain(&end, role)?,
+            End::Ahead(end) => {
+                assert!(!role.leads(), "a leader would wait for entries that are not in its log");
+                self.uploader.progress.set_archived(end.end.index);
             }
-            End::Ahead(end) => progress.set_archived(end.end.index),
-            End::Lost(end) if term.is_none() || may_be_filled => {
-                progress.set_archived(end.end.index);
-                self.lost_since = Some(lost_since);
+            End::Lost(end) if accepts_gap => self.start_chain_after_gap(cluster, &end)?,
+            End::Lost(end) => {
+                self.uploader.progress.set_archived(end.end.index);
+                self.state = State::Lost { since: lost_since };
                 return Ok(());
             }
-            End::Lost(end) => {
-                let start = self.start_chain(cluster)?.end;
-                RarePath::ArchiveGap.reached();
-                progress.report_gap(format!("it lacks the log between {} and {start}", end.end));
+            End::None => {
+                if role.leads() {
+                    self.start_chain(cluster)?;
+                }
             }
-            End::None if term.is_some() => drop(self.start_chain(cluster)?),
-            End::None => {}
         }
-        self.uploaded_in = term;
+        if let Role::Leader { term } = role {
+            self.state = State::Leading { term };
+        }
+        Ok(())
+    }
+
+    fn role(&self) -> Role {
+        let leader = &self.uploader.source.status.leader;
+        if leader.leads() { Role::Leader { term: leader.term() } } else { Role::Follower }
+    }
+
+    fn has_work(&self, role: Role) -> bool {
+        let Uploader { source, progress, .. } = &*self.uploader;
+        if source.status.service.out_of_service().is_some() {
+            return false;
+        }
+        if progress.end().is_some_and(|end| self.has_all_applied(&end)) {
+            return false;
+        }
+        if role.leads() {
+            return true;
+        }
+        let lookup_interval = self.intervals(LOOKUP_INTERVALS);
+        let is_lookup_due = self.looked_up.is_none_or(|at| at.elapsed() >= lookup_interval);
+        is_lookup_due && !progress.is_stopping()
+    }
+
+    /// Whether a segment reaches this member's applied index.
+    fn has_all_applied(&self, segment: &Object) -> bool {
+        segment.end.index >= self.uploader.source.status.indices.applied()
+    }
+
+    /// Whether another member may still upload the entries that this one lacks.
+    fn may_peer_fill_gap(&self, lost_since: Instant) -> bool {
+        let has_peers = !self.uploader.source.status.members.is_alone();
+        has_peers && lost_since.elapsed() < self.intervals(GAP_INTERVALS)
+    }
+
+    fn intervals(&self, count: u32) -> Duration {
+        self.uploader.config.interval.saturating_mul(count)
+    }
+
+    /// Uploads the entries after `end`. A follower does so only if the archive lags.
+    fn continue_chain(&mut self, end: &Object, role: Role) -> Result<(), UploadError> {
+        self.advance(end);
+        let lags = self.uploader.progress.log_lag() > self.intervals(FOLLOWER_INTERVALS);
+        if (role.leads() || lags) && !self.has_all_applied(end) {
+            self.upload(&end.chain, end.end.index + 1)?;
+            if !role.leads() {
+                RarePath::ArchivedByFollower.reached();
+            }
+        }
+        Ok(())
+    }
+
+    fn start_chain_after_gap(&mut self, cluster: String, lost: &Object) -> Result<(), UploadError> {
+        let start = self.start_chain(cluster)?.end;
+        RarePath::ArchiveGap.reached();
+        let gap = format!("it lacks the log between {} and {start}", lost.end);
+        self.uploader.progress.report_gap(gap);
         Ok(())
     }
 
@@ -172,9 +254,8 @@ impl Segments {
         let latest = ends.last().cloned();
         // `--force-new-cluster` can drop archived entries. Their chain is then another log's.
         for end in ends.into_iter().rev() {
-            let (index, Kind::Segment { checksum, .. }) = (end.end.index, end.kind) else {
-                continue;
-            };
+            let Kind::Segment { checksum, .. } = end.kind else { continue };
+            let index = end.end.index;
             if index > source.status.indices.applied() {
                 if leads {
                     continue;
@@ -233,6 +314,7 @@ impl Segments {
                 }
                 rows.iter().try_for_each(|row| write_field(sink, row))?;
                 next += rows.len() as u64;
+                assert!(next <= last + 1, "a segment would hold entries after {last}");
             }
             sink.write_all(&state.digest.to_le_bytes())
         });
@@ -257,6 +339,8 @@ impl Segments {
             let rows = source.log.read(first..last + 1, limits::FILE_WRITE_BYTES);
             let rows = rows.map_err(io::Error::other)?;
             if rows.first().is_some_and(|(index, _)| *index == first) {
+                let is_contiguous = rows.iter().zip(first..).all(|((index, _), at)| *index == at);
+                assert!(is_contiguous, "a segment would leave out an entry after {first}");
                 return rows.into_iter().map(|(_, row)| without_token_key(row)).collect();
             }
             if !rows.is_empty() || first < source.status.indices.first() {
