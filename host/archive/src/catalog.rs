@@ -157,7 +157,9 @@ impl Catalog {
         let base = range.bases.iter().rfind(|base| target.against(&base.end).is_ge());
         let base = base.unwrap_or(&range.bases[0]).clone();
         let segments = range.segments.iter().filter(|it| it.end.index > base.end.index);
-        Ok(Plan { segments: segments.cloned().collect(), base })
+        let segments: Vec<Object> = segments.cloned().collect();
+        assert!(continues(&base, &segments), "the plan for {target} leaves out an entry");
+        Ok(Plan { segments, base })
     }
 
     /// The newest range, if the target is after it and the archive has no later write. With it come
@@ -208,6 +210,14 @@ impl Catalog {
     }
 }
 
+/// Whether each segment adds entries to the objects before it, and leaves none out.
+fn continues(base: &Object, segments: &[Object]) -> bool {
+    let before = std::iter::once(base).chain(segments);
+    before
+        .zip(segments)
+        .all(|(before, next)| (next.first()..=next.end.index).contains(&(before.end.index + 1)))
+}
+
 fn is_without_base(objects: &[Object]) -> bool {
     objects.iter().all(|it| it.kind != Kind::Base)
 }
@@ -221,6 +231,8 @@ pub(crate) fn ranges_of(objects: &[Object], damaged: &[Object]) -> Vec<Range> {
         }
         let last = ranges.len() - 1;
         let Range { bases, summary, .. } = &mut ranges[last];
+        let is_within = (summary.start.index..=summary.end.index).contains(&base.end.index);
+        assert!(is_within, "{base} is outside its range");
         bases.push(base.clone());
         summary.bases += 1;
         summary.bytes += base.bytes;
@@ -238,6 +250,7 @@ fn range_from(base: &Object, objects: &[Object], damaged: &[Object]) -> Range {
             segments.push(segment.clone());
         }
     }
+    debug_assert!(continues(base, &segments), "the range from {base} leaves out an entry");
     let is_later = |it: &&Object| it.chain == base.chain && it.end.index > end.index;
     let next =
         objects.iter().find(is_later).map(|it| it.first() - u64::from(it.kind != Kind::Base));

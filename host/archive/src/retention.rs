@@ -27,6 +27,21 @@ impl Catalog {
             }
         }
         expired.sort_by_key(|object| object.kind != Kind::Base);
+        self.assert_not_needed(&expired, current, cutoff_ms);
         expired.into_iter().cloned().collect()
+    }
+
+    /// A deletion cannot be undone, so the choice is checked in every build.
+    fn assert_not_needed(&self, expired: &[&Object], current: &Chain, cutoff_ms: u64) {
+        let of_current = self.chains.get(current).into_iter().flatten();
+        let last_base = of_current.filter(|it| it.kind == Kind::Base).map(|it| it.end.index).max();
+        for object in expired {
+            assert_eq!(object.chain.cluster, current.cluster, "{object} is another cluster's");
+            assert!(object.end.time_ms < cutoff_ms, "{object} is within the retention period");
+            if object.chain == *current {
+                let is_superseded = last_base.is_some_and(|base| object.end.index < base);
+                assert!(is_superseded, "the latest point needs {object}");
+            }
+        }
     }
 }

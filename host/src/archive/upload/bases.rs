@@ -121,6 +121,8 @@ impl Bases {
         }
         let (bases, segments) =
             expired.split_at(expired.partition_point(|it| it.kind == Kind::Base));
+        let has_late_base = segments.iter().any(|it| it.kind == Kind::Base);
+        assert!(!has_late_base, "a base would be deleted after its log");
         store.delete(bases)?;
         store.delete(segments)?;
         RarePath::ArchiveExpired.reached();

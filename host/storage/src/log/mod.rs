@@ -207,6 +207,15 @@ impl Log {
             self.segments.has_room(frame.len() as u64 + SECTOR_BYTES),
             "log frame would overwrite the next segment"
         );
+        assert!(
+            self.segments.position().is_multiple_of(SECTOR_BYTES),
+            "log frame would share a sector with acknowledged data"
+        );
+        debug_assert_eq!(
+            self.header.whole_frame(&frame).map(|(head, _)| head.sequence),
+            Some(self.sequence + 1),
+            "recovery would not accept the log frame"
+        );
 
         let (started, syncs_late) = (Instant::now(), Bug::AckBeforeFsync.is_planted());
         if syncs_late {
@@ -297,6 +306,9 @@ impl Log {
         }
         for (entry, row) in rows {
             index.append(*entry, *row).map_err(corrupt)?;
+        }
+        if let Some((last, _)) = batch.entries.last() {
+            assert_eq!(index.last_index(), Some(*last), "the log does not end with its last batch");
         }
         let Some((through, _)) = batch.purge_through else { return Ok(()) };
         index.purge(through);

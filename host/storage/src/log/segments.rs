@@ -66,6 +66,10 @@ impl Segments {
 
     /// Makes this the current segment.
     pub fn begin(&mut self, extent: Extent) {
+        let overlaps =
+            |live: &Segment| live.extent.offset < extent.end() && extent.offset < live.extent.end();
+        assert!(!self.live.iter().any(overlaps), "a new log segment would overwrite a live one");
+        assert!(extent.end() <= self.end, "a new log segment is not within the file");
         self.position = extent.offset + SECTOR_BYTES;
         self.live.push_back(Segment { extent, last_index: None });
     }
@@ -98,6 +102,11 @@ impl Segments {
         {
             self.end = self.free.swap_remove(last).offset;
         }
-        (self.end < before).then_some(self.end)
+        if self.end == before {
+            return None;
+        }
+        let is_cut = |live: &Segment| live.extent.end() > self.end;
+        assert!(!self.live.iter().any(is_cut), "truncating the log would cut off a live segment");
+        Some(self.end)
     }
 }

@@ -190,7 +190,10 @@ impl<'t> BlockWriter<'t> {
                 next += 1;
             }
         }
-        (self.packing.block, self.packing.offset) = (next, open.len() as u16);
+        assert!(rest.is_empty(), "a pointer does not cover its value");
+        assert!(open.len() < SHARED_BYTES, "the open block is full");
+        self.packing.block = next;
+        self.packing.offset = open.len() as u16;
         self.open = open;
         Ok(Some(pointer.encode(&marker)))
     }

@@ -2,7 +2,8 @@
 //!
 //! Damaged pages never reach redb (see `pages`). But a file can be inconsistent although all of its
 //! checksums match, and redb asserts its assumptions. Inside `guarded`, a failed assertion becomes
-//! a one-line error.
+//! a one-line error. So does one of this crate's, which therefore asserts outside `guarded` where
+//! it can.
 //!
 //! If redb panics again while it unwinds, Rust aborts the process. The panic hook prints the error
 //! and exits before that happens.

@@ -47,7 +47,7 @@ impl DirtyKeys {
     /// that takes a key and then the latest view sees the write.
     pub(super) fn note(&self, writes: &Writes, is_durable: impl Fn(TableId) -> bool) {
         let mut dirty = self.lock();
-        for (table, rows) in writes.0.iter().filter(|(table, _)| is_durable(*table)) {
+        for (table, rows) in writes.tables.iter().filter(|(table, _)| is_durable(*table)) {
             for (key, _) in rows {
                 dirty.bytes += key.len() + KEY_OVERHEAD_BYTES;
                 if dirty.bytes > limits::DEFRAGMENT_DIRTY_BYTES {

@@ -230,10 +230,9 @@ impl State {
 
     /// Commits a batch, and publishes its view. The batch is not durable until `persist`.
     ///
-    /// The batch's overlay must be based on the latest view.
-    ///
     /// # Panics
-    /// If the applied index or the revision would decrease. Only `install_snapshot` may do that.
+    /// If the batch's overlay is not based on the latest view, or if the applied index or the
+    /// revision would decrease. Only `install_snapshot` may do that.
     pub fn commit(
         &mut self,
         writes: Writes,
@@ -242,7 +241,9 @@ impl State {
         self.check_writable()?;
         // Outside `unless_failed`, which would report the panic as a corrupt file.
         assert_advances(self.latest.applied_state(), &applied_state);
-        self.unless_failed(|state| {
+        let latest_index = self.latest.applied_state().applied_index();
+        assert_eq!(writes.base_index, latest_index, "commit of a batch that read an older view");
+        let view = self.unless_failed(|state| {
             state.write_durable(&writes, &applied_state)?;
             state.write_derived(&writes, applied_state.revision);
             state.refresh(applied_state);
@@ -256,7 +257,27 @@ impl State {
                 state.flush_buffer(Durability::None)?;
             }
             Ok(state.view())
-        })
+        })?;
+        if cfg!(debug_assertions) {
+            self.assert_derived_written(&writes);
+        }
+        Ok(view)
+    }
+
+    /// Checks one written row of each derived table, and the nodes above it. Checking all would take
+    /// longer than the commit.
+    fn assert_derived_written(&self, writes: &Writes) {
+        for (table, derived) in &self.derived {
+            let written = writes.tables.iter().find(|(id, _)| id == table);
+            if let Some((key, value)) = written.and_then(|(_, rows)| rows.last()) {
+                assert_eq!(
+                    derived.rows.get(key),
+                    value.as_deref(),
+                    "a derived row was not written"
+                );
+                derived.rows.assert_valid(Some(key));
+            }
+        }
     }
 
     /// Rebuilds the derived tables, and publishes them. `fill` receives empty tables and returns
@@ -271,6 +292,9 @@ impl State {
         let Rebuild(view) = fill(Rebuild(self.view_with(&empty, applied_state)))?;
         self.saver.start();
         self.publish_derived(view.derived());
+        if cfg!(debug_assertions) {
+            self.derived.iter().for_each(|(_, table)| table.rows.assert_valid(None));
+        }
         Ok(())
     }
 
@@ -393,6 +417,8 @@ impl State {
         on_disk: impl FnOnce(Result<Option<AppliedId>, StorageError>) + Send + 'static,
     ) -> Result<(), StorageError> {
         self.flush_buffer(Durability::Immediate)?;
+        assert_eq!(self.buffer.rows(), 0, "a checkpoint would lack committed rows");
+        assert!(!self.saver.has_unwritten(), "a checkpoint would lack changes to derived tables");
         self.unless_failed(|state| {
             (state.removed_rows, state.written_bytes) = (0, 0);
             let applied = state.latest.applied_state().applied;
@@ -489,7 +515,7 @@ impl State {
         for (table, rows) in self.buffer.tables() {
             writer.write(*table, rows.rows())?;
         }
-        for (table, rows) in batch.iter().flat_map(|writes| &writes.0) {
+        for (table, rows) in batch.iter().flat_map(|writes| &writes.tables) {
             if !rows.is_empty() && !self.is_derived(*table) {
                 writer.write_sorted(*table, rows)?;
             }
@@ -514,13 +540,13 @@ impl State {
 
     fn write_derived(&mut self, writes: &Writes, revision: u64) {
         let revisions = (self.latest.applied_state().revision, revision);
-        let tables = writes.0.iter().filter(|(table, _)| self.is_derived(*table));
+        let tables = writes.tables.iter().filter(|(table, _)| self.is_derived(*table));
         let rows = tables.flat_map(|(_, rows)| rows);
         let bytes = rows.map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
         if bytes.sum::<usize>() > limits::DERIVED_BATCH_BYTES && self.saver.is_started() {
             self.saver.start();
         }
-        for (table, rows) in writes.0.iter().filter(|(_, rows)| !rows.is_empty()) {
+        for (table, rows) in writes.tables.iter().filter(|(_, rows)| !rows.is_empty()) {
             let Some((_, derived)) = self.derived.iter_mut().find(|(id, _)| id == table) else {
                 continue;
             };

@@ -53,13 +53,17 @@ pub struct Overlay {
 pub struct Savepoint(usize);
 
 /// The writes of a whole batch.
-#[derive(Clone, Default)]
-pub struct Writes(pub(super) Vec<(TableId, Vec<(Bytes, Option<Bytes>)>)>);
+#[derive(Clone)]
+pub struct Writes {
+    pub(super) tables: Vec<(TableId, Vec<(Bytes, Option<Bytes>)>)>,
+    /// The applied index of the view that the batch started from.
+    pub(super) base_index: u64,
+}
 
 impl Writes {
     /// Iterates over `(table, key, value)`. The value is `None` for a deletion.
     pub fn rows(&self) -> impl Iterator<Item = (TableId, &Bytes, Option<&Bytes>)> {
-        self.0.iter().flat_map(|(table, rows)| {
+        self.tables.iter().flat_map(|(table, rows)| {
             rows.iter().map(move |(key, value)| (*table, key, value.as_ref()))
         })
     }
@@ -206,6 +210,7 @@ impl Overlay {
     /// Undoes all writes since the savepoint, and returns whether there were any. Later savepoints
     /// become invalid.
     pub fn roll_back(&mut self, Savepoint(position): Savepoint) -> bool {
+        debug_assert!(position <= self.entry_start, "the savepoint was already rolled back");
         let has_writes = position < self.undo.len();
         for (table, key, before) in self.undo.drain(position..).rev() {
             let Some((_, writes)) = self.tables.iter_mut().find(|(id, _)| *id == table) else {
@@ -229,7 +234,8 @@ impl Overlay {
         let rows = |writes: TableWrites| {
             writes.into_iter().map(|(key, written)| (key, written.value)).collect()
         };
-        Writes(self.tables.into_iter().map(|(table, writes)| (table, rows(writes))).collect())
+        let tables = self.tables.into_iter().map(|(table, writes)| (table, rows(writes))).collect();
+        Writes { tables, base_index: self.base.applied_state().applied_index() }
     }
 
     fn is_fresh(&self, table: TableId) -> bool {

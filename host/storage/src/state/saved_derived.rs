@@ -155,6 +155,11 @@ impl Saver {
         self.changes.len() >= limits::DERIVED_RECORD_BYTES
     }
 
+    /// Whether `write` has not taken all changes and slices yet.
+    pub(super) fn has_unwritten(&self) -> bool {
+        !self.changes.is_empty() || self.slice.is_some()
+    }
+
     /// Whether a restart would have to rebuild the tables for lack of a complete copy.
     pub(super) fn lacks_copy(&self) -> bool {
         self.is_started && self.complete.is_none()
@@ -177,6 +182,8 @@ impl Saver {
 
     /// Reads the next slice, if a copy is due or in progress. `write` must follow.
     pub(super) fn prepare_slice(&mut self, tables: &Tables) {
+        assert!(self.is_started, "incomplete derived tables would be saved");
+        assert!(self.slice.is_none(), "the previous slice was not written");
         if !self.needs_slice(tables) {
             return;
         }

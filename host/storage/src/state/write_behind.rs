@@ -105,9 +105,11 @@ impl Batch {
         let (mut start, mut joined) = (0, Vec::with_capacity(limits::FILE_WRITE_BYTES));
         let mut writes = self.0.iter().peekable();
         while let Some((&offset, data)) = writes.next() {
+            let end = offset + data.len() as u64;
+            let overlaps = writes.peek().is_some_and(|(next, _)| **next < end);
+            assert!(!overlaps, "reordered writes overlap at byte {offset}");
             let continues = writes.peek().is_some_and(|(next, more)| {
-                **next == offset + data.len() as u64
-                    && joined.len() + data.len() + more.len() <= limits::FILE_WRITE_BYTES
+                **next == end && joined.len() + data.len() + more.len() <= limits::FILE_WRITE_BYTES
             });
             if joined.is_empty() && !continues {
                 file.write(offset, data)?;
@@ -314,8 +316,12 @@ impl Steps for StateWriter {
     fn step(&mut self) -> ControlFlow<()> {
         let inner = &*self.0;
         let is_idle = |queue: &mut Queue| !queue.is_closed && queue.operations.is_empty();
-        let next = inner.queue_state.wait_while(inner.lock(), is_idle).operations.front().cloned();
-        let Some(operation) = next else { return ControlFlow::Break(()) };
+        let queue_state = inner.queue_state.wait_while(inner.lock(), is_idle);
+        let Some(operation) = queue_state.operations.front().cloned() else {
+            return ControlFlow::Break(());
+        };
+        assert!(queue_state.failure.is_none(), "the state file would be written after a failure");
+        drop(queue_state);
         let done = match operation {
             Operation::Sync if Bug::CheckpointWithoutFsync.is_planted() => Ok(()),
             _ => operation.run(&*inner.file),
@@ -365,6 +371,11 @@ impl Queue {
         self.callbacks.iter_mut().for_each(|(left, _)| *left -= 1);
         let due = self.callbacks.iter().take_while(|(left, _)| *left == 0).count();
         self.callbacks.drain(..due).for_each(|(_, callback)| callback(Ok(())));
+        if self.is_empty() {
+            assert!(self.callbacks.is_empty(), "a callback waits for an empty queue");
+            assert_eq!(self.bytes, 0, "an empty queue counts pending bytes");
+            assert_eq!(self.file_length, self.length, "an empty queue has a pending length");
+        }
     }
 
     /// Returns the offset up to which a range can be read from the file, and what the pending

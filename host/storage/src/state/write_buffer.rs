@@ -161,7 +161,7 @@ impl WriteBuffer {
         is_durable: impl Fn(TableId) -> bool,
     ) {
         self.growth_bytes -= deleted_bytes as i64;
-        for (table, rows) in &writes.0 {
+        for (table, rows) in &writes.tables {
             if rows.is_empty() || !is_durable(*table) {
                 continue;
             }

@@ -296,6 +296,15 @@ fn commit_panics_if_the_revision_decreases() {
     commit_after_entry_2(AppliedState { revision: 3, ..applied_state(3) });
 }
 
+#[test]
+#[should_panic(expected = "commit of a batch that read an older view")]
+fn commit_panics_if_the_overlay_is_outdated() {
+    let mut state = State::open(std::path::Path::new(""), &crate::in_memory(), &specs()).unwrap();
+    let outdated = state.overlay();
+    state.commit(state.overlay().into_writes(), applied_state(2)).unwrap();
+    state.commit(outdated.into_writes(), applied_state(3)).unwrap();
+}
+
 fn commit_after_entry_2(next: AppliedState) {
     let directory = tempfile::tempdir().unwrap();
     let mut state = State::open(directory.path(), &files(), &specs()).unwrap();

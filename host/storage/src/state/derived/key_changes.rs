@@ -72,6 +72,10 @@ impl KeyChanges {
 
     /// Records a batch, and forgets the oldest ones that exceed the limit.
     pub fn push(&mut self, mut batch: Batch) {
+        debug_assert!(
+            self.batches.back().is_none_or(|last| last.revision_after <= batch.revision_before),
+            "the batches of a derived table overlap"
+        );
         // Between the revisions of a longer batch, a key may have come and gone unrecorded.
         if batch.keys.is_empty() && batch.revision_after - batch.revision_before <= 1 {
             return;

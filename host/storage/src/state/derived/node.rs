@@ -180,6 +180,42 @@ impl Node {
         }
     }
 
+    /// Asserts the invariants of a node whose keys must be from `lower` up to `upper`. With `only`,
+    /// it descends only towards that key.
+    pub fn assert_valid(&self, lower: &[u8], upper: Option<&[u8]>, only: Option<&[u8]>) {
+        let keys = match self {
+            Self::Leaf(leaf) => leaf,
+            Self::Branch(branch) => &branch.separators,
+        };
+        assert!((1..keys.len()).all(|at| keys.key(at - 1) < keys.key(at)), "keys do not ascend");
+        if let Some(last) = keys.len().checked_sub(1) {
+            assert!(lower <= keys.key(0), "a key is below its separator");
+            assert!(upper.is_none_or(|upper| keys.key(last) < upper), "a key is in the wrong node");
+        }
+        let Self::Branch(branch) = self else { return };
+        assert_eq!(keys.len() + 1, branch.children.len(), "wrong number of separators");
+        let positions = match only {
+            Some(key) => branch.position(key)..=branch.position(key),
+            None => 0..=keys.len(),
+        };
+        for at in positions {
+            let (child, rows) = &branch.children[at];
+            assert!(*rows > 0, "a node other than the root is empty");
+            assert_eq!(*rows, child.rows(), "a branch has the wrong count for a child");
+            assert_eq!(child.height() + 1, self.height(), "leaves are at different depths");
+            let lower = if at == 0 { lower } else { keys.key(at - 1) };
+            let upper = if at == keys.len() { upper } else { Some(keys.key(at)) };
+            child.assert_valid(lower, upper, only);
+        }
+    }
+
+    fn height(&self) -> usize {
+        match self {
+            Self::Leaf(_) => 0,
+            Self::Branch(branch) => 1 + branch.children[0].0.height(),
+        }
+    }
+
     /// Joins this node and the next one, if the result is at most three quarters full. The margin
     /// keeps alternating puts and deletes from splitting and joining every time.
     fn join(&self, separator: &[u8], next: &Self) -> Option<Self> {

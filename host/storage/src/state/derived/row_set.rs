@@ -44,6 +44,11 @@ impl RowSet {
         self.root.get(key)
     }
 
+    /// Asserts the invariants of the whole tree, or of the nodes above the key `only`.
+    pub fn assert_valid(&self, only: Option<&[u8]>) {
+        self.root.assert_valid(&[], None, only);
+    }
+
     /// The total size of keys and values.
     pub fn bytes(&self) -> u64 {
         self.bytes

@@ -24,6 +24,7 @@ fn range<'a>(model: &'a Model, start: &[u8], end: &[u8]) -> Vec<(&'a [u8], &'a [
 }
 
 fn compare(set: &RowSet, model: &Model, random: &mut StdRng) {
+    set.assert_valid(None);
     let bytes: usize = model.iter().map(|(key, value)| key.len() + value.len()).sum();
     assert_eq!(set.bytes(), bytes as u64);
     for round in 0..10 {
