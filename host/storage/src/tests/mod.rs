@@ -16,7 +16,6 @@ mod power_loss_state;
 mod saved_derived;
 mod snapshot;
 mod takeover;
-mod timing;
 
 use std::ops::ControlFlow;
 
