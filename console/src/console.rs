@@ -133,7 +133,7 @@ impl Console {
             "findings" => findings::check(on.member, head.headers.get(AUTHORIZATION)).await,
             "format" => self.tools.run(format::respond, &head.headers, body).await,
             "diff" => self.tools.run(diff::respond, &head.headers, body).await,
-            _ => methods::call(on.member, name, self.settings.read_only, (head, body)).await,
+            _ => methods::call(on.member, name, self.settings.read_only, head, body).await,
         }
     }
 }

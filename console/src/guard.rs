@@ -49,7 +49,7 @@ pub(crate) fn check(head: &Parts, is_secure: bool, host_names: &[String]) -> Res
 
 /// Rejects a name whose DNS records someone else may control.
 fn check_host(authority: &str, host_names: &[String]) -> Result<(), Error> {
-    let parsed = authority.parse::<Authority>().ok().filter(|_| !authority.contains('@'));
+    let parsed = if authority.contains('@') { None } else { authority.parse::<Authority>().ok() };
     let host = parsed.as_ref().map_or(authority, |it| it.host().trim_matches(['[', ']']));
     let mut names = host_names.iter().map(String::as_str).chain(["localhost"]);
     let is_known = host.parse::<IpAddr>().is_ok() || names.any(|it| it.eq_ignore_ascii_case(host));

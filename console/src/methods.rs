@@ -79,7 +79,8 @@ pub(crate) async fn call(
     member: &dyn Member,
     name: &str,
     is_read_only: bool,
-    (head, body): (Parts, Body),
+    head: Parts,
+    body: Body,
 ) -> Result<Response<Body>, Error> {
     let (method, access) = METHODS.iter().find(|(it, _)| *it == name).ok_or(Error::NotFound)?;
     if is_read_only && *access == Write {

@@ -423,7 +423,9 @@ fn unreachable_hint(last: &str, settings: &Settings) -> String {
 fn endpoint(address: &str, settings: &Settings) -> Result<Endpoint, Failure> {
     let socket = socket_path(address);
     let secure = settings.is_secure(address);
-    if let Some(path) = socket.filter(|_| !secure) {
+    if let Some(path) = socket
+        && !secure
+    {
         return unix_endpoint(path, settings);
     }
     // For a Unix socket, the TLS server name is the file name.

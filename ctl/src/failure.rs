@@ -128,8 +128,10 @@ pub fn text(status: &Status) -> String {
 /// Returns the cause if the connection was lost before the response. tonic reports only `transport
 /// error`.
 fn transport_error(status: &Status) -> Option<String> {
-    let cause = status.source().filter(|_| status.code() == Code::Unknown)?;
-    Some(innermost(cause))
+    if status.code() != Code::Unknown {
+        return None;
+    }
+    Some(innermost(status.source()?))
 }
 
 /// Returns the message of the root cause of an error.

@@ -21,8 +21,11 @@ pub(super) struct Output(String);
 impl Output {
     /// Returns `None` if the rendering would be too large.
     pub(super) fn push(&mut self, text: &str) -> Option<()> {
-        let fits = self.0.len() + text.len() <= limits::CONSOLE_FORMAT_OUTPUT_BYTES;
-        fits.then(|| self.0.push_str(text))
+        if self.0.len() + text.len() > limits::CONSOLE_FORMAT_OUTPUT_BYTES {
+            return None;
+        }
+        self.0.push_str(text);
+        Some(())
     }
 
     /// Starts a line that is indented by `depth` levels.

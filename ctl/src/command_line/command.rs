@@ -98,7 +98,10 @@ impl Command {
         let exact = self.children.iter().find(is_named);
         exact.or_else(|| {
             let mut candidates = self.children.iter().filter(|child| child.name.starts_with(word));
-            candidates.next().filter(|_| candidates.next().is_none() && !word.is_empty())
+            match (candidates.next(), candidates.next()) {
+                (Some(only), None) if !word.is_empty() => Some(only),
+                _ => None,
+            }
         })
     }
 }

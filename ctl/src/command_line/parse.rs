@@ -45,8 +45,9 @@ const SUGGESTION_DISTANCE_MAX: usize = 2;
 pub fn parse(root: &'static Command, args: &[String]) -> Result<Parsed, UsageError> {
     let (path, rest) = find(root, args);
     // The root takes no arguments, so any that remains is an unknown command.
-    let stray = first_positional(&rest, &flags_of(&path)).filter(|_| path.len() == 1);
-    if let Some(at) = stray {
+    if path.len() == 1
+        && let Some(at) = first_positional(&rest, &flags_of(&path))
+    {
         return Err(unknown_command(root, &rest[at]));
     }
     let command = *path.last().unwrap_or(&root);

@@ -99,7 +99,9 @@ impl Search {
     fn text(&self) -> String {
         let row = |it: &Revision| {
             let mut keys = Vec::from_iter(it.keys.iter().map(|key| printable(key)));
-            keys.extend((it.puts + it.deletes > SAMPLE_KEYS as u64).then(|| "...".to_owned()));
+            if it.puts + it.deletes > SAMPLE_KEYS as u64 {
+                keys.push("...".to_owned());
+            }
             vec![
                 it.number.to_string(),
                 it.puts.to_string(),

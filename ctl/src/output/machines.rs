@@ -49,7 +49,10 @@ pub fn text(machines: &Machines) -> String {
         for voter in component.voters.iter().filter(|voter| !voter.refusal.is_empty()) {
             lines.push(format!("  {:x}: {}", voter.member_id, voter.refusal));
         }
-        for voter in component.voters.iter().filter(|_| component.digest != machines.active) {
+        if component.digest == machines.active {
+            continue;
+        }
+        for voter in &component.voters {
             // For a migration, show its cost to the operator who will start it.
             if let Some(dry_run) = voter.rehearsal.as_ref().filter(|it| it.entries == 0) {
                 lines.push(format!("  {:x}: {}", voter.member_id, dry_run_summary(dry_run)));

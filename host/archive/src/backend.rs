@@ -67,9 +67,13 @@ impl From<object_store::Error> for StoreError {
     fn from(error: object_store::Error) -> Self {
         // Only the root cause says why a request failed.
         let causes = std::iter::successors(Some(&error as &dyn Error), |&cause| cause.source());
-        let (text, cause) = (error.to_string(), causes.last().map(ToString::to_string));
-        let cause = cause.filter(|cause| !text.contains(cause));
-        Self::Failed(one_line(&cause.map_or(text.clone(), |cause| format!("{text}: {cause}"))))
+        let mut text = error.to_string();
+        if let Some(cause) = causes.last().map(ToString::to_string)
+            && !text.contains(&cause)
+        {
+            text = format!("{text}: {cause}");
+        }
+        Self::Failed(one_line(&text))
     }
 }
 

@@ -206,7 +206,10 @@ impl Reader {
         // The length is untrusted, so memory grows only with the bytes that follow it.
         let mut bytes = Vec::with_capacity(limits::FILE_WRITE_BYTES.min(length as usize));
         (&mut self.decoder).take(length.into()).read_to_end(&mut bytes)?;
-        (bytes.len() == length as usize).then_some(bytes).ok_or(ReadError::Truncated)
+        if bytes.len() != length as usize {
+            return Err(ReadError::Truncated);
+        }
+        Ok(bytes)
     }
 
     /// Returns 0 at the end of the content.

@@ -88,8 +88,10 @@ pub fn disagreements(statuses: &[&pb::StatusResponse]) -> Vec<Finding> {
 pub fn even_voters<'a>(members: impl IntoIterator<Item = &'a pb::Member>) -> Option<Finding> {
     let voters = members.into_iter().filter(|member| !member.is_learner).count();
     let advice = "an even number of voters tolerates no more failures than one fewer: add or remove a member";
-    (voters > 1 && voters % 2 == 0)
-        .then(|| Finding::Problem(format!("the cluster has {voters} voters"), advice))
+    if voters == 0 || voters % 2 == 1 {
+        return None;
+    }
+    Some(Finding::Problem(format!("the cluster has {voters} voters"), advice))
 }
 
 /// A member gets its name when it first starts.

@@ -291,7 +291,7 @@ async fn serve_http2<C: Backend>(
                         router::reject(&service, &backlog, address, request, response);
                         continue;
                     };
-                    spawn_call(open, &backlog, (address, &http_client), request, response);
+                    spawn_call(open, &backlog, address, &http_client, request, response);
                 }
                 Some(Err(error)) => return logging::debug!(%error, "HTTP/2 connection failed"),
                 None => return,
@@ -324,7 +324,8 @@ fn with_name<B>(mut request: Request<B>, certificate_name: &Option<CertificateNa
 fn spawn_call<C: Backend>(
     open: InFlightCall<C>,
     backlog: &Arc<SendBacklog>,
-    (address, http_client): (Address, &Option<Arc<Client<C>>>),
+    address: Address,
+    http_client: &Option<Arc<Client<C>>>,
     request: Request<RecvStream>,
     response: SendResponse<Bytes>,
 ) {

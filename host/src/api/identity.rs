@@ -56,8 +56,8 @@ pub(crate) struct Caller<'a> {
 
 impl<'a> Caller<'a> {
     pub(crate) fn of(head: &'a request::Parts, address: &'a Address, account: &'a Account) -> Self {
-        let certificate_name =
-            head.extensions.get().filter(|_| !head.headers.contains_key(FROM_GATEWAY));
+        let is_from_gateway = head.headers.contains_key(FROM_GATEWAY);
+        let certificate_name = if is_from_gateway { None } else { head.extensions.get() };
         Caller { headers: &head.headers, certificate_name, address, account }
     }
 

@@ -126,7 +126,7 @@ pub fn serve<C: Backend>(
             thread: number,
             acceptor: acceptor.clone(),
         });
-        server.threads.push(start_worker(service, (accepted, load_requests), grace_given.clone())?);
+        server.threads.push(start_worker(service, accepted, load_requests, grace_given.clone())?);
     }
     server.threads.push(start_acceptor(listeners, queues, is_stopping)?);
     Ok(server)
@@ -134,7 +134,8 @@ pub fn serve<C: Backend>(
 
 fn start_worker<C: Backend>(
     service: Arc<Service<C>>,
-    (accepted, load_requests): (mpsc::Receiver<Accepted>, mpsc::Receiver<ThreadRequest>),
+    accepted: mpsc::Receiver<Accepted>,
+    load_requests: mpsc::Receiver<ThreadRequest>,
     grace: watch::Receiver<Option<Duration>>,
 ) -> std::io::Result<JoinHandle<()>> {
     let runtime = Runtime::with_blocking_threads(panics::contain)?;
@@ -215,15 +216,16 @@ pub(super) async fn accept_all(
     let next_worker = Arc::new(AtomicUsize::new(0));
     let permits = Arc::new(Semaphore::new(limits::CLIENT_CONNECTIONS));
     let mut accepting = JoinSet::new();
-    for socket in sockets {
-        accepting.spawn(accept(socket, queues.clone(), next_worker.clone(), permits.clone()));
+    for (port, socket) in sockets {
+        accepting.spawn(accept(port, socket, queues.clone(), next_worker.clone(), permits.clone()));
     }
     // An error means that the server was dropped, which also stops it.
     let _ = stopping.wait_for(|stopping| *stopping).await;
 }
 
 async fn accept(
-    (port, socket): (Port, Accepting),
+    port: Port,
+    socket: Accepting,
     queues: Arc<[mpsc::Sender<Accepted>]>,
     next_worker: Arc<AtomicUsize>,
     permits: Arc<Semaphore>,

@@ -25,7 +25,7 @@ pub(crate) fn write<W: Write + Seek>(
     let tables = view.durable_tables().into_iter().filter(|table| has_bucket(&table.name));
     let tables = tables.map(|table| write_table(view, table, &slots, writer));
     let tables = tables.collect::<Result<_, _>>()?;
-    let first_machine = first_machine.filter(|_| slots.active.is_empty());
+    let first_machine = if slots.active.is_empty() { first_machine } else { None };
     let machine = match first_machine {
         Some(component) => instar_storage::host_table::digest_name(&component_digest(component)),
         None => instar_storage::host_table::digest_name(&view.applied_state().machine),

@@ -87,12 +87,13 @@ pub fn write_backup(
         writer.bucket(bucket.as_bytes())?;
         let added = added.get(bucket);
         let table = if AUTH_BUCKETS.contains(&bucket) { META } else { bucket };
-        match view.table_named(table).filter(|_| TABLE_BUCKETS.contains(&table)) {
-            Some(table) => write_table(view, (table, bucket), added, &mut writer)?,
-            None => {
-                for (key, value) in added.into_iter().flatten() {
-                    writer.row(key, value)?;
-                }
+        if TABLE_BUCKETS.contains(&table)
+            && let Some(table) = view.table_named(table)
+        {
+            write_table(view, table, bucket, added, &mut writer)?;
+        } else {
+            for (key, value) in added.into_iter().flatten() {
+                writer.row(key, value)?;
             }
         }
     }
@@ -116,7 +117,8 @@ fn key_in<'k>(bucket: &str, key: &'k [u8]) -> Option<&'k [u8]> {
 /// Writes the table's rows that belong in `bucket`, merged with `added`.
 fn write_table<W: Write + Seek>(
     view: &View,
-    (table, bucket): (TableId, &str),
+    table: TableId,
+    bucket: &str,
     added: Option<&Rows>,
     writer: &mut bolt::Writer<W>,
 ) -> Result<(), SnapshotError> {

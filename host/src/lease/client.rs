@@ -129,7 +129,7 @@ impl LeaseClient {
         match response.await.map_err(|_| ProposeError::Stopped)?? {
             TtlResponse::Resolved(times) => Ok(times),
             TtlResponse::Leads { term, index } => {
-                let times = self.lessor.times(&requests, (term, index), &self.links);
+                let times = self.lessor.times(&requests, term, index, &self.links);
                 let times = tokio::time::timeout(self.request_timeout, times).await;
                 // The term has just ended: have the callers retry.
                 Ok(times.map_err(|_| ProposeError::TimedOut)?.unwrap_or_else(|| Ttls {

@@ -104,8 +104,10 @@ impl Lessor {
 
     /// The current time on a clock that stops while there is no quorum.
     fn now(&self) -> Instant {
-        let status = self.status.get().filter(|_| !Bug::LeasesExpireInOutage.is_planted());
-        status.map_or_else(Instant::now, |status| status.quorum_clock.now())
+        match self.status.get() {
+            Some(status) if !Bug::LeasesExpireInOutage.is_planted() => status.quorum_clock.now(),
+            _ => Instant::now(),
+        }
     }
 
     /// Runs until Raft shuts down.
@@ -318,7 +320,8 @@ impl Lessor {
     pub async fn times(
         self: &Arc<Self>,
         requests: &[TtlRequest],
-        (term, index): (u64, u64),
+        term: u64,
+        index: u64,
         links: &LessorLinks,
     ) -> Option<Ttls> {
         self.wait_for_timers(term, links).await?;
@@ -462,7 +465,7 @@ impl Lessor {
             let (lessor, links) = (self.clone(), links.clone());
             tokio::spawn(async move {
                 // A peer that has timed out retries.
-                drop(reply.send(lessor.times(&requests, (term, index), &links).await));
+                drop(reply.send(lessor.times(&requests, term, index, &links).await));
             });
         }
     }
@@ -473,7 +476,10 @@ async fn revoke(leases: &[Grant], term: u64, links: &LessorLinks) -> Result<usiz
     let command =
         Command { request: command::expiry(leases), only_in_term: term, ..Command::default() };
     let outcome = links.handle.submit_background(command).await;
-    let response = match outcome.inspect_err(|_| RarePath::LeaseExpiryFailed.reached()) {
+    if outcome.is_err() {
+        RarePath::LeaseExpiryFailed.reached();
+    }
+    let response = match outcome {
         Ok((outcome, _)) => outcome.response,
         // It may still be applied, and fail unseen. Afterwards, revoked leases have no timers.
         Err(ProposeError::TimedOut) => {

@@ -61,7 +61,10 @@ impl Lines {
     async fn next(&mut self) -> Option<(Vec<String>, u64)> {
         let mut lines = Vec::new();
         let count = self.queue.recv_many(&mut lines, limits::REQUEST_LOG_BATCH_LINES).await;
-        (count > 0).then(|| (lines, self.dropped.swap(0, Ordering::Relaxed)))
+        if count == 0 {
+            return None;
+        }
+        Some((lines, self.dropped.swap(0, Ordering::Relaxed)))
     }
 }
 

@@ -95,7 +95,7 @@ impl<V> Sketch<V> {
             ends[depth] = end;
         }
         ends[KEY_LEVEL] = key.len();
-        let key_level = Some(KEY_LEVEL).filter(|_| !key.is_empty());
+        let key_level = if key.is_empty() { None } else { Some(KEY_LEVEL) };
         for number in key_level.into_iter().chain((0..=depth).rev()) {
             let (path, level) = (&key[..ends[number]], &mut self.levels[number]);
             let name = self.hasher.hash_one((owner, number, path));

@@ -142,7 +142,9 @@ pub fn malformed(machines: &Machines, prefix: &str) -> Result<String, Failed> {
         let with_bytes =
             |failed: Failed| Failed(format!("{}\nbytes: \"{}\"", failed.0, request.escape_ascii()));
         let accepted = accepted_by(&mut tested, &entry(number as u64 + 1, request));
-        if let Some(export) = accepted.map_err(with_bytes)?.filter(|_| number < invalid.len()) {
+        if let Some(export) = accepted.map_err(with_bytes)?
+            && number < invalid.len()
+        {
             return Err(with_bytes(Failed(format!("`{export}` accepts invalid protobuf"))));
         }
     }

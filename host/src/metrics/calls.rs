@@ -94,8 +94,10 @@ impl MethodTable {
             |(at, method): (usize, &Method)| (format!("/{}/{}", method.service, method.name), at);
         let by_path = methods.iter().enumerate().map(path).collect();
         let request_kind = |method: &Method| {
-            let kind = REQUEST_KINDS.iter().position(|(_, names)| names.contains(&&*method.name));
-            kind.filter(|_| method.service == "etcdserverpb.KV")
+            if method.service != "etcdserverpb.KV" {
+                return None;
+            }
+            REQUEST_KINDS.iter().position(|(_, names)| names.contains(&&*method.name))
         };
         let request_kinds = methods.iter().map(request_kind).collect();
         MethodTable { methods, by_path, request_kinds }

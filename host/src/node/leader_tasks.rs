@@ -56,8 +56,9 @@ impl LeaderTasks {
     async fn run_task(&self, task: &str, mut next_step: impl FnMut(&Arc<View>) -> Option<Command>) {
         let mut pending = self.status.subscribe_task_pending();
         loop {
-            let next =
-                || self.status.leader.leads().then(|| next_step(&self.views.latest())).flatten();
+            let next = || {
+                if self.status.leader.leads() { next_step(&self.views.latest()) } else { None }
+            };
             if let Err(error) =
                 pipeline::run(next, |step| self.submit(step), &self.status.checkpoints).await
             {
@@ -95,8 +96,13 @@ impl LeaderTasks {
         step: Result<Option<S>, StorageError>,
         kind: fn(S) -> Kind,
     ) -> Option<Command> {
-        let step = step.inspect_err(|error| self.status.exit.storage_failed(error)).ok()??;
-        Some(Command::of_host(kind(step)))
+        match step {
+            Ok(step) => Some(Command::of_host(kind(step?))),
+            Err(error) => {
+                self.status.exit.storage_failed(&error);
+                None
+            }
+        }
     }
 
     fn machine_step(&self, reader: &mut ActiveQuerier, view: &Arc<View>) -> Option<Command> {

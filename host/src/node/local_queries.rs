@@ -51,8 +51,12 @@ impl LocalQueries {
             let _permit = permit;
             machines.reader().query(&view, &query)
         });
-        let reply = running.await.ok()?;
-        let reply = reply.inspect_err(|error| logging::debug!(%error, "no hash to compare"));
-        reply.ok().map(|reply| reply.body)
+        match running.await.ok()? {
+            Ok(reply) => Some(reply.body),
+            Err(error) => {
+                logging::debug!(%error, "no hash to compare");
+                None
+            }
+        }
     }
 }

@@ -157,7 +157,10 @@ impl ModuleTimers {
 
     /// Reports a failed read of the state, and continues as if it had no timers.
     fn checked<T: Default>(&self, read: Result<T, StorageError>) -> T {
-        read.inspect_err(|error| self.status.exit.storage_failed(error)).unwrap_or_default()
+        if let Err(error) = &read {
+            self.status.exit.storage_failed(error);
+        }
+        read.unwrap_or_default()
     }
 }
 

@@ -185,7 +185,9 @@ impl Upgrade {
             pause = COMPARE_LONGEST.min(pause * 2);
             let disagreement = upload_disagreement(&self.survey().await);
             metrics().modules.upload_disagreement.set(disagreement.is_some().into());
-            if let Some(disagreement) = disagreement.as_ref().filter(|_| disagreement != reported) {
+            if disagreement != reported
+                && let Some(disagreement) = &disagreement
+            {
                 tracing::warn!("{disagreement}; give all members the same --machine-upgrades");
             }
             reported = disagreement;

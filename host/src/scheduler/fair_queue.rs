@@ -119,7 +119,9 @@ impl<T> Account<T> {
     }
 
     fn remove(&mut self, ticket: Ticket) -> Option<Request<T>> {
-        self.requests.remove(&ticket).inspect(|request| self.waiting -= request.size)
+        let request = self.requests.remove(&ticket)?;
+        self.waiting -= request.size;
+        Some(request)
     }
 }
 
@@ -162,7 +164,7 @@ impl<T> FairQueue<T> {
         let started = self.update(&client.id, |account| {
             account.weight = client.weight;
             let may_start = account.requests.is_empty() && account.is_eligible(&limits);
-            may_start.then(|| account.start(size))
+            if may_start { Some(account.start(size)) } else { None }
         });
         self.clock = started.unwrap_or(self.clock);
         started.is_some()
@@ -182,7 +184,10 @@ impl<T> FairQueue<T> {
 
     /// Starts the next request, if one can start.
     pub(super) fn start_next(&mut self) -> Option<Request<T>> {
-        let (&(_, ticket), id) = self.ready.first_key_value().filter(|_| self.has_room())?;
+        if !self.has_room() {
+            return None;
+        }
+        let (&(_, ticket), id) = self.ready.first_key_value()?;
         let (request, started) = self.update(&id.clone(), |account| {
             let request = account.remove(ticket)?;
             let started = account.start(request.size);
@@ -194,8 +199,10 @@ impl<T> FairQueue<T> {
 
     /// If too much is waiting, removes the newest request of the client with the most.
     pub(super) fn refuse_next(&mut self) -> Option<Request<T>> {
-        let is_full = self.waiting > self.limits.waiting;
-        let (&(_, ticket), id) = self.backlogs.last_key_value().filter(|_| is_full)?;
+        if self.waiting <= self.limits.waiting {
+            return None;
+        }
+        let (&(_, ticket), id) = self.backlogs.last_key_value()?;
         self.cancel(&id.clone(), ticket)
     }
 
@@ -242,8 +249,10 @@ impl<T> FairQueue<T> {
         self.memory_bytes += account.memory_bytes.min(limits.memory_share_bytes);
         let mut tickets = account.requests.keys().copied();
         let (oldest, newest) = (tickets.clone().next(), tickets.next_back());
-        account.ready_key =
-            oldest.filter(|_| account.is_eligible(limits)).map(|ticket| (account.time, ticket));
+        account.ready_key = match oldest {
+            Some(ticket) if account.is_eligible(limits) => Some((account.time, ticket)),
+            _ => None,
+        };
         account.backlog_key = newest.map(|it| (account.weighted(account.waiting as u64), it));
         self.ready.extend(account.ready_key.map(|key| (key, id.clone())));
         self.backlogs.extend(account.backlog_key.map(|key| (key, id.clone())));

@@ -66,7 +66,7 @@ impl<'a> Member<'a> {
         let client_urls = client_urls(&etcd.members, member_id);
         let (cluster, known) = watch::channel(EtcdCluster { client_urls, has_quorum: None });
         let voters = etcd.members.voter_ids();
-        let forwarder = Forwarder::start(clients, known, (cluster_id, &voters), config)?;
+        let forwarder = Forwarder::start(clients, known, cluster_id, &voters, config)?;
         if phase == Phase::Fenced {
             forwarder.stop_forwarding();
         }
@@ -79,7 +79,7 @@ impl<'a> Member<'a> {
         let exchange = Exchange::start(status, &peer_urls, peers, connector.clone())?;
         let peers = EtcdPeers { connector: connector.clone(), cluster_id };
         let survey = Arc::new(Survey { peers, exchange: exchange.clone() });
-        tokio::spawn(survey.clone().follow((member_id, etcd.members.clone()), cluster));
+        tokio::spawn(survey.clone().follow(member_id, etcd.members.clone(), cluster));
         let replay = Replay {
             etcd: Arc::new(etcd),
             identity: Identity { cluster_id, member_id, incarnation: rand::random() },

@@ -32,7 +32,8 @@ impl Survey {
     /// Keeps `cluster` up to date. `stored` are the members in the files of the member `own_id`.
     pub async fn follow(
         self: Arc<Self>,
-        (own_id, stored): (u64, Members),
+        own_id: u64,
+        stored: Members,
         cluster: watch::Sender<EtcdCluster>,
     ) {
         loop {

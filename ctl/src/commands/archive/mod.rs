@@ -156,7 +156,9 @@ pub async fn verify(invocation: &Invocation, server: &Path) -> Result<(), Failur
         line(json!(verified).to_string())?;
     } else {
         damaged.iter().try_for_each(|it| line(format!("{it}.")))?;
-        (!ranges.is_empty()).then(|| describe(ranges)).map_or(Ok(()), line)?;
+        if !ranges.is_empty() {
+            line(describe(ranges))?;
+        }
     }
     let broken = ranges.iter().find(|range| range.missing.is_some());
     match (broken, ranges.is_empty(), damaged.is_empty()) {

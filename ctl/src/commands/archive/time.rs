@@ -71,7 +71,10 @@ fn age(text: &str) -> Option<TimeDelta> {
     let rest =
         if rest.is_empty() && text.ends_with('d') { 0 } else { parse_duration(rest).ok()? };
     let days = TimeDelta::try_days(days.parse::<u32>().ok()?.into())?;
-    days.checked_add(&TimeDelta::nanoseconds(rest)).filter(|_| rest >= 0)
+    if rest < 0 {
+        return None;
+    }
+    days.checked_add(&TimeDelta::nanoseconds(rest))
 }
 
 #[cfg(test)]

@@ -50,5 +50,8 @@ pub fn request(invocation: &Invocation) -> Result<pb::PutRequest, Failure> {
 fn from_standard_input() -> Option<Bytes> {
     let mut bytes = Vec::new();
     let read = std::io::stdin().lock().read_to_end(&mut bytes);
-    read.ok().filter(|_| !bytes.is_empty()).map(|_| bytes.into())
+    if read.is_err() || bytes.is_empty() {
+        return None;
+    }
+    Some(bytes.into())
 }

@@ -71,11 +71,15 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     Err(Failure::new(failure::INTERRUPTED, "watch is canceled by the server"))
 }
 
-/// Splits the arguments into the key range and the command after `--`.
-fn words(
-    invocation: &Invocation,
-    environment: &[String],
-) -> Result<(Vec<String>, Vec<String>), Failure> {
+/// The arguments of a watch.
+struct Words {
+    /// The key, and the end of the range if there is one.
+    keys: Vec<String>,
+    /// The command after `--`.
+    run: Vec<String>,
+}
+
+fn words(invocation: &Invocation, environment: &[String]) -> Result<Words, Failure> {
     let all = &invocation.arguments;
     let (keys, run) = all.split_at(invocation.dash.unwrap_or(all.len()));
     if invocation.dash.is_some() && run.is_empty() {
@@ -90,10 +94,10 @@ fn words(
     if keys.is_empty() {
         return Err(Failure::arguments(BAD_NUMBER));
     }
-    Ok((keys.to_vec(), run.to_vec()))
+    Ok(Words { keys: keys.to_vec(), run: run.to_vec() })
 }
 
-fn plan(invocation: &Invocation, (keys, run): (Vec<String>, Vec<String>)) -> Result<Plan, Failure> {
+fn plan(invocation: &Invocation, Words { keys, run }: Words) -> Result<Plan, Failure> {
     let prefix = invocation.flag("prefix");
     let end = match keys.as_slice() {
         [_, _, ..] if prefix => {

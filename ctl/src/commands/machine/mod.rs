@@ -173,7 +173,7 @@ pub async fn finalise(mut invocation: Invocation) -> Result<(), Failure> {
     let (client, output) = connect(&mut invocation).await?;
     let request = pb::FinaliseRequest { expected_active };
     let mut machines = rpc!(client, Never, machine.finalise(request))?;
-    while let Some(migration) = machines.migration.as_ref().filter(|_| waits) {
+    while waits && let Some(migration) = &machines.migration {
         if !migration.failure.is_empty() {
             let message = format!("the migration has stopped: {}", one_line(&migration.failure));
             let hint = "run `machine activate` with another state machine of the same schema to resume \

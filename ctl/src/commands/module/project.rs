@@ -95,7 +95,7 @@ impl Project {
         if name.len() > limits::MACHINE_NAME_BYTES {
             return Some("it is too long");
         }
-        rust_project::name_error(name).filter(|_| self == Self::Rust)
+        if self == Self::Rust { rust_project::name_error(name) } else { None }
     }
 }
 

@@ -40,11 +40,14 @@ pub async fn run(
         Ok::<_, Failure>(())
     };
     let report = async |address| {
-        follow(address).await.inspect_err(|failure| {
-            if endpoints.len() > 1 && !failure.message.is_empty() {
-                eprintln!("Not following {address}: {}", explain(failure.clone()));
-            }
-        })
+        let followed = follow(address).await;
+        if let Err(failure) = &followed
+            && endpoints.len() > 1
+            && !failure.message.is_empty()
+        {
+            eprintln!("Not following {address}: {}", explain(failure.clone()));
+        }
+        followed
     };
     join_all(endpoints.iter().map(report)).await.into_iter().collect()
 }

@@ -94,7 +94,9 @@ fn cells(by: By, row: &pb::TopRow, total: &pb::Usage) -> Vec<String> {
         usage.lag.to_string(),
         usage.leases.to_string(),
     ];
-    cells.extend((by == By::Client).then(|| row.user_agent.clone()));
+    if by == By::Client {
+        cells.push(row.user_agent.clone());
+    }
     cells
 }
 

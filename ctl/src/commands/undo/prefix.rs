@@ -76,7 +76,7 @@ impl<'a> Cursor<'a> {
                 Source::Revision(revision) => self.read(client, &span, *revision).await?,
                 Source::Backup(keys) => keys.page(&span, PAGE_BYTES)?,
             };
-            let last = page.last().filter(|_| has_more);
+            let last = if has_more { page.last() } else { None };
             self.rest = last.map(|last| ([&last.key[..], b"\0"].concat().into(), span.1));
             self.page = page.into();
         }

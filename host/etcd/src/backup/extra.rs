@@ -192,8 +192,10 @@ impl<'a, S: Source> ExtraRows<'a, S> {
     ) -> Result<Option<Vec<u8>>, ExtraFault> {
         match table {
             LEASE_GRANT => {
-                let id = key.try_into().ok().filter(|_| value.len() == size_of::<u64>());
-                let id = u64::from_be_bytes(id.ok_or(ExtraFault::Unreadable("a lease's grant"))?);
+                let id = match key.try_into() {
+                    Ok(id) if value.len() == size_of::<u64>() => u64::from_be_bytes(id),
+                    _ => return Err(ExtraFault::Unreadable("a lease's grant")),
+                };
                 // etcd revokes a lease without keys without a new revision, so even current buckets
                 // may refer to a deleted lease.
                 Ok(self.leases.binary_search(&id).is_ok().then_some(value))

@@ -175,7 +175,8 @@ impl<S: Source> Backup<S> {
                     _ => guest_kv::check_row(table, &key, value),
                 };
                 let is_replaced = bump > 0 && table == META && *key == *SCHEDULED_COMPACTION;
-                if let Some(revision) = read.map_err(RowFault::Unreadable)?.filter(|_| !is_replaced)
+                if let Some(revision) = read.map_err(RowFault::Unreadable)?
+                    && !is_replaced
                 {
                     latest = latest.max(revision);
                     sink(table, &key, value).map_err(Stop::Sink)?;

@@ -19,7 +19,9 @@ impl Revision {
             let bytes = bytes.get(at..at + 8)?;
             i64::try_from(u64::from_be_bytes(bytes.try_into().ok()?)).ok()
         };
-        (bytes[8] == b'_').then_some(())?;
+        if bytes[8] != b'_' {
+            return None;
+        }
         Some(Self { main: number(0)?, sub: number(9)?, is_tombstone })
     }
 

@@ -42,7 +42,7 @@ impl Database {
         let entries: Vec<fs::DirEntry> = entries.map_err(MemberError::io(directory))?;
         let current = directory.join("db");
         let mut newest =
-            current.exists().then(|| Self::open(current.clone(), locking)).transpose()?;
+            if current.exists() { Some(Self::open(current.clone(), locking)?) } else { None };
         for entry in entries {
             let name = entry.file_name();
             let index = name.to_str().and_then(|name| name.strip_suffix(".snap.db"));

@@ -92,7 +92,7 @@ pub(crate) fn record<C: IdentityBackend>(
     let key = first.map_or(&[][..], |first| prefixes::of_range(first.key, first.range_end));
     let (now, method) = (ended.started + ended.took, method_name(ended.path));
     service.tally().add(now, &source, method, key, &ended.usage(&notes));
-    request_line::push(service, (&source, caller), ended, &notes);
+    request_line::push(service, &source, caller, ended, &notes);
 }
 
 /// Counts bytes that a watch stream has sent, under the key of one of their events.

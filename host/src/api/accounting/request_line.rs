@@ -40,7 +40,8 @@ struct Line<'a> {
 /// Queues a line in each sink whose filter the request passes.
 pub(super) fn push<C>(
     service: &Service<C>,
-    (source, caller): (&Source<'_>, Caller<'_>),
+    source: &Source<'_>,
+    caller: Caller<'_>,
     ended: &Ended<'_>,
     notes: &Notes,
 ) {
@@ -91,5 +92,9 @@ fn passed<'a>(
     let is_wanted =
         |it: &Operation<'_>| it.touches(&filter.prefix) && (it.is_write() || !must_write);
     let operation = operations::find(method, request, is_wanted);
-    (operation.is_some() || !must_write && filter.prefix.is_empty()).then_some(operation)
+    let needs_operation = must_write || !filter.prefix.is_empty();
+    if needs_operation && operation.is_none() {
+        return None;
+    }
+    Some(operation)
 }

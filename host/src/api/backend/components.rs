@@ -84,7 +84,8 @@ pub trait ProcedureBackend: KvBackend {
     fn query_module(
         &self,
         query: QueryModuleRequest,
-        caller: (Option<Identity>, Via),
+        identity: Option<Identity>,
+        via: Via,
         slot: Slot,
     ) -> impl Future<Output = Result<QueryModuleResponse, RequestError>> + Send;
 

@@ -32,22 +32,30 @@ impl EtcdPeers {
     pub async fn members(&self, url: &str) -> Option<Members> {
         let list = self.get(url, "/members", limits::TAKEOVER_PEER_TIMEOUT).await;
         let members = list.and_then(|list| Ok(Members::from_json(&list)?));
-        members.inspect_err(|error| logging::debug!(%error, url, "etcd does not respond")).ok()
+        if let Err(error) = &members {
+            logging::debug!(%error, url, "etcd does not respond");
+        }
+        members.ok()
     }
 
     /// Whether etcd has a leader with a quorum. Every release since 3.5.0 makes a linearizable read
     /// for this endpoint, and without a quorum waits for one.
     pub async fn has_quorum(&self, url: &str) -> bool {
         let read = self.get(url, "/downgrade/enabled", limits::ETCD_QUORUM_TIMEOUT).await;
-        read.inspect_err(|error| logging::debug!(%error, url, "etcd has no quorum")).is_ok()
+        if let Err(error) = &read {
+            logging::debug!(%error, url, "etcd has no quorum");
+        }
+        read.is_ok()
     }
 
     async fn get(&self, url: &str, path: &str, within: Duration) -> io::Result<Bytes> {
         let url = Url::parse(url).map_err(|error| io::Error::other(error.to_string()))?;
         let stream = timeout(limits::ETCD_CONNECT_TIMEOUT, self.connector.connect(&url)).await??;
         // A proxy may route by the host. A Unix socket has none.
-        let authority = url.as_str().split_once("://").filter(|_| !url.host().is_empty());
-        let host = authority.map_or("localhost", |(_, authority)| authority);
+        let host = match url.as_str().split_once("://") {
+            Some((_, authority)) if !url.host().is_empty() => authority,
+            _ => "localhost",
+        };
         let request = Request::get(path).header(HOST, host).body(Empty::<Bytes>::new());
         let request = request.map_err(io::Error::other)?;
         let exchange = async {

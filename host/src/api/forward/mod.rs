@@ -42,7 +42,8 @@ impl Forwarder {
     pub fn start(
         listeners: Listeners,
         cluster: watch::Receiver<EtcdCluster>,
-        (cluster_id, voters): (u64, &BTreeSet<u64>),
+        cluster_id: u64,
+        voters: &BTreeSet<u64>,
         config: &Config,
     ) -> io::Result<Self> {
         let (is_stopped, stopped) = watch::channel(false);

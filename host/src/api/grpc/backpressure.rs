@@ -157,7 +157,9 @@ impl SendPermit<'_> {
             Traffic::Range => Some(&self.backlog.range_reads),
             Traffic::Large => Some(&self.backlog.large_reads),
         };
-        if let Some(reads) = reads.filter(|_| self.read.is_none()) {
+        if let Some(reads) = reads
+            && self.read.is_none()
+        {
             // Fails only if the semaphore is closed, which never happens.
             self.read = reads.acquire().await.ok();
         }

@@ -67,7 +67,8 @@ pub struct Requests<'a> {
 
 impl<'a> Requests<'a> {
     pub fn new(
-        (body, encoding): (RecvStream, Encoding),
+        body: RecvStream,
+        encoding: Encoding,
         max_bytes: usize,
         large_messages: LargeMessages<'a>,
         meter: Call<'a>,

@@ -55,7 +55,10 @@ pub(crate) fn check_origin(
 ) -> Option<HttpResponse> {
     let origin = headers.get(ORIGIN)?;
     let only_reads = method.is_safe() && !headers.contains_key(UPGRADE);
-    (!only_reads && allowed_origin(http, headers).is_none()).then(|| not_listed(origin))
+    if only_reads || allowed_origin(http, headers).is_some() {
+        return None;
+    }
+    Some(not_listed(origin))
 }
 
 /// Rejects a request from a page of another origin, unless the operator has allowed that origin.
@@ -70,7 +73,7 @@ pub(crate) fn check_own_route(
     let origin = head.headers.get(ORIGIN)?;
     let is_allowed = http.cors != Cors::Unset && allowed_origin(http, &head.headers).is_some()
         || instar_console::is_same_origin(head, is_secure, &http.console.host_names);
-    (!is_allowed).then(|| not_listed(origin))
+    if is_allowed { None } else { Some(not_listed(origin)) }
 }
 
 /// Rejects a request from any page.

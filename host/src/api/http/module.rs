@@ -56,7 +56,7 @@ pub(crate) async fn call<C: ProcedureBackend>(
         let response = procedure::call(service, caller, request).await?;
         Ok(result(response.result, response.revision))
     };
-    recorded(service, caller, (GrpcMethod::ModuleCall, "/instar.v1.Module/Call"), served).await
+    recorded(service, caller, GrpcMethod::ModuleCall, "/instar.v1.Module/Call", served).await
 }
 
 /// `POST /instar/v1/queries/<name>/<procedure>?revision=N&serializable=true&page_token=T`. All
@@ -86,14 +86,15 @@ pub(crate) async fn query<C: ProcedureBackend>(
         }
         Ok(response)
     };
-    recorded(service, caller, (GrpcMethod::ModuleQuery, "/instar.v1.Module/Query"), served).await
+    recorded(service, caller, GrpcMethod::ModuleQuery, "/instar.v1.Module/Query", served).await
 }
 
 /// Serves a request, and records it as a call of the same method in gRPC.
 async fn recorded<C: ProcedureBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
-    (method, path): (GrpcMethod, &str),
+    method: GrpcMethod,
+    path: &str,
     serve: impl Future<Output = Result<HttpResponse, Status>>,
 ) -> HttpResponse {
     let started = Instant::now();

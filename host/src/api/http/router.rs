@@ -39,7 +39,7 @@ pub(crate) async fn serve<C: Backend>(
             Guard::Instar => http.cors != Cors::Unset,
             Guard::Console | Guard::NoPages => false,
         };
-    let origin = allowed_origin(http, &head.headers).filter(|_| has_cors);
+    let origin = if has_cors { allowed_origin(http, &head.headers) } else { None };
     let mut reply = match has_cors && head.method == Method::OPTIONS {
         // A CORS preflight request.
         true => HttpResponse::default(),

@@ -198,7 +198,10 @@ impl Listeners {
     /// The URLs at which a browser on this host finds the web console.
     pub(crate) fn console_urls(&self, mode: ConsoleMode) -> Vec<String> {
         let url = |(port, socket): &(Port, Listening)| {
-            let mut address = socket.address().filter(|_| port.has_console(mode))?;
+            if !port.has_console(mode) {
+                return None;
+            }
+            let mut address = socket.address()?;
             if address.ip().is_unspecified() {
                 address.set_ip(Ipv4Addr::LOCALHOST.into());
             }
@@ -231,7 +234,7 @@ impl Listeners {
     pub fn into_peer_listeners(self) -> Vec<PeerListener> {
         let listener = |(port, socket): (Port, Listening)| PeerListener {
             socket,
-            acceptor: self.acceptor.clone().filter(|_| port.transport != Transport::Plain),
+            acceptor: if port.transport == Transport::Plain { None } else { self.acceptor.clone() },
         };
         self.sockets.into_iter().map(listener).collect()
     }

@@ -173,8 +173,7 @@ async fn run<C: Backend>(
         Err(status) => return Ok(Err(status)),
     };
     if method.is_stream() {
-        let with = (responder, meter);
-        return Box::pin(stream(service, method, caller, (body, encoding), with)).await;
+        return Box::pin(stream(service, method, caller, body, encoding, responder, meter)).await;
     }
     let (backlog, account) = (responder.backlog(), caller.account);
     let receive = async {
@@ -227,12 +226,14 @@ async fn stream<C: Backend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
-    (body, encoding): (RecvStream, Encoding),
-    (responder, meter): (&mut Responder<'_>, Call<'_>),
+    body: RecvStream,
+    encoding: Encoding,
+    responder: &mut Responder<'_>,
+    meter: Call<'_>,
 ) -> Result<Result<(), Status>, Disconnected> {
     let max_bytes = service.max_message_bytes();
     let large = LargeMessages { budget: &service.large_messages, backlog: responder.backlog() };
-    let mut requests = Requests::new((body, encoding), max_bytes, large, meter);
+    let mut requests = Requests::new(body, encoding, max_bytes, large, meter);
     let mut responses = Responses::new(responder);
     serve_stream(service, method, caller, &mut requests, &mut responses).await
 }

@@ -66,7 +66,7 @@ pub(crate) async fn unary<C: AuthBackend>(
     };
     let request = wire::etcd_request(kind, &message);
     let admission = service.backend.admit(&request)?;
-    kv::serve(service, caller, (kind, request, message.len()), admission, permit).await
+    kv::serve(service, caller, kind, request, message.len(), admission, permit).await
 }
 
 /// Rejects a non-root caller before spending CPU time on a hash. Catches up first, because the

@@ -305,9 +305,10 @@ impl<C: KvBackend> Drop for ReleaseGuard<C> {
     fn drop(&mut self) {
         // After a shutdown the client retries on another member, where it may get the lock with this
         // key. A late delete would take the lock away unnoticed.
-        let Some(request) = self.request.take().filter(|_| !*self.stopping.borrow()) else {
+        if *self.stopping.borrow() {
             return;
-        };
+        }
+        let Some(request) = self.request.take() else { return };
         let backend = self.backend.clone();
         // Without a runtime the server is shutting down. The key is then deleted when its lease
         // expires.

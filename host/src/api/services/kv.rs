@@ -51,7 +51,7 @@ pub(crate) async fn unary<C: ProcedureBackend>(
     let for_learners = admitted.as_ref().is_ok_and(is_local_range);
     check_metadata(service, caller, for_learners)?;
     if kind == EtcdRequest::Put {
-        return put(service, caller, (message, request), admitted.map(drop)).await;
+        return put(service, caller, message, request, admitted.map(drop)).await;
     }
     quota::check(service, kind, message).await?;
     let mut admission = admitted?;
@@ -62,16 +62,17 @@ pub(crate) async fn unary<C: ProcedureBackend>(
         }
         if let Some(mount) = mount::of_get(service, message) {
             // Boxed, like the call below, to keep the future small for other keys.
-            return Box::pin(mount::get(service, caller, (mount, message), permit)).await;
+            return Box::pin(mount::get(service, caller, mount, message, permit)).await;
         }
     }
-    serve(service, caller, (kind, request, message.len()), admission, permit).await
+    serve(service, caller, kind, request, message.len(), admission, permit).await
 }
 
 async fn put<C: ProcedureBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
-    (message, request): (&Bytes, Bytes),
+    message: &Bytes,
+    request: Bytes,
     admitted: Result<(), RequestError>,
 ) -> Result<Frame, Status> {
     let kind = EtcdRequest::Put;
@@ -90,14 +91,16 @@ async fn put<C: ProcedureBackend>(
         }
     };
     let again = || propose(service, caller, kind, wire::etcd_request(kind, message), message.len());
-    Box::pin(mount::put(service, caller, (mount, message), again)).await
+    Box::pin(mount::put(service, caller, mount, message, again)).await
 }
 
 /// Serves an admitted request. `message_bytes` is the size of the client's message.
 pub(crate) async fn serve<C: KvBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
-    (kind, request, message_bytes): (EtcdRequest, Bytes, usize),
+    kind: EtcdRequest,
+    request: Bytes,
+    message_bytes: usize,
     admission: Admission,
     permit: &mut SendPermit<'_>,
 ) -> Result<Frame, Status> {

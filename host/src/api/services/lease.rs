@@ -147,7 +147,9 @@ pub(crate) async fn keep_alive<C: LeaseBackend>(
     let mut renewals = Renewals { open: FuturesOrdered::new(), of_thread: &service.open_renewals };
     let mut end = None;
     loop {
-        if let Some(end) = end.take_if(|_| renewals.is_empty()) {
+        if renewals.is_empty()
+            && let Some(end) = end.take()
+        {
             return Ok(end);
         }
         let reads = end.is_none() && renewals.has_room() && responses.has_room();
@@ -164,7 +166,9 @@ pub(crate) async fn keep_alive<C: LeaseBackend>(
                     Ok((decode_streamed::<pb::LeaseKeepAliveRequest>(&message)?.id, message.len()))
                 };
                 match message.and_then(|message| message.map(request).transpose()) {
-                    Ok(Some(request)) => renewals.push(renew_and_record(service, caller, request)),
+                    Ok(Some((id, bytes))) => {
+                        renewals.push(renew_and_record(service, caller, id, bytes));
+                    }
                     Ok(None) => end = Some(Ok(())),
                     Err(status) => end = Some(Err(status)),
                 }
@@ -212,7 +216,8 @@ impl<F: Future> Drop for Renewals<'_, F> {
 async fn renew_and_record<C: LeaseBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
-    (id, request_bytes): (i64, usize),
+    id: i64,
+    request_bytes: usize,
 ) -> Result<Frame, Status> {
     let started = Instant::now();
     let renewed = renew(service, caller, id).await;

@@ -82,8 +82,11 @@ pub(crate) async fn defragment<C: MaintenanceBackend>(
     check_metadata(service, caller, false)?;
     identity::require_root(service, caller).await?;
     tracing::info!("starting defragment");
-    let defragmented = service.backend.defragment().await.map_err(Status::from);
-    defragmented.inspect_err(|it| tracing::warn!(error = it.message, "failed to defragment"))?;
+    if let Err(error) = service.backend.defragment().await {
+        let status = Status::from(error);
+        tracing::warn!(error = status.message, "failed to defragment");
+        return Err(status);
+    }
     tracing::info!("finished defragment");
     Ok(Frame::plain(Bytes::new()))
 }

@@ -41,7 +41,8 @@ pub(super) fn of_put<C: ProcedureBackend>(service: &Service<C>, message: &[u8]) 
 /// The same for a RangeRequest. A range sees no keys under a mount, and runs no query.
 pub(super) fn of_get<C: ProcedureBackend>(service: &Service<C>, message: &[u8]) -> Option<Mount> {
     let is_end = |(number, end): (u32, &[u8])| number == RANGE_END && !end.is_empty();
-    of_put(service, message).filter(|_| !Fields(message).any(is_end))
+    let mount = of_put(service, message)?;
+    if Fields(message).any(is_end) { None } else { Some(mount) }
 }
 
 fn invalid(message: &str) -> Status {
@@ -59,7 +60,8 @@ fn path<'a>(key: &'a [u8], mount: &Mount) -> Result<&'a [u8], Status> {
 pub(super) async fn put<C: ProcedureBackend, F: Future<Output = Result<Frame, Status>>>(
     service: &Service<C>,
     caller: Caller<'_>,
-    (mount, message): (Mount, &Bytes),
+    mount: Mount,
+    message: &Bytes,
     propose: impl Fn() -> F,
 ) -> Result<Frame, Status> {
     let put: pb::PutRequest = decode(message)?;
@@ -71,7 +73,7 @@ pub(super) async fn put<C: ProcedureBackend, F: Future<Output = Result<Frame, St
     // Without its mount, a call that has waited would be stored as a key.
     let propose = || {
         let is_mounted = service.backend.mount_of(&put.key).as_ref() == Some(&mount);
-        let proposal = is_mounted.then(&propose);
+        let proposal = if is_mounted { Some(propose()) } else { None };
         async {
             let unmounted = "instar: the module was unmounted while the call waited";
             proposal.ok_or_else(|| Status::new(Code::FailedPrecondition, unmounted))?.await
@@ -93,7 +95,8 @@ pub(super) async fn put<C: ProcedureBackend, F: Future<Output = Result<Frame, St
 pub(super) async fn get<C: ProcedureBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
-    (mount, message): (Mount, &Bytes),
+    mount: Mount,
+    message: &Bytes,
     permit: &mut SendPermit<'_>,
 ) -> Result<Frame, Status> {
     let range: pb::RangeRequest = decode(message)?;
@@ -138,7 +141,7 @@ fn parse_query(path: &[u8]) -> Result<QueryModuleRequest, Status> {
     let page_token = URL_SAFE_NO_PAD
         .decode(token)
         .map_err(|_| invalid("the page token is not one that a query returned"))?;
-    let argument = options.strip_prefix(b"arg=").or(options.is_empty().then_some(options));
+    let argument = if options.is_empty() { Some(options) } else { options.strip_prefix(b"arg=") };
     let argument = argument.ok_or_else(|| invalid("write a query as PROCEDURE?arg=ARGUMENT"))?;
     Ok(QueryModuleRequest {
         procedure: procedure.to_owned(),

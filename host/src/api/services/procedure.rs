@@ -89,7 +89,7 @@ pub(crate) async fn query<C: ProcedureBackend>(
     }
     let principal = identity::of_module_caller(service, caller).await?;
     let (principal, slot) = admit(service, caller, principal, Work::ModuleQuery).await?;
-    let query = pin!(service.backend.query_module(request, (principal.identity(), via), slot));
+    let query = pin!(service.backend.query_module(request, principal.identity(), via, slot));
     Ok(caller.account.time(Stage::Read, query).await?)
 }
 

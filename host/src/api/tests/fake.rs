@@ -542,7 +542,8 @@ impl ProcedureBackend for Fake {
     async fn query_module(
         &self,
         _: QueryModuleRequest,
-        _: (Option<Identity>, Via),
+        _: Option<Identity>,
+        _: Via,
         _: Slot,
     ) -> Result<QueryModuleResponse, RequestError> {
         unsupported()

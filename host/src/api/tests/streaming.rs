@@ -49,7 +49,8 @@ async fn echoing(times: usize) -> SendRequest<Bytes> {
                 let meter = calls.begin(0, "/streams");
                 let mut responder = Responder::new(response, &backlog, meter);
                 let mut requests = Requests::new(
-                    (request.into_body(), Encoding::Identity),
+                    request.into_body(),
+                    Encoding::Identity,
                     2 << 20,
                     crate::api::grpc::call::LargeMessages { budget: &large, backlog: &backlog },
                     meter,

@@ -71,7 +71,9 @@ impl Search {
             Target::Revision(target) if may_pass => {
                 let before = replay.view()?;
                 replay.push(entry)?;
-                self.found = (replay.view()?.applied_state().revision > target).then_some(before);
+                if replay.view()?.applied_state().revision > target {
+                    self.found = Some(before);
+                }
             }
             _ => replay.push(entry)?,
         }

@@ -80,17 +80,16 @@ impl<'a> Replayer<'a> {
         machine_cache: Option<PathBuf>,
         progress: &'a mut dyn FnMut(&Message) -> io::Result<()>,
     ) -> Self {
-        let (done_bytes, total_bytes, has_decrypted, damaged) = (0, 0, false, Vec::new());
         Self {
             store,
             identities,
             directory,
             machine_cache,
             progress,
-            done_bytes,
-            total_bytes,
-            has_decrypted,
-            damaged,
+            done_bytes: 0,
+            total_bytes: 0,
+            has_decrypted: false,
+            damaged: Vec::new(),
         }
     }
 

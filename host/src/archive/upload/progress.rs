@@ -97,7 +97,8 @@ impl Progress {
     pub(super) fn set_end(&self, end: &Object) {
         self.set_archived(end.end.index);
         let mut known = self.lock();
-        if known.end.replace(end.clone()).is_none_or(|before| before.chain != end.chain) {
+        let before = known.end.replace(end.clone());
+        if before.is_none_or(|before| before.chain != end.chain) {
             known.without_base_since.get_or_insert_with(Instant::now);
         }
     }
@@ -110,8 +111,11 @@ impl Progress {
     pub(super) fn set_has_base(&self, chain: &Chain, has_base: bool) {
         let mut known = self.lock();
         if known.end.as_ref().is_some_and(|end| end.chain == *chain) {
-            let since = known.without_base_since.unwrap_or_else(Instant::now);
-            known.without_base_since = (!has_base).then_some(since);
+            if has_base {
+                known.without_base_since = None;
+            } else {
+                known.without_base_since.get_or_insert_with(Instant::now);
+            }
         }
     }
 

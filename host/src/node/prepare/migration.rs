@@ -37,7 +37,8 @@ pub fn slots_and_machine(
 /// and `active` are those of `view`.
 pub fn dry_run(
     machine: &Machine,
-    (slots, active): (&pb::Slots, &Description),
+    slots: &pb::Slots,
+    active: &Description,
     view: Arc<View>,
     commands: &[runtime::Entry],
 ) -> Result<Option<pb::Rehearsal>, StepError> {
@@ -78,7 +79,7 @@ pub(crate) async fn add_dry_run(
     if !is_compatible {
         return Ok(ready);
     }
-    let run = move || dry_run(&machine, (&slots, before.description()), view, &commands);
+    let run = move || dry_run(&machine, &slots, before.description(), view, &commands);
     match spawn_blocking(run).await {
         Ok(Ok(rehearsal)) => ready.rehearsal = rehearsal,
         Ok(Err(StepError::Failed(CallError::Local(failure)))) => {

@@ -140,7 +140,7 @@ impl Preparer {
         for (digest, blob) in &blobs {
             let before = results.get(digest);
             // A module's result does not depend on the rows.
-            let rows_schema = rows_schema.filter(|_| !blob.for_module);
+            let rows_schema = if blob.for_module { None } else { rows_schema };
             if before.is_none_or(|prepared| prepared.is_stale(rows_schema)) {
                 let retry = before.and_then(|prepared| prepared.retry);
                 let prepared = self.prepare(digest, blob.for_module, retry).await?;

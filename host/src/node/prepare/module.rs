@@ -72,10 +72,11 @@ fn warning(slot: &pb::ModuleSlot) -> Option<String> {
         let reason = Fault::explain(&slot.last_failure);
         return Some(format!("the module {name:?} is disabled because it kept failing: {reason}"));
     }
-    (slot.enabled && slot.failure_policy() == FailurePolicy::Unspecified).then(|| {
-        format!(
-            "the module {name:?} has no failure policy, so {MODULE_FAILURES} failing requests in a row from any client \
+    if !slot.enabled || slot.failure_policy() != FailurePolicy::Unspecified {
+        return None;
+    }
+    Some(format!(
+        "the module {name:?} has no failure policy, so {MODULE_FAILURES} failing requests in a row from any client \
              disable it; once the upgrade is finalised, run `instarctl module activate {name} --on-failure reject`"
-        )
-    })
+    ))
 }

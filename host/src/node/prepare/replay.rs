@@ -117,7 +117,10 @@ pub fn replay(
     let took_us = started.elapsed().as_micros() as u64;
     check_stateless(machine, &view, &commands[..digests.len()], &digests, timeout)?;
     machine.dry_run_rebuild(&overlay, timeout)?;
-    Ok((is_whole && entries > 0).then(|| pb::Rehearsal {
+    if !is_whole || entries == 0 {
+        return Ok(None);
+    }
+    Ok(Some(pb::Rehearsal {
         took_us,
         is_whole,
         index: view.applied_state().applied_index(),

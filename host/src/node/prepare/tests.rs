@@ -140,7 +140,7 @@ fn nondeterministic_machine_is_rejected() {
     let (slots, active) = slots_and_machine(&shared, &view).expect("the machine is uploaded");
     let dry_run_of = |component: &[u8]| {
         let machine = shared.compile(component).expect("a machine");
-        dry_run(&machine, (&slots, active.description()), view.clone(), &commands)
+        dry_run(&machine, &slots, active.description(), view.clone(), &commands)
     };
     for honest in [&twin()[..], ::machines::KV_1_1] {
         dry_run_of(honest).expect("the dry run succeeds");

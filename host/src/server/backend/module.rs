@@ -51,7 +51,7 @@ pub async fn serve(
                 false => grants,
             };
             let checked =
-                check_settings(shared, (&name, &digest), settings.clone(), prefixes.clone());
+                check_settings(shared, &name, &digest, settings.clone(), prefixes.clone());
             let activate = log_pb::ActivateModule {
                 has_activation_hook: checked.await?.has_activation_hook,
                 name,
@@ -108,7 +108,7 @@ async fn configure(
         return Err(reject(FAILED_PRECONDITION, format!("the module {name:?} is being removed")));
     }
     let settings = Some(settings);
-    check_settings(shared, (&name, &slot.digest), settings.clone(), slot.prefixes).await?;
+    check_settings(shared, &name, &slot.digest, settings.clone(), slot.prefixes).await?;
     propose(handle, Kind::ConfigureModule(log_pb::ConfigureModule { name, settings })).await
 }
 
@@ -116,7 +116,8 @@ async fn configure(
 /// fails or does not end never blocks the apply thread.
 async fn check_settings(
     shared: &Shared,
-    (name, digest): (&str, &[u8]),
+    name: &str,
+    digest: &[u8],
     changes: Option<pb::ModuleSettings>,
     grants: Vec<Bytes>,
 ) -> Result<Checked, RequestError> {

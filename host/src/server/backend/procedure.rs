@@ -35,9 +35,11 @@ pub async fn call(
 /// Computes one page of a query on this member's state.
 pub async fn query(
     shared: &Shared,
-    (pool, slot): (&QueryPool, Slot),
+    pool: &QueryPool,
+    slot: Slot,
     request: pb::QueryModuleRequest,
-    (identity, via): (Option<kv::Identity>, Via),
+    identity: Option<kv::Identity>,
+    via: Via,
 ) -> Result<pb::QueryModuleResponse, RequestError> {
     upgrade::require(shared, Environment::has_module_settings, "module queries")?;
     let name = request.name.clone();
@@ -54,7 +56,8 @@ pub async fn query(
 /// Runs a call on this member's state without applying it.
 pub async fn would_wait(
     shared: &Shared,
-    (pool, slot): (&QueryPool, Slot),
+    pool: &QueryPool,
+    slot: Slot,
     call: pb::CallModuleRequest,
     identity: Option<kv::Identity>,
 ) -> Result<Option<Wait>, RequestError> {

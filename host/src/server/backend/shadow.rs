@@ -39,10 +39,11 @@ pub async fn begin(
     }
     let view = shared.views.latest();
     let is_there = apply::blobs(&*view).map_err(unavailable)?.contains_key(&digest);
-    let machine = shared.machines.compiled(&digest).filter(|_| is_there).ok_or_else(|| {
+    let compiled = if is_there { shared.machines.compiled(&digest) } else { None };
+    let Some(machine) = compiled else {
         let message = format!("{name} is not ready on this member: put and prepare it first");
-        reject(FAILED_PRECONDITION, message)
-    })?;
+        return Err(reject(FAILED_PRECONDITION, message));
+    };
     let slots = apply::slots(&*view).map_err(unavailable)?;
     let machine = apply::as_activated(&slots, shared.machines.active().description(), &machine);
     let run = shared.node.shadows.begin(machine, &view);

@@ -55,7 +55,8 @@ impl<'a> Corrected<'a> {
     pub fn frame(
         &mut self,
         header: &FileHeader,
-        (offset, bytes): (u64, &mut [u8]),
+        offset: u64,
+        bytes: &mut [u8],
         sequence: Option<u64>,
     ) -> bool {
         let is_expected = |found: u64| sequence.is_none_or(|sequence| sequence == found);

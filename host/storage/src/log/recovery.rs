@@ -99,7 +99,7 @@ pub fn recover(file: &dyn StorageBackend) -> Result<Recovered, StorageError> {
     if let Some(index) = replay.index.missing() {
         return Err(corrupt(format!("entry {index} is missing")));
     }
-    if let Some(offset) = find_torn_frame(file, &header, &extents, &chain, (end, length))? {
+    if let Some(offset) = find_torn_frame(file, &header, &extents, &chain, end, length)? {
         tracing::warn!(
             offset,
             last_index = replay.index.last_index(),
@@ -151,10 +151,11 @@ fn scan_segment(
     while let Some(rest) = bytes.get_mut(at as usize..) {
         let sequence = found.as_ref().map(|found| found.last_sequence + 1);
         let Some((head, payload)) = header.whole_frame(rest) else {
-            match file.frame(header, (extent.offset + at, rest), sequence) {
-                true => continue,
-                false => break,
+            let is_corrected = file.frame(header, extent.offset + at, rest, sequence);
+            if is_corrected {
+                continue;
             }
+            break;
         };
         if sequence.is_some_and(|sequence| head.sequence != sequence) {
             break;
@@ -230,7 +231,8 @@ fn find_torn_frame(
     header: &FileHeader,
     extents: &[Extent],
     chain: &[ScannedSegment],
-    (end, length): (u64, u64),
+    end: u64,
+    length: u64,
 ) -> Result<Option<u64>, StorageError> {
     let mut found = None;
     let last = chain.last();

@@ -91,6 +91,9 @@ impl Pointer {
         let (mut block, mut offset, mut left) =
             (self.block, usize::from(self.offset), self.length as usize);
         std::iter::from_fn(move || {
+            if left == 0 {
+                return None;
+            }
             let block_bytes = match offset {
                 0 if left >= SHARED_BYTES => {
                     let page_bytes = 1 << (left + PAGE_OVERHEAD_BYTES).ilog2();
@@ -99,9 +102,11 @@ impl Pointer {
                 _ => SHARED_BYTES,
             };
             let length = left.min(block_bytes.saturating_sub(offset));
-            let piece = (left > 0).then_some(Piece { block, block_bytes, offset, length });
-            (block, offset, left) = (block + 1, 0, left - length);
-            piece
+            let piece = Piece { block, block_bytes, offset, length };
+            block += 1;
+            offset = 0;
+            left -= length;
+            Some(piece)
         })
     }
 }

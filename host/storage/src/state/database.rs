@@ -184,7 +184,8 @@ pub(super) fn write_applied_state(
 /// Starts a read transaction on the file's current content.
 pub(super) fn read(
     database: &GuardedDatabase,
-    (specs, contents): (&[TableSpec], &Contents),
+    specs: &[TableSpec],
+    contents: &Contents,
     in_use: &SyncSender<Infallible>,
 ) -> Result<Arc<Stored>, StorageError> {
     let transaction = database.begin_read().map_err(failed)?;
@@ -199,15 +200,17 @@ pub(super) fn read(
 pub(super) fn fill(
     database: &GuardedDatabase,
     reader: &mut SnapshotReader,
-    known: (&[TableSpec], bool),
+    specs: &[TableSpec],
+    are_recorded: bool,
 ) -> Result<(), StorageError> {
-    guarded("state.new", || fill_tables(database, reader, known))
+    guarded("state.new", || fill_tables(database, reader, specs, are_recorded))
 }
 
 fn fill_tables(
     database: &GuardedDatabase,
     reader: &mut SnapshotReader,
-    (specs, are_recorded): (&[TableSpec], bool),
+    specs: &[TableSpec],
+    are_recorded: bool,
 ) -> Result<(), StorageError> {
     let tables = reader.tables().iter().map(|(id, name)| catalog::spec(*id, name));
     let joined = catalog::joined(specs, tables).map_err(|error| match error {
@@ -243,7 +246,11 @@ pub(crate) fn replace_from(snapshot: &Path, state: &Path) -> Result<(), StorageE
     let fresh = state.with_extension("new");
     let made = fill_from(snapshot, &fresh)
         .and_then(|()| fs::rename(&fresh, state).map_err(|error| StorageError::path(state, error)));
-    made.inspect_err(|_| drop(remove_if_exists(&fresh)))
+    if made.is_err() {
+        // If this fails too, the file is removed when the directory is next opened.
+        drop(remove_if_exists(&fresh));
+    }
+    made
 }
 
 fn fill_from(snapshot: &Path, fresh: &Path) -> Result<(), StorageError> {
@@ -254,7 +261,7 @@ fn fill_from(snapshot: &Path, fresh: &Path) -> Result<(), StorageError> {
     let file = fs::File::open(fresh).map_err(|error| StorageError::path(fresh, error))?;
     // A backup may hold tables that the initial state machine lacks. Record them, or a snapshot or
     // a defragmentation could omit them.
-    fill(&database, &mut reader, (&tables, true))?;
+    fill(&database, &mut reader, &tables, true)?;
     drop(database);
     instar_env::file::sync_all(&file).map_err(|error| StorageError::path(fresh, error))
 }

@@ -181,7 +181,8 @@ impl Defragmentation {
     pub(super) fn seal(
         &mut self,
         view: &View,
-        (specs, are_recorded): (&[TableSpec], bool),
+        specs: &[TableSpec],
+        are_recorded: bool,
     ) -> Result<&Path, StorageError> {
         let keys = self.written.take()?;
         self.commit(view, |transaction, writer| {

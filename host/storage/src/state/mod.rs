@@ -162,9 +162,9 @@ impl State {
             prepare(&database, specs)?;
         let derived = empty_derived(specs.iter(), applied_state.revision);
         let (usage, disk_usage) = (Usage::new(), DiskUsage::new(&path));
-        let stored = read(&database, (&specs, &contents), &usage.in_use)?;
+        let stored = read(&database, &specs, &contents, &usage.in_use)?;
         let buffer = WriteBuffer::default();
-        let size = size((&contents, peak_bytes), &buffer, &derived, &disk_usage);
+        let size = size(&contents, peak_bytes, &buffer, &derived, &disk_usage);
         let latest = Arc::new(View::new(applied_state, &specs, &stored, &buffer, &derived, size));
         Ok(Self {
             path,
@@ -362,7 +362,7 @@ impl State {
             state.specs = specs.into();
             state.are_recorded = true;
             state.stored =
-                read(&state.database, (&state.specs, &state.contents), &state.usage.in_use)?;
+                read(&state.database, &state.specs, &state.contents, &state.usage.in_use)?;
             state.refresh(state.latest.applied_state().clone());
             Ok(())
         })
@@ -523,7 +523,7 @@ impl State {
         if !self.saver.is_started() {
             self.saver.invalidate(&transaction)?;
         } else if batch.is_none() {
-            self.saver.write((&transaction, &mut writer), applied_state)?;
+            self.saver.write(&transaction, &mut writer, applied_state)?;
         }
         let contents = writer.finish()?;
         self.peak_bytes = self.peak_bytes.max(contents.totals.bytes);
@@ -534,12 +534,12 @@ impl State {
         write_applied_state(&transaction, applied_state)?;
         transaction.commit().map_err(failed)?;
         (self.contents, self.buffer) = (contents, WriteBuffer::default());
-        self.stored = read(&self.database, (&self.specs, &contents), &self.usage.in_use)?;
+        self.stored = read(&self.database, &self.specs, &contents, &self.usage.in_use)?;
         Ok(())
     }
 
     fn write_derived(&mut self, writes: &Writes, revision: u64) {
-        let revisions = (self.latest.applied_state().revision, revision);
+        let revision_before = self.latest.applied_state().revision;
         let tables = writes.tables.iter().filter(|(table, _)| self.is_derived(*table));
         let rows = tables.flat_map(|(_, rows)| rows);
         let bytes = rows.map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
@@ -552,7 +552,7 @@ impl State {
             };
             let rows = rows.iter().map(|(key, value)| (&key[..], value.as_deref()));
             rows.clone().for_each(|(key, value)| self.saver.record((*table, key, value)));
-            derived.write(rows, revisions);
+            derived.write(rows, revision_before, revision);
         }
     }
 
@@ -568,7 +568,7 @@ impl State {
 
     /// A view of the committed state with these derived tables.
     fn view_with(&self, derived: &[(TableId, DerivedTable)], applied_state: AppliedState) -> View {
-        let size = size((&self.contents, self.peak_bytes), &self.buffer, derived, &self.disk_usage);
+        let size = size(&self.contents, self.peak_bytes, &self.buffer, derived, &self.disk_usage);
         View::new(applied_state, &self.specs, &self.stored, &self.buffer, derived, size)
     }
 }
@@ -582,7 +582,8 @@ fn empty_derived<'a>(
 }
 
 fn size(
-    (contents, peak_bytes): (&Contents, u64),
+    contents: &Contents,
+    peak_bytes: u64,
     buffer: &WriteBuffer,
     derived: &[(TableId, DerivedTable)],
     disk_usage: &DiskUsage,

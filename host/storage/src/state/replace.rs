@@ -73,8 +73,7 @@ impl State {
             return Err(StorageError::io(FILE, reason));
         }
         self.flush_buffer(Durability::None)?;
-        let tables = (&*self.specs, self.are_recorded);
-        let fresh = work.seal(&self.latest, tables)?.to_owned();
+        let fresh = work.seal(&self.latest, &self.specs, self.are_recorded)?.to_owned();
         self.unless_failed(|state| {
             let (derived, are_complete) = (state.derived.clone(), state.saver.is_started());
             state.put_in_place(&fresh)?;
@@ -89,7 +88,7 @@ impl State {
 
     fn build_from_snapshot(&self, fresh: &Path, snapshot: &Path) -> Result<(), StorageError> {
         let mut reader = SnapshotReader::open(snapshot)?;
-        fill(&open_fresh(fresh, &self.opener)?, &mut reader, (&self.specs, self.are_recorded))
+        fill(&open_fresh(fresh, &self.opener)?, &mut reader, &self.specs, self.are_recorded)
     }
 
     fn put_in_place(&mut self, fresh: &Path) -> Result<(), StorageError> {

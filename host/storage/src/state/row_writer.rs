@@ -141,7 +141,9 @@ impl<'t> RowWriter<'t> {
         let packing = self.blocks.map(BlockWriter::finish).transpose()?;
         let mut meta = self.transaction.open_table(META).map_err(failed)?;
         meta.insert(ROWS_BYTES, self.totals.bytes.to_le_bytes().as_slice()).map_err(failed)?;
-        if let Some(packing) = packing.filter(|_| packing != self.before.packing) {
+        if let Some(packing) = packing
+            && self.before.packing != Some(packing)
+        {
             meta.insert(PACKING, packing.encode().as_slice()).map_err(failed)?;
         }
         Ok(Contents { totals: self.totals, packing })

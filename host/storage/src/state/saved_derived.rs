@@ -108,8 +108,10 @@ impl Saver {
         applied_state: &AppliedState,
         ids: &[TableId],
     ) -> Result<Option<Vec<RowSet>>, StorageError> {
-        let is_current = !self.is_started && self.saved_at == Some(checksum(applied_state));
-        let Some(complete) = self.complete.clone().filter(|_| is_current) else { return Ok(None) };
+        if self.is_started || self.saved_at != Some(checksum(applied_state)) {
+            return Ok(None);
+        }
+        let Some(complete) = self.complete.clone() else { return Ok(None) };
         // A table that is not declared belonged to a state machine that was rolled back.
         let position = |table: TableId| ids.iter().position(|id| *id == table);
         let changed = read_records(stored, complete.start..self.records.end, CHANGES, Some)?;
@@ -213,7 +215,8 @@ impl Saver {
     /// up to `applied_state` must have been recorded.
     pub(super) fn write(
         &mut self,
-        (transaction, writer): (&WriteTransaction, &mut RowWriter<'_>),
+        transaction: &WriteTransaction,
+        writer: &mut RowWriter<'_>,
         applied_state: &AppliedState,
     ) -> Result<(), StorageError> {
         let changes = Some(std::mem::take(&mut self.changes)).filter(|it| !it.is_empty());

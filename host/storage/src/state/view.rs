@@ -256,7 +256,7 @@ impl Tables for View {
             Open::Durable(rows, buffer) => {
                 let below = |visit: Visit<'_>| {
                     let values = self.stored.values();
-                    self.stored.read(|| scan_stored((rows, values), bounds, reverse, visit))
+                    self.stored.read(|| scan_stored(rows, values, bounds, reverse, visit))
                 };
                 match buffer.is_empty() {
                     true => below(visit),
@@ -310,7 +310,7 @@ impl Tables for View {
         let keys = keys.chunks_exact(key_length.max(1));
         match self.table(table)? {
             Open::Durable(rows, buffer) => {
-                self.stored.read(|| get_stepping((rows, self.stored.values()), buffer, keys, visit))
+                self.stored.read(|| get_stepping(rows, self.stored.values(), buffer, keys, visit))
             }
             Open::Derived(_) => get_each(self, table, keys, visit),
         }
@@ -325,7 +325,8 @@ impl Tables for View {
 }
 
 fn scan_stored(
-    (rows, mut values): (&Rows, BlockReader<'_>),
+    rows: &Rows,
+    mut values: BlockReader<'_>,
     bounds: (Bound<&[u8]>, Bound<&[u8]>),
     reverse: bool,
     visit: Visit<'_>,
@@ -369,7 +370,8 @@ const MAX_SEARCHES: u32 = 64;
 /// Looks up keys by advancing a cursor if the next row matches, and by searching otherwise. Opening
 /// a cursor costs two searches, so misses back off exponentially.
 fn get_stepping<'a>(
-    (rows, mut values): (&Rows, BlockReader<'_>),
+    rows: &Rows,
+    mut values: BlockReader<'_>,
     buffer: &BufferedRows,
     keys: impl Iterator<Item = &'a [u8]>,
     visit: VisitValue<'_>,

@@ -356,7 +356,9 @@ impl Queue {
         if let Err(error) = done {
             tracing::error!(error = %error, "failed to write the state to disk");
             self.failure = Some((error.kind(), error.to_string()));
-            (self.operations, self.open, self.bytes) = Default::default();
+            self.operations.clear();
+            self.open = Batch::default();
+            self.bytes = 0;
             std::mem::take(&mut self.callbacks)
                 .into_iter()
                 .for_each(|(_, callback)| callback(self.check()));

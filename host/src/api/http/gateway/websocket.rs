@@ -48,8 +48,9 @@ pub(crate) fn serve<C: MemberBackend>(
 ) -> HttpResponse {
     let key = request.headers().get(SEC_WEBSOCKET_KEY).cloned();
     let is_current = has_token(request.headers(), &SEC_WEBSOCKET_VERSION, "13");
-    let Some(key) = key.filter(|_| is_current) else {
-        return error(StatusCode::BAD_REQUEST, "Bad Request");
+    let key = match key {
+        Some(key) if is_current => key,
+        _ => return error(StatusCode::BAD_REQUEST, "Bad Request"),
     };
     let mut metadata = match super::metadata(request.headers()) {
         Ok(metadata) => metadata,

@@ -51,7 +51,11 @@ pub(crate) async fn level<C: BrowseBackend>(
     let request = decode::<LevelRequest>(message)?;
     check_metadata(service, caller, request.serializable)?;
     permit.wait_for_room(Traffic::Large).await;
-    let read = (request.prefix.clone(), request.revision, request.serializable);
+    let read = Read {
+        prefix: request.prefix.clone(),
+        revision: request.revision,
+        serializable: request.serializable,
+    };
     let (target, slot) = target(service, caller, read, Work::LargeRead).await?;
     let response = service.backend.query_many(Priority::Normal, slot, move |query| {
         level::list(query, target, &request, Instant::now() + limits::BROWSE_SAMPLE_TIME)
@@ -68,7 +72,11 @@ pub(crate) async fn search<C: BrowseBackend>(
     let opening = async {
         let request = requests.only::<SearchRequest>().await?;
         let task = Search::new(&request)?;
-        let read = (request.prefix, request.revision, request.serializable);
+        let read = Read {
+            prefix: request.prefix,
+            revision: request.revision,
+            serializable: request.serializable,
+        };
         open(service, caller, read, request.start, task).await
     };
     Ok(stream(service, opening, responses).await?.map(drop))
@@ -82,7 +90,11 @@ pub(crate) async fn measure<C: BrowseBackend>(
 ) -> Result<Result<(), Status>, Disconnected> {
     let opening = async {
         let request = requests.only::<MeasureRequest>().await?;
-        let read = (request.prefix, request.revision, request.serializable);
+        let read = Read {
+            prefix: request.prefix,
+            revision: request.revision,
+            serializable: request.serializable,
+        };
         open(service, caller, read, Bytes::new(), Measure::default()).await
     };
     Ok(stream(service, opening, responses).await?.map(drop))
@@ -100,7 +112,8 @@ pub(crate) async fn sizes<C: LoadBackend>(
     let opening = async {
         let request = requests.only::<SizesRequest>().await?;
         let survey = Survey::new(&request, recent_after);
-        open(service, caller, (request.prefix, 0, true), Bytes::new(), survey).await
+        let read = Read { prefix: request.prefix, revision: 0, serializable: true };
+        open(service, caller, read, Bytes::new(), survey).await
     };
     let (revision, mut survey, client) = match stream(service, opening, responses).await? {
         Ok((scan, client)) => (scan.revision(), scan.task, client),
@@ -135,11 +148,19 @@ pub(crate) async fn sizes<C: LoadBackend>(
     }
 }
 
+/// The keys that a request reads, and how recent they must be.
+struct Read {
+    prefix: Bytes,
+    /// 0 for the latest.
+    revision: i64,
+    serializable: bool,
+}
+
 /// Waits until the state is recent enough, and only then identifies the caller, as Range does.
 async fn target<C: BrowseBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
-    (prefix, revision, serializable): (Bytes, i64, bool),
+    Read { prefix, revision, serializable }: Read,
     work: Work,
 ) -> Result<(Target, Slot), Status> {
     if !serializable {
@@ -155,7 +176,7 @@ async fn target<C: BrowseBackend>(
 async fn open<C: BrowseBackend, T: Task>(
     service: &Service<C>,
     caller: Caller<'_>,
-    read: (Bytes, i64, bool),
+    read: Read,
     start: Bytes,
     task: T,
 ) -> Result<(Scan<T>, Client), Status> {

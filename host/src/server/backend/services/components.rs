@@ -92,11 +92,12 @@ impl ProcedureBackend for NodeBackend {
     async fn query_module(
         &self,
         query: QueryModuleRequest,
-        caller: (Option<kv::Identity>, Via),
+        identity: Option<kv::Identity>,
+        via: Via,
         slot: Slot,
     ) -> Result<QueryModuleResponse, RequestError> {
         self.check_service()?;
-        procedure::query(&self.shared, (&self.module_pool, slot), query, caller).await
+        procedure::query(&self.shared, &self.module_pool, slot, query, identity, via).await
     }
 
     async fn would_wait(
@@ -106,7 +107,7 @@ impl ProcedureBackend for NodeBackend {
         slot: Slot,
     ) -> Result<Option<Wait>, RequestError> {
         self.check_service()?;
-        procedure::would_wait(&self.shared, (&self.module_pool, slot), call, identity).await
+        procedure::would_wait(&self.shared, &self.module_pool, slot, call, identity).await
     }
 
     fn waiters(&self) -> &Waiters {

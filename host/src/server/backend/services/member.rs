@@ -43,7 +43,10 @@ impl MemberBackend for NodeBackend {
     async fn read_index(&self) -> Result<(), RequestError> {
         self.check_service()?;
         let confirmed = self.handle.read_index().await;
-        Ok(confirmed.inspect_err(|_| metrics().read_indexes_failed.inc())?)
+        if confirmed.is_err() {
+            metrics().read_indexes_failed.inc();
+        }
+        Ok(confirmed?)
     }
 
     async fn out_of_service(&self) -> RequestError {

@@ -43,7 +43,9 @@ impl<'a> RowSetBuilder<'a> {
     /// Applies the changes from the first row's key to the last row's. Returns `None` if there are
     /// no rows, or the keys do not ascend.
     pub fn run(&self, rows: &[Row<'_>]) -> Option<Run> {
-        rows.is_sorted_by(|(before, _), (key, _)| before < key).then_some(())?;
+        if !rows.is_sorted_by(|(before, _), (key, _)| before < key) {
+            return None;
+        }
         let (first, _) = rows.first()?;
         let start = self.changes.partition_point(|(key, _)| key < first);
         let (mut merged, mut end) = (Vec::with_capacity(rows.len()), start);
@@ -51,7 +53,8 @@ impl<'a> RowSetBuilder<'a> {
             let mut is_changed = false;
             while let Some(&(changed, new)) = self.changes.get(end).filter(|it| it.0 <= key) {
                 merged.extend(new.map(|new| (changed, new)));
-                (is_changed, end) = (changed == key, end + 1);
+                is_changed = changed == key;
+                end += 1;
             }
             if !is_changed {
                 merged.push((key, value));
@@ -71,7 +74,10 @@ impl<'a> RowSetBuilder<'a> {
                 let separator = match level.last() {
                     Some((_, Node::Leaf(previous))) => {
                         let (before, first) = (previous.key(previous.len() - 1), leaf.key(0));
-                        (before < first).then(|| separator(before, first).to_vec())?
+                        if before >= first {
+                            return None;
+                        }
+                        separator(before, first).to_vec()
                     }
                     _ => Vec::new(),
                 };

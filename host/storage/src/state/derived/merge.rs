@@ -11,7 +11,7 @@ use super::row_set::RowSet;
 /// Applies changes whose keys ascend. Calls `note` with each key that is inserted (true) or removed.
 pub fn merge(set: &mut RowSet, changes: &[Change<'_>], note: impl FnMut(&[u8], bool)) {
     let (mut merge, mut level) = (Merge { bytes: set.bytes, note }, Vec::new());
-    merge.node((&[], &set.root), changes, &mut level);
+    merge.node(&[], &set.root, changes, &mut level);
     *set = RowSet { root: root(level), bytes: merge.bytes };
 }
 
@@ -25,7 +25,8 @@ impl<F: FnMut(&[u8], bool)> Merge<F> {
     /// Appends the nodes that replace `node` to `level`. `lower` is the separator before it.
     fn node(
         &mut self,
-        (lower, node): (&[u8], &Node),
+        lower: &[u8],
+        node: &Node,
         mut changes: &[Change<'_>],
         level: &mut Vec<Sibling>,
     ) {
@@ -46,7 +47,7 @@ impl<F: FnMut(&[u8], bool)> Merge<F> {
                     let is_below = |(key, _): &Change<'_>| upper.is_none_or(|upper| *key < upper);
                     let own;
                     (own, changes) = changes.split_at(changes.partition_point(is_below));
-                    self.node((lower, child), own, &mut children);
+                    self.node(lower, child, own, &mut children);
                     lower = upper.unwrap_or_default();
                 }
                 level.extend(branches(&children));

@@ -35,7 +35,8 @@ impl DerivedTable {
     pub fn write<'a>(
         &mut self,
         writes: impl ExactSizeIterator<Item = (&'a [u8], Option<&'a [u8]>)>,
-        (revision_before, revision_after): (u64, u64),
+        revision_before: u64,
+        revision_after: u64,
     ) {
         let mut batch = Batch::new(revision_before, revision_after);
         if writes.len() >= limits::BULK_ROWS {

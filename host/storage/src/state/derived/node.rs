@@ -73,7 +73,8 @@ impl Node {
     /// Visits the rows from `start` up to, but excluding, `end`. `None` is unbounded.
     pub fn scan(
         &self,
-        (start, end): (Option<&[u8]>, Option<&[u8]>),
+        start: Option<&[u8]>,
+        end: Option<&[u8]>,
         reverse: bool,
         visit: Visit<'_>,
     ) -> ControlFlow<()> {
@@ -87,8 +88,9 @@ impl Node {
                 let first = start.map_or(0, |key| branch.position(key));
                 let last = end.map_or(branch.separators.len(), |key| branch.position(key));
                 in_order(first..last + 1, reverse, |at| {
-                    let bounds = (start.filter(|_| at == first), end.filter(|_| at == last));
-                    branch.children[at].0.scan(bounds, reverse, visit)
+                    let start = if at == first { start } else { None };
+                    let end = if at == last { end } else { None };
+                    branch.children[at].0.scan(start, end, reverse, visit)
                 })
             }
         }
@@ -223,18 +225,20 @@ impl Node {
         let all = |leaf| Part::Rows(leaf, 0, Leaf::len(leaf));
         match (self, next) {
             (Self::Leaf(left), Self::Leaf(right)) => {
-                fits(padded(left.len() + right.len()), padded(left.bytes() + right.bytes()))
-                    .then(|| Self::Leaf(Leaf::new(&[all(left), all(right)])))
+                if !fits(padded(left.len() + right.len()), padded(left.bytes() + right.bytes())) {
+                    return None;
+                }
+                Some(Self::Leaf(Leaf::new(&[all(left), all(right)])))
             }
             (Self::Branch(left), Self::Branch(right)) => {
-                let fits = padded(left.children.len() + right.children.len()) <= BRANCH_CHILDREN;
-                fits.then(|| {
-                    let between = Part::Row(separator, &[]);
-                    let separators =
-                        Leaf::new(&[all(&left.separators), between, all(&right.separators)]);
-                    let children = [&left.children[..], &right.children].concat();
-                    Self::Branch(Arc::new(Branch { separators, children }))
-                })
+                if padded(left.children.len() + right.children.len()) > BRANCH_CHILDREN {
+                    return None;
+                }
+                let between = Part::Row(separator, &[]);
+                let separators =
+                    Leaf::new(&[all(&left.separators), between, all(&right.separators)]);
+                let children = [&left.children[..], &right.children].concat();
+                Some(Self::Branch(Arc::new(Branch { separators, children })))
             }
             _ => unreachable!("siblings have the same height"),
         }

@@ -64,7 +64,7 @@ impl RowSet {
     pub fn scan(&self, start: &[u8], end: &[u8], reverse: bool, visit: Visit<'_>) {
         if bounds(start, end).is_some() {
             let end = (!end.is_empty()).then_some(end);
-            let _ = self.root.scan((Some(start), end), reverse, visit);
+            let _ = self.root.scan(Some(start), end, reverse, visit);
         }
     }
 }

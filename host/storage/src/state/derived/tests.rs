@@ -113,7 +113,7 @@ fn large_batches_match_a_map() {
             writes.insert(key(&mut random), random.random_bool(share_of_puts).then_some(value));
         }
         let rows = writes.iter().map(|(key, value)| (key.as_slice(), value.as_deref()));
-        table.write(rows, (revision, revision + 1));
+        table.write(rows, revision, revision + 1);
         for (key, value) in writes {
             match value {
                 Some(value) => model.insert(key, value),
@@ -169,7 +169,7 @@ fn past_counts_are_exact_at_the_end_of_every_batch() {
             past.push((model, left == 0));
         }
         let writes = writes.iter().map(|(key, value)| (key.as_slice(), *value));
-        table.write(writes, (before, past.len() as u64 - 1));
+        table.write(writes, before, past.len() as u64 - 1);
     }
     for (revision, (model, _)) in past.iter().enumerate().filter(|(_, (_, is_end))| *is_end) {
         let (start, end) = (key(&mut random), key(&mut random));
@@ -188,7 +188,7 @@ fn past_counts_are_exact_at_the_end_of_every_batch() {
 fn count_inside_a_batch_is_unknown_even_if_the_batch_changed_no_key() {
     let mut table = DerivedTable::new(RowSet::default(), 0);
     // The key was put at revision 1, and deleted at revision 2.
-    table.write([(&b"key"[..], None)].into_iter(), (0, 2));
+    table.write([(&b"key"[..], None)].into_iter(), 0, 2);
     assert_eq!(table.count_at(b"", b"", 1), PastCount { revision: 2, rows: 0 });
 }
 
@@ -197,7 +197,7 @@ fn past_counts_reach_back_as_far_as_the_limit_allows() {
     let mut table = DerivedTable::new(RowSet::default(), 0);
     for revision in 1..=10 {
         let key = vec![revision as u8; limits::RECENT_KEY_BYTES / 4];
-        table.write([(&key[..], Some(&b""[..]))].into_iter(), (revision - 1, revision));
+        table.write([(&key[..], Some(&b""[..]))].into_iter(), revision - 1, revision);
     }
     assert_eq!(table.count_at(b"", b"", 1), PastCount { revision: 7, rows: 7 });
 }

@@ -90,7 +90,7 @@ impl Commit {
         let flags = header[MAGIC.len()];
         let slot = |number: usize| Self::of_slot(&header[64 + number * SLOT_BYTES..][..SLOT_BYTES]);
         let primary = usize::from(flags & SECOND_SLOT_IS_PRIMARY);
-        let secondary = slot(1 - primary).filter(|_| flags & TWO_PHASE_COMMIT == 0);
+        let secondary = if flags & TWO_PHASE_COMMIT == 0 { slot(1 - primary) } else { None };
         match (slot(primary), secondary) {
             (Some(primary), Some(secondary)) if secondary.id > primary.id => Ok(secondary),
             (Some(commit), _) | (None, Some(commit)) => Ok(commit),
@@ -128,7 +128,9 @@ pub fn verify(page: &[u8], checksum: u64, tree: Tree) -> Option<Vec<Child<'_>>> 
             let numbers = 8 + 16 * (count + 1);
             let ends = numbers + 8 * (count + 1);
             let keys = Fields::new(page, tree.key_bytes, ends, ends + table(tree.key_bytes, count));
-            is_intact(keys.end(count.checked_sub(1)?)?).then_some(())?;
+            if !is_intact(keys.end(count.checked_sub(1)?)?) {
+                return None;
+            }
             let child = |n: usize| {
                 let key = if n < count { Some(keys.get(n)?) } else { None };
                 let (number, checksum) =
@@ -140,7 +142,9 @@ pub fn verify(page: &[u8], checksum: u64, tree: Tree) -> Option<Vec<Child<'_>>> 
         LEAF => {
             let last = count.checked_sub(1)?;
             let (keys, values) = leaf_fields(page, tree, count)?;
-            is_intact(values.end(last)?).then_some(())?;
+            if !is_intact(values.end(last)?) {
+                return None;
+            }
             let mut tables = Vec::new();
             for n in 0..if tree.is_directory { count } else { 0 } {
                 let key = Some(keys.get(n)?);
