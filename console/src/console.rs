@@ -76,7 +76,8 @@ impl Console {
 
     async fn route(&self, on: Connection<'_>, request: Request<Body>) -> Response<Body> {
         let (head, body) = request.into_parts();
-        let (method, uri) = (head.method.clone(), head.uri.clone());
+        let method = head.method.clone();
+        let uri = head.uri.clone();
         let routed = async {
             guard::check(&head, on.is_secure, &self.settings.host_names)?;
             let path = uri.path().strip_prefix("/ui/");

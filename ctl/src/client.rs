@@ -176,7 +176,8 @@ impl Client {
                 let request = pb::AuthenticateRequest { name: user, password };
                 let response = self
                     .send(Retry::Read, |service| {
-                        let (mut client, request) = (self.auth(service), request.clone());
+                        let mut client = self.auth(service);
+                        let request = request.clone();
                         async move { client.authenticate(request).await }
                     })
                     .await;

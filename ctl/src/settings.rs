@@ -67,7 +67,8 @@ impl Settings {
 
     /// etcd's client requires this, although the two limits are independent.
     fn check_sizes(&self) -> Result<(), Failure> {
-        let (sent, received) = (self.request_bytes_max, self.response_bytes_max);
+        let sent = self.request_bytes_max;
+        let received = self.response_bytes_max;
         if received == 0 || sent <= received {
             return Ok(());
         }
@@ -139,7 +140,8 @@ fn tls(invocation: &Invocation) -> Result<Option<Tls>, Failure> {
 }
 
 fn credentials(invocation: &Invocation) -> Result<Option<Credentials>, Failure> {
-    let (user, token) = (invocation.text("user"), invocation.text("auth-jwt-token"));
+    let user = invocation.text("user");
+    let token = invocation.text("auth-jwt-token");
     if !token.is_empty() {
         return Ok(Some(Credentials::Token(token)));
     }

@@ -51,7 +51,8 @@ impl<'a> Reader<'a> {
         self.nodes_left = self.nodes_left.checked_sub(1)?;
         match first {
             "[" => {
-                let (mut items, depth_left) = (Vec::new(), depth_left.checked_sub(1)?);
+                let mut items = Vec::new();
+                let depth_left = depth_left.checked_sub(1)?;
                 loop {
                     match self.token()? {
                         "]" => return Some(Node::List(items)),
@@ -60,7 +61,8 @@ impl<'a> Reader<'a> {
                 }
             }
             "{" => {
-                let (mut entries, depth_left) = (Vec::new(), depth_left.checked_sub(1)?);
+                let mut entries = Vec::new();
+                let depth_left = depth_left.checked_sub(1)?;
                 loop {
                     let key = self.token()?;
                     if key == "}" {

@@ -76,6 +76,7 @@ fn format(value: &[u8]) -> Formatted {
 }
 
 fn rendered(kind: Kind, node: Option<node::Node<'_>>) -> Formatted {
-    let (json, yaml) = (node.as_ref().and_then(json::write), node.as_ref().and_then(yaml::write));
+    let json = node.as_ref().and_then(json::write);
+    let yaml = node.as_ref().and_then(yaml::write);
     Formatted { kind, json, yaml }
 }

@@ -72,7 +72,9 @@ impl Value {
 
 /// Splits a CSV line, which is how etcdctl parses lists. Quotes around a field are removed.
 fn fields(text: &str) -> Vec<String> {
-    let (mut fields, mut field, mut is_quoted) = (Vec::new(), String::new(), false);
+    let mut fields = Vec::new();
+    let mut field = String::new();
+    let mut is_quoted = false;
     for character in text.chars() {
         match character {
             '"' => is_quoted = !is_quoted,

@@ -83,7 +83,8 @@ fn flag_row(flag: &Flag) -> String {
         (_, "") => "`0`".to_owned(),
         (_, default) => format!("`{default}`"),
     };
-    let (name, value) = (flag.name, kind(flag.kind));
+    let name = flag.name;
+    let value = kind(flag.kind);
     format!("| {short}`--{name}{value}` | {default} | {} |\n", escape(flag.about))
 }
 

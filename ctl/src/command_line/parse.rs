@@ -239,7 +239,8 @@ fn unknown_command(root: &'static Command, arg: &str) -> UsageError {
 
 /// The case-insensitive Levenshtein distance.
 fn edit_distance(a: &str, b: &str) -> usize {
-    let (a, b) = (a.to_lowercase(), b.to_lowercase());
+    let a = a.to_lowercase();
+    let b = b.to_lowercase();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.bytes().enumerate() {
         let mut diagonal = row[0];

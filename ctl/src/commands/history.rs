@@ -74,7 +74,8 @@ impl Search {
             && self.found.len() < self.limit
         {
             let first = last.saturating_sub(window).max(floor) + 1;
-            let (mut newest, wanted) = (VecDeque::<Revision>::new(), self.limit - self.found.len());
+            let mut newest = VecDeque::<Revision>::new();
+            let wanted = self.limit - self.found.len();
             let is_wanted = |revision: &Revision| revision.deletes >= self.min_deletes;
             let end = past_events::read(client, self.span.clone(), first..=last, |event| {
                 if newest.back().is_none_or(|it| it.number != event.revision) {
@@ -89,7 +90,8 @@ impl Search {
                 End::Compacted(revision) => self.compacted = Some(revision.max(first)),
                 End::Complete => {
                     self.found.extend(newest.into_iter().rev().filter(is_wanted).take(wanted));
-                    (last, window) = (first - 1, window.saturating_mul(WINDOW_GROWTH));
+                    last = first - 1;
+                    window = window.saturating_mul(WINDOW_GROWTH);
                 }
             }
         }

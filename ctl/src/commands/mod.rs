@@ -57,9 +57,11 @@ fn no_arguments(invocation: &Invocation) -> Result<(), Failure> {
 /// Sends a request with retries and a size check: `rpc!(client, Read, kv.range(request))`.
 macro_rules! rpc {
     ($client:expr, $retry:ident, $service:ident.$method:ident($request:expr)) => {{
-        let (client, request) = (&$client, $request);
+        let client = &$client;
+        let request = $request;
         let response = client.call(crate::client::Retry::$retry, |connection| {
-            let (mut service, request) = (client.$service(connection), request.clone());
+            let mut service = client.$service(connection);
+            let request = request.clone();
             async move { service.$method(request).await }
         });
         match client.check_size(&request) {

@@ -40,7 +40,8 @@ pub fn text(machines: &Machines) -> String {
             "" => "unknown".to_owned(),
             name => format!("{name} {}", component.version),
         };
-        let (digest, voters) = (digest_name(&component.digest), component.voters.len());
+        let digest = digest_name(&component.digest);
+        let voters = component.voters.len();
         lines.push(format!("{label}  {digest}  {state} {ready} of {voters}"));
         if role(machines, component) == "ready" {
             lines
@@ -78,7 +79,9 @@ pub fn text(machines: &Machines) -> String {
 
 fn dry_run_summary(dry_run: &Rehearsal) -> String {
     let ms = |us: u64| us as f64 / 1e3;
-    let (steps, took, longest) = (dry_run.steps, ms(dry_run.took_us), ms(dry_run.longest_us));
+    let steps = dry_run.steps;
+    let took = ms(dry_run.took_us);
+    let longest = ms(dry_run.longest_us);
     let end = if dry_run.is_whole { "" } else { " (incomplete)" };
     format!("migration dry run: {took:.1} ms, {steps} steps, longest {longest:.1} ms{end}")
 }
@@ -145,7 +148,9 @@ fn or_null(json: Option<String>) -> String {
 
 /// Formats the progress of a schema migration.
 pub fn migrating(machines: &Machines, migration: &Migration) -> String {
-    let (from, to, steps) = (migration.from_schema, machines.schema_version, migration.steps);
+    let from = migration.from_schema;
+    let to = machines.schema_version;
+    let steps = migration.steps;
     let at = String::from_utf8_lossy(&migration.cursor);
     let at = at.trim_end_matches('\0').escape_debug();
     match steps {

@@ -108,7 +108,8 @@ pub fn text(modules: &Modules) -> String {
             false if module.grants.iter().any(|grant| grant.is_empty()) => "all keys".to_owned(),
             false => grants(module).join(" "),
         };
-        let (name, digest) = (&module.name, digest_name(&module.digest));
+        let name = &module.name;
+        let digest = digest_name(&module.digest);
         let version = version(modules, &module.digest);
         lines.push(format!("{name} {version}  {digest}  {state}, granted {grants}"));
         match module.failure_policy() {
@@ -120,17 +121,20 @@ pub fn text(modules: &Modules) -> String {
         }
         lines.extend(module.settings.iter().flat_map(settings_text));
         if module.failures > 0 {
-            let (failures, reason) = (module.failures, &module.last_failure);
+            let failures = module.failures;
+            let reason = &module.last_failure;
             lines.push(format!("  failed {failures} times in a row: {reason}"));
         }
     }
     for component in waiting(modules) {
-        let (ready, voters) = (component.ready_voters, component.voters);
+        let ready = component.ready_voters;
+        let voters = component.voters;
         let state = match component.received_bytes < component.size_bytes {
             true => "incomplete".to_owned(),
             false => format!("not activated, ready on {ready} of {voters}"),
         };
-        let (name, version) = (&component.name, &component.version);
+        let name = &component.name;
+        let version = &component.version;
         lines.push(format!("{name} {version}  {}  {state}", digest_name(&component.digest)));
         if !component.refusal.is_empty() {
             lines.push(format!("  {}", component.refusal));

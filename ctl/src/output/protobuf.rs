@@ -17,7 +17,8 @@ pub fn render(reply: &Reply) -> Result<Vec<u8>, Failure> {
         Reply::Watch(response) => {
             let mut response = response.clone();
             // Omit the fields that belong to the stream.
-            (response.watch_id, response.fragment) = (0, false);
+            response.watch_id = 0;
+            response.fragment = false;
             response.cancel_reason.clear();
             response.encode_to_vec()
         }

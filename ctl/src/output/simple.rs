@@ -127,7 +127,8 @@ fn role_get(role: &str, response: &pb::AuthRoleGetResponse, text: &mut Vec<u8>) 
 }
 
 fn permission(permission: &Permission) -> Vec<u8> {
-    let (key, end) = (&permission.key[..], &permission.range_end[..]);
+    let key = &permission.key[..];
+    let end = &permission.range_end[..];
     let mut line = match end {
         b"" => [b"\t", key].concat(),
         OPEN_END => [b"\t[", key, b", <open ended>"].concat(),

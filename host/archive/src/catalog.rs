@@ -242,7 +242,8 @@ pub(crate) fn ranges_of(objects: &[Object], damaged: &[Object]) -> Vec<Range> {
 
 /// The range that starts at a base, without its bases.
 fn range_from(base: &Object, objects: &[Object], damaged: &[Object]) -> Range {
-    let (mut end, mut segments) = (base.end, Vec::new());
+    let mut end = base.end;
+    let mut segments = Vec::new();
     for segment in objects.iter().filter(|it| it.kind != Kind::Base) {
         if segment.first() <= end.index + 1 && segment.end.index > end.index {
             // The clocks of two members may differ.
@@ -259,7 +260,8 @@ fn range_from(base: &Object, objects: &[Object], damaged: &[Object]) -> Range {
         let first = end.index + 1;
         format!("{}/log lacks the segment with the entries {first} to {last}", base.chain)
     });
-    let (cluster, bytes) = (base.chain.cluster.clone(), segments.iter().map(|it| it.bytes).sum());
+    let cluster = base.chain.cluster.clone();
+    let bytes = segments.iter().map(|it| it.bytes).sum();
     let summary = Summary { cluster, start: base.end, end, bases: 0, bytes, missing };
     Range { bases: Vec::new(), segments, summary }
 }

@@ -40,7 +40,8 @@ pub struct Chain {
 impl Chain {
     pub fn parse(cluster: &str, directory: &str) -> Option<Self> {
         let (number, member_id) = directory.split_once('-')?;
-        let (number, member_id) = (number.parse().ok()?, hex(member_id)?);
+        let number = number.parse().ok()?;
+        let member_id = hex(member_id)?;
         Some(Self { cluster: cluster.to_owned(), number, member_id })
     }
 }
@@ -89,7 +90,8 @@ impl Object {
             [first, checksum] => Kind::Segment { first: number(first)?, checksum: hex(checksum)? },
             _ => Kind::Base,
         };
-        let (chain, is_encrypted) = (Chain::parse(cluster, chain)?, extension.ends_with(".age"));
+        let chain = Chain::parse(cluster, chain)?;
+        let is_encrypted = extension.ends_with(".age");
         let object = Self { chain, kind, end, is_encrypted, bytes };
         (object.to_string() == name && object.first() <= end.index).then_some(object)
     }

@@ -10,7 +10,8 @@ use crate::load::member_name;
 const LAG_MS_MIN: u64 = 10_000;
 
 pub fn archive(history: &pb::HistoryResponse) -> Vec<Finding> {
-    let (mut with, mut without) = (Vec::new(), Vec::new());
+    let mut with = Vec::new();
+    let mut without = Vec::new();
     for pb::MemberHistory { member, archive, .. } in &history.members {
         let Some(member) = member.as_ref().filter(|it| it.error.is_empty()) else { continue };
         match archive {

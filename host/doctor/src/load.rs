@@ -51,8 +51,9 @@ pub async fn load<E: Display, F: Future<Output = Result<pb::TopResponse, E>>>(
         {
             let clients = top(first(By::Client, Sort::BytesIn)).await?;
             let (usage, names) = culprit(&top, Sort::BytesIn, clients).await?;
-            let (rate, minutes, writes) =
-                (size(rate), (seconds / 60.0).ceil(), size(usage.bytes_in));
+            let rate = size(rate);
+            let minutes = (seconds / 60.0).ceil();
+            let writes = size(usage.bytes_in);
             found.push(Finding::Problem(
                 format!(
                     "the data grows by {rate}/s, and fills the quota in {minutes} min: most, \
@@ -84,7 +85,8 @@ async fn culprit<E, F: Future<Output = Result<pb::TopResponse, E>>>(
         (_, "") => client.clone(),
         _ => format!("{client} ({user_agent})"),
     };
-    let (client, user_agent) = (Some(client), Some(user_agent));
+    let client = Some(client);
+    let user_agent = Some(user_agent);
     let prefixes = top(pb::TopRequest { client, user_agent, ..first(By::Prefix, sort) }).await?;
     if let Some(row) = prefixes.rows.first().filter(|row| !row.key.is_empty()) {
         names += &format!(" on {}", printable(&row.key));
@@ -93,11 +95,13 @@ async fn culprit<E, F: Future<Output = Result<pb::TopResponse, E>>>(
 }
 
 fn overload(total: &pb::Usage, (usage, names): &(pb::Usage, String)) -> Finding {
-    let (wait, refused) = (total.queue_time / total.requests.max(1.0), total.refused);
+    let wait = total.queue_time / total.requests.max(1.0);
+    let refused = total.refused;
     if refused == 0.0 && (wait < QUEUE_SECONDS || total.queue_time < 1.0) {
         return Finding::Ok("the cluster is not overloaded".to_owned());
     }
-    let (wait_ms, percent) = (wait * 1e3, 100.0 * usage.work / total.work);
+    let wait_ms = wait * 1e3;
+    let percent = 100.0 * usage.work / total.work;
     Finding::Problem(
         format!(
             "overload: requests wait {wait_ms:.0} ms on average, and {refused:.1} per second are \
@@ -135,9 +139,12 @@ pub fn space(sizes: &pb::SizesResponse) -> Finding {
         b"" => "the keys without a prefix".to_owned(),
         prefix => printable(prefix),
     };
-    let (keys, live, history) = (largest.keys, largest.live_bytes, largest.history_bytes);
+    let keys = largest.keys;
+    let live = largest.live_bytes;
+    let history = largest.history_bytes;
     let percent = 100.0 * (live + history) as f64 / (total.live_bytes + total.history_bytes) as f64;
-    let (live, history) = (size(live as f64), size(history as f64));
+    let live = size(live as f64);
+    let history = size(history as f64);
     Finding::Problem(
         format!(
             "{percent:.0} % of the data is in {name}: {keys} keys with {live}, and {history} of \

@@ -13,7 +13,8 @@ const QUOTA_PERCENT: i64 = 80;
 
 /// Checks the status of one member. `name` is its name or address.
 pub fn status(name: &str, status: &pb::StatusResponse) -> Vec<Finding> {
-    let (version, term) = (&status.version, status.raft_term);
+    let version = &status.version;
+    let term = status.raft_term;
     let mut found = vec![Finding::Ok(format!("{name} is serving: version {version}, term {term}"))];
     if status.leader == 0 {
         let advice =
@@ -31,7 +32,8 @@ pub fn status(name: &str, status: &pb::StatusResponse) -> Vec<Finding> {
 }
 
 fn is_nearly_full(status: &pb::StatusResponse) -> bool {
-    let (used, quota) = (status.db_size_in_use, status.db_size_quota);
+    let used = status.db_size_in_use;
+    let quota = status.db_size_quota;
     quota > 0 && used.saturating_mul(100) > quota.saturating_mul(QUOTA_PERCENT)
 }
 

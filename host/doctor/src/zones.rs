@@ -80,10 +80,12 @@ fn round_trips(cluster: &ClusterStatus, measured: &RoundTripsResponse) -> Vec<St
 /// Reports each zone without which the voters that respond now are no majority.
 fn losses(cluster: &ClusterStatus, zones: &BTreeMap<&str, Vec<&MemberStatus>>) -> Vec<Finding> {
     let voters: Vec<_> = cluster.members.iter().filter(|member| is_voter(member)).collect();
-    let (all, needed) = (voters.len(), voters.len() / 2 + 1);
+    let all = voters.len();
+    let needed = voters.len() / 2 + 1;
     let loss = |zone: &&str| {
         let rest = voters.iter().filter(|voter| voter.zone != *zone);
-        let (left, responding) = (rest.clone().count(), rest.filter(|it| it.reachable).count());
+        let left = rest.clone().count();
+        let responding = rest.filter(|it| it.reachable).count();
         let summary = format!(
             "the loss of zone {zone} would end the quorum: {responding} of {all} voters would be \
              left, and {needed} are needed"

@@ -59,7 +59,8 @@ impl Restore<'_> {
             let mut sink = |table, key: &[u8], value: &[u8]| Ok(builder.put(table, key, value)?);
             let restored = backup.restore(self.bump, &mut sink)?;
             (self.confirm)()?;
-            (report.revision, report.orphans) = (restored.revision, restored.orphans);
+            report.revision = restored.revision;
+            report.orphans = restored.orphans;
             Ok(report.revision)
         })?;
         Ok(report)

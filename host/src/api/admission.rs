@@ -121,7 +121,8 @@ async fn read_range<C: KvBackend>(
     let (mut principal, mut slot) = admit(service, caller, work).await?;
     let client = slot.client().clone();
     loop {
-        let (request, may_grow) = (principal.attach(request.clone()), permit.has_room_for_large());
+        let request = principal.attach(request.clone());
+        let may_grow = permit.has_room_for_large();
         let read = pin!(service.backend.query_range(request, slot, may_grow));
         match account.time(Stage::Read, read).await? {
             RangeOutcome::Served(response, memory) => {

@@ -110,8 +110,8 @@ pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientSt
         (true, _) => {
             let http_client = is_secure.then(client);
             let windows = Windows::new(Some(service.wide_connections.clone()));
-            serve_http2(service, io, (certificate_name, address, http_client), windows, stopping)
-                .await;
+            let client = Http2Client { certificate_name, address, http_client };
+            serve_http2(service, io, client, windows, stopping).await;
         }
         (false, _) => {
             serve_http1(client(), io, stopping).await;
@@ -129,8 +129,9 @@ fn loopback<C: Backend>(
     address: Address,
 ) -> Loopback {
     Loopback::new(move |io| {
-        let (client, stopping) =
-            ((certificate_name.clone(), address, None), service.stopping.clone());
+        let client =
+            Http2Client { certificate_name: certificate_name.clone(), address, http_client: None };
+        let stopping = service.stopping.clone();
         tokio::spawn(serve_http2(service.clone(), io, client, Windows::new(None), stopping));
     })
 }
@@ -237,14 +238,30 @@ enum Interruption {
     Stopping,
 }
 
-type Http2Client<C> = (Option<CertificateName>, Address, Option<Arc<Client<C>>>);
+/// The client of an HTTP/2 connection.
+struct Http2Client<C> {
+    certificate_name: Option<CertificateName>,
+    address: Address,
+    http_client: Option<Arc<Client<C>>>,
+}
+
+/// Wraps a connection to drain it at shutdown, to limit pings and to combine small writes.
+fn wrap_http2<T: AsyncRead + AsyncWrite + Unpin>(
+    io: T,
+    settings: &Settings,
+    shutdown: &Shutdown,
+    calls: &Arc<AtomicUsize>,
+) -> PingPolicy<CoalescingWriter<Draining<T>>> {
+    let io = CoalescingWriter::new(Draining::new(io, shutdown.clone(), calls.clone()));
+    PingPolicy::new(io, HTTP2_PREFACE.len(), settings.grpc.keepalive_min_time, calls.clone())
+}
 
 /// Serves gRPC on a client's or a loopback connection, and the HTTP endpoints too if
 /// `http_client` is set. `certificate_name` comes from the client's certificate.
 async fn serve_http2<C: Backend>(
     service: Arc<Service<C>>,
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    (certificate_name, address, http_client): Http2Client<C>,
+    Http2Client { certificate_name, address, http_client }: Http2Client<C>,
     mut windows: Windows,
     mut stopping: watch::Receiver<bool>,
 ) {
@@ -255,11 +272,8 @@ async fn serve_http2<C: Backend>(
     }
     let settings = service.settings.clone();
     let calls = Arc::new(AtomicUsize::new(0));
-    let min_time = settings.grpc.keepalive_min_time;
     let shutdown = Shutdown::default();
-    let io = Draining::new(io, shutdown.clone(), calls.clone());
-    let io =
-        PingPolicy::new(CoalescingWriter::new(io), HTTP2_PREFACE.len(), min_time, calls.clone());
+    let io = wrap_http2(io, &settings, &shutdown, &calls);
     let handshake = http2_settings(&settings).handshake::<_, Bytes>(io);
     let mut connection = match timeout(limits::FIRST_BYTES_TIMEOUT, handshake).await {
         Ok(Ok(connection)) => connection,

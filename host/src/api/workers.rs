@@ -81,7 +81,8 @@ pub fn serve<C: Backend>(
     if backends.is_empty() {
         return Err(ServeError::NoBackend);
     }
-    let (addresses, acceptor) = (listeners.addresses(), listeners.acceptor());
+    let addresses = listeners.addresses();
+    let acceptor = listeners.acceptor();
     let (open, is_open) = watch::channel(false);
     let (stopping, is_stopping) = watch::channel(false);
     let (grace, grace_given) = watch::channel(None);
@@ -273,7 +274,8 @@ async fn serve_connections<C: Backend>(
                 continue;
             }
         };
-        let (service, alive) = (service.clone(), connection_alive.clone());
+        let service = service.clone();
+        let alive = connection_alive.clone();
         tokio::spawn(async move {
             connection::serve(service, stream, port).await;
             drop((alive, permit));

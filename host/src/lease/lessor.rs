@@ -264,12 +264,14 @@ impl Lessor {
         };
         let began = Instant::now();
         let results = join_all(commands.iter().map(|leases| revoke(leases, term, links))).await;
-        let (ended, took) = (self.now(), began.elapsed());
+        let ended = self.now();
+        let took = began.elapsed();
         let mut timers = self.timers();
         let Some(timers) = timers.as_mut().filter(|timers| timers.term == term) else {
             return Ok(false);
         };
-        let (mut done, mut first_failed) = (Ok(!commands.is_empty()), None);
+        let mut done = Ok(!commands.is_empty());
+        let mut first_failed = None;
         for (leases, result) in commands.iter().zip(results) {
             match result {
                 Ok(handled) => timers.put_back(&leases[handled..], now),
@@ -391,7 +393,9 @@ impl Lessor {
             impl Future<Output = Result<Outcome, ProposeError>> + Send + use<>,
         )>,
     )> {
-        let (mut unknown, mut checkpointed, mut renewed) = (Vec::new(), Vec::new(), 0);
+        let mut unknown = Vec::new();
+        let mut checkpointed = Vec::new();
+        let mut renewed = 0;
         let now = self.now();
         let mut timers = self.timers();
         let timers = timers.as_mut().filter(|timers| timers.term == term)?;
@@ -462,7 +466,8 @@ impl Lessor {
         mut batches: mpsc::Receiver<PeerTtlBatch>,
     ) {
         while let Some(PeerTtlBatch { requests, term, index, reply }) = batches.recv().await {
-            let (lessor, links) = (self.clone(), links.clone());
+            let lessor = self.clone();
+            let links = links.clone();
             tokio::spawn(async move {
                 // A peer that has timed out retries.
                 drop(reply.send(lessor.times(&requests, term, index, &links).await));

@@ -247,7 +247,8 @@ impl Timers {
         {
             self.deadlines.pop();
             // The clock may be set back after an outage; the decision stands.
-            (timer.taken, timer.has_expired) = (true, true);
+            timer.taken = true;
+            timer.has_expired = true;
             expired.push((id, timer.granted_index));
         }
         expired

@@ -58,7 +58,8 @@ impl Account {
 
     pub fn received(&self, request: Bytes) {
         let mut notes = self.notes();
-        (notes.request_bytes, notes.request) = (request.len(), request);
+        notes.request_bytes = request.len();
+        notes.request = request;
     }
 
     /// The time that the server took. A call that its procedure has told to wait is not slow.

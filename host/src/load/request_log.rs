@@ -150,7 +150,8 @@ impl Drop for Follower<'_> {
 }
 
 fn write(mut lines: Lines, mut file: impl Write) {
-    let (mut unreported, mut next_warning) = (0, Instant::now());
+    let mut unreported = 0;
+    let mut next_warning = Instant::now();
     while let Some((batch, mut dropped)) = thread::wait(lines.next()) {
         let error = file.write_all((batch.join("\n") + "\n").as_bytes()).err();
         dropped += if error.is_some() { batch.len() as u64 } else { 0 };
@@ -159,7 +160,8 @@ fn write(mut lines: Lines, mut file: impl Write) {
         if unreported > 0 && Instant::now() >= next_warning {
             let reason = error.map_or("the disk is too slow".to_owned(), |error| error.to_string());
             tracing::warn!(lines = unreported, reason, "lines of the request log were dropped");
-            (unreported, next_warning) = (0, Instant::now() + WARNING_INTERVAL);
+            unreported = 0;
+            next_warning = Instant::now() + WARNING_INTERVAL;
         }
     }
 }

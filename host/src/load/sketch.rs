@@ -87,7 +87,8 @@ impl<V> Sketch<V> {
         weight: u64,
         new: impl FnOnce() -> V,
     ) -> Option<&mut V> {
-        let (owner, key) = (self.hasher.hash_one(owner), cut(key));
+        let owner = self.hasher.hash_one(owner);
+        let key = cut(key);
         let mut ends = [0; KEY_LEVEL + 1];
         let mut depth = 0;
         for end in directory_ends(key).take(SKETCH_DEPTH) {
@@ -97,14 +98,16 @@ impl<V> Sketch<V> {
         ends[KEY_LEVEL] = key.len();
         let key_level = if key.is_empty() { None } else { Some(KEY_LEVEL) };
         for number in key_level.into_iter().chain((0..=depth).rev()) {
-            let (path, level) = (&key[..ends[number]], &mut self.levels[number]);
+            let path = &key[..ends[number]];
+            let level = &mut self.levels[number];
             let name = self.hasher.hash_one((owner, number, path));
             if let Some(place) = self.places.get(&name) {
                 return Some(&mut self.entries[*place].value);
             }
             if level.admits(weight, self.hasher.hash_one((name, level.weight))) {
                 self.places.insert(name, self.entries.len());
-                let (path, is_key) = (Bytes::copy_from_slice(path), number == KEY_LEVEL);
+                let path = Bytes::copy_from_slice(path);
+                let is_key = number == KEY_LEVEL;
                 self.entries.push(Entry { path, is_key, value: new() });
                 return self.entries.last_mut().map(|entry| &mut entry.value);
             }

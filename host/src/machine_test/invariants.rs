@@ -30,7 +30,8 @@ fn at_intervals(
     workload: &Workload,
     mut inspect: impl FnMut(&mut Replica) -> Result<(), Failed>,
 ) -> Result<String, Failed> {
-    let (mut replica, mut applied) = (Replica::new(machines)?, 0);
+    let mut replica = Replica::new(machines)?;
+    let mut applied = 0;
     for batch in workload.entries.chunks(INSPECTION_ENTRIES) {
         applied += replica.apply(&machines.tested, batch, Instance::Fresh)?.len();
         inspect(&mut replica).map_err(|failed| failed.during(&format!("after entry {applied}")))?;
@@ -40,7 +41,8 @@ fn at_intervals(
 
 fn batching(machines: &Machines, workload: &Workload) -> Result<String, Failed> {
     for size in BATCH_SIZES {
-        let (mut replica, mut outcomes) = (Replica::new(machines)?, Vec::new());
+        let mut replica = Replica::new(machines)?;
+        let mut outcomes = Vec::new();
         for batch in workload.entries.chunks(size) {
             outcomes.extend(replica.apply(&machines.tested, batch, Instance::Reused)?);
         }
@@ -90,7 +92,8 @@ fn rebuild(machines: &Machines, workload: &Workload) -> Result<String, Failed> {
 /// The exports with which a member inspects its state.
 fn self_check(machines: &Machines, workload: &Workload) -> Result<String, Failed> {
     at_intervals(machines, workload, |replica| {
-        let (machine, view) = (&machines.tested, replica.view());
+        let machine = &machines.tested;
+        let view = replica.view();
         machine.check(&view).map_err(|error| Failed::from(error).during("`check`"))?;
         let figures = machine.reader().figures(&view);
         figures.map(drop).map_err(|error| Failed::from(error).during("`figures`"))

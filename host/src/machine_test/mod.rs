@@ -145,7 +145,8 @@ impl Suite {
 
     /// Sets a state machine up as it runs after it has replaced the built-in one.
     fn activated(&self, loaded: &Machine) -> Result<Machines, Failed> {
-        let (own, active) = (loaded.description(), self.built_in.description());
+        let own = loaded.description();
+        let active = self.built_in.description();
         let ready = Ready {
             name: own.name.clone(),
             schema_version: own.schema_version,

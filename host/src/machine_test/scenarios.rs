@@ -143,7 +143,8 @@ fn ranges(script: &mut Script, keys: Keys<'_>) {
 
 fn transactions(script: &mut Script, keys: Keys<'_>) {
     script.write_history(keys);
-    let (put, get) = (|name| RequestPut(keys.put(name, "txn")), || RequestRange(keys.all()));
+    let put = |name| RequestPut(keys.put(name, "txn"));
+    let get = || RequestRange(keys.all());
     for operand in [
         TargetUnion::Version(2),
         TargetUnion::CreateRevision(3),
@@ -220,14 +221,16 @@ fn leases(script: &mut Script, keys: Keys<'_>) {
 fn enable_auth(script: &mut Script, keys: Keys<'_>) {
     script.reject(pb::AuthEnableRequest {});
     for (user, role) in [("root", "root"), ("alice", "app")] {
-        let (name, hashed_password) = (user.to_owned(), "aGFzaA==".to_owned());
+        let name = user.to_owned();
+        let hashed_password = "aGFzaA==".to_owned();
         let add = pb::AuthUserAddRequest { name, hashed_password, ..Default::default() };
         script.accept(add.clone());
         script.reject(add);
         script.accept(pb::AuthRoleAddRequest { name: role.into() });
         script.accept(pb::AuthUserGrantRoleRequest { user: user.into(), role: role.into() });
     }
-    let (name, password) = ("bob".to_owned(), "plain".to_owned());
+    let name = "bob".to_owned();
+    let password = "plain".to_owned();
     script.reject(pb::AuthUserAddRequest { name, password, ..Default::default() });
     for (kind, name, range_end) in [(Type::Read, "", keys.end()), (Type::Write, "a", Bytes::new())]
     {
@@ -266,13 +269,15 @@ pub fn auth(script: &mut Script, keys: Keys<'_>) {
     script.accept(pb::AuthUserGetRequest { name: "alice".into() });
     script.accept(pb::AuthRoleGetRequest { role: "app".into() });
     script.reject(pb::AuthUserDeleteRequest { name: "root".into() });
-    let (name, hashed_password) = ("alice".to_owned(), "bmV3".to_owned());
+    let name = "alice".to_owned();
+    let hashed_password = "bmV3".to_owned();
     script.accept(pb::AuthUserChangePasswordRequest {
         name,
         hashed_password,
         ..Default::default()
     });
-    let (role, key) = ("app".to_owned(), keys.key("a"));
+    let role = "app".to_owned();
+    let key = keys.key("a");
     script.accept(pb::AuthRoleRevokePermissionRequest { role, key, range_end: Bytes::new() });
     script.log_in("alice", CURRENT);
     script.reject(keys.put("a", "revoked"));

@@ -82,7 +82,8 @@ pub fn compare(machines: &Machines, script: &Script) -> Result<String, Failed> {
 /// Serves a request as a member does. Returns whether it was rejected.
 fn serve(built_in: &mut Side<'_>, tested: &mut Side<'_>, entry: &Entry) -> Result<bool, Failed> {
     let request = &entry.command;
-    let (route, found) = (built_in.admit(request)?, tested.admit(request)?);
+    let route = built_in.admit(request)?;
+    let found = tested.admit(request)?;
     if route != found {
         let text = |route: &Result<Route, Rejection>| {
             route.as_ref().map_or_else(readable::rejection, |it| format!("routed as {it:?}"))
@@ -113,7 +114,8 @@ fn serve(built_in: &mut Side<'_>, tested: &mut Side<'_>, entry: &Entry) -> Resul
 fn query(built_in: &mut Side<'_>, tested: &mut Side<'_>, first: &Bytes) -> Result<bool, Failed> {
     let mut request = first.clone();
     loop {
-        let (expected, found) = (built_in.query(&request)?, tested.query(&request)?);
+        let expected = built_in.query(&request)?;
+        let found = tested.query(&request)?;
         if expected != found {
             let [expected, found] = [expected, found].map(|it| readable::reply(&request, &it));
             let what = "difference in the response";
@@ -129,7 +131,8 @@ fn query(built_in: &mut Side<'_>, tested: &mut Side<'_>, first: &Bytes) -> Resul
 /// Invalid protobuf must be rejected. A request with one changed byte only must not trap.
 pub fn malformed(machines: &Machines, prefix: &str) -> Result<String, Failed> {
     let mut invalid: Vec<Bytes> = GARBAGE.map(Bytes::from_static).into();
-    let (mut changed, mut random) = (vec![Bytes::new()], StdRng::seed_from_u64(1));
+    let mut changed = vec![Bytes::new()];
+    let mut random = StdRng::seed_from_u64(1);
     for step in scenarios::all(prefix).into_iter().flat_map(|(_, script)| script.steps) {
         let (Step::Request { request, .. } | Step::Query(request)) = step else { continue };
         invalid.push(request.slice(..request.len() - 1));

@@ -41,8 +41,10 @@ impl Workload {
     ) -> Result<Self, Failed> {
         let own = own_prefixes.iter().map(|prefix| Keys(prefix));
         let prefixes: Vec<_> = own.chain([Keys(prefix)]).collect();
-        let (machine, mut replica) = (&machines.tested, Replica::new(machines)?);
-        let (mut random, mut reader) = (StdRng::seed_from_u64(SEED), machine.reader());
+        let machine = &machines.tested;
+        let mut replica = Replica::new(machines)?;
+        let mut random = StdRng::seed_from_u64(SEED);
+        let mut reader = machine.reader();
         let queries = queries(&prefixes);
         let mut workload = Workload { entries: Vec::new(), outcomes: Vec::new(), queries };
         for _ in 0..COMMANDS {
@@ -85,7 +87,8 @@ impl Workload {
 
 fn command(random: &mut StdRng, keys: Keys<'_>, revision: i64) -> Kind {
     let [name, other] = [(); 2].map(|()| NAMES[random.random_range(0..NAMES.len())]);
-    let (lease, prev_kv) = (random.random_range(1..=LEASES), random.random());
+    let lease = random.random_range(1..=LEASES);
+    let prev_kv = random.random();
     let put = PutRequest { prev_kv, ..keys.put(name, &"v".repeat(random.random_range(0..40))) };
     let delete = DeleteRangeRequest { prev_kv, ..keys.delete(other) };
     match random.random_range(0..20) {

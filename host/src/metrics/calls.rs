@@ -213,7 +213,8 @@ impl Calls {
 
     /// Sums the counters of all threads.
     pub fn totals(&self) -> Totals {
-        let (mut handled, mut errors) = ([0; REQUEST_KINDS.len()], 0);
+        let mut handled = [0; REQUEST_KINDS.len()];
+        let mut errors = 0;
         for thread in &self.threads {
             thread.request_seconds().iter().for_each(LocalHistogram::flush);
             let methods = thread.methods.iter().zip(&self.table.methods);

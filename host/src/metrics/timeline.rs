@@ -40,7 +40,8 @@ impl Timeline {
         *busy_since = None;
         match periods.back_mut() {
             Some(last) if ended - last.began <= TIMELINE_STEP => {
-                (last.ended, last.busy) = (ended, last.busy + busy);
+                last.ended = ended;
+                last.busy += busy;
             }
             _ => {
                 if periods.len() == TIMELINE_PERIODS {

@@ -39,12 +39,14 @@ impl Distribution {
         let buckets =
             pairs.map(|((bound, now), (_, then))| (*bound, now.saturating_sub(*then) as f64));
         let rank = share * buckets.clone().next_back().map_or(0.0, |(_, count)| count);
-        let (mut lower, mut below) = (0.0, 0.0);
+        let mut lower = 0.0;
+        let mut below = 0.0;
         for (bound, count) in buckets {
             if count >= rank && count > below {
                 return lower + (bound - lower) * (rank - below) / (count - below);
             }
-            (lower, below) = (bound, count);
+            lower = bound;
+            below = count;
         }
         0.0
     }

@@ -159,8 +159,8 @@ impl Harness {
         &self,
         request: &Request,
     ) -> Result<Result<Configured, Result<Done, String>>, ModuleTestError> {
-        let (default, maximum) =
-            (MODULE_DEFAULT_MEMORY_BYTES as u64, MODULE_MAX_MEMORY_BYTES as u64);
+        let default = MODULE_DEFAULT_MEMORY_BYTES as u64;
+        let maximum = MODULE_MAX_MEMORY_BYTES as u64;
         let memory_bytes = budget(request.memory_bytes, default, maximum) as usize;
         let config = request.config.clone().into();
         let rejection = match self.module.configure(&config, memory_bytes, Environment::NEWEST) {
@@ -208,7 +208,8 @@ impl Harness {
             }
             Export::Timer(ref name, ref payload) => Hook::Timer { name, payload },
         };
-        let (moment, leases) = (Moment::from(moment), keys_by_lease(&leases, &keys));
+        let moment = Moment::from(moment);
+        let leases = keys_by_lease(&leases, &keys);
         // The state has only these keys, so its revision can be lower than the test's.
         let revision = keys.iter().map(|kv| kv.mod_revision).fold(1, u64::max);
         let state = self.state(keys, &rows)?;
@@ -248,8 +249,8 @@ impl Harness {
         let table = state.view().table_named(KEYS).unwrap_or_default();
         for (sub_revision, kv) in keys.into_iter().enumerate() {
             // Keys of one revision need distinct sub-revisions. A module cannot observe them.
-            let (revision, sub_revision) =
-                (kv.mod_revision.to_be_bytes(), (sub_revision as u64).to_be_bytes());
+            let revision = kv.mod_revision.to_be_bytes();
+            let sub_revision = (sub_revision as u64).to_be_bytes();
             let row_key = [&revision[..], b"_", &sub_revision].concat();
             overlay.put(table, &row_key, &proto::mvccpb::KeyValue::from(kv).encode_to_vec())?;
         }

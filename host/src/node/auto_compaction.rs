@@ -135,7 +135,8 @@ impl Schedule {
     fn done(&mut self, now: Duration, revision: i64) {
         match self {
             Schedule::Periodic { last_revision, last_success, .. } => {
-                (*last_revision, *last_success) = (revision, now);
+                *last_revision = revision;
+                *last_success = now;
             }
             Schedule::Revision { last_revision, .. } => *last_revision = revision,
         }

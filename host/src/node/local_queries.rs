@@ -46,7 +46,8 @@ impl LocalQueries {
         if self.service.out_of_service().is_some() {
             return None;
         }
-        let (view, machines) = (self.views.latest(), self.machines.clone());
+        let view = self.views.latest();
+        let machines = self.machines.clone();
         let running = spawn_blocking(move || {
             let _permit = permit;
             machines.reader().query(&view, &query)

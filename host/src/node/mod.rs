@@ -97,11 +97,13 @@ impl Node {
         observers: Vec<Arc<dyn Observer>>,
         peer_listeners: Vec<PeerListener>,
     ) -> Result<Arc<Self>, StartError> {
-        let (views, machines, log_state) =
-            (replica.views(), replica.machines.clone(), log.1.clone());
+        let views = replica.views();
+        let machines = replica.machines.clone();
+        let log_state = log.1.clone();
         let (builder, log_thread) = ConsensusBuilder::new(options.raft, log, views.clone())?;
         let shared = builder.shared();
-        let (status, handles) = (shared.status.clone(), shared.handles.clone());
+        let status = shared.status.clone();
+        let handles = shared.handles.clone();
         let module_timers = module_timers::ModuleTimers::new(shared, views.clone());
         let upgrade = Upgrade::start(builder.options(), shared, &views, &log_state, options.commit);
         let applier = Applier::new(replica, raft_links(shared), observers, options.slow_apply);
@@ -128,9 +130,11 @@ impl Node {
             builder.start(Arc::new(apply.clone()), Arc::new(handler), peer_listeners).await?;
 
         let (ttl_batches, lease_requests) = mpsc::channel(limits::READ_INDEX_BATCHES);
-        let (leader, timeout) = (raft.leader_client(), raft.request_timeout());
+        let leader = raft.leader_client();
+        let timeout = raft.request_timeout();
         tokio::spawn(lease_queries::run(leader, timeout, lease_requests));
-        let (handle, reader) = (handles.own(), machines.reader());
+        let handle = handles.own();
+        let reader = machines.reader();
         tokio::spawn(auto_rollback::roll_back_on_query_fault(machines.clone(), handle.clone()));
         tokio::spawn(preparer.run());
         tokio::spawn(module_timers.run());

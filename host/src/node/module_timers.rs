@@ -55,7 +55,8 @@ pub(crate) struct Plan {
 }
 
 pub(crate) fn plan(view: &View, now_ms: u64) -> Result<Plan, StorageError> {
-    let (mut plan, modules) = (Plan::default(), timers::modules_with_timers(view)?);
+    let mut plan = Plan::default();
+    let modules = timers::modules_with_timers(view)?;
     for module in &modules {
         for (due_ms, _) in timers::earliest(view, module, MODULE_TIMERS_AT_ONCE)? {
             if due_ms > now_ms {
@@ -80,15 +81,17 @@ fn next_round(timers: usize, apply_time: Duration) -> usize {
 
 impl ModuleTimers {
     pub fn new(shared: &Shared<Outcome>, views: Views) -> Self {
-        let (status, clock) = (shared.status.clone(), shared.clock.clone());
+        let status = shared.status.clone();
+        let clock = shared.clock.clone();
         ModuleTimers { views, status, clock, handle: shared.handles.own() }
     }
 
     pub async fn run(self) {
-        let (mut firing, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+        let mut firing = FuturesUnordered::new();
+        let mut busy = BTreeSet::new();
         loop {
-            let (applied_index, leads) =
-                (self.status.indices.applied(), self.status.leader.leads());
+            let applied_index = self.status.indices.applied();
+            let leads = self.status.leader.leads();
             let Plan { fire, wait_ms } = match leads {
                 true => self.checked(plan(&self.views.latest(), self.clock.now_ms())),
                 false => Plan::default(),
@@ -112,7 +115,8 @@ impl ModuleTimers {
 
     /// Proposes a module's timers until none is due, and returns its name.
     async fn fire_due(&self, module: String) -> String {
-        let (mut timers, mut backoff) = (1, MIN_INTERVAL);
+        let mut timers = 1;
+        let mut backoff = MIN_INTERVAL;
         while timers > 0 && self.status.leader.leads() {
             let limit = if let Some(apply_time) = self.fire(&module, timers).await {
                 // A slow handler gets half of the apply thread's time.

@@ -68,7 +68,8 @@ pub async fn query_each_peer(
     query: &Bytes,
     extra_time: Duration,
 ) -> Vec<(u64, Option<Bytes>)> {
-    let (membership, applied_index) = (status.members.latest(), status.indices.applied());
+    let membership = status.members.latest();
+    let applied_index = status.indices.applied();
     let query_peer = async |id: u64| {
         let request = raft.peers().local_query(id, query.clone(), applied_index);
         let response = tokio::time::timeout(raft.request_timeout() + extra_time, request).await;

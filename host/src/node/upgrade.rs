@@ -108,7 +108,8 @@ impl Upgrade {
     pub async fn survey(self: &Arc<Self>) -> Vec<UpgradeMember> {
         let membership = self.peers.status().members.applied();
         let spawn_query = |(&id, member): (&u64, &Member)| {
-            let (upgrade, record) = (self.clone(), member.clone());
+            let upgrade = self.clone();
+            let record = member.clone();
             let task = self.runtime.spawn(async move { upgrade.query_member(id).await });
             async move { surveyed(id, record.attributes(), task.await.unwrap_or(Reply::None)) }
         };
@@ -179,7 +180,8 @@ impl Upgrade {
 
     /// Reports in the log and the metrics whether members disagree about uploads.
     async fn compare_uploads(self: Arc<Self>) {
-        let (mut pause, mut reported) = (COMPARE_FIRST, None);
+        let mut pause = COMPARE_FIRST;
+        let mut reported = None;
         loop {
             tokio::time::sleep(pause).await;
             pause = COMPARE_LONGEST.min(pause * 2);

@@ -84,7 +84,8 @@ impl Users {
 
     /// A user's own setting wins. Among its roles the highest value does, as permissions add up.
     fn apply(&self, name: Arc<str>, roles: &[String]) -> Client {
-        let (mut weight, mut rate) = (None, None);
+        let mut weight = None;
+        let mut rate = None;
         for ClientLimit { subject, setting } in &self.limits {
             let is_own = match subject {
                 Subject::User(user) if **user == *name => true,

@@ -39,7 +39,8 @@ pub(super) struct Limits {
 impl Limits {
     /// Limits without one on memory.
     pub(super) fn new(share: usize, capacity: usize, waiting: usize) -> Limits {
-        let (memory_bytes, memory_share_bytes) = (usize::MAX, usize::MAX);
+        let memory_bytes = usize::MAX;
+        let memory_share_bytes = usize::MAX;
         Limits { share, capacity, waiting, memory_bytes, memory_share_bytes }
     }
 }

@@ -236,7 +236,8 @@ impl Scheduler {
 
     /// Whether small requests have arrived recently. Only large writes pay for reading the clock.
     fn is_busy(&self) -> bool {
-        let (now, until) = (Instant::now(), self.busy_until.lock());
+        let now = Instant::now();
+        let until = self.busy_until.lock();
         let mut until = until.unwrap_or_else(PoisonError::into_inner);
         if self.has_seen_small.swap(false, Ordering::Relaxed) {
             *until = now + limits::LARGE_WRITES_BUSY_TIME;

@@ -132,7 +132,8 @@ impl Read {
 
     /// Charges the work since the slice began.
     fn charge(&mut self) {
-        let (time, work) = (self.slice_began.elapsed(), std::mem::take(&mut self.slice_work));
+        let time = self.slice_began.elapsed();
+        let work = std::mem::take(&mut self.slice_work);
         self.slice_began += time;
         self.slot.charge(time, work);
         if let Some(slice) = &mut self.slice {
@@ -152,7 +153,8 @@ impl Read {
         // This queue has no limit, so it refuses nothing.
         let slice = next.or_else(thread::wait).map_err(|_| Interrupted::Abandoned)?;
         self.slot.add_queue_time(slice.queue_time());
-        (self.slice, self.slice_began) = (Some(slice), Instant::now());
+        self.slice = Some(slice);
+        self.slice_began = Instant::now();
         if self.caller.strong_count() == 0 { Err(Interrupted::Abandoned) } else { Ok(()) }
     }
 }

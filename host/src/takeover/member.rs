@@ -227,8 +227,10 @@ impl<'a> Member<'a> {
 
     async fn replay(&mut self) -> Result<(), TakeoverError> {
         self.clear_spare()?;
-        let (replay, staged) = (self.replay.clone(), self.directory.staged(self.spare()));
-        let (environment, started) = (self.exchange.environment(), Instant::now());
+        let replay = self.replay.clone();
+        let staged = self.directory.staged(self.spare());
+        let environment = self.exchange.environment();
+        let started = Instant::now();
         let replayed = spawn_blocking(move || replay.run(&staged, environment));
         replayed.await.map_err(std::io::Error::other)??;
         tracing::info!(took = ?started.elapsed(), "replayed etcd's database and log");
@@ -265,7 +267,8 @@ impl<'a> Member<'a> {
 
     async fn fetch(&mut self, winner: u64, state: AcceptedState) -> Result<(), TakeoverError> {
         self.clear_spare()?;
-        let (staged, started) = (self.directory.staged(self.spare()), Instant::now());
+        let staged = self.directory.staged(self.spare());
+        let started = Instant::now();
         match self.exchange.fetch((winner, state.term), self.replay.identity, &staged).await {
             Ok(()) => {
                 let winner = format!("{winner:x}");
@@ -282,7 +285,8 @@ impl<'a> Member<'a> {
     }
 
     fn accept_spare(&mut self, state: AcceptedState) -> Result<(), TakeoverError> {
-        let (accepted, directory) = (Some(state), self.spare());
+        let accepted = Some(state);
+        let directory = self.spare();
         self.save(TakeoverRecord { accepted, directory, ..self.record.clone() })?;
         self.clear_spare()
     }

@@ -54,7 +54,8 @@ async fn follow<F>(on_etcd: impl Fn() -> F, hold_leases: impl Fn(bool))
 where
     F: Future<Output = Option<Vec<MemberRecord>>>,
 {
-    let (until, mut notice) = (Instant::now() + limits::TAKEOVER_LEASE_HOLD, Notice::default());
+    let until = Instant::now() + limits::TAKEOVER_LEASE_HOLD;
+    let mut notice = Notice::default();
     while let Some(members) = on_etcd().await {
         // etcd's learners renew no leases.
         let is_held = Instant::now() < until && members.iter().any(|member| !member.is_learner);

@@ -105,8 +105,8 @@ impl Replay {
     ) -> Result<(), TakeoverError> {
         let refused = |reason: &str| TakeoverError::from(MemberError::entry(write.index, reason));
         let view = state.view();
-        let (before, auth_revision) =
-            (view.applied_state().clone(), auth_revision(machine, &view)?);
+        let before = view.applied_state().clone();
+        let auth_revision = auth_revision(machine, &view)?;
         // Index 0 marks a lease as one of etcd's, like those in the database.
         let entry = Entry { index: 0, time_ms: 0, command: write.command(self.minimum_ttl_s) };
         let applied = machine.apply(state.overlay(), before.revision, &[entry]).map_err(failed)?;
@@ -115,7 +115,8 @@ impl Replay {
             return Err(refused(&format!("it exceeds a limit of Instar ({fault})")));
         }
         let rejection = outcome.response.as_ref().err().map(|rejection| rejection.code);
-        let (revision, digest) = (outcome.revision, before.digest ^ outcome.digest);
+        let revision = outcome.revision;
+        let digest = before.digest ^ outcome.digest;
         let changed_keys = revision != before.revision;
         if let Some(reason) = write.ambiguity(Replayed { rejection, changed_keys, auth_revision }) {
             return Err(refused(reason));

@@ -51,7 +51,8 @@ impl Survey {
 
     /// Ends, because the exchange limits the number of URLs.
     async fn ask_all(&self) -> Vec<(EtcdReport, Members)> {
-        let (mut asked, mut responses) = (BTreeSet::new(), Vec::new());
+        let mut asked = BTreeSet::new();
+        let mut responses = Vec::new();
         loop {
             let mut urls = self.exchange.urls();
             urls.retain(|url| asked.insert(url.clone()));

@@ -147,8 +147,8 @@ impl Hub {
         let newest_watcher = self.lock().newest_watcher_if_check_needed(&segment);
         if let Some(newest_watcher) = newest_watcher {
             let compacted = self.read_page(from, 0, history).await?.compacted;
-            (segment.newest_watcher, segment.compacted) =
-                (newest_watcher, segment.compacted.max(compacted));
+            segment.newest_watcher = newest_watcher;
+            segment.compacted = segment.compacted.max(compacted);
         }
         let mut delivery = self.lock().begin_delivery(&segment);
         // The first responses go out with the last page, so a few watchers on a short segment wait
@@ -189,7 +189,8 @@ impl Hub {
         };
         let mut segment = Segment::new(read(from).await?);
         segment.revision = segment.revision.max(self.feed.revision());
-        let (mut read_bytes, mut wanted_bytes) = (0, 0);
+        let mut read_bytes = 0;
+        let mut wanted_bytes = 0;
         let index = self.lock().index_from(from);
         while let Some(page) = segment.pages.last() {
             read_bytes += page.events.iter().map(|event| event.bytes()).sum::<usize>();
@@ -322,7 +323,8 @@ impl State {
             watcher.needs_compaction_check = false;
             if next < segment.compacted && !Bug::CompactionNotReported.is_planted() {
                 RarePath::WatchCompacted.reached();
-                let (stream, id) = (watcher.stream, watcher.id);
+                let stream = watcher.stream;
+                let id = watcher.id;
                 self.set_sync_state(key, SyncState::Compacted);
                 let compact_revision = segment.compacted;
                 self.push(stream, WatchMessage::Compacted { id, compact_revision });

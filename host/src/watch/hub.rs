@@ -52,7 +52,8 @@ pub struct Hub {
 impl Hub {
     /// `history_cache` is shared by all hubs of the feed.
     pub fn new(feed: Arc<EventFeed>, number: usize, history_cache: Arc<HistoryCache>) -> Hub {
-        let (revision, prefix_filter) = (feed.revision(), feed.filter(number));
+        let revision = feed.revision();
+        let prefix_filter = feed.filter(number);
         let max_recent_bytes = Caches::default().watch_bytes();
         let state = State { revision, prefix_filter, max_recent_bytes, ..State::default() };
         Hub { feed, number, state: Mutex::new(state), lagging: Notify::new(), history_cache }
@@ -320,7 +321,8 @@ impl State {
         }
         let mut watcher =
             Watcher::new(number, request.id, request).ok_or("mvcc: watcher range is empty")?;
-        let (watchers, key_bytes) = (self.watchers.len(), self.key_bytes);
+        let watchers = self.watchers.len();
+        let key_bytes = self.key_bytes;
         let stream = self.streams.get_mut(&number);
         let Some(stream) = stream.filter(|it| it.may_watch(&watcher, watchers, key_bytes)) else {
             return Err("etcdserver: too many requests");
@@ -560,7 +562,8 @@ pub(super) fn events_message(
     if events.is_empty() {
         return None;
     }
-    let (prev_kv, fragment) = (watcher.prev_kv, watcher.fragment);
+    let prev_kv = watcher.prev_kv;
+    let fragment = watcher.fragment;
     watcher.quiet = false;
     Some(WatchMessage::Events { id: watcher.id, revision, events, prev_kv, fragment })
 }

@@ -39,7 +39,8 @@ pub fn read_page(
     };
     let mut revision = step.revision.max(last.compacted_revision).max(0).to_be_bytes();
     let next_revision = view.applied_state().revision as i64 + 1;
-    let (mut end, mut page) = (kv::WatchPage { next_revision, ..last }, Vec::new());
+    let mut end = kv::WatchPage { next_revision, ..last };
+    let mut page = Vec::new();
     let scanned = view.scan(table, &{ revision }, &[], false, &mut |key, row| {
         if let Some(next) = key.first_chunk().filter(|next| **next != revision) {
             if page.len() as u64 > step.target_bytes {

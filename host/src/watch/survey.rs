@@ -21,7 +21,8 @@ impl Hub {
     /// Visits the watchers. Of very many, it visits those that lag and a sample of the others, and
     /// returns true.
     pub fn survey(&self, mut visit: impl FnMut(Surveyed<'_>)) -> bool {
-        let (state, revision) = (self.lock(), self.feed.revision());
+        let state = self.lock();
+        let revision = self.feed.revision();
         let step = state.watchers.len().div_ceil(limits::LOAD_WATCHERS);
         for (number, watcher) in state.watchers.values().enumerate() {
             let is_slow = watcher.sync_state.is_slow();

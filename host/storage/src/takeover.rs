@@ -59,7 +59,8 @@ impl TakeoverDir {
 
     /// Locks the directory. `wal_dir` is the value of `--wal-dir`.
     pub fn lock(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, DataDirError> {
-        let (member, lock) = (data_dir.join(MEMBER), data_dir::lock(data_dir)?);
+        let member = data_dir.join(MEMBER);
+        let lock = data_dir::lock(data_dir)?;
         let default_wal = member.join(WAL);
         let wal = wal_dir.unwrap_or(&default_wal).to_owned();
         // A rename cannot cross file systems, and the default directory may be a disk of its own.
@@ -160,7 +161,8 @@ impl TakeoverDir {
 
     /// Replaces the record, atomically and durably.
     pub fn save(&self, record: &TakeoverRecord) -> Result<(), DataDirError> {
-        let (path, record) = (self.record_path(), record.encode_to_vec());
+        let path = self.record_path();
+        let record = record.encode_to_vec();
         let save = || {
             create_private_directory(&self.member.join(TAKEOVER))?;
             sync_directory(&self.member.join(TAKEOVER))?;
@@ -255,7 +257,8 @@ fn can_move(from: &Path, to: &Path) -> Result<bool, DataDirError> {
         return Ok(true);
     }
     let failed = |path: &Path, error| DataDirError::Io { path: path.to_owned(), error };
-    let (probe, moved) = (from.join(PROBE), to.join(PROBE));
+    let probe = from.join(PROBE);
+    let moved = to.join(PROBE);
     create_private(&probe).map_err(|error| failed(from, error))?;
     let renamed = fs::rename(&probe, &moved);
     let removed = fs::remove_file(if renamed.is_ok() { moved } else { probe });

@@ -26,7 +26,8 @@ pub(super) fn read(value: &[u8]) -> Option<Node<'static>> {
     let value = Some(value).filter(|value| value.len() <= limits::CONSOLE_KUBERNETES_BYTES)?;
     let unknown = Field::Bytes(value.strip_prefix(MAGIC)?);
     let type_meta = unknown.get(1)?;
-    let (api_version, kind) = (type_meta.get(1)?.text()?, type_meta.get(2)?.text()?);
+    let api_version = type_meta.get(1)?.text()?;
+    let kind = type_meta.get(2)?.text()?;
     let mut object =
         vec![(quoted("apiVersion"), string(api_version)), (quoted("kind"), string(kind))];
     // Each level of messages can add a list.
@@ -104,7 +105,8 @@ fn node(field: Field<'_>, expected: &Type, depth: usize) -> Node<'static> {
 }
 
 fn message(field: Field<'_>, schema: Schema, depth: usize) -> Option<Node<'static>> {
-    let (depth, mut shown) = (depth.checked_sub(1)?, Vec::new());
+    let depth = depth.checked_sub(1)?;
+    let mut shown = Vec::new();
     for (number, values) in field.fields()? {
         let known = schema.iter().find(|(it, ..)| *it == number);
         let name =

@@ -60,8 +60,8 @@ async fn exchange(program: &Path, server: &mut Child, job: &Job) -> Result<Messa
     drop(input);
     let style = ProgressStyle::with_template("{bytes}/{total_bytes} {wide_bar} {eta}");
     let bar = ProgressBar::no_length().with_style(style.expect("the template is valid"));
-    let (bar, mut lines) =
-        (bar.with_finish(ProgressFinish::AndClear), BufReader::new(output).lines());
+    let bar = bar.with_finish(ProgressFinish::AndClear);
+    let mut lines = BufReader::new(output).lines();
     while let Some(line) = lines.next_line().await? {
         match serde_json::from_str(&line).map_err(|error| unusable(program, error))? {
             Message::Progress { done, total } => {

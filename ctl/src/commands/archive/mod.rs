@@ -27,7 +27,8 @@ fn failed(error: impl ToString) -> Failure {
 }
 
 fn arguments<const N: usize>(invocation: &Invocation) -> Result<[String; N], Failure> {
-    let (name, usage) = (invocation.name(), invocation.command.arguments);
+    let name = invocation.name();
+    let usage = invocation.command.arguments;
     let wrong = |_| Failure::arguments(format!("usage: {name} {usage}"));
     invocation.arguments.clone().try_into().map_err(wrong)
 }

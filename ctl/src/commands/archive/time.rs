@@ -52,7 +52,8 @@ fn with_zone(text: &str) -> Option<DateTime<Utc>> {
 
 /// A date with a time, a date alone for its start, or a time of today.
 fn without_zone<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Option<NaiveDateTime> {
-    let (text, midnight) = (text.replace('t', " "), format!("{text} 00:00"));
+    let midnight = format!("{text} 00:00");
+    let text = text.replace('t', " ");
     CLOCKS.into_iter().find_map(|clock| {
         let of_date = |text| NaiveDateTime::parse_from_str(text, &format!("%Y-%m-%d {clock}")).ok();
         let today = NaiveTime::parse_from_str(&text, clock).map(|it| now.date_naive().and_time(it));

@@ -102,7 +102,8 @@ const ZERO: Bytes = Bytes::from_static(&[0]);
 /// Returns the key range of a permission. An empty key with `--prefix` or `--from-key` means all
 /// keys.
 fn permission_range(invocation: &Invocation, args: &[String]) -> Result<(Bytes, Bytes), Failure> {
-    let (prefix, from_key) = (invocation.flag("prefix"), invocation.flag("from-key"));
+    let prefix = invocation.flag("prefix");
+    let from_key = invocation.flag("from-key");
     let key = args.first().map(|key| to_bytes(key)).unwrap_or_default();
     let exclusive = || Failure::arguments("--from-key and --prefix flags are mutually exclusive");
     let end = match (args.get(1), prefix, from_key) {

@@ -35,7 +35,8 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         DATASCALE_KEY_BYTES + DATASCALE_VALUE_BYTES
     ))?;
     let bar = ProgressBar::new(keys);
-    let (issued, key_prefix) = (Cell::new(0), prefix.clone());
+    let issued = Cell::new(0);
+    let key_prefix = prefix.clone();
     let next = Rc::new(move || {
         let at = issued.replace(issued.get() + 1);
         (at < keys).then(|| (None, random_key(&key_prefix, DATASCALE_KEY_BYTES)))

@@ -33,7 +33,8 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     must_be_empty(&client, &prefix, "'").await?;
     let bar = ProgressBar::new(PERF_SECONDS);
     let started = Instant::now();
-    let (issued, total) = (Cell::new(0u32), u64::from(perf_rate) * PERF_SECONDS);
+    let issued = Cell::new(0u32);
+    let total = u64::from(perf_rate) * PERF_SECONDS;
     let key_prefix = prefix.clone();
     let next = Rc::new(move || {
         let at = issued.replace(issued.get() + 1);

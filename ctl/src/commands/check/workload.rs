@@ -87,7 +87,9 @@ pub async fn put_all(
     let value = Bytes::from(vec![0; value_bytes]);
     for _ in 0..clients {
         let client = Client::connect(settings, None).await?;
-        let (next, done, report) = (next.clone(), done.clone(), report.clone());
+        let next = next.clone();
+        let done = done.clone();
+        let report = report.clone();
         let value = value.clone();
         tasks.spawn_local(async move {
             while let Some((at, key)) = next() {

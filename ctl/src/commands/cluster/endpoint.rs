@@ -97,7 +97,8 @@ pub async fn status(mut invocation: Invocation) -> Result<(), Failure> {
 pub async fn hash_kv(mut invocation: Invocation) -> Result<(), Failure> {
     let settings = Settings::read(&mut invocation)?;
     let revision = invocation.integer("rev");
-    let (mut hashes, mut last) = (Vec::new(), None);
+    let mut hashes = Vec::new();
+    let mut last = None;
     for endpoint in endpoints(&invocation, &settings).await? {
         let queried = async {
             let client = connect(&invocation, &settings, &endpoint).await?;

@@ -24,7 +24,8 @@ pub async fn add(mut invocation: Invocation) -> Result<(), Failure> {
         }
     };
     let urls = peer_urls(&invocation)?;
-    let (is_learner, is_replica) = (invocation.flag("learner"), invocation.flag("replica"));
+    let is_learner = invocation.flag("learner");
+    let is_replica = invocation.flag("replica");
     if is_learner && is_replica {
         return Err(Failure::arguments("--learner and --replica cannot be combined"));
     }
@@ -55,7 +56,8 @@ async fn add_replica(
         _ => status,
     };
     let added = client.call(Retry::Never, |connection| {
-        let (mut service, request) = (client.instar_cluster(connection), request.clone());
+        let mut service = client.instar_cluster(connection);
+        let request = request.clone();
         async move { service.add_replica(request).await.map_err(unknown) }
     });
     added.await

@@ -36,7 +36,8 @@ pub fn open_files(limits: &str) -> Finding {
 
 /// Checks fsync latency.
 pub fn disk(directory: &Path, took: Duration) -> Finding {
-    let (shown, how_long) = (directory.display(), go::duration(took));
+    let shown = directory.display();
+    let how_long = go::duration(took);
     let text = format!("disk: fsync in {shown} takes {how_long} (second slowest)");
     match took <= FSYNC_MAX {
         true => Finding::Ok(text),
@@ -71,7 +72,8 @@ pub fn unwritable(directory: &Path, error: &io::Error) -> Finding {
         }
         _ => "pass the intended data directory with --data-dir",
     };
-    let (shown, why) = (directory.display(), go::io_error(error));
+    let shown = directory.display();
+    let why = go::io_error(error);
     Finding::Problem(format!("disk: cannot write in {shown} ({why})"), advice)
 }
 

@@ -76,7 +76,9 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     check_disk(Path::new(&invocation.text("data-dir")), &mut report)?;
     let settings = Settings::read(&mut invocation)?;
     let servers = Servers { invocation: &invocation, settings: &settings };
-    let (mut statuses, mut endpoints, mut serving) = (Vec::new(), Vec::new(), Vec::new());
+    let mut statuses = Vec::new();
+    let mut endpoints = Vec::new();
+    let mut serving = Vec::new();
     let mut zones = None;
     for address in &settings.endpoints {
         let request = async {

@@ -50,7 +50,9 @@ fn listener(port: u16) -> Option<String> {
 /// If a row of `/proc/net/tcp` listens on `port`, returns the link target of its file descriptors.
 fn socket(row: &str, port: u16) -> Option<String> {
     let columns: Vec<&str> = row.split_whitespace().collect();
-    let (local, state, inode) = (columns.get(1)?, columns.get(3)?, columns.get(9)?);
+    let local = columns.get(1)?;
+    let state = columns.get(3)?;
+    let inode = columns.get(9)?;
     let is_match = local.ends_with(&format!(":{port:04X}")) && *state == LISTEN_STATE;
     is_match.then(|| format!("socket:[{inode}]"))
 }

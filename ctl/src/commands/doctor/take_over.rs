@@ -76,8 +76,8 @@ pub async fn check(
             None => surveyed.iter().filter_map(left_behind).collect(),
         };
     }
-    let (mut found, mut statuses) =
-        (Vec::new(), Vec::from_iter(endpoints.iter().map(|it| it.1.clone())));
+    let mut found = Vec::new();
+    let mut statuses = Vec::from_iter(endpoints.iter().map(|it| it.1.clone()));
     for surveyed in &surveyed {
         found.push(check_member(servers, surveyed, &mut statuses).await);
         found.extend(count_of_forwarding(surveyed, &count, &reports));
@@ -214,7 +214,8 @@ fn count_of_files(
     }
     let subject = format!("the files in {}", directory.display());
     let unchecked = |why: &str| not_checked(&format!("take-over: {subject}"), why);
-    let (snap, wal) = (directory.join("member/snap"), directory.join("member/wal"));
+    let snap = directory.join("member/snap");
+    let wal = directory.join("member/wal");
     // The limit on learners is not known here, and decides nothing about voters.
     let flags = Flags { max_learners: u32::MAX, force_new_cluster: false };
     Some(match EtcdMember::read_unlocked(&snap, &wal, flags) {
@@ -315,7 +316,8 @@ fn obstacles(statuses: &[&pb::StatusResponse]) -> Vec<Finding> {
 
 /// Says how many voters must be replaced, and which members next.
 fn majority(count: &Count, members: &[pb::Member]) -> Vec<Finding> {
-    let (voters, replaced) = (count.voters.len(), count.replaced());
+    let voters = count.voters.len();
+    let replaced = count.replaced();
     let majority = voters / 2 + 1;
     let summary = format!(
         "take-over: it starts when {majority} of {voters} voters run Instar ({replaced} do)"

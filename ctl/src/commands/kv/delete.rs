@@ -24,7 +24,8 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
 
 /// Builds the request from the arguments and flags. Also used by `txn`.
 pub fn request(invocation: &Invocation) -> Result<pb::DeleteRangeRequest, Failure> {
-    let (prefix, from_key) = (invocation.flag("prefix"), invocation.flag("from-key"));
+    let prefix = invocation.flag("prefix");
+    let from_key = invocation.flag("from-key");
     let (key, end) = match invocation.arguments.as_slice() {
         [key] => (key, None),
         [key, end] => (key, Some(end)),

@@ -39,7 +39,9 @@ async fn stream(client: &Client, request: pb::RangeRequest) -> Result<pb::RangeR
         let chunk = chunk.range_response.unwrap_or_default();
         merged.kvs.extend(chunk.kvs);
         if chunk.header.is_some() {
-            (merged.header, merged.more, merged.count) = (chunk.header, chunk.more, chunk.count);
+            merged.header = chunk.header;
+            merged.more = chunk.more;
+            merged.count = chunk.count;
         }
     }
     Ok(merged)
@@ -56,7 +58,8 @@ pub fn request(invocation: &Invocation) -> Result<pb::RangeRequest, Failure> {
         ));
     };
     exclusive(prefix && from_key, "--prefix", "--from-key")?;
-    let (keys_only, count_only) = (invocation.flag("keys-only"), invocation.flag("count-only"));
+    let keys_only = invocation.flag("keys-only");
+    let count_only = invocation.flag("count-only");
     exclusive(keys_only && count_only, "--keys-only", "--count-only")?;
     let serializable = is_serializable(&invocation.text("consistency"))?;
     let mut range_end = Bytes::new();
@@ -68,8 +71,8 @@ pub fn request(invocation: &Invocation) -> Result<pb::RangeRequest, Failure> {
     }
     let (order, target) = sorting(invocation)?;
     let (key, range_end) = range(key, range_end, prefix, from_key);
-    let (created, changed) =
-        (limits(invocation, "create", "Create")?, limits(invocation, "mod", "Mod")?);
+    let created = limits(invocation, "create", "Create")?;
+    let changed = limits(invocation, "mod", "Mod")?;
     Ok(pb::RangeRequest {
         key,
         range_end,
@@ -122,7 +125,8 @@ pub fn is_serializable(consistency: &str) -> Result<bool, Failure> {
 }
 
 fn sorting(invocation: &Invocation) -> Result<(SortOrder, SortTarget), Failure> {
-    let (order, target) = (invocation.text("order"), invocation.text("sort-by"));
+    let order = invocation.text("order");
+    let target = invocation.text("sort-by");
     let bad = |message: String| Err(Failure::new(failure::BAD_FEATURE, message));
     let order = match order.to_uppercase().as_str() {
         "" => SortOrder::None,

@@ -69,7 +69,8 @@ fn destination_settings(
         insecure_transport: invocation.flag("dest-insecure-transport"),
         ..Default::default()
     })?;
-    let (user, password) = (text("dest-user"), text("dest-password"));
+    let user = text("dest-user");
+    let password = text("dest-password");
     let mut settings = Settings::read(invocation)?.at(destination);
     settings.tls = tls;
     settings.credentials = password_of(&user, &password, "Destination Password: ")?;
@@ -135,7 +136,8 @@ impl Mirror {
                 let message = "etcdserver: mvcc: required revision has been compacted";
                 return Err(Failure::error(message));
             }
-            let (mut last, mut operations) = (0, Vec::new());
+            let mut last = 0;
+            let mut operations = Vec::new();
             for event in response.events {
                 let pair = event.kv.unwrap_or_default();
                 let is_next = last != 0 && pair.mod_revision > last;

@@ -189,7 +189,8 @@ static INTERACTIVE: Definition =
 /// Reads one request per line: `watch [options] key [end] [-- command]`, or `progress`.
 async fn interactive(mut invocation: Invocation, environment: &[String]) -> Result<(), Failure> {
     let (client, output) = connect_without_deadline(&mut invocation).await?;
-    let (client, output) = (Rc::new(client), Rc::new(output));
+    let client = Rc::new(client);
+    let output = Rc::new(output);
     let tasks = tokio::task::LocalSet::new();
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     let mut watches: Vec<Requests> = Vec::new();
@@ -203,7 +204,8 @@ async fn interactive(mut invocation: Invocation, environment: &[String]) -> Resu
                         let opened = WatchStream::open(&client, plan.request).await;
                         let mut stream = opened?;
                         watches.push(stream.requests());
-                        let (client, output) = (client.clone(), output.clone());
+                        let client = client.clone();
+                        let output = output.clone();
                         tokio::task::spawn_local(async move {
                             let followed = follow(&client, &output, &mut stream, &plan.run).await;
                             if let Err(failure) = followed {

@@ -33,7 +33,8 @@ pub async fn receive<T>(
     mut chunks: Streaming<T>,
     parts: impl Fn(T) -> (Bytes, Bytes),
 ) -> Result<Vec<u8>, Failure> {
-    let (mut component, mut expected) = (Vec::new(), Bytes::new());
+    let mut component = Vec::new();
+    let mut expected = Bytes::new();
     while component.len() <= limits::COMPONENT_BYTES
         && let Some(chunk) = chunks.message().await?
     {

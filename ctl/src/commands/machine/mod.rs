@@ -39,7 +39,8 @@ pub async fn put(mut invocation: Invocation) -> Result<(), Failure> {
     let (client, output) = connect_for_long_request(&mut invocation).await?;
     let chunks: Vec<_> = upload_chunks(&component).map(|data| pb::PutRequest { data }).collect();
     let sent = client.call(crate::client::Retry::Never, |connection| {
-        let (mut service, chunks) = (client.machine(connection), chunks.clone());
+        let mut service = client.machine(connection);
+        let chunks = chunks.clone();
         async move { service.put(tokio_stream::iter(chunks)).await }
     });
     let response = with_progress(&output, sent, async || {
@@ -87,7 +88,8 @@ pub async fn prepare(mut invocation: Invocation) -> Result<(), Failure> {
         Ok(named.map(status).unwrap_or_default())
     })
     .await?;
-    let (name, active) = (digest_name(&digest), digest_name(&machines.active));
+    let name = digest_name(&digest);
+    let active = digest_name(&machines.active);
     // `--expect` guards against another operator activating a different state machine first.
     let next = format!("activate {name} --expect {active}");
     if !shadow.is_zero() {
@@ -99,7 +101,8 @@ pub async fn prepare(mut invocation: Invocation) -> Result<(), Failure> {
 
 fn upload_status(component: &pb::Component) -> String {
     let ready = component.voters.iter().filter(|voter| voter.ready).count();
-    let (received, size) = (component.received_bytes, component.size_bytes);
+    let received = component.received_bytes;
+    let size = component.size_bytes;
     component_progress(received, size, ready, component.voters.len())
 }
 

@@ -109,7 +109,8 @@ async fn create_data_dirs(invocation: &Invocation, settings: &Settings) -> Resul
     let file = format!("{}.snapshot", pattern.replace("{name}", "migration"));
     let part = format!("{file}.part");
     // Both files hold all keys, so they are deleted even if the migration fails.
-    let (_part, snapshot) = (TempPath::try_from_path(&part)?, TempPath::try_from_path(&file)?);
+    let _part = TempPath::try_from_path(&part)?;
+    let snapshot = TempPath::try_from_path(&file)?;
     save_to(settings, None, &part, &file).await?;
     let without_authentication = invocation.flag("drop-auth");
     // A module could reject or add to the replayed writes, and the clusters would diverge.
@@ -143,7 +144,8 @@ fn new_cluster(settings: &Settings, destination: &str) -> Settings {
 async fn wait_for_cluster(settings: &Settings, wait: Duration) -> Result<Client, Failure> {
     let reached = tokio::time::timeout(wait, Client::connect(settings, None)).await;
     reached.map_err(|_| {
-        let (endpoints, wait) = (settings.endpoints.join(", "), go::duration(wait));
+        let endpoints = settings.endpoints.join(", ");
+        let wait = go::duration(wait);
         Failure::error(format!("the new cluster did not respond at {endpoints} within {wait}"))
             .with_hint("start its members, and run this again without --data-dir")
     })?
@@ -176,7 +178,8 @@ impl Migration<'_> {
     /// Reports progress, and returns when the clients can be switched over. Without
     /// `--until-level`, the operator decides when.
     async fn supervise(&self, until_synced: bool) -> Result<(), Failure> {
-        let (began, first) = (Instant::now(), self.replayer.revision());
+        let began = Instant::now();
+        let first = self.replayer.revision();
         let synced = self.sync_and_verify().await?;
         let took = go::duration(began.elapsed());
         line(format!(
@@ -226,7 +229,8 @@ impl Migration<'_> {
 
     async fn finish(&self) -> Result<(), Failure> {
         let pause = Duration::from_millis(self.replayer.since_last_write().as_millis() as u64);
-        let (at, pause) = (self.replayer.revision(), go::duration(pause));
+        let at = self.replayer.revision();
+        let pause = go::duration(pause);
         line(format!(
             "Both clusters are at revision {at} with the same HashKV. The last write was {pause} \
              ago."

@@ -44,7 +44,8 @@ impl<'a> Replayer<'a> {
         leases: &'a LeaseMirror<'a>,
         revision: i64,
     ) -> Self {
-        let (revision, written) = (watch::Sender::new(revision), Cell::new(Instant::now()));
+        let revision = watch::Sender::new(revision);
+        let written = Cell::new(Instant::now());
         Self { old, new, leases, revision, written }
     }
 
@@ -177,7 +178,9 @@ fn transaction(revision: i64, events: &[Event]) -> pb::TxnRequest {
 
 fn operation(event: &Event) -> pb::RequestOp {
     let pair = event.kv.clone().unwrap_or_default();
-    let (key, value, lease) = (pair.key, pair.value, pair.lease);
+    let key = pair.key;
+    let value = pair.value;
+    let lease = pair.lease;
     let request = match is_deletion(event) {
         true => Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() }),
         false => Request::RequestPut(pb::PutRequest { key, value, lease, ..Default::default() }),

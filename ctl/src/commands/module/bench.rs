@@ -158,7 +158,9 @@ impl Report {
 
 impl std::fmt::Display for Report {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (per_s, p50, p99) = (self.per_s(), self.ms(0.5), self.ms(0.99));
+        let per_s = self.per_s();
+        let p50 = self.ms(0.5);
+        let p99 = self.ms(0.99);
         write!(f, "{:27} {per_s:8.0} per second, p50 {p50:.2} ms, p99 {p99:.2} ms", self.load)?;
         match &self.failure {
             Some(failure) => write!(f, "; {} failed: {failure}", self.failures),
@@ -205,14 +207,18 @@ impl Load {
         A: Future<Output = Result<(), Failure>> + 'static,
     {
         let request = Rc::new(request);
-        let (seconds, failures) = (Rc::new(RefCell::new(vec![])), Rc::new(RefCell::new(vec![])));
+        let seconds = Rc::new(RefCell::new(vec![]));
+        let failures = Rc::new(RefCell::new(vec![]));
         let numbers = Rc::new(Cell::new(0));
         let tasks = LocalSet::new();
         let started = Instant::now();
         for _ in 0..self.clients {
             let client = Rc::new(Client::connect(settings, None).await?);
-            let (request, numbers, duration) = (request.clone(), numbers.clone(), self.duration);
-            let (seconds, failures) = (seconds.clone(), failures.clone());
+            let request = request.clone();
+            let numbers = numbers.clone();
+            let duration = self.duration;
+            let seconds = seconds.clone();
+            let failures = failures.clone();
             tasks.spawn_local(async move {
                 while started.elapsed() < duration {
                     let sent_at = Instant::now();

@@ -18,7 +18,8 @@ const WITHOUT_KEYS: [&str; 2] = ["queue", "rate-limit"];
 
 /// Deploys the project in the current directory, or a file that is already built.
 pub async fn deploy(mut invocation: Invocation) -> Result<(), Failure> {
-    let (activation, name) = (Activation::read(&invocation)?, instance::name(&invocation)?);
+    let activation = Activation::read(&invocation)?;
+    let name = instance::name(&invocation)?;
     let component = match invocation.arguments.as_slice() {
         [] => read_module(&Project::in_current_dir()?.build()?)?,
         [file] => read_module(file)?,

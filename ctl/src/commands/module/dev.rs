@@ -99,7 +99,8 @@ impl Reloader<'_> {
     async fn run(mut self) -> Result<Infallible, Failure> {
         let roots: Vec<PathBuf> =
             self.config.iter().flat_map(ConfigFiles::paths).chain([".".into()]).collect();
-        let (mut files, mut loaded) = (SourceFiles::scan(&roots), None);
+        let mut files = SourceFiles::scan(&roots);
+        let mut loaded = None;
         loop {
             match self.reload(loaded.as_ref()).await {
                 Ok(new) => loaded = Some(new),
@@ -131,7 +132,8 @@ impl Reloader<'_> {
             eprintln!("{} is unchanged", same.name);
             return Ok(Loaded { name: same.name.clone(), version });
         }
-        let (client, output) = (self.client, self.output);
+        let client = self.client;
+        let output = self.output;
         let pb::ModuleComponent { name, digest, .. } =
             upload_and_compile(client, output, &version.0).await?;
         // Before the activation, so that the log of a failing `init` is shown.

@@ -38,7 +38,8 @@ impl LocalServer {
         let program = server_program(program)?;
         let directory = tempfile::tempdir()?;
         let [client, peer] = free_addresses(port)?;
-        let (endpoint, peer) = (format!("http://{client}"), format!("http://{peer}"));
+        let endpoint = format!("http://{client}");
+        let peer = format!("http://{peer}");
         let mut command = Command::new(&program);
         // These are meant for another server, and could make this one join its cluster.
         let variables = std::env::vars_os().map(|(name, _)| name);

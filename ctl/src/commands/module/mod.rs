@@ -84,7 +84,8 @@ fn activation(modules: &pb::Modules, digest: &[u8], is_granted: bool) -> Option<
 }
 
 pub async fn activate(mut invocation: Invocation) -> Result<(), Failure> {
-    let (name, digest) = (name(&invocation)?, digest(&invocation)?);
+    let name = name(&invocation)?;
+    let digest = digest(&invocation)?;
     let activation = Activation::read(&invocation)?;
     let (client, output) = connect_for_long_request(&mut invocation).await?;
     activation.check_supported(&client).await?;
@@ -93,7 +94,8 @@ pub async fn activate(mut invocation: Invocation) -> Result<(), Failure> {
 }
 
 pub async fn configure(mut invocation: Invocation) -> Result<(), Failure> {
-    let (name, settings) = (name(&invocation)?, settings::changes(&invocation)?);
+    let name = name(&invocation)?;
+    let settings = settings::changes(&invocation)?;
     let Some(changes) = settings else {
         let hint = "`module configure --help` lists the settings, and `module list` shows them";
         return Err(Failure::arguments("module configure command needs a setting").with_hint(hint));
@@ -108,7 +110,8 @@ pub async fn configure(mut invocation: Invocation) -> Result<(), Failure> {
 
 /// Downloads a module's component, or prints its configuration.
 pub async fn get(mut invocation: Invocation) -> Result<(), Failure> {
-    let (name, digest) = (name(&invocation)?, digest(&invocation)?);
+    let name = name(&invocation)?;
+    let digest = digest(&invocation)?;
     if invocation.flag("print-config") {
         return print_config(invocation, &name).await;
     }

@@ -31,7 +31,8 @@ pub async fn describe(mut invocation: Invocation) -> Result<(), Failure> {
         Failure::error(format!("the module {name:?} does not list its procedures"))
             .with_hint("see its documentation; docs/modules.md says how a module lists them")
     };
-    let (name, procedure) = (name.clone(), DESCRIBE.to_owned());
+    let name = name.clone();
+    let procedure = DESCRIBE.to_owned();
     let request = pb::QueryModuleRequest { name, procedure, ..Default::default() };
     let page = match rpc!(client, Read, module.query(request.clone())) {
         Err(failure) if failure.has_code(Code::Unimplemented) => return Err(undescribed()),

@@ -127,7 +127,8 @@ async fn voters(client: &Client, name: &str) -> Result<String, Failure> {
 }
 
 fn upload_status(component: &pb::ModuleComponent) -> String {
-    let (received, size) = (component.received_bytes, component.size_bytes);
+    let received = component.received_bytes;
+    let size = component.size_bytes;
     component_progress(received, size, component.ready_voters as usize, component.voters as usize)
 }
 
@@ -144,7 +145,8 @@ pub(super) async fn upload(
         first.grants = grants;
     }
     let sent = client.call(Retry::Never, |connection| {
-        let (mut service, chunks) = (client.module(connection), chunks.clone());
+        let mut service = client.module(connection);
+        let chunks = chunks.clone();
         async move { service.put(tokio_stream::iter(chunks)).await }
     });
     with_progress(output, sent, async || {

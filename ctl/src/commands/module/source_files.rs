@@ -17,7 +17,8 @@ pub(super) struct SourceFiles(BTreeMap<PathBuf, (u64, i64, i64)>);
 impl SourceFiles {
     /// Lists the given files, and those under the given directories.
     pub(super) fn scan(roots: &[PathBuf]) -> Self {
-        let (mut files, mut open) = (BTreeMap::new(), roots.to_vec());
+        let mut files = BTreeMap::new();
+        let mut open = roots.to_vec();
         // An editor may delete a file at any time, and the build reports one that is unreadable.
         while let Some(path) = open.pop() {
             let Ok(file) = fs::metadata(&path) else { continue };

@@ -94,7 +94,8 @@ pub fn open(invocation: &Invocation, path: &Path) -> Result<OfflineState, Offlin
         timeout if timeout.is_zero() => Duration::MAX,
         timeout => timeout,
     };
-    let (began, mut logged) = (Instant::now(), false);
+    let began = Instant::now();
+    let mut logged = false;
     loop {
         match OfflineState::open(path, &tables) {
             Err(OfflineError::DataDir(DataDirError::InUse(_)))

@@ -103,8 +103,8 @@ fn as_text(extra: &Extra) -> String {
         false => "current".to_owned(),
     };
     // The file is untrusted: its names must not reach the terminal as control characters.
-    let (machine, environment) =
-        (manifest.machine.escape_debug(), manifest.environment.escape_debug());
+    let machine = manifest.machine.escape_debug();
+    let environment = manifest.environment.escape_debug();
     let mut lines = vec![
         format!("revision {} ({state})", manifest.revision),
         format!("log index {}, replicated time {} ms", manifest.index, manifest.time_ms),
@@ -115,7 +115,8 @@ fn as_text(extra: &Extra) -> String {
         format!("module {}  {}  {state}", module.name.escape_debug(), module.digest.escape_debug())
     }));
     lines.extend(manifest.tables.iter().map(|table| {
-        let (bucket, name) = (table.bucket(), table.name.escape_debug());
+        let bucket = table.bucket();
+        let name = table.name.escape_debug();
         format!("bucket {bucket}  table {name}, {} rows, {}", table.rows, go::size(table.bytes))
     }));
     lines.join("\n")

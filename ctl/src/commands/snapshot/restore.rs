@@ -135,8 +135,9 @@ fn fill(
 /// etcd also serves such keys, and warns at every start.
 fn warn_about_orphans(orphans: &[OrphanedKey]) {
     let Some(OrphanedKey { main, sub, lease }) = orphans.first() else { return };
-    let (keys, row, lease) =
-        (orphans.len().to_string(), format!("{main}.{sub}"), format!("{lease:016x}"));
+    let keys = orphans.len().to_string();
+    let row = format!("{main}.{sub}");
+    let lease = format!("{lease:016x}");
     let message = "restored keys whose lease no longer exists; they will not expire";
     logging::log("warn", message, &[("keys", &keys), ("first-row", &row), ("lease-id", &lease)]);
 }
@@ -148,7 +149,8 @@ fn warn_about_dropped_auth(dropped: Authentication) {
     }
     let Authentication { is_enabled, users, roles } = dropped;
     let state = if is_enabled { "on" } else { "off" };
-    let (users, roles) = (users.to_string(), roles.to_string());
+    let users = users.to_string();
+    let roles = roles.to_string();
     let fields = [("authentication", state), ("users", &users), ("roles", &roles)];
     logging::log("warn", "every client may read and write: users and roles dropped", &fields);
 }
@@ -167,8 +169,8 @@ pub fn members(invocation: &Invocation) -> Result<Vec<Config>, Failure> {
 
 /// Builds a member's configuration as the server would from the same flags.
 fn member_config(invocation: &Invocation, name: &str, urls: &str) -> Result<Box<Config>, Failure> {
-    let (cluster, token) =
-        (invocation.text("initial-cluster"), invocation.text("initial-cluster-token"));
+    let cluster = invocation.text("initial-cluster");
+    let token = invocation.text("initial-cluster-token");
     let flags = [
         format!("--name={name}"),
         format!("--initial-cluster={cluster}"),
@@ -225,7 +227,8 @@ pub fn verify_checksum(file: &File) -> Result<(), Failure> {
     }
     let mut digest = Context::new(&SHA256);
     let mut buffer = vec![0; READ_BYTES];
-    let (mut at, end) = (0, bytes - CHECKSUM_BYTES as u64);
+    let mut at = 0;
+    let end = bytes - CHECKSUM_BYTES as u64;
     while at < end {
         let chunk = &mut buffer[..(end - at).min(READ_BYTES as u64) as usize];
         file.read_exact_at(chunk, at)?;
@@ -239,7 +242,8 @@ pub fn verify_checksum(file: &File) -> Result<(), Failure> {
         return Ok(());
     }
     let numbers = |bytes: &[u8]| bytes.iter().map(u8::to_string).collect::<Vec<String>>().join(" ");
-    let (expected, found) = (numbers(&expected), numbers(found.as_ref()));
+    let expected = numbers(&expected);
+    let found = numbers(found.as_ref());
     let message = format!("expected sha256 [{expected}], got [{found}]");
     Err(Failure::error(message).with_hint(locate_damage(file)))
 }

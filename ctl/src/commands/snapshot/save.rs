@@ -82,7 +82,8 @@ pub async fn save_to(
         let why = go::io_error(&error);
         Failure::error(format!("could not rename {part} to {path} ({why})"))
     })?;
-    let (size, took) = (go::size(bytes), go::duration(started.elapsed()));
+    let size = go::size(bytes);
+    let took = go::duration(started.elapsed());
     logging::log("info", "fetched snapshot", &[("size", &size), ("took", &took)]);
     logging::log("info", "saved", &[("path", path)]);
     Ok(version)
@@ -91,7 +92,8 @@ pub async fn save_to(
 /// Writes the stream to a file and verifies the trailing checksum.
 async fn receive(client: &Client, file: &mut File) -> Result<(u64, String), Failure> {
     let mut stream = rpc!(client, Read, maintenance.snapshot(pb::SnapshotRequest {}))?;
-    let (mut bytes, mut version) = (0u64, String::new());
+    let mut bytes = 0u64;
+    let mut version = String::new();
     let mut digest = Context::new(&SHA256);
     // The last bytes received, which are the checksum if the stream ends here.
     let mut tail: Vec<u8> = Vec::new();

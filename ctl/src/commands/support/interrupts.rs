@@ -14,7 +14,8 @@ pub struct Interrupts {
 impl Interrupts {
     /// Installs the handlers. From then on, these signals no longer terminate the process.
     pub fn install() -> Result<Self, Failure> {
-        let (interrupt, terminate) = (SignalKind::interrupt(), SignalKind::terminate());
+        let interrupt = SignalKind::interrupt();
+        let terminate = SignalKind::terminate();
         Ok(Self { interrupt: signal(interrupt)?, terminate: signal(terminate)? })
     }
 

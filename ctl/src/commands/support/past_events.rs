@@ -76,8 +76,8 @@ pub async fn read(
         }
         let mut reached = response.header.map_or(0, |header| header.revision);
         for event in response.events {
-            let (is_delete, pair) =
-                (event.r#type() == EventType::Delete, event.kv.unwrap_or_default());
+            let is_delete = event.r#type() == EventType::Delete;
+            let pair = event.kv.unwrap_or_default();
             reached = pair.mod_revision;
             if reached > last {
                 return Ok(End::Complete);

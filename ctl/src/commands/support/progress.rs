@@ -29,7 +29,8 @@ pub async fn with_progress<T>(
     work: impl Future<Output = Result<T, Failure>>,
     status: impl AsyncFn() -> Result<String, Failure>,
 ) -> Result<T, Failure> {
-    let (mut work, mut printed) = (pin!(work), String::new());
+    let mut work = pin!(work);
+    let mut printed = String::new();
     loop {
         let next = async {
             tokio::time::sleep(PROGRESS_INTERVAL).await;

@@ -57,12 +57,14 @@ impl WatchStream {
                 Err(status) if is_lost(&status) => {
                     let (requests, responses) = open_stream(client, &self.request).await?;
                     self.requests.replace(requests);
-                    (self.responses, self.received) = (responses, 0);
+                    self.responses = responses;
+                    self.received = 0;
                     continue;
                 }
                 Err(status) => return Err(status.into()),
             };
-            let (events, repeated) = (response.events.len(), self.returned - self.received);
+            let events = response.events.len();
+            let repeated = self.returned - self.received;
             self.advance(&response);
             response.events.drain(..repeated.min(events));
             let is_repeated = events > 0 && response.events.is_empty();
@@ -82,7 +84,8 @@ impl WatchStream {
         self.received += response.events.len();
         self.returned = self.returned.max(self.received);
         if !response.canceled && !begins_later && !response.fragment {
-            (self.returned, self.received) = (self.returned - self.received, 0);
+            self.returned -= self.received;
+            self.received = 0;
             // A watch that starts at a future revision keeps that revision.
             self.request.start_revision = self.request.start_revision.max(seen + 1);
         }

@@ -48,7 +48,8 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
 
 async fn show(invocation: &Invocation, settings: &Settings) -> Result<(), Failure> {
     let given = |flag| invocation.is_given(flag).then(|| invocation.text(flag));
-    let (client, user_agent) = (given("client"), given("user-agent"));
+    let client = given("client");
+    let user_agent = given("user-agent");
     let prefix = to_bytes(&invocation.text("prefix"));
     let limit = u32::try_from(invocation.unsigned("limit")).unwrap_or(u32::MAX);
     if invocation.flag("follow") {
@@ -63,7 +64,8 @@ async fn show(invocation: &Invocation, settings: &Settings) -> Result<(), Failur
         return sizes::run(invocation, settings, pb::SizesRequest { prefix, limit }).await;
     }
     let by = choice(invocation, "by", &VIEWS).map_err(|it| it.map(|text| format!("{text}, size")));
-    let (by, sort) = (by?.into(), choice(invocation, "sort", &ORDERS)?.into());
+    let by = by?.into();
+    let sort = choice(invocation, "sort", &ORDERS)?.into();
     let request = pb::TopRequest { by, sort, limit, prefix, client, user_agent };
     traffic::run(invocation, settings, request).await
 }

@@ -57,7 +57,8 @@ fn screen(sizes: &pb::SizesResponse, rows: usize) -> String {
     );
     let prefix = |it: &pb::PrefixSize| {
         let name = marked(text::key(&it.prefix), it.is_estimate);
-        let (live, history) = (size(it.live_bytes), size(it.history_bytes));
+        let live = size(it.live_bytes);
+        let history = size(it.history_bytes);
         vec![name, it.keys.to_string(), live, history, rate(it.revisions_per_second)]
     };
     let key = |it: &pb::KeySize| vec![printable(&it.key), size(it.bytes), it.version.to_string()];

@@ -26,7 +26,8 @@ pub async fn run(
     settings: &Settings,
     request: pb::TopRequest,
 ) -> Result<(), Failure> {
-    let (timeout, once) = (invocation.duration("command-timeout"), invocation.flag("once"));
+    let timeout = invocation.duration("command-timeout");
+    let once = invocation.flag("once");
     let clear = if !once && std::io::stdout().is_terminal() { CLEAR_SCREEN } else { "" };
     let mut client = Client::connect(settings, Some(timeout)).await?;
     loop {

@@ -51,7 +51,8 @@ fn copy(file: File, prefixes: &[Bytes], state: &mut State) -> Result<(), Box<dyn
     let database = Database::open(file)?;
     database.verify()?;
     let mut rows = database.rows(b"key")?.ok_or("it has no bucket \"key\"")?;
-    let (mut overlay, mut bytes) = (state.overlay(), 0);
+    let mut overlay = state.overlay();
+    let mut bytes = 0;
     while let Some((revision, value)) = rows.next()? {
         let revision = Revision::decode(revision).ok_or("it has an invalid revision")?;
         let key = KeyValue::decode(value)?.key;
@@ -67,7 +68,8 @@ fn copy(file: File, prefixes: &[Bytes], state: &mut State) -> Result<(), Box<dyn
         if bytes >= COMMIT_BYTES {
             state.commit(overlay.into_writes(), AppliedState::default())?;
             state.persist()?;
-            (overlay, bytes) = (state.overlay(), 0);
+            overlay = state.overlay();
+            bytes = 0;
         }
     }
     state.commit(overlay.into_writes(), AppliedState::default())?;
@@ -82,7 +84,8 @@ impl BackupKeys {
         bytes_max: usize,
     ) -> Result<(Vec<KeyValue>, bool), Failure> {
         let end: &[u8] = if end[..] == [0] { &[] } else { end };
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         let scanned = self.0.view().scan(TABLE, start, end, false, &mut |_, value| {
             page.push(KeyValue::decode(value));
             bytes += value.len() + size_of::<KeyValue>();

@@ -33,7 +33,8 @@ pub struct Change {
 impl Change {
     /// The change that turns `current` into `wanted`.
     pub fn new(key: Bytes, wanted: Option<&KeyValue>, current: Option<&KeyValue>) -> Self {
-        let (value, lease) = (wanted.map(|it| it.value.clone()), wanted.map_or(0, |it| it.lease));
+        let value = wanted.map(|it| it.value.clone());
+        let lease = wanted.map_or(0, |it| it.lease);
         Self { key, value, lease, guard: current.map_or(0, |it| it.mod_revision) }
     }
 
@@ -106,7 +107,9 @@ impl Changes {
 
     /// The next changes that fit in one transaction. `None` at the end.
     pub fn batch(&mut self, keys_max: usize) -> Result<Option<Vec<Change>>, Failure> {
-        let (mut batch, mut bytes, mut keys) = (Vec::new(), 0, HashSet::new());
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        let mut keys = HashSet::new();
         while let Some(change) = self.read()? {
             bytes += change.encoded_len();
             // A module can change a key twice in one revision, but a transaction cannot.

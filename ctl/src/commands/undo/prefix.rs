@@ -42,7 +42,8 @@ pub async fn plan(plan: &mut Plan<'_>, spans: &[Span], source: &Source) -> Resul
                 (None, Some(key)) => (Ordering::Greater, key),
                 (Some(left), Some(right)) => (left.cmp(&right), left.min(right)),
             };
-            let (wanted, current) = (wanted.pop_if(order.is_le()), current.pop_if(order.is_ge()));
+            let wanted = wanted.pop_if(order.is_le());
+            let current = current.pop_if(order.is_ge());
             let change = Change::new(key, wanted.as_ref(), current.as_ref());
             match change.is_done(current.as_ref()) {
                 true => plan.report.unchanged(),
@@ -94,7 +95,9 @@ impl<'a> Cursor<'a> {
         revision: i64,
     ) -> Result<(Vec<KeyValue>, bool), Failure> {
         loop {
-            let (key, range_end, limit) = (key.clone(), range_end.clone(), self.page_keys as i64);
+            let key = key.clone();
+            let range_end = range_end.clone();
+            let limit = self.page_keys as i64;
             let request =
                 pb::RangeRequest { key, range_end, limit, revision, ..Default::default() };
             let response = client.call(Retry::Read, |connection| {

@@ -65,7 +65,8 @@ impl Report {
     }
 
     fn list(&self, action: &str, change: &Change, reason: Option<String>) -> Result<(), Failure> {
-        let (key, name) = (STANDARD.encode(&change.key), printable(&change.key));
+        let key = STANDARD.encode(&change.key);
+        let name = printable(&change.key);
         let text = match reason {
             reason if self.is_json => {
                 json!({ "action": action, "key": key, "reason": reason }).to_string()
@@ -154,7 +155,8 @@ impl Report {
         self.bar.finish_and_clear();
         let Counts { written, skipped, .. } = self.counts;
         result.map_err(|failure| {
-            let (done, all) = (keys(written), self.changes());
+            let done = keys(written);
+            let all = self.changes();
             let advice = if failure.hint.is_empty() { "fix the cause" } else { &failure.hint };
             let hint = format!("{done} of {all} written; {advice}, then {AGAIN}");
             failure.with_hint(hint)

@@ -30,7 +30,8 @@ pub async fn plan(plan: &mut Plan<'_>, spans: &[Span], revision: i64) -> Result<
         complete(past_events::read(client, span.clone(), revision..=revision, add).await?)?;
         let mut keys = keys.finish()?;
         loop {
-            let (mut group, mut bytes) = (Vec::new(), 0);
+            let mut group = Vec::new();
+            let mut bytes = 0;
             while bytes < GROUP_BYTES
                 && let Some(batch) = keys.batch(plan.batch_keys)?
             {
@@ -81,7 +82,8 @@ async fn plan_batch(
     revision: i64,
     deleted_later: &HashSet<Bytes>,
 ) -> Result<(), Failure> {
-    let (before, now) = (read(plan.client, &keys, revision - 1), read(plan.client, &keys, 0));
+    let before = read(plan.client, &keys, revision - 1);
+    let now = read(plan.client, &keys, 0);
     let (before, now) = tokio::try_join!(before, now)?;
     for ((key, wanted), current) in keys.into_iter().zip(before).zip(now) {
         let change = Change::new(key, wanted.as_ref(), current.as_ref());

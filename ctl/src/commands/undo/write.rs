@@ -50,7 +50,8 @@ fn without_conflicts(
     response: pb::TxnResponse,
     report: &mut Report,
 ) -> Result<Option<Vec<Change>>, Failure> {
-    let (count, mut rest) = (batch.len(), Vec::new());
+    let count = batch.len();
+    let mut rest = Vec::new();
     for (change, current) in batch.into_iter().zip(pairs(response, count)?) {
         if current.as_ref().map_or(0, |it| it.mod_revision) == change.guard {
             rest.push(change);

@@ -49,7 +49,8 @@ impl Extra {
         file_revision: impl FnOnce() -> Result<u64, BackupError>,
     ) -> Result<Option<Self>, BackupError> {
         let Some(mut rows) = database.rows(BUCKET.as_bytes())? else { return Ok(None) };
-        let (mut manifest, mut first_machine) = (Err(ExtraFault::NoManifest), None);
+        let mut manifest = Err(ExtraFault::NoManifest);
+        let mut first_machine = None;
         while let Some((key, value)) = rows.next()? {
             match key {
                 MANIFEST => manifest = parse(value),
@@ -80,7 +81,8 @@ impl Extra {
             ExtraSelection::Current | ExtraSelection::All => {}
             ExtraSelection::Modules => {
                 self.manifest.tables.retain(|table| [LEASE_GRANT, HOST_TABLE].contains(&table.id));
-                (self.first_machine, self.keeps_machine) = (None, false);
+                self.first_machine = None;
+                self.keeps_machine = false;
             }
         }
         Some(self)
@@ -227,7 +229,8 @@ impl<'a, S: Source> OpenTable<'a, S> {
     }
 
     fn next(&mut self) -> Result<Option<(Vec<u8>, Vec<u8>)>, BackupError> {
-        let (record, number) = (self.record, self.count);
+        let record = self.record;
+        let number = self.count;
         let Some((_, packed)) = self.rows.next()? else {
             let fault = ExtraFault::Count { found: number, recorded: record.rows };
             return if number == record.rows { Ok(None) } else { Err(failed(record, fault)) };

@@ -161,7 +161,8 @@ impl<S: Source> Backup<S> {
         for (bucket, check) in MEMBER_BUCKETS {
             visit(&mut audit, bucket, |key, value| Ok(check(key, value)?))?;
         }
-        let (mut latest, mut orphans) = (0, Vec::new());
+        let mut latest = 0;
+        let mut orphans = Vec::new();
         let is_kept = |bucket: &&str| self.keeps_authentication || !AUTH_BUCKETS.contains(bucket);
         for bucket in BUCKETS.into_iter().filter(is_kept) {
             let Some(table) = table_of(bucket) else { continue };

@@ -67,7 +67,9 @@ impl Database {
         }
         let pages = bolt::Database::open(file.try_clone().map_err(MemberError::io(&path))?);
         let pages = pages.map_err(|error| MemberError::damaged(&path, error))?;
-        let (applied, members, bytes) = (Position::default(), Members::default(), pages.bytes());
+        let applied = Position::default();
+        let members = Members::default();
+        let bytes = pages.bytes();
         let mut database =
             Self { path, file, applied, version: None, configuration: None, members, bytes };
         for bucket in ["meta", "cluster", "members", "members_removed"] {

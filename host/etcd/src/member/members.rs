@@ -118,7 +118,8 @@ impl Members {
 
     pub(super) fn publish(&mut self, id: u64, name: String, client_urls: Vec<String>) {
         if let Some(member) = self.present.get_mut(&id) {
-            (member.name, member.client_urls) = (name, client_urls);
+            member.name = name;
+            member.client_urls = client_urls;
         }
     }
 

@@ -83,7 +83,8 @@ fn v3_effect(request: InternalRaftRequest) -> Result<Effect, String> {
     }
     if let Some(set) = request.cluster_member_attr_set {
         let attributes = set.member_attributes.unwrap_or_default();
-        let (name, client_urls) = (attributes.name, attributes.client_urls);
+        let name = attributes.name;
+        let client_urls = attributes.client_urls;
         return Ok(Effect::Publish { member_id: set.member_id, name, client_urls });
     }
     let has_no_effect = request.range.is_some()
@@ -112,7 +113,8 @@ fn v3_effect(request: InternalRaftRequest) -> Result<Effect, String> {
 }
 
 fn is_unknown(request: &InternalRaftRequest) -> bool {
-    let (header, id) = (request.header.clone(), request.id);
+    let header = request.header.clone();
+    let id = request.id;
     request.downgrade_version_test.is_some()
         || *request == InternalRaftRequest { header, id, ..InternalRaftRequest::default() }
 }
@@ -157,7 +159,8 @@ impl Write {
 
     /// Why some release of etcd may have decided differently, if any may.
     pub fn ambiguity(&self, replayed: Replayed) -> Option<&'static str> {
-        let (request, is_oldest) = (&self.request, self.minor_version == 5);
+        let request = &self.request;
+        let is_oldest = self.minor_version == 5;
         let caller_revision = request.header.as_ref().map_or(0, |header| header.auth_revision);
         let is_outdated = replayed.auth_revision.is_some_and(|current| caller_revision < current);
         match (replayed.rejection, &request.txn) {

@@ -120,7 +120,8 @@ impl Snap {
         let snapshot = RaftSnapshot::decode(file.data).ok()?;
         let store: Store = serde_json::from_slice(&snapshot.store).ok()?;
         let Namespaces { cluster, keys } = store.root.children.unwrap_or_default();
-        let (mut cluster, mut members) = (cluster.unwrap_or_default(), Members::default());
+        let mut cluster = cluster.unwrap_or_default();
+        let mut members = Members::default();
         let json = |node: Node| serde_json::from_str::<JsonMember>(&node.value).ok();
         for (id, mut node) in cluster.take_by_id("members")? {
             members.insert(id, json(node.take("raftAttributes")?)?);

@@ -103,7 +103,8 @@ fn next(file: &mut impl Read, offset: &mut u64, crc: &mut u32) -> io::Result<Fra
         return Ok(Frame::End);
     }
     let Ok(header) = header.try_into().map(u64::from_le_bytes) else { return Ok(Frame::Torn) };
-    let (length, flags) = (header & (u64::MAX >> 8), header >> 56);
+    let length = header & (u64::MAX >> 8);
+    let flags = header >> 56;
     let padding = if flags & 0x80 == 0 { 0 } else { flags & 7 };
     if length > limits::ETCD_RECORD_BYTES || !(length + padding).is_multiple_of(8) {
         return Ok(Frame::Damaged("a record has an invalid length"));
@@ -122,7 +123,8 @@ fn next(file: &mut impl Read, offset: &mut u64, crc: &mut u32) -> io::Result<Fra
     });
     Ok(match checked {
         Some(record) => {
-            (*offset, *crc) = (start + length + padding, record.crc);
+            *offset = start + length + padding;
+            *crc = record.crc;
             Frame::Valid(record)
         }
         None if has_zero_sector(&frame, start) => Frame::Torn,

@@ -43,7 +43,8 @@ impl Ended<'_> {
     }
 
     fn usage(&self, notes: &Notes) -> Usage {
-        let (bytes_in, bytes_out) = (notes.request_bytes as f64, self.sent_bytes as f64);
+        let bytes_in = notes.request_bytes as f64;
+        let bytes_out = self.sent_bytes as f64;
         let elsewhere = [Stage::Receive, Stage::Queue, Stage::Send].map(|it| notes.time(it));
         let server_time = match self.method.is_open_ended() {
             true => Duration::ZERO,
@@ -90,7 +91,8 @@ pub(crate) fn record<C: IdentityBackend>(
     let source = caller.source(notes.user.clone());
     let first = operations::find(ended.method, &notes.request, |_| true);
     let key = first.map_or(&[][..], |first| prefixes::of_range(first.key, first.range_end));
-    let (now, method) = (ended.started + ended.took, method_name(ended.path));
+    let now = ended.started + ended.took;
+    let method = method_name(ended.path);
     service.tally().add(now, &source, method, key, &ended.usage(&notes));
     request_line::push(service, &source, caller, ended, &notes);
 }

@@ -50,7 +50,8 @@ impl Forwarder {
         let upstreams = Upstreams::new(cluster.clone(), cluster_id, &config.security)
             .map_err(io::Error::other)?;
         let upstream = upstreams.start(stopped.clone());
-        let (acceptor, http) = (listeners.acceptor(), config.http.clone());
+        let acceptor = listeners.acceptor();
+        let http = config.http.clone();
         let voters = HeaderValue::try_from(format_ids(voters)).map_err(io::Error::other)?;
         let proxy = Arc::new(Proxy { acceptor, http, cluster, upstream, stopped, voters });
 

@@ -108,7 +108,8 @@ impl Proxy {
 
 impl Client {
     async fn respond(&self, request: Request<Incoming>) -> HttpResponse {
-        let (http, headers) = (&self.proxy.http, request.headers());
+        let http = &self.proxy.http;
+        let headers = request.headers();
         let is_grpc =
             headers.get(CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(GRPC.as_bytes()));
         let is_for_metrics = self.protocols == Protocols::MetricsOnly;

@@ -79,7 +79,8 @@ impl Upstreams {
     /// The certificate for clients is tried first, and then the one for peers: either may lack the
     /// key usage or the CA that the other member requires.
     fn targets(&self) -> Vec<Arc<Target>> {
-        let (cluster, mut targets) = (self.cluster.borrow(), Vec::new());
+        let cluster = self.cluster.borrow();
+        let mut targets = Vec::new();
         for (number, connector) in self.connectors.iter().enumerate() {
             let urls = cluster.client_urls.iter().filter(|url| number == 0 || url.is_secure());
             let target = |url: &Url| Target { url: url.clone(), connector: connector.clone() };

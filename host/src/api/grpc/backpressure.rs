@@ -144,7 +144,8 @@ impl SendPermit<'_> {
         if traffic != self.traffic {
             // This call adds no response of its former kind, so the next need not wait for its end.
             self.wake_next();
-            (self.traffic, self.read) = (traffic, None);
+            self.traffic = traffic;
+            self.read = None;
         }
     }
 

@@ -39,7 +39,8 @@ impl<C: IdentityBackend + MetricsBackend> Member for Client<C> {
         headers: HeaderMap,
         body: Body,
     ) -> BoxFuture<'_, HttpResponse> {
-        let (loopback, max_bytes) = (&self.console_loopback, self.service.max_json_bytes());
+        let loopback = &self.console_loopback;
+        let max_bytes = self.service.max_json_bytes();
         async move { gateway::call_json(loopback, method, &headers, body, max_bytes).await }.boxed()
     }
 

@@ -62,7 +62,8 @@ fn gauges<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> Gauges {
 pub(crate) fn vars<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> HttpResponse {
     let status = service.backend.status();
     let hex = |id: u64| format!("{id:x}");
-    let (own, leader) = (service.settings.member_id, status.raft_status.leader);
+    let own = service.settings.member_id;
+    let leader = status.raft_status.leader;
     let state = match leader == own {
         true => "StateLeader",
         false => "StateFollower",

@@ -100,7 +100,8 @@ async fn recorded<C: ProcedureBackend>(
     let started = Instant::now();
     let served = serve.await;
     let sent_bytes = served.as_ref().map_or(0, |it| it.body().size_hint().lower() as usize);
-    let (error, took) = (served.as_ref().err(), caller.account.without_waiting(started.elapsed()));
+    let error = served.as_ref().err();
+    let took = caller.account.without_waiting(started.elapsed());
     accounting::record(service, caller, &Ended { method, path, error, sent_bytes, started, took });
     served.unwrap_or_else(|status| gateway::reject(&status))
 }

@@ -27,7 +27,8 @@ pub(crate) async fn serve<C: Backend>(
     client: Arc<Client<C>>,
     request: Request<RequestBody>,
 ) -> Result<HttpResponse, Infallible> {
-    let (http, uri) = (&client.service.settings.http, request.uri().clone());
+    let http = &client.service.settings.http;
+    let uri = request.uri().clone();
     let (route, rest) = Route::find(uri.path(), client.protocols, http.gateway);
     let (head, body) = request.into_parts();
     if let Some(rejection) = check(&client, route.guard(), &head) {
@@ -53,7 +54,8 @@ pub(crate) async fn serve<C: Backend>(
 
 /// Returns the rejection, if the request must not be served.
 fn check<C>(client: &Client<C>, guard: Guard, head: &Parts) -> Option<HttpResponse> {
-    let (http, headers) = (&client.service.settings.http, &head.headers);
+    let http = &client.service.settings.http;
+    let headers = &head.headers;
     // DNS rebinding cannot defeat TLS. Probes and scrapers may address a metrics port by any name,
     // as in etcd.
     let checks_host =

@@ -109,7 +109,8 @@ impl Listeners {
     /// # Errors
     /// As for `bind`.
     pub fn for_peers(config: &Config) -> Result<Listeners, BindError> {
-        let (urls, flag) = (config.listen_urls(ListenerKind::Peer), ListenerKind::Peer.flag());
+        let urls = config.listen_urls(ListenerKind::Peer);
+        let flag = ListenerKind::Peer.flag();
         Listeners::none(config.reuse_port).and(urls, flag, Protocols::Everything)
     }
 

@@ -116,7 +116,8 @@ impl<T> PingPolicy<T> {
         calls: Arc<AtomicUsize>,
     ) -> PingPolicy<T> {
         let pings = Pings { min_time, calls, last: None, strikes: 0, sent_since_ping: false };
-        let (reading, writing) = (FrameScanner::after(preface_bytes), FrameScanner::after(0));
+        let reading = FrameScanner::after(preface_bytes);
+        let writing = FrameScanner::after(0);
         PingPolicy { inner, reading, writing, pings, goaway: None }
     }
 

@@ -46,9 +46,11 @@ pub(crate) fn reject<C: Backend>(
     response: SendResponse<Bytes>,
 ) {
     let ((head, _body), account) = (request.into_parts(), Account::default());
-    let (path, status) = (head.uri.path(), Status::from(RequestError::TooManyRequests));
+    let path = head.uri.path();
+    let status = Status::from(RequestError::TooManyRequests);
     let meter = service.calls.begin(service.thread, path);
-    let (started, took) = (Instant::now(), Duration::ZERO);
+    let started = Instant::now();
+    let took = Duration::ZERO;
     meter.handled(status.code, took);
     if let Some(method) = Method::find(path) {
         let ended = Ended { method, path, error: Some(&status), sent_bytes: 0, started, took };
@@ -80,8 +82,11 @@ pub(crate) async fn serve<C: Backend>(
         Ok(deadline) => deadline,
         Err((code, status)) => return responder.reject(code, &status),
     };
-    let (started, account, path) = (Instant::now(), Account::default(), head.uri.path());
-    let (method, caller) = (Method::find(path), Caller::of(&head, &address, &account));
+    let started = Instant::now();
+    let account = Account::default();
+    let path = head.uri.path();
+    let method = Method::find(path);
+    let caller = Caller::of(&head, &address, &account);
     let outcome = match method {
         None => Ok(Err(no_such_method(path))),
         Some(method) => {
@@ -96,7 +101,8 @@ pub(crate) async fn serve<C: Backend>(
             }
         }
     };
-    let (elapsed, cancelled) = (started.elapsed(), Status::new(Code::Cancelled, ""));
+    let elapsed = started.elapsed();
+    let cancelled = Status::new(Code::Cancelled, "");
     let took = account.without_waiting(elapsed);
     let error = outcome.as_ref().map_or(Some(&cancelled), |result| result.as_ref().err());
     let (code, message) = error.map_or((0, ""), |status| (status.code, &status.message));
@@ -175,7 +181,8 @@ async fn run<C: Backend>(
     if method.is_stream() {
         return Box::pin(stream(service, method, caller, body, encoding, responder, meter)).await;
     }
-    let (backlog, account) = (responder.backlog(), caller.account);
+    let backlog = responder.backlog();
+    let account = caller.account;
     let receive = async {
         let permit = account.time(Stage::Queue, pin!(backlog.permit())).await;
         let max_bytes = service.max_message_bytes();

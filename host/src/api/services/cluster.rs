@@ -127,7 +127,8 @@ async fn add_replica<C: ClusterBackend>(
     match members.iter().find(|it| it.is_replica && it.peer_urls == added.peer_ur_ls) {
         Some(existing) => added = member(existing.clone()),
         None => {
-            let (id, peer_urls) = (added.id, added.peer_ur_ls.clone());
+            let id = added.id;
+            let peer_urls = added.peer_ur_ls.clone();
             let change = MembershipChange::AddReplica { id, peer_urls };
             members = service.backend.change_membership(change).await?;
         }

@@ -151,7 +151,8 @@ fn respond<C: KvBackend>(
 ) -> Frame {
     let frame = Frame::response(&service.header(revision), &body);
     let mut notes = caller.account.notes();
-    (notes.revision, notes.response) = (revision, body);
+    notes.revision = revision;
+    notes.response = body;
     frame
 }
 
@@ -246,7 +247,8 @@ pub(crate) async fn range_stream<C: KvBackend>(
         let header = response.next.is_none().then(|| service.header(response.revision));
         let frame = Frame::range_stream(header.as_ref(), response.body);
         caller.account.notes().revision = response.revision;
-        let (traffic, memory) = (permit.traffic(), permit.take_memory());
+        let traffic = permit.traffic();
+        let memory = permit.take_memory();
         let mut next = pin!(maybe_done(async {
             let result = read(service, caller, response.next?, admission, permit).await;
             permit.wake_next();

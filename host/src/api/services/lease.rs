@@ -223,8 +223,10 @@ async fn renew_and_record<C: LeaseBackend>(
     let renewed = renew(service, caller, id).await;
     caller.account.notes().request_bytes = request_bytes;
     let sent_bytes = renewed.as_ref().map_or(0, Frame::message_bytes);
-    let (error, took) = (renewed.as_ref().err(), started.elapsed());
-    let (method, path) = (Method::LeaseKeepAlive, KEEP_ALIVE);
+    let error = renewed.as_ref().err();
+    let took = started.elapsed();
+    let method = Method::LeaseKeepAlive;
+    let path = KEEP_ALIVE;
     accounting::record(service, caller, &Ended { method, path, error, sent_bytes, started, took });
     renewed
 }

@@ -38,7 +38,8 @@ pub(crate) async fn top<C: LoadBackend>(
     let request = decode::<pb::TopRequest>(message)?;
     check_metadata(service, caller, true)?;
     identity::require_root(service, caller).await?;
-    let (by, sort) = (request.by().into(), request.sort().into());
+    let by = request.by().into();
+    let sort = request.sort().into();
     if (request.by, request.sort) != (by, sort) || message.len() > limits::LOAD_REQUEST_BYTES {
         let message = "instar: the view or the order is unknown, or a filter is too long";
         return Err(Status::new(Code::InvalidArgument, message));
@@ -131,7 +132,8 @@ fn of_thread<C: LoadBackend>(service: &Service<C>, request: &pb::TopRequest) -> 
     let mut table = Table::default();
     let is_sample = service.backend.watches().survey(|watcher| {
         let usage = pb::Usage { watchers: watcher.count, lag: watcher.lag, ..Default::default() };
-        let (key, owner) = (prefixes::of_range(watcher.key, watcher.range_end), watcher.owner);
+        let key = prefixes::of_range(watcher.key, watcher.range_end);
+        let owner = watcher.owner;
         let name = (&owner.client, &owner.user_agent, &owner.method);
         table.add(name, key, &usage, || owner.clone());
     });
@@ -172,7 +174,8 @@ async fn serve_peers<C: LoadBackend>(service: &Service<C>) {
 
 async fn take_samples<C: LoadBackend>(service: &Service<C>) {
     let read = || {
-        let (backend, applied) = (&service.backend, service.backend.applied_state());
+        let backend = &service.backend;
+        let applied = service.backend.applied_state();
         Reading {
             time: Instant::now(),
             totals: service.calls.totals(),

@@ -205,7 +205,8 @@ pub(crate) async fn receive<C: ComponentBackend>(
     requests: &mut Requests<'_>,
 ) -> Result<pb::PutModuleRequest, Status> {
     check_upgrades_allowed(service)?;
-    let (mut component, mut grants) = (BytesMut::new(), Vec::new());
+    let mut component = BytesMut::new();
+    let mut grants = Vec::new();
     while let Some(message) = requests.next().await? {
         // A state machine's chunk has the same encoding, without grants.
         let chunk = decode_streamed::<pb::PutModuleRequest>(&message)?;

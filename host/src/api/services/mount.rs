@@ -106,7 +106,8 @@ pub(super) async fn get<C: ProcedureBackend>(
     identity::require(service, caller, right).await?;
     permit.wait_for_room(Traffic::Large).await;
     let argument = query.argument.clone();
-    let (name, revision) = (mount.module, range.revision.max(0));
+    let name = mount.module;
+    let revision = range.revision.max(0);
     let query = QueryModuleRequest { name, revision, serializable: true, ..query };
     let page = procedure::query(service, caller, query, Via::Mount).await?;
     let more = !page.next_page_token.is_empty();

@@ -82,7 +82,8 @@ fn look_up(query: &MessageRequest, sent: &mut BTreeSet<String>) -> Result<Messag
             file_of(pool(), name).ok_or_else(|| format!("unknown symbol {name}"))?
         }
         MessageRequest::FileContainingExtension(wanted) => {
-            let (name, number) = (&wanted.containing_type, wanted.extension_number);
+            let name = &wanted.containing_type;
+            let number = wanted.extension_number;
             let extension = message(name)?.get_extension(number.cast_unsigned());
             extension.ok_or_else(|| format!("{name} has no extension {number}"))?.parent_file()
         }
@@ -120,7 +121,8 @@ fn file_of(pool: &DescriptorPool, symbol: &str) -> Option<FileDescriptor> {
 /// Encodes the file, and then everything it imports that is not in `sent`.
 fn with_dependencies(file: FileDescriptor, sent: &mut BTreeSet<String>) -> Vec<Bytes> {
     sent.insert(file.name().to_owned());
-    let (mut encoded, mut pending) = (Vec::new(), vec![file]);
+    let mut encoded = Vec::new();
+    let mut pending = vec![file];
     while let Some(file) = pending.pop() {
         encoded.push(file.encode_to_vec().into());
         pending.extend(file.dependencies().filter(|each| sent.insert(each.name().to_owned())));

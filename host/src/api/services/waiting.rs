@@ -88,7 +88,8 @@ where
 
     /// Returns `None` at the deadline.
     async fn park(&self, mut wait: Wait, deadline: Option<Instant>) -> Result<Option<T>, Status> {
-        let (waiters, module) = (self.service.backend.waiters(), &self.request.name);
+        let waiters = self.service.backend.waiters();
+        let module = &self.request.name;
         let number = waiters.arrive();
         let principal = identity::principal(self.service, self.caller).await?;
         let equal = self.fingerprint(&principal, self.auth_revision()?)?;
@@ -142,7 +143,8 @@ where
 
     async fn attempt(&self) -> Result<Result<T, Wait>, Status> {
         // Read first, so that a permission that is revoked meanwhile is not remembered.
-        let (waiters, auth_revision) = (self.service.backend.waiters(), self.auth_revision()?);
+        let waiters = self.service.backend.waiters();
+        let auth_revision = self.auth_revision()?;
         if waiters.knows_any()
             && let Some(wait) = Box::pin(self.dry_run(auth_revision)).await?
         {

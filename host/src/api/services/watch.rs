@@ -54,8 +54,9 @@ pub(crate) async fn serve<C: WatchBackend>(
 ) -> Result<Result<(), Status>, Disconnected> {
     let stream = service.backend.watches().open();
     let mut progress_due = ticks(with_jitter(service.settings.grpc.watch_progress_notify_interval));
-    let (mut is_open, mut wants_progress, mut previous_values) =
-        (true, false, PreviousValues::default());
+    let mut is_open = true;
+    let mut wants_progress = false;
+    let mut previous_values = PreviousValues::default();
     let mut recorded_bytes = 0;
     loop {
         let has_room = responses.has_room();
@@ -104,7 +105,8 @@ pub(crate) async fn serve<C: WatchBackend>(
         if !responses.has_room() {
             stream.set_unread(unread_bytes(responses));
         } else if let Some(sender) = responses.direct_sender() {
-            let (backend, header) = (service.backend.clone(), service.header(0));
+            let backend = service.backend.clone();
+            let header = service.header(0);
             stream.set_shortcut(Box::new(Direct { sender, backend, header }));
         }
     }
@@ -237,7 +239,8 @@ async fn check<C: WatchBackend>(
     let keys = KeyRange { key, range_end: create.range_end.clone() };
     let checked = identity::require(service, caller, Right::Read(keys)).await;
     caller.account.received(message);
-    let (error, took) = (checked.as_ref().err(), started.elapsed());
+    let error = checked.as_ref().err();
+    let took = started.elapsed();
     let ended = Ended { method: Method::Watch, path: WATCH, error, sent_bytes: 0, started, took };
     accounting::record(service, caller, &ended);
     // The stream lives long, and must not keep the buffer of a request.

@@ -43,7 +43,8 @@ pub fn run(
                     .max(end.revision.saturating_sub(point.revision))
             },
         );
-        let (later, damaged) = (later.max().unwrap_or(0), replayer.damaged.clone());
+        let later = later.max().unwrap_or(0);
+        let damaged = replayer.damaged.clone();
         return Ok(Exported { cluster, point, later, damaged });
     }
 }
@@ -117,7 +118,8 @@ fn export(
 
 /// Appends the SHA-256 that ends every backup file.
 fn copy_with_checksum(mut source: impl Read, path: &Path) -> io::Result<()> {
-    let (mut file, mut sum) = (create_private(path)?, Context::new(&SHA256));
+    let mut file = create_private(path)?;
+    let mut sum = Context::new(&SHA256);
     let mut buffer = vec![0; limits::FILE_WRITE_BYTES];
     while let length @ 1.. = source.read(&mut buffer)? {
         sum.update(&buffer[..length]);

@@ -141,7 +141,8 @@ impl<'a> Replayer<'a> {
         let mut reader = self.open(base)?;
         let first_machine = reader.field().map_err(unreadable(base))?;
         let path = self.directory.join("base");
-        let (mut file, mut buffer) = (create_private(&path)?, vec![0; limits::FILE_WRITE_BYTES]);
+        let mut file = create_private(&path)?;
+        let mut buffer = vec![0; limits::FILE_WRITE_BYTES];
         while let length @ 1.. = reader.read(&mut buffer).map_err(unreadable(base))? {
             file.write_all(&buffer[..length])?;
         }

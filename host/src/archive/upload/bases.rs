@@ -81,7 +81,8 @@ impl Bases {
 
     fn upload(&mut self, chain: &Chain) -> Result<(), UploadError> {
         let Uploader { source, progress, .. } = &*self.uploader;
-        let (began, view) = (Instant::now(), source.views.latest());
+        let began = Instant::now();
+        let view = source.views.latest();
         let base = self.uploader.name(chain, Kind::Base, view.applied_state());
         let content = self.uploader.prepare(&base, &mut |mut sink: &mut dyn Write| {
             write_field(sink, &source.machines.first().unwrap_or_default())?;
@@ -106,7 +107,8 @@ impl Bases {
         self.uploader.put(&base, &content)?;
         tracing::info!(name = %base, took = ?began.elapsed(), "archived a base snapshot");
         progress.set_has_base(chain, true);
-        (self.last, self.backoff) = (Some((base, Instant::now())), Duration::ZERO);
+        self.last = Some((base, Instant::now()));
+        self.backoff = Duration::ZERO;
         Ok(())
     }
 

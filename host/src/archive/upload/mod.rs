@@ -70,12 +70,14 @@ impl Archive {
     pub fn start(self, source: Source) -> io::Result<Archiver> {
         let Self { config, store, recipients } = self;
         tracing::info!(url = %config.url, encrypted = recipients.encrypt(), "archiving");
-        let (interval, status) = (config.interval, source.status.clone());
+        let interval = config.interval;
+        let status = source.status.clone();
         let progress = Arc::new(Progress::new(&config));
         let uploader = Arc::new(Uploader { config, store, recipients, source, progress });
         let progress = uploader.progress.clone();
 
-        let (sampled, sample_interval) = (progress.clone(), interval.min(SAMPLE_INTERVAL));
+        let sampled = progress.clone();
+        let sample_interval = interval.min(SAMPLE_INTERVAL);
         let sampling = repeat("archive-lag", move |_| {
             sampled.sample(status.indices.applied());
             sample_interval
@@ -88,7 +90,8 @@ impl Archive {
             reported.report(Task::Segments, segments.step());
             segments.pause()
         })?;
-        let (mut bases, reported) = (Bases::new(uploader), progress.clone());
+        let mut bases = Bases::new(uploader);
+        let reported = progress.clone();
         let of_bases = repeat("archive-base", move |turn| {
             if turn == Turn::First
                 && let Err(error) = thread::nice(BASES_NICENESS)

@@ -80,7 +80,8 @@ impl Uploader {
     /// Names an object that ends at a state which was current just now.
     pub fn name(&self, chain: &Chain, kind: Kind, state: &AppliedState) -> Object {
         // A store that has never been written to is at revision 1.
-        let (index, revision) = (state.applied_index(), state.revision.max(1));
+        let index = state.applied_index();
+        let revision = state.revision.max(1);
         let end = Point { index, revision, time_ms: wall_time_ms() };
         Object {
             chain: chain.clone(),

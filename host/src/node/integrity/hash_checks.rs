@@ -135,10 +135,11 @@ impl HashChecks {
         let own = HashKvResponse::decode(own).ok()?;
         let query = kv_requests::hash_kv(own.hash_revision);
         // Peers take about as long as this member did.
-        let (raft, progress) = (&self.node.raft, &self.node.status);
-        let mut responses = query_each_peer(raft, progress, &query, started.elapsed() * 2).await;
+        let raft = &self.node.raft;
+        let status = &self.node.status;
+        let mut responses = query_each_peer(raft, status, &query, started.elapsed() * 2).await;
         // Replicas that are down must neither prevent a majority nor make the check repeat.
-        let membership = progress.membership();
+        let membership = status.members.latest();
         let is_replica = |id| membership.get_node(&id).is_some_and(|it| it.attributes().is_replica);
         responses.retain(|(id, reply)| reply.is_some() || !is_replica(*id));
         let members = responses.len() + 1;

@@ -100,7 +100,8 @@ pub async fn watch(node: Arc<Node>, views: Views, mut reader: ActiveQuerier) {
             continue;
         }
         stage = Stage::ToBeRaised;
-        let (applied, committed) = (node.status.indices.applied(), node.status.indices.committed());
+        let applied = node.status.indices.applied();
+        let committed = node.status.indices.committed();
         if let Some(awaited) = watchdog.observe(applied, committed)
             && node.status.leader.leads()
             && has_peer_applied(&node.raft, &node.status, awaited).await

@@ -52,12 +52,16 @@ where
     C: Clone + PartialEq,
     F: Future<Output = Result<Duration, StepError>>,
 {
-    let (mut in_flight, mut throttle) = (FuturesUnordered::new(), DiskThrottle::default());
-    let (mut current, mut window) = (None, 1);
-    let (mut sent_at, mut interval) = (Instant::now(), MIN_INTERVAL);
+    let mut in_flight = FuturesUnordered::new();
+    let mut throttle = DiskThrottle::default();
+    let mut current = None;
+    let mut window = 1;
+    let mut sent_at = Instant::now();
+    let mut interval = MIN_INTERVAL;
     while let Some(step) = next() {
         if current.as_ref() != Some(&step) {
-            (current, window) = (Some(step.clone()), 1);
+            current = Some(step.clone());
+            window = 1;
         }
         let is_due = in_flight.len() < window && Instant::now() >= sent_at + interval;
         if is_due || in_flight.is_empty() {

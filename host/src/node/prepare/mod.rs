@@ -87,7 +87,8 @@ impl Preparer {
     }
 
     pub async fn run(self) {
-        let (mut results, mut warnings) = (BTreeMap::new(), BTreeSet::new());
+        let mut results = BTreeMap::new();
+        let mut warnings = BTreeSet::new();
         // Clear the cache of components that earlier processes left. A read error is handled below.
         if let Ok(blobs) = host_table::blobs(&*self.views.latest()) {
             self.registry.sweep(|digest| blobs.contains_key(digest));
@@ -187,7 +188,8 @@ impl Preparer {
             true => module::compile_module(self.registry.clone(), *digest, component).await,
             false => self.prepare_machine(*digest, component, upload_view).await,
         };
-        let (digest, member_id) = (Bytes::copy_from_slice(digest), self.own_id);
+        let digest = Bytes::copy_from_slice(digest);
+        let member_id = self.own_id;
         Ok(Some(match tried {
             Ok(ready) => {
                 let ready = pb::Ready { digest, member_id, ..ready };

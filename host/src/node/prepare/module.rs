@@ -60,7 +60,8 @@ pub(crate) async fn compile_module(
     if module.digest() != digest {
         return Err(DIGEST_MISMATCH.into());
     }
-    let (name, version) = (module.description().name.clone(), module.description().version.clone());
+    let name = module.description().name.clone();
+    let version = module.description().version.clone();
     let digest = instar_storage::host_table::digest_name(&digest);
     tracing::info!(module = name, digest, "compiled a module");
     Ok(pb::Ready { name, version, ..pb::Ready::default() })

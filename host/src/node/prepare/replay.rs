@@ -35,7 +35,8 @@ use crate::runtime::{self, Machine, StepError};
 
 /// The commands to replay on an upload view. Empty if the log cannot be read.
 pub(crate) async fn read_commands(log: &LogStore, upload_view: &View) -> Vec<runtime::Entry> {
-    let (log, applied_state) = (log.clone(), upload_view.applied_state().clone());
+    let log = log.clone();
+    let applied_state = upload_view.applied_state().clone();
     let read = move || last_commands(|first, last| log.read_chunk(first, last), &applied_state);
     match spawn_blocking(read).await {
         Ok(Ok(commands)) => commands,
@@ -57,7 +58,8 @@ pub fn last_commands(
     let last = applied_state.applied_index();
     // Entry 0 is the first membership.
     let mut next = (last + 1).saturating_sub(limits::REPLAYED_ENTRIES).max(1);
-    let (mut commands, mut bytes) = (Vec::new(), 0);
+    let mut commands = Vec::new();
+    let mut bytes = 0;
     while next <= last {
         let chunk = log(next, last)?;
         if chunk.first().is_none_or(|first| first.log_id.index != next) {
@@ -71,7 +73,8 @@ pub fn last_commands(
             }
             bytes += command.request.len();
             let index = last + 1 + commands.len() as u64;
-            let (time_ms, command) = (applied_state.time_ms, command.request.clone());
+            let time_ms = applied_state.time_ms;
+            let command = command.request.clone();
             commands.push(runtime::Entry { index, time_ms, command });
         }
     }
@@ -92,7 +95,9 @@ pub fn replay(
     let started = Instant::now();
     let mut revision = view.applied_state().revision;
     let mut overlay = scratch_overlay(machine, &view);
-    let (mut entries, mut hasher, mut digests) = (0, Xxh3::new(), Vec::new());
+    let mut entries = 0;
+    let mut hasher = Xxh3::new();
+    let mut digests = Vec::new();
     let mut is_whole = true;
     for command in commands {
         is_whole = started.elapsed() < timeout;

@@ -83,7 +83,8 @@ async fn or_active(
 /// Validates and compiles the component locally before uploading it through the log. The active
 /// state machine's component is uploaded first if it is missing, so that rollback is possible.
 async fn put(shared: &Shared, handle: &Handle, component: Bytes) -> Result<(), RequestError> {
-    let (registry, checked) = (shared.machines.clone(), component.clone());
+    let registry = shared.machines.clone();
+    let checked = component.clone();
     blocking(move || registry.compile_untrusted(checked)).await?.map_err(compile_error)?;
     handle.read_index().await?;
     let active = shared.machines.active().digest();
@@ -129,7 +130,8 @@ async fn prepare(shared: &Shared, digest: MachineDigest) -> Result<(), RequestEr
         };
         check_successor(shared, &digest)?;
         if let Some(voter) = component.voters.iter().find(|voter| !voter.refusal.is_empty()) {
-            let (id, reason) = (voter.member_id, &voter.refusal);
+            let id = voter.member_id;
+            let reason = &voter.refusal;
             let message = format!("member {id:x} cannot run this machine: {reason}");
             return Err(reject(FAILED_PRECONDITION, message));
         }

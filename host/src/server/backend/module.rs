@@ -133,7 +133,8 @@ async fn check_settings(
         // Applying the command rejects it with that reason.
         return Ok(Checked::default());
     }
-    let (view, registry) = (shared.views.latest(), shared.machines.clone());
+    let view = shared.views.latest();
+    let registry = shared.machines.clone();
     let checked = blocking(move || {
         apply::check_module_settings((&view, &registry), &module, changes.as_ref(), &grants)
     });

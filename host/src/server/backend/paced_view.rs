@@ -138,7 +138,8 @@ impl Tables for PacedView {
         key_length: usize,
         visit: VisitValue<'_>,
     ) -> Result<bool, StorageError> {
-        let (key_length, mut row_work) = (key_length.max(1), None::<usize>);
+        let key_length = key_length.max(1);
+        let mut row_work = None::<usize>;
         let mut flow = ControlFlow::Continue(());
         while !keys.is_empty() && flow.is_continue() {
             let is_found = self.paced(true, |work_left, amount| {

@@ -44,7 +44,8 @@ pub async fn query(
     upgrade::require(shared, Environment::has_module_settings, "module queries")?;
     let name = request.name.clone();
     let query = ModuleQuery { request, identity, via, time_ms: shared.node.raft.time_ms() };
-    let (views, machines) = (shared.views.clone(), shared.machines.clone());
+    let views = shared.views.clone();
+    let machines = shared.machines.clone();
     let reply =
         pool.run_charged(slot, move |_| apply::query_module(&views.latest(), &machines, query));
     reply.await?.map_err(|error| match error {
@@ -61,7 +62,8 @@ pub async fn would_wait(
     call: pb::CallModuleRequest,
     identity: Option<kv::Identity>,
 ) -> Result<Option<Wait>, RequestError> {
-    let (views, machines) = (shared.views.clone(), shared.machines.clone());
+    let views = shared.views.clone();
+    let machines = shared.machines.clone();
     let time_ms = shared.node.raft.time_ms();
     let wait = pool.run_charged(slot, move |_| {
         apply::would_wait((&views.latest(), &machines), &call, identity, time_ms)

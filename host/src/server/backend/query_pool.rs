@@ -47,7 +47,8 @@ impl QueryPool {
     ) -> io::Result<Arc<Self>> {
         let pool = QueryPool { state: Arc::default() };
         for number in 0..threads {
-            let (reader, state) = (machines.reader(), pool.state.clone());
+            let reader = machines.reader();
+            let state = pool.state.clone();
             let work = move || work(reader, &state, priority);
             thread::spawn_with_stack(&format!("{name}-{number}"), STACK_BYTES, work)?;
         }

@@ -120,7 +120,8 @@ fn find_flip(
     is_valid: impl Fn(&[u8]) -> bool,
 ) -> Option<usize> {
     for bit in suspects {
-        let (at, mask) = (bit / 8, 1 << (bit % 8));
+        let at = bit / 8;
+        let mask = 1 << (bit % 8);
         bytes[at] ^= mask;
         if is_valid(bytes) {
             return Some(at);

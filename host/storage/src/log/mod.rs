@@ -217,7 +217,8 @@ impl Log {
             "recovery would not accept the log frame"
         );
 
-        let (started, syncs_late) = (Instant::now(), Bug::AckBeforeFsync.is_planted());
+        let started = Instant::now();
+        let syncs_late = Bug::AckBeforeFsync.is_planted();
         if syncs_late {
             self.shared.file.sync_data().map_err(failed)?;
         }

@@ -82,7 +82,8 @@ impl<'a> Records<'a> {
 
     fn read(&mut self) -> Option<(usize, Record<'a>)> {
         let mut head = self.payload.get(self.at..self.at + HEAD_BYTES)?;
-        let (kind, length) = (head.get_u8(), head.get_u32_le() as usize);
+        let kind = head.get_u8();
+        let length = head.get_u32_le() as usize;
         let start = self.at + HEAD_BYTES;
         let body = self.payload.get(start..start.checked_add(length)?)?;
         self.at = start + length;

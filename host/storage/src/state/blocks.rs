@@ -88,8 +88,9 @@ impl Pointer {
     }
 
     fn pieces(self) -> impl Iterator<Item = Piece> {
-        let (mut block, mut offset, mut left) =
-            (self.block, usize::from(self.offset), self.length as usize);
+        let mut block = self.block;
+        let mut offset = usize::from(self.offset);
+        let mut left = self.length as usize;
         std::iter::from_fn(move || {
             if left == 0 {
                 return None;
@@ -132,7 +133,8 @@ impl Packing {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let (block, offset) = (self.block.to_le_bytes(), self.offset.to_le_bytes());
+        let block = self.block.to_le_bytes();
+        let offset = self.offset.to_le_bytes();
         [&self.marker[..], &block, &offset, &[u8::from(self.has_unpacked_rows)]].concat()
     }
 
@@ -140,7 +142,8 @@ impl Packing {
         let (marker, rest) = bytes.split_first_chunk()?;
         let (block, rest) = rest.split_first_chunk()?;
         let &[low, high, unpacked] = rest else { return None };
-        let (block, offset) = (u64::from_le_bytes(*block), u16::from_le_bytes([low, high]));
+        let block = u64::from_le_bytes(*block);
+        let offset = u16::from_le_bytes([low, high]);
         let packing = Self { marker: *marker, block, offset, has_unpacked_rows: unpacked == 1 };
         (usize::from(offset) < SHARED_BYTES).then_some(packing)
     }
@@ -181,7 +184,8 @@ impl<'t> BlockWriter<'t> {
             open.reserve(SHARED_BYTES);
             open.extend_from_slice(used.ok_or_else(|| missing(block))?);
         }
-        let (mut rest, mut next) = (value, block);
+        let mut rest = value;
+        let mut next = block;
         for piece in pointer.pieces() {
             let mut content;
             (content, rest) = rest.split_at(piece.length);
@@ -215,7 +219,8 @@ impl<'t> BlockWriter<'t> {
     }
 
     pub(super) fn finish(mut self) -> Result<Packing, StorageError> {
-        let (mut open, number) = (std::mem::take(&mut self.open), self.packing.block);
+        let mut open = std::mem::take(&mut self.open);
+        let number = self.packing.block;
         if !open.is_empty() {
             // At its full size, it keeps a page of its own.
             open.resize(SHARED_BYTES, 0);
@@ -282,7 +287,8 @@ impl<'a> BlockReader<'a> {
         let Some(pointer) = Pointer::decode(stored, marker) else { return Ok(stored) };
         if self.read_bytes >= limits::DIRECT_READ_FROM_BYTES {
             // Reopening follows the commits, whose pages are reused during a long scan.
-            (self.direct, self.read_bytes) = (DirectReader::open(self.file, BLOCKS_NAME), 0);
+            self.direct = DirectReader::open(self.file, BLOCKS_NAME);
+            self.read_bytes = 0;
         }
         self.read_bytes += pointer.length as usize;
         self.joined.clear();

@@ -55,7 +55,10 @@ pub(super) fn joined(
         match all.iter().find(|spec| spec.id == other.id || spec.name == other.name) {
             Some(same) if *same == other => {}
             Some(spec) => {
-                let (id, name, other_id, other_name) = (spec.id, &spec.name, other.id, &other.name);
+                let id = spec.id;
+                let name = &spec.name;
+                let other_id = other.id;
+                let other_name = &other.name;
                 let reason =
                     format!("table {id} ({name}) conflicts with table {other_id} ({other_name})");
                 return Err(StorageError::corrupt(FILE, reason));

@@ -218,7 +218,8 @@ fn fill_tables(
         StorageError::Corrupt { reason, .. } => reader.bad(&reason),
         error => error,
     })?;
-    let (mut contents, mut chunk) = (Contents::default(), Chunk::default());
+    let mut contents = Contents::default();
+    let mut chunk = Chunk::default();
     loop {
         let last = !reader.next_rows(&mut chunk, limits::ROW_CHUNK_BYTES)?;
         database.file().wait_for_room().map_err(failed)?;

@@ -104,7 +104,8 @@ impl Defragmentation {
         views: Views,
     ) -> Result<Self, StorageError> {
         let path = state.with_extension("defragmented");
-        let (database, contents) = (Some(open_fresh(&path, opener)?), Contents::default());
+        let database = Some(open_fresh(&path, opener)?);
+        let contents = Contents::default();
         let durable = specs.iter().filter(|spec| spec.kind == TableKind::Durable);
         let tables = durable.map(|spec| spec.id).collect();
         Ok(Self { path, database, contents, views, tables, written: Arc::default() })
@@ -160,7 +161,8 @@ impl Defragmentation {
         dirty: &[(TableId, Bytes)],
     ) -> Result<Option<Vec<u8>>, StorageError> {
         let view = self.views.latest();
-        let (mut chunk, mut next) = (Chunk::default(), None);
+        let mut chunk = Chunk::default();
+        let mut next = None;
         view.scan(table, from, &[], false, &mut |key, value| {
             if chunk.bytes().len() >= limits::ROW_CHUNK_BYTES {
                 next = Some(key.to_vec());

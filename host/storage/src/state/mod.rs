@@ -161,7 +161,8 @@ impl State {
         let Prepared { applied_state, contents, peak_bytes, specs, are_recorded } =
             prepare(&database, specs)?;
         let derived = empty_derived(specs.iter(), applied_state.revision);
-        let (usage, disk_usage) = (Usage::new(), DiskUsage::new(&path));
+        let usage = Usage::new();
+        let disk_usage = DiskUsage::new(&path);
         let stored = read(&database, &specs, &contents, &usage.in_use)?;
         let buffer = WriteBuffer::default();
         let size = size(&contents, peak_bytes, &buffer, &derived, &disk_usage);
@@ -420,9 +421,11 @@ impl State {
         assert_eq!(self.buffer.rows(), 0, "a checkpoint would lack committed rows");
         assert!(!self.saver.has_unwritten(), "a checkpoint would lack changes to derived tables");
         self.unless_failed(|state| {
-            (state.removed_rows, state.written_bytes) = (0, 0);
+            state.removed_rows = 0;
+            state.written_bytes = 0;
             let applied = state.latest.applied_state().applied;
-            let (disk_usage, path) = (state.disk_usage.clone(), state.path.clone());
+            let disk_usage = state.disk_usage.clone();
+            let path = state.path.clone();
             state.when_on_disk(move |done| {
                 disk_usage.read(&path);
                 on_disk(done.map(|()| applied));
@@ -457,7 +460,9 @@ impl State {
         writes: &Writes,
         applied_state: &AppliedState,
     ) -> Result<(), StorageError> {
-        let (mut rows, mut bytes, mut removed) = (0, 0, 0);
+        let mut rows = 0;
+        let mut bytes = 0;
+        let mut removed = 0;
         for (table, key, value) in writes.rows().filter(|(table, ..)| !self.is_derived(*table)) {
             if !self.specs.iter().any(|spec| spec.id == table) {
                 return Err(StorageError::NoTable(table));
@@ -533,7 +538,8 @@ impl State {
         }
         write_applied_state(&transaction, applied_state)?;
         transaction.commit().map_err(failed)?;
-        (self.contents, self.buffer) = (contents, WriteBuffer::default());
+        self.contents = contents;
+        self.buffer = WriteBuffer::default();
         self.stored = read(&self.database, &self.specs, &contents, &self.usage.in_use)?;
         Ok(())
     }

@@ -117,7 +117,8 @@ impl Overlay {
         let derived = self.tables.iter().filter(|(id, _)| is_derived(*id));
         let derived = derived.map(|(id, _)| (*id, TableKind::Derived));
         let durable = self.fresh.iter().copied().filter(|(id, _)| !is_derived(*id));
-        let (tables, fresh) = (tables.collect(), durable.chain(derived).collect());
+        let tables = tables.collect();
+        let fresh = durable.chain(derived).collect();
         Self { tables, fresh, entry: self.entry + 1, ..Self::new(self.base.clone()) }
     }
 
@@ -358,9 +359,11 @@ impl Tables for Overlay {
         end: &[u8],
         limit: u64,
     ) -> Result<u64, StorageError> {
-        let (writes, is_fresh) = (self.writes(table)?, self.is_fresh(table));
+        let writes = self.writes(table)?;
+        let is_fresh = self.is_fresh(table);
         let Some(range) = bounds(start, end) else { return Ok(0) };
-        let (mut added, mut replaced) = (0, 0);
+        let mut added = 0;
+        let mut replaced = 0;
         for (key, written) in writes.range::<[u8], _>(range) {
             added += u64::from(written.value.is_some());
             replaced += u64::from(!is_fresh && self.base.get(table, key, &mut |_| ())?);

@@ -75,7 +75,8 @@ impl State {
         self.flush_buffer(Durability::None)?;
         let fresh = work.seal(&self.latest, &self.specs, self.are_recorded)?.to_owned();
         self.unless_failed(|state| {
-            let (derived, are_complete) = (state.derived.clone(), state.saver.is_started());
+            let derived = state.derived.clone();
+            let are_complete = state.saver.is_started();
             state.put_in_place(&fresh)?;
             if are_complete {
                 state.saver.start();
@@ -93,10 +94,12 @@ impl State {
 
     fn put_in_place(&mut self, fresh: &Path) -> Result<(), StorageError> {
         let database = self.rename(fresh)?;
-        let (path, opener) = (self.path.clone(), self.opener.clone());
+        let path = self.path.clone();
+        let opener = self.opener.clone();
         let renewed = Self::with_database(path, opener, database, &self.specs, self.cache_bytes)?;
         let old = std::mem::replace(self, renewed);
-        (self.views, self.listener) = (old.views, old.listener);
+        self.views = old.views;
+        self.listener = old.listener;
         retire(old.database, old.usage)
     }
 

@@ -92,7 +92,8 @@ impl Saver {
     /// Starts to save tables that were not loaded from this file, or abandons the copy of tables
     /// that have changed too much.
     pub(super) fn start(&mut self) {
-        let (records, saved_at) = (self.records.clone(), self.saved_at);
+        let records = self.records.clone();
+        let saved_at = self.saved_at;
         *self = Self { is_started: true, records, saved_at, ..Self::default() };
     }
 
@@ -267,7 +268,8 @@ fn read_records<T: Send>(
 ) -> Result<Vec<T>, StorageError> {
     let records = stored.transaction().open_table(RECORDS).map_err(failed)?;
     let parts = in_parallel(numbers, |numbers| {
-        let (mut values, mut converted) = (stored.values(), Vec::new());
+        let mut values = stored.values();
+        let mut converted = Vec::new();
         for number in numbers {
             let record = records.get(&number.to_be_bytes()[..]).map_err(failed)?;
             let record = record.ok_or_else(malformed)?;

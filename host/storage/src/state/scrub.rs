@@ -133,7 +133,8 @@ impl Walk<'_> {
                 Some(name) if name < self.position.table => {}
                 Some(name) if !child.tree.is_directory => {
                     if name != self.position.table {
-                        (self.position.table, self.position.through) = (name, None);
+                        self.position.table = name;
+                        self.position.through = None;
                     }
                     self.rows(child)?;
                 }
@@ -173,7 +174,8 @@ impl Walk<'_> {
 
     /// Returns `None` unless the page was read and is intact.
     fn read_direct(&self, page: PageRef) -> Option<Children> {
-        let (direct, alignment) = (self.direct.as_ref()?, PAGE_BYTES as usize);
+        let direct = self.direct.as_ref()?;
+        let alignment = PAGE_BYTES as usize;
         let mut buffer = vec![0; page.bytes as usize + alignment];
         let start = buffer.as_ptr().addr().wrapping_neg() % alignment;
         let content = &mut buffer[start..][..page.bytes as usize];

@@ -49,7 +49,8 @@ impl Stored {
     ) -> Result<Self, StorageError> {
         let durable = specs.iter().filter(|spec| spec.kind == TableKind::Durable);
         let tables = durable.map(|spec| (spec.id, OnceLock::new())).collect();
-        let (marker, totals) = (contents.marker(), contents.totals);
+        let marker = contents.marker();
+        let totals = contents.totals;
         let blocks = marker.map(|marker| Ok((marker, open_blocks(&transaction)?))).transpose()?;
         Ok(Self { transaction, tables, blocks, totals, file, _in_use: in_use })
     }
@@ -157,7 +158,8 @@ impl View {
     /// The exact totals of the durable tables. `Size` counts a row twice while a buffered write
     /// hides it, so this looks up each buffered key in the file.
     pub(super) fn totals(&self) -> Result<Totals, StorageError> {
-        let (mut totals, values) = (self.stored.totals, self.stored.values());
+        let mut totals = self.stored.totals;
+        let values = self.stored.values();
         for (table, view) in &self.tables {
             let TableView::Durable(buffer) = view else { continue };
             let rows = self.stored.table(*table)?;
@@ -349,7 +351,8 @@ fn count_stored(
     bounds: (Bound<&[u8]>, Bound<&[u8]>),
     limit: u64,
 ) -> Result<u64, redb::StorageError> {
-    let (mut added, mut replaced) = (0, 0);
+    let mut added = 0;
+    let mut replaced = 0;
     for (key, written) in buffer.range(bounds) {
         added += u64::from(written.is_some());
         replaced += u64::from(rows.get(key)?.is_some());
@@ -377,8 +380,10 @@ fn get_stepping<'a>(
     visit: VisitValue<'_>,
 ) -> Result<bool, StorageError> {
     let mut cursor: Option<redb::Range<'_, &[u8], &[u8]>> = None;
-    let (mut backoff, mut searches) = (0, 0);
-    let (first_buffered, mut flow) = (buffer.first(), ControlFlow::Continue(()));
+    let mut backoff = 0;
+    let mut searches = 0;
+    let first_buffered = buffer.first();
+    let mut flow = ControlFlow::Continue(());
     for key in keys {
         if flow.is_break() {
             break;

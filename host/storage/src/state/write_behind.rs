@@ -102,7 +102,8 @@ impl Batch {
     }
 
     fn run(&self, file: &dyn StorageBackend) -> io::Result<()> {
-        let (mut start, mut joined) = (0, Vec::with_capacity(limits::FILE_WRITE_BYTES));
+        let mut start = 0;
+        let mut joined = Vec::with_capacity(limits::FILE_WRITE_BYTES);
         let mut writes = self.0.iter().peekable();
         while let Some((&offset, data)) = writes.next() {
             let end = offset + data.len() as u64;
@@ -164,7 +165,8 @@ impl WriteBehindFile {
             failure: None,
             is_closed: false,
         };
-        let (is_holding, queue_state) = (AtomicBool::new(true), Monitor::new(queue_state));
+        let is_holding = AtomicBool::new(true);
+        let queue_state = Monitor::new(queue_state);
         Ok(Self(Arc::new(Inner { file, is_holding, queue_state })))
     }
 
@@ -175,7 +177,8 @@ impl WriteBehindFile {
         for operation in std::mem::take(&mut queue_state.operations) {
             operation.run(&*self.0.file)?;
         }
-        (queue_state.mode, queue_state.bytes) = (Mode::Direct, 0);
+        queue_state.mode = Mode::Direct;
+        queue_state.bytes = 0;
         self.0.is_holding.store(false, Ordering::Release);
         Ok(())
     }
@@ -390,7 +393,8 @@ impl Queue {
             let writes = Batch::overlapping(batch, offset, end);
             writes.map(|(at, data)| Pending::Write(*at, data.clone()))
         };
-        let (mut there, mut pending) = (self.file_length, Vec::new());
+        let mut there = self.file_length;
+        let mut pending = Vec::new();
         for operation in &self.operations {
             match operation {
                 Operation::Write(batch) => pending.extend(writes(batch)),

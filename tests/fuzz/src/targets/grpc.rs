@@ -139,8 +139,7 @@ async fn receive(
         return Ok(());
     }
     let calls = Calls::new(Arc::default(), 1, false);
-    let mut requests =
-        Requests::new((body, encoding), max_bytes, large_messages, calls.begin(0, ""));
+    let mut requests = Requests::new(body, encoding, max_bytes, large_messages, calls.begin(0, ""));
     while let Some(message) = requests.next().await? {
         messages.push(message.to_vec());
     }

@@ -50,7 +50,8 @@ impl Claim {
 
 /// The input of the MAC. The length prefix keeps the boundary between payload and hash unambiguous.
 fn signed(payload: &[u8], user: &AuthUser) -> Vec<u8> {
-    let (length, ended) = (payload.len() as u64, user.ended_revision);
+    let length = payload.len() as u64;
+    let ended = user.ended_revision;
     [&length.to_be_bytes(), payload, &ended.to_be_bytes(), &user.password_hash].concat()
 }
 

@@ -98,7 +98,8 @@ impl Values {
 }
 
 fn invalid(error: &serde_json::Error) -> Status {
-    let (line, column) = (error.line(), error.column());
+    let line = error.line();
+    let column = error.column();
     let text = error.to_string();
     let text = text.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&text);
     Status::new(Code::InvalidArgument, format!("proto: (line {line}:{column}): {text}"))

@@ -32,8 +32,10 @@ pub(super) fn list(
     };
     let start = child_prefix(request, &request.start).unwrap_or_else(|| request.start.clone());
     let mut rest = Span::of_prefix(&request.prefix).starting_at(&start);
-    let (mut entries, mut prefixes) = (Vec::new(), Vec::new());
-    let (mut next, mut name_bytes) = (Bytes::new(), 0);
+    let mut entries = Vec::new();
+    let mut prefixes = Vec::new();
+    let mut next = Bytes::new();
+    let mut name_bytes = 0;
     while let Some(row) = reader.first(&rest, Rows::WithValues)? {
         let prefix = child_prefix(request, &row.key);
         // Copied, so that the response does not keep the value in memory.
@@ -51,7 +53,8 @@ pub(super) fn list(
             entries.push(key_entry(first, &row));
             continue;
         };
-        let (span, end) = (Span::of_prefix(&key), after_prefix(&key));
+        let span = Span::of_prefix(&key);
+        let end = after_prefix(&key);
         let keys = reader.count(&span)?;
         let whole = Stratum { span: span.starting_at(&first), keys, first_bytes: size(&row) };
         prefixes.push((entries.len(), whole));

@@ -119,7 +119,8 @@ pub(crate) async fn sizes<C: LoadBackend>(
         Ok((scan, client)) => (scan.revision(), scan.task, client),
         Err(status) => return Ok(Err(status)),
     };
-    let (backend, mut progress_due) = (&service.backend, Instant::now());
+    let backend = &service.backend;
+    let mut progress_due = Instant::now();
     loop {
         let step = async {
             let slot = backend.scheduler().resume(client.clone(), Work::ScanStep).await?;
@@ -181,7 +182,8 @@ async fn open<C: BrowseBackend, T: Task>(
     task: T,
 ) -> Result<(Scan<T>, Client), Status> {
     let (target, slot) = target(service, caller, read, Work::ScanStep).await?;
-    let (backend, client) = (&service.backend, slot.client().clone());
+    let backend = &service.backend;
+    let client = slot.client().clone();
     let scan = backend
         .query_many(Priority::Low, slot, move |query| Scan::open(query, target, &start, task));
     Ok((scan.await?, client))
@@ -197,7 +199,8 @@ async fn stream<C: BrowseBackend, T: Task>(
         Ok(opened) => opened,
         Err(status) => return Ok(Err(status)),
     };
-    let (revision, mut progress_due) = (scan.revision(), Instant::now());
+    let revision = scan.revision();
+    let mut progress_due = Instant::now();
     loop {
         let step = async {
             let slot = service.backend.scheduler().resume(client.clone(), Work::ScanStep).await?;

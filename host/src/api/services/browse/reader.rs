@@ -49,7 +49,8 @@ impl Scope {
         let pinned = |latest| if revision > 0 { revision } else { latest };
         let denied = match count(query, &principal, &whole, revision) {
             Ok((keys, latest)) => {
-                let (readable, revision) = (vec![whole], pinned(latest));
+                let readable = vec![whole];
+                let revision = pinned(latest);
                 return Ok(Scope { principal, page_keys, readable, revision, keys });
             }
             Err(error) if has_code(&error, Code::PermissionDenied) => error,
@@ -159,7 +160,8 @@ impl<'r, 'q> Reader<'r, 'q> {
     }
 
     pub(super) fn count(&mut self, span: &Span) -> Result<u64, RequestError> {
-        let (scope, mut keys) = (self.scope, 0_u64);
+        let scope = self.scope;
+        let mut keys = 0_u64;
         for part in scope.parts(span) {
             self.spent.keys += 1;
             let (found, _) = count(self.query, &scope.principal, &part, scope.revision)?;
@@ -186,7 +188,8 @@ impl<'r, 'q> Reader<'r, 'q> {
         limit: usize,
         rows: Rows,
     ) -> Result<Vec<KeyValue>, RequestError> {
-        let (scope, keys_only) = (self.scope, rows == Rows::KeysOnly);
+        let scope = self.scope;
+        let keys_only = rows == Rows::KeysOnly;
         for part in scope.parts(span) {
             let step = Kind::RangeStreamStep(RangeStreamStep {
                 range: Some(pb::RangeRequest { keys_only, ..part.range(scope.revision) }),

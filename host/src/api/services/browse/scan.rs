@@ -224,7 +224,8 @@ impl Task for Search {
         };
         let (excerpt, excerpt_match) =
             at.map(|at| excerpt(&row.value, at, self.text.needle().len())).unwrap_or_default();
-        let (mod_revision, value_bytes) = (row.mod_revision, value_bytes as u64);
+        let mod_revision = row.mod_revision;
+        let value_bytes = value_bytes as u64;
         let found = SearchMatch { key, mod_revision, value_bytes, excerpt, excerpt_match };
         self.match_bytes += found.encoded_len();
         self.matches.push(found);
@@ -255,7 +256,8 @@ impl Task for Search {
 /// does not begin or end within a UTF-8 character.
 fn excerpt(value: &[u8], at: usize, length: usize) -> (Bytes, u32) {
     let is_boundary = |index: &usize| value.get(*index).is_none_or(|byte| byte & 0xc0 != 0x80);
-    let (after, last) = (at + length, value.len().min(at + length + CONTEXT_BYTES));
+    let after = at + length;
+    let last = value.len().min(at + length + CONTEXT_BYTES);
     let start = (at.saturating_sub(CONTEXT_BYTES)..at).find(is_boundary).unwrap_or(at);
     let end = (after..=last).rfind(is_boundary).unwrap_or(after);
     (Bytes::copy_from_slice(&value[start..end]), (at - start) as u32)

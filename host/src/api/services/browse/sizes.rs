@@ -54,7 +54,8 @@ fn add_up(
     whole: &Stratum,
     until: Cost,
 ) -> Result<(u64, bool), RequestError> {
-    let (mut keys, mut bytes) = (1, whole.first_bytes);
+    let mut keys = 1;
+    let mut bytes = whole.first_bytes;
     let mut cursor = Cursor::new(whole.span.starting_at(&after_key(&whole.span.start)));
     // Expects each page to have another key as large as the average so far.
     while keys < whole.keys && reader.spent.bytes + bytes / keys <= until.bytes {
@@ -96,14 +97,17 @@ fn split(
     let first = stratum.span.start.clone();
     // A binary search for the shortest prefix of the first key that some other key lacks. If there
     // is none, the first key is a branch of its own.
-    let (mut shared, mut lacked, mut cut) = (0, first.len() + 1, after_key(&first));
+    let mut shared = 0;
+    let mut lacked = first.len() + 1;
+    let mut cut = after_key(&first);
     while lacked - shared > 1 {
         let middle = shared.midpoint(lacked);
         match after_prefix(&first[..middle]) {
             Some(end)
                 if reader.first(&stratum.span.starting_at(&end), Rows::KeysOnly)?.is_some() =>
             {
-                (lacked, cut) = (middle, end);
+                lacked = middle;
+                cut = end;
             }
             _ => shared = middle,
         }

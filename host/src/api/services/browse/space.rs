@@ -81,7 +81,8 @@ pub(super) struct Survey {
 
 impl Survey {
     pub(super) fn new(request: &SizesRequest, recent_after: i64) -> Survey {
-        let (prefix, limit) = (request.prefix.clone(), rows::limit(request.limit));
+        let prefix = request.prefix.clone();
+        let limit = rows::limit(request.limit);
         Survey { prefix, limit, recent_after, ..Survey::default() }
     }
 
@@ -105,7 +106,8 @@ impl Survey {
         let recent = self.recent_after.saturating_add(1).to_be_bytes();
         view.scan(table, &start, &end.to_be_bytes(), false, &mut |row_key, row| {
             let field = |wanted| Fields(row).find(|(it, _)| *it == wanted).unwrap_or_default().1;
-            let (key, recent_changes) = (field(KEY), u64::from(*row_key >= recent[..]));
+            let key = field(KEY);
+            let recent_changes = u64::from(*row_key >= recent[..]);
             if key.starts_with(&self.prefix) {
                 let stored_bytes = (key.len() + field(VALUE).len()) as u64;
                 self.count(key, Sums { stored_bytes, recent_changes, ..Sums::default() });
@@ -125,7 +127,8 @@ impl Survey {
         let entries = self.prefixes.entries().iter();
         let mut entries = Vec::from_iter(entries.map(|entry| (entry.path.clone(), entry.value)));
         shorten(&self.prefix, entries.iter_mut().map(|(path, _)| path));
-        let (mut groups, mut total) = (BTreeMap::<Bytes, Sums>::new(), Sums::default());
+        let mut groups = BTreeMap::<Bytes, Sums>::new();
+        let mut total = Sums::default();
         for (prefix, sums) in entries {
             groups.entry(prefix).or_default().add(sums);
             total.add(sums);

@@ -39,8 +39,8 @@ impl KvBackend for NodeBackend {
             Some(waited) => Box::pin(self.handle.propose_after(request, waited)).await?,
         };
         std::mem::forget(guard);
-        let (revision, body) =
-            (outcome.revision, outcome.response.map_err(RequestError::Rejected)?);
+        let revision = outcome.revision;
+        let body = outcome.response.map_err(RequestError::Rejected)?;
         let Some(view) = outcome.view else { return Ok(WriteResponse { revision, body }) };
         let client = slot.map_or_else(Client::member, |slot| slot.client().clone());
         match Box::pin(self.complete_response(body, view, client)).await {
@@ -66,7 +66,8 @@ impl KvBackend for NodeBackend {
         let view = self.shared.views.latest();
         // The read stops after its current slice if this future is dropped.
         let (read, _waiting) = self.shared.scheduler.read(slot, may_become_large);
-        let (own_view, own_request) = (view.clone(), request.clone());
+        let own_view = view.clone();
+        let own_request = request.clone();
         let ended = self.query_pool.run(move |reader| {
             let size = |reply: &QueryResponse| reply.body.len();
             paced_view::run(&own_view, read, size, |paced| {

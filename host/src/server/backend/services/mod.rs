@@ -18,7 +18,8 @@ use crate::panics;
 impl Backend for NodeBackend {
     async fn run(self: Arc<Self>) {
         // Separate tasks, so that waking one does not poll the others.
-        let (for_leases, for_watches) = (self.clone(), self.clone());
+        let for_leases = self.clone();
+        let for_watches = self.clone();
         tokio::spawn(panics::lasting(async move { for_leases.leases.run().await }));
         tokio::spawn(panics::lasting(async move { for_watches.watches.run(&*for_watches).await }));
         self.handle.run().await;

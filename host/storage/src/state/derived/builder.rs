@@ -48,7 +48,8 @@ impl<'a> RowSetBuilder<'a> {
         }
         let (first, _) = rows.first()?;
         let start = self.changes.partition_point(|(key, _)| key < first);
-        let (mut merged, mut end) = (Vec::with_capacity(rows.len()), start);
+        let mut merged = Vec::with_capacity(rows.len());
+        let mut end = start;
         for &(key, value) in rows {
             let mut is_changed = false;
             while let Some(&(changed, new)) = self.changes.get(end).filter(|it| it.0 <= key) {
@@ -65,7 +66,9 @@ impl<'a> RowSetBuilder<'a> {
 
     /// Joins the runs and the changes between them. Returns `None` if the runs do not ascend.
     pub fn finish(self, runs: Vec<Run>) -> Option<RowSet> {
-        let (mut level, mut bytes, mut done) = (Vec::<Sibling>::new(), 0, 0);
+        let mut level = Vec::<Sibling>::new();
+        let mut bytes = 0;
+        let mut done = 0;
         let end = Run { leaves: Vec::new(), changes: self.changes.len()..self.changes.len() };
         for run in runs.into_iter().chain([end]) {
             let between = self.changes.get(done..run.changes.start)?.iter();
@@ -73,7 +76,8 @@ impl<'a> RowSetBuilder<'a> {
             for leaf in leaves(&between).into_iter().chain(run.leaves) {
                 let separator = match level.last() {
                     Some((_, Node::Leaf(previous))) => {
-                        let (before, first) = (previous.key(previous.len() - 1), leaf.key(0));
+                        let before = previous.key(previous.len() - 1);
+                        let first = leaf.key(0);
                         if before >= first {
                             return None;
                         }
@@ -108,7 +112,8 @@ pub(super) fn branches(level: &[Sibling]) -> Vec<Sibling> {
 }
 
 pub(super) fn leaves(mut rows: &[Row<'_>]) -> Vec<Leaf> {
-    let (mut leaves, mut parts) = (Vec::new(), Vec::with_capacity(LEAF_ROWS));
+    let mut leaves = Vec::new();
+    let mut parts = Vec::with_capacity(LEAF_ROWS);
     while !rows.is_empty() {
         // Leave room, so that the first put into each leaf does not split it.
         let mut bytes = 0;

@@ -53,7 +53,8 @@ impl Batch {
 
     /// Insertions minus removals in a range.
     fn growth(&self, start: &[u8], end: &[u8]) -> i64 {
-        let (mut growth, mut rest) = (0, self.keys.as_slice());
+        let mut growth = 0;
+        let mut rest = self.keys.as_slice();
         while let Some((&[is_inserted, a, b, c, d], after)) = rest.split_first_chunk() {
             let key;
             (key, rest) = after.split_at(u32::from_ne_bytes([a, b, c, d]) as usize);

@@ -10,7 +10,8 @@ use super::row_set::RowSet;
 
 /// Applies changes whose keys ascend. Calls `note` with each key that is inserted (true) or removed.
 pub fn merge(set: &mut RowSet, changes: &[Change<'_>], note: impl FnMut(&[u8], bool)) {
-    let (mut merge, mut level) = (Merge { bytes: set.bytes, note }, Vec::new());
+    let mut merge = Merge { bytes: set.bytes, note };
+    let mut level = Vec::new();
     merge.node(&[], &set.root, changes, &mut level);
     *set = RowSet { root: root(level), bytes: merge.bytes };
 }
@@ -23,10 +24,10 @@ struct Merge<F> {
 
 impl<F: FnMut(&[u8], bool)> Merge<F> {
     /// Appends the nodes that replace `node` to `level`. `lower` is the separator before it.
-    fn node(
+    fn node<'a>(
         &mut self,
-        lower: &[u8],
-        node: &Node,
+        mut lower: &'a [u8],
+        node: &'a Node,
         mut changes: &[Change<'_>],
         level: &mut Vec<Sibling>,
     ) {
@@ -42,7 +43,7 @@ impl<F: FnMut(&[u8], bool)> Merge<F> {
                 }
             }
             Node::Branch(branch) => {
-                let (mut children, mut lower) = (Vec::new(), lower);
+                let mut children = Vec::new();
                 for (child, upper) in branch.children() {
                     let is_below = |(key, _): &Change<'_>| upper.is_none_or(|upper| *key < upper);
                     let own;

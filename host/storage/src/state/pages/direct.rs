@@ -72,7 +72,8 @@ impl<'a> DirectReader<'a> {
     }
 
     fn load(&mut self, number: u64) -> Option<Range<usize>> {
-        let (locations, slot) = (&self.file.0.block_index.locations, slot(number));
+        let locations = &self.file.0.block_index.locations;
+        let slot = slot(number);
         let known = lock(locations).get(slot).copied().flatten();
         if let Some((_, at)) = known.filter(|(known, _)| *known == number)
             && let Some(content) = self.read_block(number, at)
@@ -91,7 +92,8 @@ impl<'a> DirectReader<'a> {
 
     /// The only page that can hold a block, unless it is the last.
     fn find(&mut self, number: u64) -> Option<PageRef> {
-        let (mut at, mut is_last) = (self.root, true);
+        let mut at = self.root;
+        let mut is_last = true;
         // A branch takes the smallest page, and a block a larger one.
         while at.bytes == format::PAGE_BYTES {
             let branch = self.branch(at)?;

@@ -133,8 +133,8 @@ pub fn verify(page: &[u8], checksum: u64, tree: Tree) -> Option<Vec<Child<'_>>> 
             }
             let child = |n: usize| {
                 let key = if n < count { Some(keys.get(n)?) } else { None };
-                let (number, checksum) =
-                    (u64_at(page, numbers + 8 * n)?, u64_at(page, 8 + 16 * n)?);
+                let number = u64_at(page, numbers + 8 * n)?;
+                let checksum = u64_at(page, 8 + 16 * n)?;
                 Some(Child { key, page: PageRef::new(number, checksum, tree)? })
             };
             (0..=count).map(child).collect()
