@@ -4,12 +4,20 @@
 //! the inputs of the digest, and the formats that members write. The replicated state names the
 //! cluster's environment (`apply/machine/environment.rs` in the server).
 //!
-//! - A released environment never changes. New behaviour gets a new variant, and a method here that
-//!   callers test.
-//! - Every released environment stays supported. A cluster keeps its environment until an operator
-//!   finalises an upgrade, so the state and log of any earlier release may name one.
+//! Each has one row of [`Rules`]. Other code reads a value from that row, and never asks which
+//! environment it is.
+//!
+//! - A released environment never changes. All changes until the next release go into the row of
+//!   [`Environment::NEWEST`]; the first change after a release adds a row.
+//! - Every environment stays supported. A cluster keeps its environment until an operator finalises
+//!   an upgrade, so the state and log of any earlier build may name one.
+//! - A name is only an identifier. The order of environments is that of the variants.
 
 use std::fmt;
+
+use crate::limits::{
+    ENTRY_PREFIX_EVENTS, MODULE_EVENTS, MODULE_V1_PAGE_EVENTS, REMOVAL_EXTRA_BYTES, ROW_KEY_BYTES,
+};
 
 /// The CPU architecture of this binary. It determines the size of stack frames, and therefore the
 /// depth at which a guest overflows its stack.
@@ -24,25 +32,32 @@ pub enum Environment {
     V6,
     V7,
     V8,
+    V9,
 }
 
 impl Environment {
     /// Ordered from oldest to newest.
-    pub const ALL: [Self; 6] = [Self::V3, Self::V4, Self::V5, Self::V6, Self::V7, Self::V8];
+    pub const ALL: [Self; 7] =
+        [Self::V3, Self::V4, Self::V5, Self::V6, Self::V7, Self::V8, Self::V9];
     /// Also the environment of a state that names none.
     pub const OLDEST: Self = Self::ALL[0];
     pub const NEWEST: Self = Self::ALL[Self::ALL.len() - 1];
 
+    pub fn rules(self) -> &'static Rules {
+        match self {
+            Self::V3 => &V3,
+            Self::V4 => &V4,
+            Self::V5 => &V5,
+            Self::V6 => &V6,
+            Self::V7 => &V7,
+            Self::V8 => &V8,
+            Self::V9 => &V9,
+        }
+    }
+
     /// Its name in the log and in the state.
     pub fn name(self) -> &'static str {
-        match self {
-            Self::V3 => "wasmtime-48/3",
-            Self::V4 => "wasmtime-48/4",
-            Self::V5 => "wasmtime-48/5",
-            Self::V6 => "wasmtime-48/6",
-            Self::V7 => "wasmtime-48/7",
-            Self::V8 => "wasmtime-48/8",
-        }
+        self.rules().name
     }
 
     /// The names that this binary publishes in its membership record.
@@ -54,81 +69,6 @@ impl Environment {
     pub fn parse(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|environment| environment.name() == name)
     }
-
-    /// Whether digests and rows hold the codes of rejections and faults instead of their texts.
-    pub fn has_stable_codes(self) -> bool {
-        self >= Self::V4
-    }
-
-    /// Whether a module is activated with a failure policy.
-    pub fn has_failure_policies(self) -> bool {
-        self >= Self::V4
-    }
-
-    /// Whether all members must have the [`ARCHITECTURE`] that the state names.
-    pub fn pins_architecture(self) -> bool {
-        self >= Self::V4
-    }
-
-    /// Whether a member that allows uploads only because it listens on loopback defers to members
-    /// that deny them.
-    pub fn shares_upload_denial(self) -> bool {
-        self >= Self::V4
-    }
-
-    /// Whether there are modules of interface version 2, module settings and timers. A module of
-    /// any version then also sees revision 1, not 0, in a store that was never written to.
-    pub fn has_module_settings(self) -> bool {
-        self >= Self::V5
-    }
-
-    /// Whether members write state format 2. It changes the result of no entry.
-    pub fn has_state_format_2(self) -> bool {
-        self >= Self::V6
-    }
-
-    /// Whether fuel bounds a guest's time and the host's memory, and the guest alone decides at
-    /// which depth its stack overflows.
-    pub fn has_bounded_guests(self) -> bool {
-        self >= Self::V7
-    }
-
-    /// Whether one entry can delete any number of keys.
-    pub fn has_unlimited_deletes(self) -> bool {
-        self >= Self::V7
-    }
-
-    /// Whether `react` receives any number of changes, in pages. A reaction then also loses only
-    /// the part that the state machine rejects, where its request cannot fail.
-    pub fn has_complete_reactions(self) -> bool {
-        self >= Self::V7
-    }
-
-    /// Whether `admit` sees the deletes that the revocation of a lease causes.
-    pub fn admits_revocations(self) -> bool {
-        self >= Self::V7
-    }
-
-    /// Whether a module can be mounted at a key prefix.
-    pub fn has_mounts(self) -> bool {
-        self >= Self::V7
-    }
-
-    /// Whether a call can have a request ID.
-    pub fn has_request_ids(self) -> bool {
-        self >= Self::V7
-    }
-
-    /// Whether the activation of a new version sets the timer of the module's hook.
-    pub fn has_activation_hooks(self) -> bool {
-        self >= Self::V7
-    }
-
-    /// Whether the membership records replicas, zones and leader priorities. It changes the result
-    /// of no entry.
-    pub fn has_placement(self) -> bool {
-        self >= Self::V8
-    }
 }
 
 impl fmt::Display for Environment {
@@ -136,6 +76,235 @@ impl fmt::Display for Environment {
         f.write_str(self.name())
     }
 }
+
+/// The values of one environment. Those that all environments share are in [`crate::limits`].
+#[derive(Debug)]
+pub struct Rules {
+    name: &'static str,
+    /// The format that members write. It changes the result of no entry.
+    pub state_format: StateFormat,
+    /// Whether digests and rows hold the codes of rejections and faults instead of their texts.
+    pub has_stable_codes: bool,
+    /// Whether all members must have the [`ARCHITECTURE`] that the state names.
+    pub pins_architecture: bool,
+    /// Whether a member that allows uploads only because it listens on loopback defers to members
+    /// that deny them.
+    pub shares_upload_denial: bool,
+    /// Whether the membership records replicas, zones and leader priorities. It changes the result
+    /// of no entry.
+    pub has_placement: bool,
+    /// Whether the cluster records the identity of its history.
+    pub records_history: bool,
+    pub guests: GuestRules,
+    pub modules: ModuleRules,
+}
+
+/// How state machines and modules are compiled, charged and limited.
+#[derive(Debug)]
+pub struct GuestRules {
+    pub ruleset: Ruleset,
+    /// Whether an import stops at the first row that the guest's fuel, or a module's memory, does
+    /// not cover. Otherwise it does all its work first, so that another fault may take precedence.
+    pub imports_stop_at_limits: bool,
+    /// The fuel for a state machine's search of a table, whether or not it finds a row.
+    pub fuel_per_search: u64,
+    /// The fuel for each byte of the keys that it searches by.
+    pub fuel_per_search_byte: u64,
+    /// The fuel for a state machine's call of `answer.length`.
+    pub fuel_per_length_call: u64,
+    /// The fuel for each byte that a state machine logs.
+    pub fuel_per_log_byte: u64,
+    /// Whether each derived row that an entry removes raises its limits, so that one entry can
+    /// delete any number of keys.
+    pub removals_raise_limits: bool,
+    /// The longest key of a derived row.
+    pub derived_key_bytes: usize,
+    /// The events of one entry that may stand for all its rows under a prefix. With 0, state
+    /// machines are not offered compact outcomes.
+    pub prefix_events: usize,
+}
+
+/// What modules can do, and what they see of requests.
+#[derive(Debug)]
+pub struct ModuleRules {
+    /// The newest version of the module interface. Version 2 adds queries and timers.
+    pub interface_version: u32,
+    /// Whether a module is activated with a failure policy.
+    pub has_failure_policies: bool,
+    /// Whether a module's slot stores the operator's settings.
+    pub has_settings: bool,
+    /// Whether an entry checks its client's permissions before a module runs. Otherwise the API
+    /// lets only root call a module, and `admit` sees requests that the state machine will deny.
+    pub checks_permissions: bool,
+    /// Whether a request that the host cannot decode is rejected. Otherwise it bypasses the hooks.
+    pub rejects_undecodable_requests: bool,
+    /// The revision that a module sees in a store that was never written to.
+    pub empty_store_revision: u64,
+    /// Whether the previous values for `react` are read from the committed state. Each entry that
+    /// involves modules must then be committed alone.
+    pub reads_committed_state: bool,
+    /// `None` if a request is rejected when its changes do not fit in one call of `react`.
+    pub reaction_pages: Option<ReactionPages>,
+    /// Whether a reaction loses only the part that the state machine rejects, where its request
+    /// cannot fail. Otherwise all reactions to the request are lost.
+    pub isolates_reactions: bool,
+    /// Whether `admit` sees the deletes that the revocation of a lease causes.
+    pub admits_revocations: bool,
+    /// Whether a module can be mounted at a key prefix.
+    pub has_mounts: bool,
+    /// Whether a call can have a request ID.
+    pub has_request_ids: bool,
+    /// Whether the activation of a new version sets the timer of the module's hook.
+    pub has_activation_hooks: bool,
+}
+
+impl ModuleRules {
+    /// Whether modules of interface version 2 can run, with their queries and timers.
+    pub fn has_version_2(&self) -> bool {
+        self.interface_version >= 2
+    }
+}
+
+/// The number of changed keys in one call of `react`.
+#[derive(Debug, Clone, Copy)]
+pub struct ReactionPages {
+    pub keys: usize,
+    /// If there are several pages, and a module of interface version 1 reacts.
+    pub keys_for_version_1: usize,
+}
+
+/// The prices of instructions and the instrumentation. Both are part of a guest's native code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ruleset {
+    Original,
+    /// Fuel bounds a guest's time, and the guest alone decides at which depth its stack overflows.
+    Bounded,
+}
+
+impl Ruleset {
+    /// In the order of their discriminants.
+    pub const ALL: [Self; 2] = [Self::Original, Self::Bounded];
+
+    pub fn of(environment: Environment) -> Self {
+        environment.rules().guests.ruleset
+    }
+}
+
+/// The format of the state file. It is the version of the applied state, so a binary that lacks it
+/// rejects both the file and snapshots of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum StateFormat {
+    #[default]
+    V1 = 1,
+    /// Adds blocks for large values, and saved derived tables. Rows of format 1 stay valid.
+    V2 = 2,
+}
+
+impl StateFormat {
+    pub fn of(environment: Environment) -> Self {
+        environment.rules().state_format
+    }
+}
+
+/// Released in bc53c25.
+const V3: Rules = Rules {
+    name: "wasmtime-48/3",
+    state_format: StateFormat::V1,
+    has_stable_codes: false,
+    pins_architecture: false,
+    shares_upload_denial: false,
+    has_placement: false,
+    records_history: false,
+    guests: GuestRules {
+        ruleset: Ruleset::Original,
+        imports_stop_at_limits: false,
+        fuel_per_search: 0,
+        fuel_per_search_byte: 0,
+        fuel_per_length_call: 0,
+        fuel_per_log_byte: 0,
+        removals_raise_limits: false,
+        derived_key_bytes: ROW_KEY_BYTES,
+        prefix_events: 0,
+    },
+    modules: ModuleRules {
+        interface_version: 1,
+        has_failure_policies: false,
+        has_settings: false,
+        checks_permissions: false,
+        rejects_undecodable_requests: false,
+        empty_store_revision: 0,
+        reads_committed_state: true,
+        reaction_pages: None,
+        isolates_reactions: false,
+        admits_revocations: false,
+        has_mounts: false,
+        has_request_ids: false,
+        has_activation_hooks: false,
+    },
+};
+
+/// Released in b683fc35.
+const V6: Rules = Rules {
+    name: "wasmtime-48/6",
+    state_format: StateFormat::V2,
+    has_stable_codes: true,
+    pins_architecture: true,
+    shares_upload_denial: true,
+    modules: ModuleRules {
+        interface_version: 2,
+        has_failure_policies: true,
+        has_settings: true,
+        checks_permissions: true,
+        rejects_undecodable_requests: true,
+        empty_store_revision: 1,
+        reads_committed_state: false,
+        ..V3.modules
+    },
+    ..V3
+};
+
+/// Released in 3edd068c.
+const V8: Rules = Rules {
+    name: "wasmtime-48/8",
+    has_placement: true,
+    guests: GuestRules {
+        ruleset: Ruleset::Bounded,
+        imports_stop_at_limits: true,
+        fuel_per_search: 1_000,
+        fuel_per_search_byte: 1,
+        fuel_per_length_call: 500,
+        fuel_per_log_byte: 1,
+        removals_raise_limits: true,
+        derived_key_bytes: 2 * ROW_KEY_BYTES + REMOVAL_EXTRA_BYTES,
+        prefix_events: ENTRY_PREFIX_EVENTS,
+    },
+    modules: ModuleRules {
+        reaction_pages: Some(ReactionPages {
+            keys: MODULE_EVENTS,
+            keys_for_version_1: MODULE_V1_PAGE_EVENTS,
+        }),
+        isolates_reactions: true,
+        admits_revocations: true,
+        has_mounts: true,
+        has_request_ids: true,
+        has_activation_hooks: true,
+        ..V6.modules
+    },
+    ..V6
+};
+
+/// Not released yet.
+const V9: Rules = Rules { name: "instar/9", records_history: true, ..V8 };
+
+// Only builds between two releases created clusters in these. Each value is that of the release
+// before or after, so they need no code of their own.
+const V4: Rules = Rules {
+    name: "wasmtime-48/4",
+    modules: ModuleRules { has_failure_policies: true, ..V3.modules },
+    ..V5
+};
+const V5: Rules = Rules { name: "wasmtime-48/5", state_format: StateFormat::V1, ..V6 };
+const V7: Rules = Rules { name: "wasmtime-48/7", has_placement: false, ..V8 };
 
 /// Why this binary cannot run a cluster's state.
 #[derive(Debug, thiserror::Error)]
@@ -169,11 +338,68 @@ pub fn check_support(environment: &str, architecture: &str) -> Result<(), Unsupp
 mod tests {
     use super::*;
 
-    /// A name is added here when it is released, and is never removed.
+    /// A name is never removed: data may hold it.
     #[test]
-    fn every_released_environment_is_supported() {
-        for name in ["wasmtime-48/3", "wasmtime-48/4", "wasmtime-48/5", "wasmtime-48/6"] {
-            assert_eq!(Environment::parse(name).map(Environment::name), Some(name));
-        }
+    fn environments_keep_their_names_and_order() {
+        let earlier = (3..=8).map(|number| format!("wasmtime-48/{number}"));
+        let names: Vec<_> = earlier.chain(["instar/9".to_owned()]).collect();
+        assert_eq!(Environment::supported_names(), names);
+        let parsed: Vec<_> = names.iter().filter_map(|name| Environment::parse(name)).collect();
+        assert_eq!(parsed, Environment::ALL);
+        assert!(parsed.is_sorted());
+    }
+
+    /// The rows build on each other, so an edit of one can change others.
+    #[test]
+    fn each_rule_holds_from_the_environment_that_introduced_it() {
+        let since = |first: Environment, hold: &[fn(&Rules) -> bool]| {
+            for environment in Environment::ALL {
+                let found: Vec<_> = hold.iter().map(|holds| holds(environment.rules())).collect();
+                assert_eq!(found, vec![environment >= first; hold.len()], "{environment}");
+            }
+        };
+        since(
+            Environment::V4,
+            &[
+                |it| it.has_stable_codes,
+                |it| it.pins_architecture,
+                |it| it.shares_upload_denial,
+                |it| it.modules.has_failure_policies,
+            ],
+        );
+        since(
+            Environment::V5,
+            &[
+                |it| it.modules.has_version_2(),
+                |it| it.modules.has_settings,
+                |it| it.modules.checks_permissions,
+                |it| it.modules.rejects_undecodable_requests,
+                |it| it.modules.empty_store_revision == 1,
+                |it| !it.modules.reads_committed_state,
+            ],
+        );
+        since(Environment::V6, &[|it| it.state_format == StateFormat::V2]);
+        since(
+            Environment::V7,
+            &[
+                |it| it.guests.ruleset == Ruleset::Bounded,
+                |it| it.guests.imports_stop_at_limits,
+                |it| it.guests.fuel_per_search == 1_000,
+                |it| it.guests.fuel_per_search_byte == 1,
+                |it| it.guests.fuel_per_length_call == 500,
+                |it| it.guests.fuel_per_log_byte == 1,
+                |it| it.guests.removals_raise_limits,
+                |it| it.guests.derived_key_bytes == (16 << 20) + 64,
+                |it| it.guests.prefix_events == 16,
+                |it| it.modules.reaction_pages.is_some(),
+                |it| it.modules.isolates_reactions,
+                |it| it.modules.admits_revocations,
+                |it| it.modules.has_mounts,
+                |it| it.modules.has_request_ids,
+                |it| it.modules.has_activation_hooks,
+            ],
+        );
+        since(Environment::V8, &[|it| it.has_placement]);
+        since(Environment::V9, &[|it| it.records_history]);
     }
 }

@@ -7,7 +7,10 @@ pub mod limits;
 pub mod logging;
 mod settings;
 
-pub use environment::{ARCHITECTURE, Environment, Unsupported, check_support};
+pub use environment::{
+    ARCHITECTURE, Environment, GuestRules, ModuleRules, ReactionPages, Rules, Ruleset, StateFormat,
+    Unsupported, check_support,
+};
 pub use settings::*;
 
 /// The Wasm custom section whose content replaces the name that a module gives itself.

@@ -5,6 +5,7 @@
 //! applied state are one transaction. Whether an entry causes a switch depends only on the log,
 //! never on batch boundaries.
 
+use instar_config::Ruleset;
 use instar_env::RarePath;
 use instar_storage::Overlay;
 use proto::instar::log::host_command::Kind;
@@ -56,7 +57,7 @@ fn check_code(
     overlay: &Overlay,
 ) -> Result<Result<(), Rejection>, ApplyFailure> {
     let slots = host_table::slots(overlay)?;
-    if !environment::of(&slots).has_bounded_guests() {
+    if Ruleset::of(environment::of(&slots)) == Ruleset::Original {
         return Ok(Ok(()));
     }
     environment::check(&slots)?;

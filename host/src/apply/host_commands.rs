@@ -5,8 +5,8 @@
 //! switches machines when it commits their writes.
 //!
 //! A binary rejects a command that it does not know, and diverges from the members that know it. A
-//! new command, or new behaviour of an existing one, therefore needs a new `Environment`, and must
-//! not take effect until the cluster has moved to it (`machine::environment`).
+//! new command, or new behaviour of an existing one, therefore needs a value in the environment's
+//! `Rules`, and must not take effect until the cluster has moved to it (`machine::environment`).
 
 use bytes::Bytes;
 use instar_storage::{Overlay, StorageError};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use instar_config::{Environment, logging};
+use instar_config::logging;
 use tokio::sync::Notify;
 
 use super::peer_service::PeerHandler;
@@ -38,7 +38,7 @@ impl Publisher {
             let (membership, environment) = (status.members.latest(), self.handler.environment());
             let known = membership.get_node(&own_id).map(Member::attributes);
             let mut own = self.own.clone();
-            if !environment.is_some_and(Environment::has_placement) {
+            if !environment.is_some_and(|it| it.rules().has_placement) {
                 own.placement = known.map(|it| it.placement.clone()).unwrap_or_default();
             }
             if !known.is_some_and(|known| has_identity(known, &own)) {

@@ -15,7 +15,7 @@ use instar_storage::StorageError;
 
 /// The guest trapped, exceeded a limit, or violated its WIT interface. The kind is the same on
 /// every replica. So is the text, which must not be reworded while an environment without
-/// [`Environment::has_stable_codes`] is supported.
+/// [`instar_config::Rules::has_stable_codes`] is supported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
     kind: FaultKind,
@@ -156,7 +156,7 @@ impl Fault {
 
     /// The form in which the fault is stored in replicated state.
     pub fn stored(&self, environment: Environment) -> &str {
-        if environment.has_stable_codes() { self.kind.code() } else { &self.reason }
+        if environment.rules().has_stable_codes { self.kind.code() } else { &self.reason }
     }
 
     /// Converts a value from [`Self::stored`] to readable text. Anything that is not a code is

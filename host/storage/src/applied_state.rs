@@ -1,7 +1,7 @@
 //! The applied state (etcd: consistent index), which is committed atomically with the tables.
 
 use bytes::Bytes;
-use instar_config::Environment;
+pub use instar_config::StateFormat;
 
 /// The ID of an applied log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -10,23 +10,6 @@ pub struct AppliedId {
     /// The member that was leader when the entry was proposed.
     pub leader_id: u64,
     pub index: u64,
-}
-
-/// The format of the state file. It is the version of the applied state, so a binary that lacks it
-/// rejects both the file and snapshots of it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum StateFormat {
-    #[default]
-    V1 = 1,
-    /// Adds blocks for large values, and saved derived tables. Rows of format 1 stay valid.
-    V2 = 2,
-}
-
-impl StateFormat {
-    /// The format that members write in an environment.
-    pub fn of(environment: Environment) -> Self {
-        if environment.has_state_format_2() { Self::V2 } else { Self::V1 }
-    }
 }
 
 /// The position of the state in the log. It is written in the same transaction as the rows that it

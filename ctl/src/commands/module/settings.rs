@@ -129,10 +129,12 @@ pub(super) async fn check_supported(client: &Client) -> Result<(), Failure> {
         status => status?,
     };
     // An environment that this binary does not know is a later one.
-    match Environment::parse(&status.environment).is_none_or(Environment::has_module_settings) {
-        true => Ok(()),
-        false => Err(unsupported().with_hint(UPGRADE)),
+    if let Some(environment) = Environment::parse(&status.environment)
+        && !environment.rules().modules.has_settings
+    {
+        return Err(unsupported().with_hint(UPGRADE));
     }
+    Ok(())
 }
 
 /// Fails if the response to a change shows that the server ignored the settings.

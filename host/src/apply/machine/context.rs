@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use instar_config::Environment;
+use instar_config::{Environment, ModuleRules};
 use instar_storage::host_table::digest_name;
 use instar_storage::{State, View};
 use proto::instar::log::Slots;
@@ -31,6 +31,10 @@ impl MachineContext<'_> {
     /// The environment of the next entry.
     pub fn environment(&self) -> Environment {
         environment::of(self.slots)
+    }
+
+    pub fn module_rules(&self) -> &'static ModuleRules {
+        &self.environment().rules().modules
     }
 
     /// The machine that is active under `slots`. Before the first activation they name none, and

@@ -48,13 +48,13 @@ pub fn common(membership: &StoredMembership) -> Vec<String> {
 
 /// Whether the state names its environment, and its architecture where that environment needs one.
 pub fn is_settled(slots: &pb::Slots) -> bool {
-    let lacks_architecture = of(slots).pins_architecture() && slots.architecture.is_empty();
+    let lacks_architecture = of(slots).rules().pins_architecture && slots.architecture.is_empty();
     !slots.environment.is_empty() && !lacks_architecture
 }
 
 /// The command that moves a state to an environment, on this member's architecture.
 pub fn command(slots: &pb::Slots, target: Environment) -> pb::Settle {
-    let architecture = if target.pins_architecture() { ARCHITECTURE } else { "" };
+    let architecture = if target.rules().pins_architecture { ARCHITECTURE } else { "" };
     pb::Settle {
         environment: target.to_string(),
         expected: slots.environment.clone(),
@@ -96,7 +96,7 @@ pub fn settle(
         return Err(reject(FAILED_PRECONDITION, message).into());
     }
     slots.environment = settle.environment.clone();
-    if slots.architecture.is_empty() && target.is_some_and(Environment::pins_architecture) {
+    if slots.architecture.is_empty() && target.is_some_and(|it| it.rules().pins_architecture) {
         slots.architecture = settle.architecture.clone();
     }
     Ok(write_slots(overlay, &slots)?)

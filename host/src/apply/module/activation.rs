@@ -31,7 +31,7 @@ pub(crate) fn complete(
     if let Err(rejection) = ActiveModule::load(overlay, context.registry, slot)? {
         return Ok(Err(rejection));
     }
-    if is_new_version && context.environment().has_activation_hooks() {
+    if is_new_version && context.module_rules().has_activation_hooks {
         // Without a hook, the steps that the previous version has left are cancelled.
         let timer = has_hook.then(|| Timer { after_ms: 0, every_ms: 0, payload: Bytes::new() });
         timers::write(overlay, name, (HOOK_TIMER.into(), timer), view.applied_state().time_ms)?;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
-use instar_config::Environment;
+use instar_config::{Environment, ModuleRules};
 use instar_env::thread;
 use instar_storage::host_table::HOST_TABLE;
 use instar_storage::{Overlay, StorageError, Tables};
@@ -98,8 +98,8 @@ impl ActiveModules {
         Self::load(overlay, registry).map(Some)
     }
 
-    fn has_module_settings(&self) -> bool {
-        self.environment.is_some_and(Environment::has_module_settings)
+    fn rules(&self) -> &'static ModuleRules {
+        &self.environment.unwrap_or(Environment::OLDEST).rules().modules
     }
 
     pub(crate) fn mounts(&self) -> &Mounts {
@@ -143,7 +143,7 @@ impl ActiveModules {
         if command.for_host {
             return match kind_of(command)? {
                 Kind::CallModule(call) => Some(Work::Call(call)),
-                Kind::FireTimer(timer) if self.has_module_settings() => Some(Work::Timer(timer)),
+                Kind::FireTimer(timer) if self.rules().has_version_2() => Some(Work::Timer(timer)),
                 _ => None,
             };
         }
@@ -163,9 +163,9 @@ impl ActiveModules {
                 return Some(Work::Mounted(command.request.clone()));
             }
             Effects::Nothing => false,
-            Effects::Unknown => self.has_module_settings(),
+            Effects::Unknown => self.rules().rejects_undecodable_requests,
             Effects::OfLeases { is_expiry } => {
-                let is_admitted = self.environment.is_some_and(Environment::admits_revocations);
+                let is_admitted = self.rules().admits_revocations;
                 (is_watched && is_admitted && !is_expiry) || self.reacting().next().is_some()
             }
             Effects::Operations(requested) => {

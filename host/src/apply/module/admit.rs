@@ -9,7 +9,6 @@ use super::active::{ActiveModule, ActiveModules};
 use super::entry::{EntryContext, Stop, check_bytes, check_count};
 use super::kv_access::{self, Effects, Requested, effects, touched};
 use super::reader::ReadMode;
-use crate::apply::auth_state;
 use crate::apply::command::{INVALID_ARGUMENT, reject};
 use crate::runtime::{Hook, LocalFailure, Operation, Rejection};
 
@@ -91,7 +90,7 @@ pub(super) fn revoked_keys(
     author: Option<&str>,
 ) -> Result<Vec<Bytes>, Stop> {
     let modules: Vec<_> = admitting(entry.modules, author).collect();
-    if modules.is_empty() || !entry.environment().admits_revocations() {
+    if modules.is_empty() || !entry.rules().admits_revocations {
         return Ok(Vec::new());
     }
     let outcome = entry.draft.steps.last().ok_or(LocalFailure::Broken)?;
@@ -155,8 +154,7 @@ pub(super) fn check_permission(
     entry: &mut EntryContext<'_, '_>,
     request: &Bytes,
 ) -> Result<(), Stop> {
-    let tables = entry.draft.tables()?;
-    if !entry.has_module_settings() || !auth_state::is_enabled_in(tables.base(), &**tables)? {
+    if !entry.checks_permissions()? {
         return Ok(());
     }
     let check = kv_access::permission_check(request).ok_or_else(not_inspectable)?;

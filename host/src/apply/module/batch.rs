@@ -31,7 +31,7 @@ pub(crate) fn execute(
     // Version 1 modules read the committed view, and a rollback must be committed before the next
     // entry.
     let is_alone = context.slots.on_probation
-        || !context.environment().has_module_settings()
+        || context.module_rules().reads_committed_state
         || modules.iter().any(ActiveModule::is_version_1);
     let mut time_ms = context.view().applied_state().time_ms;
     let (mut draft, mut rest) = (Draft::new(context), entries);

@@ -8,18 +8,19 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_config::limits::{MODULE_EVENT_BYTES, MODULE_EVENTS, MODULE_FUEL};
+use instar_config::limits::{MODULE_EVENT_BYTES, MODULE_FUEL};
 
+use super::active::ActiveModule;
 use super::entry::{EntryContext, Stop, check_bytes, check_count};
 use super::kv_access::{Touched, touched};
 use super::reader::{MachineReader, ReadMode};
-use crate::runtime::{LocalFailure, QueryError, Read, StateReader, TouchedKey};
+use crate::runtime::{KeyValue, LocalFailure, QueryError, Read, StateReader, TouchedKey};
 
 /// The changes to keys that reacting modules cover.
 pub(super) enum Changed {
     Nothing,
     OnePage(Page),
-    Pages(Changes),
+    Pages { changes: Changes, keys_per_page: usize },
 }
 
 pub(super) struct Changes {
@@ -34,8 +35,6 @@ pub(super) struct Page {
     pub events: Arc<BTreeMap<Bytes, TouchedKey>>,
     /// The first key of the next page.
     pub next: Option<Bytes>,
-    /// The size of the events, and of the first one that did not fit.
-    bytes: usize,
 }
 
 /// `revision` is the one before the step. Rejects several pages in an environment without them.
@@ -46,25 +45,28 @@ pub(super) fn of_last_step(entry: &EntryContext<'_, '_>, revision: u64) -> Resul
     }
     let outcome = entry.draft.steps.last().ok_or(LocalFailure::Broken)?;
     let mut keys = touched(entry.draft.tables()?, outcome)?;
-    let trusts_versions = entry.has_module_settings() && keys.len() == outcome.events.len();
+    let rules = entry.rules();
+    let trusts_versions = !rules.reads_committed_state && keys.len() == outcome.events.len();
     keys.retain(|key, _| modules.reacting().any(|it| it.covers(key)));
-    let has_pages = entry.environment().has_complete_reactions();
-    if !has_pages {
-        check_count(keys.len())?;
-    }
     let changes = Changes { keys: Arc::new(keys), revision, trusts_versions };
-    if changes.keys.len() > MODULE_EVENTS {
-        return Ok(Changed::Pages(changes));
+    let Some(pages) = rules.reaction_pages else {
+        return Ok(Changed::of_only_page(changes.only_page(entry)?));
+    };
+    if changes.keys.len() <= pages.keys {
+        let page = changes.page(entry, b"", pages.keys)?;
+        if page.next.is_none() {
+            return Ok(Changed::of_only_page(page));
+        }
     }
-    let page = changes.page(entry, b"", MODULE_EVENTS)?;
-    if !has_pages {
-        check_bytes(page.bytes)?;
+    let has_version_1 = modules.reacting().any(ActiveModule::is_version_1);
+    let keys_per_page = if has_version_1 { pages.keys_for_version_1 } else { pages.keys };
+    Ok(Changed::Pages { changes, keys_per_page })
+}
+
+impl Changed {
+    fn of_only_page(page: Page) -> Self {
+        if page.events.is_empty() { Changed::Nothing } else { Changed::OnePage(page) }
     }
-    Ok(match page.next {
-        Some(_) => Changed::Pages(changes),
-        None if page.events.is_empty() => Changed::Nothing,
-        None => Changed::OnePage(page),
-    })
 }
 
 impl Changes {
@@ -75,35 +77,64 @@ impl Changes {
         from: &[u8],
         limit: usize,
     ) -> Result<Page, Stop> {
-        let revision = self.revision;
-        let mut reader: Box<dyn StateReader> = match entry.has_module_settings() {
-            true => Box::new(MachineReader { revision, ..entry.reader(ReadMode::Before(None))? }),
-            false => Box::new(entry.reader_of(entry.draft.context.view(), ReadMode::Metered)?),
-        };
-        let (mut events, mut next, mut bytes) = (BTreeMap::new(), None, 0);
+        let mut reader = self.reader(entry)?;
+        let mut events = BTreeMap::new();
+        let mut bytes = 0;
         for (key, current) in self.keys.range::<[u8], _>((Bound::Included(from), Bound::Unbounded))
         {
-            let is_new = self.trusts_versions && current.as_ref().is_some_and(|kv| kv.version == 1);
-            let previous = match is_new {
-                true => None,
-                false => {
-                    let read = reader.range(Read::key(key), MODULE_FUEL);
-                    read.map_err(|error| QueryError::Failed(error.into_failure()))?.0.pop()
-                }
-            };
-            let values = current.iter().chain(&previous).map(|kv| kv.value.len());
-            bytes += key.len() + values.sum::<usize>();
+            let event = self.event(&mut *reader, key, current.as_ref())?;
+            bytes += event_bytes(&event);
             if events.len() == limit || (bytes > MODULE_EVENT_BYTES && !events.is_empty()) {
-                next = Some(key.clone());
-                break;
+                return Ok(Page { events: Arc::new(events), next: Some(key.clone()) });
             }
-            let event = TouchedKey { key: key.clone(), current: current.clone(), previous };
             events.insert(key.clone(), event);
-            // Earlier environments read no further, so a fault there is not part of their result.
-            if bytes > MODULE_EVENT_BYTES && !entry.environment().has_complete_reactions() {
-                break;
-            }
         }
-        Ok(Page { events: Arc::new(events), next, bytes })
+        Ok(Page { events: Arc::new(events), next: None })
     }
+
+    /// All changes, in an environment without pages. It rejects the request at the first change
+    /// that does not fit, so a fault in reading a later one is not part of the result.
+    fn only_page(&self, entry: &EntryContext<'_, '_>) -> Result<Page, Stop> {
+        check_count(self.keys.len())?;
+        let mut reader = self.reader(entry)?;
+        let mut events = BTreeMap::new();
+        let mut bytes = 0;
+        for (key, current) in self.keys.iter() {
+            let event = self.event(&mut *reader, key, current.as_ref())?;
+            bytes += event_bytes(&event);
+            check_bytes(bytes)?;
+            events.insert(key.clone(), event);
+        }
+        Ok(Page { events: Arc::new(events), next: None })
+    }
+
+    /// A reader of the state before the changes.
+    fn reader(&self, entry: &EntryContext<'_, '_>) -> Result<Box<dyn StateReader>, Stop> {
+        if entry.rules().reads_committed_state {
+            return Ok(Box::new(entry.reader_of(entry.draft.context.view(), ReadMode::Metered)?));
+        }
+        let latest = entry.reader(ReadMode::Before(None))?;
+        Ok(Box::new(MachineReader { revision: self.revision, ..latest }))
+    }
+
+    fn event(
+        &self,
+        reader: &mut dyn StateReader,
+        key: &Bytes,
+        current: Option<&KeyValue>,
+    ) -> Result<TouchedKey, Stop> {
+        let is_new = self.trusts_versions && current.is_some_and(|kv| kv.version == 1);
+        let previous = if is_new {
+            None
+        } else {
+            let read = reader.range(Read::key(key), MODULE_FUEL);
+            read.map_err(|error| QueryError::Failed(error.into_failure()))?.0.pop()
+        };
+        Ok(TouchedKey { key: key.clone(), current: current.cloned(), previous })
+    }
+}
+
+fn event_bytes(event: &TouchedKey) -> usize {
+    let values = event.current.iter().chain(&event.previous).map(|kv| kv.value.len());
+    event.key.len() + values.sum::<usize>()
 }

@@ -130,12 +130,14 @@ pub(crate) fn activate(
     }
     let before = slots.iter().find(|slot| slot.name == *name);
     let environment = environment::of(&host_table::slots(overlay)?);
-    let changes = activate.settings.as_ref().filter(|_| environment.has_module_settings());
+    let rules = &environment.rules().modules;
+    let changes = if rules.has_settings { activate.settings.as_ref() } else { None };
     let settings =
         settings::merge(before.and_then(|it| it.settings.clone()), changes, environment)?;
-    let policy = match environment.has_failure_policies() {
-        true => policy_after(activate, before),
-        false => FailurePolicy::Unspecified,
+    let policy = if rules.has_failure_policies {
+        policy_after(activate, before)
+    } else {
+        FailurePolicy::Unspecified
     };
     let slot = pb::ModuleSlot {
         name: name.clone(),
@@ -165,7 +167,7 @@ pub(crate) fn configure(
     overlay: &mut Overlay,
 ) -> Result<(), Failed> {
     let environment = environment::of(&host_table::slots(overlay)?);
-    if !environment.has_module_settings() {
+    if !environment.rules().modules.has_settings {
         return Err(command::unknown_command().into());
     }
     let slot = module_slot(overlay, &configure.name)?.filter(|slot| !slot.removing);

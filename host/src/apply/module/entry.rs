@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_config::{Environment, limits};
+use instar_config::{Environment, ModuleRules, limits};
 use instar_storage::{Overlay, StorageError, Tables};
 use proto::instar::log as pb;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
@@ -16,6 +16,7 @@ use super::commands::{self, after_failure, write_slot};
 use super::draft::{Checkpoint, Draft};
 use super::reader::{MachineReader, Origin, ReadMode, SharedQuerier};
 use super::timers;
+use crate::apply::auth_state;
 use crate::apply::command::{Failed, INTERNAL, RESOURCE_EXHAUSTED, reject};
 use crate::apply::failure::ApplyFailure;
 use crate::runtime::{
@@ -176,13 +177,19 @@ impl<'a, 'b> EntryContext<'a, 'b> {
         self.draft.context.environment()
     }
 
-    pub fn has_module_settings(&self) -> bool {
-        self.environment().has_module_settings()
+    pub fn rules(&self) -> &'static ModuleRules {
+        self.draft.context.module_rules()
+    }
+
+    /// Whether the client's permissions must be checked before a module runs.
+    pub fn checks_permissions(&self) -> Result<bool, Stop> {
+        let tables = self.draft.tables()?;
+        Ok(self.rules().checks_permissions && auth_state::is_enabled_in(tables.base(), &**tables)?)
     }
 
     /// The revision that clients would be told now.
     pub fn revision(&self) -> u64 {
-        self.draft.revision.max(self.has_module_settings().into())
+        self.draft.revision.max(self.rules().empty_store_revision)
     }
 
     /// Runs one step of the machine, and returns its response.

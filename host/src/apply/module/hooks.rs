@@ -45,7 +45,7 @@ pub(super) fn apply_request(
     }
     let changed = changes::of_last_step(entry, revision);
     if entry.ends_leases
-        && matches!(changed, Ok(Changed::Pages(_)) | Err(Stop::Rejected(_)))
+        && matches!(changed, Ok(Changed::Pages { .. }) | Err(Stop::Rejected(_)))
         && let Some(fewer) = kv_access::with_fewer_leases(request, &body, is_retry)
     {
         entry.draft.roll_back(before)?;

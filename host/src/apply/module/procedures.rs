@@ -19,7 +19,6 @@ use super::reader::ReadMode;
 use super::request_ids::Request;
 use super::target::Target;
 use super::{permissions, timers};
-use crate::apply::auth_state;
 use crate::apply::command::{FAILED_PRECONDITION, reject};
 use crate::runtime::{Hook, Written};
 
@@ -41,19 +40,16 @@ pub(super) fn enabled<'a>(
 /// Executes a client's call, and returns the module's result.
 pub(super) fn call(entry: &mut EntryContext<'_, '_>, call: &pb::CallModule) -> Result<Bytes, Stop> {
     let pb::CallModule { name, procedure, argument, identity } = call;
-    // In older environments the API admits only root.
-    let tables = entry.draft.tables()?;
-    let roles =
-        match entry.has_module_settings() && auth_state::is_enabled_in(tables.base(), &**tables)? {
-            true => {
-                Some(permissions::roles(&entry.reader(ReadMode::Before(None))?, identity.as_ref())?)
-            }
-            false => None,
-        };
+    let roles = if entry.checks_permissions()? {
+        Some(permissions::roles(&entry.reader(ReadMode::Before(None))?, identity.as_ref())?)
+    } else {
+        None
+    };
     let module = enabled(entry, name)?;
-    let target = match entry.environment().has_request_ids() {
-        true => Target::parse(procedure.as_bytes())?,
-        false => Target { procedure, request_id: None },
+    let target = if entry.rules().has_request_ids {
+        Target::parse(procedure.as_bytes())?
+    } else {
+        Target { procedure, request_id: None }
     };
     if let Some(roles) = roles {
         permissions::check(&roles, &module.settings, target.procedure)?;

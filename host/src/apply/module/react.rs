@@ -8,9 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_config::limits::{
-    ENTRY_WRITE_BYTES, MODULE_EVENTS, MODULE_REACTION_BYTES, MODULE_V1_PAGE_EVENTS,
-};
+use instar_config::limits::{ENTRY_WRITE_BYTES, MODULE_REACTION_BYTES};
 
 use super::active::ActiveModule;
 use super::changes::{Changed, Changes, Page};
@@ -61,10 +59,12 @@ impl<'a> Reactions<'a> {
         match changed {
             Changed::Nothing => {}
             Changed::OnePage(page) => reactions.add_page(entry, &page, None, revision)?,
-            Changed::Pages(changes) => match reactions.add_pages(entry, &changes, revision) {
-                Err(Stop::Rejected(it)) if entry.ends_leases => log_missed_reaction(&it),
-                result => result?,
-            },
+            Changed::Pages { changes, keys_per_page } => {
+                match reactions.add_pages(entry, &changes, keys_per_page, revision) {
+                    Err(Stop::Rejected(it)) if entry.ends_leases => log_missed_reaction(&it),
+                    result => result?,
+                }
+            }
         }
         Ok(reactions)
     }
@@ -73,16 +73,13 @@ impl<'a> Reactions<'a> {
         &mut self,
         entry: &mut EntryContext<'a, '_>,
         changes: &Changes,
+        keys_per_page: usize,
         revision: u64,
     ) -> Result<(), Stop> {
-        let limit = match entry.modules.reacting().any(ActiveModule::is_version_1) {
-            true => MODULE_V1_PAGE_EVENTS,
-            false => MODULE_EVENTS,
-        };
         self.are_stored = true;
         let mut next = Some(Bytes::new());
         while let Some(from) = next {
-            let page = changes.page(entry, &from, limit)?;
+            let page = changes.page(entry, &from, keys_per_page)?;
             entry.renew_fuel();
             self.add_page(entry, &page, Some((&changes.keys, &from)), revision)?;
             next = page.next;
@@ -181,7 +178,7 @@ impl<'a> Reactions<'a> {
             }
             return Ok(body);
         }
-        let isolates_modules = entry.environment().has_complete_reactions();
+        let isolates_modules = entry.rules().isolates_reactions;
         let mut attempt = |reactions: &[&Reaction<'_>]| {
             entry.draft.roll_back(before)?;
             match apply_with(entry, request, reactions) {
@@ -257,7 +254,7 @@ impl Reaction<'_> {
             let before = entry.draft.checkpoint()?;
             match entry.run_machine(kv_access::lease_grant(*id, *ttl_s)) {
                 Err(Stop::RejectedByMachine(Rejection { message, .. }))
-                    if entry.environment().has_complete_reactions() =>
+                    if entry.rules().isolates_reactions =>
                 {
                     entry.draft.roll_back(before)?;
                     let text = format!("dropped a lease of `react`, and its keys: {message}");

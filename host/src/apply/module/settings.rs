@@ -48,8 +48,10 @@ pub(super) fn merge(
     environment: Environment,
 ) -> Result<Option<ModuleSettings>, Rejection> {
     let Some(mut changes) = changes.cloned() else { return Ok(stored) };
-    // Members that run an older binary do not see the field.
-    changes.mount.take_if(|_| !environment.has_mounts());
+    if !environment.rules().modules.has_mounts {
+        // Members that run an older binary do not see the field.
+        changes.mount = None;
+    }
     check(&changes)?;
     let stored = stored.unwrap_or_default();
     let budget = |changed: Option<u64>, stored| changed.or(stored).filter(|it| *it != 0);

@@ -62,7 +62,8 @@ pub fn check_module_settings(
         settings::check_for_version_1(changes)?;
     }
     let environment = environment_of(&**view)?;
-    if changes.is_some_and(|it| it.mount.is_some()) && !environment.has_mounts() {
+    let rules = &environment.rules().modules;
+    if changes.is_some_and(|it| it.mount.is_some()) && !rules.has_mounts {
         let message = "mounts need a finalised upgrade: run `instarctl upgrade finalise`";
         return Err(reject(FAILED_PRECONDITION, message).into());
     }
@@ -73,7 +74,7 @@ pub fn check_module_settings(
     let prefixes: Vec<Prefix> = ask((view, registry), &code, grants, PREFIXES_QUERY)?;
     prefixes.iter().try_for_each(|prefix| check_prefix(&description.name, prefix, grants))?;
     let checked: Checked = ask((view, registry), &code, grants, DESCRIBE_QUERY)?;
-    if checked.has_activation_hook && !environment.has_activation_hooks() {
+    if checked.has_activation_hook && !rules.has_activation_hooks {
         let message = "this module has an activation hook, which needs a finalised upgrade: run \
                        `instarctl upgrade finalise`";
         return Err(reject(FAILED_PRECONDITION, message).into());

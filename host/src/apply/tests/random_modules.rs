@@ -209,7 +209,7 @@ impl Run {
 
     fn step(&mut self) -> Step {
         let random = &mut self.members.random;
-        let which = match self.environment.has_module_settings() {
+        let which = match self.environment.rules().modules.has_version_2() {
             true => random.random_range(0..MODULES.len()),
             false => HOSTILE,
         };

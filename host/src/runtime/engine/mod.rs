@@ -34,7 +34,7 @@ pub(crate) const ENGINE_VERSION: &str = "48.0.12";
 
 /// Stack size for guest code under [`Ruleset::Original`], in bytes. The recursion depth that fits
 /// depends on the generated code, and so on the engine version and the CPU architecture
-/// ([`instar_config::Environment::pins_architecture`]), and slightly on the host's own frames.
+/// ([`instar_config::Rules::pins_architecture`]), and slightly on the host's own frames.
 const GUEST_STACK_BYTES: usize = 512 << 10;
 
 /// Instances of state machines that can be suspended at once under [`Ruleset::Bounded`], where
@@ -165,7 +165,6 @@ mod tests {
 
     use super::*;
     use crate::runtime::Budget;
-    use instar_config::Environment;
     use instar_config::limits::*;
 
     macro_rules! pinned {
@@ -182,7 +181,7 @@ mod tests {
 
     /// Pins all values that replicated results depend on. Results also depend on code: wasmtime's,
     /// and that of the host's commands (`apply/host_commands.rs` and its callees). Changing any of
-    /// these needs a new `Environment`, and released environments must keep the old behaviour.
+    /// these needs a value in the environment's `Rules`: released ones must keep the old behaviour.
     #[test]
     fn values_that_affect_results_are_pinned() {
         let enabled = features().into_iter().filter(|(_, is_enabled)| *is_enabled);
@@ -191,7 +190,6 @@ mod tests {
         let digest =
             |cost: OperatorCost| format!("{:016x}", xxh3_64(format!("{cost:?}").as_bytes()));
         pinned! {
-            Environment::ALL.map(Environment::name) => ["wasmtime-48/3", "wasmtime-48/4", "wasmtime-48/5", "wasmtime-48/6", "wasmtime-48/7", "wasmtime-48/8"],
             features => WasmFeatures::BULK_MEMORY | WasmFeatures::EXTENDED_CONST | WasmFeatures::MULTI_VALUE
                 | WasmFeatures::SIGN_EXTENSION | WasmFeatures::SATURATING_FLOAT_TO_INT
                 | WasmFeatures::SIMD | WasmFeatures::COMPONENT_MODEL,

@@ -1,28 +1,11 @@
-//! The ways in which guests are compiled. Fuel prices and instrumentation are part of the native
-//! code, so a component has separate code for each [`Ruleset`], and the environment selects one.
+//! A component's native code. Fuel prices and instrumentation are part of it, so there is separate
+//! code for each [`Ruleset`], and the environment selects one.
 
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use instar_config::Environment;
+pub(crate) use instar_config::Ruleset;
 
 use crate::runtime::RuntimeError;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ruleset {
-    /// Up to environment 6.
-    Original,
-    /// See [`Environment::has_bounded_guests`].
-    Bounded,
-}
-
-impl Ruleset {
-    /// In the order of their discriminants.
-    pub const ALL: [Self; 2] = [Self::Original, Self::Bounded];
-
-    pub fn of(environment: Environment) -> Self {
-        if environment.has_bounded_guests() { Self::Bounded } else { Self::Original }
-    }
-}
 
 type Compile<T> = Box<dyn Fn(Ruleset) -> Result<T, RuntimeError> + Send + Sync>;
 

@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
-use instar_config::Environment;
 use instar_config::limits::{ROW_KEY_BYTES, ROW_VALUE_BYTES};
+use instar_config::{Environment, GuestRules};
 use instar_storage::{Overlay, Rebuild, StorageError, TableId, TableKind, Tables};
 
 use super::apply_instance::BatchSlot;
 use super::batch::ApplyBatch;
 use super::outcome::{self, UncheckedOutcome};
-use super::written::{EARNED_KEY_BYTES, Written, key_too_long};
+use super::written::{Written, key_too_long};
 use crate::runtime::sandbox::{self, CallState, StoreData};
 use crate::runtime::{Budget, Description, Fault};
 
@@ -88,7 +88,7 @@ pub(crate) struct HostState {
     pub slot: Option<Arc<BatchSlot>>,
     /// Tables that must not be written yet: see [`super::Machine::with_locked`].
     pub locked: Arc<[TableId]>,
-    /// Decides how outcomes are digested.
+    /// Decides the prices and limits of imports, and how outcomes are digested.
     pub environment: Environment,
     /// What this call has written so far.
     pub written: Written,
@@ -129,10 +129,13 @@ impl HostState {
         }
     }
 
-    /// Whether this call applies an entry whose removals raise its limits (`written`), and whose
-    /// outcome may be compact.
-    pub fn has_unlimited_deletes(&self) -> bool {
-        self.environment.has_unlimited_deletes() && !self.batch.in_flight.is_empty()
+    pub fn rules(&self) -> &'static GuestRules {
+        &self.environment.rules().guests
+    }
+
+    /// Whether this call is in the middle of an entry.
+    pub fn is_applying(&self) -> bool {
+        !self.batch.in_flight.is_empty()
     }
 
     /// Checks the key of a row that is read or written. Whether an entry has earned a long key is
@@ -142,8 +145,7 @@ impl HostState {
             return Err(Fault::new("it named a row with an empty key"));
         }
         let fits = key.len() <= ROW_KEY_BYTES
-            || key.len() <= EARNED_KEY_BYTES
-                && self.environment.has_unlimited_deletes()
+            || key.len() <= self.rules().derived_key_bytes
                 && self.kind(table)? == TableKind::Derived;
         if fits { Ok(()) } else { Err(key_too_long()) }
     }

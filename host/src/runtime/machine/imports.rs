@@ -20,7 +20,7 @@ use super::outcome::UncheckedOutcome;
 use super::wit_version::WitVersion;
 use super::written::Written;
 use crate::runtime::Fault;
-use crate::runtime::engine::fuel::{PER_IMPORT, PER_ROW_READ, PER_ROW_WRITTEN};
+use crate::runtime::engine::fuel::{PER_ROW_READ, PER_ROW_WRITTEN};
 use crate::runtime::sandbox::{Abort, charge, or_abort, spend};
 
 type Cx<'a> = StoreContextMut<'a, HostState>;
@@ -78,20 +78,15 @@ fn add(
     linker.instance(&interface("log"))?.func_wrap("write", write_log)
 }
 
-/// The fuel that an import may use before it must stop. Earlier environments do all the work first,
-/// so that another fault may take precedence.
+/// The fuel that an import may use before it must stop.
 fn allowance(cx: &Cx) -> wasmtime::Result<u64> {
-    if cx.data().environment.has_bounded_guests() { cx.get_fuel() } else { Ok(u64::MAX) }
-}
-
-/// Charges for work that is free in earlier environments.
-fn surcharge(cx: &mut Cx, units: u64) -> wasmtime::Result<()> {
-    if cx.data().environment.has_bounded_guests() { spend(cx, units) } else { Ok(()) }
+    if cx.data().rules().imports_stop_at_limits { cx.get_fuel() } else { Ok(u64::MAX) }
 }
 
 /// Charges for searching a table by keys of this size, whether or not a row is found.
 fn charge_search(cx: &mut Cx, key_bytes: usize) -> wasmtime::Result<()> {
-    surcharge(cx, PER_ROW_READ + key_bytes as u64)
+    let rules = cx.data().rules();
+    spend(cx, rules.fuel_per_search + rules.fuel_per_search_byte * key_bytes as u64)
 }
 
 fn get(mut cx: Cx, (table, key): (u32, List)) -> wasmtime::Result<(Option<Vec<u8>>,)> {
@@ -120,7 +115,10 @@ fn scan(
         if let Some(request) = CountAt::parse(start, end, limit).filter(|_| host.has_past_counts) {
             return count_at(host, table, &request);
         }
-        if asks_for_compact_outcomes(start, end, limit) && host.has_unlimited_deletes() {
+        if asks_for_compact_outcomes(start, end, limit)
+            && host.is_applying()
+            && host.rules().prefix_events > 0
+        {
             let mut rows = Vec::new();
             push_row(&mut rows, start, &[]);
             return Ok((abi::Page { rows, more: false }, 0));
@@ -333,8 +331,9 @@ impl TableWriter<'_> {
 
     /// Only a derived table earns anything, because it takes no disk read to find its row.
     fn delete(&mut self, table: u32, key: &[u8]) -> Result<(), Abort> {
-        let may_earn =
-            self.host.has_unlimited_deletes() && self.host.kind(table)? == TableKind::Derived;
+        let may_earn = self.host.rules().removals_raise_limits
+            && self.host.is_applying()
+            && self.host.kind(table)? == TableKind::Derived;
         match self.tables {
             Writable::All(overlay) if may_earn => {
                 if overlay.remove(table, key)? {
@@ -372,7 +371,7 @@ impl TableWriter<'_> {
     fn delete_range(&mut self, table: u32, start: &[u8], end: &[u8]) -> Result<u64, Abort> {
         self.host.check_writable(self.tables, table)?;
         let affordable = self.fuel / PER_ROW_WRITTEN;
-        if self.host.environment.has_bounded_guests()
+        if self.host.rules().imports_stop_at_limits
             && self.tables.for_reading().count_up_to(table, start, end, affordable)? > affordable
         {
             return Err(Fault::out_of_fuel().into());
@@ -458,7 +457,8 @@ fn reserve_for_rows(answer: &mut Vec<u8>, start: usize, appended_rows: usize, ro
 }
 
 fn length(mut cx: Cx, (): ()) -> wasmtime::Result<(u64,)> {
-    surcharge(&mut cx, PER_IMPORT)?;
+    let units = cx.data().rules().fuel_per_length_call;
+    spend(&mut cx, units)?;
     let length = extend_answer(&mut cx, |_, answer| Ok(answer.len() as u64));
     Ok((or_abort(&mut cx, length)?,))
 }
@@ -477,8 +477,8 @@ fn write_log(mut cx: Cx, (level, message): (abi::LogLevel, WasmStr)) -> wasmtime
         abi::LogLevel::Error => tracing::error!(target: "machine", "{line}"),
     }
     // wasmtime tells the length only after it has validated the text.
-    let validated = message.len() as u64;
-    surcharge(&mut cx, validated)
+    let units = cx.data().rules().fuel_per_log_byte * message.len() as u64;
+    spend(&mut cx, units)
 }
 
 /// Runs `extend` with the response buffer taken out of the store, so that it can borrow guest

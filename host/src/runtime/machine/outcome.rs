@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use instar_config::Environment;
-use instar_config::limits::{ENTRY_EVENTS, ENTRY_PREFIX_EVENTS, RESPONSE_BYTES};
+use instar_config::limits::{ENTRY_EVENTS, RESPONSE_BYTES};
 use instar_storage::{Overlay, TableId, TableKind};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -75,9 +75,11 @@ fn checked_events(
     kind: impl Fn(TableId) -> Result<TableKind, Fault>,
 ) -> Result<Vec<RowRef>, Fault> {
     let not_written = || Fault::new("it named an event for a row that it did not write");
-    let (mut events, mut prefixes) = (Vec::with_capacity(named.len()), Vec::<Vec<u8>>::new());
+    let max_prefixes = environment.rules().guests.prefix_events;
+    let mut events = Vec::with_capacity(named.len());
+    let mut prefixes = Vec::<Vec<u8>>::new();
     for (table, key) in named {
-        if table != ROWS_WITH_PREFIX || !environment.has_unlimited_deletes() {
+        if table != ROWS_WITH_PREFIX || max_prefixes == 0 {
             if kind(table)? != TableKind::Durable || !overlay.wrote(table, &key) {
                 return Err(not_written());
             }
@@ -86,9 +88,9 @@ fn checked_events(
         }
         // Otherwise a few prefixes could stand for many times the rows that were written.
         let overlaps = |other: &Vec<u8>| key.starts_with(other) || other.starts_with(&key);
-        if prefixes.len() == ENTRY_PREFIX_EVENTS || prefixes.iter().any(overlaps) {
+        if prefixes.len() == max_prefixes || prefixes.iter().any(overlaps) {
             return Err(Fault::new(format!(
-                "its events have more than {ENTRY_PREFIX_EVENTS} prefixes, or prefixes that overlap"
+                "its events have more than {max_prefixes} prefixes, or prefixes that overlap"
             )));
         }
         let (table, prefix) = key.split_first_chunk().ok_or_else(not_written)?;
@@ -160,7 +162,7 @@ fn finish(mut outcome: Outcome, overlay: &mut Overlay, environment: Environment)
         }
         Err(rejection) => {
             field(&rejection.code.to_le_bytes());
-            if !environment.has_stable_codes() {
+            if !environment.rules().has_stable_codes {
                 field(rejection.message.as_bytes());
             }
         }
@@ -176,6 +178,7 @@ fn finish(mut outcome: Outcome, overlay: &mut Overlay, environment: Environment)
 
 #[cfg(test)]
 mod tests {
+    use instar_config::limits::ENTRY_PREFIX_EVENTS;
     use instar_storage::testing::scratch;
     use instar_storage::{State, TableSpec, files};
 

@@ -20,9 +20,6 @@ use crate::runtime::Fault;
 const FUEL_PER_REMOVED_ROW: u64 = 1_000_000;
 const FUEL_PER_REMOVED_BYTE: u64 = 2_000;
 
-/// The longest key that a removal can earn.
-pub(crate) const EARNED_KEY_BYTES: usize = earned_bytes(ROW_KEY_BYTES);
-
 /// The size of a row that records the removal of a key.
 const fn earned_bytes(key_bytes: usize) -> usize {
     2 * key_bytes + REMOVAL_EXTRA_BYTES

@@ -74,7 +74,8 @@ fn is_before(key: &[u8], end: &[u8]) -> bool {
 
 impl Session {
     pub fn new(access: Access, export: Export, limits: WriteLimits, memory_bytes: usize) -> Self {
-        let memory_bytes = access.environment.has_bounded_guests().then_some(memory_bytes);
+        let limits_reads = access.environment.rules().guests.imports_stop_at_limits;
+        let memory_bytes = if limits_reads { Some(memory_bytes) } else { None };
         Session { access: Some(access), export, limits, memory_bytes, ..Self::without_state() }
     }
 

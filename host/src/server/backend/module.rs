@@ -1,7 +1,6 @@
 //! Admin requests for modules: upload, download, activate, configure, disable and remove.
 
 use bytes::Bytes;
-use instar_config::Environment;
 use instar_storage::component_digest;
 use proto::instar::log::host_command::Kind;
 use proto::instar::{log as log_pb, v1 as pb};
@@ -39,7 +38,7 @@ pub async fn serve(
         ModuleRequest::Activate { name, digest, grants, policy, settings } => {
             check_policy(shared, policy)?;
             if settings.is_some() {
-                upgrade::require(shared, Environment::has_module_settings, "module settings")?;
+                upgrade::require(shared, |rules| rules.modules.has_settings, "module settings")?;
             }
             let digest = match digest.is_empty() {
                 true => newest(shared, &name).await?,
@@ -82,7 +81,7 @@ pub async fn serve(
 /// Rejects a failure policy that the cluster's environment does not support.
 fn check_policy(shared: &Shared, policy: pb::FailurePolicy) -> Result<(), RequestError> {
     let is_new = matches!(policy, pb::FailurePolicy::Reject | pb::FailurePolicy::Ignore);
-    if is_new && !upgrade::environment(shared)?.has_failure_policies() {
+    if is_new && !upgrade::environment(shared)?.rules().modules.has_failure_policies {
         let message = "the failure policies `reject` and `ignore` need a finalised upgrade: run `instarctl upgrade finalise`";
         return Err(reject(FAILED_PRECONDITION, message));
     }
@@ -96,7 +95,7 @@ async fn configure(
     name: String,
     settings: pb::ModuleSettings,
 ) -> Result<(), RequestError> {
-    upgrade::require(shared, Environment::has_module_settings, "module settings")?;
+    upgrade::require(shared, |rules| rules.modules.has_settings, "module settings")?;
     let Some(slot) = slot(shared, &name)? else {
         let message = format!(
             "there is no activated module {name:?}: `instarctl module activate` takes the same \
@@ -121,7 +120,7 @@ async fn check_settings(
     changes: Option<pb::ModuleSettings>,
     grants: Vec<Bytes>,
 ) -> Result<Checked, RequestError> {
-    if !upgrade::environment(shared)?.has_module_settings() {
+    if !upgrade::environment(shared)?.rules().modules.has_settings {
         return Ok(Checked::default());
     }
     let digest = digest_of(digest)?;
@@ -218,7 +217,7 @@ async fn put(shared: &Shared, handle: &Handle, component: Bytes) -> Result<Bytes
     if module.description().interface > 1 {
         upgrade::require(
             shared,
-            Environment::has_module_settings,
+            |rules| rules.modules.has_version_2(),
             "modules for version 2 of the interface",
         )?;
     }
@@ -306,7 +305,7 @@ fn late_voter(shared: &Shared, digest: &Bytes) -> Result<Option<u64>, RequestErr
 
 fn list(shared: &Shared) -> Result<pb::Modules, RequestError> {
     let view = shared.views.latest();
-    let has_settings = upgrade::environment(shared)?.has_module_settings();
+    let has_settings = upgrade::environment(shared)?.rules().modules.has_settings;
     let status = |slot: log_pb::ModuleSlot| pb::ModuleStatus {
         disabled_by_failures: apply::is_disabled_by_failures(&slot),
         failure_policy: slot.failure_policy,

@@ -1,6 +1,5 @@
 //! Calls and queries of a module's procedures.
 
-use instar_config::Environment;
 use proto::instar::log::host_command::Kind;
 use proto::instar::{kv, log as log_pb, v1 as pb};
 
@@ -22,7 +21,8 @@ pub async fn call(
     identity: Option<kv::Identity>,
 ) -> Result<pb::CallModuleResponse, RequestError> {
     let pb::CallModuleRequest { name, procedure, argument } = call;
-    if procedure.contains(ID_MARK) && !upgrade::environment(shared)?.has_request_ids() {
+    if procedure.contains(ID_MARK) && !upgrade::environment(shared)?.rules().modules.has_request_ids
+    {
         let message = "request IDs need a finalised upgrade: run `instarctl upgrade finalise`";
         return Err(reject(FAILED_PRECONDITION, message));
     }
@@ -41,7 +41,7 @@ pub async fn query(
     identity: Option<kv::Identity>,
     via: Via,
 ) -> Result<pb::QueryModuleResponse, RequestError> {
-    upgrade::require(shared, Environment::has_module_settings, "module queries")?;
+    upgrade::require(shared, |rules| rules.modules.has_version_2(), "module queries")?;
     let name = request.name.clone();
     let query = ModuleQuery { request, identity, via, time_ms: shared.node.raft.time_ms() };
     let views = shared.views.clone();

@@ -1,7 +1,7 @@
 //! Requests that depend on all members: upgrade status, finalising an upgrade, and permission to
 //! upload code.
 
-use instar_config::Environment;
+use instar_config::{Environment, Rules};
 use proto::instar::log::host_command::Kind;
 use proto::instar::v1 as pb;
 
@@ -18,10 +18,10 @@ pub fn environment(shared: &Shared) -> Result<Environment, RequestError> {
 /// Rejects a request for `features`, a plural noun, unless the cluster's environment has them.
 pub fn require(
     shared: &Shared,
-    has_features: fn(Environment) -> bool,
+    has_features: fn(&Rules) -> bool,
     features: &str,
 ) -> Result<(), RequestError> {
-    if has_features(environment(shared)?) {
+    if has_features(environment(shared)?.rules()) {
         return Ok(());
     }
     let message = format!("{features} need a finalised upgrade: run `instarctl upgrade finalise`");
@@ -69,7 +69,9 @@ pub async fn finalise(shared: &Shared, handle: &Handle) -> Result<pb::UpgradeSta
 /// member denies uploads. The code would run on that member too.
 pub async fn check_upload(shared: &Shared) -> Result<(), RequestError> {
     let upgrade = &shared.node.upgrade;
-    if upgrade.uploads() != pb::Uploads::Loopback || !environment(shared)?.shares_upload_denial() {
+    if upgrade.uploads() != pb::Uploads::Loopback
+        || !environment(shared)?.rules().shares_upload_denial
+    {
         return Ok(());
     }
     let Some(disagreement) = proto::upload_disagreement(&upgrade.survey().await) else {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use instar_config::Environment;
 use instar_env::thread::spawn_blocking;
 use proto::instar::v1::RoundTrips;
 
@@ -23,7 +22,7 @@ impl ClusterBackend for NodeBackend {
         change: MembershipChange,
     ) -> Result<Vec<MemberRecord>, RequestError> {
         if matches!(change, MembershipChange::AddReplica { .. }) {
-            upgrade::require(&self.shared, Environment::has_placement, "replicas")?;
+            upgrade::require(&self.shared, |rules| rules.has_placement, "replicas")?;
         }
         match self.shared.node.raft.change_membership(change).await {
             Ok(members) => Ok(members),

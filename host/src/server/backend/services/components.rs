@@ -77,7 +77,7 @@ impl ModuleBackend for NodeBackend {
 
 impl ProcedureBackend for NodeBackend {
     fn has_module_permissions(&self) -> Result<bool, RequestError> {
-        Ok(upgrade::environment(&self.shared)?.has_module_settings())
+        Ok(upgrade::environment(&self.shared)?.rules().modules.checks_permissions)
     }
 
     async fn call_module(
