@@ -236,6 +236,11 @@ impl<'a> BatchRunner<'a> {
         self.overlay = state.take_overlay();
         self.batch = std::mem::take(&mut state.batch);
         match result {
+            // Only `next` after `begin` can do this. It needs several entries in flight, so the
+            // run of each alone never does.
+            Ok(_) if !self.batch.in_flight.is_empty() => {
+                return Err(Fault::new("it waited for entries before it had ended all").into());
+            }
             Ok(instance) => self.used_instance.instance = Some(instance),
             // A fault after the last entry has ended belongs to no entry.
             Err(CallError::Fault(_)) if self.batch.in_flight.is_empty() => {

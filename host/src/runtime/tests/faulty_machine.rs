@@ -32,6 +32,14 @@ const VIOLATIONS: [(&[u8], &str); 20] = [
     (b"z", "it returned before it had applied an entry"),
 ];
 
+/// Regression test: the batch had too few outcomes, which stopped a member that runs modules.
+#[test]
+fn entry_that_is_begun_and_never_ended_is_applied_alone() {
+    let outcomes = Replica::new(hostile()).apply(&[&b"B"[..], b"pone", b"ptwo"]);
+    let revisions: Vec<_> = outcomes.iter().map(|outcome| outcome.revision).collect();
+    assert_eq!(revisions, [0, 1, 2]);
+}
+
 #[test]
 fn violation_is_rejected_and_leaves_no_writes() {
     for (violation, reason) in VIOLATIONS {

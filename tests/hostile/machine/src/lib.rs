@@ -65,6 +65,9 @@ impl Guest for Machine {
     fn apply(first: Entry) {
         let mut entry = first;
         while entry.command != b"z" {
+            if entry.command == b"B" {
+                entry = begin_many_and_keep_one(&entry);
+            }
             entry = entries::next(&[], &apply(&entry));
         }
     }
@@ -163,6 +166,17 @@ fn apply(entry: &Entry) -> Outcome {
         None => outcome.response = Err(rejection(3, "an empty command")),
     }
     outcome
+}
+
+/// Ends `entry` without effect, takes the next entries with `begin`, and returns only the first.
+fn begin_many_and_keep_one(entry: &Entry) -> Entry {
+    let (index, revision) = (entry.index.to_le_bytes(), revision().to_le_bytes());
+    entries::end(&[&index[..], &[0; 4], &revision, &[0; 16]].concat());
+    let packed = entries::begin();
+    let number = |at: usize| u64::from_le_bytes(packed[at..at + 8].try_into().expect("8 bytes"));
+    let length = u32::from_le_bytes(packed[16..20].try_into().expect("4 bytes"));
+    let command = packed[20..][..length as usize].to_vec();
+    Entry { index: number(0), time_ms: number(8), command }
 }
 
 /// Commits the violation that `byte` selects. The caller has made a write that must be discarded.
