@@ -333,6 +333,10 @@ impl Applier {
             let gap = SequenceError::Gap { applied: applied.index, next: first.log_id.index };
             return Err(ApplyFailure::Fatal(gap.into()));
         }
+        assert!(
+            self.stall.as_ref().is_none_or(Stall::is_replaying),
+            "a member applies nothing while it cannot run the active components"
+        );
         metrics().apply_batch_entries.observe(entries.len() as f64);
         while !entries.is_empty() {
             let started = Instant::now();
@@ -345,6 +349,7 @@ impl Applier {
                 deferred_reads::before_compaction(entries),
             )?;
             timer.observe_duration();
+            dispatch::assert_one_batch(self.context(), entries, &execution);
             let rest = entries.split_off(execution.entries);
             let done = std::mem::replace(entries, rest);
             if let Err(error) = self.commit(&done, execution, modules) {
@@ -409,6 +414,11 @@ impl Applier {
         let timer = metrics().state_commit_seconds.start_timer();
         let view = self.state.commit(writes, applied_state).map_err(io::Error::other)?;
         timer.observe_duration();
+        debug_assert_eq!(
+            self.state.views().latest().applied_state().applied_index(),
+            applied_index,
+            "results are published only after they are in the latest view"
+        );
         // A client can change a module's failure count, and must not wake every call with that.
         let is_reconfigured = modules.is_some() && !has_modules;
         self.activate(switch, modules)?;

@@ -36,6 +36,11 @@ impl DigestHistory {
     pub fn record(&self, batch: impl IntoIterator<Item = Digest>) {
         let mut ring = self.lock();
         for digest in batch {
+            // A state that has applied nothing reports index 0, which is also the first entry's.
+            assert!(
+                ring.back().is_none_or(|last| last.index <= digest.index),
+                "digests are recorded in index order"
+            );
             if ring.len() == limits::DIGESTS_KEPT {
                 ring.pop_front();
             }

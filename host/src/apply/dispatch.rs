@@ -18,7 +18,7 @@ use super::machine::context::MachineContext;
 use super::machine::{auto_rollback, environment, migration, schema};
 use super::module::active::{self, ActiveModules};
 use super::module::{activation, batch, removal};
-use super::{host_commands, host_table};
+use super::{deferred_reads, host_commands, host_table};
 use crate::raft::status::MembershipStatus;
 use crate::raft::types::Entry;
 use crate::runtime::{Outcome, Rejection};
@@ -31,6 +31,11 @@ pub(super) fn execute(
     members: &MembershipStatus,
     entries: &[Entry],
 ) -> Result<(Execution, Option<ActiveModules>), ApplyFailure> {
+    assert_eq!(
+        context.machine.environment(),
+        context.environment(),
+        "the state decides in which environment the machine runs"
+    );
     let entry = &entries[0];
     if modules.are_involved_in(entry) {
         return batch::execute(context, modules, entries);
@@ -48,6 +53,34 @@ pub(super) fn execute(
     };
     let modules = modules.reload(&execution.applied.overlay, context.registry)?;
     Ok((execution, modules))
+}
+
+/// Asserts that an execution of the first of `entries` can be committed as one transaction.
+pub(super) fn assert_one_batch(
+    context: MachineContext<'_>,
+    entries: &[Entry],
+    execution: &Execution,
+) {
+    let executed = &entries[..execution.entries];
+    assert!(!executed.is_empty(), "a batch has at least one entry");
+    assert!(
+        execution.has_modules
+            || executed.len() == 1
+            || executed.iter().all(|entry| host_command_of(entry).is_none()),
+        "a host command is committed alone"
+    );
+    debug_assert_eq!(
+        deferred_reads::before_compaction(executed).len(),
+        executed.len(),
+        "a compaction begins a batch"
+    );
+    let overlay = &execution.applied.overlay;
+    assert_eq!(
+        overlay.base().applied_state().applied,
+        context.view().applied_state().applied,
+        "entries are executed on the latest state"
+    );
+    assert!(overlay.entry_is_empty(), "every write belongs to an entry that has ended");
 }
 
 /// Bounded guests have rules that earlier environments did not check. An entry after which a
@@ -105,6 +138,7 @@ fn execute_host_command(
         overlay.discard_entry();
         response = Err(rejection);
     }
+    assert!(response.is_ok() || overlay.entry_is_empty(), "a rejected command writes nothing");
     let mut outcome = Outcome::from_host(response, &mut overlay, revision, context.environment());
     let slots = host_table::slots(&overlay)?;
     outcome.task_pending =

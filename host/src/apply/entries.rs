@@ -87,7 +87,7 @@ pub(crate) fn advance(
 }
 
 /// Asserts that a batch continues the applied state: consecutive indices, one outcome per command,
-/// and revisions that never decrease.
+/// and times and revisions that never decrease.
 ///
 /// The first entry's index was checked when it arrived, and the runtime turns a guest that lowers
 /// the revision into a fault. A violation is therefore a bug in the host.
@@ -107,6 +107,18 @@ pub(crate) fn assert_continues(
         applied = Some(index);
     }
     assert_eq!(commands.len(), outcomes.len(), "every command must have one outcome");
+    let times = commands.iter().map(|command| command.time_ms);
+    assert!(
+        [applied_state.time_ms].into_iter().chain(times).is_sorted(),
+        "the replicated time went back"
+    );
+    debug_assert!(
+        commands.iter().map(|command| command.index).eq(entries
+            .iter()
+            .filter(|entry| command_of(entry).is_some())
+            .map(|entry| entry.log_id.index)),
+        "each command of the entries is executed once, and in order"
+    );
     let mut revision = applied_state.revision;
     for outcome in outcomes {
         assert!(

@@ -177,6 +177,10 @@ impl EventFeed {
     pub fn take(&self, number: usize) -> Option<(Arc<EventBatch>, i64)> {
         let mut queue = self.subscribers.get(number)?.lock();
         let batch = queue.batches.pop_front()?;
+        assert!(
+            batch.events.is_some() || queue.batches.is_empty(),
+            "nothing is queued after a gap"
+        );
         queue.bytes -= batch.bytes;
         drop(queue);
         let revision = match batch.events {

@@ -55,7 +55,9 @@ impl PrefixFilter {
     /// Undoes one `add` of the same prefix.
     pub fn remove(&self, prefix: &[u8]) {
         let prefix = truncate(prefix);
-        if self.of_length[prefix.len()].fetch_sub(1, Ordering::SeqCst) == 1 {
+        let of_length = self.of_length[prefix.len()].fetch_sub(1, Ordering::SeqCst);
+        assert!(of_length > 0, "only a prefix that was added is removed");
+        if of_length == 1 {
             self.lengths.fetch_and(!(1 << prefix.len()), Ordering::SeqCst);
         }
         for bucket in buckets(hash(prefix)) {

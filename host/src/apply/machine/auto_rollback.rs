@@ -72,12 +72,12 @@ pub fn run_commands(
     revision: u64,
     commands: &[runtime::Entry],
 ) -> Result<(Applied, Option<Switch>), ApplyFailure> {
-    match context.slots.on_probation {
-        true => run_on_probation(context, start.0, revision, commands),
-        false => {
-            Ok((reported(context.machine.apply_next(start, revision, commands), commands)?, None))
-        }
+    if context.slots.on_probation {
+        return run_on_probation(context, start.0, revision, commands);
     }
+    let applied = reported(context.machine.apply_next(start, revision, commands), commands)?;
+    assert_eq!(applied.outcomes.len(), commands.len(), "only probation ends a batch early");
+    Ok((applied, None))
 }
 
 /// Executes the commands before the first one that the new machine faults on, or that command
@@ -93,6 +93,7 @@ fn run_on_probation(
     };
     let mut tried = try_new(overlay, commands, 0)?;
     let Some(fault) = fault_of(&tried).cloned() else { return Ok((tried, None)) };
+    assert_eq!(tried.outcomes.len(), 1, "a fault on probation is decided for its command alone");
     // A command that faults leaves no writes, so the overlay is as it was.
     let (first, previous, before) =
         (&commands[..1], context.previous()?, tried.overlay.savepoint());

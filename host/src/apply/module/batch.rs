@@ -51,6 +51,7 @@ pub(crate) fn execute(
             outcomes.append(&mut draft.steps);
             continue;
         };
+        assert!(!is_alone || commands.is_empty(), "an entry that is alone begins its batch");
         let command = commands_of(slice::from_ref(entry), time_ms).pop();
         let command = command.ok_or(LocalFailure::Broken)?;
         let wall_time_ms = command_of(entry).map_or(0, |command| command.wall_time_ms);

@@ -80,6 +80,10 @@ impl<'a> Draft<'a> {
 
     /// Runs the machine, and adds a step for each command. On probation there must be only one.
     pub fn run_machine(&mut self, commands: &[runtime::Entry]) -> Result<(), ApplyFailure> {
+        assert!(
+            !self.context.slots.on_probation || commands.len() == 1,
+            "a machine on probation runs one command at a time"
+        );
         self.end_host_writes()?;
         let start = (self.take_overlay()?, std::mem::take(&mut self.instance));
         let context = match &self.switch {
@@ -108,6 +112,10 @@ impl<'a> Draft<'a> {
 
     /// Undoes everything since the checkpoint.
     pub fn roll_back(&mut self, checkpoint: Checkpoint) -> Result<(), LocalFailure> {
+        assert!(
+            checkpoint.steps <= self.steps.len() && checkpoint.revision <= self.revision,
+            "a checkpoint is not used after the draft has returned to an earlier one"
+        );
         let has_machine_steps = self.steps.len() > checkpoint.steps;
         if self.overlay()?.roll_back(checkpoint.savepoint) && has_machine_steps {
             // The instance may have cached rows that it wrote.
@@ -123,6 +131,7 @@ impl<'a> Draft<'a> {
         mut self,
         outcomes: Vec<Outcome>,
     ) -> Result<(Applied, Option<Switch>), LocalFailure> {
+        assert!(self.steps.is_empty(), "every step belongs to an outcome");
         let (overlay, cost) = (self.take_overlay()?, Cost::default());
         Ok((Applied { overlay, outcomes, used_instance: self.instance, cost }, self.switch))
     }

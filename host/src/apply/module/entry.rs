@@ -157,6 +157,7 @@ impl<'a, 'b> EntryContext<'a, 'b> {
         command: &runtime::Entry,
         (origin, wall_time_ms): (Origin, u64),
     ) -> Result<Self, LocalFailure> {
+        assert!(draft.steps.is_empty(), "the steps of the previous entry are in its outcome");
         Ok(EntryContext {
             start: draft.checkpoint()?,
             draft,
@@ -287,6 +288,7 @@ impl<'a, 'b> EntryContext<'a, 'b> {
             self.modules.mounts().check_writes(&finished.written)?;
             Ok(check(&finished.written).map(|()| finished)?)
         });
+        assert!(fuel <= before, "a module cannot gain fuel");
         let (name, fuel_used) = (module.name(), before - fuel);
         let is_out_of_fuel = matches!(&result, Err(CallError::Fault(it)) if it.is_out_of_fuel());
         let fault = match result {
@@ -363,6 +365,7 @@ impl<'a, 'b> EntryContext<'a, 'b> {
             Outcome { events: earlier.events, task_pending, ..later }
         });
         let merged = merged.ok_or(LocalFailure::Broken)?;
+        assert!(response.is_ok() || merged.events.is_empty(), "a rejected entry changes no key");
         Ok(Executed {
             outcome: Outcome { response, digest: digest.digest128(), ..merged },
             fuel_used: self.usage.iter().map(|it| it.fuel_used).sum(),

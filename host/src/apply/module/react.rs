@@ -82,8 +82,16 @@ impl<'a> Reactions<'a> {
             let page = changes.page(entry, &from, keys_per_page)?;
             entry.renew_fuel();
             self.add_page(entry, &page, Some((&changes.keys, &from)), revision)?;
+            assert!(page.next.as_ref().is_none_or(|next| *next > from), "every page has a change");
             next = page.next;
         }
+        debug_assert!(
+            self.all
+                .iter()
+                .flat_map(|it| it.keys.keys())
+                .all(|key| !changes.keys.contains_key(key)),
+            "no reaction writes a key that the request changes"
+        );
         Ok(())
     }
 

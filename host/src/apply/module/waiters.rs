@@ -194,7 +194,8 @@ impl Drop for Subscription<'_> {
         let mut state = self.waiters.state();
         self.keys.iter().for_each(|prefix| state.keys.remove(prefix, self.number));
         self.rows.iter().for_each(|prefix| state.rows.remove(prefix, self.number));
-        state.subscribed.remove(&self.number);
+        let subscription = state.subscribed.remove(&self.number);
+        debug_assert!(subscription.is_some(), "a subscription lasts as long as its call");
     }
 }
 
