@@ -196,8 +196,10 @@ impl Applier {
 
     /// The time until the next slice of the derived tables is due, if one is needed.
     fn until_save(&self) -> Option<Duration> {
-        let has_work = self.state.has_derived_to_save();
-        has_work.then(|| SAVE_INTERVAL.saturating_sub(self.last_save.elapsed()))
+        if !self.state.has_derived_to_save() {
+            return None;
+        }
+        Some(SAVE_INTERVAL.saturating_sub(self.last_save.elapsed()))
     }
 
     /// Does the work that is due between two tasks: stall recovery, saving the derived tables, and
@@ -423,7 +425,7 @@ impl Applier {
         let is_reconfigured = modules.is_some() && !has_modules;
         self.activate(switch, modules)?;
 
-        self.wake_calls(is_reconfigured, (&view, &rows), &outcomes);
+        self.wake_calls(is_reconfigured, &view, &rows, &outcomes);
         operation_metrics::applied(&commands, &outcomes, keys);
         self.change_log.applied(&commands, &outcomes);
         self.outputs.feed.publish(revision, events);
@@ -440,17 +442,21 @@ impl Applier {
             self.outputs.upload_views.record(entry, || self.state.view());
         }
         self.raft.status.set_applied(applied_index, task_pending);
-        let origins = entries.iter().filter_map(command_of).map(|command| command.origin);
-        let outcomes = outcomes.into_iter().map(|it| Ok(deferred_reads::with_view(it, &view)));
-        self.raft.handles.complete(origins.zip(outcomes));
-        drop(view);
-        self.raft.handles.fail(entries.iter().filter_map(out_of_term), ProposeError::TermOver);
+        self.respond(entries, outcomes, view);
         self.active.machine.keep_warm(used_instance, &self.state.view());
         self.state.flush_if_half_full().map_err(io::Error::other)
     }
 
+    /// Passes the outcomes to the clients that wait on this member. `view` has committed them.
+    fn respond(&self, entries: &[Entry], outcomes: Vec<Outcome>, view: Arc<View>) {
+        let origins = entries.iter().filter_map(command_of).map(|command| command.origin);
+        let outcomes = outcomes.into_iter().map(|it| Ok(deferred_reads::with_view(it, &view)));
+        self.raft.handles.complete(origins.zip(outcomes));
+        self.raft.handles.fail(entries.iter().filter_map(out_of_term), ProposeError::TermOver);
+    }
+
     /// Wakes the module calls that wait for a committed batch. `rows` are those of the host table.
-    fn wake_calls(&self, all: bool, (view, rows): (&View, &[Bytes]), outcomes: &[Outcome]) {
+    fn wake_calls(&self, all: bool, view: &View, rows: &[Bytes], outcomes: &[Outcome]) {
         if all {
             self.outputs.waiters.reset();
         } else if let Err(error) = self.outputs.waiters.applied(view, rows, outcomes) {
@@ -599,7 +605,9 @@ impl Applier {
         metrics().maintenance.installing.set(1);
         let installed = self.install_file(path);
         metrics().maintenance.installing.set(0);
-        installed.inspect(|()| self.unpersisted = Unpersisted::default())
+        installed?;
+        self.unpersisted = Unpersisted::default();
+        Ok(())
     }
 
     fn install_file(&mut self, path: &Path) -> io::Result<()> {

@@ -125,7 +125,8 @@ fn execute_host_command(
     };
     let changes_code = matches!(command, Some(Kind::Settle(_) | Kind::Activate(_)));
     let mut response = host_commands::execute(command, &mut overlay, &command_context)?;
-    if let Some((name, has_hook)) = configured.filter(|_| response.is_ok())
+    if response.is_ok()
+        && let Some((name, has_hook)) = configured
         && let Err(rejection) = activation::complete(context, &mut overlay, &name, has_hook)?
     {
         overlay.discard_entry();

@@ -29,8 +29,12 @@ pub fn kind_of(command: &Command) -> Option<Kind> {
 
 /// The proposal of a command that is skipped because of its term.
 pub(crate) fn out_of_term(entry: &Entry) -> Option<ProposalId> {
-    let command = types::command(entry).filter(|command| !is_in_term(command, entry));
-    command.map(|command| command.origin).inspect(|_| RarePath::ProposalOutOfTerm.reached())
+    let command = types::command(entry)?;
+    if is_in_term(command, entry) {
+        return None;
+    }
+    RarePath::ProposalOutOfTerm.reached();
+    Some(command.origin)
 }
 
 fn is_in_term(command: &Command, entry: &Entry) -> bool {
@@ -39,13 +43,14 @@ fn is_in_term(command: &Command, entry: &Entry) -> bool {
 
 /// The machine's input for these entries. Timestamps never decrease, whatever the leaders stamped.
 pub(crate) fn commands_of(entries: &[Entry], mut time_ms: u64) -> Vec<runtime::Entry> {
-    let command = |entry: &Entry| {
-        let command = command_of(entry)?;
+    let mut commands = Vec::with_capacity(entries.len());
+    for entry in entries {
+        let Some(command) = command_of(entry) else { continue };
         time_ms = time_ms.max(command.time_ms);
         let index = entry.log_id.index;
-        Some(runtime::Entry { index, time_ms, command: command.request.clone() })
-    };
-    entries.iter().filter_map(command).collect()
+        commands.push(runtime::Entry { index, time_ms, command: command.request.clone() });
+    }
+    commands
 }
 
 /// Advances the applied state past the entries, and returns the state digest after each one.
@@ -56,25 +61,20 @@ pub(crate) fn advance(
     outcomes: &[Outcome],
 ) -> Vec<Digest> {
     let mut digests = Vec::with_capacity(entries.len());
-    let mut before = applied_state.digest;
-    for (command, outcome) in commands.iter().zip(outcomes) {
-        let mut digest = Xxh3::new();
-        digest.update(&applied_state.digest.to_le_bytes());
-        digest.update(&command.index.to_le_bytes());
-        digest.update(&outcome.digest.to_le_bytes());
-        applied_state.digest = digest.digest128();
-        applied_state.time_ms = command.time_ms;
-        applied_state.revision = outcome.revision;
-        digests.push(Digest { index: command.index, digest: applied_state.digest });
-    }
-    // An entry without a command leaves the digest unchanged.
-    let mut of_commands = std::mem::take(&mut digests).into_iter().peekable();
+    let mut executed = commands.iter().zip(outcomes).peekable();
     for entry in entries {
         let index = entry.log_id.index;
-        if let Some(digest) = of_commands.next_if(|digest| digest.index == index) {
-            before = digest.digest;
+        // An entry without a command leaves the digest unchanged.
+        if let Some((command, outcome)) = executed.next_if(|(command, _)| command.index == index) {
+            let mut digest = Xxh3::new();
+            digest.update(&applied_state.digest.to_le_bytes());
+            digest.update(&index.to_le_bytes());
+            digest.update(&outcome.digest.to_le_bytes());
+            applied_state.digest = digest.digest128();
+            applied_state.time_ms = command.time_ms;
+            applied_state.revision = outcome.revision;
         }
-        digests.push(Digest { index, digest: before });
+        digests.push(Digest { index, digest: applied_state.digest });
     }
     if let Some(last) = entries.last() {
         applied_state.applied = Some(AppliedId {

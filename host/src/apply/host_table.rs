@@ -123,7 +123,8 @@ pub(crate) fn shorten_component(
     overlay: &mut Overlay,
     digest: &MachineDigest,
 ) -> Result<(), StorageError> {
-    let (mut blob, mut bytes) = (blob(overlay, digest)?.unwrap_or_default(), 0);
+    let mut blob = blob(overlay, digest)?.unwrap_or_default();
+    let mut bytes = 0;
     while blob.chunks > 0 && bytes < limits::MODULE_REMOVED_BYTES {
         blob.chunks -= 1;
         let key = chunk_key(digest, blob.chunks);

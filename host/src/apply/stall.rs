@@ -65,7 +65,8 @@ impl Stall {
 
     /// Records that the components were loaded and the derived tables rebuilt.
     pub fn start_replay(&mut self) {
-        (self.must_rebuild, self.is_replaying) = (false, true);
+        self.must_rebuild = false;
+        self.is_replaying = true;
     }
 
     pub fn must_rebuild(&self) -> bool {

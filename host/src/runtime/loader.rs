@@ -133,22 +133,21 @@ impl Runtime {
         let Some(core) = v2::core_module(component) else {
             check_preamble(component)?;
             let compile = || compile_component(module, ruleset, component);
-            let compiled = self.cached(module, (digest, ruleset, 0), compile)?;
+            let compiled = self.cached(module, digest, ruleset, 0, compile)?;
             return Ok(Program::V1(Arc::new(v1::Program::new(module, module_linker, &compiled)?)));
         };
         let validator = &self.engines[Ruleset::Original as usize].module;
         let rewritten = v2::prepare(validator, core, ruleset)?;
         let compile = || wasmtime::Module::from_binary(instrumented, &rewritten);
-        let compiled =
-            self.cached(instrumented, (digest, ruleset, xxh3_64(&rewritten)), compile)?;
+        let compiled = self.cached(instrumented, digest, ruleset, xxh3_64(&rewritten), compile)?;
         Ok(Program::V2(v2::Program::new(&compiled, ruleset)?))
     }
 
     /// Deletes the cache files of components for which `keep` returns false, unless the cache is
     /// shared.
     pub fn sweep(&self, keep: impl Fn(&[u8; 32]) -> bool) {
-        if let Some(folder) =
-            self.cache_dir.as_ref().filter(|_| self.cache_access == Access::Exclusive)
+        if self.cache_access == Access::Exclusive
+            && let Some(folder) = &self.cache_dir
             && let Err(error) = cache::sweep(folder, keep)
         {
             tracing::warn!(path = %folder.display(), "cannot delete unused compiled components: {error}");
@@ -160,7 +159,9 @@ impl Runtime {
     fn cached<A: Artefact>(
         &self,
         engine: &Engine,
-        (digest, ruleset, variant): (&[u8; 32], Ruleset, u64),
+        digest: &[u8; 32],
+        ruleset: Ruleset,
+        variant: u64,
         compile: impl FnOnce() -> wasmtime::Result<A>,
     ) -> Result<A, RuntimeError> {
         let Some(folder) = &self.cache_dir else { return compile().map_err(compile_error) };
@@ -178,7 +179,7 @@ impl Runtime {
     pub fn load(&self, component: &[u8]) -> Result<Machine, RuntimeError> {
         let digest = checked_digest(component)?;
         check_preamble(component)?;
-        let uploaded = (component != BUILT_IN).then(|| component.to_vec());
+        let uploaded = if component == BUILT_IN { None } else { Some(component.to_vec()) };
         let runtime = self.clone();
         let compile = move |it| runtime.compile_machine(it, &digest, uploaded.as_deref());
         Ok(Machine::new(Variants::new(self.preferred, compile)?, digest, self.budgets))
@@ -194,7 +195,7 @@ impl Runtime {
         let Engines { machine: engine, linkers, .. } = &self.engines[ruleset as usize];
         // The cache gets a copy of the built-in machine's code too: the cluster keeps running this
         // machine after the binary is replaced.
-        let compiled = self.cached(engine, (digest, ruleset, 0), || match uploaded {
+        let compiled = self.cached(engine, digest, ruleset, 0, || match uploaded {
             Some(component) => compile_component(engine, ruleset, component),
             None => {
                 let engines = self.engines.each_ref().map(|it| &it.machine);

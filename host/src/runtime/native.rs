@@ -140,7 +140,8 @@ impl Machine {
 
     pub fn apply_next(
         &self,
-        (overlay, _used_instance): (Overlay, ReusableInstance),
+        overlay: Overlay,
+        _used_instance: ReusableInstance,
         revision: u64,
         entries: &[Entry],
     ) -> Result<Applied, ApplyError> {
@@ -175,7 +176,10 @@ impl Machine {
     ) -> Result<Applied, ApplyError> {
         let started = Instant::now();
         let mut outcomes = Vec::with_capacity(entries.len());
-        for entry in entries.iter().take_while(|_| should_continue()) {
+        for entry in entries {
+            if !should_continue() {
+                break;
+            }
             let outcome = self
                 .apply_entry(&mut overlay, revision, entry)
                 .map_err(|failure| ApplyError { index: entry.index, failure })?;
@@ -412,7 +416,8 @@ impl<'a> Rows<'a> {
 
 impl guest_kv::tables::Tables for Rows<'_> {
     fn get<R>(&self, table: Table, key: &[u8], read: impl FnOnce(&[u8]) -> R) -> Option<R> {
-        let (mut read, mut result) = (Some(read), None);
+        let mut read = Some(read);
+        let mut result = None;
         let found = self.tables().get(table, key, &mut |value| {
             result = read.take().map(|read| read(value));
         });
@@ -428,7 +433,8 @@ impl guest_kv::tables::Tables for Rows<'_> {
         limit: u32,
         visit: &mut guest_kv::tables::Visit<'_>,
     ) -> Option<Vec<u8>> {
-        let (mut rows, mut next) = (0, None);
+        let mut rows = 0;
+        let mut next = None;
         let scanned = self.tables().scan(table, start, end, false, &mut |key, value| {
             if rows == limit.max(1) {
                 next = Some(key.to_vec());
@@ -448,7 +454,8 @@ impl guest_kv::tables::Tables for Rows<'_> {
         end: &[u8],
         read: impl FnOnce(&[u8], &[u8]) -> R,
     ) -> Option<R> {
-        let (mut read, mut result) = (Some(read), None);
+        let mut read = Some(read);
+        let mut result = None;
         let scanned = self.tables().scan(table, start, end, true, &mut |key, value| {
             result = read.take().map(|read| read(key, value));
             ControlFlow::Break(())

@@ -57,13 +57,16 @@ impl WatchEvent {
     fn new(revision: i64, is_delete: bool, mut kv: &[u8]) -> Option<WatchEvent> {
         let encoded = encode(if is_delete { DELETE } else { PUT }, kv);
         let position = |rest: &[u8]| u32::try_from(encoded.len() - rest.len()).ok();
-        let (mut key, mut create_revision, mut mod_revision) = (0..0, 0, 0);
+        let mut key = 0..0;
+        let mut create_revision = 0;
+        let mut mod_revision = 0;
         while !kv.is_empty() {
             match decode_key(&mut kv).ok()? {
                 (KEY, WireType::LengthDelimited) => {
                     let bytes = usize::try_from(decode_varint(&mut kv).ok()?).ok()?;
                     let rest = kv.get(bytes..)?;
-                    (key, kv) = (position(kv)?..position(rest)?, rest);
+                    key = position(kv)?..position(rest)?;
+                    kv = rest;
                 }
                 (CREATE_REVISION, WireType::Varint) => {
                     create_revision = decode_varint(&mut kv).ok()?

@@ -39,7 +39,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The rollback target while the active machine is on probation.
 pub fn previous_of(slots: &pb::Slots) -> Option<MachineDigest> {
-    slots.previous.as_ref().try_into().ok().filter(|_| slots.on_probation)
+    if slots.on_probation { slots.previous.as_ref().try_into().ok() } else { None }
 }
 
 /// The machine that is active after a rollback, with the new slots.
@@ -54,8 +54,13 @@ pub fn run_machine(
     let view = context.view();
     let (time_ms, revision) = (view.applied_state().time_ms, view.applied_state().revision);
     let mut commands = commands_of(entries, time_ms);
-    let start = (Overlay::new(view), ReusableInstance::default());
-    let (applied, switch) = run_commands(context, start, revision, &commands)?;
+    let (applied, switch) = run_commands(
+        context,
+        Overlay::new(view),
+        ReusableInstance::default(),
+        revision,
+        &commands,
+    )?;
     let rest = commands.split_off(applied.outcomes.len());
     let entries = match rest.first() {
         Some(next) => entries.partition_point(|entry| entry.log_id.index < next.index),
@@ -68,14 +73,16 @@ pub fn run_machine(
 /// last.
 pub fn run_commands(
     context: MachineContext<'_>,
-    start: (Overlay, ReusableInstance),
+    overlay: Overlay,
+    instance: ReusableInstance,
     revision: u64,
     commands: &[runtime::Entry],
 ) -> Result<(Applied, Option<Switch>), ApplyFailure> {
     if context.slots.on_probation {
-        return run_on_probation(context, start.0, revision, commands);
+        return run_on_probation(context, overlay, revision, commands);
     }
-    let applied = reported(context.machine.apply_next(start, revision, commands), commands)?;
+    let applied = context.machine.apply_next(overlay, instance, revision, commands);
+    let applied = reported(applied, commands)?;
     assert_eq!(applied.outcomes.len(), commands.len(), "only probation ends a batch early");
     Ok((applied, None))
 }
@@ -95,15 +102,17 @@ fn run_on_probation(
     let Some(fault) = fault_of(&tried).cloned() else { return Ok((tried, None)) };
     assert_eq!(tried.outcomes.len(), 1, "a fault on probation is decided for its command alone");
     // A command that faults leaves no writes, so the overlay is as it was.
-    let (first, previous, before) =
-        (&commands[..1], context.previous()?, tried.overlay.savepoint());
+    let before = tried.overlay.savepoint();
+    let first = &commands[..1];
+    let previous = context.previous()?;
     let try_previous = |overlay| reported(previous.apply(overlay, revision, first), first);
     let mut applied = try_previous(tried.overlay)?;
     if fault_of(&applied).is_some() {
         return Ok((Applied { overlay: applied.overlay, ..tried }, None));
     }
-    let more = context.machine.more_on_probation(applied.cost.fuel);
-    if let Some(fuel) = more.filter(|_| fault.is_out_of_fuel()) {
+    if fault.is_out_of_fuel()
+        && let Some(fuel) = context.machine.more_on_probation(applied.cost.fuel)
+    {
         applied.overlay.roll_back(before);
         let again = try_new(applied.overlay, first, fuel)?;
         if fault_of(&again).is_none() {

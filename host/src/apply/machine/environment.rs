@@ -69,10 +69,15 @@ pub fn due(slots: &pb::Slots, membership: &StoredMembership, is_new: bool) -> Op
         return None;
     }
     let common = common(membership);
-    let is_common = |target: &Environment| common.iter().any(|name| name == target.name());
-    let newest = (is_new && slots.environment.is_empty()).then_some(Environment::NEWEST);
-    let target = newest.into_iter().chain([of(slots)]).find(is_common)?;
-    Some(command(slots, target))
+    let is_common = |target: Environment| common.iter().any(|name| name == target.name());
+    let current = of(slots);
+    if is_new && slots.environment.is_empty() && is_common(Environment::NEWEST) {
+        Some(command(slots, Environment::NEWEST))
+    } else if is_common(current) {
+        Some(command(slots, current))
+    } else {
+        None
+    }
 }
 
 /// Executes a `Settle` command.

@@ -27,14 +27,16 @@ pub(crate) fn execute_step(
 ) -> Result<Execution, ApplyFailure> {
     let view = context.view();
     let revision = view.applied_state().revision;
-    let due = context.slots.migration.as_ref();
-    let due = due.filter(|_| schema::next_step(context.slots).as_ref() == Some(step));
-    let Some(migration) = due else {
-        let message = "this step of the migration was taken already";
-        let mut overlay = Overlay::new(view);
-        let rejected = Err(reject(FAILED_PRECONDITION, message));
-        let outcome = Outcome::from_host(rejected, &mut overlay, revision, context.environment());
-        return Ok(Execution::of_host(entry, overlay, outcome));
+    let migration = match &context.slots.migration {
+        Some(migration) if schema::next_step(context.slots).as_ref() == Some(step) => migration,
+        _ => {
+            let message = "this step of the migration was taken already";
+            let mut overlay = Overlay::new(view);
+            let rejected = Err(reject(FAILED_PRECONDITION, message));
+            let outcome =
+                Outcome::from_host(rejected, &mut overlay, revision, context.environment());
+            return Ok(Execution::of_host(entry, overlay, outcome));
+        }
     };
     let (mut overlay, migrated) =
         context.machine.migrate_step(migration.from_schema, &migration.cursor, &view)?;

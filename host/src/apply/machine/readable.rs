@@ -141,7 +141,10 @@ fn operation(request: &DynamicMessage) -> Option<(FieldDescriptor, DynamicMessag
 fn decode(name: &str, encoded: &[u8]) -> Option<DynamicMessage> {
     static POOL: LazyLock<DescriptorPool> =
         LazyLock::new(|| DescriptorPool::decode(proto::DESCRIPTORS).unwrap_or_default());
-    let descriptor = POOL.get_message_by_name(name).filter(|_| encoded.len() <= DECODED_BYTES)?;
+    if encoded.len() > DECODED_BYTES {
+        return None;
+    }
+    let descriptor = POOL.get_message_by_name(name)?;
     DynamicMessage::decode(descriptor, encoded).ok()
 }
 
@@ -223,7 +226,8 @@ fn history_key(key: &[u8]) -> Option<String> {
 /// A value that consists of big-endian numbers, as `wit/README.md` lays them out. Only the fields
 /// that it is long enough for are shown.
 fn fixed_fields(table: &str, value: &[u8]) -> Option<String> {
-    let (mut fields, mut rest) = (Vec::new(), value);
+    let mut fields = Vec::new();
+    let mut rest = value;
     let layout: &[(&str, usize)] = match table {
         "current" => {
             let (newest, numbers) = value.split_at_checked(REVISION_BYTES)?;

@@ -286,11 +286,12 @@ fn follow(machine: &Machine, queue: &Receiver<ShadowBatch>, shared: &Arc<Shared>
         if applied.outcomes.len() < batch.commands.len() {
             return;
         }
-        let (cost, used_instance) = (applied.cost, std::mem::take(&mut applied.used_instance));
+        let cost = applied.cost;
+        let used_instance = std::mem::take(&mut applied.used_instance);
         let digests: Vec<u128> = applied.outcomes.iter().map(|outcome| outcome.digest).collect();
         let differences = compare(machine.description(), &batch, applied);
         let is_equal = differences.entries == 0 && !differences.in_writes;
-        if let Some(last) = batch.commands.last().filter(|_| is_equal) {
+        if is_equal && let Some(last) = batch.commands.last() {
             reusable = Some((last.index + 1, used_instance));
         }
         let stateful = match is_equal {
@@ -323,7 +324,8 @@ fn first_stateful_entry(
     together: &[u128],
     keep_going: impl Fn() -> bool + Clone + Send + Sync + 'static,
 ) -> Result<Option<u64>, ApplyError> {
-    let (mut overlay, mut revision) = (batch.overlay(machine), batch.view.applied_state().revision);
+    let mut overlay = batch.overlay(machine);
+    let mut revision = batch.view.applied_state().revision;
     for (entry, digest) in batch.commands.iter().zip(together) {
         let entries = slice::from_ref(entry);
         let applied = machine.apply_while(overlay, revision, entries, keep_going.clone())?;

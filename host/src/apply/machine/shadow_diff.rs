@@ -150,14 +150,15 @@ fn differing_rows(
         if sides.0.len().min(sides.1.len()) > limits::SHADOW_DIFFERENCE_BYTES {
             break;
         }
+        let &(table, key) = row;
         let side = |rows: &Rows| match rows.get(row) {
             Some(value) => value.cloned(),
-            None => before(view, row.0, row.1),
+            None => before(view, table, key),
         };
         let (active, shadow) = (side(&active), side(&shadow));
         if active != shadow {
-            describe(&mut sides.0, machine, row, active.as_deref());
-            describe(&mut sides.1, machine, row, shadow.as_deref());
+            describe(&mut sides.0, machine, table, key, active.as_deref());
+            describe(&mut sides.1, machine, table, key, shadow.as_deref());
         }
     }
     sides
@@ -173,13 +174,14 @@ fn before(view: &View, table: TableId, key: &[u8]) -> Option<Bytes> {
 fn describe(
     text: &mut String,
     machine: &Description,
-    (table, key): &(TableId, &Bytes),
+    table: TableId,
+    key: &[u8],
     value: Option<&[u8]>,
 ) {
     if !text.is_empty() {
         text.push_str("; ");
     }
-    text.push_str(&readable::row(&table_name(machine, *table), key, value));
+    text.push_str(&readable::row(&table_name(machine, table), key, value));
 }
 
 fn table_name(machine: &Description, table: TableId) -> String {

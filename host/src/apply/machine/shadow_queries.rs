@@ -58,7 +58,10 @@ impl ShadowQuery {
 /// The query thread's loop. Returns when the run is detached, cancelled or aborted.
 pub(super) fn follow(machine: &Machine, queue: &Receiver<ShadowQuery>, shared: &Shared) {
     let mut reader = machine.reader();
-    for query in queue.iter().take_while(|_| !shared.is_cancelled.load(Ordering::Relaxed)) {
+    for query in queue.iter() {
+        if shared.is_cancelled.load(Ordering::Relaxed) {
+            return;
+        }
         shared.queued_query_bytes.fetch_sub(query.bytes(), Ordering::Relaxed);
         let reply = match reader.query(&query.view, &query.request) {
             Ok(response) => Ok(Ok(response)),
@@ -81,12 +84,11 @@ pub(super) fn follow(machine: &Machine, queue: &Receiver<ShadowQuery>, shared: &
             |report: &pb::ShadowReport| report.differences.len() < limits::SHADOW_DIFFERENCES;
         let is_described = differs && has_room(&shared.lock());
         // The apply thread takes the lock too, so it is not held while decoding.
-        let difference = is_described.then(|| {
-            query.difference(match &reply {
-                Ok(reply) => readable::reply(&query.request, reply),
-                Err(fault) => format!("failed: {fault}"),
-            })
-        });
+        let difference = match &reply {
+            _ if !is_described => None,
+            Ok(reply) => Some(query.difference(readable::reply(&query.request, reply))),
+            Err(fault) => Some(query.difference(format!("failed: {fault}"))),
+        };
         let mut report = shared.lock();
         report.queries += 1;
         report.differing_queries += u64::from(differs);

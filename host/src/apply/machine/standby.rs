@@ -21,7 +21,8 @@ impl Standby {
     /// # Errors
     /// The machine rejects the query or faults.
     pub fn query_local(&self, request: &[u8]) -> Result<Bytes, QueryError> {
-        let (mut reader, fuel) = (self.machine.reader(), self.machine.probation_fuel());
+        let mut reader = self.machine.reader();
+        let fuel = self.machine.probation_fuel();
         Ok(reader.query_within(&self.views.latest(), request, fuel)?.0.body)
     }
 }

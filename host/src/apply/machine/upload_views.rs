@@ -86,7 +86,7 @@ fn completed_by(command: &Command) -> Option<MachineDigest> {
     match kind_of(command)? {
         Kind::PutChunk(chunk) if !chunk.for_module => {
             let end = chunk.offset.saturating_add(chunk.data.len() as u64);
-            (end == chunk.size_bytes).then(|| digest_of(&chunk.digest).ok())?
+            if end == chunk.size_bytes { digest_of(&chunk.digest).ok() } else { None }
         }
         _ => None,
     }

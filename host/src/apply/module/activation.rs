@@ -33,18 +33,24 @@ pub(crate) fn complete(
     }
     if is_new_version && context.module_rules().has_activation_hooks {
         // Without a hook, the steps that the previous version has left are cancelled.
-        let timer = has_hook.then(|| Timer { after_ms: 0, every_ms: 0, payload: Bytes::new() });
-        timers::write(overlay, name, (HOOK_TIMER.into(), timer), view.applied_state().time_ms)?;
+        let timer = if has_hook {
+            Some(Timer { after_ms: 0, every_ms: 0, payload: Bytes::new() })
+        } else {
+            None
+        };
+        timers::write(overlay, name, HOOK_TIMER.as_bytes(), timer, view.applied_state().time_ms)?;
     }
-    let (before, mounts) =
-        (Mounts::of(&module_slots(&*view)?), Mounts::of(&module_slots(overlay)?));
-    match mounts.of_module(name).filter(|mount| before.of_module(name) != Some(*mount)) {
-        None => Ok(Ok(())),
-        Some(mount) => match mounts.check_overlap(mount) {
+    let before = Mounts::of(&module_slots(&*view)?);
+    let mounts = Mounts::of(&module_slots(overlay)?);
+    if let Some(mount) = mounts.of_module(name)
+        && before.of_module(name) != Some(mount)
+    {
+        return match mounts.check_overlap(mount) {
             Ok(()) => check_no_keys(context, mount),
             rejected => Ok(rejected),
-        },
+        };
     }
+    Ok(Ok(()))
 }
 
 fn check_no_keys(

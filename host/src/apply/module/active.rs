@@ -67,9 +67,10 @@ impl ActiveModules {
         tables: &impl Tables,
         registry: &Arc<ComponentRegistry>,
     ) -> Result<Self, ApplyFailure> {
-        let (mut modules, slots) = (Vec::new(), module_slots(tables)?);
+        let slots = module_slots(tables)?;
         compile_missing(tables, registry, &slots)?;
         let mounts = Mounts::of(&slots);
+        let mut modules = Vec::new();
         for slot in slots {
             metrics().modules.set_state(&slot.name, slot.enabled, slot.failures);
             if slot.enabled {
@@ -172,7 +173,7 @@ impl ActiveModules {
                 watching.any(|module| requested.iter().any(|it| module.sees(&it.operation)))
             }
         };
-        is_involved.then(|| Work::Request(command.request.clone(), effects))
+        if is_involved { Some(Work::Request(command.request.clone(), effects)) } else { None }
     }
 }
 
@@ -291,8 +292,10 @@ fn compile_missing(
     );
     // The largest is taken first, so that the threads end together.
     missing.sort_by_key(|(_, component)| component.len());
-    let (environment, threads) = (environment_of(tables)?, thread::cores().min(missing.len()));
-    let (left, missing) = (AtomicUsize::new(missing.len()), Mutex::new(missing));
+    let environment = environment_of(tables)?;
+    let threads = thread::cores().min(missing.len());
+    let left = AtomicUsize::new(missing.len());
+    let missing = Mutex::new(missing);
     let next = || missing.lock().unwrap_or_else(PoisonError::into_inner).pop();
     let work = |_| {
         while let Some((name, component)) = next() {

@@ -64,8 +64,9 @@ pub(super) fn operations(
         if visible.is_empty() {
             continue;
         }
-        if !std::mem::replace(&mut is_authorised, true) {
+        if !is_authorised {
             check_permission(entry, request)?;
+            is_authorised = true;
         }
         ask_about(entry, module, &visible)?;
     }
@@ -79,8 +80,10 @@ fn ask_about<'a>(
 ) -> Result<(), Stop> {
     check_count(requested.len())?;
     let mut kept_bytes = 0;
-    let operations = requested.iter().map(|it| as_seen_by(entry, module, it, &mut kept_bytes));
-    let operations = operations.collect::<Result<Vec<_>, _>>()?;
+    let mut operations = Vec::with_capacity(requested.len());
+    for one in requested {
+        operations.push(as_seen_by(entry, module, one, &mut kept_bytes)?);
+    }
     ask(entry, module, &operations)
 }
 
@@ -107,7 +110,8 @@ pub(super) fn revocation(
 ) -> Result<(), Stop> {
     for module in admitting(entry.modules, author) {
         let mut visible = keys.iter().filter(|key| module.covers(key)).peekable();
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         while let Some(key) = visible.next() {
             let range_end = Some([key, &[0][..]].concat().into());
             page.push(Operation::Delete { key: key.clone(), range_end });

@@ -34,9 +34,12 @@ pub(crate) fn execute(
         || context.module_rules().reads_committed_state
         || modules.iter().any(ActiveModule::is_version_1);
     let mut time_ms = context.view().applied_state().time_ms;
-    let (mut draft, mut rest) = (Draft::new(context), entries);
-    let (mut commands, mut outcomes) = (Vec::<runtime::Entry>::new(), Vec::new());
-    let (mut fuel_used, mut has_changed_modules) = (0, false);
+    let mut draft = Draft::new(context);
+    let mut rest = entries;
+    let mut commands = Vec::<runtime::Entry>::new();
+    let mut outcomes = Vec::new();
+    let mut fuel_used = 0;
+    let mut has_changed_modules = false;
     while let Some(entry) = rest.first() {
         time_ms = commands.last().map_or(time_ms, |command| command.time_ms);
         let Some(work) = modules.work_of(entry) else {
@@ -55,7 +58,7 @@ pub(crate) fn execute(
         let command = commands_of(slice::from_ref(entry), time_ms).pop();
         let command = command.ok_or(LocalFailure::Broken)?;
         let wall_time_ms = command_of(entry).map_or(0, |command| command.wall_time_ms);
-        let executed = execute_entry(&mut draft, modules, (&command, wall_time_ms), &work)?;
+        let executed = execute_entry(&mut draft, modules, &command, wall_time_ms, &work)?;
         rest = &rest[1..];
         commands.push(command);
         outcomes.push(executed.outcome);
@@ -77,7 +80,8 @@ pub(crate) fn execute(
 fn execute_entry<'a>(
     draft: &mut Draft<'a>,
     modules: &'a ActiveModules,
-    (command, wall_time_ms): (&runtime::Entry, u64),
+    command: &runtime::Entry,
+    wall_time_ms: u64,
     work: &Work,
 ) -> Result<Executed, ApplyFailure> {
     let origin = match work {
@@ -86,9 +90,9 @@ fn execute_entry<'a>(
         Work::Call(call) => Origin::Client(call.identity.clone()),
         Work::Timer(timer) => Origin::Timer(timer.name.clone()),
     };
-    let mut entry = EntryContext::new(draft, modules, command, (origin, wall_time_ms))?;
+    let mut entry = EntryContext::new(draft, modules, command, origin, wall_time_ms)?;
     let result = match work {
-        Work::Request(request, effects) => apply_request(&mut entry, (request, effects), None),
+        Work::Request(request, effects) => apply_request(&mut entry, request, effects, None),
         Work::Mounted(request) => mounted::apply(&mut entry, request),
         Work::Call(call) => procedures::call(&mut entry, call),
         Work::Timer(timer) => procedures::fire_timer(&mut entry, &timer.name),

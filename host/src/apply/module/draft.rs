@@ -85,18 +85,21 @@ impl<'a> Draft<'a> {
             "a machine on probation runs one command at a time"
         );
         self.end_host_writes()?;
-        let start = (self.take_overlay()?, std::mem::take(&mut self.instance));
+        let overlay = self.take_overlay()?;
+        let instance = std::mem::take(&mut self.instance);
         let context = match &self.switch {
             Some((machine, slots)) => MachineContext { machine, slots, ..self.context },
             None => self.context,
         };
-        let (applied, switch) = run_commands(context, start, self.revision, commands)?;
+        let (applied, switch) = run_commands(context, overlay, instance, self.revision, commands)?;
         assert_eq!(applied.outcomes.len(), commands.len(), "every command must have one outcome");
         self.revision = applied.outcomes.last().map_or(self.revision, |it| it.revision);
         self.steps.extend(applied.outcomes);
         self.overlay = Some(Arc::new(applied.overlay));
         self.instance = applied.used_instance;
-        self.switch = switch.or(self.switch.take());
+        if switch.is_some() {
+            self.switch = switch;
+        }
         Ok(())
     }
 
@@ -123,7 +126,9 @@ impl<'a> Draft<'a> {
         }
         self.revision = checkpoint.revision;
         self.steps.truncate(checkpoint.steps);
-        self.switch.take_if(|_| !checkpoint.has_switched);
+        if !checkpoint.has_switched {
+            self.switch = None;
+        }
         Ok(())
     }
 
@@ -132,7 +137,8 @@ impl<'a> Draft<'a> {
         outcomes: Vec<Outcome>,
     ) -> Result<(Applied, Option<Switch>), LocalFailure> {
         assert!(self.steps.is_empty(), "every step belongs to an outcome");
-        let (overlay, cost) = (self.take_overlay()?, Cost::default());
+        let overlay = self.take_overlay()?;
+        let cost = Cost::default();
         Ok((Applied { overlay, outcomes, used_instance: self.instance, cost }, self.switch))
     }
 }

@@ -155,7 +155,8 @@ impl<'a, 'b> EntryContext<'a, 'b> {
         draft: &'b mut Draft<'a>,
         modules: &'a ActiveModules,
         command: &runtime::Entry,
-        (origin, wall_time_ms): (Origin, u64),
+        origin: Origin,
+        wall_time_ms: u64,
     ) -> Result<Self, LocalFailure> {
         assert!(draft.steps.is_empty(), "the steps of the previous entry are in its outcome");
         Ok(EntryContext {
@@ -214,7 +215,7 @@ impl<'a, 'b> EntryContext<'a, 'b> {
         mode: ReadMode,
     ) -> Result<MachineReader<T>, Stop> {
         let context = self.draft.context;
-        let previous = context.slots.on_probation.then(|| context.previous()).transpose()?;
+        let previous = if context.slots.on_probation { Some(context.previous()?) } else { None };
         let machine = previous.as_ref().unwrap_or(context.machine);
         let querier = match mode {
             // The machine's fuel is the same on all members only in a fresh instance.
@@ -233,7 +234,8 @@ impl<'a, 'b> EntryContext<'a, 'b> {
     }
 
     fn access(&self, module: &ActiveModule, mode: ReadMode) -> Result<Access, Stop> {
-        let (tables, environment) = (self.draft.tables()?.clone(), self.environment());
+        let tables = self.draft.tables()?.clone();
+        let environment = self.environment();
         if module.is_version_1() && !matches!(mode, ReadMode::Page(_)) {
             // Such an entry is alone in its batch, so the committed view is the state before it.
             let reader = self.reader_of(self.draft.context.view(), ReadMode::Metered)?;
@@ -249,16 +251,14 @@ impl<'a, 'b> EntryContext<'a, 'b> {
 
     /// Modules of version 1 share one budget. Others have their own.
     pub fn fuel_left(&self, module: &ActiveModule) -> u64 {
-        let (budget, is_shared) = match module.is_version_1() {
-            true => (limits::MODULE_FUEL, true),
-            false => (module.settings.fuel, false),
-        };
-        let counts = |it: &&Usage| match is_shared {
-            true => it.module.is_version_1(),
-            false => std::ptr::eq(it.module, module),
-        };
-        let charged = self.usage[self.charged_from..].iter().filter(counts);
-        budget - charged.map(|it| it.fuel_used).sum::<u64>()
+        let charged = self.usage[self.charged_from..].iter();
+        if module.is_version_1() {
+            let shared = charged.filter(|it| it.module.is_version_1());
+            limits::MODULE_FUEL - shared.map(|it| it.fuel_used).sum::<u64>()
+        } else {
+            let own = charged.filter(|it| std::ptr::eq(it.module, module));
+            module.settings.fuel - own.map(|it| it.fuel_used).sum::<u64>()
+        }
     }
 
     /// Gives every module its full fuel again, for the next page of a large request.
@@ -268,7 +268,7 @@ impl<'a, 'b> EntryContext<'a, 'b> {
 
     /// Runs a hook that reads the state after the last step.
     pub fn run(&mut self, module: &'a ActiveModule, hook: Hook<'_>) -> Result<Finished, Stop> {
-        self.run_checked(module, hook, (self.revision(), ReadMode::Before(None)), |_| Ok(()))
+        self.run_checked(module, hook, self.revision(), ReadMode::Before(None), |_| Ok(()))
     }
 
     /// Runs a hook that reads `revision` through `mode`, and records whether it failed. It also
@@ -277,71 +277,94 @@ impl<'a, 'b> EntryContext<'a, 'b> {
         &mut self,
         module: &'a ActiveModule,
         hook: Hook<'_>,
-        (revision, mode): (u64, ReadMode),
+        revision: u64,
+        mode: ReadMode,
         check: impl FnOnce(&Written) -> Result<(), Fault>,
     ) -> Result<Finished, Stop> {
-        let (access, before) = (self.access(module, mode)?, self.fuel_left(module));
-        let (moment, mut fuel) =
-            (Moment { index: self.index, time_ms: self.time_ms, revision }, before);
-        let result = module.code.run(hook, access, moment, &mut fuel).and_then(|finished| {
-            self.told_wall_time_ms = self.told_wall_time_ms.or(finished.wall_time_ms);
-            self.modules.mounts().check_writes(&finished.written)?;
-            Ok(check(&finished.written).map(|()| finished)?)
-        });
-        assert!(fuel <= before, "a module cannot gain fuel");
-        let (name, fuel_used) = (module.name(), before - fuel);
-        let is_out_of_fuel = matches!(&result, Err(CallError::Fault(it)) if it.is_out_of_fuel());
-        let fault = match result {
-            Ok(finished) => {
-                self.usage.push(Usage { module, fuel_used, end: End::Succeeded });
-                return Ok(finished);
-            }
+        let access = self.access(module, mode)?;
+        let moment = Moment { index: self.index, time_ms: self.time_ms, revision };
+        let budget = self.fuel_left(module);
+        let mut fuel = budget;
+        let result = module.code.run(hook, access, moment, &mut fuel);
+        assert!(fuel <= budget, "a module cannot gain fuel");
+        let fuel_used = budget - fuel;
+        let finished = match result {
+            Ok(finished) => finished,
             Err(CallError::Local(failure)) => return Err(failure.into()),
-            Err(CallError::Fault(fault)) if module.is_version_1() => fault,
-            Err(CallError::Fault(fault)) => {
-                fault.with_budget_advice(name, "--fuel", module.settings.fuel)
-            }
+            Err(CallError::Fault(fault)) => return Err(self.fail(module, fault, budget, fuel_used)),
         };
-        // The module is not at fault if earlier modules left it little fuel.
-        if module.is_version_1() && is_out_of_fuel && before < ENOUGH_FUEL {
-            self.usage.push(Usage { module, fuel_used, end: End::Starved });
-            return Err(over_limit(format!(
-                "several modules, which compute longer than they may in one entry; the last of them is {name:?}"
-            )));
+        self.told_wall_time_ms = self.told_wall_time_ms.or(finished.wall_time_ms);
+        let written = &finished.written;
+        if let Err(fault) =
+            self.modules.mounts().check_writes(written).and_then(|()| check(written))
+        {
+            return Err(self.fail(module, fault, budget, fuel_used));
         }
-        let has_shared = self.has_several_calls && before < module.settings.fuel;
-        if has_shared && is_out_of_fuel && !module.is_version_1() {
+        self.usage.push(Usage { module, fuel_used, end: End::Succeeded });
+        Ok(finished)
+    }
+
+    /// Records a run that began with `budget` and ended in a fault. Returns its rejection.
+    fn fail(
+        &mut self,
+        module: &'a ActiveModule,
+        mut fault: Fault,
+        budget: u64,
+        fuel_used: u64,
+    ) -> Stop {
+        if fault.is_out_of_fuel()
+            && let Some(stop) = self.starvation(module, budget)
+        {
             self.usage.push(Usage { module, fuel_used, end: End::Starved });
-            let message = format!(
-                "the calls of this transaction need more fuel than the module {name:?} has for one \
-                 request: make fewer at once, or raise its --fuel"
-            );
-            return Err(reject(RESOURCE_EXHAUSTED, message).into());
+            return stop;
+        }
+        let name = module.name();
+        if !module.is_version_1() {
+            fault = fault.with_budget_advice(name, "--fuel", module.settings.fuel);
         }
         tracing::warn!(module = name, index = self.index, "module failed: {fault}");
         let rejection = commands::failed(name, &fault);
         self.usage.push(Usage { module, fuel_used, end: End::Failed(fault) });
-        Err(rejection.into())
+        rejection.into()
+    }
+
+    /// The rejection for a module that ran out of fuel, if earlier runs left it so small a `budget`
+    /// that it is not at fault.
+    fn starvation(&self, module: &ActiveModule, budget: u64) -> Option<Stop> {
+        let name = module.name();
+        if module.is_version_1() && budget < ENOUGH_FUEL {
+            return Some(over_limit(format!(
+                "several modules, which compute longer than they may in one entry; the last of them is {name:?}"
+            )));
+        }
+        if !module.is_version_1() && self.has_several_calls && budget < module.settings.fuel {
+            let message = format!(
+                "the calls of this transaction need more fuel than the module {name:?} has for one \
+                 request: make fewer at once, or raise its --fuel"
+            );
+            return Some(reject(RESOURCE_EXHAUSTED, message).into());
+        }
+        None
     }
 
     /// Writes a module's private rows and timers.
     pub fn store(&mut self, module: &ActiveModule, written: Written) -> Result<(), Stop> {
         let overlay = self.draft.overlay()?;
         commands::write_rows(overlay, &module.row_prefix, written.rows)?;
-        for timer in written.timers {
-            timers::write(overlay, module.name(), timer, self.time_ms)?;
+        for (name, timer) in written.timers {
+            timers::write(overlay, module.name(), &name, timer, self.time_ms)?;
         }
         Ok(())
     }
 
     /// Ends the entry with this response, or undoes it. Adds the modules' failure counts.
     pub fn finish(mut self, result: Result<Bytes, Stop>) -> Result<Executed, ApplyFailure> {
+        let is_one_rejected_step =
+            matches!(&self.draft.steps[..], [only] if only.response.is_err());
         let response = match result {
             Ok(body) => Ok(body),
             // The machine has written nothing, and its outcome may have rolled it back.
-            Err(Stop::RejectedByMachine(rejection)) if matches!(&self.draft.steps[..], [only] if only.response.is_err()) => {
-                Err(rejection)
-            }
+            Err(Stop::RejectedByMachine(rejection)) if is_one_rejected_step => Err(rejection),
             Err(Stop::Rejected(rejection) | Stop::RejectedByMachine(rejection)) => {
                 self.draft.roll_back(self.start)?;
                 self.draft.host_step(Err(rejection.clone()))?;
@@ -376,7 +399,8 @@ impl<'a, 'b> EntryContext<'a, 'b> {
     /// Counts a failure for each module that failed, even if it later succeeded, and resets the
     /// count of the others that ran. Returns whether a slot changed.
     fn write_failure_counts(&mut self) -> Result<bool, ApplyFailure> {
-        let (environment, mut has_changed) = (self.draft.context.environment(), false);
+        let environment = self.environment();
+        let mut has_changed = false;
         for module in self.modules.iter() {
             let mut own = self.usage.iter().filter(|it| std::ptr::eq(it.module, module));
             let has_succeeded = own.clone().any(|it| matches!(it.end, End::Succeeded));

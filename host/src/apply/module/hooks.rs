@@ -22,17 +22,19 @@ use super::react::{Reactions, log_missed_reaction};
 /// request, if any; its own `admit` is skipped.
 pub(super) fn apply_request(
     entry: &mut EntryContext<'_, '_>,
-    (request, effects): (&Bytes, &Effects),
+    request: &Bytes,
+    effects: &Effects,
     author: Option<&str>,
 ) -> Result<Bytes, Stop> {
-    let mut is_retry = false;
+    let is_retry = entry.ends_leases && matches!(effects, Effects::OfLeases { .. });
     match effects {
         Effects::Operations(requested) => admit::operations(entry, request, requested, author)?,
-        Effects::OfLeases { .. } => is_retry = std::mem::replace(&mut entry.ends_leases, true),
+        Effects::OfLeases { .. } => entry.ends_leases = true,
         Effects::Nothing => {}
         Effects::Unknown => return Err(admit::not_inspectable()),
     }
-    let (before, revision) = (entry.draft.checkpoint()?, entry.revision());
+    let before = entry.draft.checkpoint()?;
+    let revision = entry.revision();
     let mut body = entry.run_machine(request.clone())?;
     // Only the machine knows which keys a revocation deletes, and whether the client may.
     if let Effects::OfLeases { is_expiry: false } = effects {
@@ -49,7 +51,7 @@ pub(super) fn apply_request(
         && let Some(fewer) = kv_access::with_fewer_leases(request, &body, is_retry)
     {
         entry.draft.roll_back(before)?;
-        return apply_request(entry, (&fewer, effects), author);
+        return apply_request(entry, &fewer, effects, author);
     }
     let changed = match changed {
         Ok(Changed::Nothing) => return Ok(body),
@@ -67,7 +69,7 @@ pub(super) fn apply_request(
         entry.draft.roll_back(before)?;
         return expire_one_by_one(entry, &expiries, effects);
     }
-    Reactions::to(entry, changed, revision)?.apply(entry, (request, before), body)
+    Reactions::to(entry, changed, revision)?.apply(entry, request, before, body)
 }
 
 /// Each expired lease has its own revision, so `react` must see it on its own. Once a module has
@@ -79,7 +81,7 @@ fn expire_one_by_one(
 ) -> Result<Bytes, Stop> {
     let mut handled = 0;
     for expiry in expiries {
-        apply_request(entry, (expiry, effects), None)?;
+        apply_request(entry, expiry, effects, None)?;
         handled += 1;
         if entry.modules.reacting().any(|it| entry.fuel_left(it) < it.settings.fuel / 2) {
             break;

@@ -94,7 +94,7 @@ pub fn with_fewer_leases(request: &Bytes, response: &Bytes, is_retry: bool) -> O
     let mut leases = handled_leases(request, response)?;
     let fewer = if is_retry { leases.len() / 2 } else { leases.len().saturating_sub(1) };
     leases.truncate(fewer);
-    (fewer > 0).then(|| expiry(leases))
+    if leases.is_empty() { None } else { Some(expiry(leases)) }
 }
 
 /// Splits a lease expiry into one request for each lease that the machine handled. Returns `None`
@@ -222,7 +222,7 @@ pub fn touched(overlay: &Overlay, outcome: &Outcome) -> Result<Touched, StorageE
         })?;
         let kv = decoded.map_err(|error| StorageError::corrupt("the machine's keys", error))?;
         let is_delete = row.key.len() > REVISION_KEY_BYTES;
-        touched.insert(kv.key.clone(), (!is_delete).then(|| key_value(kv)));
+        touched.insert(kv.key.clone(), if is_delete { None } else { Some(key_value(kv)) });
     }
     Ok(touched)
 }

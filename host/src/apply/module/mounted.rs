@@ -40,14 +40,15 @@ const NESTED: u32 = 4;
 /// Applies the request, and returns the body of its response.
 pub(super) fn apply(entry: &mut EntryContext<'_, '_>, request: &Bytes) -> Result<Bytes, Stop> {
     let modules = entry.modules;
-    let (mounts, asker) = (modules.mounts(), kv_access::asker(request));
+    let mounts = modules.mounts();
+    let asker = kv_access::asker(request);
     let (txn, is_put) = as_txn(request).ok_or(LocalFailure::Broken)?;
     let checked = rewritten(&txn, &|op| with_same_permissions(op, mounts));
     admit::check_permission(entry, &kv_access::txn_of(checked, &asker))?;
 
     let branches = taken_branches(entry, &txn)?;
     let mut calls = Vec::new();
-    collect_calls((&txn, &branches), mounts, &mut calls);
+    collect_calls(&txn, &branches, mounts, &mut calls);
     if calls.len() > MODULE_CALLS_PER_TXN {
         let message = format!("a transaction can make at most {MODULE_CALLS_PER_TXN} calls");
         return Err(reject(INVALID_ARGUMENT, message).into());
@@ -64,7 +65,7 @@ pub(super) fn apply(entry: &mut EntryContext<'_, '_>, request: &Bytes) -> Result
     let taken = if branches.succeeded { &mut rest.success } else { &mut rest.failure };
     taken.extend(kv_access::operations_for(&made.keys));
     // Only `react` is left.
-    let body = apply_request(entry, (&from_host(rest), &Effects::Nothing), None)?;
+    let body = apply_request(entry, &from_host(rest), &Effects::Nothing, None)?;
     let revision = entry.revision() as i64;
     for (module, lease) in made.revoked {
         procedures::apply_own(entry, module, &kv_access::lease_revoke(lease))?;
@@ -158,14 +159,15 @@ fn taken_branches(
 
 /// Appends the calls on the taken branches, in order.
 fn collect_calls<'a>(
-    (txn, taken): (&'a pb::TxnRequest, &pb::TxnResponse),
+    txn: &'a pb::TxnRequest,
+    taken: &pb::TxnResponse,
     mounts: &'a Mounts,
     calls: &mut Vec<Call<'a>>,
 ) {
     for (op, response) in branch(txn, taken.succeeded).zip(&taken.responses) {
         match (op, &response.response) {
             (Op::RequestTxn(nested), Some(Response::ResponseTxn(taken))) => {
-                collect_calls((nested, taken), mounts, calls);
+                collect_calls(nested, taken, mounts, calls);
             }
             _ => calls.extend(as_call(op, mounts)),
         }
@@ -198,12 +200,13 @@ fn make_calls<'c>(
             return Err(reject(INVALID_ARGUMENT, message).into());
         }
         let module = procedures::enabled(entry, &mount.module)?;
-        let call = (Target::parse(&put.key[mount.prefix.len()..])?, &put.value[..]);
+        let target = Target::parse(&put.key[mount.prefix.len()..])?;
         let mode = match made.keys.is_empty() {
             true => ReadMode::Before(None),
             false => ReadMode::Page(BeforePage::with_writes(made.keys.clone(), entry.revision())),
         };
-        let (result, mut written) = match procedures::run(entry, module, call, identity, mode) {
+        let ran = procedures::run(entry, module, target, &put.value, identity, mode);
+        let (result, mut written) = match ran {
             Err(Stop::Rejected(rejection)) if !may_wait => {
                 let wait = Wait::parse(rejection.code, &rejection.message).ok_or(rejection)?;
                 (without_waiting(wait)?, Written::default())
@@ -223,7 +226,10 @@ fn make_calls<'c>(
 /// A transaction does not wait, so its call ends as it would after its timeout.
 fn without_waiting(wait: Wait) -> Result<Bytes, Stop> {
     let message = "the procedure has to wait, which it cannot in a transaction: call it with a put";
-    wait.timeout.map(|_| wait.result).ok_or_else(|| reject(FAILED_PRECONDITION, message).into())
+    if wait.timeout.is_none() {
+        return Err(reject(FAILED_PRECONDITION, message).into());
+    }
+    Ok(wait.result)
 }
 
 /// Inserts the calls' responses into the body of a TxnResponse, and drops those of their writes.
@@ -235,7 +241,9 @@ fn with_responses(
     responses: &mut dyn Iterator<Item = pb::PutResponse>,
 ) -> Vec<u8> {
     let mut ops = branch(txn, Fields(body).number(SUCCEEDED) != 0);
-    let (mut out, mut fields, mut rest) = (Vec::new(), Fields(body), body);
+    let mut out = Vec::new();
+    let mut fields = Fields(body);
+    let mut rest = body;
     while let Some((number, content)) = fields.next() {
         let field = &rest[..rest.len() - fields.0.len()];
         rest = fields.0;

@@ -30,10 +30,10 @@ pub struct Mounts(Vec<Mount>);
 impl Mounts {
     pub(super) fn of(slots: &[ModuleSlot]) -> Self {
         let mount = |slot: &ModuleSlot| {
-            let prefix = slot.settings.as_ref().filter(|_| !slot.removing)?.mount.clone()?;
+            let prefix = slot.settings.as_ref()?.mount.clone()?;
             Some(Mount { prefix, module: slot.name.clone() })
         };
-        Mounts(slots.iter().filter_map(mount).collect())
+        Mounts(slots.iter().filter(|slot| !slot.removing).filter_map(mount).collect())
     }
 
     pub(super) fn is_empty(&self) -> bool {

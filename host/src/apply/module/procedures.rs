@@ -54,8 +54,8 @@ pub(super) fn call(entry: &mut EntryContext<'_, '_>, call: &pb::CallModule) -> R
     if let Some(roles) = roles {
         permissions::check(&roles, &module.settings, target.procedure)?;
     }
-    let (call, mode) = ((target, &argument[..]), ReadMode::Before(None));
-    let (result, written) = run(entry, module, call, identity.as_ref(), mode)?;
+    let (result, written) =
+        run(entry, module, target, argument, identity.as_ref(), ReadMode::Before(None))?;
     apply_writes(entry, module, written)?;
     Ok(result)
 }
@@ -65,11 +65,12 @@ pub(super) fn call(entry: &mut EntryContext<'_, '_>, call: &pb::CallModule) -> R
 pub(super) fn run<'a>(
     entry: &mut EntryContext<'a, '_>,
     module: &'a ActiveModule,
-    (target, argument): (Target<'_>, &[u8]),
+    target: Target<'_>,
+    argument: &[u8],
     identity: Option<&kv::Identity>,
     mode: ReadMode,
 ) -> Result<(Bytes, Written), Stop> {
-    let request = Request::of(module.name(), (target, argument), identity);
+    let request = Request::of(module.name(), target, argument, identity);
     if let Some(request) = &request
         && let Some(result) = request.first_result(&**entry.draft.tables()?)?
     {
@@ -79,8 +80,8 @@ pub(super) fn run<'a>(
         let message = format!("the module {:?} has no procedures to call", module.name());
         return Err(reject(FAILED_PRECONDITION, message).into());
     }
-    let (hook, revision) = (Hook::Call { procedure: target.procedure, argument }, entry.revision());
-    let finished = entry.run_checked(module, hook, (revision, mode), |_| Ok(()))?;
+    let hook = Hook::Call { procedure: target.procedure, argument };
+    let finished = entry.run_checked(module, hook, entry.revision(), mode, |_| Ok(()))?;
     let result = finished.reply?.body;
     if let Some(request) = request {
         request.record(entry.draft.overlay()?, &result, entry.time_ms)?;
@@ -134,7 +135,7 @@ fn apply_writes(
     mut written: Written,
 ) -> Result<(), Stop> {
     prepare(entry, &written)?;
-    let txn = (!written.keys.is_empty()).then(|| kv_access::txn(&written));
+    let txn = if written.keys.is_empty() { None } else { Some(kv_access::txn(&written)) };
     let revoked = std::mem::take(&mut written.revoked);
     // The module's own `react` sees its rows, except in version 1, where they are written last.
     let (first, last) = match module.is_version_1() {
@@ -147,9 +148,10 @@ fn apply_writes(
         None => entry.draft.host_step(Ok(Bytes::new()))?,
     }
     entry.store(module, last)?;
-    revoked
-        .into_iter()
-        .try_for_each(|id| apply_own(entry, module.name(), &kv_access::lease_revoke(id)))
+    for id in revoked {
+        apply_own(entry, module.name(), &kv_access::lease_revoke(id))?;
+    }
+    Ok(())
 }
 
 /// Applies a request that the module with this name makes.
@@ -158,7 +160,7 @@ pub(super) fn apply_own(
     module: &str,
     request: &Bytes,
 ) -> Result<(), Stop> {
-    apply_request(entry, (request, &effects(request)), Some(module)).map(drop)
+    apply_request(entry, request, &effects(request), Some(module)).map(drop)
 }
 
 fn has_alarm(entry: &EntryContext<'_, '_>) -> Result<bool, Stop> {

@@ -50,12 +50,15 @@ pub fn query_module(
     let mut reader = reader(view, registry, revision, identity.clone());
     let is_authenticated = auth_state::is_enabled(view)?;
     let roles =
-        is_authenticated.then(|| permissions::roles(&reader, identity.as_ref())).transpose()?;
+        if is_authenticated { Some(permissions::roles(&reader, identity.as_ref())?) } else { None };
     let module = load(view, registry, name)?;
-    if let Some(roles) = roles.filter(|_| via == Via::Service) {
+    if via == Via::Service
+        && let Some(roles) = roles
+    {
         permissions::check(&roles, &module.settings, procedure)?;
     }
-    let restricted = identity.filter(|_| is_authenticated && !module.settings.unrestricted_queries);
+    let is_restricted = is_authenticated && !module.settings.unrestricted_queries;
+    let restricted = if is_restricted { identity } else { None };
     reader.mode = ReadMode::Query {
         is_historical: request.revision > 0,
         restriction: restricted.map(|identity| (identity, module.prefixes.clone())),
@@ -63,8 +66,10 @@ pub fn query_module(
 
     let access = module.access(Box::new(reader), view.clone(), rand::random(), Environment::NEWEST);
     let moment = Moment { index: applied.applied_index(), time_ms, revision };
-    let (hook, budget) = (Hook::Query { procedure, argument, cursor }, module.settings.query_fuel);
-    let reply = match module.code.run(hook, access, moment, &mut { budget }) {
+    let hook = Hook::Query { procedure, argument, cursor };
+    let budget = module.settings.query_fuel;
+    let mut fuel = budget;
+    let reply = match module.code.run(hook, access, moment, &mut fuel) {
         Ok(finished) => finished.reply?,
         Err(CallError::Fault(fault)) => {
             return Err(
@@ -86,7 +91,8 @@ pub fn query_module(
 /// # Errors
 /// A failure of this member.
 pub fn would_wait(
-    (view, registry): (&Arc<View>, &Arc<ComponentRegistry>),
+    view: &Arc<View>,
+    registry: &Arc<ComponentRegistry>,
     CallModuleRequest { name, procedure, argument }: &CallModuleRequest,
     identity: Option<kv::Identity>,
     time_ms: u64,
@@ -97,7 +103,7 @@ pub fn would_wait(
         (Err(failure @ QueryError::Failed(_)), _) => return Err(failure),
         _ => return Ok(None),
     };
-    let request = Request::of(name, (target, argument), identity.as_ref());
+    let request = Request::of(name, target, argument, identity.as_ref());
     match request.map(|request| request.first_result(&**view)) {
         None | Some(Ok(None)) => {}
         Some(Ok(Some(_)) | Err(Failed::Rejected(_))) => return Ok(None),

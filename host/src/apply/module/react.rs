@@ -43,6 +43,14 @@ struct Reaction<'a> {
     has_failed: bool,
 }
 
+/// The changes that a page is a part of.
+#[derive(Clone, Copy)]
+struct Whole<'a> {
+    changes: &'a Arc<Touched>,
+    /// The page's first key.
+    from: &'a Bytes,
+}
+
 /// Logs that leases end without a module's reaction, where a client request would be rejected.
 pub(super) fn log_missed_reaction(rejection: &Rejection) {
     tracing::warn!(reason = rejection.message, "leases ended without a module's reaction");
@@ -81,7 +89,12 @@ impl<'a> Reactions<'a> {
         while let Some(from) = next {
             let page = changes.page(entry, &from, keys_per_page)?;
             entry.renew_fuel();
-            self.add_page(entry, &page, Some((&changes.keys, &from)), revision)?;
+            self.add_page(
+                entry,
+                &page,
+                Some(Whole { changes: &changes.keys, from: &from }),
+                revision,
+            )?;
             assert!(page.next.as_ref().is_none_or(|next| *next > from), "every page has a change");
             next = page.next;
         }
@@ -95,12 +108,12 @@ impl<'a> Reactions<'a> {
         Ok(())
     }
 
-    /// For one of several pages, `whole` has all changes and the page's first key.
+    /// `whole` is set if the page is one of several.
     fn add_page(
         &mut self,
         entry: &mut EntryContext<'a, '_>,
         page: &Page,
-        whole: Option<(&Arc<Touched>, &Bytes)>,
+        whole: Option<Whole<'_>>,
         revision: u64,
     ) -> Result<(), Stop> {
         let modules = entry.modules;
@@ -117,7 +130,7 @@ impl<'a> Reactions<'a> {
             }
             let mode = match whole {
                 None => ReadMode::Before(Some(page.events.clone())),
-                Some((changes, from)) => ReadMode::Page(BeforePage {
+                Some(Whole { changes, from }) => ReadMode::Page(BeforePage {
                     changes: changes.clone(),
                     from: from.clone(),
                     revision,
@@ -125,10 +138,10 @@ impl<'a> Reactions<'a> {
                 }),
             };
             let check = |written: &Written| self.check(own, page, written);
-            let result = entry.run_checked(module, Hook::React(&visible), (revision, mode), check);
+            let result = entry.run_checked(module, Hook::React(&visible), revision, mode, check);
             // `react` cannot reject, but the machine can reject one of its reads.
             match result.and_then(|it| Ok(it.reply.map(|_| it.written)?)) {
-                Ok(written) => self.all[at].add(entry, written, whole.map(|(all, _)| &**all))?,
+                Ok(written) => self.all[at].add(entry, written, whole.map(|it| &**it.changes))?,
                 Err(Stop::Rejected(rejection)) if entry.ends_leases => {
                     log_missed_reaction(&rejection);
                     self.all[at].has_failed = true;
@@ -142,12 +155,19 @@ impl<'a> Reactions<'a> {
 
     /// The position of a module's reaction, which is added if it has none.
     fn position(&mut self, module: &'a ActiveModule) -> usize {
-        self.all.iter().position(|it| std::ptr::eq(it.module, module)).unwrap_or_else(|| {
-            let (keys, granted, stored) = Default::default();
-            let (bytes, key_bytes, has_failed) = (0, 0, false);
-            self.all.push(Reaction { module, keys, granted, stored, bytes, key_bytes, has_failed });
-            self.all.len() - 1
-        })
+        if let Some(position) = self.all.iter().position(|it| std::ptr::eq(it.module, module)) {
+            return position;
+        }
+        self.all.push(Reaction {
+            module,
+            keys: Arc::default(),
+            granted: Vec::new(),
+            stored: Vec::new(),
+            bytes: 0,
+            key_bytes: 0,
+            has_failed: false,
+        });
+        self.all.len() - 1
     }
 
     fn check(&self, own: &Reaction<'_>, page: &Page, written: &Written) -> Result<(), Fault> {
@@ -177,12 +197,17 @@ impl<'a> Reactions<'a> {
     pub fn apply(
         self,
         entry: &mut EntryContext<'_, '_>,
-        (request, before): (&Bytes, Checkpoint),
+        request: &Bytes,
+        before: Checkpoint,
         body: Bytes,
     ) -> Result<Bytes, Stop> {
         if !self.all.iter().any(Reaction::needs_machine) {
-            for reaction in self.all.into_iter().filter(|_| !self.are_stored) {
-                reaction.stored.into_iter().try_for_each(|it| entry.store(reaction.module, it))?;
+            if !self.are_stored {
+                for reaction in self.all {
+                    for written in reaction.stored {
+                        entry.store(reaction.module, written)?;
+                    }
+                }
             }
             return Ok(body);
         }
@@ -232,7 +257,8 @@ impl Reaction<'_> {
         self.bytes += written.bytes();
         self.key_bytes += written.key_bytes();
         self.granted.append(&mut written.granted);
-        let (keys, mut lost) = (Arc::make_mut(&mut self.keys), None);
+        let keys = Arc::make_mut(&mut self.keys);
+        let mut lost = None;
         for (key, value) in std::mem::take(&mut written.keys) {
             // The module cannot know the keys of other pages, so writing one is not its fault.
             match changes.and_then(|changes| changes.get(&key)) {

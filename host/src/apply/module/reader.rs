@@ -22,8 +22,15 @@ use crate::runtime::{
     StateReader, TouchedKey,
 };
 
-/// The fuel and the size of the response, for a query that the host's own limits bound.
-const UNLIMITED: (u64, usize) = (u64::MAX, usize::MAX);
+/// What one query to the machine may use.
+#[derive(Clone, Copy)]
+struct Limits {
+    fuel: u64,
+    response_bytes: usize,
+}
+
+/// For a query that the host's own limits bound.
+const UNLIMITED: Limits = Limits { fuel: u64::MAX, response_bytes: usize::MAX };
 
 /// A querier that successive calls reuse. They never overlap, so the lock is not contended.
 #[derive(Clone)]
@@ -100,14 +107,18 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
         self.querier.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends a query with at most `fuel`, for a response of at most `bytes`. Returns the response
-    /// and the machine's fuel.
+    /// Sends a query. Returns the response and the machine's fuel.
     fn ask_within<R: Message + Default>(
         &self,
         request: &[u8],
-        (fuel, bytes): (u64, usize),
+        limits: Limits,
     ) -> Result<(R, u64), QueryError> {
-        let (reply, used) = self.querier().query_for_module(&self.tables, request, fuel, bytes)?;
+        let (reply, used) = self.querier().query_for_module(
+            &self.tables,
+            request,
+            limits.fuel,
+            limits.response_bytes,
+        )?;
         Ok((decode(reply.body)?, used))
     }
 
@@ -120,7 +131,7 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
     fn ask_restricted<R: Message + Default>(
         &self,
         kind: Kind,
-        limits: (u64, usize),
+        limits: Limits,
     ) -> Result<(R, u64), QueryError> {
         let ReadMode::Query { restriction: Some((identity, _)), .. } = &self.mode else {
             return self.ask_within(&internal_request(kind), limits);
@@ -170,7 +181,7 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
             }),
         };
         let (response, used): (pb::RangeResponse, _) =
-            self.ask_restricted(kind, (fuel, read.max_bytes))?;
+            self.ask_restricted(kind, Limits { fuel, response_bytes: read.max_bytes })?;
         Ok((response.kvs.into_iter().map(key_value).collect(), used))
     }
 
@@ -204,8 +215,10 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
         read: Read<'_>,
         page: &BeforePage,
     ) -> Result<(Vec<KeyValue>, u64), QueryError> {
-        let (mut replaced, mut used) = (BTreeMap::new(), 0);
-        let (mut restored, mut bytes) = (0, 0);
+        let mut replaced = BTreeMap::new();
+        let mut used = 0;
+        let mut restored = 0;
+        let mut bytes = 0;
         let undone = (Bound::Included(read.start.max(&page.from[..])), Bound::Unbounded);
         for (key, _) in page.changes.range::<[u8], _>(undone) {
             if restored == read.limit || !RangeBounds::<[u8]>::contains(&bounds(read), &key[..]) {
@@ -229,7 +242,8 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
             }
             put += u32::from(value.is_some());
             used += PER_ROW_READ;
-            replaced.insert(key, value.clone().map(|it| KeyValue::unwritten(key.clone(), it)));
+            let unwritten = |(value, lease)| KeyValue::unwritten(key.clone(), value, lease);
+            replaced.insert(key, value.clone().map(unwritten));
         }
         let limit = read.limit.saturating_add(replaced.len() as u32);
         let mut found = match read.end.is_none() && !replaced.is_empty() {
@@ -289,8 +303,10 @@ impl<T: Tables + Send + Sync + 'static> StateReader for MachineReader<T> {
             ReadMode::Metered => {
                 let range = Some(range_request(read));
                 let kind = Kind::Etcd(InternalRaftRequest { range, ..Default::default() });
-                let (response, used): (pb::RangeResponse, _) =
-                    self.ask_within(&internal_request(kind), (fuel, read.max_bytes))?;
+                let (response, used): (pb::RangeResponse, _) = self.ask_within(
+                    &internal_request(kind),
+                    Limits { fuel, response_bytes: read.max_bytes },
+                )?;
                 Ok((response.kvs.into_iter().map(key_value).collect(), used))
             }
             ReadMode::Before(Some(changes)) => self.fetch_before(read, changes),

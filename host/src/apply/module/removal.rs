@@ -90,7 +90,9 @@ fn component_of(name: &str, tables: &impl Tables) -> Result<Option<MachineDigest
 
 /// The keys of a module's first private rows and timers, and whether these are all of them.
 fn first_rows(name: &str, tables: &impl Tables) -> Result<(Vec<Vec<u8>>, bool), StorageError> {
-    let (mut keys, mut bytes, mut are_all) = (Vec::new(), 0, true);
+    let mut keys = Vec::new();
+    let mut bytes = 0;
+    let mut are_all = true;
     for prefix in data_prefixes(name) {
         tables.scan(HOST_TABLE, &prefix, &after_prefix(&prefix), false, &mut |key, value| {
             if keys.len() == limits::MODULE_REMOVED_ROWS || bytes >= limits::MODULE_REMOVED_BYTES {

@@ -52,7 +52,8 @@ pub(crate) struct Request<'a> {
 impl<'a> Request<'a> {
     pub fn of(
         module: &'a str,
-        (target, argument): (Target<'_>, &[u8]),
+        target: Target<'_>,
+        argument: &[u8],
         identity: Option<&Identity>,
     ) -> Option<Self> {
         let user = identity.map_or("", |identity| identity.user.as_str());
@@ -81,11 +82,13 @@ impl<'a> Request<'a> {
         let limit = MODULE_REQUEST_TABLE_BYTES;
         let size_key = self.key(REQUEST_SIZE, &[]);
         let stored = host_table::row::<CallRecordSize>(overlay, &size_key)?;
-        let (mut used, mut deleted) = (stored.map_or(0, |size| size.bytes), 0);
+        let mut used = stored.map_or(0, |size| size.bytes);
+        let mut deleted = 0;
         while (deleted < DELETED_AT_ONCE || used >= limit)
             && let Some(bytes) = self.delete_oldest(overlay, now_ms)?
         {
-            (used, deleted) = (used.saturating_sub(bytes), deleted + 1);
+            used = used.saturating_sub(bytes);
+            deleted += 1;
         }
         if used >= limit {
             let message = format!(
@@ -113,7 +116,8 @@ impl<'a> Request<'a> {
         overlay: &mut Overlay,
         now_ms: u64,
     ) -> Result<Option<u64>, StorageError> {
-        let (start, mut oldest) = (self.key(REQUEST_BY_TIME, &[]), None);
+        let start = self.key(REQUEST_BY_TIME, &[]);
+        let mut oldest = None;
         overlay.scan(HOST_TABLE, &start, &after_prefix(&start), false, &mut |key, value| {
             oldest = Some((key.to_vec(), CallRecordSize::decode(value)));
             ControlFlow::Break(())

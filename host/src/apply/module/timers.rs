@@ -31,7 +31,8 @@ fn due_key(module: &str, due_ms: u64, name: &[u8]) -> Vec<u8> {
 pub(super) fn write(
     overlay: &mut Overlay,
     module: &str,
-    (name, timer): (Bytes, Option<Timer>),
+    name: &[u8],
+    timer: Option<Timer>,
     now_ms: u64,
 ) -> Result<(), StorageError> {
     let stored = timer.map(|Timer { after_ms, every_ms, payload }| ModuleTimer {
@@ -39,7 +40,7 @@ pub(super) fn write(
         every_ms: if every_ms == 0 { 0 } else { every_ms.max(MODULE_TIMER_INTERVAL_MS) },
         payload,
     });
-    replace(overlay, module, &name, stored.as_ref())
+    replace(overlay, module, name, stored.as_ref())
 }
 
 fn replace(
@@ -93,7 +94,8 @@ pub fn earliest(
     module: &str,
     limit: usize,
 ) -> Result<Vec<(u64, Vec<u8>)>, StorageError> {
-    let (prefix, mut timers) = (prefix(TIMER_BY_DUE_TIME, module), Vec::new());
+    let prefix = prefix(TIMER_BY_DUE_TIME, module);
+    let mut timers = Vec::new();
     tables.scan(HOST_TABLE, &prefix, &after_prefix(&prefix), false, &mut |key, _| {
         let parts = key[prefix.len()..].split_first_chunk();
         timers.extend(parts.map(|(due_ms, name)| (u64::from_be_bytes(*due_ms), name.to_vec())));
@@ -104,7 +106,8 @@ pub fn earliest(
 
 /// The enabled modules that have timers. Without timers this is one lookup.
 pub fn modules_with_timers(tables: &impl Tables) -> Result<Vec<String>, StorageError> {
-    let (mut modules, mut from) = (Vec::new(), vec![TIMER_BY_DUE_TIME]);
+    let mut modules = Vec::new();
+    let mut from = vec![TIMER_BY_DUE_TIME];
     while tables.kind(HOST_TABLE).is_some() {
         let mut next = None;
         tables.scan(HOST_TABLE, &from, &[TIMER_BY_DUE_TIME + 1], false, &mut |key, _| {

@@ -52,13 +52,16 @@ struct Prefix {
 /// # Errors
 /// [`QueryError::Rejected`] if the settings are invalid or the module rejects them.
 pub fn check_module_settings(
-    (view, registry): (&Arc<View>, &ComponentRegistry),
+    view: &Arc<View>,
+    registry: &ComponentRegistry,
     module: &Module,
     changes: Option<&ModuleSettings>,
     grants: &[Bytes],
 ) -> Result<Checked, QueryError> {
     let description = module.description();
-    if let Some(changes) = changes.filter(|_| description.interface == 1) {
+    if description.interface == 1
+        && let Some(changes) = changes
+    {
         settings::check_for_version_1(changes)?;
     }
     let environment = environment_of(&**view)?;
@@ -71,9 +74,9 @@ pub fn check_module_settings(
     let settings = Settings::of(settings::merge(stored, changes, environment)?.as_ref());
     let code = module.configure(&settings.config, settings.memory_bytes, environment)?;
 
-    let prefixes: Vec<Prefix> = ask((view, registry), &code, grants, PREFIXES_QUERY)?;
+    let prefixes: Vec<Prefix> = ask(view, registry, &code, grants, PREFIXES_QUERY)?;
     prefixes.iter().try_for_each(|prefix| check_prefix(&description.name, prefix, grants))?;
-    let checked: Checked = ask((view, registry), &code, grants, DESCRIBE_QUERY)?;
+    let checked: Checked = ask(view, registry, &code, grants, DESCRIBE_QUERY)?;
     if checked.has_activation_hook && !rules.has_activation_hooks {
         let message = "this module has an activation hook, which needs a finalised upgrade: run \
                        `instarctl upgrade finalise`";
@@ -85,7 +88,8 @@ pub fn check_module_settings(
 /// Runs one of the host's queries. Its response is a JSON object whose field has the query's name,
 /// so that no module gives one by accident. Returns the default if the module does not know it.
 fn ask<T: DeserializeOwned + Default>(
-    (view, registry): (&Arc<View>, &ComponentRegistry),
+    view: &Arc<View>,
+    registry: &ComponentRegistry,
     code: &Configured,
     grants: &[Bytes],
     procedure: &str,

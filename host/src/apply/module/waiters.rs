@@ -88,7 +88,8 @@ impl Waiters {
     pub fn subscribe(&self, number: u64, module: &str, wait: &Wait) -> Subscription<'_> {
         let own = row_prefix(module);
         let rows: Vec<_> = wait.rows.iter().map(|row| [&own[..], row].concat()).collect();
-        let (mut state, changed) = (self.state(), Arc::new(Notify::new()));
+        let mut state = self.state();
+        let changed = Arc::new(Notify::new());
         wait.keys.iter().for_each(|prefix| state.keys.add(prefix, number));
         rows.iter().for_each(|prefix| state.rows.add(prefix, number));
         let earlier = state.subscribed.insert(number, changed.clone());
@@ -151,9 +152,10 @@ impl Waiters {
         if state.subscribed.is_empty() {
             return Ok(());
         }
-        let (mut of_rows, mut of_keys) = (BTreeMap::new(), BTreeMap::new());
+        let mut of_rows = BTreeMap::new();
+        let mut of_keys = BTreeMap::new();
         rows.iter().for_each(|row| state.rows.find(row, &mut of_rows));
-        let keys = view.table_named(KEYS).filter(|_| !state.keys.0.is_empty());
+        let keys = if state.keys.0.is_empty() { None } else { view.table_named(KEYS) };
         let events = outcomes.iter().flat_map(|outcome| &outcome.events);
         let mut events = events.filter(|event| Some(event.table) == keys);
         for event in events.by_ref().take(MODULE_EVENTS) {

@@ -100,9 +100,11 @@ fn instrument_nested(component: &[u8], levels: usize) -> Result<Vec<u8>, DepthEr
 /// refer to that, nor use the features that are enabled only for added code.
 pub(crate) fn instrument(core: &[u8], limit: DepthLimit) -> Result<Vec<u8>, DepthError> {
     let features = guest_features().difference(wasmtime::WasmFeatures::COMPONENT_MODEL);
-    let (mut validator, mut parser) = (Validator::new_with_features(features), Parser::new(0));
+    let mut validator = Validator::new_with_features(features);
+    let mut parser = Parser::new(0);
     parser.set_features(features);
-    let (mut rewriter, mut code) = (Rewriter::default(), CodeSection::new());
+    let mut rewriter = Rewriter::default();
+    let mut code = CodeSection::new();
     let mut allocations = Default::default();
     for payload in parser.parse_all(core) {
         let payload = payload?;
@@ -169,7 +171,8 @@ fn measure(
     let bytes = FRAME_BASE_BYTES + 2 * VECTOR_BYTES * u64::from(function.len_locals());
     let start = reader.original_position();
     let mut frame = Frame { bytes, has_calls: false, start, exits: Vec::new() };
-    let (mut operators, mut height) = (OperatorsReader::new(reader), 0);
+    let mut operators = OperatorsReader::new(reader);
+    let mut height = 0;
     while !operators.eof() {
         let (operator, offset) = operators.read_with_offset()?;
         let results = operator.operator_arity(function).map_or(0, |(_, results)| results);

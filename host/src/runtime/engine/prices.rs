@@ -112,7 +112,8 @@ pub(super) fn for_modules() -> OperatorCost {
 /// the prices of earlier environments: ordinary work consists of these, so the budgets would have
 /// to rise with them, and would then stop a loop no sooner.
 pub(super) fn for_machines() -> OperatorCost {
-    let (mut cost, earlier) = (for_modules(), fuel::operator_cost());
+    let mut cost = for_modules();
+    let earlier = fuel::operator_cost();
     macro_rules! as_earlier {
         ($($operator:ident)*) => { $(cost.$operator = earlier.$operator;)* };
     }

@@ -25,7 +25,8 @@ pub(crate) struct Sections {
 impl Sections {
     pub fn parse(binary: &[u8]) -> Result<Self, BinaryReaderError> {
         let mut reader = BinaryReader::new(binary, 0);
-        let (preamble, mut list) = (reader.read_bytes(PREAMBLE_BYTES)?.to_vec(), Vec::new());
+        let preamble = reader.read_bytes(PREAMBLE_BYTES)?.to_vec();
+        let mut list = Vec::new();
         while !reader.eof() {
             let (id, length) = (reader.read_u8()?, reader.read_var_u32()?);
             let content = reader.read_bytes(length as usize)?;

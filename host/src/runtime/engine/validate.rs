@@ -21,7 +21,8 @@ pub(crate) fn check_preamble(component: &[u8]) -> Result<(), RuntimeError> {
 /// to report. Call this only for new components: one that the cluster already runs must be
 /// compiled regardless.
 pub(crate) fn check_counts(component: &[u8]) -> Result<(), RuntimeError> {
-    let (mut functions, mut memories) = (0, 0);
+    let mut functions = 0;
+    let mut memories = 0;
     for payload in Parser::new(0).parse_all(component).map_while(Result::ok) {
         match payload {
             Payload::FunctionSection(section) => functions += u64::from(section.count()),

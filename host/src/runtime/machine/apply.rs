@@ -52,7 +52,8 @@ impl Machine {
     /// See [`Self::apply`].
     pub fn apply_next(
         &self,
-        (overlay, used_instance): (Overlay, ReusableInstance),
+        overlay: Overlay,
+        used_instance: ReusableInstance,
         revision: u64,
         entries: &[Entry],
     ) -> Result<Applied, ApplyError> {
@@ -141,7 +142,7 @@ impl Machine {
     /// `fuel`. `None` if it is no higher than the initial limit.
     pub fn more_on_probation(&self, fuel: u64) -> Option<u64> {
         let tolerated = fuel.saturating_mul(Budgets::PROBATION_FACTOR);
-        Some(tolerated).filter(|it| *it > self.probation_fuel())
+        if tolerated > self.probation_fuel() { Some(tolerated) } else { None }
     }
 
     /// Keeps the instance of the last batch for the next one, provided that batch starts from
@@ -270,7 +271,8 @@ impl<'a> BatchRunner<'a> {
 
     /// Discards the writes of the entry that faulted, and rejects it.
     fn reject(&mut self, fault: &Fault) -> Result<(), LocalFailure> {
-        let (revision, environment) = (self.batch.revision, self.machine.environment());
+        let revision = self.batch.revision;
+        let environment = self.machine.environment();
         let overlay = self.overlay()?;
         overlay.discard_entry();
         let outcome = outcome::failed(fault, overlay, revision, environment);

@@ -97,7 +97,8 @@ impl TryFrom<abi::Description> for Description {
             let tables = description.tables.len();
             return invalid(format!("it declares {tables} tables; {MACHINE_TABLES} are allowed"));
         }
-        let (mut ids, mut names) = (BTreeSet::new(), BTreeSet::new());
+        let mut ids = BTreeSet::new();
+        let mut names = BTreeSet::new();
         for table in &description.tables {
             if !is_name(&table.name) {
                 return invalid(format!("a table's name is {:?}", table.name));

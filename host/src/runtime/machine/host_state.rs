@@ -175,11 +175,14 @@ impl HostState {
 
     /// Validates the guest's outcome for the oldest in-flight entry, and ends that entry.
     pub fn end_entry(&mut self, unchecked: UncheckedOutcome) -> Result<(), Fault> {
-        let (Source::Writable(Writable::All(overlay)), false, Some(description)) =
-            (&mut self.source, self.batch.in_flight.is_empty(), &self.description)
-        else {
-            return Err(Fault::new("it ended an entry where there is none"));
+        let no_entry = || Fault::new("it ended an entry where there is none");
+        if !self.is_applying() {
+            return Err(no_entry());
+        }
+        let Source::Writable(Writable::All(overlay)) = &mut self.source else {
+            return Err(no_entry());
         };
+        let description = self.description.as_ref().ok_or_else(no_entry)?;
         self.written.check_keys()?;
         let kind = |table| description.kind(table);
         let outcome =

@@ -110,9 +110,13 @@ fn scan(
 ) -> wasmtime::Result<(abi::Page,)> {
     charge_search(&mut cx, start.len() + end.len())?;
     let page = (|| {
-        let (host, start, end) = (cx.data(), start.as_le_slice(&cx), end.as_le_slice(&cx));
+        let host = cx.data();
+        let start = start.as_le_slice(&cx);
+        let end = end.as_le_slice(&cx);
         host.kind(table)?;
-        if let Some(request) = CountAt::parse(start, end, limit).filter(|_| host.has_past_counts) {
+        if host.has_past_counts
+            && let Some(request) = CountAt::parse(start, end, limit)
+        {
             return count_at(host, table, &request);
         }
         if asks_for_compact_outcomes(start, end, limit)
@@ -124,7 +128,9 @@ fn scan(
             return Ok((abi::Page { rows, more: false }, 0));
         }
         let limit = if limit == 0 { u32::MAX } else { limit };
-        let (mut rows, mut count, mut more) = (Vec::new(), 0, false);
+        let mut rows = Vec::new();
+        let mut count = 0;
+        let mut more = false;
         host.tables()?.scan(table, start, end, reverse, &mut |key, value| {
             if count == limit || rows.len() > PAGE_BYTES {
                 more = true;
@@ -417,7 +423,8 @@ fn append_rows(
             return Err(Fault::new("it named a field that protobuf does not have").into());
         }
         let tables = host.tables()?;
-        let (mut exceeded, mut rows) = (None, 0);
+        let mut exceeded = None;
+        let mut rows = 0;
         let found = tables.get_many(table, keys, key_length, &mut |value| {
             let bytes = answer.len() + value.len();
             if bytes > host.answer_bytes {

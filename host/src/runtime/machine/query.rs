@@ -136,7 +136,8 @@ impl Querier {
         let before = self.warm.as_mut().map_or(0, |warm| warm.instance.fuel_used());
         let (reply, body) = self.call(source, budget, |warm| {
             let state = warm.instance.state();
-            (state.answer, state.answer_bytes) = (Some(Vec::new()), answer_bytes);
+            state.answer = Some(Vec::new());
+            state.answer_bytes = answer_bytes;
             state.has_past_counts = has_past_counts;
             let (reply,) = warm.instance.call(&warm.query, (request.to_vec(),))?;
             let state = warm.instance.state();

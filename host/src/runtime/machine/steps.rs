@@ -24,7 +24,8 @@ impl Machine {
     /// Rebuilds the derived tables, which must be empty, from the durable ones.
     pub fn rebuild(&self, tables: Rebuild) -> Result<Rebuild, StepError> {
         let export = &self.exports()?.rebuild;
-        let (mut tables, mut cursor) = (Box::new(tables), Vec::new());
+        let mut tables = Box::new(tables);
+        let mut cursor = Vec::new();
         loop {
             let source = Source::Writable(Writable::Derived(tables));
             let state = self.state(source, self.budgets().alone);
@@ -105,7 +106,8 @@ impl Machine {
         let mut overlay = Overlay::new(view);
         overlay.declare(&self.description().tables);
         let began = Instant::now();
-        let (mut report, mut cursor) = (DryRun::default(), Bytes::new());
+        let mut report = DryRun::default();
+        let mut cursor = Bytes::new();
         report.is_whole = from_schema == self.description().schema_version;
         let mut written_rows = Xxh3::new();
         while !report.is_whole && report.took < time_limit && overlay.rows_written() < DRY_RUN_ROWS
@@ -178,11 +180,13 @@ impl Machine {
         mut overlay: Overlay,
     ) -> Result<Option<Overlay>, StepError> {
         let max_rows = overlay.rows_written() + DRY_RUN_ROWS;
-        let (began, mut cursor) = (Instant::now(), Vec::new());
+        let began = Instant::now();
+        let mut cursor = Vec::new();
         while began.elapsed() < time_limit && overlay.rows_written() < max_rows {
             let source = Source::Writable(Writable::DryRun(Box::new(overlay)));
             let state = self.state(source, self.budgets().alone);
-            let (export, parameters) = (&self.exports()?.rebuild, (cursor.clone(),));
+            let export = &self.exports()?.rebuild;
+            let parameters = (cursor.clone(),);
             let stepped = self.step::<_, (abi::Progress,)>(state, export, parameters);
             let (reply, state) = stepped.map_err(rebuild_error)?;
             overlay = *state.into_overlay().ok_or(LocalFailure::Broken)?;
@@ -199,10 +203,12 @@ impl Machine {
 
     /// Like [`Self::check`], on a throwaway overlay, for at most `time_limit`.
     fn check_for(&self, time_limit: Duration, mut overlay: Overlay) -> Result<(), StepError> {
-        let (began, mut cursor) = (Instant::now(), Vec::new());
+        let began = Instant::now();
+        let mut cursor = Vec::new();
         while began.elapsed() < time_limit {
             let state = self.state(writable(overlay), self.budgets().query);
-            let (export, parameters) = (&self.exports()?.check, (cursor.clone(),));
+            let export = &self.exports()?.check;
+            let parameters = (cursor.clone(),);
             let (reply, state) =
                 self.step::<_, (Result<abi::Progress, String>,)>(state, export, parameters)?;
             match reply.0.map_err(StepError::Rejected)? {

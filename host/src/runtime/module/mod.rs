@@ -192,7 +192,9 @@ impl Configured {
         moment: Moment,
         fuel: &mut u64,
     ) -> Result<Finished, CallError> {
-        let (started, before, mut lines) = (Instant::now(), *fuel, Lines::default());
+        let started = Instant::now();
+        let before = *fuel;
+        let mut lines = Lines::default();
         let result = self.run_checked(hook, access, moment, fuel, &mut lines);
         let (fuel, time) = (before - *fuel, started.elapsed());
         metrics().guest.fuel.inc_by(fuel);

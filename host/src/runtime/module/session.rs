@@ -142,7 +142,7 @@ impl Session {
         }
         if let Some(written) = self.written.keys.get(key) {
             let key = Bytes::copy_from_slice(key);
-            let own = written.clone().map(|written| KeyValue::unwritten(key, written));
+            let own = written.clone().map(|(value, lease)| KeyValue::unwritten(key, value, lease));
             let used = PER_ROW_READ + own.as_ref().map_or(0, |kv| kv.value.len() as u64);
             return Ok((Ok(own), used));
         }
@@ -156,7 +156,8 @@ impl Session {
     /// Reads a range of keys, merged with the buffered writes.
     pub fn range(
         &mut self,
-        (start, end): (&[u8], &[u8]),
+        start: &[u8],
+        end: &[u8],
         limit: u32,
         keys_only: bool,
         fuel: u64,
@@ -177,7 +178,7 @@ impl Session {
             Read { start, end: Some(end), limit: fetch_limit, keys_only, max_bytes: bound.bytes() };
         let (found, used) = match self.reader()?.range(read, fuel) {
             Err(error) if bound.has_ended(&error) && !keys_only => {
-                return self.range_key_by_key((start, end), limit, bound);
+                return self.range_key_by_key(start, end, limit, bound);
             }
             found => found.map_err(|error| bound.explain(error))?,
         };
@@ -192,12 +193,18 @@ impl Session {
         if !complete && let Some(last) = last {
             rows.retain(|key, _| *key <= last);
         }
-        merged
-            .extend(rows.into_iter().filter_map(|(key, row)| Some(KeyValue::unwritten(key, row?))));
+        for (key, row) in rows {
+            if let Some((value, lease)) = row {
+                merged.push(KeyValue::unwritten(key, value, lease));
+            }
+        }
         merged.sort_by(|a, b| a.key.cmp(&b.key));
         merged.truncate(limit as usize);
         if keys_only {
-            merged.iter_mut().for_each(|kv| (kv.value, kv.lease) = (Bytes::new(), 0));
+            for kv in &mut merged {
+                kv.value = Bytes::new();
+                kv.lease = 0;
+            }
         }
         let units = merged.iter().map(units_of).sum::<u64>();
         Ok((Ok(merged), used + own_units + units))
@@ -207,18 +214,22 @@ impl Session {
     /// the writes of this call or entry may hide some; this one fetches only the values it returns.
     fn range_key_by_key(
         &mut self,
-        range: (&[u8], &[u8]),
+        start: &[u8],
+        end: &[u8],
         limit: u32,
         bound: ReadLimit,
     ) -> Result<(Result<Vec<KeyValue>, KeyRefusal>, u64), QueryError> {
         let left = |used| bound.fuel.checked_sub(used).ok_or_else(Fault::out_of_fuel);
         let wasted = bound.bytes() as u64;
-        let (keys, units) = self.range(range, limit, true, left(wasted)?)?;
-        let (mut found, mut bytes, mut used) = (Vec::new(), 0, wasted + units);
+        let (keys, units) = self.range(start, end, limit, true, left(wasted)?)?;
+        let mut found = Vec::new();
+        let mut bytes = 0;
+        let mut used = wasted + units;
         for KeyValue { key, .. } in keys.into_iter().flatten() {
             let (kv, units) = self.get(&key, left(used)?)?;
             let Ok(Some(kv)) = kv else { continue };
-            (bytes, used) = (bytes + kv.key.len() + kv.value.len(), used + units);
+            bytes += kv.key.len() + kv.value.len();
+            used += units;
             if bytes > bound.bytes() {
                 return Err(bound.exceeded().into());
             }
@@ -240,7 +251,7 @@ impl Session {
         }
         let bytes = key.len() + value.as_ref().map_or(0, |(value, _)| value.len());
         let is_new = !self.written.keys.contains_key(key.as_slice());
-        if !self.has_room(self.written.keys.len() + usize::from(is_new), bytes) {
+        if !self.reserve(self.written.keys.len() + usize::from(is_new), bytes) {
             return Ok(Err(KeyRefusal::TooMuch));
         }
         let value = value.map(|(value, lease)| (Bytes::from(value), lease));
@@ -265,7 +276,8 @@ impl Session {
     /// Reads a range of the module's own rows, merged with the buffered writes.
     pub fn stored_rows(
         &mut self,
-        (start, end): (&[u8], &[u8]),
+        start: &[u8],
+        end: &[u8],
         limit: u32,
         keys_only: bool,
         fuel: u64,
@@ -293,7 +305,9 @@ impl Session {
             let mut is_hidden = false;
             while let Some((own_key, own_value)) = own.next_if(|(own_key, _)| **own_key <= *key) {
                 is_hidden = own_key == key;
-                own_value.iter().for_each(|own_value| page.push(own_key, own_value));
+                if let Some(own_value) = own_value {
+                    page.push(own_key, own_value);
+                }
             }
             if !is_hidden {
                 page.push(key, value);
@@ -305,7 +319,9 @@ impl Session {
             if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
         for (key, value) in own {
-            value.iter().for_each(|value| page.push(key, value));
+            if let Some(value) = value {
+                page.push(key, value);
+            }
         }
         Ok((page.finish()?, used))
     }
@@ -321,7 +337,7 @@ impl Session {
         }
         let bytes = key.len() + value.as_ref().map_or(0, Vec::len);
         let is_new = !self.written.rows.contains_key(key.as_slice());
-        if !self.has_room(self.rows_written() + usize::from(is_new), bytes) {
+        if !self.reserve(self.rows_written() + usize::from(is_new), bytes) {
             return Ok(Err(RowRefusal::TooMuch));
         }
         self.written.rows.insert(key.into(), value.map(Bytes::from));
@@ -331,7 +347,8 @@ impl Session {
     /// Deletes the first `limit` keys of a range, or none if they exceed the limits.
     pub fn delete_keys(
         &mut self,
-        (start, end): (&[u8], &[u8]),
+        start: &[u8],
+        end: &[u8],
         limit: u32,
         fuel: u64,
     ) -> Result<(Result<u32, KeyRefusal>, u64), QueryError> {
@@ -343,11 +360,11 @@ impl Session {
         }
         let (keys, used) = self.first_keys(start, limit, fuel, |this, from, limit, fuel| {
             // A page after the last granted key is refused, and is empty anyway.
-            let (page, used) = this.range((from, end), limit, true, fuel)?;
+            let (page, used) = this.range(from, end, limit, true, fuel)?;
             Ok((page.unwrap_or_default().into_iter().map(|kv| kv.key).collect(), used))
         })?;
         let new = keys.iter().filter(|key| !self.written.keys.contains_key(*key)).count();
-        if !self.has_room(self.written.keys.len() + new, keys.iter().map(Bytes::len).sum()) {
+        if !self.reserve(self.written.keys.len() + new, keys.iter().map(Bytes::len).sum()) {
             return Ok((Err(KeyRefusal::TooMuch), used));
         }
         let count = keys.len() as u32;
@@ -358,7 +375,8 @@ impl Session {
     /// Like [`Self::delete_keys`], for the module's own rows.
     pub fn delete_rows(
         &mut self,
-        (start, end): (&[u8], &[u8]),
+        start: &[u8],
+        end: &[u8],
         limit: u32,
         fuel: u64,
     ) -> Result<(Result<u32, RowRefusal>, u64), QueryError> {
@@ -367,11 +385,11 @@ impl Session {
             return Ok((Err(RowRefusal::ReadOnly), 0));
         }
         let (keys, used) = self.first_keys(start, limit, fuel, |this, from, limit, fuel| {
-            let (page, used) = this.stored_rows((from, end), limit, true, fuel)?;
+            let (page, used) = this.stored_rows(from, end, limit, true, fuel)?;
             Ok((page.into_iter().map(|(key, _)| key).collect(), used))
         })?;
         let new = keys.iter().filter(|key| !self.written.rows.contains_key(*key)).count();
-        if !self.has_room(self.rows_written() + new, keys.iter().map(Bytes::len).sum()) {
+        if !self.reserve(self.rows_written() + new, keys.iter().map(Bytes::len).sum()) {
             return Ok((Err(RowRefusal::TooMuch), used));
         }
         let count = keys.len() as u32;
@@ -388,7 +406,9 @@ impl Session {
         page: impl Fn(&mut Self, &[u8], u32, u64) -> Result<(Vec<Bytes>, u64), QueryError>,
     ) -> Result<(Vec<Bytes>, u64), QueryError> {
         let limit = (limit as usize).min(self.limits.count + 1);
-        let (mut keys, mut from, mut used) = (Vec::new(), start.to_vec(), 0);
+        let mut keys = Vec::new();
+        let mut from = start.to_vec();
+        let mut used = 0;
         // With more than this, the deletion is refused anyway.
         let max_bytes = self.memory_bytes.map_or(usize::MAX, |_| self.limits.bytes);
         let mut bytes = 0;
@@ -397,10 +417,14 @@ impl Session {
             let (found, units) = page(self, &from, wanted, fuel - used)?;
             used += units;
             bytes += found.iter().map(Bytes::len).sum::<usize>();
-            let last = found.last().filter(|_| found.len() == wanted as usize).cloned();
+            let is_last_page = found.len() != wanted as usize;
+            if let Some(last) = found.last() {
+                from = [&last[..], &[0]].concat();
+            }
             keys.extend(found);
-            let Some(last) = last else { break };
-            from = [&*last, &[0]].concat();
+            if is_last_page {
+                break;
+            }
         }
         Ok((keys, used))
     }
@@ -418,7 +442,7 @@ impl Session {
         let payload_bytes = timer.as_ref().map_or(0, |timer| timer.payload.len());
         let is_new = !self.written.timers.contains_key(name.as_slice());
         if name.len().max(payload_bytes) > MODULE_TIMER_BYTES
-            || !self.has_room(self.rows_written() + usize::from(is_new), name.len() + payload_bytes)
+            || !self.reserve(self.rows_written() + usize::from(is_new), name.len() + payload_bytes)
         {
             return Ok(Err(RowRefusal::TooMuch));
         }
@@ -432,7 +456,11 @@ impl Session {
         ttl_s: u32,
     ) -> Result<Result<(), LeaseRefusal>, QueryError> {
         self.access()?;
-        Ok(self.check_lease_change().map(|()| self.written.granted.push((id, ttl_s))))
+        if let Err(refusal) = self.check_lease_change() {
+            return Ok(Err(refusal));
+        }
+        self.written.granted.push((id, ttl_s));
+        Ok(Ok(()))
     }
 
     pub fn revoke_lease(
@@ -485,7 +513,7 @@ impl Session {
     }
 
     /// Checks a write against the limits, and counts its bytes if it fits.
-    fn has_room(&mut self, rows: usize, bytes: usize) -> bool {
+    fn reserve(&mut self, rows: usize, bytes: usize) -> bool {
         let fits = rows <= self.limits.count && self.written_bytes + bytes <= self.limits.bytes;
         if fits {
             self.written_bytes += bytes;
@@ -503,14 +531,16 @@ fn first_written<T: Clone>(
     limit: u32,
 ) -> BTreeMap<Bytes, Option<T>> {
     let from = Bytes::copy_from_slice(start);
+    let mut first = BTreeMap::new();
     let mut alive = 0;
-    let range = written.range(from..).take_while(|(key, _)| is_before(key, end));
-    let first = range.take_while(|(_, value)| {
-        let is_needed = alive < limit;
+    for (key, value) in written.range(from..) {
+        if alive == limit || !is_before(key, end) {
+            break;
+        }
         alive += u32::from(value.is_some());
-        is_needed
-    });
-    first.map(|(key, value)| (key.clone(), value.clone())).collect()
+        first.insert(key.clone(), value.clone());
+    }
+    first
 }
 
 /// The fuel cost of returning a key to the guest.

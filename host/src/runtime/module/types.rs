@@ -119,7 +119,7 @@ pub struct KeyValue {
 
 impl KeyValue {
     /// A key as the module that put it sees it. Its revisions are not known yet.
-    pub fn unwritten(key: Bytes, (value, lease): (Bytes, i64)) -> Self {
+    pub fn unwritten(key: Bytes, value: Bytes, lease: i64) -> Self {
         KeyValue { key, value, create_revision: 0, mod_revision: 0, version: 0, lease }
     }
 }

@@ -59,8 +59,14 @@ pub(crate) struct CallState {
 
 impl CallState {
     pub fn new(budget: Budget) -> Self {
-        let (has_grown, memory_bytes) = (false, 0);
-        CallState { budget, fuel_used: 0, has_grown, memory_bytes, abort: None, log_lines: 0 }
+        CallState {
+            budget,
+            fuel_used: 0,
+            has_grown: false,
+            memory_bytes: 0,
+            abort: None,
+            log_lines: 0,
+        }
     }
 
     pub fn budget(&self) -> Budget {

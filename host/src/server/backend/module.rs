@@ -135,7 +135,7 @@ async fn check_settings(
     let view = shared.views.latest();
     let registry = shared.machines.clone();
     let checked = blocking(move || {
-        apply::check_module_settings((&view, &registry), &module, changes.as_ref(), &grants)
+        apply::check_module_settings(&view, &registry, &module, changes.as_ref(), &grants)
     });
     checked.await?.map_err(|error| shared.query_error(error))
 }

@@ -66,7 +66,7 @@ pub async fn would_wait(
     let machines = shared.machines.clone();
     let time_ms = shared.node.raft.time_ms();
     let wait = pool.run_charged(slot, move |_| {
-        apply::would_wait((&views.latest(), &machines), &call, identity, time_ms)
+        apply::would_wait(&views.latest(), &machines, &call, identity, time_ms)
     });
     wait.await?.map_err(|error| shared.query_error(error))
 }

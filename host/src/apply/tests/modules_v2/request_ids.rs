@@ -79,7 +79,7 @@ fn full_table_rejects_new_ids_and_forgets_none_early() {
     let mut overlay = Overlay::new(fixture.replica.view());
     let request = |id| {
         let target = Target { procedure: "run", request_id: Some(id) };
-        Request::of(PROBE, (target, b""), None).expect("it has an ID")
+        Request::of(PROBE, target, b"", None).expect("it has an ID")
     };
     let result = vec![0; 2 << 20].into();
     let ids = Vec::from_iter((0..MODULE_REQUEST_TABLE_BYTES >> 21).map(|id| id.to_string()));

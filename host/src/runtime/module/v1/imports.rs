@@ -82,7 +82,7 @@ fn get(mut cx: Cx, (key,): (Vec<u8>,)) -> KeyResult<Option<KeyRecord>> {
 
 fn range(mut cx: Cx, (start, end, limit): (Vec<u8>, Vec<u8>, u32)) -> KeyResult<Vec<KeyRecord>> {
     let fuel = begin(&mut cx, start.len() + end.len())?;
-    let got = cx.data_mut().session.range((&start, &end), limit, false, fuel);
+    let got = cx.data_mut().session.range(&start, &end, limit, false, fuel);
     let (got, used) = or_abort(&mut cx, got)?;
     spend(&mut cx, used)?;
     Ok((got.map(|found| found.into_iter().map(KeyRecord::from).collect()).map_err(Into::into),))
@@ -108,7 +108,7 @@ fn stored_rows(
     (start, end, limit): (Vec<u8>, Vec<u8>, u32),
 ) -> wasmtime::Result<(Vec<RowRecord>,)> {
     let fuel = begin(&mut cx, start.len() + end.len())?;
-    let rows = cx.data_mut().session.stored_rows((&start, &end), limit, false, fuel);
+    let rows = cx.data_mut().session.stored_rows(&start, &end, limit, false, fuel);
     let (rows, used) = or_abort(&mut cx, rows)?;
     spend(&mut cx, used)?;
     let record = |(key, value): (bytes::Bytes, bytes::Bytes)| RowRecord {

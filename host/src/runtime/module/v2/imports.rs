@@ -78,7 +78,7 @@ fn add_kv(linker: &mut Linker<State>) -> Result<()> {
             out: u32
         ) {
             let (start, end, fuel) = bounds(guest, Span(start, start_bytes), Span(end, end_bytes))?;
-            let found = guest.call().session.range((&start, &end), limit, keys_only != 0, fuel);
+            let found = guest.call().session.range(&start, &end, limit, keys_only != 0, fuel);
             let (found, used) = found.map_err(abort)?;
             guest.spend(used)?;
             store_result(guest, (out, 4), found.map_err(|it| it as u8), |guest, record, found| {
@@ -94,7 +94,7 @@ fn add_kv(linker: &mut Linker<State>) -> Result<()> {
         }
         "delete-range"(start: u32, start_bytes: u32, end: u32, end_bytes: u32, limit: u32, out: u32) {
             let (start, end, fuel) = bounds(guest, Span(start, start_bytes), Span(end, end_bytes))?;
-            let deleted = guest.call().session.delete_keys((&start, &end), limit, fuel);
+            let deleted = guest.call().session.delete_keys(&start, &end, limit, fuel);
             let (deleted, used) = deleted.map_err(abort)?;
             guest.spend(used)?;
             store_count(guest, out, deleted.map_err(|it| it as u8))
@@ -129,7 +129,7 @@ fn add_store(linker: &mut Linker<State>) -> Result<()> {
         }
         "scan"(start: u32, start_bytes: u32, end: u32, end_bytes: u32, limit: u32, out: u32) {
             let (start, end, fuel) = bounds(guest, Span(start, start_bytes), Span(end, end_bytes))?;
-            let rows = guest.call().session.stored_rows((&start, &end), limit, false, fuel);
+            let rows = guest.call().session.stored_rows(&start, &end, limit, false, fuel);
             let (rows, used) = rows.map_err(abort)?;
             guest.spend(PER_ROW_READ + used)?;
             let rows = guest.records(&rows, 4, |guest, record, (key, value)| {
@@ -146,7 +146,7 @@ fn add_store(linker: &mut Linker<State>) -> Result<()> {
         }
         "delete-range"(start: u32, start_bytes: u32, end: u32, end_bytes: u32, limit: u32, out: u32) {
             let (start, end, fuel) = bounds(guest, Span(start, start_bytes), Span(end, end_bytes))?;
-            let deleted = guest.call().session.delete_rows((&start, &end), limit, fuel);
+            let deleted = guest.call().session.delete_rows(&start, &end, limit, fuel);
             let (deleted, used) = deleted.map_err(abort)?;
             guest.spend(PER_ROW_READ + used)?;
             store_count(guest, out, deleted.map_err(|it| it as u8))

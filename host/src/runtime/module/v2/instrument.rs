@@ -66,8 +66,10 @@ pub(super) fn instrument(
     shape: &Shape,
     ruleset: Ruleset,
 ) -> Result<Vec<u8>, RuntimeError> {
-    let (mut module, mut code) = (Module::new(), CodeSection::new());
-    let (mut globals, mut parameters) = (None, shape.parameters.iter());
+    let mut module = Module::new();
+    let mut code = CodeSection::new();
+    let mut globals = None;
+    let mut parameters = shape.parameters.iter();
     // The type of the host's `memory.grow`, if the module calls that.
     let mut grow_type = None;
     for payload in Parser::new(0).parse_all(core) {
@@ -308,7 +310,8 @@ impl Added {
     fn check_range(&self, sink: &mut InstructionSink<'_>, has_source: bool) {
         let [address, source, length] =
             [Spare::Address, Spare::I32, Spare::Length].map(|it| self.local(it));
-        for start in [address].into_iter().chain(has_source.then_some(source)) {
+        let starts: &[u32] = if has_source { &[address, source] } else { &[address] };
+        for &start in starts {
             sink.i32_const(-1).local_get(start).i64_extend_i32_u();
             sink.local_get(length).i64_extend_i32_u().i64_add();
             sink.global_get(self.pages).i64_const(WASM_PAGE_BYTES as i64).i64_mul();

@@ -41,7 +41,7 @@ pub(super) fn set_up(
         Ruleset::Bounded => {
             resize(&mut *store, memory, initial_bytes)?;
             let grow = move |caller: Caller<'_, State>, delta: u32, maximum: u32| {
-                grow(caller, (memory, pages), delta, maximum)
+                grow(caller, memory, pages, delta, maximum)
             };
             (GROW, Func::wrap(&mut *store, grow).into())
         }
@@ -55,7 +55,8 @@ pub(super) fn set_up(
 /// operator's limit it ends the call, with a message that names the limit.
 fn grow(
     mut caller: Caller<'_, State>,
-    (memory, pages): (Memory, Global),
+    memory: Memory,
+    pages: Global,
     delta: u32,
     maximum: u32,
 ) -> wasmtime::Result<u32> {

@@ -89,7 +89,8 @@ impl Program {
 
     pub(super) fn describe(&self) -> Result<ModuleDescription, RuntimeError> {
         let mut instance = Instance::new(&self.pre, MODULE_MAX_MEMORY_BYTES)?;
-        let (mut call, mut fuel) = (Call::default(), MODULE_INIT_FUEL);
+        let mut call = Call::default();
+        let mut fuel = MODULE_INIT_FUEL;
         match instance.run(&mut call, &mut fuel, |exports, guest| exports.describe(guest)) {
             Ok(description) => Ok(description),
             Err(QueryError::Failed(CallError::Fault(fault))) => Err(validate::invalid(format!(

@@ -66,7 +66,9 @@ impl From<BinaryReaderError> for RuntimeError {
 /// the one that the instrumentation adds.
 pub(super) fn check(engine: &Engine, core: &[u8]) -> Result<Shape, RuntimeError> {
     wasmtime::Module::validate(engine, core).map_err(|error| invalid(format!("{error:#}")))?;
-    let (mut shape, mut types, mut elements) = (Shape::default(), Vec::new(), 0);
+    let mut shape = Shape::default();
+    let mut types = Vec::new();
+    let mut elements = 0;
     let mut has_memory = false;
     for payload in Parser::new(0).parse_all(core) {
         match payload? {
@@ -109,7 +111,9 @@ pub(super) fn check(engine: &Engine, core: &[u8]) -> Result<Shape, RuntimeError>
                     if global.mutable && matches!(global.content_type, ValType::Ref(_)) {
                         return Err(invalid("it has a mutable global that holds a reference"));
                     }
-                    shape.mutable_globals.extend(global.mutable.then_some(index));
+                    if global.mutable {
+                        shape.mutable_globals.push(index);
+                    }
                 }
             }
             Payload::StartSection { func, .. } => shape.start = Some(func),

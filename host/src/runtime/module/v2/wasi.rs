@@ -114,7 +114,8 @@ fn write(
     out: u32,
 ) -> Result<i32> {
     let (1 | 2) = descriptor else { return Ok(BAD_DESCRIPTOR) };
-    let (stream, mut written) = (descriptor as usize - 1, 0_u32);
+    let stream = descriptor as usize - 1;
+    let mut written = 0_u32;
     guest.spend(u64::from(count) * PER_IMPORT)?;
     for number in 0..count {
         let part = guest.span_at(vectors, number.saturating_mul(IO_VECTOR_BYTES))?;
@@ -159,7 +160,8 @@ fn sleep(guest: &mut Guest<'_>, Span(first, count): Span, events: u32, out: u32)
         if !is_clock {
             return Ok(BAD_DESCRIPTOR);
         }
-        let (clock, mut timeout_ns) = (guest.u32_at(at, 16)?, guest.u64_at(at, 24)?);
+        let clock = guest.u32_at(at, 16)?;
+        let mut timeout_ns = guest.u64_at(at, 24)?;
         let is_absolute = guest.u8_at(at, 40)? & 1 != 0;
         if is_absolute {
             timeout_ns = timeout_ns.saturating_sub(now_ns(guest.call(), clock)?);
