@@ -82,7 +82,7 @@ pub const STEPS: &[Step] = &[
     step("kubernetes", (Full, Test), "a Kubernetes control plane", || kubernetes::run(&[])),
     step("k8s-suites", (Full, Test), "Kubernetes' storage tests, and envtest", kubernetes::suites),
     step("s3", (Full, Test), "the archive on a real S3 server", s3),
-    step("native", (Full, Test), "clippy for the feature `native-guest`", native_lints),
+    step("native", (Full, Test), "clippy for the features of `host`", native_lints),
     step(
         "e2e-release",
         (Full, Test),
@@ -115,7 +115,8 @@ fn lints() -> Result<(), String> {
 /// unit tests include, but not the few lines that select it.
 fn native_lints() -> Result<(), String> {
     // With one small test, the dependencies keep the features of `lints`.
-    clippy(&["--workspace", "--lib", "--test", "machine", "--features", "host/native-guest"])
+    clippy(&["--workspace", "--lib", "--test", "machine", "--features", "host/native-guest"])?;
+    clippy(&["--workspace", "--all-targets", "--features", "host/benchmarks"])
 }
 
 fn build() -> Result<(), String> {

@@ -2,7 +2,6 @@
 
 mod auth;
 mod bad_clients;
-mod bench;
 mod connections;
 mod direct_send;
 mod fake;

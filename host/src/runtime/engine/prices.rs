@@ -1,7 +1,7 @@
 //! The fuel that each instruction costs a bounded guest. Nothing here may change without a new
 //! [`instar_config::Environment`].
 //!
-//! The prices come from the benchmark in `module/v2/tests/operators.rs`, and a test there fails if
+//! The prices come from the benchmark in `module/v2/tests/operators/`, and a test there fails if
 //! an instruction that guests may use is missing. With its worst operands, an instruction takes at
 //! most about two nanoseconds per unit, and a load from anywhere in the largest memory up to four.
 //! Loads are most of what ordinary code pays for, so a higher price would only call for higher

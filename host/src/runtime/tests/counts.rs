@@ -3,7 +3,7 @@
 use prost::Message;
 use proto::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest, RangeRequest, RangeResponse};
 
-use super::bench::{encoded, put_of};
+use super::requests::{encoded, put_of};
 use super::{Replica, kv};
 use crate::runtime::{PER_ROW_READ, QueryError, QueryResponse};
 

@@ -5,7 +5,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::bench::put_of;
+use super::requests::put_of;
 use super::{Replica, hostile, runtime};
 
 /// Commands that violate the interface or a limit, with their rejection texts.

@@ -10,7 +10,7 @@ use instar_storage::TableKind;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::bench::put_of;
+use super::requests::put_of;
 use super::{Replica, kv, runtime};
 use crate::runtime::machine::query::Querier;
 use crate::runtime::native;

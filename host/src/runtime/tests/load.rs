@@ -4,7 +4,7 @@ use std::fs;
 
 use instar_config::limits::{COMPONENT_BYTES, COMPONENT_FUNCTIONS};
 
-use super::bench::put;
+use super::requests::put;
 use super::{Budgets, Replica, runtime};
 use crate::runtime::engine::validate::check_counts;
 use crate::runtime::loader::Runtime;

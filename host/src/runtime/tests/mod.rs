@@ -1,6 +1,5 @@
 //! Runtime tests, with the real KV state machine and a deliberately faulty one.
 
-mod bench;
 mod charges;
 mod counts;
 mod depth;
@@ -9,6 +8,7 @@ mod kv;
 mod load;
 mod local_failure;
 mod query;
+mod requests;
 mod steps;
 
 use std::ops::ControlFlow;

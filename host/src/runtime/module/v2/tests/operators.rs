@@ -1,30 +1,20 @@
-//! A loop for every instruction that a guest may use, and the benchmark that the prices in
-//! `engine/prices.rs` come from:
-//!
-//! `cargo test --workspace --lib time_of_every_operator -- --ignored --nocapture`
-//!
-//! In each loop, a step needs the result of the one before, so the CPU cannot overlap them. Times
-//! include the few instructions that pass the result on. Each is the minimum of several runs that
-//! are shorter than a time slice, so other processes hardly affect it.
+//! A loop for every instruction that a guest may use. In each, a step needs the result of the one
+//! before, so the CPU cannot overlap them.
+
+#[cfg(feature = "benchmarks")]
+mod benchmark;
 
 use std::collections::BTreeSet;
-use std::time::Instant;
 
+use wasmtime::WasmFeatures;
 use wasmtime::wasmparser::for_each_operator;
-use wasmtime::{Val, WasmFeatures};
 
-use super::plain::Plain;
 use super::validator;
 use crate::runtime::engine::features::guest_features;
 use crate::runtime::engine::prices::PRICES;
 
 /// Steps in one round of a loop.
 const STEPS: usize = 8;
-const RUNS: usize = 5;
-/// The fuel of one run, roughly.
-const RUN_FUEL: u64 = 200_000;
-/// The most that a unit of fuel may take.
-const NANOS_PER_UNIT: f64 = 4.0;
 const TYPES: [&str; 5] = ["v128", "i32", "i64", "f32", "f64"];
 
 /// Bit patterns that are slow as some type: denormal, with all digits, NaN, and close to the
@@ -185,6 +175,7 @@ fn derived_step(operator: &Operator) -> Option<(String, &'static str)> {
     Some((format!("{operands} {} {keep}\n", operator.text), result))
 }
 
+#[cfg_attr(not(feature = "benchmarks"), expect(dead_code, reason = "nothing runs the loops"))]
 struct Loop {
     /// The instructions that it is for.
     names: &'static str,
@@ -262,24 +253,6 @@ fn module(loops: &[Loop]) -> Vec<u8> {
     wat::parse_str(text).expect("valid text")
 }
 
-/// The nanoseconds and the fuel of one step. `None` if these operands trap.
-fn measure(plain: &mut Plain, number: usize, [a, b]: [u64; 2]) -> Option<(f64, f64)> {
-    let mut run = |rounds: u64| {
-        let arguments =
-            [Val::I32(rounds as i32), Val::I64(a as i64), Val::I64(b as i64), Val::I64(0)];
-        plain.store.set_fuel(u32::MAX.into()).expect("fuel is enabled");
-        let started = Instant::now();
-        plain.call(&number.to_string(), &arguments).ok()?;
-        let nanos = started.elapsed().as_nanos() as f64;
-        Some((nanos, u64::from(u32::MAX) - plain.store.get_fuel().expect("fuel is enabled")))
-    };
-    let rounds = RUN_FUEL / run(1)?.1 + 1;
-    let runs = (0..RUNS).map(|_| run(rounds)).collect::<Option<Vec<_>>>()?;
-    let (nanos, fuel) = runs.into_iter().min_by(|a, b| a.0.total_cmp(&b.0))?;
-    let steps = rounds as f64 * STEPS as f64;
-    Some((nanos / steps, fuel as f64 / steps))
-}
-
 #[test]
 fn every_enabled_operator_has_one_price_and_a_loop() {
     let enabled: BTreeSet<_> = enabled_operators().iter().map(|it| it.name).collect();
@@ -290,28 +263,4 @@ fn every_enabled_operator_has_one_price_and_a_loop() {
     for loops in loops() {
         wasmtime::Module::validate(validator(), &module(&loops)).expect("valid loops");
     }
-}
-
-#[test]
-#[ignore = "benchmark"]
-fn time_of_every_operator() {
-    let mut all = Vec::new();
-    for loops in loops() {
-        let mut plain = Plain::new(&module(&loops)).expect("an instance");
-        plain.call("touch", &[]).expect("no trap");
-        for (number, it) in loops.iter().enumerate() {
-            let measured = it.inputs.iter().filter_map(|input| measure(&mut plain, number, *input));
-            let charged = measured.map(|(nanos, fuel)| (nanos, it.price.map_or(fuel, f64::from)));
-            let worst = charged.max_by(|a, b| (a.0 / a.1).total_cmp(&(b.0 / b.1)));
-            let (nanos, fuel) = worst.unwrap_or_else(|| panic!("{} always traps", it.names));
-            all.push((nanos / fuel, nanos, fuel, it.names));
-        }
-    }
-    all.sort_by(|a, b| a.0.total_cmp(&b.0));
-    println!("ns/unit       ns    units");
-    for (ratio, nanos, fuel, names) in &all {
-        println!("{ratio:7.2} {nanos:8.1} {fuel:8.0} {names}");
-    }
-    all.retain(|it| it.0 > NANOS_PER_UNIT);
-    assert!(all.is_empty(), "these are too cheap: {all:?}");
 }

@@ -1,12 +1,12 @@
-//! Measures the CPU time per unit of fuel of every import, in a loop that runs until its fuel ends:
-//! `cargo test --workspace --lib time_per_unit_of_fuel -- --ignored --nocapture`.
+//! A loop over every import, which runs until its fuel ends.
 
+#[cfg(feature = "benchmarks")]
+mod benchmark;
 mod cases;
 mod guest;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use instar_config::Environment;
 use instar_config::limits::MODULE_FUEL;
@@ -168,31 +168,5 @@ fn fuel_ends_a_loop_over_any_import() {
         for (number, case) in cases_of(interface).iter().enumerate() {
             subject.exhaust(number, case);
         }
-    }
-}
-
-/// The time that this thread has run, which other processes do not add to.
-fn cpu_time() -> Duration {
-    let statistics = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux");
-    let nanoseconds = statistics.split(' ').next().and_then(|it| it.parse().ok());
-    Duration::from_nanos(nanoseconds.expect("a number"))
-}
-
-#[test]
-#[ignore = "a measurement"]
-fn time_per_unit_of_fuel() {
-    for interface in INTERFACES {
-        let (mut subject, mut slowest) = (subject(interface, KEYS, 100_000_000), 0.0_f64);
-        for (number, case) in cases_of(interface).iter().enumerate() {
-            let runs = (0..3).map(|_| {
-                let before = cpu_time();
-                let fuel = subject.exhaust(number, case);
-                (cpu_time() - before).as_nanos() as f64 / fuel as f64
-            });
-            let per_unit = runs.fold(f64::MAX, f64::min);
-            println!("{interface:?} {:22} {:22} {per_unit:6.2} ns", case.call.import, case.about);
-            slowest = slowest.max(per_unit);
-        }
-        println!("{interface:?}: at most {slowest:.2} ns per unit\n");
     }
 }
