@@ -72,11 +72,10 @@ impl<S: Source> Database<S> {
     fn check_length(&self) -> Result<(), ReadError> {
         let bytes = self.source.bytes()?;
         let needed = self.meta.pages.saturating_mul(self.page_bytes());
-        match bytes < needed {
-            true => {
-                Err(ReadError::at(bytes / self.page_bytes(), Damage::Truncated { bytes, needed }))
-            }
-            false => Ok(()),
+        if bytes < needed {
+            Err(ReadError::at(bytes / self.page_bytes(), Damage::Truncated { bytes, needed }))
+        } else {
+            Ok(())
         }
     }
 
@@ -91,9 +90,10 @@ impl<S: Source> Database<S> {
                 return Err(ReadError::at(page, Damage::Buckets));
             }
             let value = element.value;
-            let root = match value.len() >= BUCKET_HEADER_BYTES {
-                false => return Err(ReadError::at(page, Damage::BucketHeader { at })),
-                true => u64_at(value, 0),
+            let root = if value.len() >= BUCKET_HEADER_BYTES {
+                u64_at(value, 0)
+            } else {
+                return Err(ReadError::at(page, Damage::BucketHeader { at }));
             };
             let root = match root {
                 0 => Root::Inline { page, bytes: value[BUCKET_HEADER_BYTES..].to_vec() },
@@ -216,9 +216,8 @@ fn find_meta(source: &impl Source) -> Result<Meta, ReadError> {
     let mut size = *sizes.start();
     while size <= *sizes.end() && second.is_err() {
         let found = meta_at(source, u64::from(size))?;
-        second = found.and_then(|meta| match meta.page_bytes == size {
-            true => Ok(meta),
-            false => Err("page size mismatch"),
+        second = found.and_then(|meta| {
+            if meta.page_bytes == size { Ok(meta) } else { Err("page size mismatch") }
         });
         size *= 2;
     }

@@ -127,9 +127,10 @@ impl<'a, S: Source> Rows<'a, S> {
             let id = branch.id;
             let damaged = |damage| ReadError::at(id, damage);
             let (lower_bound, child) = branch_element(&branch.bytes, at).map_err(damaged)?;
-            let upper_bound = match branch.next < branch.count {
-                true => Some(branch_element(&branch.bytes, at + 1).map_err(damaged)?.0.to_vec()),
-                false => branch.upper_bound.clone(),
+            let upper_bound = if branch.next < branch.count {
+                Some(branch_element(&branch.bytes, at + 1).map_err(damaged)?.0.to_vec())
+            } else {
+                branch.upper_bound.clone()
             };
             let ascends =
                 upper_bound.as_ref().is_none_or(|upper_bound| lower_bound < upper_bound.as_slice());
@@ -224,8 +225,9 @@ fn wrong_type(page: &[u8]) -> Damage {
 /// Returns a page's element count, after checking that the element headers fit.
 fn count(header: &Header, page: &[u8]) -> Result<usize, Damage> {
     let count = usize::from(header.count);
-    match HEADER_BYTES + count * ELEMENT_BYTES <= page.len() {
-        true => Ok(count),
-        false => Err(Damage::Count { count: count as u64 }),
+    if HEADER_BYTES + count * ELEMENT_BYTES <= page.len() {
+        Ok(count)
+    } else {
+        Err(Damage::Count { count: count as u64 })
     }
 }

@@ -172,9 +172,10 @@ fn check_length(
     least: usize,
     most: usize,
 ) -> Result<(), WriteError> {
-    match (least..=most).contains(&bytes) {
-        true => Ok(()),
-        false => Err(WriteError::Length { what, bytes, least, most }),
+    if (least..=most).contains(&bytes) {
+        Ok(())
+    } else {
+        Err(WriteError::Length { what, bytes, least, most })
     }
 }
 

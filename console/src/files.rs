@@ -42,13 +42,12 @@ impl Files {
         let (content, tag) = self.0.get(path).ok_or(Error::NotFound)?;
         let tag =
             tag.get_or_init(|| format!("\"{}\"", URL_SAFE_NO_PAD.encode(digest(&SHA256, content))));
-        let mut response = match is_cached(headers, tag) {
-            true => {
-                let mut response = Response::default();
-                *response.status_mut() = StatusCode::NOT_MODIFIED;
-                response
-            }
-            false => message::response(content_type(path), *content),
+        let mut response = if is_cached(headers, tag) {
+            let mut response = Response::default();
+            *response.status_mut() = StatusCode::NOT_MODIFIED;
+            response
+        } else {
+            message::response(content_type(path), *content)
         };
         let headers = response.headers_mut();
         headers.insert(ETAG, HeaderValue::from_str(tag).map_err(Error::internal)?);

@@ -41,9 +41,10 @@ pub(crate) fn check(head: &Parts, is_secure: bool, host_names: &[String]) -> Res
         && PAGES.contains(&head.uri.path())
         && header("sec-fetch-mode") == Some("navigate")
         && header("sec-fetch-dest") == Some("document");
-    match has_valid_origin && (matches!(site, None | Some("same-origin")) || opens_page) {
-        true => Ok(()),
-        false => Err(Error::OtherOrigin),
+    if has_valid_origin && (matches!(site, None | Some("same-origin")) || opens_page) {
+        Ok(())
+    } else {
+        Err(Error::OtherOrigin)
     }
 }
 
@@ -53,10 +54,7 @@ fn check_host(authority: &str, host_names: &[String]) -> Result<(), Error> {
     let host = parsed.as_ref().map_or(authority, |it| it.host().trim_matches(['[', ']']));
     let mut names = host_names.iter().map(String::as_str).chain(["localhost"]);
     let is_known = host.parse::<IpAddr>().is_ok() || names.any(|it| it.eq_ignore_ascii_case(host));
-    match parsed.is_some() && is_known {
-        true => Ok(()),
-        false => Err(Error::UnknownHost(host.to_owned())),
-    }
+    if parsed.is_some() && is_known { Ok(()) } else { Err(Error::UnknownHost(host.to_owned())) }
 }
 
 fn is_own_origin(origin: &str, authority: &str, is_secure: bool) -> bool {

@@ -209,12 +209,13 @@ impl Client {
     /// Checks the request size limit. tonic checks it too, but aborts the call without a reason.
     pub fn check_size(&self, request: &impl Message) -> Result<(), Failure> {
         let ((limit, _), bytes) = (self.limits(), request.encoded_len());
-        match bytes <= limit {
-            true => Ok(()),
-            false => Err(Status::resource_exhausted(format!(
+        if bytes <= limit {
+            Ok(())
+        } else {
+            Err(Status::resource_exhausted(format!(
                 "trying to send message larger than max ({bytes} vs. {limit})"
             ))
-            .into()),
+            .into())
         }
     }
 

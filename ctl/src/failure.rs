@@ -149,10 +149,8 @@ fn too_large(message: &str) -> Option<String> {
     let (kind, rest) = message.split_once(" message length too large: found ")?;
     let (found, rest) = rest.split_once(" bytes, the limit is: ")?;
     let (limit, _) = rest.split_once(" bytes")?;
-    let what = match kind.ends_with("encoded") {
-        true => "trying to send message",
-        false => "grpc: received message",
-    };
+    let what =
+        if kind.ends_with("encoded") { "trying to send message" } else { "grpc: received message" };
     let sizes = format!("{found} vs. {limit}");
     Some(format!("rpc error: code = ResourceExhausted desc = {what} larger than max ({sizes})"))
 }

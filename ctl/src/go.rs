@@ -44,9 +44,10 @@ fn parse<T>(
         let digits = unsigned.unwrap_or(text);
         let valid = !digits.is_empty() && digits.chars().all(|digit| digit.is_digit(base));
         let text = quote(text.as_bytes());
-        match valid {
-            true => ParseError::Range { function, text },
-            false => ParseError::Syntax { function, text },
+        if valid {
+            ParseError::Range { function, text }
+        } else {
+            ParseError::Syntax { function, text }
         }
     })
 }

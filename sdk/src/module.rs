@@ -140,10 +140,7 @@ pub trait Module {
     ///
     /// It has no keys, rows, caller or time: reading them is a module failure. It may log.
     fn init(config: &[u8]) -> Result<(), ConfigError> {
-        match config.is_empty() {
-            true => Ok(()),
-            false => Err("this module takes no configuration".into()),
-        }
+        if config.is_empty() { Ok(()) } else { Err("this module takes no configuration".into()) }
     }
 
     /// Runs a procedure for a client. A rejection discards all of the call's writes. Otherwise its

@@ -28,9 +28,10 @@ pub(crate) fn query<M: Module>(
     moment: Moment,
 ) -> Result<Page, Rejection> {
     let (procedures, on_activate) = (M::PROCEDURES, M::ON_ACTIVATE.is_some());
-    match (on_activate || !procedures.is_empty()) && procedure == DESCRIBE_QUERY {
-        true => Page::json(&Response { description: Description { procedures, on_activate } }),
-        false => M::query(procedure, argument, cursor, moment),
+    if (on_activate || !procedures.is_empty()) && procedure == DESCRIBE_QUERY {
+        Page::json(&Response { description: Description { procedures, on_activate } })
+    } else {
+        M::query(procedure, argument, cursor, moment)
     }
 }
 

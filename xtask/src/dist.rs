@@ -51,9 +51,10 @@ pub fn build() -> Result<Programs, String> {
 pub fn check_static(program: &Path) -> Result<(), String> {
     let headers = Command::new("readelf").arg("--program-headers").arg(program).output();
     let headers = headers.map_err(|error| format!("cannot start readelf: {error}"))?;
-    match String::from_utf8_lossy(&headers.stdout).contains("INTERP") {
-        true => Err(format!("{} is not static", program.display())),
-        false => Ok(()),
+    if String::from_utf8_lossy(&headers.stdout).contains("INTERP") {
+        Err(format!("{} is not static", program.display()))
+    } else {
+        Ok(())
     }
 }
 
@@ -174,9 +175,10 @@ fn man_page(version: &str, help: &str) -> String {
 fn output(program: &PathBuf, words: &[&str]) -> Result<String, String> {
     let output = Command::new(program).args(words).output();
     let output = output.map_err(|error| path_error(program, &error))?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(format!("{} {words:?} exited with {}", program.display(), output.status)),
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    } else {
+        Err(format!("{} {words:?} exited with {}", program.display(), output.status))
     }
 }
 

@@ -51,8 +51,9 @@ fn check_format() -> Result<(), String> {
     let mut gofmt = Command::new(Path::new(&root).join("bin/gofmt"));
     gofmt.arg("-l").args(MODULES).args(NATIVE).current_dir(setup::workspace());
     let unformatted = setup::output(&mut gofmt)?;
-    match unformatted.is_empty() {
-        true => Ok(()),
-        false => Err(format!("run `gofmt -w` on these files:\n{unformatted}")),
+    if unformatted.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("run `gofmt -w` on these files:\n{unformatted}"))
     }
 }

@@ -87,12 +87,13 @@ fn plain_manifest(rendered: &str) -> Result<(), String> {
     if std::env::var_os("INSTAR_WRITE_DOCS").is_some() {
         fs::write(&path, &expected).map_err(at(&path))?;
     }
-    match fs::read_to_string(&path).map_err(at(&path))? == expected {
-        true => Ok(()),
-        false => Err(format!(
+    if fs::read_to_string(&path).map_err(at(&path))? == expected {
+        Ok(())
+    } else {
+        Err(format!(
             "{KUBERNETES} differs from the output of {CHART}: INSTAR_WRITE_DOCS=1 cargo xtask \
              manifests"
-        )),
+        ))
     }
 }
 

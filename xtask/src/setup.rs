@@ -60,9 +60,10 @@ pub fn run(command: &mut Command) -> Result<(), String> {
 pub fn output(command: &mut Command) -> Result<String, String> {
     let program = command.get_program().display().to_string();
     let output = command.output().map_err(|error| format!("cannot start {program}: {error}"))?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
-        false => Err(format!("{program} failed: {}", String::from_utf8_lossy(&output.stderr))),
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    } else {
+        Err(format!("{program} failed: {}", String::from_utf8_lossy(&output.stderr)))
     }
 }
 
@@ -174,9 +175,10 @@ pub fn static_target() -> Result<String, String> {
     let target = format!("{}-unknown-linux-musl", std::env::consts::ARCH);
     add_target(&target, "static binaries need it")?;
     let compiler = Command::new("musl-gcc").arg("--version").output();
-    match compiler.is_ok_and(|output| output.status.success()) {
-        true => Ok(target),
-        false => Err("musl-gcc not found; on Debian, install musl-tools".to_owned()),
+    if compiler.is_ok_and(|output| output.status.success()) {
+        Ok(target)
+    } else {
+        Err("musl-gcc not found; on Debian, install musl-tools".to_owned())
     }
 }
 
@@ -185,9 +187,10 @@ fn rustc_print(arguments: &[&str]) -> Result<String, String> {
     let output =
         Command::new("rustc").arg("--print").args(arguments).current_dir(workspace()).output();
     let output = output.map_err(|error| format!("cannot start rustc: {error}"))?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
-        false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    } else {
+        Err(String::from_utf8_lossy(&output.stderr).into_owned())
     }
 }
 

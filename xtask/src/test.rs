@@ -37,9 +37,12 @@ fn select(arguments: &[String]) -> Result<Vec<&'static Step>, String> {
     if let Some(unknown) = names.iter().find(|name| STEPS.iter().all(|step| step.name != **name)) {
         return Err(format!("unknown step {unknown:?}\n\n{}", usage()));
     }
-    let is_chosen = |step: &Step| match names.is_empty() {
-        true => is_full || step.tier == Tier::Default,
-        false => names.contains(&step.name),
+    let is_chosen = |step: &Step| {
+        if names.is_empty() {
+            is_full || step.tier == Tier::Default
+        } else {
+            names.contains(&step.name)
+        }
     };
     let has_tests = STEPS.iter().any(|step| is_chosen(step) && step.phase == Phase::Test);
     Ok(STEPS.iter().filter(|step| is_chosen(step) || (has_tests && step.name == BUILD)).collect())

@@ -120,9 +120,10 @@ fn write_node(node: &Node<'_>, depth: usize, output: &mut Output) -> Option<()> 
     match node {
         Node::Scalar(token) if token.starts_with('"') => {
             let text: String = serde_json::from_str(token).ok()?;
-            match depth > 0 && suits_block(&text) {
-                true => write_block(&text, depth, output),
-                false => output.push(&one_line(text)),
+            if depth > 0 && suits_block(&text) {
+                write_block(&text, depth, output)
+            } else {
+                output.push(&one_line(text))
             }
         }
         Node::Scalar(token) => output.push(token),

@@ -16,10 +16,11 @@ pub fn from_bytes(bytes: &[u8]) -> String {
     };
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
-            match u32::from(c) < FIRST {
-                true => word.push(c),
+            if u32::from(c) < FIRST {
+                word.push(c)
+            } else {
                 // Escape it, or it would decode as a single byte.
-                false => push_raw(&mut word, c.encode_utf8(&mut [0; 4]).as_bytes()),
+                push_raw(&mut word, c.encode_utf8(&mut [0; 4]).as_bytes())
             }
         }
         push_raw(&mut word, chunk.invalid());

@@ -112,9 +112,10 @@ impl Search {
             ]
         };
         let header = ["REVISION", "PUTS", "DELETES", "KEYS"];
-        let table = match self.found.is_empty() {
-            true => "No revision matches.".to_owned(),
-            false => text_table(&header, &["KEYS"], self.found.iter().map(row)),
+        let table = if self.found.is_empty() {
+            "No revision matches.".to_owned()
+        } else {
+            text_table(&header, &["KEYS"], self.found.iter().map(row))
         };
         match (self.found.get(self.limit - 1), self.compacted) {
             (Some(last), _) => {

@@ -45,12 +45,11 @@ async fn connect_without_deadline(
 
 /// Fails if the command was given arguments.
 fn no_arguments(invocation: &Invocation) -> Result<(), Failure> {
-    match invocation.arguments.is_empty() {
-        true => Ok(()),
-        false => {
-            let message = format!("{} command accepts no arguments", invocation.name());
-            Err(Failure::arguments(message))
-        }
+    if invocation.arguments.is_empty() {
+        Ok(())
+    } else {
+        let message = format!("{} command accepts no arguments", invocation.name());
+        Err(Failure::arguments(message))
     }
 }
 

@@ -22,10 +22,7 @@ pub fn render(reply: &Reply, hex: bool) -> Result<String, Failure> {
         || lines.cluster(reply)
         || lines.auth(reply)
         || lines.file(reply);
-    match known {
-        true => Ok(lines.text),
-        false => Err(Format::Fields.unsupported()),
-    }
+    if known { Ok(lines.text) } else { Err(Format::Fields.unsupported()) }
 }
 
 impl Lines {
@@ -39,17 +36,11 @@ impl Lines {
 
     /// Writes an ID, in hexadecimal with `--hex`.
     fn id(&mut self, name: &str, id: u64) {
-        match self.hex {
-            true => self.field(name, format_args!("{id:x}")),
-            false => self.field(name, id),
-        }
+        if self.hex { self.field(name, format_args!("{id:x}")) } else { self.field(name, id) }
     }
 
     fn lease_id(&mut self, name: &str, id: i64) {
-        match self.hex {
-            true => self.field(name, format_args!("{id:016x}")),
-            false => self.field(name, id),
-        }
+        if self.hex { self.field(name, format_args!("{id:016x}")) } else { self.field(name, id) }
     }
 
     fn header(&mut self, header: &Option<pb::ResponseHeader>) {

@@ -24,10 +24,7 @@ impl Object {
     // These methods omit zero values.
 
     fn number<N: Default + PartialEq + std::fmt::Display>(self, name: &str, number: N) -> Self {
-        match number == N::default() {
-            true => self,
-            false => self.raw(name, number),
-        }
+        if number == N::default() { self } else { self.raw(name, number) }
     }
 
     fn bool(self, name: &str, value: bool) -> Self {
@@ -148,9 +145,10 @@ fn event(event: &Event) -> String {
 /// etcd's client has its own type for watch responses, whose JSON keys are the Go field names.
 fn watch(response: &pb::WatchResponse) -> String {
     let header = header_fields(Object::new(), &response.header.unwrap_or_default()).end();
-    let events = match response.events.is_empty() {
-        true => "[]".to_owned(),
-        false => array(response.events.iter().map(event).collect()),
+    let events = if response.events.is_empty() {
+        "[]".to_owned()
+    } else {
+        array(response.events.iter().map(event).collect())
     };
     Object::new()
         .raw("Header", header)
@@ -184,9 +182,10 @@ fn lease(reply: &Reply) -> Option<String> {
             flattened(&response.header).raw("ID", response.id).raw("TTL", response.ttl).end()
         }
         Reply::TimeToLive { response, .. } => {
-            let keys = match response.keys.is_empty() {
-                true => "null".to_owned(),
-                false => array(response.keys.iter().map(|key| base64(key)).collect()),
+            let keys = if response.keys.is_empty() {
+                "null".to_owned()
+            } else {
+                array(response.keys.iter().map(|key| base64(key)).collect())
             };
             flattened(&response.header)
                 .raw("id", response.id)
@@ -234,9 +233,10 @@ fn members(reply: &Reply, hex: bool) -> Option<String> {
 }
 
 fn member(member: &pb::Member, hex: bool) -> String {
-    let object = match hex {
-        true => Object::new().quoted("ID", &format!("{:x}", member.id)),
-        false => Object::new().number("ID", member.id),
+    let object = if hex {
+        Object::new().quoted("ID", &format!("{:x}", member.id))
+    } else {
+        Object::new().number("ID", member.id)
     };
     object
         .text("name", &member.name)

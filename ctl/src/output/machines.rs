@@ -60,9 +60,10 @@ pub fn text(machines: &Machines) -> String {
             }
         }
     }
-    let previous = match machines.previous.is_empty() {
-        true => "none".to_owned(),
-        false => digest_name(&machines.previous),
+    let previous = if machines.previous.is_empty() {
+        "none".to_owned()
+    } else {
+        digest_name(&machines.previous)
     };
     lines.push(format!("previous: {previous}"));
     if machines.schema_version != 0 {
@@ -101,9 +102,10 @@ pub fn json(machines: &Machines) -> String {
             .end()
     };
     let object = Object::new().quoted("active", &digest_name(&machines.active));
-    let object = match machines.previous.is_empty() {
-        true => object.raw("previous", "null"),
-        false => object.quoted("previous", &digest_name(&machines.previous)),
+    let object = if machines.previous.is_empty() {
+        object.raw("previous", "null")
+    } else {
+        object.quoted("previous", &digest_name(&machines.previous))
     };
     object
         .raw("on_probation", machines.on_probation)

@@ -63,9 +63,12 @@ fn settings_text(settings: &ModuleSettings) -> Vec<String> {
         settings.warn_only().then(|| "warn only".to_owned()),
         settings.unrestricted_queries().then(|| "unrestricted queries".to_owned()),
     ];
-    let role = |it: &ModulePermission| match it.procedures.is_empty() {
-        true => it.role.clone(),
-        false => format!("{} ({})", it.role, it.procedures.join(", ")),
+    let role = |it: &ModulePermission| {
+        if it.procedures.is_empty() {
+            it.role.clone()
+        } else {
+            format!("{} ({})", it.role, it.procedures.join(", "))
+        }
     };
     let lists: [(_, Vec<_>); 3] = [
         ("mount", settings.mount.iter().cloned().collect()),
@@ -129,9 +132,10 @@ pub fn text(modules: &Modules) -> String {
     for component in waiting(modules) {
         let ready = component.ready_voters;
         let voters = component.voters;
-        let state = match component.received_bytes < component.size_bytes {
-            true => "incomplete".to_owned(),
-            false => format!("not activated, ready on {ready} of {voters}"),
+        let state = if component.received_bytes < component.size_bytes {
+            "incomplete".to_owned()
+        } else {
+            format!("not activated, ready on {ready} of {voters}")
         };
         let name = &component.name;
         let version = &component.version;

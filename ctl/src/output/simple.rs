@@ -54,9 +54,12 @@ fn push(text: &mut Vec<u8>, line: impl AsRef<[u8]>) {
 }
 
 fn pair(pair: &KeyValue, style: Style, text: &mut Vec<u8>) {
-    let mut write = |bytes: &[u8]| match style.hex {
-        false => push(text, bytes),
-        true => push(text, bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect::<String>()),
+    let mut write = |bytes: &[u8]| {
+        if style.hex {
+            push(text, bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect::<String>())
+        } else {
+            push(text, bytes)
+        }
     };
     if !style.value_only {
         write(&pair.key);

@@ -45,9 +45,10 @@ pub fn check_caller<T: Tables>(
         },
         Request::AuthQuery(AuthQuery::Role(name)) => {
             let row = auth::user_row(tables, user_of(caller));
-            match row.is_some_and(|row| User::expect(&row).has_role(name)) {
-                true => Ok(()),
-                false => check_root(tables, caller),
+            if row.is_some_and(|row| User::expect(&row).has_role(name)) {
+                Ok(())
+            } else {
+                check_root(tables, caller)
             }
         }
         Request::Alarm(_)

@@ -55,10 +55,7 @@ pub fn check_revision(key: &[u8]) -> Result<i64, &'static str> {
 }
 
 fn below_limit(revision: Revision) -> Result<i64, &'static str> {
-    match revision.main <= REVISION_MAX {
-        true => Ok(revision.main),
-        false => Err("revision is too high"),
-    }
+    if revision.main <= REVISION_MAX { Ok(revision.main) } else { Err("revision is too high") }
 }
 
 #[cfg(test)]

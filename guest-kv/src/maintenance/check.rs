@@ -153,9 +153,10 @@ fn check_row<T: Tables>(tables: &T, key: &[u8], row: &[u8]) -> Result<(), String
     if newest.is_some_and(|newest| newest.revision() <= revision) {
         return fail("the index takes an older revision, or another row of it, for the newest");
     }
-    match index::history_matches(tables, kv.key, &entry, tombstone) {
-        true => Ok(()),
-        false => fail("the index does not have it"),
+    if index::history_matches(tables, kv.key, &entry, tombstone) {
+        Ok(())
+    } else {
+        fail("the index does not have it")
     }
 }
 

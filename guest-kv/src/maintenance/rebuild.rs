@@ -33,9 +33,10 @@ pub fn rebuild<T: Tables>(tables: &mut T, cursor: &[u8]) -> Progress {
     });
     for (key, entry, tombstone) in rows {
         if key.is_empty() {
-            match tombstone {
-                true => index::put_tombstone(tables, &key, entry.revision()),
-                false => index::put_superseded(tables, &key, &entry),
+            if tombstone {
+                index::put_tombstone(tables, &key, entry.revision())
+            } else {
+                index::put_superseded(tables, &key, &entry)
             }
             continue;
         }

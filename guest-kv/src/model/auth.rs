@@ -94,9 +94,10 @@ impl<S: Subject> Pair<S> {
             return Ok(());
         };
         let attached = permissions::attached(&self.subject.rows(crate::tables::KEY));
-        let permitted = match self.model.enabled && !caller.by_host {
-            true => self.model.permit(request, caller.identity.as_ref(), &attached),
-            false => Ok(()),
+        let permitted = if self.model.enabled && !caller.by_host {
+            self.model.permit(request, caller.identity.as_ref(), &attached)
+        } else {
+            Ok(())
         };
         let expected = permitted.and_then(|()| self.model.execute(request).transpose());
         let actual = match admission.route {
@@ -196,10 +197,8 @@ impl AuthStore {
                 key: Bytes::new(),
                 range_end: Bytes::from_static(b"\0"),
             };
-            let perm = match get.role == "root" {
-                true => vec![everything],
-                false => role.key_permission.clone(),
-            };
+            let perm =
+                if get.role == "root" { vec![everything] } else { role.key_permission.clone() };
             AuthRoleGetResponse { header: None, perm }.encode_to_vec()
         }))
     }
@@ -229,9 +228,10 @@ impl AuthStore {
         } else if let Some(change) = &etcd.auth_user_change_password {
             self.users.get_mut(&change.name).ok_or(USER_NOT_FOUND).map(|user| {
                 let no_password = user.options.is_some_and(|options| options.no_password);
-                user.password = match no_password {
-                    true => Bytes::new(),
-                    false => generate::decoded_hash(&change.hashed_password),
+                user.password = if no_password {
+                    Bytes::new()
+                } else {
+                    generate::decoded_hash(&change.hashed_password)
                 };
             })
         } else if let Some(grant) = &etcd.auth_user_grant_role {
@@ -272,9 +272,10 @@ impl AuthStore {
             return Err(USER_EXISTS);
         }
         let options = add.options.unwrap_or_default();
-        let password = match options.no_password {
-            true => Bytes::new(),
-            false => generate::decoded_hash(&add.hashed_password),
+        let password = if options.no_password {
+            Bytes::new()
+        } else {
+            generate::decoded_hash(&add.hashed_password)
         };
         let name = Bytes::from(add.name.clone());
         let user = User { name, password, roles: Vec::new(), options: Some(options) };

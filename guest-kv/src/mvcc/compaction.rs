@@ -126,9 +126,10 @@ impl Candidate {
 
     /// Its key in the `key` table.
     fn row_key(&self) -> Vec<u8> {
-        match self.tombstone {
-            true => self.revision.tombstone_key().to_vec(),
-            false => self.revision.key().to_vec(),
+        if self.tombstone {
+            self.revision.tombstone_key().to_vec()
+        } else {
+            self.revision.key().to_vec()
         }
     }
 }
@@ -159,10 +160,7 @@ fn find_dead<T: Tables>(
                 }
             }
             pending = Some(Candidate::new(key, &past));
-            match bytes < STEP_BYTES {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(()),
-            }
+            if bytes < STEP_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         if bytes >= STEP_BYTES || seen >= row_limit && from.is_some() {
             return (dead, pending.map(|row| row.history_key));

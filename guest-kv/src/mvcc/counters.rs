@@ -162,9 +162,10 @@ pub fn migrate<T: Tables>(tables: &mut T) -> Progress {
 pub fn check_row<T: Tables>(tables: &T, key: &[u8], row: &[u8]) -> Result<(), String> {
     let counted = Counted::read(tables);
     let Some(directory) = key.strip_prefix(&[COUNT]) else {
-        return match key == COUNTED_KEY {
-            true => Ok(()),
-            false => Err(format!("the directories have the malformed row {key:?}")),
+        return if key == COUNTED_KEY {
+            Ok(())
+        } else {
+            Err(format!("the directories have the malformed row {key:?}"))
         };
     };
     let (Some(count), Some(end)) = (number(row, 0), end_of(directory)) else {
@@ -176,9 +177,10 @@ pub fn check_row<T: Tables>(tables: &T, key: &[u8], row: &[u8]) -> Result<(), St
         Counted::Everything => end,
     };
     let alive = if directory < &end[..] { tables.count(CURRENT, directory, &end) } else { 0 };
-    match u64::try_from(count) == Ok(alive) && alive > 0 {
-        true => Ok(()),
-        false => Err(format!("directory {directory:?} has {alive} keys, and {count} are counted")),
+    if u64::try_from(count) == Ok(alive) && alive > 0 {
+        Ok(())
+    } else {
+        Err(format!("directory {directory:?} has {alive} keys, and {count} are counted"))
     }
 }
 

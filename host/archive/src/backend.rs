@@ -88,9 +88,10 @@ impl Backend {
         let failed = |error| StoreError::Failed(format!("{}: {error}", directory.display()));
         instar_storage::create_private_directory(directory).map_err(failed)?;
         let free_bytes = instar_storage::free_bytes(directory).map_err(failed)?;
-        match free_bytes >= needed_bytes + limits::ARCHIVE_RESERVE_BYTES {
-            true => Ok(()),
-            false => Err(StoreError::Full { free_mib: free_bytes >> 20 }),
+        if free_bytes >= needed_bytes + limits::ARCHIVE_RESERVE_BYTES {
+            Ok(())
+        } else {
+            Err(StoreError::Full { free_mib: free_bytes >> 20 })
         }
     }
 

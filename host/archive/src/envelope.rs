@@ -52,9 +52,10 @@ impl Recipients {
             }
         };
         let recipients = Self(keys.iter().map(parse).collect::<Result<_, _>>()?);
-        match recipients.encrypt() && recipients.encryptor().is_err() {
-            true => Err(KeyError::Mixed),
-            false => Ok(recipients),
+        if recipients.encrypt() && recipients.encryptor().is_err() {
+            Err(KeyError::Mixed)
+        } else {
+            Ok(recipients)
         }
     }
 

@@ -104,15 +104,16 @@ fn machine(machines: &pb::Machines, members: &[pb::UpgradeMember]) -> Option<Fin
     let is_shared = members.iter().all(|member| member.built_in_machine == built_in);
     let is_outdated =
         name == "kv" && release(version).zip(release(built_in)).is_some_and(|(old, new)| old < new);
-    Some(match is_shared && is_outdated {
-        true => Finding::Problem(
+    Some(if is_shared && is_outdated {
+        Finding::Problem(
             format!(
                 "state machine kv {version} is active, and all members have kv {built_in} built in"
             ),
             "run `instarctl machine put --built-in`, then `machine prepare` and `machine activate` \
              with the digest that it prints, then `machine finalise`",
-        ),
-        false => Finding::Ok(format!("state machine {name} {version} is active")),
+        )
+    } else {
+        Finding::Ok(format!("state machine {name} {version} is active"))
     })
 }
 

@@ -150,15 +150,12 @@ pub fn space(sizes: &pb::SizesResponse) -> Finding {
             "{percent:.0} % of the data is in {name}: {keys} keys with {live}, and {history} of \
              history"
         ),
-        match total.history_bytes > total.live_bytes {
-            true => {
-                "most of the data is history: run `compaction` with the current revision, and set \
-                 --auto-compaction-retention; `top --by size` has the details"
-            }
-            false => {
-                "see `top --by size --prefix PREFIX`; delete keys and run `compaction`, or raise \
-                 --quota-backend-bytes"
-            }
+        if total.history_bytes > total.live_bytes {
+            "most of the data is history: run `compaction` with the current revision, and set \
+             --auto-compaction-retention; `top --by size` has the details"
+        } else {
+            "see `top --by size --prefix PREFIX`; delete keys and run `compaction`, or raise \
+             --quota-backend-bytes"
         },
     )
 }

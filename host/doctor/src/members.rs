@@ -44,11 +44,10 @@ pub fn lacks_space(status: &pb::StatusResponse) -> bool {
 
 /// Reports an error from a member's status.
 fn member_error(name: &str, error: &str) -> Finding {
-    let advice = match error.contains(AlarmKind::Stalled.name()) {
-        true => {
-            "see that member's log for the cause; the alarm clears automatically once it is fixed"
-        }
-        false => "see `alarm list`; fix the cause, then run `alarm disarm`",
+    let advice = if error.contains(AlarmKind::Stalled.name()) {
+        "see that member's log for the cause; the alarm clears automatically once it is fixed"
+    } else {
+        "see `alarm list`; fix the cause, then run `alarm disarm`"
     };
     Finding::Problem(format!("{name}: {}", error.trim_end()), advice)
 }
@@ -98,9 +97,10 @@ pub fn even_voters<'a>(members: impl IntoIterator<Item = &'a pb::Member>) -> Opt
 
 /// A member gets its name when it first starts.
 pub fn never_started(member: &pb::Member) -> Option<Finding> {
-    let advice = match member.is_learner {
-        true => "start or remove it",
-        false => "start or remove it: until then it counts as a failed voter",
+    let advice = if member.is_learner {
+        "start or remove it"
+    } else {
+        "start or remove it: until then it counts as a failed voter"
     };
     let summary = format!("member {:x} was never started", member.id);
     member.name.is_empty().then_some(Finding::Problem(summary, advice))

@@ -69,9 +69,10 @@ fn round_trips(cluster: &ClusterStatus, measured: &RoundTripsResponse) -> Vec<St
     let line = |((one, other), mut times): ((&str, &str), Vec<u32>)| {
         times.sort_unstable();
         let ms = f64::from(times[times.len() / 2]) / 1e3;
-        match one == other {
-            true => format!("round trip within zone {one}: {ms:.1} ms"),
-            false => format!("round trip between zones {one} and {other}: {ms:.1} ms"),
+        if one == other {
+            format!("round trip within zone {one}: {ms:.1} ms")
+        } else {
+            format!("round trip between zones {one} and {other}: {ms:.1} ms")
         }
     };
     pairs.into_iter().map(line).collect()
@@ -101,9 +102,10 @@ fn losses(cluster: &ClusterStatus, zones: &BTreeMap<&str, Vec<&MemberStatus>>) -
     };
     let found: Vec<Finding> = zones.keys().filter_map(loss).collect();
     // Voters without a zone may all be at one site.
-    match found.is_empty() && voters.iter().all(|voter| !voter.zone.is_empty()) {
-        true => vec![Finding::Ok("the quorum survives the loss of any one zone".to_owned())],
-        false => found,
+    if found.is_empty() && voters.iter().all(|voter| !voter.zone.is_empty()) {
+        vec![Finding::Ok("the quorum survives the loss of any one zone".to_owned())]
+    } else {
+        found
     }
 }
 

@@ -85,13 +85,14 @@ impl Count {
 
     /// What the operator should do next. `on_etcd` names the members that do not run Instar.
     pub fn next_step(&self, on_etcd: &[String]) -> String {
-        match self.replaced() < self.replaceable() {
-            true => "replace one voter, which leaves etcd its quorum".to_owned(),
+        if self.replaced() < self.replaceable() {
+            "replace one voter, which leaves etcd its quorum".to_owned()
+        } else {
             // One that is left running would keep its clients, and could not serve them.
-            false => format!(
+            format!(
                 "stop all remaining etcd members ({}), and only then start Instar on them",
                 on_etcd.join(", ")
-            ),
+            )
         }
     }
 }

@@ -136,10 +136,11 @@ impl Principal {
 
     /// Appends this identity to a request.
     pub(crate) fn attach(&self, request: Bytes) -> Bytes {
-        match self.encoded.is_empty() {
-            true => request,
+        if self.encoded.is_empty() {
+            request
+        } else {
             // Protobuf fields may come in any order.
-            false => [request, self.encoded.clone()].concat().into(),
+            [request, self.encoded.clone()].concat().into()
         }
     }
 }
@@ -305,10 +306,7 @@ fn user_by<C: IdentityBackend>(
 
 /// The cluster's signing key and clock, for issuing and verifying tokens.
 pub(crate) fn cluster<C: IdentityBackend>(service: &Service<C>) -> Result<Cluster, RequestError> {
-    let key = match service.tokens.need_key() {
-        true => service.backend.token_key()?,
-        false => None,
-    };
+    let key = if service.tokens.need_key() { service.backend.token_key()? } else { None };
     Ok(Cluster { key, time_ms: service.backend.time_ms() })
 }
 
@@ -318,10 +316,11 @@ pub(crate) async fn require<C: IdentityBackend>(
     caller: Caller<'_>,
     right: Right,
 ) -> Result<(), Status> {
-    match service.backend.is_authentication_on()? {
+    if service.backend.is_authentication_on()? {
         // Boxed, to keep the futures of thousands of streams small.
-        true => Box::pin(check_with_machine(service, caller, right)).await,
-        false => Ok(()),
+        Box::pin(check_with_machine(service, caller, right)).await
+    } else {
+        Ok(())
     }
 }
 

@@ -409,9 +409,10 @@ impl Applier {
         let events = self.outputs.feed.collect(&overlay, keys, &outcomes);
         let writes = overlay.into_writes();
         let rows = if has_modules { Waiters::rows_of(&writes) } else { Vec::new() };
-        match has_modules {
-            true => self.outputs.shadows.skip(commands.len()),
-            false => self.feed_shadow_run(entries, &commands, &outcomes, &writes, cost),
+        if has_modules {
+            self.outputs.shadows.skip(commands.len())
+        } else {
+            self.feed_shadow_run(entries, &commands, &outcomes, &writes, cost)
         }
         let timer = metrics().state_commit_seconds.start_timer();
         let view = self.state.commit(writes, applied_state).map_err(io::Error::other)?;

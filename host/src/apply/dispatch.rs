@@ -144,9 +144,7 @@ fn execute_host_command(
     let slots = host_table::slots(&overlay)?;
     outcome.task_pending =
         schema::next_step(&slots).is_some() || removal::next_step(&overlay)?.is_some();
-    let switch = match slots != *context.slots {
-        true => Some((context.successor(&slots)?, slots)),
-        false => None,
-    };
+    let switch =
+        if slots != *context.slots { Some((context.successor(&slots)?, slots)) } else { None };
     Ok(Execution { switch, ..Execution::of_host(entry, overlay, outcome) })
 }

@@ -401,9 +401,10 @@ impl Lessor {
         let timers = timers.as_mut().filter(|timers| timers.term == term)?;
         for position in open {
             let TtlRequest { id, renew } = requests[*position];
-            let renewal = match renew {
-                true => timers.renew(id, now),
-                false => timers.remaining_s(id, now).map_or(Renewal::Unknown, Renewal::Renewed),
+            let renewal = if renew {
+                timers.renew(id, now)
+            } else {
+                timers.remaining_s(id, now).map_or(Renewal::Unknown, Renewal::Renewed)
             };
             times[*position] = match renewal {
                 Renewal::Renewed(seconds) => {

@@ -124,9 +124,10 @@ fn expire_until(
         let failing = cost * commands.iter().filter(fails).count() as u32;
         (*now, wasted) = (*now + failing + MS, wasted + failing);
         for leases in &commands {
-            match fails(&leases) {
-                true => _ = timers.failed(leases, *now, failing + MS),
-                false => leases.iter().for_each(|(id, _)| timers.removed(*id)),
+            if fails(&leases) {
+                _ = timers.failed(leases, *now, failing + MS)
+            } else {
+                leases.iter().for_each(|(id, _)| timers.removed(*id))
             }
         }
         if !timers.has_due(*now) {

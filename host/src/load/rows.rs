@@ -103,9 +103,10 @@ pub fn finish(
     rows.truncate(limit(request.limit));
     let is_directory = directory(&request.prefix) == request.prefix;
     for row in &mut rows {
-        let level = match request.by() == By::Key || !is_directory {
-            true => KEY_LEVEL,
-            false => level_of(&request.prefix).max(level_of(&row.key)),
+        let level = if request.by() == By::Key || !is_directory {
+            KEY_LEVEL
+        } else {
+            level_of(&request.prefix).max(level_of(&row.key))
         };
         row.is_estimate = inexact_level.is_some_and(|inexact| inexact as usize <= level);
     }

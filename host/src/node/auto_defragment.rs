@@ -121,10 +121,11 @@ impl Policy {
             StateFormat::V2 => self.measured_factor.max(1.0),
         };
         let copied = (highest as f64 * factor) as u64;
-        let (kept, least_freed) = match sample.has_unpacked_rows {
+        let (kept, least_freed) = if sample.has_unpacked_rows {
             // Converting the old rows happens once, and new writes do not reuse their padding.
-            true => (copied, copied / 10),
-            false => (copied + growth, copied / 2),
+            (copied, copied / 10)
+        } else {
+            (copied + growth, copied / 2)
         };
         sample.file_bytes.saturating_sub(kept) >= least_freed.max(limits::RECLAIM_MIN_BYTES)
     }

@@ -92,9 +92,10 @@ impl ModuleTimers {
         loop {
             let applied_index = self.status.indices.applied();
             let leads = self.status.leader.leads();
-            let Plan { fire, wait_ms } = match leads {
-                true => self.checked(plan(&self.views.latest(), self.clock.now_ms())),
-                false => Plan::default(),
+            let Plan { fire, wait_ms } = if leads {
+                self.checked(plan(&self.views.latest(), self.clock.now_ms()))
+            } else {
+                Plan::default()
             };
             let idle_modules = fire.into_iter().filter(|module| busy.insert(module.clone()));
             firing.extend(idle_modules.map(|module| self.fire_due(module)));

@@ -293,11 +293,10 @@ impl Consensus {
             && let Some(successor) = self.successor_at_stop().await
         {
             let timeout = limits::STOP_TRANSFER.saturating_sub(began.elapsed());
-            match self.membership.transfer(successor, timeout).await {
-                true => self.drain_proposals().await,
-                false => {
-                    tracing::warn!("leadership transfer timed out; an election will follow")
-                }
+            if self.membership.transfer(successor, timeout).await {
+                self.drain_proposals().await
+            } else {
+                tracing::warn!("leadership transfer timed out; an election will follow")
             }
         }
         if let Err(error) = self.raft.shutdown().await {

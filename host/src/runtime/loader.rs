@@ -218,8 +218,9 @@ fn checked_digest(component: &[u8]) -> Result<[u8; 32], RuntimeError> {
 /// fault.
 fn compile_error(error: wasmtime::Error) -> RuntimeError {
     let reason = format!("{error:#}");
-    match error.is::<wasmtime::OutOfMemory>() || error.is::<rustix::io::Errno>() {
-        true => RuntimeError::Call(LocalFailure::Resources(reason).into()),
-        false => RuntimeError::Invalid(reason),
+    if error.is::<wasmtime::OutOfMemory>() || error.is::<rustix::io::Errno>() {
+        RuntimeError::Call(LocalFailure::Resources(reason).into())
+    } else {
+        RuntimeError::Invalid(reason)
     }
 }

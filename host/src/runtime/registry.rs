@@ -101,9 +101,10 @@ impl ComponentRegistry {
     /// or its successor if it has been replaced.
     fn fallback(&self, digest: &[u8; 32]) -> Option<Machine> {
         let active = self.active.load();
-        match active.machine.digest() == *digest {
-            true => active.previous.and_then(|previous| self.compiled(&previous)),
-            false => Some(active.machine.clone()),
+        if active.machine.digest() == *digest {
+            active.previous.and_then(|previous| self.compiled(&previous))
+        } else {
+            Some(active.machine.clone())
         }
     }
 

@@ -251,9 +251,10 @@ fn large_reads_share(cores: usize) -> usize {
 }
 
 fn large_write_limits(is_busy: bool) -> Limits {
-    let share = match is_busy {
-        true => limits::LARGE_WRITES_BUSY_SHARE_BYTES,
-        false => limits::LARGE_WRITES_SHARE_BYTES,
+    let share = if is_busy {
+        limits::LARGE_WRITES_BUSY_SHARE_BYTES
+    } else {
+        limits::LARGE_WRITES_SHARE_BYTES
     };
     Limits::new(share, 2 * share, limits::WAITING_WRITES_BYTES)
 }

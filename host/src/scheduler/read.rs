@@ -80,9 +80,10 @@ impl Read {
 
     /// The work that the read may still do before `proceed` has anything to decide.
     pub fn work_left(&self) -> usize {
-        let limit = match self.is_large() {
-            true => tunable!(limits::READ_SLICE_WORK),
-            false => tunable!(limits::SMALL_READ_WORK),
+        let limit = if self.is_large() {
+            tunable!(limits::READ_SLICE_WORK)
+        } else {
+            tunable!(limits::SMALL_READ_WORK)
         };
         limit.saturating_sub(self.slice_work)
     }

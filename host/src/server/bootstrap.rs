@@ -106,10 +106,8 @@ fn open_data(config: &Config, connector: &Arc<PeerConnector>) -> Result<DataDir,
         let joined = raft::join(cluster, name, config.max_learners, connector)?;
         let (cluster_id, member_id) = (joined.cluster_id, joined.member_id);
         let identity = Identity { cluster_id, member_id, ..fresh };
-        let machine = match joined.first_machine.is_empty() {
-            true => BUILT_IN,
-            false => &joined.first_machine,
-        };
+        let machine =
+            if joined.first_machine.is_empty() { BUILT_IN } else { &joined.first_machine };
         return Ok(DataDir::begin(&config.data_dir, identity, machine)?);
     }
     if config.discovery.is_some() {

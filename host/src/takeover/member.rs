@@ -58,9 +58,10 @@ impl<'a> Member<'a> {
         let mut peer_urls: Vec<String> = flagged.flat_map(|it| urls(&it.peer_urls)).collect();
         peer_urls.extend(etcd.peer_urls());
 
-        let (phase, record) = match directory.is_fenced() {
-            true => (Phase::Fenced, directory.record()?),
-            false => (Phase::Waiting, TakeoverRecord::default()),
+        let (phase, record) = if directory.is_fenced() {
+            (Phase::Fenced, directory.record()?)
+        } else {
+            (Phase::Waiting, TakeoverRecord::default())
         };
         let (cluster_id, member_id) = (etcd.cluster_id, etcd.member_id);
         let client_urls = client_urls(&etcd.members, member_id);
@@ -71,9 +72,10 @@ impl<'a> Member<'a> {
             forwarder.stop_forwarding();
         }
         // A member that leaves its cluster must not count towards a quorum there.
-        let (peer_urls, peers) = match config.force_new_cluster {
-            true => (Vec::new(), Vec::new()),
-            false => (peer_urls, peers.into_peer_listeners()),
+        let (peer_urls, peers) = if config.force_new_cluster {
+            (Vec::new(), Vec::new())
+        } else {
+            (peer_urls, peers.into_peer_listeners())
         };
         let status = status(config, &etcd, phase, &record);
         let exchange = Exchange::start(status, &peer_urls, peers, connector.clone())?;
@@ -194,9 +196,10 @@ impl<'a> Member<'a> {
             Phase::Fenced => "etcd's files are fenced, and this member waits for a majority",
             _ => "this member does not vote, and etcd can be started here again",
         };
-        let text = match count.takes_over {
-            true => condition.to_owned(),
-            false => format!("{condition}; to go on, {}", count.next_step(&names)),
+        let text = if count.takes_over {
+            condition.to_owned()
+        } else {
+            format!("{condition}; to go on, {}", count.next_step(&names))
         };
         if !self.waiting.is_due(&text) {
             return;

@@ -106,9 +106,10 @@ impl Hub {
             let mut throttle = Throttle::new(&self.feed);
             // Alternate between the watchers furthest behind and those closest to being synced.
             for is_furthest in [true, false].into_iter().cycle() {
-                let from = match is_furthest {
-                    true => self.lock().far_behind().next(),
-                    false => self.lock().far_behind().next_back(),
+                let from = if is_furthest {
+                    self.lock().far_behind().next()
+                } else {
+                    self.lock().far_behind().next_back()
                 };
                 let Some(from) = from else { break };
                 if let Err(reason) = self.deliver_segment(from, &mut throttle, history).await {

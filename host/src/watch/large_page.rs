@@ -76,9 +76,10 @@ mod tests {
     fn page_from(view: &View, revision: i64) -> (Vec<u8>, i64) {
         let step = kv::WatchStep { revision, target_bytes: 1_000 };
         let request = kv::Request { kind: Some(Kind::WatchStep(step)) }.encode_to_vec();
-        let page = read_page(view, &request, |query| match query == request {
-            true => Err(CallError::Fault(Fault::answer_too_long()).into()),
-            false => {
+        let page = read_page(view, &request, |query| {
+            if query == request {
+                Err(CallError::Fault(Fault::answer_too_long()).into())
+            } else {
                 let empty = kv::WatchPage { compacted_revision: 3, ..kv::WatchPage::default() };
                 Ok(empty.encode_to_vec().into())
             }

@@ -74,10 +74,8 @@ pub struct Watcher {
 impl Watcher {
     /// `None` if the range is empty.
     pub fn new(stream: u64, id: i64, request: &WatchRequest) -> Option<Watcher> {
-        let key = match request.key.is_empty() {
-            true => Bytes::from_static(&[0]),
-            false => request.key.clone(),
-        };
+        let key =
+            if request.key.is_empty() { Bytes::from_static(&[0]) } else { request.key.clone() };
         let end = match request.range_end.as_ref() {
             [] => None,
             [0] => Some(End::Never),

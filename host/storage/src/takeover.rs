@@ -67,9 +67,10 @@ impl TakeoverDir {
         let is_apart = !can_move(&wal, &member)? || wal != default_wal || wal.join(BACKUP).exists();
         let wal_backup = if is_apart { wal.join(BACKUP) } else { member.join(BACKUP).join(WAL) };
         let directory = Self { member, wal, wal_backup, _lock: lock };
-        match directory.is_fenced() {
-            true => directory.fence()?,
-            false => directory.check(wal_dir.is_some())?,
+        if directory.is_fenced() {
+            directory.fence()?
+        } else {
+            directory.check(wal_dir.is_some())?
         }
         Ok(directory)
     }
@@ -108,9 +109,10 @@ impl TakeoverDir {
 
     /// The current places of etcd's `snap` and WAL directories.
     pub fn etcd_directories(&self) -> (PathBuf, PathBuf) {
-        match self.is_fenced() {
-            true => (self.backup().join(SNAP), self.wal_backup.clone()),
-            false => (self.member.join(SNAP), self.wal.clone()),
+        if self.is_fenced() {
+            (self.backup().join(SNAP), self.wal_backup.clone())
+        } else {
+            (self.member.join(SNAP), self.wal.clone())
         }
     }
 
@@ -196,10 +198,10 @@ impl TakeoverDir {
 
     /// Leaves a directory that is not fenced as etcd left it.
     pub fn abandon(&self) -> Result<(), DataDirError> {
-        match self.is_fenced() {
-            true => Ok(()),
-            false => ignore_not_found(fs::remove_dir_all(self.member.join(TAKEOVER)))
-                .map_err(self.failed()),
+        if self.is_fenced() {
+            Ok(())
+        } else {
+            ignore_not_found(fs::remove_dir_all(self.member.join(TAKEOVER))).map_err(self.failed())
         }
     }
 

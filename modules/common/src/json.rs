@@ -28,10 +28,11 @@ pub fn respond(result: &impl Serialize) -> Result<Vec<u8>, Rejection> {
 /// put on one line. Returns `None` if it is not JSON.
 pub fn embed(json: &[u8]) -> Option<Box<RawValue>> {
     let value: &RawValue = serde_json::from_slice(json).ok()?;
-    match json.contains(&b'\n') || json.contains(&b'\r') {
+    if json.contains(&b'\n') || json.contains(&b'\r') {
         // In valid JSON, a line break can only be white space.
-        true => RawValue::from_string(value.get().replace(['\n', '\r'], "")).ok(),
-        false => Some(value.to_owned()),
+        RawValue::from_string(value.get().replace(['\n', '\r'], "")).ok()
+    } else {
+        Some(value.to_owned())
     }
 }
 

@@ -76,10 +76,10 @@ impl Module for Policy {
                 std::mem::forget(put);
             }
         }
-        match has_deletes {
-            true => rules()
-                .try_for_each(|rule| report(rule, None, rule.check_deletes(request, operations))),
-            false => Ok(()),
+        if has_deletes {
+            rules().try_for_each(|rule| report(rule, None, rule.check_deletes(request, operations)))
+        } else {
+            Ok(())
         }
     }
 

@@ -115,9 +115,10 @@ fn first_cause(mut error: &ValidationError<'_, '_>) -> String {
     {
         error = cause;
     }
-    match error.instance_location.tokens.is_empty() {
-        true => error.kind.to_string(),
-        false => format!("at {}: {}", error.instance_location, error.kind),
+    if error.instance_location.tokens.is_empty() {
+        error.kind.to_string()
+    } else {
+        format!("at {}: {}", error.instance_location, error.kind)
     }
 }
 

@@ -86,9 +86,12 @@ fn selected<'a>(all: &'a [Rule], selection: &Selection) -> Result<Vec<&'a Rule>,
 
 /// The prefixes under `within` that the rules cover, in order, and none under another.
 fn ranges<'a>(rules: &[&'a Rule], within: &'a [u8]) -> Vec<&'a [u8]> {
-    let narrower = |rule: &&'a Rule| match rule.prefix.starts_with(within) {
-        true => Some(&rule.prefix[..]),
-        false => within.starts_with(&rule.prefix).then_some(within),
+    let narrower = |rule: &&'a Rule| {
+        if rule.prefix.starts_with(within) {
+            Some(&rule.prefix[..])
+        } else {
+            within.starts_with(&rule.prefix).then_some(within)
+        }
     };
     let mut prefixes: Vec<_> = rules.iter().filter_map(narrower).collect();
     prefixes.sort();

@@ -49,11 +49,10 @@ pub struct Moved {
 }
 
 fn check_length<T>(jobs: &[T]) -> Result<(), Rejection> {
-    match jobs.len() <= JOBS as usize {
-        true => Ok(()),
-        false => {
-            Err(Rejection::invalid_argument(format!("`jobs` may have at most {JOBS} entries")))
-        }
+    if jobs.len() <= JOBS as usize {
+        Ok(())
+    } else {
+        Err(Rejection::invalid_argument(format!("`jobs` may have at most {JOBS} entries")))
     }
 }
 

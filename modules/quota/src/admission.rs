@@ -36,9 +36,10 @@ pub fn check(
     let mut growth = BTreeMap::<&[u8], [u64; 2]>::new();
     for (key, size) in sizes {
         let Some(account) = quota.account(key, user) else { continue };
-        let old = match reads_keys {
-            true => kv::get(key)?.and_then(|stored| Charge::of(quota, &stored, None)),
-            false => ledger::charge(quota, key)?,
+        let old = if reads_keys {
+            kv::get(key)?.and_then(|stored| Charge::of(quota, &stored, None))
+        } else {
+            ledger::charge(quota, key)?
         };
         let old = old.filter(|old| old.account == account).map(|old| old.bytes);
         let [keys, bytes] = growth.entry(account).or_default();

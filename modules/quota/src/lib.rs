@@ -36,9 +36,10 @@ impl Quotas {
 
     /// The caller, if a quota depends on it.
     fn caller(&self) -> Caller {
-        match self.all.iter().any(|quota| quota.per == Per::User) {
-            true => context::caller(),
-            false => Caller::Anonymous,
+        if self.all.iter().any(|quota| quota.per == Per::User) {
+            context::caller()
+        } else {
+            Caller::Anonymous
         }
     }
 }

@@ -96,11 +96,12 @@ impl Module for Ttl {
             matches!(operation, Operation::Put { key, .. }
                 if key.len() > KEY_BYTES && rule_for(key).is_some())
         };
-        match operations.iter().any(is_too_long) {
-            true => Err(Rejection::invalid_argument(format!(
+        if operations.iter().any(is_too_long) {
+            Err(Rejection::invalid_argument(format!(
                 "ttl: a key that expires has at most {KEY_BYTES} bytes"
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 

@@ -257,9 +257,10 @@ impl Running {
     }
 
     fn keys_in(&self, start: &[u8], end: &[u8], limit: u32) -> Result<Vec<Vec<u8>>, kv::Refusal> {
-        match self.state.covers_range(start, end) {
-            true => Ok(visible(&self.state.keys, &self.effects.keys, start, end, limit)),
-            false => Err(kv::Refusal::NotGranted),
+        if self.state.covers_range(start, end) {
+            Ok(visible(&self.state.keys, &self.effects.keys, start, end, limit))
+        } else {
+            Err(kv::Refusal::NotGranted)
         }
     }
 

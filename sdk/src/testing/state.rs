@@ -105,9 +105,10 @@ impl State {
     /// Rejects puts with an unknown lease, with the same error as the real state machine.
     pub fn check_leases(&self, effects: &Effects) -> Result<(), Rejection> {
         let exists = |lease| self.leases.contains_key(lease) || effects.granted.contains_key(lease);
-        match effects.keys.values().flatten().all(|(_, lease)| *lease == 0 || exists(lease)) {
-            true => Ok(()),
-            false => Err(lease::Refusal::NotFound.into()),
+        if effects.keys.values().flatten().all(|(_, lease)| *lease == 0 || exists(lease)) {
+            Ok(())
+        } else {
+            Err(lease::Refusal::NotFound.into())
         }
     }
 

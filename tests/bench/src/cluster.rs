@@ -195,9 +195,10 @@ impl Cluster {
         for (time, is_crash) in times.iter_mut().zip([true, false]) {
             let at = self.follower().unwrap_or(self.leader);
             let member = &mut self.harness.members[at];
-            match is_crash {
-                true => kill(member).await?,
-                false => _ = member.terminate().await?,
+            if is_crash {
+                kill(member).await?
+            } else {
+                _ = member.terminate().await?
             }
             let started_at = Instant::now();
             member.spawn()?;

@@ -193,9 +193,10 @@ fn up_to<T: TryFrom<u64>>(max: u64) -> RangedU64ValueParser<T> {
 }
 
 fn workload_filter(filter: &str) -> Result<String, &'static str> {
-    match WORKLOADS.iter().any(|workload| workload.is_named(filter)) {
-        true => Ok(filter.to_owned()),
-        false => Err("no such workload; see --list"),
+    if WORKLOADS.iter().any(|workload| workload.is_named(filter)) {
+        Ok(filter.to_owned())
+    } else {
+        Err("no such workload; see --list")
     }
 }
 

@@ -158,9 +158,10 @@ pub fn tables(comparisons: &[Comparison]) -> String {
         rows.insert(1, widths.iter().enumerate().map(rule).collect());
         for row in rows {
             for (at, (cell, &width)) in row.iter().zip(&widths).enumerate() {
-                text += &match is_text(at) {
-                    true => format!("| {cell:<width$} "),
-                    false => format!("| {cell:>width$} "),
+                text += &if is_text(at) {
+                    format!("| {cell:<width$} ")
+                } else {
+                    format!("| {cell:>width$} ")
                 };
             }
             text += "|\n";

@@ -110,9 +110,10 @@ pub fn bytes_written(directory: &Path, pids: &[u32]) -> Result<u64> {
     let device = handle.metadata()?.dev();
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
     let statistics = format!("/sys/dev/block/{major}:{minor}/stat");
-    match Path::new(&statistics).exists() {
-        true => Ok(read(&statistics, |text| columns(text, &[6]))? * SECTOR_BYTES),
-        false => sum_of(pids, "io", "write_bytes:"),
+    if Path::new(&statistics).exists() {
+        Ok(read(&statistics, |text| columns(text, &[6]))? * SECTOR_BYTES)
+    } else {
+        sum_of(pids, "io", "write_bytes:")
     }
 }
 

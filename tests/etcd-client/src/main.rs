@@ -15,9 +15,10 @@ type CheckResult = Result<(), Box<dyn Error>>;
 
 /// Returns a descriptive error if `actual` differs from `expected`.
 fn expect<T: PartialEq + std::fmt::Debug>(what: &str, actual: T, expected: T) -> CheckResult {
-    match actual == expected {
-        true => Ok(()),
-        false => Err(format!("{what}: got {actual:?}, expected {expected:?}").into()),
+    if actual == expected {
+        Ok(())
+    } else {
+        Err(format!("{what}: got {actual:?}, expected {expected:?}").into())
     }
 }
 

@@ -108,9 +108,10 @@ pub async fn check_states(actor: &mut Actor) -> Result<()> {
     let clients: Vec<Client> = member_hosts().map(|host| actor.client(host)).collect();
     let read_all = async |_| {
         let summaries = try_join_all(clients.iter().cloned().map(summary)).await?;
-        match summaries.windows(2).all(|pair| pair[0].applied_index == pair[1].applied_index) {
-            true => Ok(summaries),
-            false => Err(Status::unavailable("the applied indices differ")),
+        if summaries.windows(2).all(|pair| pair[0].applied_index == pair[1].applied_index) {
+            Ok(summaries)
+        } else {
+            Err(Status::unavailable("the applied indices differ"))
         }
     };
     let summaries = actor.retry("read all members at one index", read_all).await?;

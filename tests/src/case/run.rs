@@ -218,10 +218,8 @@ fn run_one(case: &Case, seed: u64) -> Result<Verdict> {
 fn scratch() -> Result<TempDir> {
     let mut builder = tempfile::Builder::new();
     builder.prefix("instar-e2e-");
-    let made = match Path::new(TMPFS).is_dir() {
-        true => builder.tempdir_in(TMPFS),
-        false => builder.tempdir(),
-    };
+    let made =
+        if Path::new(TMPFS).is_dir() { builder.tempdir_in(TMPFS) } else { builder.tempdir() };
     made.context("create a scratch directory")
 }
 

@@ -12,9 +12,10 @@ use super::Case;
 pub fn is_selected(case: &Case, arguments: &[String]) -> bool {
     let has = |flag: &str| arguments.iter().any(|word| word == flag);
     let words: Vec<&String> = arguments.iter().filter(|word| !word.starts_with('-')).collect();
-    let is_in_tier = match case.is_slow {
-        true => has("--ignored") || has("--include-ignored") || !words.is_empty(),
-        false => !has("--ignored"),
+    let is_in_tier = if case.is_slow {
+        has("--ignored") || has("--include-ignored") || !words.is_empty()
+    } else {
+        !has("--ignored")
     };
     let mut skipped = arguments.iter().filter_map(|word| word.strip_prefix("--skip="));
     is_in_tier

@@ -84,10 +84,8 @@ impl Simulation {
         let effect_ns = 1000 + at as u64 * 100;
         let invoked_ns = effect_ns - self.random.random_range(0..250);
         let returned_ns = effect_ns + self.random.random_range(0..250);
-        let (action, outcome) = match self.random.random_bool(0.5) {
-            true => self.read(),
-            false => self.write(at),
-        };
+        let (action, outcome) =
+            if self.random.random_bool(0.5) { self.read() } else { self.write(at) };
         Operation { client: at % 5, invoked_ns, returned_ns, action, outcome }
     }
 
@@ -121,9 +119,10 @@ impl Simulation {
         let value = if self.random.random_bool(0.7) { now } else { Some("outdated".into()) };
         let conditional = self.random.random_bool(0.4);
         let condition = conditional.then(|| Condition { key: key.clone(), value });
-        let effects = match self.random.random_bool(0.2) {
-            true => vec![Effect::Delete { key }, Effect::Put { key: "marker".into() }],
-            false => vec![Effect::Put { key }],
+        let effects = if self.random.random_bool(0.2) {
+            vec![Effect::Delete { key }, Effect::Put { key: "marker".into() }]
+        } else {
+            vec![Effect::Put { key }]
         };
         let write = Write { value: format!("v{at}"), condition, effects };
         let outcome = self.outcome(&write);
@@ -137,9 +136,10 @@ impl Simulation {
             rows: Action::Write(write.clone()).view(self.now()),
         };
         if !holds {
-            return match self.should_inject(Fault::ConditionIgnored) {
-                true => self.apply(write),
-                false => rejected,
+            return if self.should_inject(Fault::ConditionIgnored) {
+                self.apply(write)
+            } else {
+                rejected
             };
         }
         if write.condition.is_some() && self.should_inject(Fault::ConditionHeld) {

@@ -105,9 +105,10 @@ impl Cluster {
         let client = self.client(through);
         let promote = async || {
             // An earlier attempt may have succeeded despite its error.
-            match client.members().await?.iter().any(|it| it.id == id && !it.is_learner) {
-                true => Ok(()),
-                false => client.member_promote(id).await.map(drop),
+            if client.members().await?.iter().any(|it| it.id == id && !it.is_learner) {
+                Ok(())
+            } else {
+                client.member_promote(id).await.map(drop)
             }
         };
         self.members[through].retry_until_ok(promote).await

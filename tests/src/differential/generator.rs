@@ -286,10 +286,7 @@ impl Generator {
     fn delete(&mut self) -> pb::DeleteRangeRequest {
         let key = self.key();
         // Range deletes are rare, so that most requests find keys.
-        let range_end = match self.chance(0.75) {
-            true => Bytes::new(),
-            false => self.range_end(&key),
-        };
+        let range_end = if self.chance(0.75) { Bytes::new() } else { self.range_end(&key) };
         pb::DeleteRangeRequest { key, range_end, prev_kv: self.chance(0.4) }
     }
 
@@ -309,17 +306,19 @@ impl Generator {
     fn oversized(&mut self) -> Call {
         let mut put = pb::PutRequest { key: self.key(), ..Default::default() };
         let near = self.random.random_range(0..160);
-        let length = match self.chance(0.5) {
-            true => MAX_REQUEST_BYTES + near,
-            false => MAX_REQUEST_BYTES - ENVELOPE_BYTES_MAX - put.key.len() - near,
+        let length = if self.chance(0.5) {
+            MAX_REQUEST_BYTES + near
+        } else {
+            MAX_REQUEST_BYTES - ENVELOPE_BYTES_MAX - put.key.len() - near
         };
         put.value = vec![b'v'; length].into();
-        match self.chance(0.5) {
-            true => Call::Put(put),
-            false => Call::Txn(pb::TxnRequest {
+        if self.chance(0.5) {
+            Call::Put(put)
+        } else {
+            Call::Txn(pb::TxnRequest {
                 success: vec![op(Request::RequestPut(put))],
                 ..Default::default()
-            }),
+            })
         }
     }
 
@@ -375,9 +374,10 @@ impl Generator {
         let Some(written) = written else { return key };
         while !written.insert(key.clone()) {
             self.counter += 1;
-            key = match self.chance(0.8) {
-                true => Bytes::from_static(self.pick(&KEYS)),
-                false => format!("key/{}", self.counter % 40).into(),
+            key = if self.chance(0.8) {
+                Bytes::from_static(self.pick(&KEYS))
+            } else {
+                format!("key/{}", self.counter % 40).into()
             };
         }
         key
@@ -388,13 +388,15 @@ impl Generator {
         let target = self.pick(&[0, 1, 2, 3, 4]);
         let matching = |target| match target {
             0 => TargetUnion::Version(self.random.random_range(0..4)),
-            1 => TargetUnion::CreateRevision(match self.random.random_bool(0.4) {
-                true => 0,
-                false => LATEST - self.random.random_range(0..60),
+            1 => TargetUnion::CreateRevision(if self.random.random_bool(0.4) {
+                0
+            } else {
+                LATEST - self.random.random_range(0..60)
             }),
-            2 => TargetUnion::ModRevision(match self.random.random_bool(0.4) {
-                true => 0,
-                false => LATEST - self.random.random_range(0..60),
+            2 => TargetUnion::ModRevision(if self.random.random_bool(0.4) {
+                0
+            } else {
+                LATEST - self.random.random_range(0..60)
             }),
             3 => TargetUnion::Value(Bytes::from_static(b"x")),
             _ => TargetUnion::Lease(0),

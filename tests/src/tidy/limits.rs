@@ -105,8 +105,9 @@ fn count(number: impl Display) -> String {
 }
 
 fn size(bytes: usize) -> String {
-    match bytes.is_multiple_of(1 << 20) {
-        true => format!("{} MiB", bytes >> 20),
-        false => format!("{} KiB", bytes >> 10),
+    if bytes.is_multiple_of(1 << 20) {
+        format!("{} MiB", bytes >> 20)
+    } else {
+        format!("{} KiB", bytes >> 10)
     }
 }

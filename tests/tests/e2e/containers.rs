@@ -74,9 +74,10 @@ impl Engine {
 
     /// Runs a Compose command.
     fn compose(&self, args: &[&str]) -> Result<String> {
-        let mut command = match self.is_podman() {
-            true => self.command("podman-compose"),
-            false => self.command(&self.program),
+        let mut command = if self.is_podman() {
+            self.command("podman-compose")
+        } else {
+            self.command(&self.program)
         };
         if !self.is_podman() {
             command.arg("compose");

@@ -397,18 +397,18 @@ pub async fn changes_survive_faults(ctx: TestContext) -> Result<Verdict> {
     for _ in 0..ROUNDS * ctx.scale {
         ledger.wait_progress(PUTS_BETWEEN).await?;
         let grows = cluster.members.len() <= 3 || random.random_bool(0.4);
-        let id = match grows {
-            true => None,
-            false => {
-                let others: Vec<usize> = (1..cluster.members.len()).collect();
-                let at = *others.choose(&mut random).context("a member")?;
-                Some((at, cluster.id(0, at).await?))
-            }
+        let id = if grows {
+            None
+        } else {
+            let others: Vec<usize> = (1..cluster.members.len()).collect();
+            let at = *others.choose(&mut random).context("a member")?;
+            Some((at, cluster.id(0, at).await?))
         };
         let client = cluster.client(0);
-        let victim = match random.random_bool(0.5) {
-            true => cluster.leader().await?,
-            false => random.random_range(0..cluster.members.len()),
+        let victim = if random.random_bool(0.5) {
+            cluster.leader().await?
+        } else {
+            random.random_range(0..cluster.members.len())
         };
         let new_member = cluster.new_member(&format!("n{}", changes.len()))?;
         let url = new_member.peer_url();

@@ -12,9 +12,10 @@ use tests::guests;
 use crate::modules::project::Project;
 
 fn reason_to_skip(ctx: &TestContext) -> Option<Verdict> {
-    match ctx.is_instar() {
-        true => guests::find_go().err().map(|error| Verdict::Skipped(error.to_string())),
-        false => Some(Verdict::Skipped("etcd has no modules".to_owned())),
+    if ctx.is_instar() {
+        guests::find_go().err().map(|error| Verdict::Skipped(error.to_string()))
+    } else {
+        Some(Verdict::Skipped("etcd has no modules".to_owned()))
     }
 }
 

@@ -19,9 +19,10 @@ fn copy_module(user: &Project, directory: &str) -> Result<()> {
 }
 
 fn reason_to_skip(ctx: &TestContext) -> Option<Verdict> {
-    match ctx.is_instar() {
-        true => guests_ts::find_node().err().map(|error| Verdict::Skipped(error.to_string())),
-        false => Some(Verdict::Skipped("etcd has no modules".to_owned())),
+    if ctx.is_instar() {
+        guests_ts::find_node().err().map(|error| Verdict::Skipped(error.to_string()))
+    } else {
+        Some(Verdict::Skipped("etcd has no modules".to_owned()))
     }
 }
 

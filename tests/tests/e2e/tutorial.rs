@@ -119,9 +119,10 @@ impl Step {
 
     /// Compares output with the page's, ignoring values that differ from run to run.
     fn output_matches(&self, printed: &str, page: &str) -> bool {
-        match VARYING_COMMANDS.iter().any(|word| self.command.contains(&format!(" {word} "))) {
-            true => normalize(printed) == normalize(page),
-            false => printed == page,
+        if VARYING_COMMANDS.iter().any(|word| self.command.contains(&format!(" {word} "))) {
+            normalize(printed) == normalize(page)
+        } else {
+            printed == page
         }
     }
 

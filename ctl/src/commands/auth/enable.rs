@@ -45,11 +45,10 @@ pub async fn status(mut invocation: Invocation) -> Result<(), Failure> {
 
 /// etcdctl words this error differently for the auth commands.
 fn no_arguments(invocation: &Invocation) -> Result<(), Failure> {
-    match invocation.arguments.is_empty() {
-        true => Ok(()),
-        false => {
-            let message = format!("{} command does not accept any arguments", invocation.name());
-            Err(Failure::arguments(message))
-        }
+    if invocation.arguments.is_empty() {
+        Ok(())
+    } else {
+        let message = format!("{} command does not accept any arguments", invocation.name());
+        Err(Failure::arguments(message))
     }
 }

@@ -127,8 +127,9 @@ fn read_password(invocation: &Invocation, name: &str) -> Result<String, Failure>
     if password.is_empty() {
         return Err(Failure::arguments("empty password"));
     }
-    match prompt(format!("Type password of {name} again for confirmation: "))? == password {
-        true => Ok(password),
-        false => Err(Failure::arguments("given passwords are different")),
+    if prompt(format!("Type password of {name} again for confirmation: "))? == password {
+        Ok(password)
+    } else {
+        Err(Failure::arguments("given passwords are different"))
     }
 }

@@ -74,15 +74,12 @@ async fn memory_or_fail(settings: &Settings, endpoint: &str, when: &str) -> Resu
 
 /// Reads the server's resident memory from its metrics.
 async fn resident_bytes(settings: &Settings, endpoint: &str) -> Result<f64, Failure> {
-    let body = match settings.is_secure(endpoint) {
-        true => {
-            let client = Client::connect(&settings.at(endpoint), Some(CLEANUP_TIMEOUT)).await?;
-            client.http_get("/metrics", METRICS_BYTES_MAX).await?
-        }
-        false => {
-            let address = endpoint.strip_prefix("http://").unwrap_or(endpoint);
-            plain_http::get(address, "/metrics", METRICS_BYTES_MAX).await?
-        }
+    let body = if settings.is_secure(endpoint) {
+        let client = Client::connect(&settings.at(endpoint), Some(CLEANUP_TIMEOUT)).await?;
+        client.http_get("/metrics", METRICS_BYTES_MAX).await?
+    } else {
+        let address = endpoint.strip_prefix("http://").unwrap_or(endpoint);
+        plain_http::get(address, "/metrics", METRICS_BYTES_MAX).await?
     };
     let body = String::from_utf8_lossy(&body);
     let name = "process_resident_memory_bytes ";

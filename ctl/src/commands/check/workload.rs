@@ -134,15 +134,14 @@ pub async fn must_be_empty(client: &Client, prefix: &str, quote: &str) -> Result
     let (key, range_end) = range(prefix, Bytes::new(), true, false);
     let request = pb::RangeRequest { key, range_end, limit: 1, ..Default::default() };
     let response = rpc!(client, Read, kv.range(request))?;
-    match response.kvs.is_empty() {
-        true => Ok(()),
-        false => {
-            let quoted = go::quote(prefix.as_bytes());
-            let message = format!(
-                "prefix {quoted} has keys. Delete with {quote}etcdctl del --prefix {prefix}{quote} first"
-            );
-            Err(Failure::new(failure::INVALID_INPUT, message))
-        }
+    if response.kvs.is_empty() {
+        Ok(())
+    } else {
+        let quoted = go::quote(prefix.as_bytes());
+        let message = format!(
+            "prefix {quoted} has keys. Delete with {quote}etcdctl del --prefix {prefix}{quote} first"
+        );
+        Err(Failure::new(failure::INVALID_INPUT, message))
     }
 }
 

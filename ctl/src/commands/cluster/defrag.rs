@@ -36,8 +36,5 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             }
         }
     }
-    match failed {
-        true => Err(Failure::silent(failure::ERROR)),
-        false => Ok(()),
-    }
+    if failed { Err(Failure::silent(failure::ERROR)) } else { Ok(()) }
 }

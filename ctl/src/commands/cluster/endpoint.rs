@@ -22,10 +22,7 @@ pub async fn health(mut invocation: Invocation) -> Result<(), Failure> {
     healths.sort_by_key(|health| health.took);
     let is_unhealthy = healths.iter().any(|health| !health.error.is_empty());
     settings.output.print(&Reply::Health(healths))?;
-    match is_unhealthy {
-        true => Err(Failure::error("unhealthy cluster")),
-        false => Ok(()),
-    }
+    if is_unhealthy { Err(Failure::error("unhealthy cluster")) } else { Ok(()) }
 }
 
 /// An endpoint is healthy if it can serve a read and reports no alarm.
@@ -88,10 +85,7 @@ pub async fn status(mut invocation: Invocation) -> Result<(), Failure> {
         }
     }
     settings.output.print(&Reply::Status(statuses))?;
-    match failed {
-        true => Err(Failure::silent(failure::ERROR)),
-        false => Ok(()),
-    }
+    if failed { Err(Failure::silent(failure::ERROR)) } else { Ok(()) }
 }
 
 pub async fn hash_kv(mut invocation: Invocation) -> Result<(), Failure> {

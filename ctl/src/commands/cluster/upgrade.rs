@@ -43,9 +43,10 @@ fn uploads(member: &pb::UpgradeMember) -> &'static str {
 
 fn text(status: &pb::UpgradeStatus) -> String {
     let pb::UpgradeStatus { environment, newest, finalised, members, .. } = status;
-    let mut lines = vec![match finalised {
-        true => format!("environment: {environment}, finalised"),
-        false => format!("environment: {environment}, not finalised (newest: {newest})"),
+    let mut lines = vec![if finalised {
+        format!("environment: {environment}, finalised")
+    } else {
+        format!("environment: {environment}, not finalised (newest: {newest})")
     }];
     for member in members {
         let state = match member.obstacle.as_str() {

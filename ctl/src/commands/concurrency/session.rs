@@ -152,9 +152,10 @@ impl Session {
         let own = pb::RangeRequest { key: entry.key.clone(), ..Default::default() };
         let response = rpc!(client, Read, kv.range(own))?;
         entry.confirmed_at = response.header.map_or(0, |header| header.revision);
-        match response.kvs.is_empty() {
-            true => Err(Failure::error("mutex: session is expired")),
-            false => Ok(()),
+        if response.kvs.is_empty() {
+            Err(Failure::error("mutex: session is expired"))
+        } else {
+            Ok(())
         }
     }
 

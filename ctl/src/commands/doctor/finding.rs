@@ -39,12 +39,10 @@ pub fn disk(directory: &Path, took: Duration) -> Finding {
     let shown = directory.display();
     let how_long = go::duration(took);
     let text = format!("disk: fsync in {shown} takes {how_long} (second slowest)");
-    match took <= FSYNC_MAX {
-        true => Finding::Ok(text),
-        false => Finding::Problem(
-            text,
-            "more than 10 ms slows down every write: use a dedicated local SSD",
-        ),
+    if took <= FSYNC_MAX {
+        Finding::Ok(text)
+    } else {
+        Finding::Problem(text, "more than 10 ms slows down every write: use a dedicated local SSD")
     }
 }
 
@@ -52,12 +50,13 @@ pub fn disk(directory: &Path, took: Duration) -> Finding {
 /// state uses.
 pub fn disk_space(place: &str, free_bytes: u64, state_bytes: u64) -> Finding {
     let text = format!("{place}: its disk has {} free", go::size(free_bytes));
-    match free_bytes >= state_bytes.saturating_add(FREE_BYTES_MIN) {
-        true => Finding::Ok(text),
-        false => Finding::Problem(
+    if free_bytes >= state_bytes.saturating_add(FREE_BYTES_MIN) {
+        Finding::Ok(text)
+    } else {
+        Finding::Problem(
             text,
             "free up space: a member exits when its disk is full, without losing data",
-        ),
+        )
     }
 }
 

@@ -72,9 +72,10 @@ impl Servers<'_> {
     pub async fn report(self, url: &str) -> EtcdReport {
         let has_quorum = self.has_quorum(url).await;
         let members = async {
-            let client = match has_quorum {
-                true => endpoint::connect(self.invocation, self.settings, url).await?,
-                false => self.anonymous(url).await?,
+            let client = if has_quorum {
+                endpoint::connect(self.invocation, self.settings, url).await?
+            } else {
+                self.anonymous(url).await?
             };
             rpc!(client, Read, cluster.member_list(pb::MemberListRequest { linearizable: false }))
         };

@@ -269,13 +269,14 @@ fn left_behind((member, found): &Surveyed<'_>) -> Option<Finding> {
 
 fn runs_etcd(member: &pb::Member, version: &str) -> Finding {
     let summary = format!("take-over: {} runs etcd {version}{}", label(member), role(member));
-    match release(version).is_some_and(|release| RELEASES.contains(&release)) {
-        true => Finding::Ok(summary),
-        false => Finding::Problem(
+    if release(version).is_some_and(|release| RELEASES.contains(&release)) {
+        Finding::Ok(summary)
+    } else {
+        Finding::Problem(
             summary,
             "Instar reads the files of etcd 3.5 to 3.7: change to one of them first, or use \
              `instarctl migrate`",
-        ),
+        )
     }
 }
 
@@ -324,12 +325,13 @@ fn majority(count: &Count, members: &[pb::Member]) -> Vec<Finding> {
     );
     let on_etcd = members.iter().filter(|member| !count.on_instar.contains(&member.id));
     let names: Vec<String> = on_etcd.map(label).collect();
-    let mut found = vec![match replaced > count.replaceable() && !count.takes_over {
-        true => Finding::Problem(
+    let mut found = vec![if replaced > count.replaceable() && !count.takes_over {
+        Finding::Problem(
             format!("{summary}, and etcd has lost its quorum"),
             "replace the remaining members now: nothing is served until then",
-        ),
-        false => Finding::Ok(summary),
+        )
+    } else {
+        Finding::Ok(summary)
     }];
     if !names.is_empty() {
         found.push(Finding::Ok(format!("take-over: next, {}", count.next_step(&names))));

@@ -15,9 +15,10 @@ use crate::output::{Format, Reply};
 pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let request = request(&invocation)?;
     let (client, mut output) = connect(&mut invocation).await?;
-    let response = match invocation.flag("stream") {
-        true => stream(&client, request).await?,
-        false => rpc!(client, Read, kv.range(request))?,
+    let response = if invocation.flag("stream") {
+        stream(&client, request).await?
+    } else {
+        rpc!(client, Read, kv.range(request))?
     };
     if invocation.flag("count-only") && output.format != Format::Fields {
         return Err(Failure::arguments("--count-only is only for `--write-out=fields`"));
@@ -94,11 +95,12 @@ pub const TOO_MANY: &str =
     "too many arguments, only accept one argument when `--prefix` or `--from-key` is set";
 
 pub fn exclusive(both: bool, one: &str, other: &str) -> Result<(), Failure> {
-    match both {
-        true => Err(Failure::arguments(format!(
+    if both {
+        Err(Failure::arguments(format!(
             "`{one}` and `{other}` cannot be set at the same time, choose one"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 
@@ -153,11 +155,12 @@ fn sorting(invocation: &Invocation) -> Result<(SortOrder, SortTarget), Failure> 
 fn limits(invocation: &Invocation, flag: &str, name: &str) -> Result<(i64, i64), Failure> {
     let min_revision = invocation.integer(&format!("min-{flag}-rev")).max(0);
     let max_revision = invocation.integer(&format!("max-{flag}-rev")).max(0);
-    match max_revision > 0 && min_revision > max_revision {
-        true => Err(Failure::new(
+    if max_revision > 0 && min_revision > max_revision {
+        Err(Failure::new(
             failure::BAD_FEATURE,
             format!("getMin{name}Rev(={min_revision}) > getMax{name}Rev(={max_revision})"),
-        )),
-        false => Ok((min_revision, max_revision)),
+        ))
+    } else {
+        Ok((min_revision, max_revision))
     }
 }

@@ -146,16 +146,17 @@ impl Mirror {
                 }
                 last = pair.mod_revision;
                 let key = self.renamed(&pair.key);
-                let request = match event.r#type == EventType::Delete as i32 {
-                    true => Request::RequestDeleteRange(pb::DeleteRangeRequest {
+                let request = if event.r#type == EventType::Delete as i32 {
+                    Request::RequestDeleteRange(pb::DeleteRangeRequest {
                         key,
                         ..Default::default()
-                    }),
-                    false => Request::RequestPut(pb::PutRequest {
+                    })
+                } else {
+                    Request::RequestPut(pb::PutRequest {
                         key,
                         value: pair.value,
                         ..Default::default()
-                    }),
+                    })
                 };
                 operations.push(pb::RequestOp { request: Some(request) });
             }

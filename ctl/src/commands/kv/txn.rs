@@ -22,10 +22,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         return Err(Failure::arguments("txn command does not accept argument"));
     }
     let (client, output) = connect_without_deadline(&mut invocation).await?;
-    let prompt = |text: &str| match invocation.flag("interactive") {
-        true => line(text),
-        false => Ok(()),
-    };
+    let prompt = |text: &str| if invocation.flag("interactive") { line(text) } else { Ok(()) };
     let mut input = std::io::stdin().lock();
     prompt("compares:")?;
     let compare = read_block(&mut input, parse_compare)?;

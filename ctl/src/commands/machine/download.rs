@@ -42,9 +42,10 @@ pub async fn receive<T>(
         component.extend_from_slice(&data);
         expected = digest;
     }
-    match component_digest(&component)[..] == expected {
-        true => Ok(component),
-        false => Err(Failure::error("the downloaded component does not match its digest")),
+    if component_digest(&component)[..] == expected {
+        Ok(component)
+    } else {
+        Err(Failure::error("the downloaded component does not match its digest"))
     }
 }
 

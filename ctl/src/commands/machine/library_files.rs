@@ -76,9 +76,10 @@ mod tests {
     fn find(root: &Path, directory: &Path, found: &mut Vec<String>) {
         for entry in std::fs::read_dir(root.join(directory)).expect("a directory") {
             let path = directory.join(entry.expect("an entry").file_name());
-            match root.join(&path).is_dir() {
-                true => find(root, &path, found),
-                false => found.push(path.to_string_lossy().into_owned()),
+            if root.join(&path).is_dir() {
+                find(root, &path, found)
+            } else {
+                found.push(path.to_string_lossy().into_owned())
             }
         }
     }

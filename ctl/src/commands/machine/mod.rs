@@ -57,9 +57,10 @@ pub async fn put(mut invocation: Invocation) -> Result<(), Failure> {
     }
     // A new binary's built-in state machine is often the one that is already active.
     let machines = rpc!(client, Never, machine.list(pb::ListRequest {}));
-    match machines.is_ok_and(|machines| machines.active == digest) {
-        true => line("This state machine is already active: nothing to do."),
-        false => suggest_next(&output, &format!("prepare {}", digest_name(&digest))),
+    if machines.is_ok_and(|machines| machines.active == digest) {
+        line("This state machine is already active: nothing to do.")
+    } else {
+        suggest_next(&output, &format!("prepare {}", digest_name(&digest)))
     }
 }
 

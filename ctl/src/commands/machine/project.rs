@@ -69,9 +69,10 @@ pub async fn test(invocation: &Invocation, server: &Path) -> Result<(), Failure>
     let format = Format::parse(&invocation.text("write-out"))?;
     let mut checks = Vec::new();
     let tested = async {
-        let file = match invocation.arguments.is_empty() {
-            true => test_project(format)?,
-            false => read_component(invocation).and(only_file(invocation))?.to_owned(),
+        let file = if invocation.arguments.is_empty() {
+            test_project(format)?
+        } else {
+            read_component(invocation).and(only_file(invocation))?.to_owned()
         };
         conformance::run(server, &file, &invocation.list("prefix"), format, &mut checks).await
     };

@@ -26,21 +26,21 @@ pub async fn compare(
         rpc!(new_cluster, Never, kv.compact(compaction))?;
         new = rpc!(new_cluster, Read, maintenance.hash_kv(request))?;
     }
-    let is_equal = match old.compact_revision == new.compact_revision {
-        true => old.hash == new.hash,
+    let is_equal = if old.compact_revision == new.compact_revision {
+        old.hash == new.hash
+    } else {
         // For the revision of its last compaction, etcd returns the hash cached before
         // compacting. No older history remains at that revision, so comparing the keys is
         // sufficient.
-        false => has_same_keys(old_cluster, new_cluster, revision).await?,
+        has_same_keys(old_cluster, new_cluster, revision).await?
     };
-    match is_equal {
-        true => Ok(()),
-        false => {
-            let (from, to) = (old.hash, new.hash);
-            let message = format!("HashKV differs at revision {revision}: {from} and {to}");
-            let hint = format!("the clusters have diverged: {START_OVER}");
-            Err(Failure::error(message).with_hint(hint))
-        }
+    if is_equal {
+        Ok(())
+    } else {
+        let (from, to) = (old.hash, new.hash);
+        let message = format!("HashKV differs at revision {revision}: {from} and {to}");
+        let hint = format!("the clusters have diverged: {START_OVER}");
+        Err(Failure::error(message).with_hint(hint))
     }
 }
 

@@ -181,9 +181,10 @@ fn operation(event: &Event) -> pb::RequestOp {
     let key = pair.key;
     let value = pair.value;
     let lease = pair.lease;
-    let request = match is_deletion(event) {
-        true => Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() }),
-        false => Request::RequestPut(pb::PutRequest { key, value, lease, ..Default::default() }),
+    let request = if is_deletion(event) {
+        Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() })
+    } else {
+        Request::RequestPut(pb::PutRequest { key, value, lease, ..Default::default() })
     };
     pb::RequestOp { request: Some(request) }
 }

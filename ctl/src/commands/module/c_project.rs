@@ -106,11 +106,12 @@ impl Sources {
         }
         sources.module.sort();
         sources.tests.sort();
-        match sources.module.is_empty() {
-            true => Err(Failure::error("there is no module in this directory").with_hint(
+        if sources.module.is_empty() {
+            Err(Failure::error("there is no module in this directory").with_hint(
                 "create one with `instarctl module new`, or run this in a directory of C files",
-            )),
-            false => Ok(sources),
+            ))
+        } else {
+            Ok(sources)
         }
     }
 

@@ -51,9 +51,10 @@ impl ConfigFiles {
 
     pub fn read(&self) -> Result<Bytes, Failure> {
         let mut all = Vec::new();
-        match self.can_be_read_again() {
-            true => append(&mut all, &self.config, File::open(&self.config))?,
-            false => append(&mut all, &self.config, Ok(io::stdin()))?,
+        if self.can_be_read_again() {
+            append(&mut all, &self.config, File::open(&self.config))?
+        } else {
+            append(&mut all, &self.config, Ok(io::stdin()))?
         }
         let mut files = Vec::new();
         for path in &self.included {
@@ -109,12 +110,10 @@ fn append(all: &mut Vec<u8>, path: &Path, source: io::Result<impl Read>) -> Resu
     let limit = MODULE_CONFIG_BYTES;
     let read = source.and_then(|source| source.take(limit as u64 + 1).read_to_end(all));
     read.map_err(|error| unreadable(path, &error))?;
-    match all.len() <= limit {
-        true => Ok(()),
-        false => Err(Failure::error(format!(
-            "the configuration exceeds the limit of {} KiB",
-            limit >> 10
-        ))),
+    if all.len() <= limit {
+        Ok(())
+    } else {
+        Err(Failure::error(format!("the configuration exceeds the limit of {} KiB", limit >> 10)))
     }
 }
 

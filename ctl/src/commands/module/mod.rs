@@ -77,9 +77,10 @@ fn activation(modules: &pb::Modules, digest: &[u8], is_granted: bool) -> Option<
     let component = modules.components.iter().find(|it| it.digest == digest)?;
     let name = Some(&component.name).filter(|name| !name.is_empty())?;
     let keeps_grants = |it: &pb::ModuleStatus| it.name == *name && !it.grants.is_empty();
-    Some(match is_granted || modules.modules.iter().any(keeps_grants) {
-        true => format!("activate {name}"),
-        false => format!("activate {name} --grant /{name}/  # or the prefixes that it needs"),
+    Some(if is_granted || modules.modules.iter().any(keeps_grants) {
+        format!("activate {name}")
+    } else {
+        format!("activate {name} --grant /{name}/  # or the prefixes that it needs")
     })
 }
 

@@ -79,9 +79,10 @@ pub async fn query(mut invocation: Invocation) -> Result<(), Failure> {
         page_token: page_token.into(),
     };
     let (mut client, output) = connect(&mut invocation).await?;
-    let timeout = match invocation.is_given("command-timeout") {
-        true => invocation.duration("command-timeout"),
-        false => PAGE_TIMEOUT,
+    let timeout = if invocation.is_given("command-timeout") {
+        invocation.duration("command-timeout")
+    } else {
+        PAGE_TIMEOUT
     };
     let mut pages = 0;
     loop {
@@ -133,9 +134,10 @@ fn arguments(invocation: &Invocation) -> Result<(String, String, Bytes), Failure
 /// Only the latter is a reason to check the server's version.
 fn without_version_hint(failure: Failure) -> Failure {
     let is_from_server = failure.message.contains("service instar.v1.Module");
-    match failure.has_code(Code::Unimplemented) && !is_from_server {
-        true => failure.with_hint(""),
-        false => failure,
+    if failure.has_code(Code::Unimplemented) && !is_from_server {
+        failure.with_hint("")
+    } else {
+        failure
     }
 }
 

@@ -156,10 +156,13 @@ pub(super) async fn upload(
             .map_or_else(|| "the member is compiling the component".to_owned(), upload_status))
     })
     .await
-    .map_err(|failure| match failure.message.contains(VERSION_1_ONLY) {
-        true => Failure::error("this server is too old for version 2 of the module interface")
-            .with_hint(settings::UPGRADE),
-        false => failure,
+    .map_err(|failure| {
+        if failure.message.contains(VERSION_1_ONLY) {
+            Failure::error("this server is too old for version 2 of the module interface")
+                .with_hint(settings::UPGRADE)
+        } else {
+            failure
+        }
     })
 }
 

@@ -98,9 +98,10 @@ pub(super) fn test(format: Format, server: &str) -> Result<(), Failure> {
     }
     // Ignore errors: cargo reports problems with the sources better.
     drop(warn_about_statics(Path::new("src")));
-    match tests.status().map_err(cannot_run_cargo)?.success() {
-        true => Ok(()),
-        false => Err(Failure::error("cargo failed; see above")),
+    if tests.status().map_err(cannot_run_cargo)?.success() {
+        Ok(())
+    } else {
+        Err(Failure::error("cargo failed; see above"))
     }
 }
 

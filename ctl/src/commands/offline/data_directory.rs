@@ -52,9 +52,10 @@ pub async fn migrate(invocation: Invocation) -> Result<(), Failure> {
         logging::log("info", "storage version up-to-date", &[("storage-version", &version)]);
         return Ok(());
     }
-    let plan = match major == STORAGE.0 {
-        true => format!("version \"{major}.{minor}.0\" is not supported"),
-        false => "changing major storage version is not supported".to_owned(),
+    let plan = if major == STORAGE.0 {
+        format!("version \"{major}.{minor}.0\" is not supported")
+    } else {
+        "changing major storage version is not supported".to_owned()
     };
     let hint = "Instar has a single storage format; to move to an older etcd, restore a snapshot with etcd \
      3.7's etcdutl and migrate the result";

@@ -98,9 +98,10 @@ fn as_json(extra: &Extra) -> serde_json::Value {
 
 fn as_text(extra: &Extra) -> String {
     let manifest = &extra.manifest;
-    let state = match extra.is_stale() {
-        true => format!("stale: the keys are at revision {}", extra.file_revision),
-        false => "current".to_owned(),
+    let state = if extra.is_stale() {
+        format!("stale: the keys are at revision {}", extra.file_revision)
+    } else {
+        "current".to_owned()
     };
     // The file is untrusted: its names must not reach the terminal as control characters.
     let machine = manifest.machine.escape_debug();

@@ -114,12 +114,11 @@ fn fill(
 ) -> Result<(), Failure> {
     let failed = |error: BackupError| Failure::error(error.to_string());
     let backup = Backup::open(file.try_clone()?).map_err(failed)?;
-    let backup = match options.without_authentication {
-        false => backup,
-        true => {
-            warn_about_dropped_auth(backup.authentication().map_err(failed)?);
-            backup.without_authentication()
-        }
+    let backup = if options.without_authentication {
+        warn_about_dropped_auth(backup.authentication().map_err(failed)?);
+        backup.without_authentication()
+    } else {
+        backup
     };
     let RestoreOptions { bump, extra_buckets, .. } = options;
     let has_extra = backup.has_extra();

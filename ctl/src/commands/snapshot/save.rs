@@ -117,9 +117,10 @@ async fn receive(client: &Client, file: &mut File) -> Result<(u64, String), Fail
     if bytes % SECTOR_BYTES != CHECKSUM_BYTES as u64 {
         return Err(Failure::error(format!("sha256 checksum not found [bytes: {bytes}]")));
     }
-    match digest.finish().as_ref() == tail {
-        true => Ok((bytes, version)),
-        false => Err(Failure::error("the snapshot was corrupted in transit: SHA-256 mismatch")),
+    if digest.finish().as_ref() == tail {
+        Ok((bytes, version))
+    } else {
+        Err(Failure::error("the snapshot was corrupted in transit: SHA-256 mismatch"))
     }
 }
 

@@ -59,9 +59,10 @@ fn examine(file: File) -> Result<SnapshotStatus, Box<dyn std::error::Error>> {
                     status.revision = revision.main;
                     let pair = KeyValue::decode(value)
                         .map_err(|why| format!("invalid key-value in bucket \"key\": {why}"))?;
-                    match revision.is_tombstone {
-                        true => keys.remove(&pair.key),
-                        false => keys.insert(pair.key),
+                    if revision.is_tombstone {
+                        keys.remove(&pair.key)
+                    } else {
+                        keys.insert(pair.key)
                     };
                 }
                 _ => {}

@@ -53,8 +53,9 @@ pub async fn with_progress<T>(
 
 /// Formats a component's progress: the bytes uploaded, then the voters that can run it.
 pub fn component_progress(received: u64, size: u64, ready: usize, voters: usize) -> String {
-    match received < size {
-        true => format!("uploaded {} of {} KiB", received >> 10, size >> 10),
-        false => format!("{ready} of {voters} members have compiled it"),
+    if received < size {
+        format!("uploaded {} of {} KiB", received >> 10, size >> 10)
+    } else {
+        format!("{ready} of {voters} members have compiled it")
     }
 }

@@ -60,9 +60,10 @@ fn copy(file: File, prefixes: &[Bytes], state: &mut State) -> Result<(), Box<dyn
         if key.is_empty() || !prefixes.iter().any(|prefix| key.starts_with(prefix)) {
             continue;
         }
-        match revision.is_tombstone {
-            true => overlay.delete(TABLE, &key)?,
-            false => overlay.put(TABLE, &key, value)?,
+        if revision.is_tombstone {
+            overlay.delete(TABLE, &key)?
+        } else {
+            overlay.put(TABLE, &key, value)?
         }
         bytes += key.len() + value.len();
         if bytes >= COMMIT_BYTES {

@@ -55,9 +55,10 @@ pub fn pairs(response: pb::TxnResponse, count: usize) -> Result<Vec<Option<KeyVa
         _ => None,
     };
     let pairs = Vec::from_iter(response.responses.into_iter().filter_map(pair));
-    match pairs.len() == count {
-        true => Ok(pairs),
-        false => Err(Failure::error("the server's response does not match the transaction")),
+    if pairs.len() == count {
+        Ok(pairs)
+    } else {
+        Err(Failure::error("the server's response does not match the transaction"))
     }
 }
 

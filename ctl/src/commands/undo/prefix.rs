@@ -45,9 +45,10 @@ pub async fn plan(plan: &mut Plan<'_>, spans: &[Span], source: &Source) -> Resul
             let wanted = wanted.pop_if(order.is_le());
             let current = current.pop_if(order.is_ge());
             let change = Change::new(key, wanted.as_ref(), current.as_ref());
-            match change.is_done(current.as_ref()) {
-                true => plan.report.unchanged(),
-                false => plan.add(change).await?,
+            if change.is_done(current.as_ref()) {
+                plan.report.unchanged()
+            } else {
+                plan.add(change).await?
             }
         }
     }

@@ -85,9 +85,10 @@ impl Report {
         };
         *count += 1;
         self.bar.inc(1);
-        match self.lists_all || self.changes() <= LISTED_CHANGES {
-            true => self.list(action, change, None),
-            false => Ok(()),
+        if self.lists_all || self.changes() <= LISTED_CHANGES {
+            self.list(action, change, None)
+        } else {
+            Ok(())
         }
     }
 
@@ -161,9 +162,10 @@ impl Report {
             let hint = format!("{done} of {all} written; {advice}, then {AGAIN}");
             failure.with_hint(hint)
         })?;
-        line(match self.is_json {
-            true => json!({ "written": written, "skipped": skipped }).to_string(),
-            false => format!("Done: {} written, {skipped} skipped.", keys(written)),
+        line(if self.is_json {
+            json!({ "written": written, "skipped": skipped }).to_string()
+        } else {
+            format!("Done: {} written, {skipped} skipped.", keys(written))
         })
     }
 }

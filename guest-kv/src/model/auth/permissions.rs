@@ -172,9 +172,10 @@ impl Caller<'_> {
         // Every permission ends at one of `KEYS` or at its successor.
         let successors = KEYS.iter().map(|key| [key, &b"\0"[..]].concat());
         let mut probes = KEYS.iter().map(|key| key.to_vec()).chain(successors);
-        match may(key) && probes.all(|at| !has(key, range_end, &at) || may(&at)) {
-            true => Ok(()),
-            false => Err(DENIED),
+        if may(key) && probes.all(|at| !has(key, range_end, &at) || may(&at)) {
+            Ok(())
+        } else {
+            Err(DENIED)
         }
     }
 

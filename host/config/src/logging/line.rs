@@ -159,9 +159,10 @@ fn escaped(text: &str, escape: impl Fn(char, &mut String)) -> String {
     for character in text.chars() {
         // Unicode's line and paragraph separators are not control characters, but many readers
         // split lines at them.
-        match character.is_control() || matches!(character, '\u{2028}' | '\u{2029}') {
-            true => escape(character, &mut line),
-            false => line.push(character),
+        if character.is_control() || matches!(character, '\u{2028}' | '\u{2029}') {
+            escape(character, &mut line)
+        } else {
+            line.push(character)
         }
     }
     line

@@ -110,10 +110,8 @@ impl Backups {
 
     /// The rotated files and their timestamps, newest first.
     fn files(&self) -> io::Result<Vec<(String, PathBuf)>> {
-        let directory = match self.directory.as_os_str().is_empty() {
-            true => Path::new("."),
-            false => &self.directory,
-        };
+        let directory =
+            if self.directory.as_os_str().is_empty() { Path::new(".") } else { &self.directory };
         let mut files = Vec::new();
         for entry in fs::read_dir(directory)? {
             let name = entry?.file_name().to_string_lossy().into_owned();

@@ -140,8 +140,9 @@ fn credentials(given: &FlagValues) -> Result<Option<Credentials>, ConfigError> {
         _ => (user, password),
     };
     // etcd's help mentions a prompt, but a server is not interactive.
-    match password.is_empty() {
-        true => Err(ConfigError::NoDiscoveryPassword),
-        false => Ok(Some(Credentials { user, password })),
+    if password.is_empty() {
+        Err(ConfigError::NoDiscoveryPassword)
+    } else {
+        Ok(Some(Credentials { user, password }))
     }
 }

@@ -605,9 +605,10 @@ fn check_peer_urls(
 /// Checks that `--listen-client-urls` comes with `--advertise-client-urls`.
 fn check_is_advertised(given: &FlagValues) -> Result<(), ConfigError> {
     let is_listening = given.is_set("listen-client-urls") && !given.is_from_file();
-    match is_listening && !given.is_set("advertise-client-urls") {
-        true => Err(ConfigError::UnsetAdvertiseClientUrls),
-        false => Ok(()),
+    if is_listening && !given.is_set("advertise-client-urls") {
+        Err(ConfigError::UnsetAdvertiseClientUrls)
+    } else {
+        Ok(())
     }
 }
 

@@ -78,9 +78,10 @@ fn check_numbers(at: Revision, pair: &KeyValue) -> Result<(), RowFault> {
     }
     if at.is_tombstone {
         let numbers = (create_revision, mod_revision, version, pair.lease);
-        return match numbers == (0, 0, 0, 0) && pair.value.is_empty() {
-            true => Ok(()),
-            false => Err(RowFault::Tombstone),
+        return if numbers == (0, 0, 0, 0) && pair.value.is_empty() {
+            Ok(())
+        } else {
+            Err(RowFault::Tombstone)
         };
     }
     if mod_revision != at.main {
@@ -91,8 +92,5 @@ fn check_numbers(at: Revision, pair: &KeyValue) -> Result<(), RowFault> {
     }
     // Each version takes a new revision, because a transaction cannot write a key twice.
     let max = mod_revision - create_revision + 1;
-    match (1..=max).contains(&version) {
-        true => Ok(()),
-        false => Err(RowFault::Version { version, max }),
-    }
+    if (1..=max).contains(&version) { Ok(()) } else { Err(RowFault::Version { version, max }) }
 }

@@ -22,9 +22,10 @@ pub fn check_lease(key: &[u8], value: &[u8]) -> Result<(), RowFault> {
     }
     // No lower bound: both etcd and Instar raise a short TTL to their minimum.
     let longest_s = lease.ttl.max(lease.remaining_ttl);
-    match longest_s <= LEASE_TTL_MAX_S && lease.remaining_ttl >= 0 {
-        true => Ok(()),
-        false => Err(RowFault::Ttl { ttl_s: lease.ttl, remaining_s: lease.remaining_ttl }),
+    if longest_s <= LEASE_TTL_MAX_S && lease.remaining_ttl >= 0 {
+        Ok(())
+    } else {
+        Err(RowFault::Ttl { ttl_s: lease.ttl, remaining_s: lease.remaining_ttl })
     }
 }
 
@@ -38,10 +39,7 @@ pub fn check_alarm(key: &[u8], value: &[u8]) -> Result<(), RowFault> {
     if !value.is_empty() {
         return Err(RowFault::Length { bytes: value.len(), expected: 0 });
     }
-    match alarm.alarm == AlarmType::None as i32 {
-        true => Err(RowFault::AlarmKind),
-        false => Ok(()),
-    }
+    if alarm.alarm == AlarmType::None as i32 { Err(RowFault::AlarmKind) } else { Ok(()) }
 }
 
 pub fn check_member(key: &[u8], value: &[u8]) -> Result<(), RowFault> {
@@ -71,10 +69,7 @@ pub fn check_removed_member(key: &[u8], _: &[u8]) -> Result<(), RowFault> {
 pub fn member_id(key: &[u8]) -> Result<u64, RowFault> {
     let text = std::str::from_utf8(key).map_err(|_| RowFault::MemberId)?;
     let id = u64::from_str_radix(text, 16).map_err(|_| RowFault::MemberId)?;
-    match format!("{id:x}") == text {
-        true => Ok(id),
-        false => Err(RowFault::MemberId),
-    }
+    if format!("{id:x}") == text { Ok(id) } else { Err(RowFault::MemberId) }
 }
 
 /// Validates the `meta` bucket: the Raft position and the compaction revisions.
@@ -92,9 +87,10 @@ impl Meta {
             }
             b"confState" => {
                 let state = serde_json::from_slice::<serde_json::Value>(value);
-                match state.is_ok_and(|state| state.is_object()) {
-                    true => Ok(()),
-                    false => Err(RowFault::Json("a Raft configuration")),
+                if state.is_ok_and(|state| state.is_object()) {
+                    Ok(())
+                } else {
+                    Err(RowFault::Json("a Raft configuration"))
                 }
             }
             FINISHED_COMPACTION => {

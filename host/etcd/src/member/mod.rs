@@ -148,9 +148,10 @@ impl EtcdMember {
     }
 
     fn check_not_removed(&self) -> Result<(), MemberError> {
-        match self.members.removed.contains(&self.member_id) {
-            true => Err(MemberError::Removed),
-            false => Ok(()),
+        if self.members.removed.contains(&self.member_id) {
+            Err(MemberError::Removed)
+        } else {
+            Ok(())
         }
     }
 

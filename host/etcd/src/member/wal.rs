@@ -83,9 +83,10 @@ fn files(directory: &Path) -> Result<Vec<PathBuf>, MemberError> {
     if let Some(pair) = files.windows(2).find(|pair| pair[1].0 - pair[0].0 != 1) {
         return Err(MemberError::damaged(&pair[1].1, "the file before it is missing"));
     }
-    match files.is_empty() {
-        true => Err(MemberError::NoWal(directory.to_owned())),
-        false => Ok(files.into_iter().map(|(_, path)| path).collect()),
+    if files.is_empty() {
+        Err(MemberError::NoWal(directory.to_owned()))
+    } else {
+        Ok(files.into_iter().map(|(_, path)| path).collect())
     }
 }
 

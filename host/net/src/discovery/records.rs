@@ -83,10 +83,8 @@ pub(super) fn members(
     let mut numbers = (0_usize..).map(|number| number.to_string()).filter(|number| number != name);
     let mut members = Vec::new();
     for (scheme, target) in &targets {
-        let name = match is_own(target) {
-            true => name.to_owned(),
-            false => numbers.next().unwrap_or_default(),
-        };
+        let name =
+            if is_own(target) { name.to_owned() } else { numbers.next().unwrap_or_default() };
         let member = format!("{name}={scheme}://{}:{}", target.host, target.port);
         tracing::info!(node = member, "got bootstrap from DNS for etcd-server");
         members.push(member);

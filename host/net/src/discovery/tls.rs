@@ -34,9 +34,10 @@ impl Tls {
     pub fn read(flags: &ClientTls) -> Result<Option<Self>, TlsError> {
         let texts = [&flags.cert, &flags.key, &flags.cacert, &flags.server_name];
         let is_wanted = flags.skip_verify || texts.iter().any(|text| !text.is_empty());
-        match flags.insecure_transport && !is_wanted {
-            true => Ok(None),
-            false => Self::from_flags(flags).map(Some),
+        if flags.insecure_transport && !is_wanted {
+            Ok(None)
+        } else {
+            Self::from_flags(flags).map(Some)
         }
     }
 

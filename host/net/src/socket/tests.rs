@@ -42,9 +42,8 @@ async fn wildcard_accepts_both_families_and_reports_plain_addresses() {
 #[test]
 fn wildcard_falls_back_to_ipv4_unless_the_port_is_in_use() {
     let bind = |error: ErrorKind| {
-        listen::on_either_family(7, |address| match address.is_ipv6() {
-            true => Err(error.into()),
-            false => Ok(address.to_string()),
+        listen::on_either_family(7, |address| {
+            if address.is_ipv6() { Err(error.into()) } else { Ok(address.to_string()) }
         })
     };
     assert_eq!(bind(ErrorKind::Unsupported).expect("IPv4 works"), "0.0.0.0:7");

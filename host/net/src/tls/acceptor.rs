@@ -119,16 +119,15 @@ fn server_config(
     }
     let builder = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&protocol::versions(&security.protocol))?;
-    let builder = match security.authenticates_clients {
-        false => builder.with_no_client_auth(),
-        true => {
-            let authorities = files::authorities(security.trusted_ca_file.as_deref())?;
-            builder.with_client_cert_verifier(Arc::new(ClientVerifier {
-                subjects: authorities.subjects(),
-                authorities,
-                rules: Rules::read(security)?,
-            }))
-        }
+    let builder = if security.authenticates_clients {
+        let authorities = files::authorities(security.trusted_ca_file.as_deref())?;
+        builder.with_client_cert_verifier(Arc::new(ClientVerifier {
+            subjects: authorities.subjects(),
+            authorities,
+            rules: Rules::read(security)?,
+        }))
+    } else {
+        builder.with_no_client_auth()
     };
     let mut config = builder.with_single_cert(identity.chain, identity.key)?;
     config.alpn_protocols = protocol::HTTP.map(<[u8]>::to_vec).to_vec();

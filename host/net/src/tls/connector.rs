@@ -57,9 +57,10 @@ impl Connector {
         source: Option<IpAddr>,
     ) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>> {
         let stream = crate::socket::connect(url, source).await?;
-        Ok(match url.is_secure() {
-            true => Either::Left(self.connect(server_name(url), stream).await?),
-            false => Either::Right(stream),
+        Ok(if url.is_secure() {
+            Either::Left(self.connect(server_name(url), stream).await?)
+        } else {
+            Either::Right(stream)
         })
     }
 

@@ -86,10 +86,11 @@ pub(super) fn revoked(path: &Path) -> Result<BTreeSet<Vec<u8>>, CertificateError
     let failed =
         |reason: String| CertificateError::RevocationList { path: path.to_owned(), reason };
     let bytes = read(path)?;
-    let der = match bytes.starts_with(b"-----BEGIN") {
-        true => CertificateRevocationListDer::from_pem_slice(&bytes)
-            .map_err(|error| failed(error.to_string()))?,
-        false => bytes.into(),
+    let der = if bytes.starts_with(b"-----BEGIN") {
+        CertificateRevocationListDer::from_pem_slice(&bytes)
+            .map_err(|error| failed(error.to_string()))?
+    } else {
+        bytes.into()
     };
     let (_, list) = x509_parser::parse_x509_crl(&der).map_err(|error| failed(error.to_string()))?;
     Ok(list.iter_revoked_certificates().map(|revoked| serial(revoked.raw_serial())).collect())

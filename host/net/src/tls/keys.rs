@@ -34,9 +34,10 @@ pub(crate) fn check_pair(
     let certificate = parse(certificate).map_err(|_| PairError::Certificate)?;
     unsupported::check_key(&certificate)?;
     let key = load(key).map_err(|_| PairError::Key)?;
-    match key.public_key().is_some_and(|public| public.as_ref() == certificate.public_key().raw) {
-        true => Ok(key.algorithm()),
-        false => Err(PairError::Mismatch),
+    if key.public_key().is_some_and(|public| public.as_ref() == certificate.public_key().raw) {
+        Ok(key.algorithm())
+    } else {
+        Err(PairError::Mismatch)
     }
 }
 

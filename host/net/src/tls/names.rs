@@ -63,9 +63,10 @@ impl Rules {
                 }
             }
         }
-        match is_allowed(&self.allowed, certificate)? {
-            true => Ok(()),
-            false => Err(Rejection::Other(OtherError(Arc::new(NOT_ALLOWED))).into()),
+        if is_allowed(&self.allowed, certificate)? {
+            Ok(())
+        } else {
+            Err(Rejection::Other(OtherError(Arc::new(NOT_ALLOWED))).into())
         }
     }
 }
@@ -203,18 +204,16 @@ pub(super) async fn check_address(
         }
     }
     // The reverse lookup blocks.
-    let own = match names.hosts.is_empty() {
-        true => Vec::new(),
-        false => {
-            let lookup = tokio::task::spawn_blocking(move || dns::names(address));
-            lookup.await.unwrap_or_default()
-        }
+    let own = if names.hosts.is_empty() {
+        Vec::new()
+    } else {
+        let lookup = tokio::task::spawn_blocking(move || dns::names(address));
+        lookup.await.unwrap_or_default()
     };
-    match own.iter().any(|own| names.hosts.iter().any(|host| covers(host, own))) {
-        true => Ok(()),
-        false => {
-            Err(AddressError::Mismatch { address, hosts: names.hosts, addresses: names.addresses })
-        }
+    if own.iter().any(|own| names.hosts.iter().any(|host| covers(host, own))) {
+        Ok(())
+    } else {
+        Err(AddressError::Mismatch { address, hosts: names.hosts, addresses: names.addresses })
     }
 }
 

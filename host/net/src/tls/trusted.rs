@@ -172,9 +172,10 @@ fn check_use(
         Purpose::Server => (usage.server_auth, KeyUsage::server_auth()),
     };
     let missing = RequiredEkuNotFoundContext { required, present: Vec::new() };
-    match is_listed || usage.any {
-        true => Ok(()),
-        false => Err(webpki::Error::RequiredEkuNotFoundContext(missing)),
+    if is_listed || usage.any {
+        Ok(())
+    } else {
+        Err(webpki::Error::RequiredEkuNotFoundContext(missing))
     }
 }
 

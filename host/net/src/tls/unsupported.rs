@@ -30,9 +30,10 @@ pub enum Unsupported {
 /// Checks a certificate that is presented in a handshake.
 pub(super) fn check_presented(certificate: &X509Certificate<'_>) -> Result<(), Unsupported> {
     let mut critical = certificate.iter_extensions().filter(|extension| extension.critical);
-    match critical.any(|extension| extension.oid == OID_X509_EXT_POLICY_CONSTRAINTS) {
-        true => Err(Unsupported::PolicyConstraints),
-        false => check_key(certificate),
+    if critical.any(|extension| extension.oid == OID_X509_EXT_POLICY_CONSTRAINTS) {
+        Err(Unsupported::PolicyConstraints)
+    } else {
+        check_key(certificate)
     }
 }
 
@@ -48,9 +49,10 @@ pub(super) fn check_key(certificate: &X509Certificate<'_>) -> Result<(), Unsuppo
             let zeros = rsa.modulus.iter().take_while(|byte| **byte == 0).count();
             let first = rsa.modulus.get(zeros).map_or(0, |byte| byte.leading_zeros() as usize);
             let bits = 8 * (rsa.modulus.len() - zeros) - first;
-            match (RSA_MIN_BITS..=RSA_MAX_BITS).contains(&bits) {
-                true => Ok(()),
-                false => Err(Unsupported::RsaSize { bits }),
+            if (RSA_MIN_BITS..=RSA_MAX_BITS).contains(&bits) {
+                Ok(())
+            } else {
+                Err(Unsupported::RsaSize { bits })
             }
         }
         _ => Ok(()),

@@ -46,9 +46,10 @@ impl Ended<'_> {
         let bytes_in = notes.request_bytes as f64;
         let bytes_out = self.sent_bytes as f64;
         let elsewhere = [Stage::Receive, Stage::Queue, Stage::Send].map(|it| notes.time(it));
-        let server_time = match self.method.is_open_ended() {
-            true => Duration::ZERO,
-            false => self.took.saturating_sub(elsewhere.into_iter().sum()),
+        let server_time = if self.method.is_open_ended() {
+            Duration::ZERO
+        } else {
+            self.took.saturating_sub(elsewhere.into_iter().sum())
         };
         let transfer = bytes_in * BYTE_IN_SECONDS + bytes_out * BYTE_OUT_SECONDS;
         // On a busy host, the time of a small read is mostly its wait for a core.

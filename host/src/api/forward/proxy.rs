@@ -190,13 +190,10 @@ impl Client {
 
     async fn gateway(&self, request: Request<Incoming>) -> Result<HttpResponse, &'static str> {
         let Upstream { target, .. } = self.upstream(request.headers()).await?;
-        match target.is_secure() {
-            true => self.send(&target, request).await.map(relayed),
-            false => target
-                .send_http1(request.map(BodyExt::boxed_unsync))
-                .await
-                .map(relayed)
-                .map_err(lost),
+        if target.is_secure() {
+            self.send(&target, request).await.map(relayed)
+        } else {
+            target.send_http1(request.map(BodyExt::boxed_unsync)).await.map(relayed).map_err(lost)
         }
     }
 
@@ -237,9 +234,10 @@ fn relayed(response: Response<Incoming>) -> HttpResponse {
 }
 
 fn explain_missing_user(frame: Frame<Bytes>) -> Frame<Bytes> {
-    match frame.trailers_ref().is_some_and(lacks_user) {
-        true => Frame::trailers(unavailable(ONLY_CERTIFICATE)),
-        false => frame,
+    if frame.trailers_ref().is_some_and(lacks_user) {
+        Frame::trailers(unavailable(ONLY_CERTIFICATE))
+    } else {
+        frame
     }
 }
 

@@ -119,9 +119,10 @@ impl Upstreams {
             }
             if is_complete && next_warning <= Instant::now() {
                 next_warning = Instant::now() + limits::TAKEOVER_NOTICE_INTERVAL;
-                let errors = match failures.is_empty() {
-                    true => "no other voter has a client URL".to_owned(),
-                    false => failures.join("; "),
+                let errors = if failures.is_empty() {
+                    "no other voter has a client URL".to_owned()
+                } else {
+                    failures.join("; ")
                 };
                 tracing::warn!(errors, "cannot forward clients to any etcd member");
             }

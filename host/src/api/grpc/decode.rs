@@ -30,9 +30,10 @@ const STREAMED_MALFORMED: &str = "grpc: failed to unmarshal the received message
 fn decode_or<M: Message + Default>(message: &Bytes, error: &str) -> Result<M, Status> {
     M::decode(message.clone()).map_err(|reason| {
         // prost's errors can be told apart only by their text.
-        let reason = match reason.to_string().contains("UTF-8") {
-            true => "string field contains invalid UTF-8",
-            false => "proto: cannot parse invalid wire-format data",
+        let reason = if reason.to_string().contains("UTF-8") {
+            "string field contains invalid UTF-8"
+        } else {
+            "proto: cannot parse invalid wire-format data"
         };
         Status::new(Code::Internal, format!("{error}: {reason}"))
     })

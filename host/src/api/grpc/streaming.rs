@@ -289,10 +289,7 @@ impl<'r, 'c> Responses<'r, 'c> {
     /// Sends a message and waits until there is room for another.
     pub(crate) async fn send(&mut self, frame: Frame) -> Result<(), Disconnected> {
         self.push(frame);
-        match self.has_room() {
-            true => Ok(()),
-            false => self.drive().await,
-        }
+        if self.has_room() { Ok(()) } else { self.drive().await }
     }
 
     /// Sends all queued messages, with a timeout.
@@ -314,10 +311,7 @@ impl<'r, 'c> Responses<'r, 'c> {
             {
                 joined.push_back(Frame { head: small.split().freeze(), body: Bytes::new() });
             }
-            match is_small {
-                true => small.extend_from_slice(&frame.head),
-                false => joined.push_back(frame),
-            }
+            if is_small { small.extend_from_slice(&frame.head) } else { joined.push_back(frame) }
         }
         if !small.is_empty() {
             joined.push_back(Frame { head: small.freeze(), body: Bytes::new() });

@@ -163,9 +163,10 @@ impl Check {
             }
             Check::DataCorruption => {
                 let alarms = backend.status().alarms;
-                match alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
-                    true => Err(CheckError::Corrupt),
-                    false => Ok(()),
+                if alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
+                    Err(CheckError::Corrupt)
+                } else {
+                    Ok(())
                 }
             }
             Check::NonLearner if backend.raft_status().is_restricted() => Err(CheckError::Learner),

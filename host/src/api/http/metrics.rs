@@ -64,10 +64,7 @@ pub(crate) fn vars<C: IdentityBackend + MetricsBackend>(service: &Service<C>) ->
     let hex = |id: u64| format!("{id:x}");
     let own = service.settings.member_id;
     let leader = status.raft_status.leader;
-    let state = match leader == own {
-        true => "StateLeader",
-        false => "StateFollower",
-    };
+    let state = if leader == own { "StateLeader" } else { "StateFollower" };
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     let arguments: Vec<String> =
         std::env::args_os().map(|it| it.to_string_lossy().into()).collect();

@@ -27,13 +27,12 @@ pub(crate) fn reply(
 
 /// Like Go's `http.Redirect`, which adds an HTML body for GET and HEAD.
 pub(crate) fn redirect(method: &Method, to: &'static str) -> HttpResponse {
-    let mut reply = match method == Method::GET || method == Method::HEAD {
-        true => {
-            let html = HeaderValue::from_static("text/html; charset=utf-8");
-            let page = format!("<a href=\"{to}\">Temporary Redirect</a>.\n\n");
-            reply(StatusCode::TEMPORARY_REDIRECT, html, page)
-        }
-        false => HttpResponse::default(),
+    let mut reply = if method == Method::GET || method == Method::HEAD {
+        let html = HeaderValue::from_static("text/html; charset=utf-8");
+        let page = format!("<a href=\"{to}\">Temporary Redirect</a>.\n\n");
+        reply(StatusCode::TEMPORARY_REDIRECT, html, page)
+    } else {
+        HttpResponse::default()
     };
     *reply.status_mut() = StatusCode::TEMPORARY_REDIRECT;
     reply.headers_mut().insert(LOCATION, HeaderValue::from_static(to));

@@ -41,10 +41,11 @@ pub(crate) async fn serve<C: Backend>(
             Guard::Console | Guard::NoPages => false,
         };
     let origin = if has_cors { allowed_origin(http, &head.headers) } else { None };
-    let mut reply = match has_cors && head.method == Method::OPTIONS {
+    let mut reply = if has_cors && head.method == Method::OPTIONS {
         // A CORS preflight request.
-        true => HttpResponse::default(),
-        false => dispatch(&client, route, rest, Request::from_parts(head, body)).await,
+        HttpResponse::default()
+    } else {
+        dispatch(&client, route, rest, Request::from_parts(head, body)).await
     };
     if let Some(origin) = origin {
         add_cors(reply.headers_mut(), origin);

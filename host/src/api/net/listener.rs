@@ -182,9 +182,12 @@ impl Listeners {
     /// The port already bound to `address`, among the sockets from index `first`.
     fn find(&mut self, first: usize, address: SocketAddr) -> Option<&mut Port> {
         let is_bound = |socket: &Listening| {
-            socket.address().is_some_and(|bound| match address.ip().is_unspecified() {
-                true => bound.ip().is_unspecified() && bound.port() == address.port(),
-                false => bound == address,
+            socket.address().is_some_and(|bound| {
+                if address.ip().is_unspecified() {
+                    bound.ip().is_unspecified() && bound.port() == address.port()
+                } else {
+                    bound == address
+                }
             })
         };
         let found = self.sockets[first..].iter_mut().find(|(_, socket)| is_bound(socket));
@@ -249,9 +252,10 @@ fn bind(address: SocketAddr, urls: &[Url], shares_port: bool) -> io::Result<List
             && matches!(other.ip(), IpAddr::V6(ip) if ip != Ipv6Addr::UNSPECIFIED)
     };
     let mut others = urls.iter().filter_map(Url::bind_address);
-    match address.ip().is_unspecified() && !others.any(conflicts) {
-        true => Listening::wildcard(address.port(), shares_port),
-        false => Listening::tcp(address, shares_port),
+    if address.ip().is_unspecified() && !others.any(conflicts) {
+        Listening::wildcard(address.port(), shares_port)
+    } else {
+        Listening::tcp(address, shares_port)
     }
 }
 

@@ -43,9 +43,10 @@ async fn member_status<C: ClusterBackend>(
     service: &Service<C>,
     member: MemberRecord,
 ) -> MemberStatus {
-    let outcome = match member.id == service.settings.member_id {
-        true => PeerStatus::Reported(Box::new(own_status(service))),
-        false => service.backend.peer_status(member.id).await,
+    let outcome = if member.id == service.settings.member_id {
+        PeerStatus::Reported(Box::new(own_status(service)))
+    } else {
+        service.backend.peer_status(member.id).await
     };
     let (status, reachable, error) = match outcome {
         PeerStatus::Reported(status) => (Some(*status), true, String::new()),

@@ -96,9 +96,10 @@ async fn campaign<C: KvBackend + WatchBackend>(
         failure: vec![get(&key)],
     };
     let claimed = client.txn(claim).await?;
-    let own = match claimed.message.succeeded {
-        true => claimed.revision as i64,
-        false => found(&claimed.message, 0).first().map_or(0, |kv| kv.create_revision),
+    let own = if claimed.message.succeeded {
+        claimed.revision as i64
+    } else {
+        found(&claimed.message, 0).first().map_or(0, |kv| kv.create_revision)
     };
     let guard = ReleaseGuard::new(client.service, EtcdRequest::Txn, &resignation(&key, own));
     let proclaimed = found(&claimed.message, 0).first().map(|kv| &kv.value);

@@ -24,9 +24,10 @@ use crate::api::identity::Caller;
 /// clients fail over.
 fn serving_status<C: MemberBackend>(service: &Service<C>) -> ServingStatus {
     let is_in_service = service.backend.in_service().now_or_never().is_some();
-    match is_in_service && !*service.stopping.borrow() {
-        true => ServingStatus::Serving,
-        false => ServingStatus::NotServing,
+    if is_in_service && !*service.stopping.borrow() {
+        ServingStatus::Serving
+    } else {
+        ServingStatus::NotServing
     }
 }
 
@@ -119,10 +120,13 @@ async fn next_status<C: MemberBackend>(
 async fn stopped(stopping: &watch::Receiver<bool>) {
     let mut waiting = stopping.clone();
     let mut woken = pin!(waiting.wait_for(|stopping| *stopping));
-    poll_fn(|cx| match *stopping.borrow() {
-        true => Poll::Ready(()),
-        // An error means that the server was dropped, which also ends the call.
-        false => woken.as_mut().poll(cx).map(drop),
+    poll_fn(|cx| {
+        if *stopping.borrow() {
+            Poll::Ready(())
+        } else {
+            // An error means that the server was dropped, which also ends the call.
+            woken.as_mut().poll(cx).map(drop)
+        }
     })
     .await;
 }

@@ -21,10 +21,7 @@ pub(crate) async fn interrupted<C: MemberBackend>(
     headers: &HeaderMap,
 ) -> Status {
     let out_of_service = async {
-        match needs_service {
-            true => service.backend.out_of_service().await,
-            false => pending().await,
-        }
+        if needs_service { service.backend.out_of_service().await } else { pending().await }
     };
     tokio::select! {
         biased;

@@ -41,10 +41,11 @@ pub(crate) async fn unary<C: ProcedureBackend>(
         _ => EtcdRequest::Range,
     };
     let request = wire::etcd_request(kind, message);
-    let admitted = match kind == EtcdRequest::Put && wire::is_plain_put(message) {
+    let admitted = if kind == EtcdRequest::Put && wire::is_plain_put(message) {
         // The state machine would decide the same, and asking it takes a microsecond.
-        true => Ok(Admission { route: Route::Write, heavy: false }),
-        false => service.backend.admit(&request),
+        Ok(Admission { route: Route::Write, heavy: false })
+    } else {
+        service.backend.admit(&request)
     };
     let is_local_range =
         |admission: &Admission| kind == EtcdRequest::Range && admission.route == Route::LocalRead;

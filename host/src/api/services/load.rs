@@ -96,9 +96,10 @@ async fn ask_all<C: LoadBackend>(
     request: &LoadRequest,
 ) -> Vec<(pb::LoadMember, LoadResponse)> {
     let ask = |MemberRecord { id, name, .. }| async move {
-        let part = match id == service.settings.member_id {
-            true => Ok(of_member(service, request).await),
-            false => service.backend.peer_load(id, request.clone()).await,
+        let part = if id == service.settings.member_id {
+            Ok(of_member(service, request).await)
+        } else {
+            service.backend.peer_load(id, request.clone()).await
         };
         let error = part.as_ref().err().cloned().unwrap_or_default();
         (pb::LoadMember { id, name, error }, part.unwrap_or_default())

@@ -59,9 +59,10 @@ async fn lock<C: KvBackend + WatchBackend>(
     let delete = pb::DeleteRangeRequest { key: key.clone(), ..Default::default() };
     let claimed = client.txn(claim).await?;
     let guard = ReleaseGuard::new(client.service, EtcdRequest::DeleteRange, &delete);
-    let own = match claimed.message.succeeded {
-        true => claimed.revision as i64,
-        false => found(&claimed.message, 0).first().map_or(0, |kv| kv.create_revision),
+    let own = if claimed.message.succeeded {
+        claimed.revision as i64
+    } else {
+        found(&claimed.message, 0).first().map_or(0, |kv| kv.create_revision)
     };
     if found(&claimed.message, 1).first().is_none_or(|owner| owner.create_revision == own) {
         guard.forget();

@@ -111,12 +111,11 @@ pub(super) async fn get<C: ProcedureBackend>(
     let query = QueryModuleRequest { name, revision, serializable: true, ..query };
     let page = procedure::query(service, caller, query, Via::Mount).await?;
     let more = !page.next_page_token.is_empty();
-    let key = match more {
-        true => {
-            let token = URL_SAFE_NO_PAD.encode(page.next_page_token);
-            [&named[..], b"?page=", token.as_bytes(), b"&arg=", &argument].concat().into()
-        }
-        false => range.key,
+    let key = if more {
+        let token = URL_SAFE_NO_PAD.encode(page.next_page_token);
+        [&named[..], b"?page=", token.as_bytes(), b"&arg=", &argument].concat().into()
+    } else {
+        range.key
     };
     let kvs = vec![call_result(key, page.result)];
     let body = pb::RangeResponse { header: None, kvs, more, count: 1 }.encode_to_vec().into();

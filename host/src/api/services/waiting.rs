@@ -184,9 +184,10 @@ where
 
     /// Changes whenever users or roles do. 0 while authentication is off.
     fn auth_revision(&self) -> Result<u64, RequestError> {
-        match self.service.backend.is_authentication_on()? {
-            true => Ok(identity::user(self.service, "")?.auth_revision),
-            false => Ok(0),
+        if self.service.backend.is_authentication_on()? {
+            Ok(identity::user(self.service, "")?.auth_revision)
+        } else {
+            Ok(0)
         }
     }
 

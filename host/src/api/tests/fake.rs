@@ -97,10 +97,7 @@ impl Fake {
     }
 
     fn check_leader(&self) -> Result<(), RequestError> {
-        match self.has_no_leader.load(Ordering::SeqCst) {
-            true => Err(RequestError::NoLeader),
-            false => Ok(()),
-        }
+        if self.has_no_leader.load(Ordering::SeqCst) { Err(RequestError::NoLeader) } else { Ok(()) }
     }
 
     async fn range(&self, range: pb::RangeRequest) -> ReadResponse {

@@ -171,9 +171,12 @@ async fn slow_reader_blocks_only_its_own_stream() {
     let full = async {
         loop {
             slow.reserve_capacity(flood.len());
-            let enough = poll_fn(|cx| match slow.capacity() >= flood.len() {
-                true => Poll::Ready(()),
-                false => slow.poll_capacity(cx).map(drop),
+            let enough = poll_fn(|cx| {
+                if slow.capacity() >= flood.len() {
+                    Poll::Ready(())
+                } else {
+                    slow.poll_capacity(cx).map(drop)
+                }
             });
             enough.await;
             if slow.capacity() >= flood.len() {

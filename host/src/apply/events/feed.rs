@@ -73,9 +73,10 @@ impl Queue {
         }
         let is_full = self.batches.len() + 1 >= tunable!(limits::WATCH_FEED_BATCHES)
             || !self.batches.is_empty() && self.bytes + batch.bytes > limits::WATCH_FEED_BYTES;
-        let batch = match is_full {
-            true => Arc::new(EventBatch { events: None, bytes: 0, ..**batch }),
-            false => batch.clone(),
+        let batch = if is_full {
+            Arc::new(EventBatch { events: None, bytes: 0, ..**batch })
+        } else {
+            batch.clone()
         };
         self.bytes += batch.bytes;
         self.batches.push_back(batch);

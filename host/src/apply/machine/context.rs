@@ -41,9 +41,10 @@ impl MachineContext<'_> {
     /// the current one stays.
     pub fn successor(&self, slots: &Slots) -> Result<Machine, ApplyFailure> {
         environment::check(slots)?;
-        match slots.active.is_empty() {
-            true => load::runnable(slots, self.machine),
-            false => self.obtain(&slots.active, slots),
+        if slots.active.is_empty() {
+            load::runnable(slots, self.machine)
+        } else {
+            self.obtain(&slots.active, slots)
         }
     }
 
@@ -53,9 +54,10 @@ impl MachineContext<'_> {
         let own = self.machine.digest();
         let active = if slots.active.is_empty() { &own[..] } else { &slots.active };
         for digest in [active, &slots.previous].into_iter().filter(|it| !it.is_empty()) {
-            let machine = match digest == own {
-                true => self.machine.clone(),
-                false => load::obtain(&*self.view(), self.registry, digest)?,
+            let machine = if digest == own {
+                self.machine.clone()
+            } else {
+                load::obtain(&*self.view(), self.registry, digest)?
             };
             match load::configure(slots, &machine).compile() {
                 Ok(()) => {}

@@ -19,9 +19,10 @@ use crate::raft::types::StoredMembership;
 /// The environment of a state. An unknown one is newer than all that this binary knows, and
 /// [`check`] stops the member from applying entries in it.
 pub fn of(slots: &pb::Slots) -> Environment {
-    match slots.environment.is_empty() {
-        true => Environment::OLDEST,
-        false => Environment::parse(&slots.environment).unwrap_or(Environment::NEWEST),
+    if slots.environment.is_empty() {
+        Environment::OLDEST
+    } else {
+        Environment::parse(&slots.environment).unwrap_or(Environment::NEWEST)
     }
 }
 

@@ -294,9 +294,10 @@ fn follow(machine: &Machine, queue: &Receiver<ShadowBatch>, shared: &Arc<Shared>
         if is_equal && let Some(last) = batch.commands.last() {
             reusable = Some((last.index + 1, used_instance));
         }
-        let stateful = match is_equal {
-            true => Ok(None),
-            false => first_stateful_entry(machine, &batch, &digests, keep_going),
+        let stateful = if is_equal {
+            Ok(None)
+        } else {
+            first_stateful_entry(machine, &batch, &digests, keep_going)
         };
         let mut report = shared.lock();
         report.batches += 1;

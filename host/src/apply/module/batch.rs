@@ -69,9 +69,10 @@ pub(crate) fn execute(
         }
     }
     let (applied, switch) = draft.finish(outcomes)?;
-    let modules = match has_changed_modules {
-        true => modules.reload(&applied.overlay, context.registry)?,
-        false => None,
+    let modules = if has_changed_modules {
+        modules.reload(&applied.overlay, context.registry)?
+    } else {
+        None
     };
     let entries = entries.len() - rest.len();
     Ok((Execution { entries, commands, applied, switch, has_modules: true }, modules))

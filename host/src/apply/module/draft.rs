@@ -72,10 +72,7 @@ impl<'a> Draft<'a> {
     }
 
     fn end_host_writes(&mut self) -> Result<(), LocalFailure> {
-        match self.tables()?.entry_is_empty() {
-            true => Ok(()),
-            false => self.host_step(Ok(Bytes::new())),
-        }
+        if self.tables()?.entry_is_empty() { Ok(()) } else { self.host_step(Ok(Bytes::new())) }
     }
 
     /// Runs the machine, and adds a step for each command. On probation there must be only one.

@@ -176,10 +176,7 @@ pub fn effects(request: &Bytes) -> Effects {
             }
         }
     }
-    match operations.is_empty() {
-        true => Effects::Nothing,
-        false => Effects::Operations(operations),
-    }
+    if operations.is_empty() { Effects::Nothing } else { Effects::Operations(operations) }
 }
 
 fn put(request: pb::PutRequest) -> Requested {

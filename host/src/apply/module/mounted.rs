@@ -76,9 +76,10 @@ pub(super) fn apply(entry: &mut EntryContext<'_, '_>, request: &Bytes) -> Result
         let prev_kv = put.prev_kv.then(|| call_result(put.key.clone(), result));
         pb::PutResponse { header, prev_kv }
     });
-    Ok(Bytes::from(match is_put {
-        true => responses.next().unwrap_or_default().encode_to_vec(),
-        false => with_responses(&body, &txn, mounts, &mut responses),
+    Ok(Bytes::from(if is_put {
+        responses.next().unwrap_or_default().encode_to_vec()
+    } else {
+        with_responses(&body, &txn, mounts, &mut responses)
     }))
 }
 
@@ -201,9 +202,10 @@ fn make_calls<'c>(
         }
         let module = procedures::enabled(entry, &mount.module)?;
         let target = Target::parse(&put.key[mount.prefix.len()..])?;
-        let mode = match made.keys.is_empty() {
-            true => ReadMode::Before(None),
-            false => ReadMode::Page(BeforePage::with_writes(made.keys.clone(), entry.revision())),
+        let mode = if made.keys.is_empty() {
+            ReadMode::Before(None)
+        } else {
+            ReadMode::Page(BeforePage::with_writes(made.keys.clone(), entry.revision()))
         };
         let ran = procedures::run(entry, module, target, &put.value, identity, mode);
         let (result, mut written) = match ran {

@@ -39,8 +39,5 @@ pub(super) fn check(
     let mut own = settings.permissions.iter().filter(|it| roles.contains(&it.role));
     let is_allowed = roles.iter().any(|role| role == ROOT_ROLE)
         || own.any(|it| it.procedures.is_empty() || it.procedures.iter().any(|it| it == procedure));
-    match is_allowed {
-        true => Ok(()),
-        false => Err(etcd_error(PERMISSION_DENIED, "permission denied")),
-    }
+    if is_allowed { Ok(()) } else { Err(etcd_error(PERMISSION_DENIED, "permission denied")) }
 }

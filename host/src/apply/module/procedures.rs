@@ -138,9 +138,10 @@ fn apply_writes(
     let txn = if written.keys.is_empty() { None } else { Some(kv_access::txn(&written)) };
     let revoked = std::mem::take(&mut written.revoked);
     // The module's own `react` sees its rows, except in version 1, where they are written last.
-    let (first, last) = match module.is_version_1() {
-        true => (Written::default(), written),
-        false => (written, Written::default()),
+    let (first, last) = if module.is_version_1() {
+        (Written::default(), written)
+    } else {
+        (written, Written::default())
     };
     entry.store(module, first)?;
     match txn {

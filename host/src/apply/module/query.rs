@@ -78,9 +78,10 @@ pub fn query_module(
         }
         Err(local) => return Err(local.into()),
     };
-    let next_page_token = match reply.next.is_empty() {
-        true => Bytes::new(),
-        false => [&revision.to_be_bytes(), &*reply.next].concat().into(),
+    let next_page_token = if reply.next.is_empty() {
+        Bytes::new()
+    } else {
+        [&revision.to_be_bytes(), &*reply.next].concat().into()
     };
     Ok(QueryModuleResponse { result: reply.body, revision: revision as i64, next_page_token })
 }

@@ -185,11 +185,12 @@ impl<'a> Reactions<'a> {
                 format!("modules wrote more than {KEY_BYTES} bytes of keys for one request");
             return Err(Fault::new(reason));
         }
-        match own.bytes + written.bytes() <= MODULE_REACTION_BYTES {
-            true => Ok(()),
-            false => Err(Fault::new(format!(
+        if own.bytes + written.bytes() <= MODULE_REACTION_BYTES {
+            Ok(())
+        } else {
+            Err(Fault::new(format!(
                 "it wrote more than {MODULE_REACTION_BYTES} bytes for one request"
-            ))),
+            )))
         }
     }
 

@@ -194,11 +194,10 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
         changes: &BTreeMap<Bytes, TouchedKey>,
     ) -> Result<(Vec<KeyValue>, u64), QueryError> {
         let changed: Vec<_> = changes.range::<[u8], _>(bounds(read)).collect();
-        let mut found = match read.end.is_none() && !changed.is_empty() {
-            true => Vec::new(),
-            false => {
-                self.fetch(Read { limit: read.limit + changed.len() as u32, ..read }, u64::MAX)?.0
-            }
+        let mut found = if read.end.is_none() && !changed.is_empty() {
+            Vec::new()
+        } else {
+            self.fetch(Read { limit: read.limit + changed.len() as u32, ..read }, u64::MAX)?.0
         };
         let used = charge(&found) + changed.len() as u64 * PER_ROW_READ;
         found.retain(|kv| !changes.contains_key(&kv.key));
@@ -246,9 +245,10 @@ impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
             replaced.insert(key, value.clone().map(unwritten));
         }
         let limit = read.limit.saturating_add(replaced.len() as u32);
-        let mut found = match read.end.is_none() && !replaced.is_empty() {
-            true => Vec::new(),
-            false => self.fetch(Read { limit, ..read }, u64::MAX)?.0,
+        let mut found = if read.end.is_none() && !replaced.is_empty() {
+            Vec::new()
+        } else {
+            self.fetch(Read { limit, ..read }, u64::MAX)?.0
         };
         used += charge(&found);
         found.retain(|kv| !replaced.contains_key(&kv.key));

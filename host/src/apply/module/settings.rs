@@ -84,9 +84,10 @@ fn check(changes: &ModuleSettings) -> Result<(), Rejection> {
         }
     }
     let mut permissions = changes.permissions.iter().flat_map(|it| &it.roles);
-    match permissions.any(|it| it.role.is_empty()) {
-        true => Err(reject(INVALID_ARGUMENT, "--allow-role needs the name of a role")),
-        false => Ok(()),
+    if permissions.any(|it| it.role.is_empty()) {
+        Err(reject(INVALID_ARGUMENT, "--allow-role needs the name of a role"))
+    } else {
+        Ok(())
     }
 }
 

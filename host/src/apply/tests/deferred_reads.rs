@@ -32,10 +32,13 @@ impl Observer for Proposer {
         let mut reader = self.0.reader();
         for outcome in outcomes {
             let is_deferred = deferred_reads::has_any(outcome);
-            let body = outcome.response.clone().ok().map(|body| match is_deferred {
-                true => complete_response(&body, &mut |query| Ok(reader.query(view, query)?.body))
-                    .expect("the reads succeed"),
-                false => body,
+            let body = outcome.response.clone().ok().map(|body| {
+                if is_deferred {
+                    complete_response(&body, &mut |query| Ok(reader.query(view, query)?.body))
+                        .expect("the reads succeed")
+                } else {
+                    body
+                }
             });
             self.1.lock().expect("not poisoned").push((body, is_deferred));
         }

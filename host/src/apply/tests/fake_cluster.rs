@@ -125,9 +125,10 @@ impl Members {
     /// Makes a machine unavailable to a random member, or lets that member recover.
     pub fn stall_or_recover(&mut self, machine: MachineDigest) {
         let replica = &mut self.replicas[self.random.random_range(0..MEMBERS as usize)];
-        match self.random.random_bool(0.5) {
-            true => replica.forbid(machine),
-            false => self.stalls += u64::from(replica.recover()),
+        if self.random.random_bool(0.5) {
+            replica.forbid(machine)
+        } else {
+            self.stalls += u64::from(replica.recover())
         }
     }
 

@@ -209,9 +209,10 @@ impl Run {
 
     fn step(&mut self) -> Step {
         let random = &mut self.members.random;
-        let which = match self.environment.rules().modules.has_version_2() {
-            true => random.random_range(0..MODULES.len()),
-            false => HOSTILE,
+        let which = if self.environment.rules().modules.has_version_2() {
+            random.random_range(0..MODULES.len())
+        } else {
+            HOSTILE
         };
         let slot = &self.model.slots[which];
         // The operator's next correct step. The first cases below are mistakes.

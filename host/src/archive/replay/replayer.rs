@@ -213,9 +213,10 @@ impl<'a> Replayer<'a> {
 
 fn compare(object: &Object, digest: u128, replayed: &AppliedState) -> Result<(), ReplayError> {
     let archived = (object.end.index, object.end.revision, digest);
-    match archived == (replayed.applied_index(), replayed.revision.max(1), replayed.digest) {
-        true => Ok(()),
-        false => Err(unreadable(object)(ReadError::Diverges)),
+    if archived == (replayed.applied_index(), replayed.revision.max(1), replayed.digest) {
+        Ok(())
+    } else {
+        Err(unreadable(object)(ReadError::Diverges))
     }
 }
 

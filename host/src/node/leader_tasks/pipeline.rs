@@ -102,9 +102,10 @@ impl DiskThrottle {
     /// Waits until another step is allowed.
     async fn step(&mut self, checkpoints: &Checkpoints) {
         let on_disk = checkpoints.wait_ended();
-        match self.steps < MAX_STEPS_PER_CHECKPOINT {
-            true => drop(tokio::time::timeout(DISK_WAIT, on_disk).await),
-            false => on_disk.await,
+        if self.steps < MAX_STEPS_PER_CHECKPOINT {
+            drop(tokio::time::timeout(DISK_WAIT, on_disk).await)
+        } else {
+            on_disk.await
         }
         let persisted = checkpoints.ended();
         if persisted != self.persisted {
@@ -149,9 +150,12 @@ mod tests {
             longest_wait.set(longest_wait.get().max(start - committed));
             ends.push(start + apply_time);
             let is_surplus = ends.len() as u32 > STEPS;
-            sleep_until(start + apply_time).map(move |()| match is_surplus {
-                true => Err(StepError::Rejected("the task has finished".to_owned())),
-                false => Ok(apply_time),
+            sleep_until(start + apply_time).map(move |()| {
+                if is_surplus {
+                    Err(StepError::Rejected("the task has finished".to_owned()))
+                } else {
+                    Ok(apply_time)
+                }
             })
         };
         assert_eq!(run(next, submit, &no_checkpoints()).await, Ok(()));

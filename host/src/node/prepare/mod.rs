@@ -184,9 +184,10 @@ impl Preparer {
         let upload_view = self.upload_views.take(digest);
         let rows_schema = self.schema_of(upload_view.as_ref().unwrap_or(&view));
         drop(view);
-        let tried = match for_module {
-            true => module::compile_module(self.registry.clone(), *digest, component).await,
-            false => self.prepare_machine(*digest, component, upload_view).await,
+        let tried = if for_module {
+            module::compile_module(self.registry.clone(), *digest, component).await
+        } else {
+            self.prepare_machine(*digest, component, upload_view).await
         };
         let digest = Bytes::copy_from_slice(digest);
         let member_id = self.own_id;

@@ -17,9 +17,10 @@ pub(crate) struct Refusal {
 impl From<RuntimeError> for Refusal {
     fn from(error: RuntimeError) -> Self {
         let is_local = error.is_local();
-        let reason = match is_local {
-            true => format!("{error}; the member retries automatically"),
-            false => error.to_string(),
+        let reason = if is_local {
+            format!("{error}; the member retries automatically")
+        } else {
+            error.to_string()
         };
         Self { reason, is_local }
     }

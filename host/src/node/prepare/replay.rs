@@ -153,11 +153,12 @@ fn check_stateless(
         keep_going,
     );
     let together = applied.map_err(|error| error.failure)?.outcomes;
-    match together.iter().zip(alone).all(|(outcome, digest)| outcome.digest == *digest) {
-        true => Ok(()),
-        false => Err(StepError::Nondeterministic(
+    if together.iter().zip(alone).all(|(outcome, digest)| outcome.digest == *digest) {
+        Ok(())
+    } else {
+        Err(StepError::Nondeterministic(
             "it keeps state in memory between entries, so members would diverge".to_owned(),
-        )),
+        ))
     }
 }
 

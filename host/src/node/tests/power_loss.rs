@@ -43,10 +43,8 @@ impl Disks {
     /// Records power cuts at the syncs of the log, or of the state if `of_log` is false.
     fn cut_at_syncs(&self, seed: u64, of_log: bool) {
         let (disks, mut random) = (self.clone(), StdRng::seed_from_u64(seed));
-        let (file, other) = match of_log {
-            true => (&self.log, self.state.clone()),
-            false => (&self.state, self.log.clone()),
-        };
+        let (file, other) =
+            if of_log { (&self.log, self.state.clone()) } else { (&self.state, self.log.clone()) };
         let cut = move |content: &Content| {
             if !content.has_unsynced() || !random.random_bool(SHARE_OF_SYNCS) {
                 return;

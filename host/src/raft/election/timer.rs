@@ -85,9 +85,10 @@ impl ElectionTimer {
         self.jitter = half.mul_f64(rand::rng().random());
         // An expedited pre-vote may fail only because the peers have not noticed the crash, or have
         // not started, yet.
-        let pause = match self.is_recent(self.expedited, now) {
-            true => self.timing.heartbeat_interval * 2,
-            false => half + self.jitter,
+        let pause = if self.is_recent(self.expedited, now) {
+            self.timing.heartbeat_interval * 2
+        } else {
+            half + self.jitter
         };
         self.not_before = now + pause;
     }

@@ -74,9 +74,10 @@ impl AppendService {
         self.identity_check.admit(first.identity.as_ref())?;
         let (is_heartbeat, open) = (first.heartbeat, OpenStream(self.elections.clone()));
         let messages = stream::once(std::future::ready(Ok(first))).chain(messages);
-        Ok(match is_heartbeat {
-            true => self.serve_heartbeats(messages, open),
-            false => self.append_entries(messages, open),
+        Ok(if is_heartbeat {
+            self.serve_heartbeats(messages, open)
+        } else {
+            self.append_entries(messages, open)
         })
     }
 

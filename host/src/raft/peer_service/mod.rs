@@ -330,9 +330,10 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::ProbeResponse>, Status> {
         let message = request.into_inner();
         self.admit(message.identity.as_ref())?;
-        Ok(Response::new(match message.is_quick {
-            true => probe::quick(&self.status),
-            false => probe::own(&self.peers).await,
+        Ok(Response::new(if message.is_quick {
+            probe::quick(&self.status)
+        } else {
+            probe::own(&self.peers).await
         }))
     }
 
@@ -463,10 +464,8 @@ impl Peer for PeerService {
                 let from = admitted?;
                 let vote = message.highest_vote.map(|vote| types::vote_from_pb(Some(vote)));
                 let vote = vote.transpose().map_err(invalid)?;
-                let confirmed = match is_leader {
-                    true => leadership_check.confirm_for(from, vote).await,
-                    false => None,
-                };
+                let confirmed =
+                    if is_leader { leadership_check.confirm_for(from, vote).await } else { None };
                 Ok(pb::ReadIndexResponse {
                     confirmed: confirmed.is_some(),
                     index: confirmed.map_or(0, |confirmed| confirmed.index),

@@ -429,9 +429,10 @@ fn to_openraft_changes(
         MembershipChange::Remove { id } => {
             let only = BTreeSet::from([*id]);
             let votes = membership.voter_ids().any(|voter| voter == *id);
-            Some(match votes {
-                true => ChangeMembers::RemoveVoters(only),
-                false => ChangeMembers::RemoveNodes(only),
+            Some(if votes {
+                ChangeMembers::RemoveVoters(only)
+            } else {
+                ChangeMembers::RemoveNodes(only)
             })
         }
     }

@@ -40,9 +40,10 @@ pub fn send(staged: &Staged) -> Result<BoxStream<'static, Result<StatePart, Stat
             let mut chunk = Vec::with_capacity(limits::SNAPSHOT_CHUNK_BYTES);
             (&file).take(limits::SNAPSHOT_CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
             sum.update(&chunk);
-            Ok::<_, io::Error>(match chunk.is_empty() {
-                true => (Part::Checksum(sum.digest()), None),
-                false => (Part::Chunk(chunk.into()), Some((file, sum))),
+            Ok::<_, io::Error>(if chunk.is_empty() {
+                (Part::Checksum(sum.digest()), None)
+            } else {
+                (Part::Chunk(chunk.into()), Some((file, sum)))
             })
         });
         read.await.map_err(failed)?.map(Some).map_err(failed)

@@ -56,10 +56,11 @@ impl BuiltInCode {
     pub fn of_process() -> Self {
         let executable = std::env::current_exe().ok();
         let beside = |name| executable.as_ref().map(|executable| executable.with_file_name(name));
-        let user_cache = match cfg!(test) {
+        let user_cache = if cfg!(test) {
             // Unit tests share a cache in the target directory, and leave the user's alone.
-            true => beside("built-in-machine"),
-            false => user_cache(std::env::var_os("XDG_CACHE_HOME"), std::env::var_os("HOME")),
+            beside("built-in-machine")
+        } else {
+            user_cache(std::env::var_os("XDG_CACHE_HOME"), std::env::var_os("HOME"))
         };
         Self { shipped: beside(SHIPPED_FILE), user_cache }
     }

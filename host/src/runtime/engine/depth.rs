@@ -119,9 +119,10 @@ pub(crate) fn instrument(core: &[u8], limit: DepthLimit) -> Result<Vec<u8>, Dept
                     limit: limit.frame_bytes,
                 });
             }
-            match frame.has_calls {
-                true => code.raw(&rewriter.rewrite(core, &function, &body, &frame)?),
-                false => code.raw(body.as_bytes()),
+            if frame.has_calls {
+                code.raw(&rewriter.rewrite(core, &function, &body, &frame)?)
+            } else {
+                code.raw(body.as_bytes())
             };
             allocations = function.into_allocations();
         } else if let (Payload::CodeSectionStart { .. }, Some(own)) = (payload, validator.types(0))

@@ -123,9 +123,10 @@ impl Machine {
                 Err(CallError::Local(failure)) => return Err(runner.failed(failure)),
                 Err(CallError::Fault(fault)) => fault,
             };
-            let result = match runner.batch.outcomes.is_empty() {
-                true => runner.reject(&fault),
-                false => runner.overlay().map(Overlay::discard_entry),
+            let result = if runner.batch.outcomes.is_empty() {
+                runner.reject(&fault)
+            } else {
+                runner.overlay().map(Overlay::discard_entry)
             };
             result.map_err(|failure| runner.failed(failure))?;
             break;

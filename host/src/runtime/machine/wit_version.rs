@@ -65,8 +65,9 @@ impl WitVersion {
 fn unsupported_import(import: &str) -> RuntimeError {
     let (interface, version) = import.split_once('@').unwrap_or((import, ""));
     let is_known = INTERFACES.iter().any(|it| interface == format!("{PACKAGE}/{it}"));
-    match is_known {
-        true => RuntimeError::UnsupportedVersion { found: format!("{PACKAGE}@{version}") },
-        false => RuntimeError::Import { name: import.to_owned() },
+    if is_known {
+        RuntimeError::UnsupportedVersion { found: format!("{PACKAGE}@{version}") }
+    } else {
+        RuntimeError::Import { name: import.to_owned() }
     }
 }

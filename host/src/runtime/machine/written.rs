@@ -70,9 +70,10 @@ impl Written {
 
     /// Checks the keys of an entry that has ended. It may put a long key before it earns it.
     pub fn check_keys(&self) -> Result<(), Fault> {
-        match self.longest_key <= ROW_KEY_BYTES.max(self.earned_key) {
-            true => Ok(()),
-            false => Err(key_too_long()),
+        if self.longest_key <= ROW_KEY_BYTES.max(self.earned_key) {
+            Ok(())
+        } else {
+            Err(key_too_long())
         }
     }
 }

@@ -480,9 +480,10 @@ impl Session {
             return Ok((Err(LeaseRefusal::NotFound), 0));
         }
         let budget = self.read_limit(fuel).of_machine();
-        let keys = match self.written.granted.iter().any(|(granted, _)| *granted == id) {
-            true => Some(Vec::new()),
-            false => self.reader()?.lease_keys(id, budget)?,
+        let keys = if self.written.granted.iter().any(|(granted, _)| *granted == id) {
+            Some(Vec::new())
+        } else {
+            self.reader()?.lease_keys(id, budget)?
         };
         let Some(keys) = keys else {
             return Ok((Err(LeaseRefusal::NotFound), PER_KEY_READ));
@@ -502,9 +503,10 @@ impl Session {
         if !self.export.may_write() {
             return Err(LeaseRefusal::ReadOnly);
         }
-        match self.written.granted.len() + self.written.revoked.len() < MODULE_LEASES {
-            true => Ok(()),
-            false => Err(LeaseRefusal::TooMuch),
+        if self.written.granted.len() + self.written.revoked.len() < MODULE_LEASES {
+            Ok(())
+        } else {
+            Err(LeaseRefusal::TooMuch)
         }
     }
 

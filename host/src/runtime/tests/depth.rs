@@ -74,10 +74,11 @@ impl Guest {
         let mut instance =
             Instance::new(&self.0, State(CallState::new(Budgets::PINNED.brief))).unwrap();
         let run = instance.export::<_, ()>(&self.1).unwrap();
-        let result = match is_async {
-            false => Poll::Ready(instance.call(&run, (way, levels))),
-            true => pin!(instance.call_async(&run, (way, levels)))
-                .poll(&mut Context::from_waker(Waker::noop())),
+        let result = if is_async {
+            pin!(instance.call_async(&run, (way, levels)))
+                .poll(&mut Context::from_waker(Waker::noop()))
+        } else {
+            Poll::Ready(instance.call(&run, (way, levels)))
         };
         match result {
             Poll::Ready(Ok(())) => true,

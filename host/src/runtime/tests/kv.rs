@@ -153,9 +153,12 @@ fn rejection(error: QueryError) -> Rejection {
 
 #[test]
 fn component_matches_model_and_native_build() {
-    let new = |seed: u64| match seed.is_multiple_of(LINKED_EVERY) {
-        true => Component::with_library(),
-        false => Component::new(Log::default()),
+    let new = |seed: u64| {
+        if seed.is_multiple_of(LINKED_EVERY) {
+            Component::with_library()
+        } else {
+            Component::new(Log::default())
+        }
     };
     if let Err(difference) = model::run_on_all_cores(seed(), operations(), new) {
         panic!("{difference}");

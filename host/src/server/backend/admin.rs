@@ -50,10 +50,7 @@ pub(super) async fn blocking<T: Send + 'static>(
 /// Converts the error of compiling an upload. A failure of this member says nothing about the
 /// component.
 pub(super) fn compile_error(error: RuntimeError) -> RequestError {
-    match error.is_local() {
-        true => unavailable(error),
-        false => reject(INVALID_ARGUMENT, error),
-    }
+    if error.is_local() { unavailable(error) } else { reject(INVALID_ARGUMENT, error) }
 }
 
 /// Reads a fully uploaded module or state machine from the state.

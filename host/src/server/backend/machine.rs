@@ -99,9 +99,10 @@ pub async fn component(
     shared: &Shared,
     digest: &[u8],
 ) -> Result<(MachineDigest, Bytes), RequestError> {
-    let digest = match digest.is_empty() {
-        true => active_digest(shared, &apply::slots(&*shared.views.latest()).map_err(unavailable)?),
-        false => digest_of(digest)?,
+    let digest = if digest.is_empty() {
+        active_digest(shared, &apply::slots(&*shared.views.latest()).map_err(unavailable)?)
+    } else {
+        digest_of(digest)?
     };
     match shared.machines.component(&digest) {
         Some(bundled) => Ok((digest, bundled)),
@@ -178,9 +179,10 @@ fn list(shared: &Shared) -> Result<pb::Machines, RequestError> {
     let voters: Vec<u64> = members.iter().filter(|it| !it.is_learner).map(|it| it.id).collect();
     let mut components = Vec::new();
     for (digest, blob) in blobs.into_iter().filter(|(_, blob)| !blob.for_module) {
-        let readiness = match digest == active {
-            true => active_readiness(shared, &view, &voters),
-            false => apply::readiness(&*view, &digest).map_err(unavailable)?,
+        let readiness = if digest == active {
+            active_readiness(shared, &view, &voters)
+        } else {
+            apply::readiness(&*view, &digest).map_err(unavailable)?
         };
         let is_current = |ready: &log_pb::Ready| {
             digest == active || apply::check_dry_runs(&slots, ready).is_ok()

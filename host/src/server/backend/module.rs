@@ -40,15 +40,10 @@ pub async fn serve(
             if settings.is_some() {
                 upgrade::require(shared, |rules| rules.modules.has_settings, "module settings")?;
             }
-            let digest = match digest.is_empty() {
-                true => newest(shared, &name).await?,
-                false => digest,
-            };
+            let digest = if digest.is_empty() { newest(shared, &name).await? } else { digest };
             prepare(shared, &digest).await?;
-            let prefixes = match grants.is_empty() {
-                true => default_grants(shared, &name, &digest)?,
-                false => grants,
-            };
+            let prefixes =
+                if grants.is_empty() { default_grants(shared, &name, &digest)? } else { grants };
             let checked =
                 check_settings(shared, &name, &digest, settings.clone(), prefixes.clone());
             let activate = log_pb::ActivateModule {

@@ -48,9 +48,10 @@ impl Shared {
 
     pub(super) fn storage_error(&self, error: &StorageError) -> RequestError {
         self.node.status.exit.storage_failed(error);
-        match error.is_damage() {
-            true => RequestError::Unavailable(error.to_string()),
-            false => RequestError::Stopped,
+        if error.is_damage() {
+            RequestError::Unavailable(error.to_string())
+        } else {
+            RequestError::Stopped
         }
     }
 }

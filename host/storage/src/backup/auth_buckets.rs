@@ -16,9 +16,10 @@ pub fn bucket_of(meta_key: &[u8]) -> Option<(&'static str, &[u8])> {
 
 /// The inverse of `bucket_of`; `None` if the state machine has no such row.
 pub fn meta_key(bucket: &str, key: &[u8]) -> Option<Vec<u8>> {
-    let meta_key = match bucket == AUTH_BUCKETS[0] {
-        true => key.to_vec(),
-        false => [bucket.as_bytes(), b"/", key].concat(),
+    let meta_key = if bucket == AUTH_BUCKETS[0] {
+        key.to_vec()
+    } else {
+        [bucket.as_bytes(), b"/", key].concat()
     };
     let round_trips = bucket_of(&meta_key) == Some((bucket, key));
     round_trips.then_some(meta_key)

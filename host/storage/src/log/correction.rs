@@ -104,9 +104,10 @@ fn located_bit(head: FrameHead, frame: &[u8]) -> Option<usize> {
 fn searched_bits(header: &FileHeader, head: FrameHead, frame: &[u8]) -> Range<usize> {
     let next = header.decode_frame(&frame[head.frame_bytes() as usize..]);
     let before_next = next.and_then(|next| next.sequence.checked_sub(1));
-    let max_bytes = match before_next == Some(head.sequence) {
-        true => limits::LOG_SEARCHED_FRAME_BYTES,
-        false => limits::LOG_SEARCHED_LAST_FRAME_BYTES,
+    let max_bytes = if before_next == Some(head.sequence) {
+        limits::LOG_SEARCHED_FRAME_BYTES
+    } else {
+        limits::LOG_SEARCHED_LAST_FRAME_BYTES
     };
     let bytes = if head.payload_bytes <= max_bytes { head.payload_bytes } else { 0 };
     FRAME_HEAD_BYTES * 8..(FRAME_HEAD_BYTES + bytes) * 8

@@ -76,10 +76,7 @@ impl RestoreBuilder {
         }
         self.chunk.push(table, key, value);
         self.rows += 1;
-        match self.chunk.bytes().len() < limits::ROW_CHUNK_BYTES {
-            true => Ok(()),
-            false => self.flush_chunk(),
-        }
+        if self.chunk.bytes().len() < limits::ROW_CHUNK_BYTES { Ok(()) } else { self.flush_chunk() }
     }
 
     fn flush_chunk(&mut self) -> Result<(), StorageError> {

@@ -189,9 +189,10 @@ impl Defragmentation {
         let keys = self.written.take()?;
         self.commit(view, |transaction, writer| {
             recopy(view, &keys, writer)?;
-            match are_recorded {
-                true => catalog::record(transaction, specs)?,
-                false => drop(catalog::create(transaction, specs)?),
+            if are_recorded {
+                catalog::record(transaction, specs)?
+            } else {
+                drop(catalog::create(transaction, specs)?)
             }
             write_applied_state(transaction, view.applied_state())
         })?;

@@ -13,9 +13,10 @@ pub(super) fn scan<'a>(
     below: impl FnOnce(Visit<'_>) -> Result<(), StorageError>,
     visit: Visit<'_>,
 ) -> Result<(), StorageError> {
-    match reverse {
-        true => merge(written.rev(), |next, key| next >= key, below, visit),
-        false => merge(written, |next, key| next <= key, below, visit),
+    if reverse {
+        merge(written.rev(), |next, key| next >= key, below, visit)
+    } else {
+        merge(written, |next, key| next <= key, below, visit)
     }
 }
 

@@ -383,9 +383,10 @@ impl State {
 
     /// Flushes the write buffer to the file if it is at least half full. Call it when idle.
     pub fn flush_if_half_full(&mut self) -> Result<(), StorageError> {
-        match self.buffer.rows() < tunable!(limits::WRITE_BUFFER_ROWS) / 2 {
-            true => Ok(()),
-            false => self.flush_buffer(Durability::None),
+        if self.buffer.rows() < tunable!(limits::WRITE_BUFFER_ROWS) / 2 {
+            Ok(())
+        } else {
+            self.flush_buffer(Durability::None)
         }
     }
 

@@ -110,9 +110,8 @@ impl Overlay {
     /// writes must not be committed.
     pub fn without_derived(&self) -> Self {
         let is_derived = |id: TableId| self.kind(id) == Some(TableKind::Derived);
-        let tables = self.tables.iter().map(|(id, writes)| match is_derived(*id) {
-            true => (*id, TableWrites::new()),
-            false => (*id, writes.clone()),
+        let tables = self.tables.iter().map(|(id, writes)| {
+            if is_derived(*id) { (*id, TableWrites::new()) } else { (*id, writes.clone()) }
         });
         let derived = self.tables.iter().filter(|(id, _)| is_derived(*id));
         let derived = derived.map(|(id, _)| (*id, TableKind::Derived));
@@ -345,9 +344,12 @@ impl Tables for Overlay {
         }
         let rows = writes.range::<[u8], _>(range);
         let rows = rows.map(|(key, row)| (key.as_ref(), row.value.as_deref()));
-        let below = |visit: Visit<'_>| match self.is_fresh(table) {
-            true => Ok(()),
-            false => self.base.scan(table, start, end, reverse, visit),
+        let below = |visit: Visit<'_>| {
+            if self.is_fresh(table) {
+                Ok(())
+            } else {
+                self.base.scan(table, start, end, reverse, visit)
+            }
         };
         layers::scan(rows, reverse, below, visit)
     }

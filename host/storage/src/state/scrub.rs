@@ -195,9 +195,10 @@ impl Walk<'_> {
         }
         let mut content = vec![0; bytes as usize];
         self.file.unverified().read(offset, &mut content).map_err(|error| {
-            match is_unreadable(&error) {
-                true => Stop::Suspect { offset, problem: format!("cannot be read: {error}") },
-                false => Stop::Failed(error),
+            if is_unreadable(&error) {
+                Stop::Suspect { offset, problem: format!("cannot be read: {error}") }
+            } else {
+                Stop::Failed(error)
             }
         })?;
         verify(&content, page)

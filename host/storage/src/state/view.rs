@@ -260,9 +260,10 @@ impl Tables for View {
                     let values = self.stored.values();
                     self.stored.read(|| scan_stored(rows, values, bounds, reverse, visit))
                 };
-                match buffer.is_empty() {
-                    true => below(visit),
-                    false => layers::scan(buffer.range(bounds), reverse, below, visit),
+                if buffer.is_empty() {
+                    below(visit)
+                } else {
+                    layers::scan(buffer.range(bounds), reverse, below, visit)
                 }
             }
         }

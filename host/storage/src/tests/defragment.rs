@@ -205,9 +205,10 @@ fn survives_power_loss_at_every_sync() {
             let mut random = StdRng::seed_from_u64(random.random());
             let is_fresh = std::ptr::eq(disk, &fresh);
             disk.on_sync(Some(Box::new(move |content| {
-                let image = match is_fresh {
-                    true => old.with_content(|content| content.image(&mut random)),
-                    false => content.image(&mut random),
+                let image = if is_fresh {
+                    old.with_content(|content| content.image(&mut random))
+                } else {
+                    content.image(&mut random)
                 };
                 images.lock().unwrap().push(image);
             })));

@@ -398,9 +398,10 @@ fn large_entries_are_rolled_back() {
     let mut write = |overlay: &mut Overlay, rows| {
         for _ in 0..rows {
             let key = random.random_range(0..3 * large).to_be_bytes();
-            match random.random_bool(0.8) {
-                true => overlay.put(ROWS, &key, &[random.random()]).unwrap(),
-                false => overlay.delete(ROWS, &key).unwrap(),
+            if random.random_bool(0.8) {
+                overlay.put(ROWS, &key, &[random.random()]).unwrap()
+            } else {
+                overlay.delete(ROWS, &key).unwrap()
             }
         }
     };

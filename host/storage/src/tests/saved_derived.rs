@@ -27,9 +27,10 @@ fn commit(state: &mut State, random: &mut StdRng) {
         let key = random.random_range(0..1_000u32).to_be_bytes();
         let mut value = [0; 1_000];
         random.fill(&mut value[..200]);
-        match random.random_bool(0.8) {
-            true => overlay.put(table, &key, &value).unwrap(),
-            false => overlay.delete(table, &key).unwrap(),
+        if random.random_bool(0.8) {
+            overlay.put(table, &key, &value).unwrap()
+        } else {
+            overlay.delete(table, &key).unwrap()
         }
     }
     overlay.put(ROWS, b"key", b"value").unwrap();

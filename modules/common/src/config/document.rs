@@ -116,12 +116,11 @@ fn join_surrogates(text: &str) -> String {
 fn with_advice(error: &serde_norway::Error, text: &str) -> String {
     let Some(location) = error.location() else { return error.to_string() };
     let line = text.lines().nth(location.line().saturating_sub(1)).unwrap_or_default();
-    let advice = match line[..line.len() - line.trim_start().len()].contains('\t') {
-        true => "indent with spaces, not tabs",
-        false => {
-            "check the indentation, and put a value in single quotes if it has \
-             `\\`, `: ` or ` #`, or starts with one of `! & * [ { | > % @ \"`"
-        }
+    let advice = if line[..line.len() - line.trim_start().len()].contains('\t') {
+        "indent with spaces, not tabs"
+    } else {
+        "check the indentation, and put a value in single quotes if it has \
+         `\\`, `: ` or ` #`, or starts with one of `! & * [ { | > % @ \"`"
     };
     format!("{error}; {advice}")
 }

@@ -52,9 +52,10 @@ impl<T: Scalar> Visitor<'_> for Reader<T> {
 
     fn visit_f64<E: de::Error>(self, number: f64) -> Result<T, E> {
         // With a dot, `1.000` is a thousand in many countries.
-        match number >= 1_000.0 && number.fract() == 0.0 {
-            true => self.visit_str(&number.to_string()),
-            false => Err(E::invalid_type(Unexpected::Float(number), &self)),
+        if number >= 1_000.0 && number.fract() == 0.0 {
+            self.visit_str(&number.to_string())
+        } else {
+            Err(E::invalid_type(Unexpected::Float(number), &self))
         }
     }
 

@@ -220,9 +220,10 @@ impl Caller {
             Action::Transaction => {
                 let response = pb::TxnResponse::decode(response)?;
                 let succeeded = response.succeeded;
-                self.mod_revision = match succeeded {
-                    true => revision(response.header),
-                    false => message::conflict(response).map_or(0, |read| read.mod_revision),
+                self.mod_revision = if succeeded {
+                    revision(response.header)
+                } else {
+                    message::conflict(response).map_or(0, |read| read.mod_revision)
                 };
                 self.is_unsure || succeeded != self.is_stale()
             }

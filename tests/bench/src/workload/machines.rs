@@ -98,9 +98,10 @@ async fn switch(api: &Api, digest: Bytes, switches: u64, load: &Shared) -> Resul
     load.take_longest_pause_ns();
     for number in 0..switches {
         let (started_at, is_activation) = (Instant::now(), number % 2 == 0);
-        let machines: pb::Machines = match is_activation {
-            true => api.call(ACTIVATE, &activate).await?,
-            false => api.call(ROLLBACK, &pb::RollbackRequest::default()).await?,
+        let machines: pb::Machines = if is_activation {
+            api.call(ACTIVATE, &activate).await?
+        } else {
+            api.call(ROLLBACK, &pb::RollbackRequest::default()).await?
         };
         let is_right = (machines.active == activate.digest) == is_activation;
         ensure!(is_right, "the wrong state machine is active after switch {number}");

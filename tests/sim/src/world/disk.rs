@@ -124,9 +124,10 @@ impl Member {
         let Ok(bytes) = fs::read(&path) else { return Ok(()) };
         let is_used = |offset: &usize| bytes[*offset..].iter().take(SECTOR).any(|byte| *byte != 0);
         // Only in the log's last frame can damage be mistaken for a torn write.
-        let (from, to) = match file == DataFile::Log && random.random() {
-            true => self.disk.last_frame.get(),
-            false => (0, bytes.len()),
+        let (from, to) = if file == DataFile::Log && random.random() {
+            self.disk.last_frame.get()
+        } else {
+            (0, bytes.len())
         };
         let used: Vec<usize> =
             (from..to.min(bytes.len())).step_by(SECTOR).filter(is_used).collect();
@@ -157,9 +158,10 @@ impl Handle {
         let (disk, threads) = (&member.disk, &member.process().expect("it is running").threads);
         let longest = disk.slow[self.kind as usize].get().unwrap_or(world().plan.fsync_time);
         let is_hung = || disk.hung[self.kind as usize].get().is_some();
-        let time = match is_sync {
-            true => longest.mul_f64(world().random.borrow_mut().random()),
-            false => Duration::ZERO,
+        let time = if is_sync {
+            longest.mul_f64(world().random.borrow_mut().random())
+        } else {
+            Duration::ZERO
         };
         if !threads.can_wait() {
             libc_calls::spend(if is_hung() { HUNG_INTERVAL } else { time });

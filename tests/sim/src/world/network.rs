@@ -201,9 +201,10 @@ impl Socket {
         if world().members.get(self.own).is_some_and(Member::is_killed) {
             return Poll::Pending;
         }
-        Poll::Ready(match self.incoming().resets.get() == self.resets {
-            true => Ok(()),
-            false => Err(io::ErrorKind::ConnectionReset.into()),
+        Poll::Ready(if self.incoming().resets.get() == self.resets {
+            Ok(())
+        } else {
+            Err(io::ErrorKind::ConnectionReset.into())
         })
     }
 

@@ -190,9 +190,10 @@ async fn stale_buckets_need_a_flag(
         ensure!(found.keys.revision == saved.keys.revision + 1, "{wanted}: etcd's write is lost");
         let has = (found.modules == saved.modules, found.machines == saved.machines);
         ensure!(has == (has_modules, has_machine), "{wanted}: modules and machine are {has:?}");
-        match has_modules {
-            true => fixture::must_behave(&cluster.members[0], populated).await.context(wanted)?,
-            false => drop(cluster.client(0).put(OVER_QUOTA, "").await?),
+        if has_modules {
+            fixture::must_behave(&cluster.members[0], populated).await.context(wanted)?
+        } else {
+            drop(cluster.client(0).put(OVER_QUOTA, "").await?)
         }
     }
     Ok(())

@@ -18,9 +18,10 @@ async fn cluster_status(member: &Member, reachable: usize) -> Result<Vec<MemberS
     let attempt = async || {
         let mut all = client.clone().status(ClusterStatusRequest {}).await?.into_inner().members;
         all.sort_by_key(|it| it.member.clone().unwrap_or_default().name);
-        match all.iter().filter(|it| it.reachable).count() == reachable {
-            true => Ok(all),
-            false => Err(Status::unavailable(format!("{all:?}"))),
+        if all.iter().filter(|it| it.reachable).count() == reachable {
+            Ok(all)
+        } else {
+            Err(Status::unavailable(format!("{all:?}")))
         }
     };
     member.retry_until_ok(attempt).await

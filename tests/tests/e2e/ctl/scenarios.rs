@@ -298,9 +298,10 @@ pub async fn locks_and_elections_interoperate(ctx: TestContext) -> Result<Verdic
     let start_ours = |args: &[&str]| ours.etcdctl.at(etcd.address()).spawn(args);
     for command in [&["lock", "name"][..], &["elect", "name", "proposal"]] {
         for etcd_first in [true, false] {
-            let (mut first, mut second) = match etcd_first {
-                true => (etcd.ctl().spawn(command)?, None),
-                false => (start_ours(command)?, Some(())),
+            let (mut first, mut second) = if etcd_first {
+                (etcd.ctl().spawn(command)?, None)
+            } else {
+                (start_ours(command)?, Some(()))
             };
             let mut first_out = printed(&mut first)?;
             let held = next_lines(&mut first_out, 2).await?;

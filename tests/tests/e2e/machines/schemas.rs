@@ -114,9 +114,10 @@ async fn upgrade(cluster: &mut Cluster, load: &Load) -> Result<Bytes> {
     }
 
     for expected in [&digest, &before.active, &digest] {
-        let after = match *expected == digest {
-            true => client.activate_machine(&digest, None).await?,
-            false => client.roll_back_machine(None).await?,
+        let after = if *expected == digest {
+            client.activate_machine(&digest, None).await?
+        } else {
+            client.roll_back_machine(None).await?
         };
         ensure!(after.active == *expected, "the wrong machine is active");
         ensure!(after.schema_version == 1 && after.migration.is_none(), "{after:?}");

@@ -101,9 +101,10 @@ async fn each_job_wakes_one_worker(client: &Client) -> Result<()> {
     ensure!(entries < WORKERS as u64 / 2, "{JOBS} jobs took {entries} entries");
     let mut bodies = BTreeSet::new();
     for worker in workers {
-        match worker.is_finished() {
-            true => ensure!(bodies.insert(worker.await??["jobs"][0]["body"].as_u64())),
-            false => worker.abort(),
+        if worker.is_finished() {
+            ensure!(bodies.insert(worker.await??["jobs"][0]["body"].as_u64()))
+        } else {
+            worker.abort()
         }
     }
     ensure!(bodies == (0..JOBS as u64).map(Some).collect(), "{bodies:?}");

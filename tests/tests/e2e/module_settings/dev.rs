@@ -90,9 +90,10 @@ pub async fn dev_reloads_on_save(ctx: TestContext) -> Result<Verdict> {
     let mut dev = Dev::start(&ctx, &project, &temporary, port)?;
     dev.printed("Waiting for a file to change", 1).await?;
     ctl.succeeds("put /mine/count 1").await?;
-    match is_installed("clang") && is_installed("wasm-ld") {
-        true => edit(&mut dev, &ctl, &source, &template).await?,
-        false => ctx.note("clang not found, so no module was loaded"),
+    if is_installed("clang") && is_installed("wasm-ld") {
+        edit(&mut dev, &ctl, &source, &template).await?
+    } else {
+        ctx.note("clang not found, so no module was loaded")
     }
 
     kill(dev.pid()?, Signal::SIGINT)?;

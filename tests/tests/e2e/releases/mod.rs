@@ -113,9 +113,10 @@ async fn restore(ctx: &TestContext, release: &Release) -> Result<()> {
     fixture::log_in(&mut cluster).await?;
     let member = &cluster.members[0];
     must_have(member, &expected, !release.is_first()).await?;
-    match release.is_first() {
-        true => fixture::must_keep_users(&member.client()).await,
-        false => fixture::must_behave(member, populated(&expected)?).await,
+    if release.is_first() {
+        fixture::must_keep_users(&member.client()).await
+    } else {
+        fixture::must_behave(member, populated(&expected)?).await
     }
 }
 

@@ -196,9 +196,10 @@ pub async fn wait_published(cluster: &Cluster) -> Result<()> {
         let client = member.client();
         let published = async || {
             let members = client.members().await?;
-            match members.iter().all(|member| !member.client_ur_ls.is_empty()) {
-                true => Ok(()),
-                false => Err(tonic::Status::unknown(format!("not all started: {members:?}"))),
+            if members.iter().all(|member| !member.client_ur_ls.is_empty()) {
+                Ok(())
+            } else {
+                Err(tonic::Status::unknown(format!("not all started: {members:?}")))
             }
         };
         member.retry_until_ok(published).await?;

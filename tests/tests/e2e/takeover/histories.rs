@@ -131,9 +131,10 @@ async fn random_histories(ctx: &TestContext, first: Release) -> Result<Verdict> 
 }
 
 fn etcdutl(release: Release) -> Result<Ctl> {
-    match release < Release::V3_6 {
-        true => etcdutl_3_5().map(Ctl::new).map_err(anyhow::Error::msg),
-        false => Ctl::etcdutl(),
+    if release < Release::V3_6 {
+        etcdutl_3_5().map(Ctl::new).map_err(anyhow::Error::msg)
+    } else {
+        Ctl::etcdutl()
     }
 }
 

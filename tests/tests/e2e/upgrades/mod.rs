@@ -279,9 +279,10 @@ async fn backups_restore_across_versions(ctx: TestContext) -> Result<Verdict> {
         [(&old, Current, Current), (&old, Released, Current), (&new, Released, Released)]
     {
         let restored = restore(backup, ctl, server).await?;
-        match release()?.is_first() {
-            true => fixture::must_keep_users(&restored.client(0)).await?,
-            false => fixture::must_behave(&restored.members[0], populated).await?,
+        if release()?.is_first() {
+            fixture::must_keep_users(&restored.client(0)).await?
+        } else {
+            fixture::must_behave(&restored.members[0], populated).await?
         }
     }
     for server in [Current, Released] {

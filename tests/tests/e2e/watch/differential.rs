@@ -168,9 +168,10 @@ impl Test {
         for side in &mut self.sides {
             let stream = WatchStream::open(&side.client, request.clone()).await?;
             stream.wait("the first watcher", |log| log.created.len() == 1).await?;
-            match at < side.streams.len() {
-                true => side.streams[at] = stream,
-                false => side.streams.push(stream),
+            if at < side.streams.len() {
+                side.streams[at] = stream
+            } else {
+                side.streams.push(stream)
             }
         }
         let watcher = Watcher {

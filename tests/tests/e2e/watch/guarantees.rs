@@ -54,10 +54,7 @@ async fn inject_faults(ctx: &TestContext, cluster: &mut Cluster, load: &WatchLoa
     for _ in 0..ctx.scale {
         for (fault, hits_leader) in FAULTS {
             load.wait_written(WRITES_BETWEEN).await?;
-            let at = match hits_leader {
-                true => cluster.leader().await?,
-                false => random.random_range(0..3),
-            };
+            let at = if hits_leader { cluster.leader().await? } else { random.random_range(0..3) };
             cluster.inject_fault(at, fault)?;
             tokio::time::sleep(Duration::from_millis(random.random_range(0..1_500))).await;
             load.wait_written(WRITES_BETWEEN).await?;

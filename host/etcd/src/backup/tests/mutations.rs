@@ -217,12 +217,11 @@ fn damage_meta(file: &mut [u8], random: &mut StdRng) -> bool {
     let (at, bytes) = *fields.choose(random).expect("not empty");
     let keeps_rows = at != ROOT || has_freelist(file);
     let mut value = file[HEADER + at..][..bytes].to_vec();
-    match bytes == 8 && random.random() {
-        true => {
-            let page = random.random_range(0..file.len() / PAGE) as u64;
-            value.copy_from_slice(&page.to_le_bytes());
-        }
-        false => overwrite(&mut value, random),
+    if bytes == 8 && random.random() {
+        let page = random.random_range(0..file.len() / PAGE) as u64;
+        value.copy_from_slice(&page.to_le_bytes());
+    } else {
+        overwrite(&mut value, random)
     }
     for page in 0..2 {
         let meta = &mut file[page * PAGE + HEADER..][..META];

@@ -168,9 +168,10 @@ impl GatewayCall {
 
     /// Runs a call that has one response.
     pub(crate) async fn unary(mut self, mut source: Source) -> Result<Vec<u8>, Status> {
-        match self.route.method.is_client_streaming() {
-            true => self.send_upload(&mut source).await?,
-            false => self.send_one(&mut source).await?,
+        if self.route.method.is_client_streaming() {
+            self.send_upload(&mut source).await?
+        } else {
+            self.send_one(&mut source).await?
         }
         let mut messages = Messages::of(self.response, self.deadline).await?;
         let first = messages.next().await?;

@@ -59,12 +59,13 @@ impl Values {
                 return Ok(Some(self.buffer.split_to(end).freeze()));
             }
         }
-        match self.buffer.len() > self.max_bytes {
-            true => Err(Status::new(
+        if self.buffer.len() > self.max_bytes {
+            Err(Status::new(
                 Code::ResourceExhausted,
                 format!("instar: JSON value exceeds the limit of {} bytes", self.max_bytes),
-            )),
-            false => Ok(None),
+            ))
+        } else {
+            Ok(None)
         }
     }
 
@@ -90,9 +91,10 @@ impl Values {
     /// # Errors
     /// A value is incomplete.
     pub fn end(&self) -> Result<(), Status> {
-        match self.buffer.is_empty() {
-            true => Ok(()),
-            false => Err(Status::new(Code::InvalidArgument, "unexpected EOF")),
+        if self.buffer.is_empty() {
+            Ok(())
+        } else {
+            Err(Status::new(Code::InvalidArgument, "unexpected EOF"))
         }
     }
 }

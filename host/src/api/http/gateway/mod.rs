@@ -101,9 +101,10 @@ async fn respond(
     source: Source,
 ) -> Result<HttpResponse, Status> {
     let call = GatewayCall::open(loopback, route, metadata(headers)?).await?;
-    match route.streams_responses() {
-        true => stream(call, source).await,
-        false => call.unary(source).await.map(ok),
+    if route.streams_responses() {
+        stream(call, source).await
+    } else {
+        call.unary(source).await.map(ok)
     }
 }
 

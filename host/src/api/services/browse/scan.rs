@@ -74,10 +74,8 @@ impl<T: Task> Scan<T> {
     ) -> Result<Self, RequestError> {
         let rest = Span::of_prefix(&target.prefix).starting_at(start);
         let scope = Scope::open(query, target)?;
-        let keys = match start.is_empty() {
-            true => scope.keys,
-            false => Reader::new(query, &scope).count(&rest)?,
-        };
+        let keys =
+            if start.is_empty() { scope.keys } else { Reader::new(query, &scope).count(&rest)? };
         Ok(Scan { task, scope, cursor: Cursor::new(rest), visited_keys: 0, keys })
     }
 
@@ -189,9 +187,10 @@ impl Search {
     }
 
     fn find(&self, bytes: &[u8]) -> Option<usize> {
-        match self.ignore_case {
-            true => self.text.find(&bytes.to_ascii_lowercase()),
-            false => self.text.find(bytes),
+        if self.ignore_case {
+            self.text.find(&bytes.to_ascii_lowercase())
+        } else {
+            self.text.find(bytes)
         }
     }
 }
@@ -230,9 +229,10 @@ impl Task for Search {
         self.match_bytes += found.encoded_len();
         self.matches.push(found);
         self.wanted -= 1;
-        Ok(match self.is_satisfied() || self.match_bytes >= limits::BROWSE_MESSAGE_BYTES {
-            true => ControlFlow::Break(()),
-            false => ControlFlow::Continue(()),
+        Ok(if self.is_satisfied() || self.match_bytes >= limits::BROWSE_MESSAGE_BYTES {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
         })
     }
 

@@ -275,9 +275,10 @@ fn signature_text(signature: &WasmSignature) -> String {
 fn escape(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for byte in bytes {
-        match byte.is_ascii_alphanumeric() {
-            true => text.push(char::from(*byte)),
-            false => write!(text, "\\{byte:02x}").expect("text"),
+        if byte.is_ascii_alphanumeric() {
+            text.push(char::from(*byte))
+        } else {
+            write!(text, "\\{byte:02x}").expect("text")
         }
     }
     text

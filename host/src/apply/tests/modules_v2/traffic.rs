@@ -48,9 +48,10 @@ impl Traffic {
 
     /// A configuration whose hooks use the imports.
     pub fn config(&mut self) -> Value {
-        let init = match self.is_portable {
-            true => json!([{"op": "log", "message": "init"}]),
-            false => json!([{"op": "random", "length": 8}, {"op": "fuel_left"}]),
+        let init = if self.is_portable {
+            json!([{"op": "log", "message": "init"}])
+        } else {
+            json!([{"op": "random", "length": 8}, {"op": "fuel_left"}])
         };
         let (admit, react) = ([self.read(), self.read()], [self.read(), self.read()]);
         json!({"init": init, "admit": admit, "react": react, "record": "out"})
@@ -86,10 +87,13 @@ impl Traffic {
             4 => json!({"op": "delete", "key": key}),
             5 => json!({"op": "delete_range", "start": start, "end": "/p/o", "limit": limit}),
             6 => json!({"op": "row_put", "key": name, "value": value}),
-            7 => match self.random.random_bool(0.5) {
-                true => json!({"op": "row_delete", "key": name}),
-                false => json!({"op": "row_delete_range", "end": "o", "limit": limit}),
-            },
+            7 => {
+                if self.random.random_bool(0.5) {
+                    json!({"op": "row_delete", "key": name})
+                } else {
+                    json!({"op": "row_delete_range", "end": "o", "limit": limit})
+                }
+            }
             8 => json!({"op": "revoke", "lease": lease}),
             9 => json!({"op": "timer_cancel", "name": name}),
             10 | 11 => json!({

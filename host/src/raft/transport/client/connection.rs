@@ -170,9 +170,10 @@ impl Connection {
             let is_other = ![self.target, self.peers.own_id()].contains(id);
             is_other && self.peers.state(*id).can_send_snapshot()
         };
-        match self.state.take_delegation_failure() {
-            true => Vec::new(),
-            false => membership.nodes().map(|(id, _)| *id).filter(is_source).collect(),
+        if self.state.take_delegation_failure() {
+            Vec::new()
+        } else {
+            membership.nodes().map(|(id, _)| *id).filter(is_source).collect()
         }
     }
 
@@ -332,9 +333,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             let index = snapshot.meta.last_log_id.map_or(0, |log_id| log_id.index);
             let hold = LogHold::new(&self.state, index);
             let sources = self.snapshot_sources();
-            let sent = match sources.is_empty() {
-                true => self.send_snapshot(vote, snapshot).await,
-                false => self.delegate_snapshot(vote, snapshot, sources).await,
+            let sent = if sources.is_empty() {
+                self.send_snapshot(vote, snapshot).await
+            } else {
+                self.delegate_snapshot(vote, snapshot, sources).await
             };
             if sent.is_ok() {
                 hold.arrived();

@@ -91,10 +91,7 @@ impl Exports {
         }
         let Span(config, config_bytes) = guest.list(config)?;
         let at = self.init.call(&mut guest.cx, (config, config_bytes))?;
-        match is_ok(guest, at)? {
-            true => Ok(Ok(())),
-            false => message(guest, guest.span_at(at, 4)?).map(Err),
-        }
+        if is_ok(guest, at)? { Ok(Ok(())) } else { message(guest, guest.span_at(at, 4)?).map(Err) }
     }
 
     pub fn run(

@@ -95,9 +95,10 @@ pub(super) fn resize(
     if bytes.max(before) > memory.data_size(&store) || !bytes.is_multiple_of(WASM_PAGE_BYTES) {
         return Err(LocalFailure::Broken);
     }
-    let access = match bytes > before {
-        true => MprotectFlags::READ | MprotectFlags::WRITE,
-        false => MprotectFlags::empty(),
+    let access = if bytes > before {
+        MprotectFlags::READ | MprotectFlags::WRITE
+    } else {
+        MprotectFlags::empty()
     };
     let start = memory.data_ptr(&store).wrapping_add(bytes.min(before));
     // SAFETY: the range is whole pages of this memory's own mapping, which never moves or grows

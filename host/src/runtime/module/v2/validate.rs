@@ -135,8 +135,9 @@ pub(super) fn check(engine: &Engine, core: &[u8]) -> Result<Shape, RuntimeError>
 }
 
 fn check_limit(what: &str, found: u64, limit: u64) -> Result<(), RuntimeError> {
-    match found <= limit {
-        true => Ok(()),
-        false => Err(invalid(format!("it has {found} {what}, and the limit is {limit}"))),
+    if found <= limit {
+        Ok(())
+    } else {
+        Err(invalid(format!("it has {found} {what}, and the limit is {limit}")))
     }
 }

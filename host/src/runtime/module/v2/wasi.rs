@@ -100,10 +100,8 @@ fn now_ns(call: &mut Call, clock: u32) -> Result<u64> {
         call.monotonic_ns = call.monotonic_ns.saturating_add(TICK_NS);
         return Ok(call.monotonic_ns);
     }
-    let time_ms = match call.session.has_state() {
-        true => call.wall_time_ms().map_err(abort)?,
-        false => FIXED_TIME_MS,
-    };
+    let time_ms =
+        if call.session.has_state() { call.wall_time_ms().map_err(abort)? } else { FIXED_TIME_MS };
     Ok(time_ms.saturating_mul(NANOS_PER_MS))
 }
 

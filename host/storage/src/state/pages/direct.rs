@@ -53,9 +53,12 @@ impl<'a> DirectReader<'a> {
         while reader.root.tree.is_directory {
             let PageRef { checksum, tree, .. } = reader.root;
             let children = format::verify(reader.read(reader.root)?, checksum, tree)?;
-            let next = children.iter().find(|child| match child.page.tree.is_directory {
-                true => child.key.is_none_or(|bound| table.as_bytes() <= bound),
-                false => child.key == Some(table.as_bytes()),
+            let next = children.iter().find(|child| {
+                if child.page.tree.is_directory {
+                    child.key.is_none_or(|bound| table.as_bytes() <= bound)
+                } else {
+                    child.key == Some(table.as_bytes())
+                }
             });
             reader.root = next?.page;
         }

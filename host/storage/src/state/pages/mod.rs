@@ -61,9 +61,12 @@ enum Expected {
 impl VerifiedFile {
     /// Reads the header, unless the file is new. `name` identifies the file in errors.
     pub fn open(name: &str, file: WriteBehindFile) -> Result<Self, StorageError> {
-        let failed = |error| match is_unreadable(&error) {
-            true => StorageError::corrupt(name, error),
-            false => StorageError::io(name, error),
+        let failed = |error| {
+            if is_unreadable(&error) {
+                StorageError::corrupt(name, error)
+            } else {
+                StorageError::io(name, error)
+            }
         };
         let length = file.len().map_err(failed)?;
         let mut commit = Commit::default();

@@ -98,13 +98,12 @@ impl Victim {
 }
 
 async fn request(api: Api, seen: Rc<RefCell<Seen>>, is_put: bool, due_ns: u64) -> Result<()> {
-    let written = match is_put {
-        true => {
-            let value = [&due_ns.to_be_bytes(), &VALUE[size_of::<u64>()..]].concat();
-            let put = api.call::<pb::PutResponse>(grpc::PUT, &message::put(KEY, value)).await;
-            put.map(|put| put.header.unwrap_or_default().revision)
-        }
-        false => api.range(&message::get(KEY)).await.map(|_| 0),
+    let written = if is_put {
+        let value = [&due_ns.to_be_bytes(), &VALUE[size_of::<u64>()..]].concat();
+        let put = api.call::<pb::PutResponse>(grpc::PUT, &message::put(KEY, value)).await;
+        put.map(|put| put.header.unwrap_or_default().revision)
+    } else {
+        api.range(&message::get(KEY)).await.map(|_| 0)
     };
     let mut seen = seen.borrow_mut();
     seen.latencies.record_since(due_ns);

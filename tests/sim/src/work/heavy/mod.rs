@@ -97,9 +97,10 @@ pub async fn repeat(
                 world().trace.note(format_args!("{what}: {reason}"))
             }
         }
-        match is_last {
-            true => actor.pause(RETRY_INTERVAL).await,
-            false => is_last = !actor.continues_after(ROUND_INTERVAL).await,
+        if is_last {
+            actor.pause(RETRY_INTERVAL).await
+        } else {
+            is_last = !actor.continues_after(ROUND_INTERVAL).await
         }
     }
 }
