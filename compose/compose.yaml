@@ -34,7 +34,8 @@ x-environment: &environment
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
   ETCD_INITIAL_CLUSTER: etcd1=http://etcd1:2380,etcd2=http://etcd2:2380,etcd3=http://etcd3:2380
   ETCD_INITIAL_CLUSTER_TOKEN: instar-compose
-  ETCD_INITIAL_CLUSTER_STATE: new
+  # A member that has lost its volume rejoins by itself (docs/operations.md).
+  ETCD_AUTO_JOIN: "true"
   ETCD_ARCHIVE_URL: ${INSTAR_ARCHIVE_URL:-}
   ETCD_ARCHIVE_RECIPIENT: ${INSTAR_ARCHIVE_RECIPIENT:-}
   # Without a value, each is passed on if it is set.

@@ -198,10 +198,14 @@ async fn session_describes_the_member() {
 
 /// The text of all scripts below a directory.
 fn scripts(directory: &Path) -> String {
-    let text = |path: PathBuf| match path.is_dir() {
-        true => scripts(&path),
-        false if path.extension().is_some_and(|it| it == "js") => fs::read_to_string(path).unwrap(),
-        false => String::new(),
+    let text = |path: PathBuf| {
+        if path.is_dir() {
+            scripts(&path)
+        } else if path.extension().is_some_and(|it| it == "js") {
+            fs::read_to_string(path).unwrap()
+        } else {
+            String::new()
+        }
     };
     fs::read_dir(directory).unwrap().map(|entry| text(entry.unwrap().path())).collect()
 }

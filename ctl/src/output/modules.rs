@@ -106,10 +106,12 @@ pub fn text(modules: &Modules) -> String {
             continue;
         }
         let state = if module.enabled { "active" } else { "disabled" };
-        let grants = match module.grants.is_empty() {
-            true => "no keys".to_owned(),
-            false if module.grants.iter().any(|grant| grant.is_empty()) => "all keys".to_owned(),
-            false => grants(module).join(" "),
+        let grants = if module.grants.is_empty() {
+            "no keys".to_owned()
+        } else if module.grants.iter().any(|grant| grant.is_empty()) {
+            "all keys".to_owned()
+        } else {
+            grants(module).join(" ")
         };
         let name = &module.name;
         let digest = digest_name(&module.digest);

@@ -62,10 +62,12 @@ pub fn text(report: &ShadowReport) -> String {
 
 fn location(difference: &Difference) -> String {
     let Difference { first_index, last_index, part, .. } = difference;
-    match first_index == last_index {
-        true if part == "query" => format!("read after entry {first_index}:"),
-        true => format!("entry {first_index}, {part}:"),
-        false => format!("entries {first_index} to {last_index}, {part}:"),
+    if first_index != last_index {
+        format!("entries {first_index} to {last_index}, {part}:")
+    } else if part == "query" {
+        format!("read after entry {first_index}:")
+    } else {
+        format!("entry {first_index}, {part}:")
     }
 }
 

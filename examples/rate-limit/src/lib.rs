@@ -76,10 +76,12 @@ fn take(take: Take, moment: Moment) -> Result<Taken, Rejection> {
     let allowed = wanted <= parts;
     let left = if allowed { parts - wanted } else { parts };
     LEVELS.put(&take.key, &Level { parts: left, time_ms: moment.time_ms })?;
-    let retry_after_ms = match allowed {
-        true => Some(0),
-        false if wanted > full || bucket.per_second == 0 => None,
-        false => Some((wanted - parts).div_ceil(bucket.per_second)),
+    let retry_after_ms = if allowed {
+        Some(0)
+    } else if wanted > full || bucket.per_second == 0 {
+        None
+    } else {
+        Some((wanted - parts).div_ceil(bucket.per_second))
     };
     Ok(Taken { allowed, left: left / PARTS_PER_TOKEN, retry_after_ms })
 }

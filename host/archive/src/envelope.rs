@@ -170,18 +170,19 @@ impl Reader {
     /// `stored` is the object as the store has it, from its start.
     pub fn open(object: &Object, stored: File, identities: &Identities) -> Result<Self, ReadError> {
         let stored = BufReader::new(stored);
-        let compressed: Box<dyn Read> = match object.is_encrypted {
-            false => Box::new(stored),
-            true if identities.0.is_empty() => return Err(ReadError::NoIdentity),
-            true => {
-                let keys = identities.0.iter().map(|key| &**key as &dyn age::Identity);
-                match age::Decryptor::new_buffered(stored).and_then(|it| it.decrypt(keys)) {
-                    Ok(decrypted) => Box::new(decrypted),
-                    Err(DecryptError::NoMatchingKeys) => return Err(ReadError::WrongIdentity),
-                    Err(DecryptError::Io(error)) => return Err(error.into()),
-                    Err(_) => return Err(ReadError::Altered("its header is invalid".into())),
-                }
+        let compressed: Box<dyn Read> = if object.is_encrypted {
+            if identities.0.is_empty() {
+                return Err(ReadError::NoIdentity);
             }
+            let keys = identities.0.iter().map(|key| &**key as &dyn age::Identity);
+            match age::Decryptor::new_buffered(stored).and_then(|it| it.decrypt(keys)) {
+                Ok(decrypted) => Box::new(decrypted),
+                Err(DecryptError::NoMatchingKeys) => return Err(ReadError::WrongIdentity),
+                Err(DecryptError::Io(error)) => return Err(error.into()),
+                Err(_) => return Err(ReadError::Altered("its header is invalid".into())),
+            }
+        } else {
+            Box::new(stored)
         };
         let mut reader =
             Self { decoder: FrameDecoder::new(Compressed(compressed)), has_ended: false };

@@ -19,6 +19,14 @@ listed_enum! {
         CheckpointWithoutFsync,
         /// A defragmentation misses the writes that arrive while it copies.
         DefragmentationLosesWrites,
+        /// A member that has lost its data responds to peers that know its old data directory.
+        LostMemberVotes,
+        /// Members of different histories accept each other.
+        HistoryIgnored,
+        /// With `--auto-join`, members that do not answer are taken to have no data.
+        FoundedWithoutAllMembers,
+        /// With `--auto-join`, the leader replaces a member that still answers.
+        LiveMemberReplaced,
         /// A new leader does not finish the membership change of its predecessor.
         JointConfigurationKept,
         /// A forwarded proposal is sent again although the leader may have accepted it.

@@ -20,6 +20,8 @@ listed_enum! {
         LeaderHandedOver,
         JointConfigurationResumed,
         RemovalLearnedFromPeer,
+        MemberReplaced,
+        DataSetAside,
         ProposalRetried,
         ProposalOverwritten,
         ProposalOutOfTerm,

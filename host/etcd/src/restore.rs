@@ -2,7 +2,7 @@
 
 use bolt::Source;
 use instar_config::InitialCluster;
-use instar_storage::{DataDirError, NewMember};
+use instar_storage::{DataDirError, NewMember, RestorePoint};
 
 use crate::backup::{self, Backup, BackupError, BoxError, Extra, ExtraSelection, OrphanedKey};
 
@@ -44,7 +44,13 @@ impl Restore<'_> {
             ExtraSelection::None => None,
             _ => backup.extra()?,
         };
-        let position = backup.position(found.as_ref(), self.bump)?;
+        let (index, time_ms) = backup.position(found.as_ref(), self.bump)?;
+        let mut position = RestorePoint { index, time_ms, ..RestorePoint::default() };
+        if let Some(Extra { manifest, .. }) = &found {
+            // The ID only names the ancestor, so a backup with a malformed one is still restored.
+            position.history_id = u64::from_str_radix(&manifest.history, 16).unwrap_or(0);
+            position.revision = manifest.revision;
+        }
         let kept = found.clone().and_then(|found| found.select(self.extra_buckets));
         let mut tables = backup::tables();
         tables.extend(kept.iter().flat_map(Extra::added_tables));

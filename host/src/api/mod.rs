@@ -31,6 +31,7 @@ mod services;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod waiting;
 mod workers;
 
 pub use auth::tokens::{TokenError, check as check_tokens};
@@ -38,4 +39,5 @@ pub use forward::{EtcdCluster, EtcdPeers, Forwarder};
 pub use grpc::otel::check as check_tracing;
 pub use net::listener::{BindError, Listeners, Protocols};
 pub use settings::{Build, ConsoleFile, Settings};
+pub use waiting::serve_waiting;
 pub use workers::{ServeError, Server, serve};

@@ -5,6 +5,7 @@
 //! acceptor assigns connections round-robin. The kernel could do that with SO_REUSEPORT, but a
 //! second server could then share the ports.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -207,8 +208,33 @@ impl Server {
 /// A connection, with its permit under the connection limit.
 type Accepted = (Detached, Port, OwnedSemaphorePermit);
 
+/// Serves each connection in a task on the current runtime, until that stops. For a server that
+/// runs before the member has its state.
+pub(super) fn serve_each<F: Future<Output = ()> + Send + 'static>(
+    listeners: Listeners,
+    serve: impl Fn(Detached, Port) -> F + Send + 'static,
+) -> io::Result<()> {
+    let sockets = listeners.into_listening().into_iter();
+    let sockets = sockets.map(|(port, socket)| Ok((port, Accepting::new(socket)?)));
+    let (queue, mut accepted) = mpsc::channel(limits::ACCEPTED_CONNECTIONS);
+    let (accepting, stops_accepting) = watch::channel(false);
+    tokio::spawn(accept_all(sockets.collect::<io::Result<_>>()?, vec![queue], stops_accepting));
+    tokio::spawn(async move {
+        // Dropping it would stop the listeners.
+        let _accepting = accepting;
+        while let Some((stream, port, permit)) = accepted.recv().await {
+            let serving = serve(stream, port);
+            tokio::spawn(async move {
+                serving.await;
+                drop(permit);
+            });
+        }
+    });
+    Ok(())
+}
+
 /// Accepts on all sockets until the server stops. Then they are closed.
-pub(super) async fn accept_all(
+async fn accept_all(
     sockets: Vec<(Port, Accepting)>,
     queues: Vec<mpsc::Sender<Accepted>>,
     mut stopping: watch::Receiver<bool>,

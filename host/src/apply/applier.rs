@@ -50,6 +50,7 @@ use super::{deferred_reads, dispatch, operation_metrics};
 use crate::metrics::metrics;
 use crate::raft::clock::ReplicatedClock;
 use crate::raft::error::ProposeError;
+use crate::raft::history;
 use crate::raft::log::sync_scheduler::SyncScheduler;
 use crate::raft::membership::AppliedMembership;
 use crate::raft::status::{CATCHING_UP, EvictionReason, MemberStatus, OutOfService};
@@ -391,7 +392,7 @@ impl Applier {
         drop(view);
         assert_continues(&applied_state, entries, &commands, &outcomes);
         let digests = advance(&mut applied_state, entries, &commands, &outcomes);
-        let membership = self.membership_after(entries);
+        let membership = self.membership_after(entries, &outcomes, applied_state.revision);
         if let Some(membership) = &membership {
             applied_state.membership = membership.encode();
         }
@@ -522,14 +523,27 @@ impl Applier {
         self.raft.handles.fail(entries.iter().filter_map(out_of_term), ProposeError::TermOver);
     }
 
-    /// The membership after these entries, or `None` if they do not change it.
-    fn membership_after(&self, entries: &[Entry]) -> Option<AppliedMembership> {
+    /// The membership and history after these entries, or `None` if they change neither.
+    fn membership_after(
+        &self,
+        entries: &[Entry],
+        outcomes: &[Outcome],
+        revision: u64,
+    ) -> Option<AppliedMembership> {
         let mut changed = None;
+        let before = || (*self.raft.status.members.applied()).clone();
         for entry in entries {
             if let Some(membership) = types::membership(entry) {
                 let next = StoredMembership::new(Some(entry.log_id), membership.clone());
-                let before = || (*self.raft.status.members.applied()).clone();
                 changed.get_or_insert_with(before).advance(next);
+            } else if let Some(begin) = command_of(entry).and_then(history::as_begin) {
+                assert_eq!(outcomes.len(), 1, "a host command is applied alone");
+                if outcomes[0].response.is_ok() {
+                    let membership = changed.get_or_insert_with(before);
+                    // A store that has never been written to is at revision 1.
+                    let begun = history::begun(membership.history, begin, revision.max(1));
+                    membership.history = Some(begun);
+                }
             }
         }
         changed
@@ -539,6 +553,11 @@ impl Applier {
         let is_removed = membership.removed.contains(&self.raft.member_id);
         let before = self.raft.status.members.applied().records();
         log_membership(self.raft.member_id, &before, &membership.records());
+        if let Some(begun) = &membership.history
+            && self.raft.status.members.applied().history != Some(*begun)
+        {
+            tracing::info!("the cluster has {}", history::describe(begun));
+        }
         self.raft.status.members.set_applied(membership);
         if is_removed {
             self.raft.status.exit.set_evicted(EvictionReason::Removed);

@@ -15,7 +15,7 @@ use proto::instar::log::host_command::Kind;
 use super::command::{CommandContext, Failed, unknown_command};
 use super::machine::{commands as machine_commands, environment, schema};
 use super::module::{commands as module_commands, removal};
-use super::{auth_state, component_gc, uploads};
+use super::{auth_state, component_gc, host_table, uploads};
 use crate::runtime::Rejection;
 
 /// Executes a host command. A rejected command writes nothing.
@@ -54,6 +54,13 @@ fn try_execute(
         Kind::RemoveModuleStep(step) => removal::execute_step(&step, overlay),
         Kind::RemoveComponentStep(step) => component_gc::execute_step(&step, overlay),
         Kind::PutTokenKey(key) => auth_state::put_token_key(&key, overlay),
+        // The history is no row: the `Applier` records it with the membership.
+        Kind::BeginHistory(_) => {
+            if !environment::of(&host_table::slots(overlay)?).rules().records_history {
+                return Err(unknown_command().into());
+            }
+            Ok(())
+        }
         // These run guest code, so `dispatch` executes them.
         Kind::MigrateStep(_) | Kind::CallModule(_) | Kind::FireTimer(_) => {
             Err(unknown_command().into())

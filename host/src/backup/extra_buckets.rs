@@ -35,12 +35,14 @@ pub(crate) fn write<W: Write + Seek>(
         name: slot.name,
         enabled: slot.enabled,
     });
+    let history_id = crate::raft::recorded_history(view.applied_state())?.map(|it| it.id);
     let manifest = Manifest {
         format: FORMAT,
         // A store that has never been written to is at revision 1.
         revision: view.applied_state().revision.max(1),
         index: view.applied_state().applied_index(),
         time_ms: view.applied_state().time_ms,
+        history: history_id.map(|id| format!("{id:016x}")).unwrap_or_default(),
         tables,
         environment: slots.environment,
         machine,

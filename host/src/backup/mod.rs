@@ -234,7 +234,7 @@ mod tests {
     fn backup_lists_removed_members() {
         let directory = tempfile::tempdir().expect("a directory");
         let cluster = InitialCluster::parse("a=http://a:2380", "token").expect("a cluster");
-        let begun = initial_log(&cluster, 0);
+        let begun = initial_log(&cluster, Default::default());
         let mut membership = StoredMembership::decode(begun.membership).expect("a membership");
         membership.removed_member_ids = vec![0xac7c, 7];
         let applied_state = AppliedState {
@@ -260,7 +260,7 @@ mod tests {
     fn users_and_roles_go_to_their_own_buckets() {
         let directory = tempfile::tempdir().expect("a directory");
         let cluster = InitialCluster::parse("a=http://a:2380", "token").expect("a cluster");
-        let membership = initial_log(&cluster, 0).membership;
+        let membership = initial_log(&cluster, Default::default()).membership;
         let table = TableSpec { id: 2, name: META.into(), kind: TableKind::Durable };
         let mut state = State::open(directory.path(), &files(), &[table]).expect("a state");
         let mut overlay = state.overlay();
@@ -294,7 +294,7 @@ mod tests {
     fn every_other_row_is_in_an_extra_bucket_except_the_token_key() {
         let directory = tempfile::tempdir().expect("a directory");
         let cluster = InitialCluster::parse("a=http://a:2380", "token").expect("a cluster");
-        let membership = initial_log(&cluster, 0).membership;
+        let membership = initial_log(&cluster, Default::default()).membership;
         let table = |id, name: &str| TableSpec { id, name: name.into(), kind: TableKind::Durable };
         // A custom machine may name a table like a bucket of etcd's server.
         let tables = with_host_tables(&[table(2, META), table(20, "members")]);

@@ -36,7 +36,7 @@ pub async fn run(node: Arc<Node>, views: Views, directory: PathBuf) {
             policy.needed_bytes.clear();
         } else if policy.is_due(&sample) {
             policy.needed_bytes.clear();
-            match defragment(&node, &sample, &directory).await {
+            match defragment(&node, &sample, &directory, Pace::Half).await {
                 Ok(()) => {
                     let after = Sample::of(&views.latest());
                     tracing::info!(
@@ -55,7 +55,7 @@ pub async fn run(node: Arc<Node>, views: Views, directory: PathBuf) {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+pub(super) enum Failure {
     #[error("it needs {needed} free bytes on the disk, which has {free}")]
     NoRoom { needed: u64, free: u64 },
     #[error("cannot read the disk's free space: {0}")]
@@ -64,7 +64,22 @@ enum Failure {
     Defragment(#[from] super::defragment::DefragmentError),
 }
 
-async fn defragment(node: &Arc<Node>, sample: &Sample, directory: &Path) -> Result<(), Failure> {
+/// Defragments at full speed, if the disk has room.
+pub(super) async fn defragment_now(
+    node: &Arc<Node>,
+    views: &Views,
+    directory: &Path,
+) -> Result<(), Failure> {
+    let sample = Sample::of(&views.latest());
+    defragment(node, &sample, directory, Pace::Full).await
+}
+
+async fn defragment(
+    node: &Arc<Node>,
+    sample: &Sample,
+    directory: &Path,
+    pace: Pace,
+) -> Result<(), Failure> {
     // A full disk would stop the member, so leave a wide margin for the writes in the meantime.
     let needed =
         sample.file_bytes.min(2 * sample.needed_bytes) + limits::CLIENT_SNAPSHOT_RESERVE_BYTES;
@@ -74,7 +89,7 @@ async fn defragment(node: &Arc<Node>, sample: &Sample, directory: &Path) -> Resu
     }
     let Sample { file_bytes, needed_bytes, .. } = sample;
     tracing::info!(file_bytes, needed_bytes, "starting an automatic defragmentation");
-    Ok(node.defragment_at(Pace::Half).await?)
+    Ok(node.defragment_at(pace).await?)
 }
 
 #[derive(Clone, Copy)]

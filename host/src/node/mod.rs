@@ -2,7 +2,9 @@
 
 pub(crate) mod auto_compaction;
 pub(crate) mod auto_defragment;
+pub(crate) mod auto_disarm;
 pub(crate) mod defragment;
+pub(crate) mod history;
 pub(crate) mod integrity;
 pub(crate) mod kv_requests;
 pub(crate) mod leader_tasks;
@@ -212,6 +214,7 @@ impl Node {
     pub async fn ready(&self) {
         self.own_handle().retry_read_index().await;
         self.raft.wait_published().await;
+        self.raft.wait_vote().await;
         self.upgrade.started().await;
     }
 

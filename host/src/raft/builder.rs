@@ -13,13 +13,14 @@ use instar_env::tunable;
 use instar_storage::{Log, LogState, Views};
 use tokio::sync::{Notify, mpsc};
 
+use super::auto_join::admission::Admission;
 use super::clock::ReplicatedClock;
 use super::config::{RaftOptions, openraft_config};
 use super::consensus::Consensus;
 use super::disk_watchdog;
 use super::election::driver::Elections;
 use super::error::StartError;
-use super::eviction::detect_eviction;
+use super::eviction::detect_removal;
 use super::handle::{RaftChannels, RaftHandles, ReadIndexBatch};
 use super::log::flush_callbacks::FlushCallbacks;
 use super::log::force_new_cluster::force_new_cluster;
@@ -32,6 +33,7 @@ use super::peer_service::{self, PeerHandler, PeerListener, PeerService, ServiceI
 use super::placement::handover::Handover;
 use super::proposal::proposer::Proposer;
 use super::publish::Publisher;
+use super::quorum_watch::watch_quorum;
 use super::read::leader_client::LeaderClient;
 use super::read::read_index;
 use super::reconfigure::changer::MembershipChanger;
@@ -160,6 +162,14 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         tokio::spawn(retention.run());
         disk_watchdog::start(&handles, status)?;
 
+        let admission = Admission {
+            settings: options.auto_join.clone(),
+            leader: leader.clone(),
+            changer: membership.clone(),
+            handler: handler.clone(),
+            log: log.clone(),
+            views: views.clone(),
+        };
         let inputs = ServiceInputs {
             elections: elections.clone(),
             sync_scheduler,
@@ -170,7 +180,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
             handler: handler.clone(),
             zone: options.placement.zone.clone(),
         };
-        peer_service::serve(PeerService::new(&leader, inputs), listeners)?;
+        peer_service::serve(PeerService::new(&leader, inputs), admission.into_routes(), listeners)?;
 
         // A member stops only once, so one slot is enough.
         let (drain_sender, drains) = mpsc::channel(1);
@@ -180,14 +190,15 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         tokio::spawn(read_index::serve_reads(leader.clone(), log, request_timeout, reads));
         tokio::spawn(async move { own_handle.run().await });
         tokio::spawn(membership.clone().run());
+        tokio::spawn(detect_removal(peers.clone(), elections.closed_streams()));
         tokio::spawn(follow_metrics(raft, peers.clone(), flushes, elections));
-        tokio::spawn(detect_eviction(peers.clone()));
+        tokio::spawn(watch_quorum(peers.clone()));
         tokio::spawn(Handover::new(peers.clone(), membership.clone()).run());
         let (own, changer) = (local_member(&options), membership.clone());
         let publisher = Publisher { own, peers, changer, handler, request_timeout };
         tokio::spawn(publisher.run(published.clone()));
         let consensus =
-            Consensus::new(leader, clock, membership, drain_sender, published, request_timeout);
+            Consensus::new(leader, clock, membership, drain_sender, published, &options);
         Ok(Arc::new(consensus))
     }
 

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use instar_config::{Placement, limits};
+use instar_config::{AutoJoin, Placement, limits};
 use instar_env::tunable;
 use openraft::{Config, SnapshotPolicy};
 
@@ -52,6 +52,7 @@ pub struct RaftOptions {
     pub change_policy: ChangePolicy,
     /// Start as the only member, ignoring the other members in the log.
     pub force_new_cluster: bool,
+    pub auto_join: Option<AutoJoin>,
     pub connector: Arc<PeerConnector>,
 }
 

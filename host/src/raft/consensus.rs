@@ -7,12 +7,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use instar_config::limits;
+use instar_storage::REPLACE_MEMBER;
 use proto::etcdserverpb::StatusResponse;
 use proto::instar::peer::{LoadRequest, LoadResponse};
 use proto::instar::v1::RoundTrips;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::clock::ReplicatedClock;
+use super::config::RaftOptions;
 use super::error::{ExitReason, MoveLeaderError, ProposeError};
 use super::membership::{MemberRecord, MembershipChange};
 use super::placement::probe;
@@ -47,6 +49,9 @@ pub struct Consensus {
     published: Arc<Notify>,
     election_timeout: Duration,
     request_timeout: Duration,
+    /// With `--auto-join` no operator checks the membership, and a rolling restart goes on as soon as
+    /// this member is ready. Two voters of three would not survive that.
+    is_ready_only_with_vote: bool,
 }
 
 impl Consensus {
@@ -57,7 +62,7 @@ impl Consensus {
         membership: Arc<MembershipChanger>,
         drains: mpsc::Sender<oneshot::Sender<()>>,
         published: Arc<Notify>,
-        request_timeout: Duration,
+        options: &RaftOptions,
     ) -> Self {
         let peers = leader.peers().clone();
         Self {
@@ -72,7 +77,8 @@ impl Consensus {
             membership,
             drains,
             published,
-            request_timeout,
+            request_timeout: options.request_timeout,
+            is_ready_only_with_vote: options.auto_join.is_some(),
         }
     }
 
@@ -104,6 +110,32 @@ impl Consensus {
     /// Waits until the membership has this member's name and URLs. Supports one caller only.
     pub async fn wait_published(&self) {
         self.published.notified().await;
+    }
+
+    /// Waits until this member has its vote, if its readiness depends on that.
+    pub async fn wait_vote(&self) {
+        loop {
+            let applied_index = self.status.indices.applied();
+            if !self.lacks_vote() {
+                return;
+            }
+            self.status.indices.wait_applied(applied_index + 1).await;
+        }
+    }
+
+    fn lacks_vote(&self) -> bool {
+        self.is_ready_only_with_vote && self.status.members.awaits_vote(self.own_id)
+    }
+
+    /// What this member waits for before it can be ready, as a message for the operator.
+    pub fn awaited(&self) -> Option<String> {
+        match self.status.awaited.load().as_deref() {
+            Some(reason) if self.leader_id().is_none() => Some(reason.clone()),
+            _ if self.lacks_vote() => {
+                Some("this member is catching up, and has no vote yet".to_owned())
+            }
+            _ => None,
+        }
     }
 
     #[cfg(test)]
@@ -143,13 +175,9 @@ impl Consensus {
         if id == self.own_id {
             return true;
         }
-        let this = self.clone();
-        let probe = self.runtime.spawn(async move {
-            // An empty digest request serves as a ping.
-            let response = this.peers.digests(id, &[]);
-            matches!(tokio::time::timeout(limits::PEER_PROBE_TIMEOUT, response).await, Ok(Ok(_)))
-        });
-        probe.await.unwrap_or(false)
+        let peers = self.peers.clone();
+        let probe = async move { peers.ping(id, limits::PEER_PROBE_TIMEOUT).await };
+        matches!(self.runtime.spawn(probe).await, Ok(Ok(())))
     }
 
     /// Asks a peer for its status, with a short timeout. `None` if its binary does not report it.
@@ -281,7 +309,11 @@ impl Consensus {
             reason = self.status.exit.wait_failure() => ExitReason::Failed(reason),
             reason = self.status.exit.wait_evicted() => match reason {
                 EvictionReason::Removed => ExitReason::Removed,
-                EvictionReason::LostData => ExitReason::Failed(LOST_DATA.to_owned()),
+                EvictionReason::LostData => ExitReason::LostData(LOST_DATA.to_owned()),
+                EvictionReason::LostEntry(index) => ExitReason::LostData(format!(
+                    "its raft log lacks entry {index}, which it has acknowledged to the leader: the \
+                     data directory is an older copy, or the disk has lost writes; {REPLACE_MEMBER}"
+                )),
             },
         }
     }

@@ -67,6 +67,8 @@ pub enum StartError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ExitReason {
     Failed(String),
+    /// It has lost votes or entries, and must not take part under its ID again.
+    LostData(String),
     /// An operator removed it from the cluster.
     Removed,
 }

@@ -1,63 +1,50 @@
-//! Detects that the cluster no longer accepts this member.
+//! Detects promptly that this member was removed.
 //!
 //! A member cannot learn this from the log, because the leader stops replicating to it. It learns
 //! it from the status code with which a peer rejects a request (`PeerError::eviction`).
+//! `quorum_watch` would find that too, but only after two election timeouts.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use instar_env::RarePath;
+use tokio::sync::watch;
 
-use super::status::EvictionReason;
-use super::transport::client::Peers;
+use super::transport::client::{PeerError, Peers};
 
-/// How often a member that is about to be removed asks its peers whether it has been.
-const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The first pause between the questions that follow the end of a stream. It doubles each time.
+const FIRST_PAUSE: Duration = Duration::from_millis(20);
 
-/// While no leader is heard from, asks the peers whether this member was evicted.
-pub async fn detect_eviction(peers: Arc<Peers>) {
-    let mut ticks = tokio::time::interval(peers.election_timeout());
-    loop {
-        ticks.tick().await;
-        if peers.status().leader.id_within(peers.election_timeout() * 2).is_some() {
-            continue;
-        }
-        if let Some(reason) = check_eviction(&peers).await {
-            return peers.status().exit.set_evicted(reason);
+/// The leader closes its streams to a member just before it commits the removal, so this asks the
+/// peers for an election timeout after any stream has ended.
+pub async fn detect_removal(peers: Arc<Peers>, mut closed_streams: watch::Receiver<()>) {
+    while closed_streams.changed().await.is_ok() {
+        let mut pause = FIRST_PAUSE;
+        while pause <= peers.election_timeout() {
+            tokio::time::sleep(pause).await;
+            survey(&peers).await;
+            pause *= 2;
         }
     }
 }
 
-/// Polls the peers for this member's removal. A voter never receives the entry that removes it,
-/// only the joint configuration before it. Polling stops when `detect_eviction` takes over.
-pub async fn poll_for_removal(peers: Arc<Peers>) {
-    let probe = async {
-        loop {
-            if let Some(reason) = check_eviction(&peers).await {
-                return reason;
-            }
-            tokio::time::sleep(REMOVAL_POLL_INTERVAL).await;
-        }
-    };
-    if let Ok(reason) = tokio::time::timeout(peers.election_timeout() * 2, probe).await {
-        peers.status().exit.set_evicted(reason);
-    }
-}
-
-/// Asks each peer whether this member was evicted. `None` if no peer says so.
-async fn check_eviction(peers: &Peers) -> Option<EvictionReason> {
+/// Pings all other members, and returns the ID of each with its result. Records an eviction as soon
+/// as one of them reports it.
+pub(super) async fn survey(peers: &Peers) -> Vec<(u64, Result<(), PeerError>)> {
     let membership = peers.status().members.latest();
     let others = membership.nodes().map(|(id, _)| *id).filter(|id| *id != peers.own_id());
-    for id in others {
-        // An empty digest request: only a rejection is of interest.
-        let response = tokio::time::timeout(peers.election_timeout(), peers.digests(id, &[]));
-        let Ok(Err(error)) = response.await else { continue };
-        // A learner sends no other request while it has no leader.
-        peers.state(id).note_failure(&error);
-        if let Some(reason) = error.eviction() {
-            RarePath::RemovalLearnedFromPeer.reached();
-            return Some(reason);
+    join_all(others.map(async |id| {
+        let result = peers.ping(id, peers.election_timeout()).await;
+        if let Err(error) = &result {
+            // A learner sends no other request while it has no leader.
+            peers.state(id).note_failure(error);
+            if let Some(reason) = error.eviction() {
+                RarePath::RemovalLearnedFromPeer.reached();
+                peers.status().exit.set_evicted(reason);
+            }
         }
-    }
-    None
+        (id, result)
+    }))
+    .await
 }

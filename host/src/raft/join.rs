@@ -3,6 +3,7 @@
 //! Nothing has been written at that point, so any problem aborts the start with an error. The error
 //! messages begin with etcd's wording.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,6 +12,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use instar_config::{InitialCluster, Unsupported, Url, limits};
 use instar_env::Runtime;
+use instar_storage::{DataDir, DataDirError, Identity};
 use proto::instar::log::Member;
 use proto::instar::peer as pb;
 use proto::instar::peer::peer_client::PeerClient;
@@ -74,6 +76,24 @@ pub struct Joined {
     /// The state machine component that the cluster's log starts with. Empty if the peer does not
     /// know it.
     pub first_machine: Bytes,
+}
+
+impl Joined {
+    /// Creates the member's data directory. `built_in` stands in for an unknown first state machine.
+    ///
+    /// # Errors
+    /// The directory cannot be created.
+    pub fn create_directory(
+        &self,
+        path: &Path,
+        incarnation: [u8; 16],
+        built_in: &[u8],
+    ) -> Result<DataDir, DataDirError> {
+        let identity =
+            Identity { cluster_id: self.cluster_id, member_id: self.member_id, incarnation };
+        let machine = if self.first_machine.is_empty() { built_in } else { &self.first_machine };
+        DataDir::begin(path, identity, machine)
+    }
 }
 
 /// Finds the member called `name` in the flags among the members of the running cluster.

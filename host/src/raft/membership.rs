@@ -13,6 +13,7 @@ use bytes::Bytes;
 use instar_config::{Placement, limits};
 use instar_storage::AppliedState;
 use prost::Message;
+use proto::instar::log::History;
 use thiserror::Error;
 
 use super::types::{self, DecodeError, Member, MemberAttributes, Membership, StoredMembership};
@@ -21,12 +22,13 @@ use super::types::{self, DecodeError, Member, MemberAttributes, Membership, Stor
 /// `readyPercentThreshold`.
 const READY_PERCENT: u64 = 90;
 
-/// The last applied membership, and all members removed so far.
+/// The last applied membership, all members removed so far, and the history.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AppliedMembership {
     pub stored: StoredMembership,
     /// These IDs are never reused.
     pub removed: BTreeSet<u64>,
+    pub history: Option<History>,
 }
 
 impl AppliedMembership {
@@ -34,12 +36,14 @@ impl AppliedMembership {
     pub fn decode(row: &Bytes) -> Result<Self, DecodeError> {
         let message = proto::instar::log::StoredMembership::decode(row.clone())?;
         let removed = message.removed_member_ids.iter().copied().collect();
-        Ok(Self { stored: types::stored_membership_from_pb(message)?, removed })
+        let history = message.history;
+        Ok(Self { stored: types::stored_membership_from_pb(message)?, removed, history })
     }
 
     pub fn encode(&self) -> Bytes {
         let mut message = types::stored_membership_to_pb(&self.stored);
         message.removed_member_ids = self.removed.iter().copied().collect();
+        message.history = self.history;
         message.encode_to_vec().into()
     }
 
@@ -48,6 +52,13 @@ impl AppliedMembership {
         let gone = |id: &&u64| next.get_node(id).is_none();
         self.removed.extend(self.stored.nodes().map(|(id, _)| id).filter(gone));
         self.stored = next;
+    }
+
+    /// The history of a member that has applied this much. A new member that replays the log passes
+    /// through earlier histories, and has none until it reaches its own addition.
+    pub fn history_of(&self, member_id: u64) -> Option<History> {
+        self.stored.get_node(&member_id)?;
+        self.history
     }
 
     pub fn records(&self) -> Vec<MemberRecord> {
@@ -116,6 +127,15 @@ pub fn recorded_members(applied_state: &AppliedState) -> io::Result<Vec<MemberRe
 pub fn removed_members(applied_state: &AppliedState) -> io::Result<BTreeSet<u64>> {
     let membership = AppliedMembership::decode(&applied_state.membership)?;
     Ok(membership.removed)
+}
+
+/// The history recorded in an applied state, once it has an ID.
+///
+/// # Errors
+/// As [`recorded_members`].
+pub fn recorded_history(applied_state: &AppliedState) -> io::Result<Option<History>> {
+    let membership = AppliedMembership::decode(&applied_state.membership)?;
+    Ok(membership.history.filter(|history| history.id != 0))
 }
 
 /// A membership change that a client requests.

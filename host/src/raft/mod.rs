@@ -15,6 +15,7 @@
 //! Only this module uses openraft. The safety settings in [`config`] must not be changed.
 //! docs/openraft.md lists what Instar relies on in the pinned version.
 
+pub(crate) mod auto_join;
 pub(crate) mod background;
 pub(crate) mod builder;
 pub(crate) mod clock;
@@ -26,6 +27,7 @@ pub(crate) mod election;
 pub(crate) mod error;
 mod eviction;
 pub(crate) mod handle;
+pub(crate) mod history;
 pub(crate) mod join;
 pub(crate) mod log;
 pub(crate) mod membership;
@@ -36,6 +38,7 @@ mod placement;
 pub(crate) mod proposal;
 mod publish;
 pub(crate) mod quorum_clock;
+pub(crate) mod quorum_watch;
 pub(crate) mod read;
 pub(crate) mod reconfigure;
 pub(crate) mod repair;
@@ -55,7 +58,8 @@ pub use consensus::Consensus;
 pub use error::{ExitReason, MoveLeaderError, ProposeError, StartError};
 pub use join::{JoinError, Joined, check_not_bootstrapped, join};
 pub use membership::{
-    ChangePolicy, ChangeRejected, MemberRecord, MembershipChange, recorded_members, removed_members,
+    ChangePolicy, ChangeRejected, MemberRecord, MembershipChange, recorded_history,
+    recorded_members, removed_members,
 };
 pub use peer_service::PeerListener;
 pub use peer_service::{HandlerError, PeerHandler};

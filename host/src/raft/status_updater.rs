@@ -8,9 +8,7 @@ use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::election::driver::Elections;
-use super::eviction::poll_for_removal;
 use super::log::flush_callbacks::FlushCallbacks;
-use super::reconfigure::changer::is_leaving;
 use super::state_machine::Raft;
 use super::transport::client::Peers;
 use super::types::{Member, StoredMembership};
@@ -76,9 +74,6 @@ fn update_membership(peers: &Arc<Peers>, membership: &Arc<StoredMembership>) {
         peers.retain(membership);
     }
     peers.status().members.set_latest(membership.clone());
-    if is_new && is_leaving(membership, peers.own_id()) {
-        tokio::spawn(poll_for_removal(peers.clone()));
-    }
     let own = membership.get_node(&peers.own_id()).map(Member::attributes);
     let (is_learner, is_replica) = own.map_or((false, false), |it| (it.is_learner, it.is_replica));
     peers.status().members.set_role(is_learner, is_replica);

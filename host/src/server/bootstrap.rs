@@ -18,14 +18,15 @@ use crate::startup::checks::{check_cluster, check_name_among};
 
 /// Checks that a member whose flags describe a new cluster has not run before. Call it before the
 /// peer port is bound: members that start together would otherwise wait for each other's response.
-/// With discovery the peers are not known yet, and `open_files` makes the check.
+/// With discovery the peers are not known yet, and `open_files` makes the check. `--auto-join` makes
+/// a stricter one.
 pub(super) fn check_first_start(
     config: &Config,
     connector: &Arc<PeerConnector>,
 ) -> Result<(), ServerError> {
     let is_new = config.initial_cluster_state == ClusterState::New;
     let has_data = DataDir::exists(&config.data_dir) || TakeoverDir::is_needed(&config.data_dir);
-    if is_new && config.discovery.is_none() && !has_data {
+    if is_new && config.discovery.is_none() && config.auto_join.is_none() && !has_data {
         raft::check_not_bootstrapped(&config.initial_cluster, &config.name, connector)?;
     }
     Ok(())
@@ -104,11 +105,7 @@ fn open_data(config: &Config, connector: &Arc<PeerConnector>) -> Result<DataDir,
     let (cluster, name) = (&config.initial_cluster, &config.name);
     if joins {
         let joined = raft::join(cluster, name, config.max_learners, connector)?;
-        let (cluster_id, member_id) = (joined.cluster_id, joined.member_id);
-        let identity = Identity { cluster_id, member_id, ..fresh };
-        let machine =
-            if joined.first_machine.is_empty() { BUILT_IN } else { &joined.first_machine };
-        return Ok(DataDir::begin(&config.data_dir, identity, machine)?);
+        return Ok(joined.create_directory(&config.data_dir, fresh.incarnation, BUILT_IN)?);
     }
     if config.discovery.is_some() {
         raft::check_not_bootstrapped(cluster, name, connector)?;
@@ -117,7 +114,7 @@ fn open_data(config: &Config, connector: &Arc<PeerConnector>) -> Result<DataDir,
 }
 
 /// Opens the log, honouring `--wal-dir` and `--unsafe-no-fsync`.
-fn open_log(config: &Config, data: &DataDir) -> Result<(Log, LogState), ServerError> {
+pub(super) fn open_log(config: &Config, data: &DataDir) -> Result<(Log, LogState), ServerError> {
     if let Some(directory) = &config.wal_dir {
         data.move_log(directory)?;
     }

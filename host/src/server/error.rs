@@ -8,6 +8,7 @@ use thiserror::Error;
 use crate::api::{BindError, ServeError, TokenError};
 use crate::archive::SettingsError;
 use crate::node::integrity::hash_checks::InconsistentHash;
+use crate::raft::auto_join::applicant::Refused;
 use crate::raft::error::StartError;
 use crate::raft::{JoinError, RepairError};
 use crate::startup::StartupError;
@@ -48,6 +49,19 @@ pub enum ServerError {
     Tokens(#[from] TokenError),
     #[error("member stopped after a fatal error: {0}")]
     Failed(String),
+    #[error("member stopped after a fatal error: {0}")]
+    LostData(String),
+    #[error("it stopped before it had received anything from the cluster")]
+    NeverJoined,
+    #[error(transparent)]
+    Refused(#[from] Refused),
+}
+
+impl ServerError {
+    /// Whether the member could go on under a new ID.
+    pub(super) fn needs_new_id(&self) -> bool {
+        matches!(self, Self::LostData(_) | Self::Raft(StartError::Removed))
+    }
 }
 
 impl<E> From<E> for ServerError

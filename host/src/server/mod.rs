@@ -3,8 +3,9 @@
 //! Ports and certificates come first and the data directory second, so a start that fails on them
 //! changes nothing on disk (except for self-signed certificates). A directory of etcd's is taken
 //! over first. Then come the state machine, the state, Raft, and finally the client API. Shutdown
-//! runs in reverse order.
+//! runs in reverse order. With `--auto-join`, a member that finds its data unusable then starts again.
 
+mod auto_join;
 mod backend;
 mod bootstrap;
 mod ephemeral;
@@ -13,6 +14,7 @@ mod options;
 mod raft_thread;
 pub(crate) mod repair;
 
+use std::cell::Cell;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +22,9 @@ use std::time::Duration;
 use instar_archive::OpenStore;
 use instar_config::{Config, PRODUCT_VERSION, limits};
 use instar_env::{Runtime, StopSignals, thread};
-use instar_storage::{Log, LogState, Views};
+use instar_storage::{DataDir, Log, LogState, Views};
 
+use self::auto_join::Joining;
 use self::backend::{NodeBackend, Shared};
 use self::bootstrap::{check_first_start, check_name, open_files};
 use self::ephemeral::TemporaryDirectory;
@@ -35,7 +38,7 @@ use crate::archive::{Archive, Source};
 use crate::lease::{LeaseClient, Lessor, LessorLinks};
 use crate::node::Node;
 use crate::raft::PeerConnector;
-use crate::raft::error::ExitReason;
+use crate::raft::error::{ExitReason, StartError};
 use crate::scheduler::Scheduler;
 use crate::startup::settings::urls;
 use crate::startup::{StartupError, process, systemd};
@@ -48,31 +51,83 @@ const REMOVAL_GRACE: Duration = Duration::from_millis(250);
 pub fn run(mut config: Config, build: Build, open_store: OpenStore) -> Result<(), ServerError> {
     process::raise_file_limit();
     api::check_tokens(&config.auth)?;
-    let archive = config.archive.as_ref().map(|it| Archive::open(it, open_store)).transpose()?;
     let _temporary = TemporaryDirectory::create(&config)?;
-    let (clients, peers, connector) = bind(&mut config)?;
     let mut signals = StopSignals::default();
-    if takeover::run(&config, &clients, &peers, &connector, &mut signals)?.is_break() {
+    let mut unusable = None;
+    loop {
+        match run_member(&mut config, &build, open_store, &mut signals, unusable) {
+            Err(error) if error.needs_new_id() && auto_join::can_rejoin(&config) => {
+                unusable = Some(error);
+            }
+            ended => return ended,
+        }
+    }
+}
+
+/// Runs under one member ID. `unusable` is why the previous run ended, if there was one.
+fn run_member(
+    config: &mut Config,
+    build: &Build,
+    open_store: OpenStore,
+    signals: &mut StopSignals,
+    unusable: Option<ServerError>,
+) -> Result<(), ServerError> {
+    let archive = config.archive.as_ref().map(|it| Archive::open(it, open_store)).transpose()?;
+    let ports = bind(config)?;
+    let Ports { clients, peers, connector } = &ports;
+    if takeover::run(config, clients, peers, connector, signals)?.is_break() {
         return Ok(());
     }
-    let opened = open_files(&mut config, &connector, &mut signals)?;
+    let opened = match &config.auto_join {
+        Some(settings) => {
+            Joining { config, settings, clients, peers, connector, signals }.open_files(unusable)?
+        }
+        None => open_files(config, connector, signals)?,
+    };
     let Some((data, mut log)) = opened else { return Ok(()) };
-    let repair =
-        Repair { config: &config, data: &data, connector: &connector, signals: &mut signals };
+    let repair = Repair { config, data: &data, connector, signals };
     let Some(replica) = open_state(repair, &mut log, build.commit)? else { return Ok(()) };
+    serve(config, build, ports, Opened { data, log, replica, archive }, signals)
+}
+
+/// A member's bound ports, and its client for peers.
+struct Ports {
+    clients: Listeners,
+    peers: Listeners,
+    connector: Arc<PeerConnector>,
+}
+
+/// A member's open files, and its archive.
+struct Opened {
+    data: DataDir,
+    log: (Log, LogState),
+    replica: RecoveredState,
+    archive: Option<Archive>,
+}
+
+/// Starts Raft and the client API, waits for a reason to exit, and stops them.
+fn serve(
+    config: &Config,
+    build: &Build,
+    ports: Ports,
+    opened: Opened,
+    signals: &mut StopSignals,
+) -> Result<(), ServerError> {
+    let Ports { clients, peers, connector } = ports;
+    let Opened { data, log, replica, archive } = opened;
     let identity = *data.identity();
     if config.mlock {
         // Only after the engine has reserved its memory. Otherwise it would hit the lock limit and
         // fail with a misleading error.
         process::lock_memory().map_err(StartupError::LockMemory)?;
     }
-    check_name(&config, identity.member_id, &replica.state)?;
+    check_name(config, identity.member_id, &replica.state)?;
     let (views, machines) = (replica.views(), replica.machines.clone());
 
-    let options = node_options(&config, &data, thread::cores(), connector, build.commit);
+    let options = node_options(config, &data, thread::cores(), connector, build.commit);
     let request_timeout = options.raft.request_timeout;
-    let (lessor, log_reader) = (Arc::new(new_lessor(&config, &machines.active())), log.0.reader());
-    let start = RaftStart::new(&config, &data, options, (log, replica), lessor.clone(), peers);
+    let (lessor, log_reader) = (Arc::new(new_lessor(config, &machines.active())), log.0.reader());
+    let start = RaftStart::new(config, &data, options, (log, replica), lessor.clone(), peers);
     let hash_checks = config.maintenance.hash_checks;
     let raft = RaftThread::start(start)?.start_hash_checks(hash_checks, &views, &machines)?;
     let leases = start_lessor(lessor, raft.node(), &views)?;
@@ -95,11 +150,13 @@ pub fn run(mut config: Config, build: Build, open_store: OpenStore) -> Result<()
         request_timeout,
     };
     let backends = NodeBackend::for_all_workers(&shared, config.caches.watch_bytes(), leases)?;
-    let settings = api_settings(&config, &identity, build);
-    raft.node().upgrade.set_uploads(uploads(&config));
+    let settings = api_settings(config, &identity, build.clone());
+    raft.node().upgrade.set_uploads(uploads(config));
     let server = api::serve(clients, backends, settings)?;
 
-    let end = wait_for_exit(raft.node(), &server, &config, &mut signals)?;
+    let end = wait_for_exit(raft.node(), &server, config, signals)?;
+    let _watchdog =
+        if matches!(end, Exit::Signal) { None } else { Some(start_shutdown_watchdog()?) };
     server.stop(end.grace(request_timeout));
     if let Some(archiver) = archiver {
         archiver.stop();
@@ -108,12 +165,14 @@ pub fn run(mut config: Config, build: Build, open_store: OpenStore) -> Result<()
     match end {
         Exit::Signal => Ok(()),
         Exit::Failed(reason) => Err(ServerError::Failed(reason)),
+        Exit::LostData(reason) => Err(ServerError::LostData(reason)),
         Exit::Removed => Ok(()),
+        Exit::RemovedEarlier => Err(StartError::Removed.into()),
     }
 }
 
 /// Binds the ports for clients and for peers, and loads the certificates.
-fn bind(config: &mut Config) -> Result<(Listeners, Listeners, Arc<PeerConnector>), ServerError> {
+fn bind(config: &mut Config) -> Result<Ports, ServerError> {
     let clients = Listeners::for_clients(config)?.secured(&config.security.clients, "client")?;
     let connector = Arc::new(PeerConnector::new(&config.security.peers, config.local_address)?);
     check_first_start(config, &connector)?;
@@ -121,7 +180,7 @@ fn bind(config: &mut Config) -> Result<(Listeners, Listeners, Arc<PeerConnector>
     if config.is_ephemeral {
         config.advertise_bound_ports(&clients.addresses(), &peers.addresses());
     }
-    Ok((clients, peers, connector))
+    Ok(Ports { clients, peers, connector })
 }
 
 /// Opens the state, repairing it if necessary. `None` if a stop signal arrived meanwhile.
@@ -167,6 +226,9 @@ fn start_lessor(
 enum Exit {
     Signal,
     Removed,
+    /// With `--auto-join`: its ID was removed before this start, perhaps by a replacement.
+    RemovedEarlier,
+    LostData(String),
     Failed(String),
 }
 
@@ -175,7 +237,7 @@ impl Exit {
     fn grace(&self, request_timeout: Duration) -> Duration {
         match self {
             Exit::Signal => request_timeout + limits::STOP_CLIENTS,
-            Exit::Removed | Exit::Failed(_) => limits::STOP_CLIENTS,
+            _ => limits::STOP_CLIENTS,
         }
     }
 }
@@ -191,6 +253,7 @@ fn wait_for_exit(
     let runtime = Runtime::new()?;
     runtime.block_on(async {
         let stop_signal = signals.listen()?;
+        let was_ready = Cell::new(false);
         let ready = async {
             let mut ready = pin!(node.ready());
             tokio::select! {
@@ -207,6 +270,7 @@ fn wait_for_exit(
                 advertise_client_urls = urls(&config.advertise_client_urls).join(","),
                 "ready to serve client requests"
             );
+            was_ready.set(true);
             systemd::notify_ready();
             ephemeral::print_url(config);
             std::future::pending::<()>().await;
@@ -215,13 +279,12 @@ fn wait_for_exit(
             () = stop_signal => Exit::Signal,
             ended = node.raft.wait_exit() => match ended {
                 ExitReason::Failed(reason) => Exit::Failed(reason),
+                ExitReason::LostData(reason) => Exit::LostData(reason),
+                ExitReason::Removed if config.auto_join.is_some() && !was_ready.get() => Exit::RemovedEarlier,
                 ExitReason::Removed => Exit::Removed,
             },
             () = ready => Exit::Signal,
         };
-        if !matches!(end, Exit::Signal) {
-            start_shutdown_watchdog()?;
-        }
         if let Exit::Removed = end {
             tokio::time::sleep(REMOVAL_GRACE).await;
             let error = "the member has been permanently removed from the cluster";
@@ -232,11 +295,14 @@ fn wait_for_exit(
     })
 }
 
-/// Starts a watchdog that ends the process if shutdown hangs, for example on a stuck disk.
-fn start_shutdown_watchdog() -> std::io::Result<()> {
-    let end = || {
+/// Starts a watchdog that ends the process if shutdown hangs, for example on a stuck disk. Dropping
+/// the result disarms it.
+fn start_shutdown_watchdog() -> std::io::Result<Arc<()>> {
+    let guard = Arc::new(());
+    let watched = Arc::downgrade(&guard);
+    thread::spawn("end", move || {
         thread::sleep(limits::STOP_UNSUPERVISED);
-        panic!("shutdown timed out: a thread did not stop");
-    };
-    thread::spawn("end", end).map(drop)
+        assert!(watched.upgrade().is_none(), "shutdown timed out: a thread did not stop");
+    })?;
+    Ok(guard)
 }

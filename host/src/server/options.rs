@@ -86,13 +86,14 @@ pub(super) fn node_options(
             max_learners: config.max_learners,
         },
         force_new_cluster: config.force_new_cluster && !data.is_new(),
+        auto_join: config.auto_join.clone(),
         connector,
     };
     NodeOptions { raft, slow_apply: config.maintenance.slow_apply, commit }
 }
 
 /// Whether this member bootstraps the cluster with the other members named in its flags.
-fn bootstraps_cluster(config: &Config, identity: &Identity) -> bool {
+pub(super) fn bootstraps_cluster(config: &Config, identity: &Identity) -> bool {
     config.initial_cluster_state == ClusterState::New
         && config.initial_cluster.cluster_id == identity.cluster_id
         && config.member_id == identity.member_id

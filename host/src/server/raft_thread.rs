@@ -14,8 +14,11 @@ use super::repair;
 use crate::api::{EtcdPeers, Listeners};
 use crate::apply::RecoveredState;
 use crate::lease::Lessor;
+use crate::node::auto_disarm::AutoDisarm;
 use crate::node::integrity::hash_checks::HashChecks;
+use crate::node::integrity::{monitor, scrub};
 use crate::node::{LocalQueries, Node, NodeOptions};
+use crate::node::{auto_compaction, auto_defragment, history};
 use crate::panics;
 use crate::raft::error::StartError;
 use crate::runtime::ComponentRegistry;
@@ -33,6 +36,7 @@ pub(super) struct RaftStart {
     defragment_from_bytes: Option<u64>,
     /// The directory of the state, if the member defragments by itself.
     auto_defragment_in: Option<PathBuf>,
+    auto_disarm: Option<AutoDisarm>,
     has_archive: bool,
 }
 
@@ -55,6 +59,10 @@ impl RaftStart {
             auto_compaction: config.auto_compaction,
             defragment_from_bytes: config.maintenance.defragment_from_bytes,
             auto_defragment_in: config.maintenance.auto_defragment.then(|| data.files().to_owned()),
+            auto_disarm: config.maintenance.auto_disarm.then(|| AutoDisarm {
+                quota_bytes: config.quota_bytes(),
+                directory: data.files().to_owned(),
+            }),
             has_archive: config.archive.is_some(),
         }
     }
@@ -78,7 +86,8 @@ impl RaftThread {
         let thread = thread::spawn("raft", move || {
             runtime.block_on(async {
                 let RaftStart { options, log, replica, lessor, peers, .. } = start;
-                let (views, reader) = (replica.views(), replica.machines.reader());
+                let views = replica.views();
+                let machines = replica.machines.clone();
                 let peers = peers.into_peer_listeners();
                 let (connector, cluster_id) =
                     (options.raft.connector.clone(), options.raft.own.cluster_id);
@@ -91,11 +100,11 @@ impl RaftThread {
                         // Before the first purge, and until the archive's end is known.
                         node.status.indices.keep_for_archive(0);
                     }
-                    tokio::spawn(crate::node::integrity::monitor::watch(
-                        node.clone(),
-                        views.clone(),
-                        reader,
-                    ));
+                    tokio::spawn(monitor::watch(node.clone(), views.clone(), machines.reader()));
+                    tokio::spawn(history::begin(node.clone(), views.clone()));
+                    if let Some(disarm) = start.auto_disarm {
+                        tokio::spawn(disarm.run(node.clone(), views.clone(), machines.reader()));
+                    }
                     tokio::spawn(repair::run(node.clone()));
                     let etcd = EtcdPeers { connector, cluster_id };
                     tokio::spawn(takeover::watch_remaining(
@@ -103,7 +112,7 @@ impl RaftThread {
                         views.clone(),
                         etcd,
                     ));
-                    tokio::spawn(crate::node::integrity::scrub::run(
+                    tokio::spawn(scrub::run(
                         start.scrub,
                         node.status.service.clone(),
                         node.status.exit.clone(),
@@ -113,14 +122,10 @@ impl RaftThread {
                     }
                     if let Some(directory) = start.auto_defragment_in {
                         let (node, views) = (node.clone(), views.clone());
-                        tokio::spawn(crate::node::auto_defragment::run(node, views, directory));
+                        tokio::spawn(auto_defragment::run(node, views, directory));
                     }
                     if let Some(compaction) = start.auto_compaction {
-                        tokio::spawn(crate::node::auto_compaction::run(
-                            compaction,
-                            node.clone(),
-                            views,
-                        ));
+                        tokio::spawn(auto_compaction::run(compaction, node.clone(), views));
                     }
                     // A dropped sender also means stop: the process is exiting on an error.
                     drop(stopping.await);

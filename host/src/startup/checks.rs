@@ -14,7 +14,8 @@ pub fn check_cluster(
     has_seen_leader: bool,
 ) -> Result<(), StartupError> {
     let joins = config.initial_cluster_state == ClusterState::Existing;
-    if joins || !config.initial_cluster_is_given {
+    // With --auto-join a member's ID need not be the one in its flags.
+    if joins || config.auto_join.is_some() || !config.initial_cluster_is_given {
         return Ok(());
     }
     let described = Identity {

@@ -12,9 +12,11 @@
 //! DATA_DIR/member/machine/     cache of compiled components
 //! DATA_DIR/member/first-machine   the cluster's initial state machine
 //! DATA_DIR/member/wal/         a file that keeps etcd from starting here
+//! DATA_DIR/member/snap/db      a placeholder for scripts that look for etcd's database
 //! DATA_DIR/member/etcd-backup/ etcd's files, after a take-over
 //! DATA_DIR/member/takeover/    a take-over in progress; removed at each later start
 //! DATA_DIR/member.new/         `member` while it is created; recreated after a crash
+//! DATA_DIR/member.set-aside/   the last `member` that --auto-join has replaced
 //! ```
 //!
 //! `member` is renamed into place only when all of its files are complete and durable, so a file
@@ -32,6 +34,7 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::error::UNSUPPORTED_VERSION;
 use crate::etcd_fence;
 use crate::file::{remove_if_exists, sync_directory};
 use crate::log::{self, Log};
@@ -145,8 +148,9 @@ const VERSION: u32 = 1;
 const IDENTITY_BYTES: usize = 8 + 4 + 8 + 8 + 16 + 8;
 pub(crate) const MEMBER: &str = "member";
 const UNFINISHED: &str = "member.new";
+pub(crate) const SET_ASIDE: &str = "member.set-aside";
 /// The entries of a dedicated data directory. `fixtures` holds self-signed certificates.
-const IN_DATA_DIR: [&str; 4] = [MEMBER, UNFINISHED, "fixtures", "lost+found"];
+const IN_DATA_DIR: [&str; 5] = [MEMBER, UNFINISHED, SET_ASIDE, "fixtures", "lost+found"];
 pub(crate) const IDENTITY: &str = "identity";
 pub(crate) const LOG: &str = log::FILE;
 pub(crate) const STATE: &str = "state.redb";
@@ -249,6 +253,17 @@ impl DataDir {
         })
     }
 
+    /// Checks that a member could be created in `path`, and creates only the directory itself.
+    pub fn check_empty(path: &Path) -> Result<(), DataDirError> {
+        create_directory(path)
+            .map_err(|error| DataDirError::Io { path: path.to_owned(), error })?;
+        let _lock = lock(path)?;
+        match read_identity(&path.join(MEMBER))? {
+            None => Ok(()),
+            Some(_) => Err(DataDirError::Taken(path.to_owned())),
+        }
+    }
+
     /// Whether `path` is a data directory with an identity file.
     pub fn exists(path: &Path) -> bool {
         path.join(MEMBER).join(IDENTITY).exists()
@@ -307,6 +322,7 @@ impl DataDir {
         ignore_not_found(fs::remove_file(self.member.join(STATE_DEFRAGMENTED)))?;
         ignore_not_found(fs::remove_dir_all(self.member.join(TAKEOVER)))?;
         etcd_fence::create(&self.member.join(etcd_fence::WAL))?;
+        etcd_fence::create_placeholder(&self.member)?;
         create_private_directory(&self.snapshots())?;
         create_private_directory(&self.machines())?;
         self.restrict_permissions()
@@ -384,11 +400,13 @@ fn read_identity(member: &Path) -> Result<Option<Identity>, DataDirError> {
 }
 
 fn foreign_directory(member: &Path, entry: &fs::DirEntry) -> DataDirError {
-    let is_etcds = member.join("snap").exists() && !member.join(LOG).exists();
-    let reason = match member.join(LOG).exists() {
-        _ if is_etcds => "it is an etcd data directory".to_owned(),
-        true => format!("it has no identity file, but contains {LOG}"),
-        false => format!("it has no identity file, but contains {}", entry.file_name().display()),
+    let is_etcds = etcd_fence::has_etcds_snap(member) && !member.join(LOG).exists();
+    let reason = if is_etcds {
+        "it is an etcd data directory".to_owned()
+    } else if member.join(LOG).exists() {
+        format!("it has no identity file, but contains {LOG}")
+    } else {
+        format!("it has no identity file, but contains {}", entry.file_name().display())
     };
     DataDirError::Foreign { path: member.to_owned(), reason }
 }
@@ -554,6 +572,7 @@ fn create_and_rename(
     create_private_directory(&unfinished).map_err(failed)?;
     fill(&unfinished)?;
     etcd_fence::create(&unfinished.join(etcd_fence::WAL)).map_err(failed)?;
+    etcd_fence::create_placeholder(&unfinished).map_err(failed)?;
     write_identity(&unfinished, identity).map_err(failed)?;
     fs::rename(&unfinished, &member).map_err(failed)?;
     sync_directory(&member).map_err(failed)
@@ -619,7 +638,7 @@ fn decode(bytes: &[u8]) -> Result<Identity, &'static str> {
         bytes.map(u64::from_le_bytes).ok_or("it is too short")
     };
     if content[8..12] != VERSION.to_le_bytes() {
-        return Err("it has an unsupported version");
+        return Err(UNSUPPORTED_VERSION);
     }
     let incarnation = content.get(28..44).and_then(|bytes| bytes.try_into().ok());
     Ok(Identity {

@@ -44,3 +44,6 @@ impl StorageError {
         Self::io(&PathBuf::from(path).display().to_string(), error)
     }
 }
+
+/// The reason for a file that a later release wrote. Such a file is not damaged.
+pub(crate) const UNSUPPORTED_VERSION: &str = "it has an unsupported version";

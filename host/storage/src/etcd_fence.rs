@@ -1,8 +1,12 @@
-//! A file that makes etcd exit when it is started on an Instar data directory.
+//! Files at the paths of etcd's, which make etcd exit when it is started on an Instar data directory.
 //!
 //! Without WAL files, etcd would start an empty cluster with the same IDs. With this one, it fails
 //! to read its log: the name sorts after every real file and fits no index, and the content is no
 //! valid record. Its directory, `member/wal`, also tells k3s that the member is initialised.
+//!
+//! The start scripts of some operators take a missing `member/snap/db` for a lost disk, and remove
+//! the member. A placeholder is therefore at that path. It is text and never empty, so that neither
+//! etcd nor a restore accepts it as a database.
 
 use std::fs;
 use std::io::{self, Write};
@@ -15,6 +19,12 @@ pub const FENCE: &str = "ffffffffffffffff-ffffffffffffffff.wal";
 /// etcd's default WAL directory, within `member`.
 pub(crate) const WAL: &str = "wal";
 
+/// etcd's directory for its database, within `member`.
+pub(crate) const SNAP: &str = "snap";
+const DATABASE: &str = "db";
+const PLACEHOLDER: &[u8] =
+    b"This is not a database and not a backup. Instar keeps this file for scripts \
+    that look for etcd's. To make a backup, run `instarctl snapshot save`.\n";
 /// Its length is a multiple of 8, as that of a frame. The first byte is not valid in protobuf.
 const TEXT: &[u8; 64] = b"Owned by Instar. This file keeps etcd from starting here.      \n";
 
@@ -35,4 +45,29 @@ pub(crate) fn create(directory: &Path) -> io::Result<()> {
     file.sync_all()?;
     fs::rename(unfinished, &path)?;
     sync_directory(&path)
+}
+
+/// Durably creates the placeholder of etcd's database in a member directory, unless it exists.
+pub(crate) fn create_placeholder(member: &Path) -> io::Result<()> {
+    let directory = member.join(SNAP);
+    let path = directory.join(DATABASE);
+    if path.exists() {
+        return Ok(());
+    }
+    create_private_directory(&directory)?;
+    sync_directory(&directory)?;
+    let unfinished = path.with_extension("new");
+    let mut file = create_private(&unfinished)?;
+    file.write_all(PLACEHOLDER)?;
+    file.sync_all()?;
+    fs::rename(unfinished, &path)?;
+    sync_directory(&path)
+}
+
+/// Whether a member directory has a `snap` directory that etcd wrote.
+pub(crate) fn has_etcds_snap(member: &Path) -> bool {
+    let path = member.join(SNAP).join(DATABASE);
+    let has_length = fs::metadata(&path).is_ok_and(|it| it.len() == PLACEHOLDER.len() as u64);
+    let is_placeholder = has_length && fs::read(&path).is_ok_and(|bytes| bytes == PLACEHOLDER);
+    member.join(SNAP).exists() && !is_placeholder
 }

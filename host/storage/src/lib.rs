@@ -29,6 +29,7 @@ mod log;
 mod offline;
 mod private;
 mod restore;
+mod set_aside;
 mod state;
 mod tables;
 pub mod takeover;
@@ -46,7 +47,8 @@ pub use offline::{OfflineError, OfflineState};
 pub use private::{create_private, create_private_directory};
 pub use restore::builder::{RestoreBuilder, create_data_dir};
 pub use restore::initial_log::{InitialLog, initial_log};
-pub use restore::{NewMember, restore};
+pub use restore::{NewMember, RestorePoint, restore};
+pub use set_aside::{has_lost_identity, has_set_aside, set_aside};
 pub use state::{
     Defragmentation, Overlay, Rebuild, Savepoint, Scrub, Scrubbed, Size, State, View, Views,
     Writes, snapshot,

@@ -28,14 +28,13 @@ use crate::data_dir::{
     self, FIRST_MACHINE, IDENTITY, LOG, Lock, MACHINES, MEMBER, STATE, TAKEOVER, ignore_not_found,
 };
 pub use crate::etcd_fence::FENCE;
-use crate::etcd_fence::{self, WAL};
+use crate::etcd_fence::{self, SNAP, WAL};
 use crate::file::sync_directory;
 use crate::private::{create_private, create_private_directory};
 use crate::{DataDir, DataDirError};
 
 const RECORD: &str = "record";
 const BACKUP: &str = "etcd-backup";
-const SNAP: &str = "snap";
 /// A file that exists only for a moment. etcd ignores this extension.
 const PROBE: &str = "instar-probe.tmp";
 
@@ -52,8 +51,9 @@ impl TakeoverDir {
     /// Whether a data directory is etcd's, or its take-over is unfinished.
     pub fn is_needed(data_dir: &Path) -> bool {
         let has = |name| data_dir.join(MEMBER).join(name).exists();
-        let is_etcds = (has(SNAP) || has(WAL)) && !has(LOG) && !has(BACKUP);
-        let has_only_fence = !has(SNAP) && data_dir.join(MEMBER).join(WAL).join(FENCE).exists();
+        let has_snap = etcd_fence::has_etcds_snap(&data_dir.join(MEMBER));
+        let is_etcds = (has_snap || has(WAL)) && !has(LOG) && !has(BACKUP);
+        let has_only_fence = !has_snap && data_dir.join(MEMBER).join(WAL).join(FENCE).exists();
         !DataDir::exists(data_dir) && (has(TAKEOVER) || is_etcds && !has_only_fence)
     }
 

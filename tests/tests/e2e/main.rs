@@ -30,6 +30,7 @@ mod library;
 mod linearizability;
 mod load;
 mod locks;
+mod lost_disks;
 mod machine_catch_up;
 mod machine_faults;
 mod machine_kills;
@@ -317,6 +318,7 @@ fn main() -> ExitCode {
         damage::CASES,
         faults::CASES,
         load::CASES,
+        lost_disks::CASES,
         module_calls::CASES,
         module_faults::CASES,
         module_settings::CASES,

@@ -174,10 +174,12 @@ fn words(row: &str) -> String {
     let words = row.split(|c: char| !is_part(c)).filter(|word| !word.is_empty());
     let words = words.map(|word| {
         let is_id = word.len() >= 8 && word.chars().all(|c| c.is_ascii_hexdigit());
-        match word.starts_with(|c: char| c.is_ascii_digit()) || is_id {
-            true => "0",
-            false if UNITS.contains(&word) => "B",
-            false => word,
+        if word.starts_with(|c: char| c.is_ascii_digit()) || is_id {
+            "0"
+        } else if UNITS.contains(&word) {
+            "B"
+        } else {
+            word
         }
     });
     words.collect::<Vec<_>>().join(" ")

@@ -43,7 +43,7 @@ fn uploads(member: &pb::UpgradeMember) -> &'static str {
 
 fn text(status: &pb::UpgradeStatus) -> String {
     let pb::UpgradeStatus { environment, newest, finalised, members, .. } = status;
-    let mut lines = vec![if finalised {
+    let mut lines = vec![if *finalised {
         format!("environment: {environment}, finalised")
     } else {
         format!("environment: {environment}, not finalised (newest: {newest})")

@@ -11,6 +11,7 @@ mod load_checks;
 mod ports;
 mod servers;
 mod take_over;
+mod waiting;
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -95,6 +96,9 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             Ok((client, status, members)) => {
                 endpoints.push((address.as_str(), status.clone()));
                 report.add_all(instar_doctor::status(address, &status))?;
+                if status.leader == 0 {
+                    check_waiting(&settings, address, &mut report).await?;
+                }
                 check_clock(address, &mut report).await?;
                 check_disk_space(address, status.db_size, &mut report).await?;
                 if zones.is_none() {
@@ -106,6 +110,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
                 }
                 statuses.push((status, members));
             }
+            Err(_) if check_waiting(&settings, address, &mut report).await? => {}
             Err(why) => match take_over::explain_failure(servers, address).await {
                 Some(finding) => report.add(finding)?,
                 None => check_unreachable(address, &why, &mut report).await?,
@@ -129,6 +134,17 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             Err(Failure::silent(failure::ERROR))
         }
     }
+}
+
+/// Reports whom the member at this address waits for. Returns false if it does not say.
+async fn check_waiting(
+    settings: &Settings,
+    address: &str,
+    report: &mut Report,
+) -> Result<bool, Failure> {
+    let Some(waiting) = waiting::ask(settings, address).await else { return Ok(false) };
+    report.problem(format!("{address}: {}", waiting.reason), &waiting.advice)?;
+    Ok(true)
 }
 
 fn check_disk(directory: &Path, report: &mut Report) -> Result<(), Failure> {

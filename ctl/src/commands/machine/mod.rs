@@ -31,10 +31,12 @@ pub async fn list(mut invocation: Invocation) -> Result<(), Failure> {
 }
 
 pub async fn put(mut invocation: Invocation) -> Result<(), Failure> {
-    let component = match invocation.flag("built-in") {
-        true if invocation.arguments.is_empty() => Bytes::new(),
-        true => return Err(Failure::arguments("--built-in cannot be combined with a file")),
-        false => read_component(&invocation)?,
+    let component = if !invocation.flag("built-in") {
+        read_component(&invocation)?
+    } else if invocation.arguments.is_empty() {
+        Bytes::new()
+    } else {
+        return Err(Failure::arguments("--built-in cannot be combined with a file"));
     };
     let (client, output) = connect_for_long_request(&mut invocation).await?;
     let chunks: Vec<_> = upload_chunks(&component).map(|data| pb::PutRequest { data }).collect();

@@ -18,14 +18,16 @@ pub(super) fn name(invocation: &Invocation) -> Result<Option<String>, Failure> {
     let name = invocation.text("as");
     let is_valid = (1..=MACHINE_NAME_BYTES).contains(&name.len())
         && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/');
-    match invocation.is_given("as") {
-        false => Ok(None),
-        true if is_valid => Ok(Some(name)),
-        true => Err(Failure::arguments(format!(
+    if !invocation.is_given("as") {
+        return Ok(None);
+    }
+    if !is_valid {
+        return Err(Failure::arguments(format!(
             "invalid --as {name:?}: expected 1 to {MACHINE_NAME_BYTES} printable ASCII characters, \
              without spaces or slashes"
-        ))),
+        )));
     }
+    Ok(Some(name))
 }
 
 /// The component under a name that [`name`] has returned.

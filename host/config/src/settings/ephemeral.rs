@@ -14,12 +14,13 @@ const PREFIX: &str = "instar-ephemeral-";
 const ANY_PORT: &str = "http://127.0.0.1:0";
 
 /// They name data to keep, or other members.
-const EXCLUDED: [&str; 8] = [
+const EXCLUDED: [&str; 9] = [
     "data-dir",
     "wal-dir",
     "archive-url",
     "initial-cluster",
     "initial-cluster-state",
+    "auto-join",
     "force-new-cluster",
     "discovery-srv",
     "discovery-endpoints",

@@ -69,6 +69,8 @@ pub enum ConfigError {
     ArchiveRetention(String),
     #[error("--name is empty; give the member a name")]
     EmptyName,
+    #[error("--auto-join cannot be combined with discovery; list the members in --initial-cluster")]
+    AutoJoinWithDiscovery,
     #[error("--{0} must be >0 (set to 0ms)")]
     Zero(&'static str),
     #[error(

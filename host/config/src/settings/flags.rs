@@ -453,6 +453,15 @@ pub(super) static FLAGS: &[Flag] = &[
          priorities are ignored for 10 minutes.",
     ),
     flag(
+        "auto-join",
+        Clustering,
+        Boolean,
+        "false",
+        "Without usable data, join the cluster of --initial-cluster in place of the member with \
+         this name, or as a new one. Found it only if all those members answer and none has data. \
+         Set it on all members; --initial-cluster-state then has no effect.",
+    ),
+    flag(
         "force-new-cluster",
         Clustering,
         Boolean,
@@ -683,6 +692,14 @@ pub(super) static FLAGS: &[Flag] = &[
         Duration,
         "100ms",
         "Log a warning for, and count, entries that take longer than this to apply.",
+    ),
+    flag(
+        "auto-disarm",
+        Features,
+        Boolean,
+        "false",
+        "Defragment and clear the NOSPACE alarm once deletes and compaction have left a fifth of \
+         the quota free.",
     ),
     flag(
         "auto-defrag",

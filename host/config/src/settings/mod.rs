@@ -6,6 +6,7 @@
 mod archive;
 mod authentication;
 mod auto_compaction;
+mod auto_join;
 mod caches;
 mod client_limits;
 mod cluster;
@@ -39,6 +40,7 @@ use std::time::Duration;
 pub use archive::{ArchiveConfig, ArchiveUrl, ArchiveUrlError};
 pub use authentication::{AuthConfig, AuthToken, JwtConfig};
 pub use auto_compaction::AutoCompaction;
+pub use auto_join::AutoJoin;
 pub use caches::Caches;
 pub use client_limits::{ClientLimit, ClientSetting, DEFAULT_WEIGHT, Subject};
 pub use cluster::{ClusterError, InitialCluster, InitialMember, added_member_id};
@@ -139,7 +141,9 @@ pub struct Config {
     pub member_id: u64,
     /// Whether `--initial-cluster` was set. A member that has data does not need it.
     pub initial_cluster_is_given: bool,
+    /// Always `New` with `auto_join`.
     pub initial_cluster_state: ClusterState,
+    pub auto_join: Option<AutoJoin>,
     /// How a member without data discovers the other members.
     pub discovery: Option<Discovery>,
     /// Start as the only member of the cluster, removing all others.
@@ -246,6 +250,7 @@ pub struct MaintenanceConfig {
     /// Defragment at startup if that would free at least this much.
     pub defragment_from_bytes: Option<u64>,
     pub auto_defragment: bool,
+    pub auto_disarm: bool,
     pub hash_checks: HashChecksConfig,
 }
 
@@ -360,6 +365,7 @@ impl Config {
             initial_cluster,
             member_id,
             initial_cluster_is_given,
+            auto_join: AutoJoin::read(given, discovery.is_some())?,
             discovery,
             initial_cluster_state: cluster_state(given),
             force_new_cluster: boolean(given, "force-new-cluster"),
@@ -388,9 +394,23 @@ impl Config {
         })
     }
 
+    /// The quota in bytes, or `None` if it is disabled.
+    pub fn quota_bytes(&self) -> Option<u64> {
+        u64::try_from(effective_quota(self.quota_backend_bytes)).ok()
+    }
+
     /// Whether the member has the default name.
     pub fn has_default_name(&self) -> bool {
         self.name == DEFAULT_NAME
+    }
+}
+
+/// The quota for a value of `--quota-backend-bytes`. A negative one disables it.
+pub fn effective_quota(flag: i64) -> i64 {
+    match flag {
+        // etcd's default.
+        0 => 2 << 30,
+        given => given,
     }
 }
 
@@ -483,6 +503,7 @@ fn maintenance_config(given: &FlagValues) -> MaintenanceConfig {
             mebibytes => Some(mebibytes.saturating_mul(1 << 20)),
         },
         auto_defragment: boolean(given, "auto-defrag"),
+        auto_disarm: boolean(given, "auto-disarm"),
         hash_checks: feature_gates::hash_checks(given),
     }
 }
@@ -513,7 +534,7 @@ fn intervals(given: &FlagValues) -> Result<(u32, u32), ConfigError> {
 
 fn cluster_state(given: &FlagValues) -> ClusterState {
     match text(given, "initial-cluster-state").as_str() {
-        "existing" => ClusterState::Existing,
+        "existing" if !boolean(given, "auto-join") => ClusterState::Existing,
         _ => ClusterState::New,
     }
 }
@@ -546,7 +567,7 @@ fn cluster_flags(
     let knows_peers = has_data || is_given || discovery.is_some();
     notices.extend(deprecated::check_v2_discovery(given, knows_peers)?);
     if is_given {
-        match initial_cluster(given, name, &text(given, "initial-cluster"), discovery) {
+        match initial_cluster(given, name, &listed_members(given, name), discovery) {
             Ok((cluster, id)) => return Ok((cluster, id, true)),
             Err(error) if !has_data => return Err(error),
             // etcd does not read the flag once it has data, so it may have been wrong for years.
@@ -556,10 +577,25 @@ fn cluster_flags(
             }),
         }
     }
-    let urls = urls(given, "initial-advertise-peer-urls");
-    let pairs: Vec<String> = urls.iter().map(|url| format!("{name}={url}")).collect();
-    let (cluster, id) = initial_cluster(given, name, &pairs.join(","), discovery)?;
+    let (cluster, id) = initial_cluster(given, name, &own_pairs(given, name), discovery)?;
     Ok((cluster, id, false))
+}
+
+/// `--initial-cluster`. With `--auto-join`, a member that is not in the list is added to it. The
+/// list then describes another cluster than that of the others, so the member never founds theirs.
+fn listed_members(given: &FlagValues, name: &str) -> String {
+    let listed = text(given, "initial-cluster");
+    let mut names = listed.split(',').filter_map(|pair| Some(pair.split_once('=')?.0));
+    if boolean(given, "auto-join") && !names.any(|it| it == name) {
+        return format!("{listed},{}", own_pairs(given, name));
+    }
+    listed
+}
+
+/// This member as `--initial-cluster` would list it.
+fn own_pairs(given: &FlagValues, name: &str) -> String {
+    let urls = urls(given, "initial-advertise-peer-urls");
+    urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(",")
 }
 
 /// Returns the cluster of these `name=url` pairs, and this member's ID in it.

@@ -32,6 +32,7 @@ pub use acceptor::Acceptor;
 pub use connector::Connector;
 pub use keys::PairError;
 pub(crate) use keys::check_pair;
+pub(crate) use protocol::default_provider;
 pub use protocol::install_default_provider;
 pub use public_key::PublicKey;
 pub use self_check::check_peer_certificates;

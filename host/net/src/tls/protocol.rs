@@ -25,7 +25,11 @@ pub(super) fn versions(protocol: &TlsProtocol) -> Vec<&'static SupportedProtocol
 /// Makes tonic and reqwest, which take no provider as an argument, load keys as `provider` does.
 pub fn install_default_provider() {
     // This fails only if an earlier call has installed it.
-    drop(Arc::unwrap_or_clone(provider(&TlsProtocol::default())).install_default());
+    drop(Arc::unwrap_or_clone(default_provider()).install_default());
+}
+
+pub(crate) fn default_provider() -> Arc<CryptoProvider> {
+    provider(&TlsProtocol::default())
 }
 
 /// rustls's provider with Go's forms of keys, limited to the configured cipher suites. As in

@@ -88,4 +88,6 @@ pub struct NodeStatus {
     pub alarms: Vec<Alarm>,
     /// Other problems of this member, as messages for the operator.
     pub errors: Vec<String>,
+    /// What this member waits for before it can be ready, such as a quorum.
+    pub awaited: Option<String>,
 }

@@ -14,23 +14,20 @@ use std::io;
 use std::sync::Arc;
 
 use http::HeaderValue;
-use instar_config::{Config, limits};
+use instar_config::Config;
 use instar_etcd::majority::format_ids;
-use instar_net::socket::Accepting;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
 pub use self::etcd_peers::EtcdPeers;
 use self::proxy::Proxy;
 pub use self::upstream::EtcdCluster;
 use self::upstream::Upstreams;
 use super::net::listener::Listeners;
-use super::workers::accept_all;
+use super::workers::serve_each;
 
 /// Serves until the runtime stops.
 pub struct Forwarder {
     is_stopped: watch::Sender<bool>,
-    /// Dropping it would stop the listeners.
-    _accepting: watch::Sender<bool>,
 }
 
 impl Forwarder {
@@ -55,21 +52,8 @@ impl Forwarder {
         let voters = HeaderValue::try_from(format_ids(voters)).map_err(io::Error::other)?;
         let proxy = Arc::new(Proxy { acceptor, http, cluster, upstream, stopped, voters });
 
-        let sockets = listeners.into_listening().into_iter();
-        let sockets = sockets.map(|(port, socket)| Ok((port, Accepting::new(socket)?)));
-        let (queue, mut accepted) = mpsc::channel(limits::ACCEPTED_CONNECTIONS);
-        let (accepting, stops_accepting) = watch::channel(false);
-        tokio::spawn(accept_all(sockets.collect::<io::Result<_>>()?, vec![queue], stops_accepting));
-        tokio::spawn(async move {
-            while let Some((stream, port, permit)) = accepted.recv().await {
-                let proxy = proxy.clone();
-                tokio::spawn(async move {
-                    proxy.serve(stream, port).await;
-                    drop(permit);
-                });
-            }
-        });
-        Ok(Self { is_stopped, _accepting: accepting })
+        serve_each(listeners, move |stream, port| proxy.clone().serve(stream, port))?;
+        Ok(Self { is_stopped })
     }
 
     /// Closes the open connections. Later calls get `Unavailable`, and the member is not ready.

@@ -84,7 +84,7 @@ pub(crate) enum Check {
 enum CheckError {
     #[error(transparent)]
     Read(#[from] RequestError),
-    /// The first of `NodeStatus::errors`.
+    /// `NodeStatus::awaited`, or the first of `NodeStatus::errors`.
     #[error("{0}")]
     Member(String),
     #[error("alarm activated: CORRUPT")]
@@ -151,6 +151,9 @@ impl Check {
                 // The read would fail too, but only after a probe's timeout.
                 if let RaftStatus { is_replica: true, leader: 0, .. } = backend.raft_status() {
                     return Err(CheckError::CutOff);
+                }
+                if let Some(awaited) = backend.status().awaited {
+                    return Err(CheckError::Member(awaited));
                 }
                 read(false).await?;
                 // A leader whose disk is stalled can still read.

@@ -29,11 +29,7 @@ const SMALLEST_OP_BYTES: u64 = 4;
 
 /// The effective quota. A negative value disables it.
 pub(crate) fn quota_bytes(settings: &Settings) -> i64 {
-    match settings.quota_backend_bytes {
-        // etcd's default.
-        0 => 2 << 30,
-        given => given,
-    }
+    instar_config::effective_quota(settings.quota_backend_bytes)
 }
 
 /// Rejects a request that would exceed the quota.

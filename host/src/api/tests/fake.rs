@@ -201,6 +201,7 @@ impl MemberBackend for Fake {
 impl StatusBackend for Fake {
     fn status(&self) -> NodeStatus {
         NodeStatus {
+            awaited: None,
             raft_status: self.raft_status(),
             revision: self.revision.load(Ordering::SeqCst),
             raft_index: 11,

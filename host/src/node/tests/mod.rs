@@ -145,6 +145,7 @@ impl TestCluster {
                 client_runtimes: 1,
                 request_timeout: Duration::from_secs(7),
                 process_incarnation: rand::random(),
+                auto_join: None,
                 change_policy: ChangePolicy { strict: true, max_learners: 1 },
                 force_new_cluster: false,
                 connector: crate::raft::PeerConnector::new(&Default::default(), None)

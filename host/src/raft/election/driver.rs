@@ -19,7 +19,7 @@ use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::timer::{ElectionTimer, Timing};
 use crate::raft::log::store::LogStore;
@@ -85,7 +85,7 @@ pub struct Elections {
     /// The last vote granted at another member's request.
     granted_vote: Mutex<Option<Vote>>,
     deadline_moved: Notify,
-    stream_closed: Notify,
+    stream_closed: watch::Sender<()>,
 }
 
 impl Elections {
@@ -100,7 +100,7 @@ impl Elections {
             leader_vote: Mutex::default(),
             granted_vote: Mutex::default(),
             deadline_moved: Notify::new(),
-            stream_closed: Notify::new(),
+            stream_closed: watch::Sender::default(),
         }
     }
 
@@ -129,7 +129,12 @@ impl Elections {
 
     /// Reports that a replication stream to this member has ended, so the leader may have crashed.
     pub fn stream_closed(&self) {
-        self.stream_closed.notify_one();
+        self.stream_closed.send_replace(());
+    }
+
+    /// Notifies of every stream that ends from now on.
+    pub fn closed_streams(&self) -> watch::Receiver<()> {
+        self.stream_closed.subscribe()
     }
 
     pub async fn pre_vote(
@@ -361,8 +366,8 @@ impl Elections {
     /// Detects a crashed leader without waiting for a timeout: a closed stream followed by a
     /// refused connection means that its process is gone.
     async fn detect_crashes(&self) {
-        loop {
-            self.stream_closed.notified().await;
+        let mut closed = self.closed_streams();
+        while closed.changed().await.is_ok() {
             let own_id = self.peers.own_id();
             let Some(leader_id) = self.status.leader.id().filter(|id| *id != own_id) else {
                 continue;

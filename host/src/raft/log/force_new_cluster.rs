@@ -3,6 +3,9 @@
 //! A single-member configuration is appended, and the whole log is marked committed, since no other
 //! member can contradict it. The last entries may have been committed and acknowledged without this
 //! member knowing, so unlike etcd it drops none. The other members count as removed from then on.
+//!
+//! If the cluster has a history, a new one begins, so that the other members stay apart from this one
+//! if they return.
 
 use std::collections::BTreeMap;
 
@@ -12,9 +15,11 @@ use openraft::entry::EntryPayload;
 
 use super::store::Recovered;
 use crate::raft::error::StartError;
+use crate::raft::history;
 use crate::raft::membership::AppliedMembership;
 use crate::raft::types::{
-    self, Entry, LeaderId, LogId, Member, MemberAttributes, Membership, StoredMembership, Vote,
+    self, Command, Entry, LeaderId, LogId, Member, MemberAttributes, Membership, StoredMembership,
+    Vote,
 };
 
 /// Appends the new membership and returns the resulting log state. An empty log is left unchanged.
@@ -44,10 +49,15 @@ pub fn force_new_cluster(
     let voted_term = recovered.vote.map_or(0, |vote| vote.leader_id.term);
     let leader_id = LeaderId { term: voted_term.max(last.leader_id.term) + 1, node_id: own_id };
     let log_id = LogId { leader_id, index: last.index + 1 };
-    let entry: Entry = openraft::Entry { log_id, payload: EntryPayload::Membership(alone) };
+    let mut entries = vec![Entry { log_id, payload: EntryPayload::Membership(alone) }];
+    if membership.history.is_some() {
+        let payload = EntryPayload::Normal(Command::of_host(history::begin_command(true)));
+        entries.push(Entry { log_id: LogId { index: log_id.index + 1, ..log_id }, payload });
+    }
+    let log_id = entries.last().map_or(log_id, |entry| entry.log_id);
     let vote = Vote { leader_id, committed: true };
     let batch = LogBatch {
-        entries: vec![(log_id.index, types::entry_to_row(&entry))],
+        entries: entries.iter().map(|it| (it.log_id.index, types::entry_to_row(it))).collect(),
         vote: Some(types::vote_to_row(&vote)),
         committed: Some(types::log_id_to_row(&log_id)),
         ..LogBatch::default()
@@ -79,6 +89,10 @@ fn last_membership(
         next = last + 1;
         for (_, row) in rows {
             let entry = types::entry_from_row(row)?;
+            if let Some(begin) = types::command(&entry).and_then(history::as_begin) {
+                // The caller needs to know only whether there is one.
+                membership.history = Some(history::begun(membership.history, begin, 0));
+            }
             if let EntryPayload::Membership(changed) = entry.payload {
                 membership.advance(StoredMembership::new(Some(entry.log_id), changed));
             }

@@ -8,12 +8,11 @@
 
 use std::sync::Arc;
 
-use instar_storage::REPLACE_MEMBER;
 use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::sync::watch;
 
 use crate::raft::state_machine::Raft;
-use crate::raft::status::ExitStatus;
+use crate::raft::status::{EvictionReason, ExitStatus};
 use crate::raft::types::{LogId, TypeConfig, Vote};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,11 +64,9 @@ async fn forward(
         };
         match raft.append_entries(request).await {
             // The member may also have lost votes, so resending the entries would not be safe.
-            Ok(Err(AppendError::Conflict { .. })) => exit.fail(format!(
-                "its raft log lacks entry {}, which it has acknowledged to the leader: the data directory is an older \
-                 copy, or the disk has lost writes; {REPLACE_MEMBER}",
-                heartbeat.acknowledged.map_or(0, |log_id| log_id.index)
-            )),
+            Ok(Err(AppendError::Conflict { log_id, .. })) => {
+                exit.set_evicted(EvictionReason::LostEntry(log_id.index));
+            }
             Ok(_) => {}
             // Raft has stopped. `status_updater` reports the reason.
             Err(_) => return,

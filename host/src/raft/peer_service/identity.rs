@@ -1,12 +1,18 @@
 //! Checks the identity that every peer message carries.
+//!
+//! The sender names both members' data directories, so the check covers both directions: a member
+//! that has lost its data can neither ask for a vote nor grant one.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use instar_env::Bug;
+use proto::instar::log::History;
 use proto::instar::peer as pb;
 use tonic::Status;
 
+use crate::raft::history;
 use crate::raft::transport::client::Peers;
 use crate::raft::transport::peer_state::CLUSTER_MISMATCH;
 
@@ -17,11 +23,18 @@ pub struct IdentityCheck {
     request_timeout: Duration,
     /// The last other member that a message was addressed to, so that retries are not logged.
     wrong_recipient: Arc<AtomicU64>,
+    /// Likewise, the last foreign history.
+    foreign_history: Arc<Mutex<Option<History>>>,
 }
 
 impl IdentityCheck {
     pub fn new(peers: Arc<Peers>, request_timeout: Duration) -> Self {
-        Self { peers, request_timeout, wrong_recipient: Arc::default() }
+        Self {
+            peers,
+            request_timeout,
+            wrong_recipient: Arc::default(),
+            foreign_history: Arc::default(),
+        }
     }
 
     /// Returns the sender's member ID, and records its clock value.
@@ -50,25 +63,79 @@ impl IdentityCheck {
                 "this member connected to itself; check the peer URLs",
             ));
         }
-        if self.peers.status().members.applied().removed.contains(&from) {
+        // First, because the membership of another history says nothing about the sender.
+        self.check_history(identity)?;
+        self.check_data(identity)?;
+        self.peers.timestamps().hear(from, identity.clock_ms);
+        Ok(from)
+    }
+
+    /// Like `admit`, for a request to the leader, which knows every member. A replica of an earlier
+    /// cluster would otherwise get a read index, and serve its own data at that index.
+    pub fn admit_member(&self, identity: Option<&pb::Identity>) -> Result<u64, Status> {
+        let from = self.admit(identity)?;
+        if self.peers.status().members.latest().get_node(&from).is_none() {
+            return Err(Status::permission_denied(format!(
+                "{from:x} is not a member of the cluster"
+            )));
+        }
+        Ok(from)
+    }
+
+    fn check_history(&self, identity: &pb::Identity) -> Result<(), Status> {
+        let Some((own, theirs)) = self.peers.history().zip(identity.history) else { return Ok(()) };
+        if !history::are_foreign(&own, &theirs) || Bug::HistoryIgnored.is_planted() {
+            return Ok(());
+        }
+        let reason = format!(
+            "member {:x} has {}, but member {:x} has {}",
+            identity.from_member_id,
+            history::describe(&theirs),
+            identity.to_member_id,
+            history::describe(&own)
+        );
+        let mut logged = self.foreign_history.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged.replace(theirs) != Some(theirs) {
+            tracing::warn!(
+                reason,
+                "ignoring a member of another history; stop the one that is not wanted"
+            );
+        }
+        // No other rejection uses this code: see `PeerError::is_foreign_history`.
+        Err(Status::aborted(reason))
+    }
+
+    /// Checks that the sender is still a member, and that both have the data that the other knows.
+    fn check_data(&self, identity: &pb::Identity) -> Result<(), Status> {
+        let from = identity.from_member_id;
+        let members = &self.peers.status().members;
+        if members.applied().removed.contains(&from) {
             // No other rejection uses this code: see `PeerError::eviction`.
             return Err(Status::not_found(format!(
                 "member {from:x} has been permanently removed from the cluster"
             )));
         }
+        let membership = members.latest();
         // An unknown member may be new: it can become leader before this member learns of it.
-        if let Some(member) = self.peers.status().members.latest().get_node(&from) {
-            let known = &member.attributes().data_incarnation;
-            if !known.is_empty() && *known != identity.data_incarnation {
-                return Err(Status::data_loss(format!(
-                    "member {from:x} has lost its data since it joined, including its votes and \
-                     acknowledged entries; remove it from the cluster and add it as a new member"
-                )));
-            }
+        let known = membership.get_node(&from).map(|member| &member.attributes().data_incarnation);
+        if known.is_some_and(|known| !known.is_empty() && *known != identity.data_incarnation) {
+            return Err(Status::data_loss(format!(
+                "member {from:x} has lost its data since it joined, including its votes and \
+                 acknowledged entries; remove it from the cluster and add it as a new member"
+            )));
+        }
+        let expected = &identity.expected_incarnation;
+        let is_other = !expected.is_empty() && expected != self.peers.data_incarnation();
+        if is_other && !Bug::LostMemberVotes.is_planted() {
+            return Err(Status::permission_denied(format!(
+                "member {:x} no longer has the data directory that member {from:x} knows",
+                identity.to_member_id
+            )));
+        }
+        if known.is_some() {
             self.peers.state(from).note_contact();
         }
-        self.peers.timestamps().hear(from, identity.clock_ms);
-        Ok(from)
+        Ok(())
     }
 
     /// etcd's wording, from which Bitnami's entrypoint learns that this member has been replaced.

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a message's identity is checked before anything else in it is used. openraft knows
 //! nothing about clusters or data directories, and would accept a vote from any sender. Only
-//! `Members` and `/version` skip the check: they are read-only, and a joining member has no
+//! `Members`, `/version` and `raft::auto_join` skip the check, because a joining member has no
 //! identity yet.
 
 pub(super) mod append;
@@ -100,16 +100,16 @@ pub struct PeerListener {
     pub acceptor: Option<Arc<Acceptor>>,
 }
 
-/// Serves peers on these listeners until the runtime stops.
+/// Serves `service` and `more` on these listeners until the runtime stops.
 ///
 /// # Errors
 /// A listener cannot be made non-blocking.
-pub fn serve(service: PeerService, listeners: Vec<PeerListener>) -> io::Result<()> {
+pub fn serve(service: PeerService, more: Routes, listeners: Vec<PeerListener>) -> io::Result<()> {
     let status = service.status.clone();
     let server = PeerServer::new(service)
         .max_decoding_message_size(limits::PEER_MESSAGE_BYTES)
         .max_encoding_message_size(limits::PEER_MESSAGE_BYTES);
-    let routes = routes(server, status.clone());
+    let routes = routes(more.add_service(server), status.clone());
     serve_routes(routes, listeners, move |reason| status.exit.fail(reason))
 }
 
@@ -148,13 +148,13 @@ pub(crate) fn serve_routes(
     Ok(())
 }
 
-/// Routes the peer service and `/version`, which etcd also serves on its peer port.
-fn routes(server: PeerServer<PeerService>, status: Arc<MemberStatus>) -> Routes {
+/// Adds `/version`, which etcd also serves on its peer port.
+fn routes(services: Routes, status: Arc<MemberStatus>) -> Routes {
     let version = move || {
         let body = versions(status.indices.applied());
         async move { ([(CONTENT_TYPE, "application/json")], body) }
     };
-    Routes::new(server).into_axum_router().route("/version", get(version)).into()
+    services.into_axum_router().route("/version", get(version)).into()
 }
 
 /// A web page can POST to any address without a preflight, and tonic would treat that as a call.
@@ -352,7 +352,7 @@ impl Peer for PeerService {
         request: Request<pb::QueryRequest>,
     ) -> Result<Response<pb::QueryResponse>, Status> {
         let message = request.into_inner();
-        self.admit(message.identity.as_ref())?;
+        self.identity_check.admit_member(message.identity.as_ref())?;
         let Some(ReadState { index, .. }) = self.confirm().await else {
             return Ok(Response::new(pb::QueryResponse::default()));
         };
@@ -432,7 +432,7 @@ impl Peer for PeerService {
         let election_timeout = self.peers.election_timeout();
         let responses = request.into_inner().and_then(move |message| {
             let time_left = identity_check
-                .admit(message.identity.as_ref())
+                .admit_member(message.identity.as_ref())
                 .map(|_| identity_check.time_left(message.identity.as_ref()));
             // Rejected proposals wait at the follower, which knows whether their clients are still
             // there.
@@ -458,7 +458,7 @@ impl Peer for PeerService {
         let identity_check = self.identity_check.clone();
         let (raft, leadership_check) = (self.raft.clone(), self.leadership_check.clone());
         let responses = request.into_inner().and_then(move |message| {
-            let admitted = identity_check.admit(message.identity.as_ref());
+            let admitted = identity_check.admit_member(message.identity.as_ref());
             let (is_leader, leadership_check) = (raft.is_leader(), leadership_check.clone());
             async move {
                 let from = admitted?;
@@ -481,7 +481,7 @@ impl Peer for PeerService {
         request: Request<pb::LeaseTimesRequest>,
     ) -> Result<Response<pb::LeaseTimesResponse>, Status> {
         let message = request.into_inner();
-        self.admit(message.identity.as_ref())?;
+        self.identity_check.admit_member(message.identity.as_ref())?;
         let Some(confirmed) = self.confirm().await else {
             return Ok(Response::new(pb::LeaseTimesResponse::default()));
         };
@@ -511,7 +511,7 @@ impl Peer for PeerService {
         request: Request<pb::ChangeMembershipRequest>,
     ) -> Result<Response<pb::ChangeMembershipResponse>, Status> {
         let message = request.into_inner();
-        self.admit(message.identity.as_ref())?;
+        self.identity_check.admit_member(message.identity.as_ref())?;
         let Some(time_left) = self.identity_check.time_left(message.identity.as_ref()) else {
             return Ok(Response::new(change_messages::attempt_to_pb(Attempt::NotNow)));
         };
@@ -527,7 +527,7 @@ impl Peer for PeerService {
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
         let message = request.into_inner();
-        self.admit(message.identity.as_ref())?;
+        self.identity_check.admit_member(message.identity.as_ref())?;
         let moved = match self.identity_check.time_left(message.identity.as_ref()) {
             Some(time_left) => self.membership.move_leader(message.target_id, time_left).await,
             None => Err(MoveLeaderError::TimedOut),

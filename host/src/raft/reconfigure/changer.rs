@@ -70,7 +70,7 @@ pub struct MembershipChanger {
     change_lock: Mutex<()>,
 }
 
-type Changes = ChangeMembers<u64, Member>;
+pub(in crate::raft) type Changes = ChangeMembers<u64, Member>;
 type Metrics = RaftMetrics<TypeConfig>;
 
 impl MembershipChanger {
@@ -110,6 +110,20 @@ impl MembershipChanger {
             }
         }
         attempt
+    }
+
+    /// Makes the changes that `plan` derives from the current membership. `None` changes nothing.
+    pub(in crate::raft) async fn change_with(
+        &self,
+        plan: impl FnOnce(&StoredMembership) -> Option<Changes>,
+    ) -> Attempt {
+        let _guard = self.change_lock.lock().await;
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let Some(settled) = self.settled(&metrics) else { return Attempt::NotNow };
+        match plan(&settled) {
+            Some(changes) => self.propose(changes, &settled).await,
+            None => Attempt::NotNow,
+        }
     }
 
     /// Stores the attributes that a member publishes. Its peer URLs and role are kept, so a member
@@ -341,7 +355,8 @@ impl MembershipChanger {
     /// against.
     async fn propose(&self, changes: Changes, on: &StoredMembership) -> Attempt {
         debug_assert!(self.change_lock.try_lock().is_err(), "changes are made one at a time");
-        let takes_two_steps = matches!(changes, ChangeMembers::RemoveVoters(_));
+        let takes_two_steps =
+            matches!(changes, ChangeMembers::RemoveVoters(_) | ChangeMembers::Batch(_));
         let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *on.log_id() };
         match self.raft.change_membership_if(changes, false, [unchanged]).await {
             Ok(written) => {
@@ -372,13 +387,6 @@ impl MembershipChanger {
 fn is_incomplete(membership: &StoredMembership) -> bool {
     membership.membership().get_joint_config().len() > 1
         || membership.nodes().any(|(id, member)| is_pending_voter(membership, *id, member))
-}
-
-/// Whether `id` is a voter that the joint configuration removes.
-pub fn is_leaving(membership: &StoredMembership, id: u64) -> bool {
-    let configurations = membership.membership().get_joint_config();
-    let is_last_without = configurations.last().is_some_and(|voters| !voters.contains(&id));
-    is_last_without && configurations.iter().any(|voters| voters.contains(&id))
 }
 
 fn is_pending_voter(membership: &StoredMembership, id: u64, member: &Member) -> bool {

@@ -10,6 +10,8 @@ pub enum EvictionReason {
     Removed,
     /// Its data directory is not the one that its peers have recorded.
     LostData,
+    /// Its log lacks the entry with this index, which it has acknowledged.
+    LostEntry(u64),
 }
 
 #[derive(Debug, Default)]

@@ -32,6 +32,14 @@ impl MembershipStatus {
         self.latest().nodes().count() == 1
     }
 
+    /// Whether a member is meant to vote, but the applied membership does not count on it yet.
+    pub fn awaits_vote(&self, id: u64) -> bool {
+        let applied = self.applied();
+        let is_learner = applied.stored.get_node(&id).is_some_and(|it| it.attributes().is_learner);
+        let configurations = applied.stored.membership().get_joint_config();
+        !is_learner && !configurations.iter().all(|voters| voters.contains(&id))
+    }
+
     pub fn is_learner(&self) -> bool {
         self.is_learner.load(Ordering::Acquire)
     }

@@ -13,6 +13,7 @@ mod service;
 use std::sync::Arc;
 use std::time::Instant;
 
+use arc_swap::ArcSwapOption;
 use instar_storage::StorageError;
 use tokio::sync::watch;
 
@@ -41,6 +42,8 @@ pub struct MemberStatus {
     pub quorum_clock: QuorumClock,
     pub background: BackgroundCommands,
     pub operator_choice: OperatorChoice,
+    /// While there is no quorum: whom this member waits for, and what the operator can do.
+    pub awaited: ArcSwapOption<String>,
     task_pending: watch::Sender<bool>,
 }
 
@@ -58,6 +61,7 @@ impl MemberStatus {
             quorum_clock: QuorumClock::new(Instant::now()),
             background: BackgroundCommands::default(),
             operator_choice: OperatorChoice::default(),
+            awaited: ArcSwapOption::empty(),
             task_pending: watch::Sender::new(false),
         }
     }

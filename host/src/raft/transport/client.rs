@@ -1,8 +1,8 @@
 //! The client for requests to peers.
 //!
 //! Each purpose has its own connection, so that a heartbeat never queues behind a snapshot. Every
-//! message carries the cluster ID, both member IDs and this member's data incarnation, which the
-//! receiver checks first. A failed request is reported to openraft as `Unreachable`, which makes it
+//! message carries the cluster ID, the history, and the IDs and data incarnations of both members,
+//! which the receiver checks first. A failed request is reported to openraft as `Unreachable`, which makes it
 //! back off.
 
 pub(crate) mod append;
@@ -17,6 +17,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use instar_config::{Url, limits};
 use proto::etcdserverpb::StatusResponse;
+use proto::instar::log::History;
 use proto::instar::peer as pb;
 use proto::instar::peer::move_leader_response::Outcome as MoveOutcome;
 use proto::instar::peer::peer_client::PeerClient;
@@ -145,6 +146,14 @@ impl Peers {
         self.own.cluster_id
     }
 
+    pub fn data_incarnation(&self) -> &[u8] {
+        &self.own.data_incarnation
+    }
+
+    pub fn history(&self) -> Option<History> {
+        self.status.members.applied().history_of(self.own.member_id)
+    }
+
     pub fn own_id(&self) -> u64 {
         self.own.member_id
     }
@@ -222,6 +231,14 @@ impl Peers {
         };
         let response = self.client(peer_id, Purpose::Request)?.digests(request).await?;
         Ok(response.into_inner().digests)
+    }
+
+    /// Succeeds if a peer responds in time and accepts this member.
+    pub async fn ping(&self, peer_id: u64, limit: Duration) -> Result<(), PeerError> {
+        match tokio::time::timeout(limit, self.digests(peer_id, &[])).await {
+            Ok(response) => response.map(drop),
+            Err(_) => Err(PeerError::TimedOut(limit)),
+        }
     }
 
     /// Asks a peer what its binary supports. `None` if that binary is too old to know the request.
@@ -381,7 +398,13 @@ impl Peers {
     }
 
     pub fn identity(&self, to_member_id: u64) -> pb::Identity {
+        let membership = self.status.members.latest();
+        let receiver = membership.get_node(&to_member_id).map(Member::attributes);
         pb::Identity {
+            history: self.history(),
+            expected_incarnation: receiver
+                .map(|it| it.data_incarnation.clone())
+                .unwrap_or_default(),
             cluster_id: self.own.cluster_id,
             from_member_id: self.own.member_id,
             to_member_id,

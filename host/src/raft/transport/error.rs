@@ -59,6 +59,11 @@ impl PeerError {
         }
     }
 
+    /// Whether the peer has another history. `peer_service` uses this code for nothing else.
+    pub fn is_foreign_history(&self) -> bool {
+        matches!(self, Self::Status(status) if status.code() == tonic::Code::Aborted)
+    }
+
     /// Whether the peer rejected a snapshot for lack of disk space.
     pub fn is_out_of_space(&self) -> bool {
         matches!(self, Self::Status(status) if status.code() == tonic::Code::ResourceExhausted)

@@ -29,6 +29,9 @@ pub struct Manifest {
     /// The last applied log entry, and its replicated time.
     pub index: u64,
     pub time_ms: u64,
+    /// The ID of the cluster's history, in hexadecimal. Empty if it has none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub history: String,
     /// Ordered by ID.
     pub tables: Vec<TableRecord>,
     /// The remaining fields are a summary for operators. Restore uses the rows.

@@ -49,7 +49,7 @@ impl FileHeader {
             return Err("the checksum of its header is wrong");
         }
         if version_and_sectors as u32 != VERSION {
-            return Err("it has an unsupported version");
+            return Err(crate::error::UNSUPPORTED_VERSION);
         }
         match (version_and_sectors >> 32) * SECTOR_BYTES {
             0 => Err("its segment size is zero"),

@@ -11,6 +11,7 @@ use instar_config::{Environment, InitialCluster, InitialMember};
 use prost::Message;
 use proto::instar::log as pb;
 
+use super::RestorePoint;
 use crate::applied_state::AppliedId;
 use crate::log::LogBatch;
 
@@ -22,11 +23,12 @@ pub struct InitialLog {
     pub log: LogBatch,
 }
 
-/// Returns the same log for every member of a cluster. The first new entry follows `index`.
+/// Returns the same log for every member of a cluster. The first new entry follows the point.
 ///
 /// The membership is valid because `InitialCluster::parse` rejects an empty cluster and duplicate
 /// IDs, and every member is a voter.
-pub fn initial_log(cluster: &InitialCluster, index: u64) -> InitialLog {
+pub fn initial_log(cluster: &InitialCluster, point: RestorePoint) -> InitialLog {
+    let index = point.index;
     let members: BTreeMap<_, _> = cluster.members.iter().map(|it| (it.id, record(it))).collect();
     let voters = pb::membership::Voters { member_ids: members.keys().copied().collect() };
     let members = members.into_values().collect();
@@ -36,6 +38,7 @@ pub fn initial_log(cluster: &InitialCluster, index: u64) -> InitialLog {
         log_id: Some(log_id),
         membership: Some(pb::Membership { configs: vec![voters], members }),
         removed_member_ids: Vec::new(),
+        history: history(point),
     };
     let encoded_id = Bytes::from(log_id.encode_to_vec());
     InitialLog {
@@ -47,6 +50,16 @@ pub fn initial_log(cluster: &InitialCluster, index: u64) -> InitialLog {
             ..LogBatch::default()
         },
     }
+}
+
+/// The new history, whose ID the first leader chooses. A backup without one may be for an earlier
+/// release, which would drop the record.
+fn history(point: RestorePoint) -> Option<pb::History> {
+    if point.history_id == 0 {
+        return None;
+    }
+    let origin = pb::history::Origin::Restored.into();
+    Some(pb::History { id: 0, origin, ancestor_id: point.history_id, revision: point.revision })
 }
 
 fn record(member: &InitialMember) -> pb::Member {

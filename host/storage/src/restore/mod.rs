@@ -22,13 +22,23 @@ pub struct NewMember<'a> {
     pub member_id: u64,
 }
 
+/// Where a restored cluster continues from.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RestorePoint {
+    /// The log index and the replicated time.
+    pub index: u64,
+    pub time_ms: u64,
+    /// The history that the backup is from, or 0, and its revision.
+    pub history_id: u64,
+    pub revision: u64,
+}
+
 /// The source of the rows. It writes them to the builder, and returns the resulting revision.
 pub type Source<'a> =
     &'a mut dyn FnMut(&mut RestoreBuilder) -> Result<u64, Box<dyn std::error::Error + Send + Sync>>;
 
 /// Creates the data directories of members of one cluster, each atomically. The rows must belong to
-/// `tables`, and ascend by table and key. The log and replicated time continue from `index` and
-/// `time_ms`.
+/// `tables`, and ascend by table and key.
 ///
 /// # Errors
 /// The source fails, a directory already has a member, or a write fails.
@@ -36,18 +46,19 @@ pub fn restore(
     cluster: &InitialCluster,
     members: &[NewMember<'_>],
     tables: Vec<TableSpec>,
-    (index, time_ms): (u64, u64),
+    point: RestorePoint,
     source: Source<'_>,
 ) -> Result<(), DataDirError> {
     let Some((first, others)) = members.split_first() else { return Ok(()) };
-    let initial = initial_log::initial_log(cluster, index);
+    let initial = initial_log::initial_log(cluster, point);
     let identity = |member: &NewMember<'_>| Identity {
         cluster_id: cluster.cluster_id,
         member_id: member.member_id,
         incarnation: rand::random(),
     };
     let (applied, membership) = (Some(initial.applied), initial.membership);
-    let applied_state = AppliedState { applied, membership, time_ms, ..AppliedState::default() };
+    let applied_state =
+        AppliedState { applied, membership, time_ms: point.time_ms, ..AppliedState::default() };
     create_data_dir(first.data_dir, &identity(first), (applied_state, tables), |mut builder| {
         let revision = source(&mut builder).map_err(DataDirError::Source)?;
         Ok(builder.finish(revision, &initial.log)?)

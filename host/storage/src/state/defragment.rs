@@ -190,9 +190,9 @@ impl Defragmentation {
         self.commit(view, |transaction, writer| {
             recopy(view, &keys, writer)?;
             if are_recorded {
-                catalog::record(transaction, specs)?
+                catalog::record(transaction, specs)?;
             } else {
-                drop(catalog::create(transaction, specs)?)
+                _ = catalog::create(transaction, specs)?;
             }
             write_applied_state(transaction, view.applied_state())
         })?;

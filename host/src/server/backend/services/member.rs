@@ -71,6 +71,7 @@ impl StatusBackend for NodeBackend {
             db_size_in_use_bytes: view.size().in_use_bytes(),
             state_file_bytes: view.size().file_bytes(),
             alarms: self.alarms(),
+            awaited: self.shared.node.raft.awaited(),
             errors: match self.shared.node.status.service.out_of_service() {
                 None | Some(OutOfService::Corrupt) => {
                     self.shared.node.status.disk.stall().iter().map(ToString::to_string).collect()

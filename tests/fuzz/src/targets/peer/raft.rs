@@ -167,6 +167,7 @@ pub fn snapshots() -> Vec<Vec<u8>> {
         log_id: log_id(7),
         membership: Some(membership()),
         removed_member_ids: vec![4],
+        history: Some(log::History { id: 5, ..Default::default() }),
     };
     vec![join(&[(0, &header.encode_to_vec()), (20, &stored.encode_to_vec())])]
 }

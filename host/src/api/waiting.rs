@@ -1,0 +1,75 @@
+//! Serves the client ports of a member that has no data yet and waits to join (`--auto-join`).
+//!
+//! It says why it waits, over HTTP/1 only. As with any starting member, a gRPC client gets no
+//! connection, and so uses another member without a failed call.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+
+use http::{Request, StatusCode};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use instar_config::{HttpConfig, limits, logging};
+use instar_net::tls::Acceptor;
+use tokio::sync::watch;
+
+use super::connection::secure;
+use super::http::cors::check_host;
+use super::http::response::{HttpResponse, TEXT, error, reply};
+use super::net::listener::{Listeners, Port, Protocols};
+use super::net::socket::Detached;
+use super::workers::serve_each;
+
+struct Waiting {
+    acceptor: Option<Arc<Acceptor>>,
+    http: HttpConfig,
+    awaited: watch::Receiver<String>,
+}
+
+/// Serves until the runtime stops. Must be called on the runtime.
+///
+/// # Errors
+/// A listener cannot be registered.
+pub fn serve_waiting(
+    listeners: Listeners,
+    http: HttpConfig,
+    awaited: watch::Receiver<String>,
+) -> io::Result<()> {
+    let waiting = Arc::new(Waiting { acceptor: listeners.acceptor(), http, awaited });
+    serve_each(listeners, move |stream, port| waiting.clone().serve(stream, port))
+}
+
+impl Waiting {
+    async fn serve(self: Arc<Self>, stream: Detached, port: Port) {
+        let Ok(stream) = stream.attach() else { return };
+        let Some(stream) = secure(self.acceptor.as_ref(), stream, port.transport).await else {
+            return;
+        };
+        let checks_host = !stream.is_secured() && port.protocols != Protocols::MetricsOnly;
+        let service = hyper::service::service_fn(|request: Request<Incoming>| {
+            let rejection =
+                if checks_host { check_host(&self.http, request.headers()) } else { None };
+            let response = rejection.unwrap_or_else(|| self.respond(request.uri().path()));
+            std::future::ready(Ok::<_, Infallible>(response))
+        });
+        let mut builder = http1::Builder::new();
+        builder.timer(TokioTimer::new()).header_read_timeout(limits::FIRST_BYTES_TIMEOUT);
+        if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
+            logging::debug!(%error, "a connection to the waiting member failed");
+        }
+    }
+
+    fn respond(&self, path: &str) -> HttpResponse {
+        let awaited = self.awaited.borrow().clone();
+        let body = match path {
+            // A restart would not help.
+            _ if path.starts_with("/livez") => return reply(StatusCode::OK, TEXT, "ok\n"),
+            _ if path.starts_with("/readyz") => format!("[-]linearizable_read failed: {awaited}\n"),
+            "/health" => serde_json::json!({ "health": "false", "reason": awaited }).to_string(),
+            _ => awaited,
+        };
+        error(StatusCode::SERVICE_UNAVAILABLE, &body)
+    }
+}

@@ -1,0 +1,298 @@
+//! The side of the member that has no usable data: it asks the initial members until their responses
+//! decide what it does, and meanwhile responds to them.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::routing::any;
+use futures_util::{Stream, StreamExt, stream};
+use instar_config::{ARCHITECTURE, AutoJoin, Environment, InitialCluster, Url, limits};
+use instar_env::Bug;
+use proto::instar::log::Member;
+use proto::instar::peer as pb;
+use proto::instar::peer::auto_join_client::AutoJoinClient;
+use proto::instar::peer::auto_join_server::{self, AutoJoinServer};
+use proto::instar::peer::join_response::Outcome;
+use tonic::service::Routes;
+use tonic::{Request, Response, Status};
+
+use crate::raft::join::Joined;
+use crate::raft::peer_service::{PeerListener, serve_routes};
+use crate::raft::quorum_watch::QUORUM_ADVICE;
+use crate::raft::transport::connector::PeerConnector;
+use crate::raft::transport::error::PeerError;
+
+/// The pause between two requests to one member.
+const ASK_INTERVAL: Duration = Duration::from_millis(100);
+/// The leader may need four election timeouts to confirm its quorum and to miss the old member.
+const ASK_ELECTION_TIMEOUTS: u32 = 6;
+const FOUNDING_ADVICE: &str = "A new cluster is founded only when all initial members answer and \
+    none has data. Start the missing members. If they are lost for good, restore a backup with \
+    `instarctl snapshot restore`, or take them out of --initial-cluster to start without data";
+
+/// What the data directory says about the member's past.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Past {
+    /// It is empty.
+    Unknown,
+    /// It has only files that were set aside. Their cluster must not be founded again.
+    SetAside,
+    /// It has a member's unusable files. An operator may have removed that member.
+    Member,
+}
+
+pub struct Applicant<'a> {
+    pub settings: &'a AutoJoin,
+    /// `--initial-cluster`, with this member.
+    pub cluster: &'a InitialCluster,
+    pub name: &'a str,
+    pub peer_urls: Vec<String>,
+    /// That of the data directory that it will create.
+    pub incarnation: [u8; 16],
+    pub past: Past,
+    pub election_timeout: Duration,
+    pub connector: &'a Arc<PeerConnector>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Decision {
+    /// No initial member has data, so they found the cluster.
+    Found,
+    Joined(Joined),
+    Refused(Refused),
+}
+
+/// Why a former member may not return.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Refused {
+    #[error(
+        "the member has been permanently removed from the cluster; to add it again, start it with an \
+         empty data directory"
+    )]
+    NotAMember,
+    #[error(
+        "member {0:x} has this member's name and still answers; stop one of them, or change --name"
+    )]
+    StillAnswers(u64),
+}
+
+/// The latest response of each other initial member, or why it gave none.
+type Responses<'a> = BTreeMap<&'a str, Result<pb::JoinResponse, String>>;
+
+impl Applicant<'_> {
+    /// Serves the peer ports until the runtime stops, and returns once there is a decision. Until
+    /// then, passes `report` whom this member waits for.
+    ///
+    /// # Errors
+    /// A listener cannot be registered.
+    pub async fn run(
+        &self,
+        listeners: Vec<PeerListener>,
+        mut report: impl FnMut(String),
+    ) -> io::Result<Decision> {
+        self.serve(listeners)?;
+        let others = self.cluster.members.iter().filter(|member| member.name != self.name);
+        let unasked = |name| (name, Err("no response yet".to_owned()));
+        let mut responses: Responses<'_> = others.clone().map(|it| unasked(&*it.name)).collect();
+        let mut updates = stream::select_all(others.map(|member| {
+            Box::pin(self.keep_asking(&member.peer_urls).map(|response| (&*member.name, response)))
+        }));
+        loop {
+            match decide(&responses, self.past, self.cluster.cluster_id) {
+                Ok(decision) => return Ok(decision),
+                Err(awaited) => report(awaited),
+            }
+            // The stream ends only if there is no other member, and then nothing can change.
+            let Some((name, response)) = updates.next().await else {
+                return std::future::pending().await;
+            };
+            responses.insert(name, response);
+        }
+    }
+
+    fn serve(&self, listeners: Vec<PeerListener>) -> io::Result<()> {
+        let outcome = if self.past == Past::Unknown { Outcome::NoData } else { Outcome::NoLeader };
+        let waiting = Waiting(pb::JoinResponse {
+            outcome: outcome.into(),
+            cluster_id: self.cluster.cluster_id,
+            reason: "its data directory is unusable".to_owned(),
+            ..pb::JoinResponse::default()
+        });
+        // Peers would take a missing route for an older version, which counts as a response.
+        let not_a_member = || async {
+            Status::unavailable("it has no usable data, and waits to join")
+                .into_http::<axum::body::Body>()
+        };
+        let routes = Routes::new(AutoJoinServer::new(waiting)).into_axum_router();
+        let routes = routes.route("/instar.peer.Peer/{method}", any(not_a_member));
+        serve_routes(routes.into(), listeners, |reason| {
+            tracing::error!(reason, "cannot serve peers")
+        })
+    }
+
+    fn keep_asking(&self, urls: &[Url]) -> impl Stream<Item = Result<pb::JoinResponse, String>> {
+        stream::unfold(Duration::ZERO, move |pause| async move {
+            tokio::time::sleep(pause).await;
+            Some((self.ask_or_follow(urls).await, ASK_INTERVAL))
+        })
+    }
+
+    /// Asks a member, and then the leader if it names one.
+    async fn ask_or_follow(&self, urls: &[Url]) -> Result<pb::JoinResponse, String> {
+        let response = self.ask(urls.to_vec()).await.map_err(|error| error.to_string())?;
+        if response.outcome() != Outcome::AskLeader {
+            return Ok(response);
+        }
+        let urls = response.leader_urls.iter().filter_map(|url| Url::parse(url).ok());
+        let reason = match self.ask(urls.collect()).await {
+            // Only the member that was asked first can say whether it has data.
+            Ok(response) if !matches!(response.outcome(), Outcome::NoData | Outcome::AskLeader) => {
+                return Ok(response);
+            }
+            Ok(_) => "the leader has changed".to_owned(),
+            Err(error) => format!("the leader does not answer ({error})"),
+        };
+        Ok(pb::JoinResponse { outcome: Outcome::NotNow.into(), reason, ..response })
+    }
+
+    async fn ask(&self, urls: Vec<Url>) -> Result<pb::JoinResponse, PeerError> {
+        let member = Member {
+            name: self.name.to_owned(),
+            peer_urls: self.peer_urls.clone(),
+            data_incarnation: self.incarnation.to_vec().into(),
+            environments: Environment::supported_names(),
+            ..Member::default()
+        };
+        let request = pb::JoinRequest {
+            member: Some(member),
+            architecture: ARCHITECTURE.to_owned(),
+            token: self.settings.token.clone(),
+            only_replaces: self.past == Past::Member,
+        };
+        let connect_timeout = self.election_timeout * 2;
+        let channel = self.connector.channel(urls, |it| it.connect_timeout(connect_timeout));
+        let mut client =
+            AutoJoinClient::new(channel).max_decoding_message_size(limits::PEER_MESSAGE_BYTES);
+        let limit = self.election_timeout * ASK_ELECTION_TIMEOUTS + limits::SLOW_PEER_ALLOWANCE;
+        match tokio::time::timeout(limit, client.join(request)).await {
+            Ok(response) => Ok(response?.into_inner()),
+            Err(_) => Err(PeerError::TimedOut(limit)),
+        }
+    }
+}
+
+/// Returns the decision, or else whom the member waits for and what the operator can do.
+fn decide(responses: &Responses<'_>, past: Past, cluster_id: u64) -> Result<Decision, String> {
+    let mut awaited = Vec::new();
+    let mut from_leader = None;
+    let mut has_data = past != Past::Unknown;
+    for (name, response) in responses {
+        let response = match response {
+            Ok(response) => response,
+            Err(_) if Bug::FoundedWithoutAllMembers.is_planted() => continue,
+            Err(error) => {
+                awaited.push(format!("{name} does not answer ({error})"));
+                continue;
+            }
+        };
+        let pb::JoinResponse { member_id, reason, .. } = response.clone();
+        match response.outcome() {
+            Outcome::Joined => {
+                let pb::JoinResponse { cluster_id, first_machine, .. } = response.clone();
+                return Ok(Decision::Joined(Joined { cluster_id, member_id, first_machine }));
+            }
+            Outcome::NotAMember => return Ok(Decision::Refused(Refused::NotAMember)),
+            Outcome::StillAnswers if past == Past::Member => {
+                return Ok(Decision::Refused(Refused::StillAnswers(member_id)));
+            }
+            // Its predecessor may be about to stop.
+            Outcome::StillAnswers => {
+                from_leader = Some(Refused::StillAnswers(member_id).to_string())
+            }
+            Outcome::NotNow | Outcome::AskLeader => from_leader = Some(reason),
+            Outcome::NoData if response.cluster_id == cluster_id => {}
+            Outcome::NoData => awaited.push(format!(
+                "{name} has no data, and another --initial-cluster or --initial-cluster-token"
+            )),
+            Outcome::NoLeader => {
+                has_data = true;
+                let reason = if reason.is_empty() { "it has data" } else { &reason };
+                awaited.push(format!("{name} has no leader ({reason})"));
+            }
+        }
+    }
+    if let Some(reason) = from_leader {
+        return Err(format!("waiting to join: {reason}"));
+    }
+    match (has_data, awaited.join(", ")) {
+        (false, awaited) if awaited.is_empty() => Ok(Decision::Found),
+        (false, awaited) => {
+            Err(format!("waiting for the initial members: {awaited}. {FOUNDING_ADVICE}"))
+        }
+        (true, awaited) if awaited.is_empty() => {
+            Err("waiting to join: no other initial member has \
+            data. Restore a backup with `instarctl snapshot restore`, or empty this member's data \
+            directory to start without data"
+                .to_owned())
+        }
+        (true, awaited) => {
+            Err(format!("no quorum: waiting to join, but {awaited}. {QUORUM_ADVICE}"))
+        }
+    }
+}
+
+/// Gives every other applicant the same response.
+struct Waiting(pb::JoinResponse);
+
+#[tonic::async_trait]
+impl auto_join_server::AutoJoin for Waiting {
+    async fn join(
+        &self,
+        _: Request<pb::JoinRequest>,
+    ) -> Result<Response<pb::JoinResponse>, Status> {
+        Ok(Response::new(self.0.clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CLUSTER: u64 = 7;
+
+    fn decided(past: Past, outcomes: [Option<Outcome>; 2]) -> Result<Decision, String> {
+        let response = |outcome: Option<Outcome>| {
+            let outcome = outcome.ok_or("refused")?.into();
+            Ok(pb::JoinResponse { outcome, cluster_id: CLUSTER, ..Default::default() })
+        };
+        decide(&["b", "c"].into_iter().zip(outcomes.map(response)).collect(), past, CLUSTER)
+    }
+
+    #[test]
+    fn cluster_is_founded_only_if_all_answer_and_none_has_had_data() {
+        let empty = Some(Outcome::NoData);
+        assert_eq!(decided(Past::Unknown, [empty, empty]), Ok(Decision::Found));
+        for (past, other, expected) in [
+            (Past::Unknown, None, "c does not answer (refused). A new cluster"),
+            (Past::Unknown, Some(Outcome::NoLeader), "--force-new-cluster"),
+            (Past::Unknown, Some(Outcome::NotNow), "waiting to join"),
+            (Past::SetAside, empty, "no other initial member has data"),
+            (Past::Member, empty, "no other initial member has data"),
+        ] {
+            let awaited = decided(past, [empty, other]).unwrap_err();
+            assert!(awaited.contains(expected), "{awaited}");
+        }
+        let other = pb::JoinResponse { outcome: Outcome::NoData.into(), ..Default::default() };
+        let awaited = decide(&[("b", Ok(other))].into(), Past::Unknown, CLUSTER).unwrap_err();
+        assert!(awaited.contains("another --initial-cluster"), "{awaited}");
+    }
+
+    #[test]
+    fn only_a_former_member_gives_up_when_its_name_is_taken() {
+        let taken = [None, Some(Outcome::StillAnswers)];
+        assert_eq!(decided(Past::Member, taken), Ok(Decision::Refused(Refused::StillAnswers(0))));
+        assert!(decided(Past::Unknown, taken).unwrap_err().contains("still answers"));
+    }
+}

@@ -1,0 +1,127 @@
+//! Clusters and members that have the same IDs, but not the same data.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use proto::instar::peer::peer_client::PeerClient;
+use proto::instar::peer::{Identity, VoteRequest};
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{Member, READY_TIMEOUT};
+use tests::ctl::{Ctl, text};
+use tests::wait::until;
+use tests::{needs_etcd, needs_instar};
+
+use super::{must_fail_with, spec, wait_unready, wipe};
+use crate::upgrades::version::applied_state_on_disk;
+
+const HAS_HISTORY: &str = "the cluster has history ";
+
+async fn put_when_possible(member: &Member, key: &str, value: &str) -> Result<()> {
+    let client = member.client();
+    member.retry_until_ok(async || client.put(key, value).await).await.map(drop)
+}
+
+/// Only the first member still has the write. The empty one starts while no peer can tell it so.
+pub async fn empty_member_does_not_vote(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let [keeper, behind, wiped] = [0, 1, 2];
+    let mut cluster = spec(&ctx, 3).start().await?;
+    cluster.wait_equal().await?;
+    let identity = Identity {
+        cluster_id: cluster.client(0).status().await?.header.unwrap_or_default().cluster_id,
+        from_member_id: cluster.id(0, behind).await?,
+        to_member_id: cluster.id(0, wiped).await?,
+        expected_incarnation: "that of the lost disk".into(),
+        ..Identity::default()
+    };
+    cluster.members[behind].terminate().await?;
+    put_when_possible(&cluster.members[keeper], "acknowledged", "yes").await?;
+    cluster.members[keeper].kill();
+    wipe(&mut cluster.members[wiped])?;
+    cluster.members[wiped].spawn()?;
+    // The real candidate's request would race with the empty member's own, which ends that member.
+    wait_unready(&cluster.members[wiped], &["no quorum"]).await?;
+    let mut peer = PeerClient::connect(cluster.members[wiped].peer_url()).await?;
+    let vote = peer.vote(VoteRequest { identity: Some(identity), ..VoteRequest::default() }).await;
+    let refusal = vote.err().map(|status| status.message().to_owned()).unwrap_or_default();
+    ensure!(refusal.contains("no longer has the data directory"), "{refusal:?}");
+
+    cluster.members[behind].spawn()?;
+    must_fail_with(&mut cluster.members[wiped], "lost its data").await?;
+    cluster.members[keeper].spawn()?;
+    cluster.members[behind].wait_ready().await?;
+    ensure!(cluster.client(behind).get("acknowledged").await?.count == 1, "the write is lost");
+    Ok(Verdict::Passed)
+}
+
+pub async fn replica_of_a_restored_cluster_stops(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let mut cluster = spec(&ctx, 1).start().await?;
+    let at = cluster.add_replica(0, "").await?;
+    let mut replica = cluster.members.remove(at);
+    replica.start().await?;
+    replica.wait_logged(HAS_HISTORY).await?;
+    let (ctl, backup) = (Ctl::instarctl()?, ctx.directory.join("backup.db"));
+    ctl.of(&cluster.members[0]).save(&backup).await?;
+    let abandoned = replica.client().put("owner", "abandoned").await?.header.unwrap_or_default();
+
+    wipe(&mut cluster.members[0])?;
+    ctl.restore(&cluster, &backup, &[]).await?;
+    cluster.start_all().await?;
+    let read = tests::client::within(READY_TIMEOUT, replica.client().get("owner")).await;
+    ensure!(read.is_err(), "the replica served a linearizable read: {read:?}");
+    must_fail_with(&mut replica, "(restored from history ").await?;
+    let kept = applied_state_on_disk(&replica).await?.revision;
+    ensure!(i64::try_from(kept)? == abandoned.revision, "the replica's data has changed");
+    cluster.client(0).put("owner", "new").await?;
+    Ok(Verdict::Passed)
+}
+
+/// The forced member has the ID, the URL and the data incarnation that the others know.
+pub async fn forced_cluster_and_its_ancestor_stay_apart(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let mut cluster = spec(&ctx, 3).start().await?;
+    cluster.members[0].wait_logged(HAS_HISTORY).await?;
+    let forced = &mut cluster.members[0];
+    forced.terminate().await?;
+    forced.flags.push("--force-new-cluster".to_owned());
+    forced.start().await?;
+    forced.client().put("owner", "forced").await?;
+    forced.wait_logged("ignoring a member of another history").await?;
+    put_when_possible(&cluster.members[1], "owner", "ancestor").await?;
+
+    // It replays the ancestor's entries first.
+    let joined = cluster.grow(0, false).await?;
+    ensure!(cluster.client(joined).get("owner").await?.kvs[0].value == "forced");
+    let reads_its_own =
+        async || Ok(cluster.client(2).get("owner").await?.kvs[0].value == "ancestor");
+    until("the ancestor still serves", reads_its_own).await?;
+
+    cluster.members[2].kill();
+    wait_unready(&cluster.members[1], &["by --force-new-cluster", "data is unchanged"]).await?;
+    Ok(Verdict::Passed)
+}
+
+pub async fn placeholder_of_etcds_database_is_no_backup(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    needs_etcd!();
+    let mut cluster = spec(&ctx, 1).start().await?;
+    let member = &mut cluster.members[0];
+    member.terminate().await?;
+    let placeholder = member.data_directory.join("member/snap/db");
+    let before = fs::read(&placeholder)?;
+    let restored = ctx.directory.join("restored");
+    let restore = ["snapshot", "restore", &text(&placeholder), "--skip-hash-check"];
+    for tool in [Ctl::etcdutl()?, Ctl::instarctl()?] {
+        let output = tool.flags(&restore).run(&["--data-dir", &text(&restored)]).await?;
+        ensure!(!output.succeeded(), "the placeholder was restored");
+        if restored.exists() {
+            fs::remove_dir_all(&restored)?;
+        }
+    }
+    // A directory that an earlier release wrote gets it too.
+    fs::remove_dir_all(member.data_directory.join("member/snap"))?;
+    member.start().await?;
+    ensure!(fs::read(&placeholder)? == before);
+    Ok(Verdict::Passed)
+}
