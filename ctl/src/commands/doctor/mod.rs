@@ -92,13 +92,19 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             let status = rpc!(client, Read, maintenance.status(pb::StatusRequest {}))?;
             Ok::<_, Failure>((client, status, members.members))
         };
-        match request.await {
+        let response = if check_waiting(&settings, address, &mut report).await? {
+            // It serves gRPC only if it has been ready before.
+            match tokio::time::timeout(PROBE_TIMEOUT, request).await {
+                Ok(Ok(response)) => Ok(response),
+                Ok(Err(_)) | Err(_) => continue,
+            }
+        } else {
+            request.await
+        };
+        match response {
             Ok((client, status, members)) => {
                 endpoints.push((address.as_str(), status.clone()));
                 report.add_all(instar_doctor::status(address, &status))?;
-                if status.leader == 0 {
-                    check_waiting(&settings, address, &mut report).await?;
-                }
                 check_clock(address, &mut report).await?;
                 check_disk_space(address, status.db_size, &mut report).await?;
                 if zones.is_none() {
@@ -110,7 +116,6 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
                 }
                 statuses.push((status, members));
             }
-            Err(_) if check_waiting(&settings, address, &mut report).await? => {}
             Err(why) => match take_over::explain_failure(servers, address).await {
                 Some(finding) => report.add(finding)?,
                 None => check_unreachable(address, &why, &mut report).await?,

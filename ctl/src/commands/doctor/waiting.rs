@@ -1,4 +1,4 @@
-//! Asks a member that has no leader, or serves no gRPC yet, whom it waits for.
+//! Asks a member whom it waits for, over HTTP/1, which it serves before it serves gRPC.
 
 use instar_net::discovery::Tls;
 
