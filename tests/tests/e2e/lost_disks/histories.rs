@@ -41,7 +41,8 @@ pub async fn empty_member_does_not_vote(ctx: TestContext) -> Result<Verdict> {
     cluster.members[wiped].spawn()?;
     // The real candidate's request would race with the empty member's own, which ends that member.
     wait_unready(&cluster.members[wiped], &["no quorum"]).await?;
-    let mut peer = PeerClient::connect(cluster.members[wiped].peer_url()).await?;
+    let endpoint = tonic::transport::Endpoint::from_shared(cluster.members[wiped].peer_url())?;
+    let mut peer = PeerClient::new(endpoint.connect().await?);
     let vote = peer.vote(VoteRequest { identity: Some(identity), ..VoteRequest::default() }).await;
     let refusal = vote.err().map(|status| status.message().to_owned()).unwrap_or_default();
     ensure!(refusal.contains("no longer has the data directory"), "{refusal:?}");
