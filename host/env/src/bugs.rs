@@ -27,6 +27,10 @@ listed_enum! {
         FoundedWithoutAllMembers,
         /// With `--auto-join`, the leader replaces a member that still answers.
         LiveMemberReplaced,
+        /// With `--auto-join`, a replica that has lost its data returns as a voter.
+        ReplicaReturnsAsVoter,
+        /// A replica serves a linearizable read without asking the leader.
+        ReplicaReadsLocally,
         /// A new leader does not finish the membership change of its predecessor.
         JointConfigurationKept,
         /// A forwarded proposal is sent again although the leader may have accepted it.
@@ -47,6 +51,16 @@ listed_enum! {
         LeaderTasksNotResumed,
         /// A proposal fires a module's timer even if it is not due.
         TimerFiresEarly,
+        /// A call through a mount is applied again although its request ID is known.
+        RequestIdIgnored,
+        /// A call that waits is not woken when its key changes.
+        WaitingCallNotWoken,
+        /// A request that has waited in the scheduler never frees its slot.
+        WaitedSlotKept,
+        /// A response that has been sent still counts against the scheduler's memory budget.
+        ResponseMemoryKept,
+        /// A segment counts as archived although its upload has failed.
+        FailedUploadCounted,
         /// Leases keep expiring while there is no quorum.
         LeasesExpireInOutage,
         /// A new leader starts no timers for the existing leases.

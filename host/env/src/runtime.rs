@@ -50,7 +50,8 @@ impl Runtime {
         }
     }
 
-    /// Drops the tasks of the member's last runtime, and waits for blocking work up to `timeout`.
+    /// Drops the tasks of a member that has no other runtime, and waits for blocking work up to
+    /// `timeout`.
     pub fn shutdown_last(self, timeout: Duration) {
         if let Some(runtime) = self.0 {
             runtime.shutdown_timeout(timeout);

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use instar_config::{ARCHITECTURE, Environment, PRODUCT_VERSION, limits, logging};
+use instar_env::simulator;
 use instar_storage::{LogState, Views};
 use proto::instar::log::Slots;
 use proto::instar::log::host_command::Kind;
@@ -169,7 +170,9 @@ impl Upgrade {
 
     async fn propose_due(self: &Arc<Self>, slots: &Slots, handle: &Handle, is_founder: bool) {
         let is_older = |member: &UpgradeMember| member.reachable && !has_newest(member);
-        let is_new = is_founder && !self.survey().await.iter().any(is_older);
+        // A simulation has no older binary, and still needs an upgrade to finalise.
+        let stays_old = simulator::limit("OLDEST_ENVIRONMENT", 0_u8) != 0;
+        let is_new = is_founder && !stays_old && !self.survey().await.iter().any(is_older);
         let membership = self.peers.status().members.applied();
         let Some(settle) = environment::due(slots, &membership.stored, is_new) else { return };
         if let Err(error) = handle.propose_for_host(Kind::Settle(settle)).await {

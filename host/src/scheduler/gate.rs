@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use instar_env::Bug;
 use tokio::sync::oneshot;
 
 use super::client::{Client, ClientId};
@@ -183,6 +184,7 @@ impl Slot {
 impl Drop for Slot {
     fn drop(&mut self) {
         match &self.place {
+            Some(_) if Bug::WaitedSlotKept.is_planted() && self.queue_time.is_some() => {}
             Some(Place { gate, size, is_scheduled: true }) => {
                 gate.change(|queue| queue.finish(&self.client.id, *size, self.cost));
             }
@@ -217,6 +219,8 @@ impl Memory {
 
 impl Drop for Memory {
     fn drop(&mut self) {
-        self.set(0);
+        if !Bug::ResponseMemoryKept.is_planted() {
+            self.set(0);
+        }
     }
 }

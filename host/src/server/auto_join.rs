@@ -165,8 +165,8 @@ impl Joining<'_> {
                 () = stop_signal => Ok(None),
             }
         });
-        // Do not wait for a pending DNS lookup.
-        runtime.shutdown_background();
+        // Its tasks must give up the ports. Do not wait for a pending DNS lookup.
+        runtime.shutdown_last(Duration::ZERO);
         Ok(decision?)
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use futures_util::future::try_join_all;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use tokio::task::spawn_local;
@@ -42,6 +43,29 @@ pub async fn inject(mut actor: Actor) -> Result<()> {
         end(&mut actor, fault, host);
     }
     Ok(())
+}
+
+/// Injects faults again, for `duration`. Returns when both they and `work` have ended.
+pub async fn during<T>(
+    mut actor: Actor,
+    duration: Duration,
+    work: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    world().trace.note(format_args!("the faults begin again"));
+    actor.shared.healed.set(None);
+    let injectors = try_join_all((0..world().plan.injectors).map(|_| inject(actor.fork())));
+    let faults = async {
+        // Without any kind of fault in the plan, the injectors end at once.
+        tokio::select! {
+            biased;
+            Err(error) = injectors => return Err(error),
+            _ = timeout(duration, world().too_many_starts.notified()) => {}
+        }
+        heal();
+        actor.shared.healed.set(Some(actor.now()));
+        Ok(())
+    };
+    Ok(tokio::try_join!(work, faults)?.0)
 }
 
 /// Pauses. Often that ends early when a member begins something, such as installing a snapshot, and
@@ -177,6 +201,16 @@ fn end(actor: &mut Actor, fault: Fault, host: usize) {
             others(host).for_each(|other| network.set_latency(host, other, latency));
         }
         _ => {}
+    }
+}
+
+/// Cuts all links between two groups of hosts, unless the faults have ended.
+pub fn separate(actor: &Actor, some: &[usize], others: &[usize], duration: Duration) {
+    if actor.is_healed() {
+        return;
+    }
+    for &one in some {
+        others.iter().for_each(|other| world().network.cut(one, *other, duration));
     }
 }
 

@@ -1,13 +1,14 @@
 //! Deterministic simulation of Instar clusters. See docs/simulation.md.
 //!
 //! ```text
-//! runner > scenario > faults, recovery > work > world > plan
+//! runner > scenario > operator > faults, recovery > work > world > plan
 //! ```
 //!
 //! The runner starts this program again for each seed, so that no global state of the server or of
 //! a dependency passes from one run to the next.
 
 mod faults;
+mod operator;
 mod plan;
 mod recovery;
 mod runner;

@@ -1,5 +1,5 @@
 //! One run, as the clients' host drives it: the cluster starts, works under faults, recovers, and
-//! is checked.
+//! is checked. A backlog of leases, or an operator's disaster, may follow with faults of its own.
 
 use std::time::Duration;
 
@@ -9,9 +9,11 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
 
+use crate::operator::{self, disaster, repair};
 use crate::plan::Work;
+use crate::work::membership::Deployment;
 use crate::work::{
-    Actor, archive, auth, backups, bursts, heavy, history, leases, machines, maintenance,
+    Actor, archive, auth, backlog, backups, bursts, heavy, history, leases, machines, maintenance,
     membership, modules, watches,
 };
 use crate::world::world;
@@ -19,6 +21,8 @@ use crate::{faults, recovery};
 
 /// Members compare their digests every second, and purge their logs more often.
 const IDLE_TIME: Duration = Duration::from_millis(1_500);
+/// How long faults disturb a backlog of leases. Its leases are due within that time.
+const BACKLOG_FAULTS: Duration = Duration::from_secs(8);
 
 /// Returns how long the cluster took to serve again after the last fault.
 pub async fn run() -> Result<Duration> {
@@ -39,6 +43,7 @@ pub async fn run() -> Result<Duration> {
     let injectors: Vec<_> =
         (0..plan.injectors).map(|_| spawn(faults::inject(actor.fork()))).collect();
     let heavy_clients = spawn(heavy::run(actor.fork()));
+    let operator = plan.operator.as_ref().map(|it| spawn(operator::run(actor.fork(), it)));
     if timeout(plan.faulty_time, world().too_many_starts.notified()).await.is_ok() {
         world().count("runs shortened after too many restarts", 1);
     }
@@ -49,6 +54,11 @@ pub async fn run() -> Result<Duration> {
 
     let mut deployment = finished(deployment).await?.pop().unwrap_or(initial);
     finished(transfers).await?;
+    if let Some(operator) = operator {
+        operator.await?;
+        // The members may have new IDs, which is no reason to delete them.
+        deployment = Deployment::default();
+    }
     recovery::wait_for_service(actor, &mut deployment, healed).await?;
     let recovered = actor.now();
     actor.shared.recovered.set(Some(recovered));
@@ -69,18 +79,39 @@ pub async fn run() -> Result<Duration> {
         (actor.shared.history.timeline(), actor.shared.history.compacted.get());
     history::check(operations, timeline.clone())?;
     watchers.iter().try_for_each(|it| watches::check(it, &timeline, (compacted, end)))?;
-    sleep(IDLE_TIME).await;
-    recovery::wait_for_service(actor, &mut deployment, actor.now()).await?;
-    recovery::check_states(actor).await?;
-    recovery::check_logs(actor).await?;
-    recovery::check_leader(actor).await?;
+    if plan.has(Work::LeaseBacklog) && world().has_spare_starts() {
+        expire_backlog(actor).await?;
+    }
+    check_idle_cluster(actor, &mut deployment).await?;
     logins.iter().for_each(JoinHandle::abort);
 
     restore(actor, backup, end, &timeline).await?;
     Ok(recovered - healed)
 }
 
+async fn expire_backlog(actor: &mut Actor) -> Result<()> {
+    backlog::build_up(actor).await?;
+    faults::during(actor.fork(), BACKLOG_FAULTS, async { Ok(()) }).await?;
+    backlog::check(actor).await
+}
+
+async fn check_idle_cluster(actor: &mut Actor, deployment: &mut Deployment) -> Result<()> {
+    sleep(IDLE_TIME).await;
+    recovery::wait_for_service(actor, deployment, actor.now()).await?;
+    recovery::check_states(actor).await?;
+    recovery::check_logs(actor).await?;
+    recovery::check_leader(actor).await?;
+    if world().plan.operator.is_some() {
+        repair::check_full_size(actor).await?;
+    }
+    if world().plan.has_auto_join() {
+        repair::start_with_same_name(actor).await?;
+    }
+    Ok(())
+}
+
 /// Replaces the cluster by one from a backup, and by one from the archive, as far as there are any.
+/// An operator's disaster takes the place of that.
 async fn restore(
     actor: &mut Actor,
     backup: Option<Vec<u8>>,
@@ -92,9 +123,17 @@ async fn restore(
         archive::wait_for(actor, end).await?;
         backups.extend(archive::export(actor, end)?);
     }
+    let disaster = world().plan.operator.as_ref().and_then(|operator| operator.disaster);
+    if let Some(disaster) = disaster
+        && world().has_spare_starts()
+    {
+        disaster::run(actor, disaster, backups.pop(), timeline).await?;
+        recovery::wait_for_service(actor, &mut Deployment::default(), actor.now()).await?;
+        return recovery::check_states(actor).await;
+    }
     for backup in backups {
         backups::restore(actor, &backup, timeline).await?;
-        recovery::wait_for_service(actor, &mut Default::default(), actor.now()).await?;
+        recovery::wait_for_service(actor, &mut Deployment::default(), actor.now()).await?;
         recovery::check_states(actor).await?;
     }
     Ok(())
@@ -116,9 +155,8 @@ fn start_others(actor: &mut Actor) -> Vec<JoinHandle<()>> {
 
 async fn start_cluster(actor: &mut Actor) -> Result<()> {
     let plan = &world().plan;
-    let flag = format!("--initial-cluster={}", membership::initial_cluster(0..plan.members));
     for member in &world().members[..plan.members] {
-        member.deploy(vec![flag.clone()]);
+        member.deploy(membership::founding_flags());
         actor.pause(Duration::from_millis(50)).await;
     }
     if plan.has(Work::Auth) {

@@ -10,6 +10,7 @@ use std::ops::ControlFlow;
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
 use instar_config::limits::{MODULE_REQUEST_ID_MS, MODULE_REQUEST_TABLE_BYTES};
+use instar_env::Bug;
 use instar_storage::host_table::HOST_TABLE;
 use instar_storage::{Overlay, StorageError, Tables};
 use prost::Message;
@@ -73,6 +74,7 @@ impl<'a> Request<'a> {
                                each call its own ID";
                 Err(reject(INVALID_ARGUMENT, message).into())
             }
+            _ if Bug::RequestIdIgnored.is_planted() => Ok(None),
             record => Ok(record.map(|record| record.result)),
         }
     }

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use instar_config::limits::{MODULE_EVENTS, MODULE_WAITING_KINDS};
+use instar_env::Bug;
 use instar_storage::host_table::HOST_TABLE;
 use instar_storage::{StorageError, Tables, View, Writes};
 use tokio::sync::{Mutex as Queue, Notify, OwnedMutexGuard};
@@ -149,7 +150,7 @@ impl Waiters {
         outcomes: &[Outcome],
     ) -> Result<(), StorageError> {
         let state = self.state();
-        if state.subscribed.is_empty() {
+        if state.subscribed.is_empty() || Bug::WaitingCallNotWoken.is_planted() {
             return Ok(());
         }
         let mut of_rows = BTreeMap::new();

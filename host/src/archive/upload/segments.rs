@@ -10,7 +10,7 @@ use bytes::Bytes;
 use instar_archive::envelope::write_field;
 use instar_archive::{Chain, Kind, Object};
 use instar_config::limits;
-use instar_env::{RarePath, Runtime, thread};
+use instar_env::{Bug, RarePath, Runtime, thread};
 use prost::Message;
 use proto::instar::log::host_command::Kind as Command;
 use proto::instar::log::{self as pb, entry::Payload};
@@ -319,6 +319,9 @@ impl Segments {
             sink.write_all(&state.digest.to_le_bytes())
         });
         self.backoff = began.elapsed() * BACKOFF_FACTOR;
+        if Bug::FailedUploadCounted.is_planted() {
+            self.advance(&segment);
+        }
         self.uploader.put(&segment, &content?)?;
         self.backoff = Duration::ZERO;
         self.advance(&segment);

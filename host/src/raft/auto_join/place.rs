@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use instar_env::Bug;
 use openraft::ChangeMembers;
 
 use crate::raft::reconfigure::changer::Changes;
@@ -65,6 +66,9 @@ pub fn changes(
     let in_role_of = |id: u64| {
         let MemberAttributes { is_learner, is_replica, .. } =
             *membership.get_node(&id)?.attributes();
+        if is_replica && Bug::ReplicaReturnsAsVoter.is_planted() {
+            return Some(Member::new(joiner.clone()));
+        }
         Some(Member::new(MemberAttributes { is_learner, is_replica, ..joiner.clone() }))
     };
     let add = |member| ChangeMembers::AddNodes(BTreeMap::from([(new_id, member)]));

@@ -29,6 +29,10 @@ pub async fn serve_reads(
             waiting.push(more);
         }
         let round = async {
+            if Bug::ReplicaReadsLocally.is_planted() && leader.peers().status().members.is_replica()
+            {
+                return;
+            }
             let request = |leader_id| leader.peers().read_index(leader_id, log.vote());
             let index = leader.request(|confirmed| confirmed.index, request).await;
             if !Bug::ReadBeforeApply.is_planted() {

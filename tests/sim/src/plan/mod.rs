@@ -4,6 +4,7 @@
 //! a member that keeps crashing never has a long log.
 
 mod fault;
+mod operator;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,6 +16,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 pub use self::fault::Fault;
+pub use self::operator::{Disaster, Loss, Operator};
 
 /// This seed and all later ones are long runs, which reach the server's slow timers and show leaks.
 pub const FIRST_LONG_SEED: u64 = 1_000_000_000;
@@ -61,6 +63,8 @@ pub enum Work {
     Backups,
     Bursts,
     Compaction,
+    /// After the other work.
+    LeaseBacklog,
     Leases,
     Machines,
     Maintenance,
@@ -126,6 +130,7 @@ pub struct Plan {
     pub replicas: usize,
     /// Each host's zone and leader priority. Empty if the members have none.
     pub placements: Vec<(char, u32)>,
+    pub operator: Option<Operator>,
     /// Where compiled components are. It is the same for all seeds.
     pub machine_cache: PathBuf,
 }
@@ -167,11 +172,37 @@ impl Plan {
             archive: None,
             replicas: 0,
             placements: Vec::new(),
+            operator: None,
             machine_cache,
         };
         let plan = if seed < FIRST_LONG_SEED { plan } else { plan.lengthened() };
         let plan = if random.random_bool(0.3) { plan.archived(random) } else { plan };
-        if random.random_bool(0.4) { plan.spread(random) } else { plan }
+        let mut plan = if random.random_bool(0.4) { plan.spread(random) } else { plan };
+        if random.random_bool(0.15) {
+            plan.work.push(Work::LeaseBacklog);
+        }
+        if Operator::is_in(seed) { plan.operated(random) } else { plan }
+    }
+
+    /// Adds an operator, and removes what would take the quorum that it relies on.
+    fn operated(mut self, random: &mut StdRng) -> Self {
+        let operator = Operator::new(random);
+        self.members = self.members.max(3);
+        self.faulty_time = self.faulty_time.max(Duration::from_secs(15));
+        self.faults.retain(|fault| *fault != Fault::StateBitFlip);
+        self.work.retain(|work| *work != Work::Membership);
+        if operator.disaster.is_some() {
+            // The clients share one token, which only one history accepts.
+            self.work.retain(|work| *work != Work::Auth);
+        }
+        self.replicas = one_of(random, &[0, 1, 1]).min(MAX_MEMBERS - self.members);
+        if operator.has_upgrade {
+            self.limits.insert("OLDEST_ENVIRONMENT", 1);
+            // That environment has neither.
+            self.replicas = 0;
+            self.placements.clear();
+        }
+        Self { operator: Some(operator), ..self }
     }
 
     /// Spreads the cluster over zones.
@@ -212,6 +243,10 @@ impl Plan {
         self.work.contains(&work)
     }
 
+    pub fn has_auto_join(&self) -> bool {
+        self.operator.as_ref().is_some_and(|operator| operator.has_auto_join)
+    }
+
     /// The most entries that a log may keep once its member is idle. A restart can add one interval
     /// between snapshots.
     pub fn log_entries(&self) -> u64 {
@@ -244,6 +279,7 @@ impl Plan {
             "--machine-upgrades".to_owned(),
             "--bcrypt-cost=4".to_owned(),
             "--console=off".to_owned(),
+            format!("--auto-join={}", self.has_auto_join()),
         ];
         let placement = self.placements.get(host).into_iter().flat_map(|(zone, priority)| {
             [format!("--zone={zone}"), format!("--leader-priority={priority}")]
@@ -267,6 +303,7 @@ impl std::fmt::Display for Plan {
         writeln!(f, "work     {:?}", self.work)?;
         writeln!(f, "sites    {} replicas, {:?}", self.replicas, self.placements)?;
         self.archive.iter().try_for_each(|archive| writeln!(f, "archive  {archive:?}"))?;
+        self.operator.iter().try_for_each(|operator| writeln!(f, "operator {operator:?}"))?;
         write!(f, "faults   {:?}, {} at once, for {faulty_time:?}", self.faults, self.injectors)
     }
 }

@@ -8,7 +8,7 @@ use instar_env::Bug;
 
 use super::child::Job;
 use super::pool;
-use crate::plan::{Plan, Work};
+use crate::plan::{Disaster, Loss, Plan, Work};
 
 /// The default limit of seeds for one bug.
 const SEEDS: u64 = 2_000;
@@ -44,7 +44,7 @@ fn find(first: &Job, times: u64, seeds: u64) -> Result<BTreeMap<u64, String>> {
     let seeds = first.seed..first.seed.saturating_add(seeds);
     let can_find = |seed: &u64| {
         let plan = Plan::new(*seed, first.cache.clone());
-        first.bug.and_then(needed_work).is_none_or(|work| plan.has(work))
+        first.bug.is_none_or(|bug| can_show(&plan, bug))
     };
     let jobs = seeds.filter(can_find).take_while(|_| count.load(Ordering::Relaxed) < times);
     pool::run(jobs.map(|seed| Job { seed, ..first.clone() }), |job, report| {
@@ -59,13 +59,33 @@ fn find(first: &Job, times: u64, seeds: u64) -> Result<BTreeMap<u64, String>> {
     Ok(found)
 }
 
-/// The work whose checks find a bug. Other seeds count, but are not simulated.
+/// Whether a plan has what it takes to find a bug. Other seeds count, but are not simulated.
+fn can_show(plan: &Plan, bug: Bug) -> bool {
+    use Bug::*;
+    let disaster = plan.operator.as_ref().and_then(|operator| operator.disaster);
+    let has_loss = |loss| plan.operator.as_ref().is_some_and(|it| it.losses.contains(&loss));
+    match bug {
+        LostMemberVotes => !plan.has_auto_join() && has_loss(Loss::WipeNextToLaggingVoter),
+        HistoryIgnored => matches!(disaster, Some(Disaster::ForcedCluster | Disaster::Restore)),
+        FoundedWithoutAllMembers => disaster == Some(Disaster::LostMajority),
+        LiveMemberReplaced => plan.has_auto_join(),
+        ReplicaReturnsAsVoter => plan.has_auto_join() && plan.replicas > 0,
+        ReplicaReadsLocally => plan.replicas > 0,
+        ResponseMemoryKept => plan.limits.contains_key("RESPONSES_SHARE_BYTES"),
+        _ => needed_work(bug).is_none_or(|work| plan.has(work)),
+    }
+}
+
+/// The work whose checks find a bug.
 fn needed_work(bug: Bug) -> Option<Work> {
     use Bug::*;
     match bug {
         DefragmentationLosesWrites => Some(Work::Maintenance),
         JointConfigurationKept => Some(Work::Membership),
-        SnapshotKeepsModules | TimerFiresEarly => Some(Work::Modules),
+        SnapshotKeepsModules | TimerFiresEarly | RequestIdIgnored | WaitingCallNotWoken => {
+            Some(Work::Modules)
+        }
+        FailedUploadCounted => Some(Work::Archive),
         LeaderTasksNotResumed => Some(Work::Compaction),
         LateMachineSwitch => Some(Work::Machines),
         LeasesExpireInOutage | LeasesForgotten => Some(Work::Leases),

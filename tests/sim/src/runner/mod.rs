@@ -15,7 +15,7 @@ use instar_env::Bug;
 
 use self::child::Job;
 use self::totals::Totals;
-use crate::plan::FIRST_LONG_SEED;
+use crate::plan::{FIRST_LONG_SEED, Operator};
 use crate::world::trace::Detail;
 
 /// The seeds that once found a fault.
@@ -45,6 +45,9 @@ pub struct Options {
     /// Choose the first seed among the long runs, whose faults last 10 to 30 simulated minutes
     #[arg(long, conflicts_with_all = ["seed", "from"])]
     long: bool,
+    /// Skip the seeds that have no operator
+    #[arg(long, conflicts_with_all = ["seed", "bugs"])]
+    operator: bool,
     /// Plant this bug in the server
     #[arg(long, value_name = "NAME", value_parser = bug_named)]
     bug: Option<Bug>,
@@ -99,6 +102,7 @@ pub fn run(options: &Options) -> Result<()> {
     let time = seconds.map_or(Duration::MAX, Duration::from_secs);
     println!("running seeds from {from}");
     let seeds = (from..from.saturating_add(options.seeds.unwrap_or(u64::MAX))).map(job);
+    let seeds = seeds.filter(|job| !options.operator || Operator::is_in(job.seed));
     pool::run(seeds.take_while(|_| began.elapsed() < time), |job, report| totals.add(job, report))?;
     totals.finish()
 }

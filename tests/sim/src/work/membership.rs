@@ -21,6 +21,16 @@ pub fn initial_cluster(hosts: impl Iterator<Item = usize>) -> String {
     hosts.map(pair).collect::<Vec<_>>().join(",")
 }
 
+/// The flags with which the first voters found the cluster.
+pub fn founding_flags() -> Vec<String> {
+    vec![format!("--initial-cluster={}", initial_cluster(0..world().plan.members))]
+}
+
+/// The flags of a member that has been added to this `--initial-cluster`.
+pub fn joining_flags(cluster: &str) -> Vec<String> {
+    vec![format!("--initial-cluster={cluster}"), "--initial-cluster-state=existing".to_owned()]
+}
+
 /// The ID of the member that runs on each host, once it has been in a list.
 #[derive(Clone, Default)]
 pub struct Deployment([Option<u64>; MEMBER_HOSTS]);
@@ -44,9 +54,7 @@ impl Deployment {
             }
             // A founder may not have started yet, and must then do so with its own flags.
             if id.is_some() && !world().members[host].is_founder() {
-                let flags = [("cluster", &*cluster), ("cluster-state", "existing")];
-                let flags = flags.map(|(name, value)| format!("--initial-{name}={value}"));
-                world().members[host].deploy(flags.into());
+                world().members[host].deploy(joining_flags(&cluster));
             }
         }
         Ok(members)

@@ -4,6 +4,7 @@
 
 pub mod archive;
 pub mod auth;
+pub mod backlog;
 pub mod backups;
 pub mod bursts;
 mod calls;
@@ -23,14 +24,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 use hyper_util::rt::TokioIo;
+use proto::instar::v1::upgrade_client::UpgradeClient;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 use rand::{Rng, SeedableRng};
-use tests::client::{Client, Token, within};
+use tests::client::{Client, Service, Token, within};
 use tokio::time::sleep;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::plan::one_of;
 use crate::world::{self, CLIENT_PORT, HOST_NAMES, MEMBER_HOSTS, world};
 
 /// The client's timeout for an ordinary request.
@@ -133,6 +136,11 @@ impl Actor {
         Client::from_channel(self.shared.channels[host].clone(), self.shared.token.clone())
     }
 
+    pub fn upgrade_client(&self, host: usize) -> UpgradeClient<Service> {
+        let Shared { channels, token, .. } = &*self.shared;
+        UpgradeClient::new(Service::new(channels[host].clone(), token.clone()))
+    }
+
     pub fn any_client(&mut self) -> Client {
         let host = self.any_host();
         self.client(host)
@@ -157,9 +165,29 @@ impl Actor {
         what: &str,
         request: impl AsyncFn(Client) -> Result<T, Status>,
     ) -> Result<T> {
+        self.retry_with(Self::any_host, what, request).await
+    }
+
+    /// Like `retry`, on the members of these hosts.
+    pub async fn retry_on<T>(
+        &mut self,
+        hosts: &[usize],
+        what: &str,
+        request: impl AsyncFn(Client) -> Result<T, Status>,
+    ) -> Result<T> {
+        self.retry_with(|actor| one_of(&mut actor.random, hosts), what, request).await
+    }
+
+    async fn retry_with<T>(
+        &mut self,
+        choose_host: impl Fn(&mut Self) -> usize,
+        what: &str,
+        request: impl AsyncFn(Client) -> Result<T, Status>,
+    ) -> Result<T> {
         let began = self.now();
         loop {
-            let error = match within(REQUEST_TIMEOUT, request(self.any_client())).await {
+            let host = choose_host(self);
+            let error = match within(REQUEST_TIMEOUT, request(self.client(host))).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };

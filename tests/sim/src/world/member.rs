@@ -1,10 +1,10 @@
 //! A host for a member: its process, and a supervisor that restarts it.
 //!
-//! Checks: a process ends only if it was killed, stopped or removed, if its disk failed, or if it
-//! cannot start yet. Its heap stays within `HEAP_BYTES`.
+//! Checks: a process ends only if it was killed, stopped or removed, if its disk failed, if it
+//! cannot start yet, or if the operator has made its data unusable. Its heap stays within `HEAP_BYTES`.
 
 use std::cell::{Cell, RefCell};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
@@ -15,6 +15,7 @@ use instar_config::{Config, Invocation};
 use tokio::sync::Notify;
 
 use super::disk::MemberDisk;
+use super::messages::FOREIGN_HISTORY;
 use super::threads::Threads;
 use super::{CLIENT_PORT, HOST_NAMES, HOSTS, PEER_PORT, Until, bucket, heap, libc_calls, world};
 
@@ -22,6 +23,8 @@ use super::{CLIENT_PORT, HOST_NAMES, HOSTS, PEER_PORT, Until, bucket, heap, libc
 const HEAP_BYTES: usize = 64 << 20;
 /// How long the supervisor waits before it restarts a process that has ended.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
+/// The same for a member that will only exit again. Each start uses up memory mappings.
+const BACKOFF_DELAY: Duration = Duration::from_secs(2);
 /// A fast clock advances in jumps of this size, which must exceed a tick.
 const CLOCK_JUMP: Duration = Duration::from_millis(12);
 
@@ -31,6 +34,17 @@ pub enum Death {
     Crash,
     /// Unsynced writes may be lost or torn, and peers hear nothing until the host is back.
     PowerLoss,
+}
+
+/// What the operator has done to a member's data, as far as it is a reason to exit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Data {
+    #[default]
+    Own,
+    /// It was wiped, or replaced by an old copy.
+    Lost,
+    /// Its peers have begun another history.
+    LeftBehind,
 }
 
 #[derive(Default)]
@@ -63,6 +77,7 @@ pub struct Member {
     pub may_be_damaged: Cell<bool>,
     /// A bit of the log has been flipped, and no process has corrected it yet.
     pub has_flipped_log_bit: Cell<bool>,
+    pub data: Cell<Data>,
     pub peak_heap_bytes: Cell<usize>,
 }
 
@@ -113,10 +128,34 @@ impl Member {
         self.cluster_flags.replace(Some(cluster_flags));
     }
 
+    /// Kills the member, which stays down until it is deployed again. Returns its flags.
+    pub fn take_down(&self) -> Vec<String> {
+        self.kill(Death::Crash, Duration::ZERO);
+        self.cluster_flags.take().unwrap_or_default()
+    }
+
+    /// Restarts the member with an empty directory and the same flags.
+    pub fn wipe(&self) -> io::Result<()> {
+        let flags = self.take_down();
+        self.retire()?;
+        self.deploy(flags);
+        Ok(())
+    }
+
+    pub fn copy_data_to(&self, copy: &Path) -> io::Result<()> {
+        copy_directory(&self.directory(), copy)
+    }
+
+    /// Like `retire`, but leaves a copy of this directory in place of the data.
+    pub fn replace_data_by(&self, copy: &Path) -> io::Result<()> {
+        self.retire()?;
+        copy_directory(copy, &self.directory())
+    }
+
     /// Kills the member and deletes its data.
     pub fn retire(&self) -> io::Result<()> {
-        self.kill(Death::Crash, Duration::ZERO);
-        self.cluster_flags.take();
+        self.take_down();
+        self.data.set(Data::Own);
         self.may_be_removed.set(false);
         self.may_be_damaged.set(false);
         self.has_flipped_log_bit.set(false);
@@ -262,6 +301,15 @@ impl Member {
         let reason = result.as_ref().map_or_else(ToString::to_string, |()| "success".to_owned());
         world().trace.note(format_args!("{} exits: {reason}", self.name()));
         let is_removal = result.is_ok() && !process.is_stopping.get() || reason.contains("removed");
+        let is_unusable = match self.data.get() {
+            Data::Own => false,
+            // An old copy may be that of a member that was removed since.
+            Data::Lost => is_removal || matches!(result, Err(ServerError::LostData(_))),
+            Data::LeftBehind => reason.contains(FOREIGN_HISTORY),
+        };
+        if is_unusable {
+            return self.kill(Death::Crash, BACKOFF_DELAY);
+        }
         let is_expected = match &result {
             _ if is_removal => self.may_be_removed.get(),
             Ok(()) => true,
@@ -282,4 +330,18 @@ impl Member {
         // Only `retire` ends the wait of a removed member.
         self.kill(Death::Crash, if is_removal { world().plan.faulty_time } else { RESTART_DELAY });
     }
+}
+
+fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let target = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            copy_directory(&entry.path(), &target)?;
+        } else {
+            fs::copy(entry.path(), target)?;
+        }
+    }
+    Ok(())
 }

@@ -20,3 +20,7 @@ pub const TRANSFER: &str = "transferring leadership";
 pub const DAMAGE: &str = "the state is damaged";
 /// The panic with which a member ends if its disk hangs during a shutdown.
 pub const SHUTDOWN_TIMEOUT: &str = "shutdown timed out";
+/// Why a member exits that was left behind in another history.
+pub const FOREIGN_HISTORY: &str = "the cluster has another history";
+/// The leader has given a new member its vote, which the member list does not show.
+pub const NEW_VOTER: &str = "is now a voter";

@@ -32,7 +32,7 @@ use tokio::sync::Notify;
 use self::bucket::Bucket;
 pub use self::bucket::BucketFault;
 pub use self::disk::DataFile;
-pub use self::member::{Death, Member};
+pub use self::member::{Data, Death, Member};
 use self::network::Network;
 pub use self::network::{CLIENT_PORT, PEER_PORT, connect};
 use self::trace::Trace;
@@ -73,6 +73,8 @@ pub struct World {
     pub counts: RefCell<BTreeMap<String, u64>>,
     /// When a member last started, found damage or handed over. Each can follow a fault late.
     pub last_disturbance: Cell<Duration>,
+    /// How often a leader has reported that it has given a member its vote.
+    pub new_voters: Cell<u32>,
     /// Notified when so many processes have started that the faults must end.
     pub too_many_starts: Notify,
     starts: Cell<u32>,
@@ -97,6 +99,7 @@ impl World {
             violation: RefCell::default(),
             reached: RefCell::default(),
             counts: RefCell::default(),
+            new_voters: Cell::default(),
             too_many_starts: Notify::new(),
             starts: Cell::default(),
             bug,
@@ -169,6 +172,11 @@ impl World {
 
     pub fn count(&self, what: &str, times: u64) {
         *self.counts.borrow_mut().entry(what.to_owned()).or_default() += times;
+    }
+
+    /// Whether enough processes may still start for another period of faults.
+    pub fn has_spare_starts(&self) -> bool {
+        self.starts.get() < PROCESS_STARTS * 2 / 3
     }
 
     fn count_start(&self) {

@@ -14,7 +14,9 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::messages::{DAMAGE, LOG_OPENED, SHUTDOWN_TIMEOUT, SYMPTOMS, TRANSFER, TRANSITIONS};
+use super::messages::{
+    DAMAGE, LOG_OPENED, NEW_VOTER, SHUTDOWN_TIMEOUT, SYMPTOMS, TRANSFER, TRANSITIONS,
+};
 use super::{Death, HOST_NAMES, Member, WORLD, libc_calls, world};
 
 /// How much of the timeline is printed.
@@ -133,6 +135,9 @@ impl Subscriber for Logs {
         }
         if let Some(member) = member.filter(|_| line.0.contains(&format!("{LOG_OPENED} member="))) {
             member.has_flipped_log_bit.set(false);
+        }
+        if line.0.contains(NEW_VOTER) {
+            world.new_voters.update(|count| count + 1);
         }
         if line.0.contains(DAMAGE) || line.0.contains(TRANSFER) {
             world.last_disturbance.set(world.now());

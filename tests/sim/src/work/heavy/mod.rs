@@ -48,7 +48,8 @@ pub async fn run(mut actor: Actor) -> Result<Vec<LeaseHistory>> {
     // Half of the seeds have none, because they cost CPU time and hide other faults.
     let share = one_of(&mut actor.random, &[0.0, 0.0, 0.25, 0.5]);
     let mut choose = || actor.random.random_bool(share).then(|| actor.fork());
-    // A leader that may expire only one lease per round cannot keep up with that many.
+    // A leader that may expire only one lease per round cannot keep up with that many, and would
+    // expire other leases late. `backlog` covers that case.
     let expires_many = !world().plan.limits.contains_key("LEASES_PER_EXPIRY");
     let (leases, ..) = tokio::try_join!(
         run_chosen(choose().filter(|_| expires_many), keep_alives::run),

@@ -1,0 +1,58 @@
+//! An operator who loses disks and makes mistakes, while the other faults go on.
+//!
+//! During the ordinary work it does only what leaves the cluster its quorum and its history
+//! (`losses`), so every other check still applies. Afterwards it may cause a `disaster`.
+
+pub mod disaster;
+mod ledger;
+mod losses;
+pub mod repair;
+
+use std::time::Duration;
+
+use anyhow::Result;
+use proto::instar::v1 as pb;
+use rand::Rng;
+
+use crate::plan::{Operator, one_of};
+use crate::work::{Actor, operate};
+use crate::world::{HOST_NAMES, libc_calls, world};
+
+const WEEK_S: i64 = 7 * 24 * 3_600;
+
+/// Returns once the faults have ended, all members are back, and the upgrade is finalised.
+pub async fn run(mut actor: Actor, plan: &Operator) -> Result<()> {
+    let (losing, setting, finalising) = (actor.fork(), actor.fork(), actor.fork());
+    let side_work = async { Ok(tokio::join!(set_clocks(setting, plan), finalise(finalising))) };
+    tokio::try_join!(losses::run(losing, plan), side_work)?;
+    repair::finalise(&mut actor, &repair::voters()).await
+}
+
+/// The clocks stay wrong after the faults have ended.
+async fn set_clocks(mut actor: Actor, plan: &Operator) {
+    while plan.sets_clocks && actor.continues_after(Duration::from_secs(6)).await {
+        let error_s = actor.random.random_range(-8 * WEEK_S..8 * WEEK_S);
+        let error_s = one_of(&mut actor.random, &[error_s, error_s, 0]);
+        let hosts = if actor.random.random() { repair::hosts() } else { vec![actor.any_host()] };
+        for host in hosts {
+            let name = HOST_NAMES[host];
+            world()
+                .trace
+                .note(format_args!("OPERATOR sets the clock of {name} off by {error_s} s"));
+            libc_calls::set_wall_error(host, error_s);
+        }
+        world().count("operator: set clocks", 1);
+    }
+}
+
+/// Tries to finalise the upgrade, also while members are down or being replaced.
+async fn finalise(mut actor: Actor) {
+    while actor.continues_after(Duration::from_secs(8)).await {
+        let host = actor.any_host();
+        let mut client = actor.upgrade_client(host);
+        let request = client.finalise(pb::FinaliseUpgradeRequest {});
+        if operate("finalise the upgrade", request).await.is_ok() {
+            return;
+        }
+    }
+}

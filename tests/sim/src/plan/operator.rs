@@ -1,0 +1,72 @@
+//! What a seed decides about its operator. `operator` does it.
+
+use rand::Rng;
+use rand::rngs::StdRng;
+
+use super::one_of;
+
+/// A seed has an operator if it ends in one of these digits.
+const LAST_DIGITS: [u64; 4] = [3, 7, 8, 9];
+
+/// What happens to the data directory of a member while the others keep a quorum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    Wipe,
+    /// The same, while the only voter that it reaches lacks the last writes.
+    WipeNextToLaggingVoter,
+    /// It is replaced by an earlier copy.
+    OldCopy,
+    /// Its log or its identity is deleted.
+    MissingFile,
+}
+
+/// An action that ends the cluster's history, or begins a second one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Disaster {
+    /// One voter starts with `--force-new-cluster` while the others keep running.
+    ForcedCluster,
+    /// A majority of the voters is wiped, and a survivor later forces a new cluster.
+    LostMajority,
+    /// The voters are restored from a backup, with their old IDs.
+    Restore,
+    /// All voters are wiped, and found a cluster with their old IDs.
+    Reinstall,
+}
+
+#[derive(Debug)]
+pub struct Operator {
+    pub has_auto_join: bool,
+    pub losses: Vec<Loss>,
+    pub sets_clocks: bool,
+    /// Whether the cluster starts in the oldest execution environment.
+    pub has_upgrade: bool,
+    pub disaster: Option<Disaster>,
+}
+
+impl Operator {
+    pub fn is_in(seed: u64) -> bool {
+        LAST_DIGITS.contains(&(seed % 10))
+    }
+
+    pub(super) fn new(random: &mut StdRng) -> Self {
+        let has_auto_join = random.random_bool(0.6);
+        let mut losses = vec![one_of(random, &[Loss::Wipe, Loss::WipeNextToLaggingVoter])];
+        let mut disasters = vec![Disaster::ForcedCluster, Disaster::Restore, Disaster::Reinstall];
+        if random.random() {
+            losses.push(Loss::OldCopy);
+        }
+        if has_auto_join {
+            losses.push(one_of(random, &[Loss::Wipe, Loss::MissingFile]));
+            // Without the flag, an empty majority founds a new cluster, as documented.
+            disasters.push(Disaster::LostMajority);
+        }
+        let disaster = one_of(random, &disasters);
+        Self {
+            has_auto_join,
+            losses,
+            sets_clocks: random.random_bool(0.4),
+            has_upgrade: random.random_bool(0.2),
+            disaster: random.random_bool(0.75).then_some(disaster),
+        }
+    }
+}
