@@ -52,6 +52,12 @@ impl IdentityCheck {
         }
         if identity.to_member_id != own_id {
             self.log_wrong_recipient(from, identity.to_member_id);
+            // An old copy of a directory may know only members that have been replaced since. A
+            // member that has not applied its own addition cannot tell the histories apart yet.
+            let is_added = self.peers.status().members.applied().stored.get_node(&own_id).is_some();
+            if is_added && self.check_history(identity).is_ok() {
+                self.check_not_removed(from)?;
+            }
             return Err(Status::permission_denied(format!(
                 "member {from:x} expected member {:x} at this address, but this is {:x}; check \
                  the peer URLs",
@@ -105,17 +111,21 @@ impl IdentityCheck {
         Err(Status::aborted(reason))
     }
 
-    /// Checks that the sender is still a member, and that both have the data that the other knows.
-    fn check_data(&self, identity: &pb::Identity) -> Result<(), Status> {
-        let from = identity.from_member_id;
-        let members = &self.peers.status().members;
-        if members.applied().removed.contains(&from) {
+    fn check_not_removed(&self, from: u64) -> Result<(), Status> {
+        if self.peers.status().members.applied().removed.contains(&from) {
             // No other rejection uses this code: see `PeerError::eviction`.
             return Err(Status::not_found(format!(
                 "member {from:x} has been permanently removed from the cluster"
             )));
         }
-        let membership = members.latest();
+        Ok(())
+    }
+
+    /// Checks that the sender is still a member, and that both have the data that the other knows.
+    fn check_data(&self, identity: &pb::Identity) -> Result<(), Status> {
+        let from = identity.from_member_id;
+        self.check_not_removed(from)?;
+        let membership = self.peers.status().members.latest();
         // An unknown member may be new: it can become leader before this member learns of it.
         let known = membership.get_node(&from).map(|member| &member.attributes().data_incarnation);
         if known.is_some_and(|known| !known.is_empty() && *known != identity.data_incarnation) {
