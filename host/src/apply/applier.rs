@@ -29,7 +29,7 @@ use instar_storage::{
 use proto::instar::log::Slots;
 
 use super::active::{ActiveComponents, RecoveredState, load_derived};
-use super::change_log::{ChangeLog, log_membership};
+use super::change_log::ChangeLog;
 use super::digests::{Digest, DigestHistory};
 use super::entries::{advance, assert_continues, command_of, out_of_term};
 use super::events::feed::{self, EventFeed};
@@ -46,15 +46,14 @@ use super::module::mounts::Mounts;
 use super::module::waiters::Waiters;
 use super::observer::Observer;
 use super::stall::{LogReplay, Stall};
-use super::{deferred_reads, dispatch, operation_metrics};
+use super::{deferred_reads, dispatch, membership, operation_metrics};
 use crate::metrics::metrics;
 use crate::raft::clock::ReplicatedClock;
 use crate::raft::error::ProposeError;
-use crate::raft::history;
 use crate::raft::log::sync_scheduler::SyncScheduler;
 use crate::raft::membership::AppliedMembership;
-use crate::raft::status::{CATCHING_UP, EvictionReason, MemberStatus, OutOfService};
-use crate::raft::types::{self, Entry, StoredMembership};
+use crate::raft::status::{CATCHING_UP, MemberStatus, OutOfService};
+use crate::raft::types::Entry;
 use crate::runtime::{self, Applied, ComponentRegistry, Cost, Machine, Outcome};
 
 /// The longest time that applied entries stay unpersisted. Until then the log covers them.
@@ -392,7 +391,12 @@ impl Applier {
         drop(view);
         assert_continues(&applied_state, entries, &commands, &outcomes);
         let digests = advance(&mut applied_state, entries, &commands, &outcomes);
-        let membership = self.membership_after(entries, &outcomes, applied_state.revision);
+        let membership = membership::after(
+            &self.raft.status.members,
+            entries,
+            &outcomes,
+            applied_state.revision,
+        );
         if let Some(membership) = &membership {
             applied_state.membership = membership.encode();
         }
@@ -433,7 +437,7 @@ impl Applier {
         self.outputs.feed.publish(revision, events);
         self.raft.clock.observe(time_ms);
         if let Some(membership) = membership {
-            self.publish_membership(membership);
+            membership::publish(&self.raft.status, self.raft.member_id, membership);
         }
         for observer in &self.observers {
             observer.applied(&self.state.view(), &outcomes);
@@ -521,47 +525,6 @@ impl Applier {
         let origins = entries.iter().filter_map(command_of).map(|command| command.origin);
         self.raft.handles.fail(origins, error.clone());
         self.raft.handles.fail(entries.iter().filter_map(out_of_term), ProposeError::TermOver);
-    }
-
-    /// The membership and history after these entries, or `None` if they change neither.
-    fn membership_after(
-        &self,
-        entries: &[Entry],
-        outcomes: &[Outcome],
-        revision: u64,
-    ) -> Option<AppliedMembership> {
-        let mut changed = None;
-        let before = || (*self.raft.status.members.applied()).clone();
-        for entry in entries {
-            if let Some(membership) = types::membership(entry) {
-                let next = StoredMembership::new(Some(entry.log_id), membership.clone());
-                changed.get_or_insert_with(before).advance(next);
-            } else if let Some(begin) = command_of(entry).and_then(history::as_begin) {
-                assert_eq!(outcomes.len(), 1, "a host command is applied alone");
-                if outcomes[0].response.is_ok() {
-                    let membership = changed.get_or_insert_with(before);
-                    // A store that has never been written to is at revision 1.
-                    let begun = history::begun(membership.history, begin, revision.max(1));
-                    membership.history = Some(begun);
-                }
-            }
-        }
-        changed
-    }
-
-    fn publish_membership(&self, membership: AppliedMembership) {
-        let is_removed = membership.removed.contains(&self.raft.member_id);
-        let before = self.raft.status.members.applied().records();
-        log_membership(self.raft.member_id, &before, &membership.records());
-        if let Some(begun) = &membership.history
-            && self.raft.status.members.applied().history != Some(*begun)
-        {
-            tracing::info!("the cluster has {}", history::describe(begun));
-        }
-        self.raft.status.members.set_applied(membership);
-        if is_removed {
-            self.raft.status.exit.set_evicted(EvictionReason::Removed);
-        }
     }
 
     fn start_checkpoint(&mut self) -> io::Result<()> {
@@ -657,7 +620,7 @@ impl Applier {
             revision = view.applied_state().revision,
             "applied a snapshot from the leader"
         );
-        self.publish_membership(membership);
+        membership::publish(&self.raft.status, self.raft.member_id, membership);
         self.outputs.upload_views.reset();
         self.raft.status.set_applied(applied_index, None);
         if self.raft.status.service.out_of_service() == Some(OutOfService::Corrupt) {

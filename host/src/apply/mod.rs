@@ -30,6 +30,7 @@ pub(crate) mod host_commands;
 pub(crate) mod host_table;
 mod internal_request;
 pub(crate) mod machine;
+mod membership;
 pub(crate) mod module;
 mod observer;
 mod operation_metrics;

@@ -85,14 +85,15 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         status.members.set_latest(Arc::new(membership.stored.clone()));
         status.members.set_applied(membership.clone());
 
-        let (log, recovered) = prepare_log(&options, log, &views, membership)?;
-        let (sync_scheduler, flushes) =
-            (Arc::<SyncScheduler>::default(), Arc::<FlushCallbacks>::default());
+        let (log, recovered) = prepare_log(&options, log.0, &log.1, &views, membership)?;
+        let sync_scheduler = Arc::<SyncScheduler>::default();
+        let flushes = Arc::<FlushCallbacks>::default();
         let durable_applied_index = Arc::new(AtomicU64::new(applied_index));
         let reader = log.reader();
         let (writer, thread) =
             LogWriter::start(log, sync_scheduler.clone(), flushes.clone(), status.clone())?;
-        let (durable, cache_bytes) = (durable_applied_index.clone(), options.log_cache_bytes);
+        let durable = durable_applied_index.clone();
+        let cache_bytes = options.log_cache_bytes;
         let log = LogStore::new(writer, reader, recovered, cache_bytes, durable, status.clone());
 
         let (proposal_sender, proposals) = mpsc::channel(tunable!(limits::PROPOSAL_BATCHES));
@@ -142,8 +143,8 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         let raft = self.start_openraft(apply).await?;
         let Self { options, views, shared, flushes, proposal_sender, proposals, reads } = self;
         let Shared { status, handles, peers, clock, log, sync_scheduler, .. } = shared;
-        let (election_timeout, request_timeout) =
-            (options.election_timeout(), options.request_timeout);
+        let election_timeout = options.election_timeout();
+        let request_timeout = options.request_timeout;
         let leader = LeaderClient::new(raft.clone(), peers.clone());
         let membership = Arc::new(MembershipChanger::new(
             peers.own_id(),
@@ -184,7 +185,8 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
 
         // A member stops only once, so one slot is enough.
         let (drain_sender, drains) = mpsc::channel(1);
-        let (own_handle, published) = (handles.own(), Arc::new(Notify::new()));
+        let own_handle = handles.own();
+        let published = Arc::new(Notify::new());
         let proposer = Proposer::new(raft.clone(), peers.clone(), clock.clone(), handles);
         tokio::spawn(proposer.run(proposals, drains));
         tokio::spawn(read_index::serve_reads(leader.clone(), log, request_timeout, reads));
@@ -194,7 +196,8 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         tokio::spawn(follow_metrics(raft, peers.clone(), flushes, elections));
         tokio::spawn(watch_quorum(peers.clone()));
         tokio::spawn(Handover::new(peers.clone(), membership.clone()).run());
-        let (own, changer) = (local_member(&options), membership.clone());
+        let own = local_member(&options);
+        let changer = membership.clone();
         let publisher = Publisher { own, peers, changer, handler, request_timeout };
         tokio::spawn(publisher.run(published.clone()));
         let consensus =
@@ -215,13 +218,14 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
 /// Recovers the log, applies `--force-new-cluster`, and writes a new cluster's first entry.
 fn prepare_log(
     options: &RaftOptions,
-    (mut log, state): (Log, LogState),
+    mut log: Log,
+    state: &LogState,
     views: &Views,
     membership: AppliedMembership,
 ) -> Result<(Log, Recovered), StartError> {
     let own_id = options.own.member_id;
     let (applied, _) = applied_state(views.latest().applied_state())?;
-    let recovered = recover(&log, &state)?;
+    let recovered = recover(&log, state)?;
     let mut recovered = purge_superseded(&mut log, recovered, applied)?;
     if options.force_new_cluster {
         recovered = force_new_cluster(&mut log, recovered, own_id, applied, membership)?;

@@ -156,8 +156,10 @@ impl Consensus {
     /// The current leader. `None` if this member has lost contact with it, or cannot follow it
     /// because its own disk is stalled.
     pub fn leader_id(&self) -> Option<u64> {
-        let can_follow = self.status.leader.is_leader() || self.status.disk.stall().is_none();
-        self.status.leader.id_within(self.election_timeout * 3).filter(|_| can_follow)
+        if !self.status.leader.is_leader() && self.status.disk.stall().is_some() {
+            return None;
+        }
+        self.status.leader.id_within(self.election_timeout * 3)
     }
 
     /// Whether this member is a non-voting learner.
@@ -268,7 +270,8 @@ impl Consensus {
     /// Transfers leadership to member `to`, and waits until it leads. Only the leader can. The
     /// transfer continues if the caller is cancelled.
     pub async fn move_leader(&self, to: u64) -> Result<(), MoveLeaderError> {
-        let (membership, timeout) = (self.membership.clone(), self.request_timeout);
+        let membership = self.membership.clone();
+        let timeout = self.request_timeout;
         let moving = self.runtime.spawn(async move { membership.move_leader(to, timeout).await });
         moving.await.unwrap_or(Err(MoveLeaderError::TimedOut))
     }
@@ -279,7 +282,8 @@ impl Consensus {
         if leader_id == self.own_id {
             return self.move_leader(to).await;
         }
-        let (peers, limit) = (self.peers.clone(), self.request_timeout);
+        let peers = self.peers.clone();
+        let limit = self.request_timeout;
         let request =
             async move { tokio::time::timeout(limit, peers.move_leader(leader_id, to)).await };
         match self.runtime.spawn(request).await {

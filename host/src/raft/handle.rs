@@ -154,7 +154,8 @@ impl<R: Send + 'static> RaftHandle<R> {
     ) -> (oneshot::Receiver<Completion<R>>, T) {
         let mut outbox = lock(&self.outbox);
         let now = Instant::now();
-        let (deadline, expires) = (now + timeout, now + self.channels.request_timeout);
+        let deadline = now + timeout;
+        let expires = now + self.channels.request_timeout;
         let (number, receiver) = self.waiters.register(expires, command.request.len());
         let origin = ProposalId {
             member_id: self.channels.member_id,
@@ -171,9 +172,9 @@ impl<R: Send + 'static> RaftHandle<R> {
     /// Fails fast on a follower with a stalled disk, whose clients would otherwise time out.
     fn check_disk(&self) -> Result<(), ProposeError> {
         let status = &self.channels.status;
-        match status.disk.stall().filter(|_| !status.leader.is_leader()) {
-            Some(reason) => Err(ProposeError::DiskStalled(reason)),
-            None => Ok(()),
+        match status.disk.stall() {
+            Some(reason) if !status.leader.is_leader() => Err(ProposeError::DiskStalled(reason)),
+            _ => Ok(()),
         }
     }
 

@@ -132,8 +132,10 @@ pub fn check_not_bootstrapped(
     name: &str,
     connector: &Arc<PeerConnector>,
 ) -> Result<(), JoinError> {
-    let others = flags.members.iter().any(|member| member.name != name);
-    let Some(own) = flags.member(name).filter(|_| others) else { return Ok(()) };
+    if flags.members.iter().all(|member| member.name == name) {
+        return Ok(());
+    }
+    let Some(own) = flags.member(name) else { return Ok(()) };
     let Ok(running) =
         Runtime::new()?.block_on(query_peers(flags, name, connector, BOOTSTRAP_CHECK_TIMEOUT))
     else {
@@ -227,7 +229,8 @@ fn find(
             Some(flag) if flag.name == name => own = Some(member),
             Some(_) => {}
             None => {
-                let (id, urls) = (member.id, member.peer_urls.join(","));
+                let id = member.id;
+                let urls = member.peer_urls.join(",");
                 return Err(JoinError::NoMatch { running: listed(), id, urls });
             }
         }

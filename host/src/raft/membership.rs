@@ -282,8 +282,8 @@ impl ClusterView<'_> {
     }
 
     fn may_add(&self, is_learner: bool) -> Result<(), ChangeRejected> {
-        let (voters, started) =
-            (self.voters().count(), self.voters().filter(|voter| voter.is_started()).count());
+        let voters = self.voters().count();
+        let started = self.voters().filter(|voter| voter.is_started()).count();
         let may_grow = voters == 1 && started == 1;
         if !is_learner && !may_grow {
             Self::enough_started(started, voters + 1)?;

@@ -32,10 +32,14 @@ impl Publisher {
     ///
     /// Notifies `published` once the name, client URLs and data incarnation are stored.
     pub async fn run(self, published: Arc<Notify>) {
-        let (status, own_id, mut has_warned) = (self.peers.status(), self.peers.own_id(), false);
+        let status = self.peers.status();
+        let own_id = self.peers.own_id();
+        let mut has_warned = false;
         loop {
-            let (leader_id, applied_index) = (status.leader.id(), status.indices.applied());
-            let (membership, environment) = (status.members.latest(), self.handler.environment());
+            let leader_id = status.leader.id();
+            let applied_index = status.indices.applied();
+            let membership = status.members.latest();
+            let environment = self.handler.environment();
             let known = membership.get_node(&own_id).map(Member::attributes);
             let mut own = self.own.clone();
             if !environment.is_some_and(|it| it.rules().has_placement) {
@@ -70,7 +74,8 @@ impl Publisher {
 
     /// Times out, because the leader may change, and this member is not ready until one responds.
     async fn send(&self, leader_id: Option<u64>, own: MemberAttributes) {
-        let (own_id, own) = (self.peers.own_id(), Member::new(own));
+        let own_id = self.peers.own_id();
+        let own = Member::new(own);
         let publishing = async {
             match leader_id {
                 Some(leader_id) if leader_id == own_id => {

@@ -23,7 +23,8 @@ struct Contacts {
 
 impl QuorumClock {
     pub fn new(now: Instant) -> Self {
-        let (usual_gap, without_quorum) = (Duration::ZERO, Duration::ZERO);
+        let usual_gap = Duration::ZERO;
+        let without_quorum = Duration::ZERO;
         Self(Mutex::new(Contacts { last: now, usual_gap, without_quorum, is_stopped: false }))
     }
 

@@ -78,7 +78,8 @@ async fn fetch(peers: &Peers, ids: &[u64], min_index: u64) -> Result<Fetched, Re
 
 /// Fetches a peer's state for a running member, and waits until Raft has committed all of it.
 pub(super) async fn fetch_replacement(peers: &Peers) -> Result<TemporaryFile, RepairError> {
-    let (membership, leader_id) = (peers.status().members.latest(), peers.status().leader.id());
+    let membership = peers.status().members.latest();
+    let leader_id = peers.status().leader.id();
     let others = sources::of_member(peers.own_id(), membership.membership(), leader_id);
     let Fetched { file, last } = fetch(peers, &others, peers.status().indices.applied()).await?;
     // Raft does not know about this snapshot, so the state must not get ahead of Raft's commit
@@ -112,7 +113,9 @@ impl StartRepair {
     /// `Alone`, or the log cannot be read.
     pub fn new(
         own: LocalIdentity,
-        (log, applied_state, mut urls): (&Log, Option<&AppliedState>, Vec<Url>),
+        log: &Log,
+        applied_state: Option<&AppliedState>,
+        mut urls: Vec<Url>,
         election_timeout: Duration,
         snapshot_directory: PathBuf,
         connector: Arc<PeerConnector>,
@@ -207,7 +210,8 @@ impl StartRepair {
 }
 
 fn last_membership(log: &Log) -> Result<Option<Membership>, RepairError> {
-    let (mut next, mut found) = (0, None);
+    let mut next = 0;
+    let mut found = None;
     loop {
         let rows = log.reader().read(next..u64::MAX, limits::APPEND_REQUEST_BYTES)?;
         let Some((last, _)) = rows.last() else { return Ok(found) };

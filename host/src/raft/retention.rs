@@ -54,7 +54,8 @@ impl Follower {
         // A snapshot transfer has its own timeouts (`transport::snapshot`).
         let is_in_flight = snapshot.is_some_and(|snapshot| snapshot.is_in_flight);
         if index != self.index || index >= last || is_in_flight {
-            (self.index, self.advanced) = (index, now);
+            self.index = index;
+            self.advanced = now;
         }
     }
 
@@ -194,7 +195,8 @@ impl Retention {
             }
             missing_bytes <= limit_bytes
         };
-        let (mut through, mut left_behind) = (wanted, Vec::new());
+        let mut through = wanted;
+        let mut left_behind = Vec::new();
         for (id, matched) in replication {
             let matched = matched.map_or(0, |log_id| log_id.index);
             let peer = self.peers.state(id);

@@ -102,7 +102,8 @@ fn open_data(config: &Config, connector: &Arc<PeerConnector>) -> Result<DataDir,
     if DataDir::exists(&config.data_dir) {
         return Ok(DataDir::open_for_repair(&config.data_dir, fresh)?);
     }
-    let (cluster, name) = (&config.initial_cluster, &config.name);
+    let cluster = &config.initial_cluster;
+    let name = &config.name;
     if joins {
         let joined = raft::join(cluster, name, config.max_learners, connector)?;
         return Ok(joined.create_directory(&config.data_dir, fresh.incarnation, BUILT_IN)?);

@@ -61,9 +61,10 @@ fn delete_abandoned(parent: &Path, owner: u32) {
 
 /// Tells the program that started an ephemeral server where to reach it.
 pub(super) fn print_url(config: &Config) {
-    let Some(url) = config.advertise_client_urls.first().filter(|_| config.is_ephemeral) else {
+    if !config.is_ephemeral {
         return;
-    };
+    }
+    let Some(url) = config.advertise_client_urls.first() else { return };
     if let Err(error) = writeln!(io::stdout(), "{url}") {
         tracing::warn!(%error, "cannot print the client URL");
     }

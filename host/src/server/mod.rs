@@ -122,12 +122,14 @@ fn serve(
         process::lock_memory().map_err(StartupError::LockMemory)?;
     }
     check_name(config, identity.member_id, &replica.state)?;
-    let (views, machines) = (replica.views(), replica.machines.clone());
+    let views = replica.views();
+    let machines = replica.machines.clone();
 
     let options = node_options(config, &data, thread::cores(), connector, build.commit);
     let request_timeout = options.raft.request_timeout;
-    let (lessor, log_reader) = (Arc::new(new_lessor(config, &machines.active())), log.0.reader());
-    let start = RaftStart::new(config, &data, options, (log, replica), lessor.clone(), peers);
+    let lessor = Arc::new(new_lessor(config, &machines.active()));
+    let log_reader = log.0.reader();
+    let start = RaftStart::new(config, &data, options, log, replica, lessor.clone(), peers);
     let hash_checks = config.maintenance.hash_checks;
     let raft = RaftThread::start(start)?.start_hash_checks(hash_checks, &views, &machines)?;
     let leases = start_lessor(lessor, raft.node(), &views)?;

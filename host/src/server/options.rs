@@ -52,12 +52,16 @@ pub(super) fn node_options(
     commit: &'static str,
 ) -> NodeOptions {
     let identity = data.identity();
-    let begins = bootstraps_cluster(config, identity);
-    let members = config.initial_cluster.members.iter().filter(|_| begins);
+    let members = if bootstraps_cluster(config, identity) {
+        &config.initial_cluster.members[..]
+    } else {
+        &[]
+    };
     // With DNS discovery a member knows only its own name, but all members must write an identical
     // first entry. That entry therefore has no names, and each member publishes its own later.
     let has_names = !matches!(config.discovery, Some(Discovery::Dns(_)));
     let initial_members: BTreeMap<u64, (String, Vec<String>)> = members
+        .iter()
         .map(|member| {
             let name = if has_names { member.name.clone() } else { String::new() };
             (member.id, (name, urls(&member.peer_urls)))

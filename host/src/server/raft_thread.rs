@@ -45,7 +45,8 @@ impl RaftStart {
         config: &Config,
         data: &DataDir,
         options: NodeOptions,
-        (log, replica): ((Log, LogState), RecoveredState),
+        log: (Log, LogState),
+        replica: RecoveredState,
         lessor: Arc<Lessor>,
         peers: Listeners,
     ) -> Self {
@@ -89,8 +90,8 @@ impl RaftThread {
                 let views = replica.views();
                 let machines = replica.machines.clone();
                 let peers = peers.into_peer_listeners();
-                let (connector, cluster_id) =
-                    (options.raft.connector.clone(), options.raft.own.cluster_id);
+                let connector = options.raft.connector.clone();
+                let cluster_id = options.raft.own.cluster_id;
                 let node = Node::start(options, log, replica, vec![lessor], peers).await;
                 let running = node.as_ref().ok().cloned();
                 // `start` waits for exactly this message.
@@ -121,7 +122,8 @@ impl RaftThread {
                         tokio::spawn(defragment_at_start(bytes, node.clone(), views.clone()));
                     }
                     if let Some(directory) = start.auto_defragment_in {
-                        let (node, views) = (node.clone(), views.clone());
+                        let node = node.clone();
+                        let views = views.clone();
                         tokio::spawn(auto_defragment::run(node, views, directory));
                     }
                     if let Some(compaction) = start.auto_compaction {

@@ -130,7 +130,9 @@ impl Repair<'_> {
         let urls = others.flat_map(|member| member.peer_urls.clone()).collect();
         let repair = StartRepair::new(
             local_identity(self.data),
-            (&log.0, applied_state, urls),
+            &log.0,
+            applied_state,
+            urls,
             Duration::from_millis(config.election_timeout_ms.into()),
             self.data.snapshots(),
             self.connector.clone(),
@@ -139,7 +141,8 @@ impl Repair<'_> {
         tracing::error!(error = %damage, "{DETECTED}");
         metrics().maintenance.damage.detected.inc();
         let attempts = async {
-            let (began, mut backoff) = (Instant::now(), Backoff(Backoff::FIRST));
+            let began = Instant::now();
+            let mut backoff = Backoff(Backoff::FIRST);
             loop {
                 match repair.attempt(self.data.files(), log).await {
                     Err(error @ RepairError::NoPeer(_))

@@ -57,7 +57,8 @@ pub fn check_name_among<'a>(
     };
     // Several members may share the default name.
     if !config.has_default_name() && names.iter().any(|(_, name)| *name == config.name) {
-        let (directory, name) = (config.data_dir.display().to_string(), config.name.clone());
+        let directory = config.data_dir.display().to_string();
+        let name = config.name.clone();
         return Err(StartupError::OtherName { directory, found: found.to_owned(), name });
     }
     Ok(Some(found))

@@ -193,7 +193,8 @@ impl Elections {
     /// When this member last voted in an election. openraft also stores votes that it only learns
     /// of from a rejection.
     fn voted_at(&self) -> Option<Instant> {
-        let (own_id, granted) = (self.peers.own_id(), *lock(&self.granted_vote));
+        let own_id = self.peers.own_id();
+        let granted = *lock(&self.granted_vote);
         self.log.voted_at(|vote| vote.leader_id.node_id == own_id || Some(vote) == granted)
     }
 
@@ -386,7 +387,8 @@ impl Elections {
     /// This member's place in the order in which the voters other than `absent` campaign: by
     /// priority, and then by ID.
     fn rank(&self, absent: u64) -> u32 {
-        let (membership, own_id) = (self.status.members.latest(), self.peers.own_id());
+        let membership = self.status.members.latest();
+        let own_id = self.peers.own_id();
         let place = |id| (Reverse(priority(&membership, id)), id);
         let before =
             membership.voter_ids().filter(|id| *id != absent && place(*id) < place(own_id));

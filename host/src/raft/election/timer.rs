@@ -37,7 +37,9 @@ pub struct ElectionTimer {
 
 impl ElectionTimer {
     pub fn new(timing: Timing, now: Instant) -> Self {
-        let (leader_heard, expedited, jitter) = (None, None, Duration::ZERO);
+        let leader_heard = None;
+        let expedited = None;
+        let jitter = Duration::ZERO;
         let mut timer = Self { timing, leader_heard, expedited, jitter, not_before: now };
         timer.campaigned(now);
         timer

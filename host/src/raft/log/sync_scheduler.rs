@@ -56,7 +56,9 @@ impl SyncScheduler {
         let mut tasks = self.tasks();
         tasks.sent += 1;
         let is_expected = last_index.is_some() && last_index <= tasks.deferrable_index;
-        tasks.deferrable_index.take_if(|index| Some(*index) <= last_index);
+        if tasks.deferrable_index <= last_index {
+            tasks.deferrable_index = None;
+        }
         let may_wait =
             is_expected && tasks.sent - tasks.written < tunable!(limits::LOG_DEFERRED_APPENDS);
         if !may_wait {

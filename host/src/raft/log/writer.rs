@@ -215,7 +215,8 @@ impl Steps for WriterLoop {
             return ControlFlow::Break(());
         };
         self.scheduler.linger(limits::LOG_DEFERRED_SYNC_DELAY);
-        let (mut frame, mut count) = (Frame::default(), 1);
+        let mut frame = Frame::default();
+        let mut count = 1;
         self.held_back = frame.add(task);
         while self.held_back.is_none()
             && frame.bytes < tunable!(limits::LOG_FRAME_BYTES)

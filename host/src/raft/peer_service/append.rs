@@ -72,7 +72,8 @@ impl AppendService {
     ) -> Result<ResponseStream<pb::AppendResponse>, Status> {
         let Some(first) = messages.message().await? else { return Ok(Box::pin(stream::empty())) };
         self.identity_check.admit(first.identity.as_ref())?;
-        let (is_heartbeat, open) = (first.heartbeat, OpenStream(self.elections.clone()));
+        let is_heartbeat = first.heartbeat;
+        let open = OpenStream(self.elections.clone());
         let messages = stream::once(std::future::ready(Ok(first))).chain(messages);
         Ok(if is_heartbeat {
             self.serve_heartbeats(messages, open)
@@ -86,7 +87,8 @@ impl AppendService {
         messages: impl Stream<Item = Result<pb::AppendRequest, Status>> + Send + 'static,
         open: OpenStream,
     ) -> ResponseStream<pb::AppendResponse> {
-        let (identity_check, heartbeats) = (self.identity_check.clone(), self.heartbeats.clone());
+        let identity_check = self.identity_check.clone();
+        let heartbeats = self.heartbeats.clone();
         let disk = self.disk.clone();
         let sync_scheduler = self.sync_scheduler.clone();
         Box::pin(messages.map(move |message| {

@@ -41,7 +41,8 @@ impl IdentityCheck {
     pub fn admit(&self, identity: Option<&pb::Identity>) -> Result<u64, Status> {
         let identity = identity
             .ok_or_else(|| Status::invalid_argument("the message has no sender identity"))?;
-        let (cluster_id, own_id) = (self.peers.cluster_id(), self.peers.own_id());
+        let cluster_id = self.peers.cluster_id();
+        let own_id = self.peers.own_id();
         let from = identity.from_member_id;
         if identity.cluster_id != cluster_id {
             return Err(Status::permission_denied(format!(

@@ -195,7 +195,8 @@ pub fn proposals_from_pb(message: pb::ProposeRequest, time_left: Duration) -> Ve
 impl PeerService {
     /// Must be called on the Raft runtime.
     pub fn new(leader: &LeaderClient, inputs: ServiceInputs) -> Self {
-        let (raft, peers) = (leader.raft().clone(), leader.peers().clone());
+        let raft = leader.raft().clone();
+        let peers = leader.peers().clone();
         let identity_check = IdentityCheck::new(peers.clone(), inputs.request_timeout);
         let appends = AppendService::new(
             raft.clone(),
@@ -317,7 +318,7 @@ impl Peer for PeerService {
         let header = header.unwrap_or_default();
         self.admit(header.identity.as_ref())?;
         let vote = types::vote_from_pb(header.vote).map_err(invalid)?;
-        let fetched = sources::fetch_delegated(&self.peers, &self.zone, (vote, header), source_ids);
+        let fetched = sources::fetch_delegated(&self.peers, &self.zone, vote, header, source_ids);
         match fetched.await.map_err(|error| error.into_status())? {
             Some(snapshot) => self.install(vote, snapshot).await,
             None => Ok(Response::new(pb::SnapshotResponse { vote: None })),
@@ -428,7 +429,8 @@ impl Peer for PeerService {
         request: Request<Streaming<pb::ProposeRequest>>,
     ) -> Result<Response<Self::ProposeStream>, Status> {
         let identity_check = self.identity_check.clone();
-        let (status, proposals) = (self.status.clone(), self.proposals.clone());
+        let status = self.status.clone();
+        let proposals = self.proposals.clone();
         let election_timeout = self.peers.election_timeout();
         let responses = request.into_inner().and_then(move |message| {
             let time_left = identity_check
@@ -440,12 +442,14 @@ impl Peer for PeerService {
                 && status.leader.id_within(election_timeout * 2).is_some();
             let proposals = proposals.clone();
             async move {
-                let time_left = time_left?.filter(|_| is_leader);
-                if let Some(time_left) = time_left {
-                    let batch = proposals_from_pb(message, time_left);
-                    proposals.send(batch).await.map_err(stopped)?;
+                match time_left? {
+                    Some(time_left) if is_leader => {
+                        let batch = proposals_from_pb(message, time_left);
+                        proposals.send(batch).await.map_err(stopped)?;
+                        Ok(pb::ProposeResponse { accepted: true })
+                    }
+                    _ => Ok(pb::ProposeResponse { accepted: false }),
                 }
-                Ok(pb::ProposeResponse { accepted: time_left.is_some() })
             }
         });
         Ok(Response::new(Box::pin(responses)))
@@ -456,10 +460,12 @@ impl Peer for PeerService {
         request: Request<Streaming<pb::ReadIndexRequest>>,
     ) -> Result<Response<Self::ReadIndexStream>, Status> {
         let identity_check = self.identity_check.clone();
-        let (raft, leadership_check) = (self.raft.clone(), self.leadership_check.clone());
+        let raft = self.raft.clone();
+        let leadership_check = self.leadership_check.clone();
         let responses = request.into_inner().and_then(move |message| {
             let admitted = identity_check.admit_member(message.identity.as_ref());
-            let (is_leader, leadership_check) = (raft.is_leader(), leadership_check.clone());
+            let is_leader = raft.is_leader();
+            let leadership_check = leadership_check.clone();
             async move {
                 let from = admitted?;
                 let vote = message.highest_vote.map(|vote| types::vote_from_pb(Some(vote)));

@@ -29,7 +29,8 @@ struct Candidate {
 impl Candidate {
     fn lost_leadership(&mut self, now: Instant, election_timeout: Duration) {
         self.losses = self.recent_losses(now, election_timeout) + 1;
-        (self.last_loss, self.healthy_since) = (Some(now), None);
+        self.last_loss = Some(now);
+        self.healthy_since = None;
     }
 
     fn recent_losses(&self, now: Instant, election_timeout: Duration) -> u32 {
@@ -74,7 +75,8 @@ impl Handover {
 
     /// Runs on the Raft runtime.
     pub async fn run(mut self) {
-        let (status, timeout) = (self.peers.status().clone(), self.peers.election_timeout());
+        let status = self.peers.status().clone();
+        let timeout = self.peers.election_timeout();
         let mut last_leader = None;
         loop {
             // A candidate has until the next probe to apply this.
@@ -95,7 +97,8 @@ impl Handover {
     }
 
     fn may_hand_over(&self) -> bool {
-        let (status, own_id) = (self.peers.status(), self.peers.own_id());
+        let status = self.peers.status();
+        let own_id = self.peers.own_id();
         status.leader.leads()
             && !status.operator_choice.holds(own_id, status.leader.term(), Instant::now())
     }
@@ -114,7 +117,8 @@ impl Handover {
     }
 
     async fn review(&mut self, applied_index: u64) {
-        let (peers, timeout) = (self.peers.clone(), self.peers.election_timeout());
+        let peers = self.peers.clone();
+        let timeout = self.peers.election_timeout();
         let membership = peers.status().members.latest();
         let (voters, own): (Vec<u64>, _) =
             (membership.voter_ids().collect(), priority(&membership, peers.own_id()));
@@ -128,8 +132,11 @@ impl Handover {
             self.candidates.entry(*id).or_default().is_stable(uptime, now, timeout)
         });
         let best = stable.map(|(id, _)| id).max_by_key(|id| priority(&membership, *id));
+        let Some(best) = best else { return };
         // An operator may have chosen this member during the probes.
-        let Some(best) = best.filter(|_| self.may_hand_over()) else { return };
+        if !self.may_hand_over() {
+            return;
+        }
         let member = format!("{best:x}");
         match self.changer.hand_over(best, timeout * 2).await {
             Some(true) => {

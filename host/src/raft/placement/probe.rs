@@ -24,7 +24,8 @@ pub async fn of(peers: &Peers, id: u64) -> Option<ProbeResponse> {
 
 /// Takes up to `limits::PEER_PROBE_TIMEOUT`.
 pub async fn own(peers: &Peers) -> ProbeResponse {
-    let (status, member_id) = (peers.status(), peers.own_id());
+    let status = peers.status();
+    let member_id = peers.own_id();
     let membership = status.members.latest();
     let others: Vec<u64> =
         membership.nodes().map(|(id, _)| *id).filter(|id| *id != member_id).collect();
@@ -44,7 +45,8 @@ pub fn quick(status: &MemberStatus) -> ProbeResponse {
 }
 
 async fn round_trip(peers: &Peers, member_id: u64) -> Option<RoundTrip> {
-    let (deadline, mut fastest) = (Instant::now() + limits::PEER_PROBE_TIMEOUT, Duration::MAX);
+    let deadline = Instant::now() + limits::PEER_PROBE_TIMEOUT;
+    let mut fastest = Duration::MAX;
     for _ in 0..PINGS {
         let sent = Instant::now();
         // An empty digest request serves as a ping.

@@ -39,7 +39,8 @@ pub fn of_member(own_id: u64, membership: &Membership, leader_id: Option<u64>) -
 pub async fn fetch_delegated(
     peers: &Peers,
     zone: &str,
-    (vote, header): (Vote, pb::SnapshotHeader),
+    vote: Vote,
+    header: pb::SnapshotHeader,
     mut source_ids: Vec<u64>,
 ) -> Result<Option<Snapshot>, SnapshotError> {
     let last = header.last_log_id.ok_or(DecodeError::Missing("log id"))?;

@@ -71,7 +71,8 @@ impl<R: Send + 'static> Proposer<R> {
         clock: Arc<ReplicatedClock>,
         handles: Arc<RaftHandles<R>>,
     ) -> Self {
-        let (status, leader_timeout) = (peers.status().clone(), peers.election_timeout() * 2);
+        let status = peers.status().clone();
+        let leader_timeout = peers.election_timeout() * 2;
         Self { raft, peers, status, clock, handles, leader_timeout }
     }
 
@@ -98,7 +99,8 @@ impl<R: Send + 'static> Proposer<R> {
                 // The caller may have timed out.
                 let _ = drained.send(());
             }
-            let (mut received, mut failures_now) = (Vec::new(), Vec::new());
+            let mut received = Vec::new();
+            let mut failures_now = Vec::new();
             tokio::select! {
                 proposed = proposals.recv() => match proposed {
                     Some(proposed) => received = proposed,
@@ -154,7 +156,8 @@ impl<R: Send + 'static> Proposer<R> {
             return batch;
         }
         let Ok(permit) = forwards.clone().try_acquire_owned() else { return batch };
-        let (peers, handles) = (self.peers.clone(), self.handles.clone());
+        let peers = self.peers.clone();
+        let handles = self.handles.clone();
         let failures = failures.clone();
         let latest = batch.iter().map(|proposal| proposal.deadline).max();
         let latest = latest.unwrap_or_else(Instant::now);
@@ -175,7 +178,8 @@ impl<R: Send + 'static> Proposer<R> {
         failures: &mpsc::UnboundedSender<Failure>,
     ) {
         let in_flight = Arc::new(in_flight);
-        let (time_ms, wall_time_ms) = (self.clock.now_ms(), wall_time_ms());
+        let time_ms = self.clock.now_ms();
+        let wall_time_ms = wall_time_ms();
         let mut rest = batch;
         while !rest.is_empty() {
             let remainder = rest.split_off(chunk_length(&rest));
@@ -195,7 +199,8 @@ impl<R: Send + 'static> Proposer<R> {
 
     /// Returns the proposals that can be retried, and fails the waiters of the others.
     fn retryable(&self, failures: Vec<Failure>) -> Vec<Proposal> {
-        let (mut retryable, mut unknown) = (Vec::new(), Vec::new());
+        let mut retryable = Vec::new();
+        let mut unknown = Vec::new();
         for failure in failures {
             match failure {
                 Failure::NotAccepted(proposal) => retryable.push(proposal),

@@ -276,7 +276,8 @@ impl MembershipChanger {
 
     /// For a planned transfer: the able voter of the highest priority, or else the `successor`.
     pub fn preferred_successor(&self) -> Option<u64> {
-        let (membership, fallback) = (self.status.members.latest(), self.successor()?);
+        let membership = self.status.members.latest();
+        let fallback = self.successor()?;
         let others = membership.voter_ids().filter(|id| *id != self.own_id && self.is_able(*id));
         others.max_by_key(|id| (priority(&membership, *id), *id == fallback)).or(Some(fallback))
     }

@@ -70,7 +70,8 @@ impl Exchange {
         connector: Arc<PeerConnector>,
     ) -> io::Result<Arc<Self>> {
         let own = pb::TakeoverStatus { platform: platform(Environment::NEWEST), ..own };
-        let (own, seen) = (watch::Sender::new(own), watch::Sender::default());
+        let own = watch::Sender::new(own);
+        let seen = watch::Sender::default();
         let exchange = Arc::new(Self { own, seen, offered: Mutex::default(), connector });
         let routes = Routes::new(TakeoverServer::new(Service(exchange.clone())));
         serve_routes(routes, listeners, |reason| tracing::error!("{reason}"))?;
@@ -185,7 +186,9 @@ impl Exchange {
     }
 
     async fn poll(self: Arc<Self>, url: String) {
-        let (mut own, mut client, mut last_id) = (self.own.subscribe(), None, None);
+        let mut own = self.own.subscribe();
+        let mut client = None;
+        let mut last_id = None;
         loop {
             let status = own.borrow_and_update().clone();
             let response = timeout(limits::TAKEOVER_PEER_TIMEOUT, async {
@@ -235,7 +238,8 @@ impl Exchange {
 
     /// Stores a peer's status, if the peer can take part.
     fn record(self: &Arc<Self>, status: pb::TakeoverStatus) {
-        let (own, id) = (self.own.borrow().clone(), status.member_id);
+        let own = self.own.borrow().clone();
+        let id = status.member_id;
         if status.cluster_id != own.cluster_id || id == own.member_id {
             return;
         }

@@ -21,8 +21,8 @@ use super::types::{self, LeaderId, LogId, Vote};
 pub fn begin_log(directory: &std::path::Path, state: &AcceptedState) -> Result<(), StorageError> {
     let leader = |term| LeaderId { term, node_id: 0 };
     let last = LogId { leader_id: leader(state.last_term), index: state.last_index };
-    let (row, vote) =
-        (types::log_id_to_row(&last), Vote { leader_id: leader(state.term), committed: false });
+    let row = types::log_id_to_row(&last);
+    let vote = Vote { leader_id: leader(state.term), committed: false };
     Log::open(directory, &files())?.0.write(&LogBatch {
         purge_through: Some((last.index, row.clone())),
         committed: Some(row),

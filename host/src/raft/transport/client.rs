@@ -116,7 +116,8 @@ impl Peers {
     pub fn with_membership(&self, membership: Arc<StoredMembership>) -> Self {
         let status = Arc::new(MemberStatus::new(0));
         status.members.set_latest(membership);
-        let (directory, connector) = (self.snapshot_directory.clone(), self.connector.clone());
+        let directory = self.snapshot_directory.clone();
+        let connector = self.connector.clone();
         Self::new(self.own.clone(), status, self.election_timeout, directory, connector)
     }
 

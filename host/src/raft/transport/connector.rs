@@ -60,7 +60,8 @@ impl PeerConnector {
         let connector = self.clone();
         endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| {
             let connect = |url: &Url| {
-                let (connector, url) = (connector.clone(), url.clone());
+                let connector = connector.clone();
+                let url = url.clone();
                 async move { connector.connect(&url).await.map(TokioIo::new) }
             };
             let attempts: Vec<_> = urls.iter().map(connect).collect();

@@ -55,7 +55,8 @@ pub struct LazyReplication(Arc<Mutex<Follower>>);
 
 impl LazyReplication {
     pub fn new(member_id: u64, permits: Arc<LazyPermits>) -> Self {
-        let (mode, held) = (Mode::Eager, VecDeque::new());
+        let mode = Mode::Eager;
+        let held = VecDeque::new();
         let follower =
             Follower { member_id, permits, mode, held, committed: None, sent_commit: None };
         Self(Arc::new(Mutex::new(follower)))
@@ -139,7 +140,8 @@ impl Follower {
         if request.entries.is_empty() {
             return self.held.is_empty().then_some(request);
         }
-        let (end, deadline) = (end_of(&request), Instant::now() + limits::LAZY_REPLICATION_TIMEOUT);
+        let end = end_of(&request);
+        let deadline = Instant::now() + limits::LAZY_REPLICATION_TIMEOUT;
         match &mut self.mode {
             Mode::Lazy { writes_left, .. } => {
                 RarePath::FollowerLazy.reached();
@@ -168,12 +170,13 @@ impl Follower {
         if let Mode::Probing { end, deadline } = self.mode
             && end <= self.committed
         {
-            let permit = self.permits.take(self.member_id).filter(|_| Instant::now() < deadline);
-            let lazy = |_permit| Mode::Lazy {
-                writes_left: limits::LAZY_REPLICATION_PROBE_WRITES,
-                _permit,
-            };
-            self.mode = permit.map_or(Mode::Eager, lazy);
+            self.mode = Mode::Eager;
+            if Instant::now() < deadline
+                && let Some(_permit) = self.permits.take(self.member_id)
+            {
+                self.mode =
+                    Mode::Lazy { writes_left: limits::LAZY_REPLICATION_PROBE_WRITES, _permit };
+            }
         }
     }
 

@@ -208,7 +208,8 @@ impl SavedChunks {
     fn save_next(&mut self) -> Result<bool, SnapshotError> {
         let chunk = wait(self.queue.recv());
         self.received += chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
-        let (received, expected) = (self.received, self.size_bytes);
+        let received = self.received;
+        let expected = self.size_bytes;
         match chunk {
             Some(chunk) if received <= expected => {
                 self.file.append(&chunk)?;

@@ -36,7 +36,8 @@ impl TransferReport {
             Direction::Send => ("sending", &metrics().snapshots.sent),
             Direction::Receive => ("receiving", &metrics().snapshots.received),
         };
-        let (peer, began) = (member_label(peer_id), Instant::now());
+        let peer = member_label(peer_id);
+        let began = Instant::now();
         tracing::info!(peer, size_bytes, "{action} a snapshot");
         metrics.in_flight.with_label_values(&[&peer]).inc();
         let progress = Mutex::new(Transferred { bytes: 0, logged: began, has_ended: false });
@@ -68,7 +69,8 @@ impl TransferReport {
             return;
         }
         let Self { action, metrics, peer, size_bytes, .. } = self;
-        let (took, done_bytes) = (self.began.elapsed(), progress.bytes);
+        let took = self.began.elapsed();
+        let done_bytes = progress.bytes;
         metrics.in_flight.with_label_values(&[peer]).dec();
         match failure {
             None => {

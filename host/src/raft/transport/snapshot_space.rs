@@ -21,7 +21,8 @@ fn check_free(file: &File, needed_bytes: u64) -> Result<(), SnapshotError> {
     if free_bytes >= needed_bytes || disk.f_blocks == 0 {
         return Ok(());
     }
-    let (needed_mib, free_mib) = (needed_bytes.div_ceil(1 << 20), free_bytes >> 20);
+    let needed_mib = needed_bytes.div_ceil(1 << 20);
+    let free_mib = free_bytes >> 20;
     Err(SnapshotError::NoSpace { needed_mib, free_mib })
 }
 

@@ -58,7 +58,9 @@ impl Connection {
         let reachable = tokio::time::timeout(self.peers.election_timeout() / 2, reachable);
         reachable.await.map_err(|_| PeerError::Stalled)?;
 
-        let (peers, state, target) = (self.peers.clone(), self.state.clone(), self.target);
+        let peers = self.peers.clone();
+        let state = self.state.clone();
+        let target = self.target;
         let mut reset = Box::pin(async move {
             state.wait_append_reset().await;
             peers.disconnect(target, Purpose::Append);
@@ -85,7 +87,8 @@ impl Connection {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let (peers, target) = (self.peers.clone(), self.target);
+        let peers = self.peers.clone();
+        let target = self.target;
         let label = member_label(self.target);
         let to = [label.as_str()];
         let Traffic { sent_bytes, received_bytes } = metrics().peers.traffic(self.target);

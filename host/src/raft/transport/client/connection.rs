@@ -58,7 +58,8 @@ impl Network {
     }
 
     fn connection(&self, target: u64, node: &Member, purpose: Purpose) -> Connection {
-        let (peers, flushes) = (self.peers.clone(), self.flushes.clone());
+        let peers = self.peers.clone();
+        let flushes = self.flushes.clone();
         Connection {
             state: peers.state(target),
             peers,
@@ -210,8 +211,8 @@ impl Connection {
         vote: Vote,
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<TypeConfig>, PeerError> {
-        let (directory, identity) =
-            (self.peers.snapshot_directory(), self.peers.identity(self.target));
+        let directory = self.peers.snapshot_directory();
+        let identity = self.peers.identity(self.target);
         let (parts, report) = snapshot_stream::send(directory, identity, vote, snapshot).await?;
         let sending = async {
             let response = self.client(Purpose::Snapshot)?.snapshot(parts).await?.into_inner();
@@ -364,7 +365,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let (to, term) = (*request.to_node_id(), request.from_leader().leader_id.term);
+        let to = *request.to_node_id();
+        let term = request.from_leader().leader_id.term;
         let message = pb::TransferLeaderRequest {
             by_operator: self.peers.status().operator_choice.is_requested(to, term),
             identity: Some(self.peers.identity(self.target)),
