@@ -329,6 +329,8 @@ impl MembershipChanger {
     /// Transfers leadership. Returns false if no other member leads within `timeout`.
     pub async fn transfer(&self, to: u64, timeout: Duration) -> bool {
         tracing::info!(to = format!("{to:x}"), "transferring leadership");
+        // A response with the higher vote can end this term before the vote request arrives.
+        self.status.leader.expect_within(self.contact_timeout);
         if self.raft.trigger().transfer_leader(to).await.is_err() {
             return false;
         }
