@@ -25,6 +25,19 @@ pub fn member_name(member: &pb::LoadMember) -> String {
     if member.name.is_empty() { format!("member {:x}", member.id) } else { member.name.clone() }
 }
 
+/// The finding about a member that did not report its load.
+fn unreported(name: &str, error: &str) -> Finding {
+    // Such a member responds to clients, so no other check notices it.
+    if error.contains(" has history ") {
+        return Finding::Problem(
+            format!("{name} has another history: {error}"),
+            "stop the members whose history you do not want, and add them again with empty data \
+             directories",
+        );
+    }
+    not_checked(&format!("the load of {name}"), error)
+}
+
 /// Checks for overload, lagging watchers and fast growth. `top` calls Load.Top.
 pub async fn load<E: Display, F: Future<Output = Result<pb::TopResponse, E>>>(
     top: impl Fn(pb::TopRequest) -> F,
@@ -35,8 +48,7 @@ pub async fn load<E: Display, F: Future<Output = Result<pb::TopResponse, E>>>(
         let clients = top(first(By::Client, Sort::Work)).await?;
         let total = clients.total.unwrap_or_default();
         let missing = clients.members.iter().filter(|member| !member.error.is_empty());
-        let subject = |member| format!("the load of {}", member_name(member));
-        let mut found = Vec::from_iter(missing.map(|it| not_checked(&subject(it), &it.error)));
+        let mut found = Vec::from_iter(missing.map(|it| unreported(&member_name(it), &it.error)));
         found.push(overload(&total, &culprit(&top, Sort::Work, clients).await?));
         if total.lag >= LAG {
             let clients = top(first(By::Client, Sort::Lag)).await?;

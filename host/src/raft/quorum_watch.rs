@@ -2,19 +2,22 @@
 //!
 //! A lost quorum is never repaired automatically, because any repair can lose acknowledged writes.
 //! The member says whom it waits for, in the log and in `/readyz`. It exits if its peers have evicted
-//! it, or if so many have another history that its own can never have a quorum.
+//! it, if it has no quorum and a peer has gone on without it by `--force-new-cluster`, or if so many
+//! have another history that its own can never have a quorum.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::eviction::survey;
+use super::status::EvictionReason;
 use super::transport::client::{PeerError, Peers};
+use super::transport::peer_state::CLUSTER_MISMATCH;
 use super::types::Membership;
 
 /// What to do about a lost quorum.
-pub(super) const QUORUM_ADVICE: &str = "Start the missing members. If a majority is lost for good, \
-    restart the member with the highest index once with --force-new-cluster, or restore a backup \
-    with `instarctl snapshot restore`";
+pub(super) const QUORUM_ADVICE: &str = "Start the missing members with their data. If a majority is \
+    lost for good, restart the member with the highest index once with --force-new-cluster, or \
+    restore a backup with `instarctl snapshot restore`";
 const FOREIGN_ADVICE: &str = "This member's data is unchanged. If the other history is the one that \
     you want, move this member's data directory away and add it to that cluster as a new member. \
     Otherwise stop the members that have the other history";
@@ -25,6 +28,7 @@ const SURVEYS_BEFORE_REPORT: u32 = 2;
 enum Verdict {
     HasQuorum,
     Waits(String),
+    RemovedByForce(String),
     Foreign(String),
 }
 
@@ -53,6 +57,13 @@ pub async fn watch_quorum(peers: Arc<Peers>) {
                     if before.is_none_or(|before| is_news(&before, &reason)) {
                         tracing::warn!("{reason}");
                     }
+                }
+            }
+            Verdict::RemovedByForce(reason) => {
+                misses += 1;
+                if misses >= SURVEYS_BEFORE_REPORT {
+                    tracing::warn!("{reason}");
+                    return status.exit.set_evicted(EvictionReason::Removed);
                 }
             }
             Verdict::Foreign(reason) => return status.exit.fail(reason),
@@ -93,6 +104,9 @@ fn judge(membership: &Membership, results: &[(u64, Result<(), PeerError>)]) -> V
     if !prevent_quorum(&failed) {
         return Verdict::HasQuorum;
     }
+    if let Some((_, error)) = foreign.iter().find(|(_, it)| it.is_removal_by_force()) {
+        return Verdict::RemovedByForce(format!("no quorum, and {error}. {FOREIGN_ADVICE}"));
+    }
     if let Some((_, error)) = foreign.first()
         && prevent_quorum(&foreign)
     {
@@ -108,7 +122,8 @@ fn judge(membership: &Membership, results: &[(u64, Result<(), PeerError>)]) -> V
         _ => format!("{id:x} ({error})"),
     };
     let awaited = failed.iter().map(describe).collect::<Vec<_>>().join(", ");
-    let advice = if foreign.is_empty() { QUORUM_ADVICE } else { FOREIGN_ADVICE };
+    let meets_another_cluster = !foreign.is_empty() || awaited.contains(CLUSTER_MISMATCH);
+    let advice = if meets_another_cluster { FOREIGN_ADVICE } else { QUORUM_ADVICE };
     Verdict::Waits(format!("no quorum: waiting for {awaited}. {advice}"))
 }
 

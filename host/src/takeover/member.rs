@@ -325,7 +325,9 @@ impl<'a> Member<'a> {
         let mut log = Log::open(data.files(), &files())?;
         let repair = StartRepair::new(
             local_identity(&data),
-            (&log.0, None, vec![url]),
+            &log.0,
+            None,
+            vec![url],
             Duration::from_millis(self.config.election_timeout_ms.into()),
             data.snapshots(),
             self.connector.clone(),

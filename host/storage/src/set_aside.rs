@@ -42,7 +42,14 @@ pub fn has_lost_identity(data_dir: &Path) -> bool {
 impl DataDirError {
     /// Whether a file is missing or damaged, as opposed to unreadable or from a later release.
     pub fn is_lost_data(&self) -> bool {
-        matches!(self, Self::Damaged { reason, .. } if reason != UNSUPPORTED_VERSION)
+        match self {
+            Self::Damaged { reason, .. } => reason != UNSUPPORTED_VERSION,
+            // The log was on the disk of `--wal-dir`.
+            Self::Io { path, error } => {
+                error.kind() == io::ErrorKind::NotFound && path.extension() == Some("wal".as_ref())
+            }
+            _ => false,
+        }
     }
 }
 
@@ -83,6 +90,15 @@ mod tests {
             assert!(has_set_aside(&data) && aside.join(LOG).exists());
             assert_eq!(fs::read_dir(&logs).unwrap().count(), 1);
         }
+    }
+
+    #[test]
+    fn log_that_is_missing_from_its_own_disk_is_lost_data() {
+        let root = tempfile::tempdir().unwrap();
+        let (data, logs) = (root.path().join("data"), root.path().join("logs"));
+        open(&data, 1).unwrap().move_log(&logs).unwrap();
+        fs::remove_dir_all(&logs).unwrap();
+        assert!(open(&data, 1).is_err_and(|error| error.is_lost_data()));
     }
 
     #[test]

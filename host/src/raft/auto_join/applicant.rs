@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::routing::any;
@@ -28,6 +29,7 @@ use crate::raft::transport::error::PeerError;
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
 /// The leader may need four election timeouts to confirm its quorum and to miss the old member.
 const ASK_ELECTION_TIMEOUTS: u32 = 6;
+const UNASKED: &str = "no response yet";
 const FOUNDING_ADVICE: &str = "A new cluster is founded only when all initial members answer and \
     none has data. Start the missing members. If they are lost for good, restore a backup with \
     `instarctl snapshot restore`, or take them out of --initial-cluster to start without data";
@@ -94,10 +96,12 @@ impl Applicant<'_> {
     ) -> io::Result<Decision> {
         self.serve(listeners)?;
         let others = self.cluster.members.iter().filter(|member| member.name != self.name);
-        let unasked = |name| (name, Err("no response yet".to_owned()));
+        let unasked = |name| (name, Err(UNASKED.to_owned()));
         let mut responses: Responses<'_> = others.clone().map(|it| unasked(&*it.name)).collect();
+        let is_new = AtomicBool::new(false);
         let mut updates = stream::select_all(others.map(|member| {
-            Box::pin(self.keep_asking(&member.peer_urls).map(|response| (&*member.name, response)))
+            let responses = self.keep_asking(&member.peer_urls, &is_new);
+            Box::pin(responses.map(|response| (&*member.name, response)))
         }));
         loop {
             match decide(&responses, self.past, self.cluster.cluster_id) {
@@ -109,6 +113,9 @@ impl Applicant<'_> {
                 return std::future::pending().await;
             };
             responses.insert(name, response);
+            if self.past != Past::Member && name_is_unknown(&responses) {
+                is_new.store(true, Ordering::Relaxed);
+            }
         }
     }
 
@@ -132,21 +139,31 @@ impl Applicant<'_> {
         })
     }
 
-    fn keep_asking(&self, urls: &[Url]) -> impl Stream<Item = Result<pb::JoinResponse, String>> {
+    /// Asks only to replace a member of its name until `is_new` is set.
+    fn keep_asking(
+        &self,
+        urls: &[Url],
+        is_new: &AtomicBool,
+    ) -> impl Stream<Item = Result<pb::JoinResponse, String>> {
         stream::unfold(Duration::ZERO, move |pause| async move {
             tokio::time::sleep(pause).await;
-            Some((self.ask_or_follow(urls).await, ASK_INTERVAL))
+            let only_replaces = !is_new.load(Ordering::Relaxed);
+            Some((self.ask_or_follow(urls, only_replaces).await, ASK_INTERVAL))
         })
     }
 
     /// Asks a member, and then the leader if it names one.
-    async fn ask_or_follow(&self, urls: &[Url]) -> Result<pb::JoinResponse, String> {
-        let response = self.ask(urls.to_vec()).await.map_err(|error| error.to_string())?;
+    async fn ask_or_follow(
+        &self,
+        urls: &[Url],
+        only_replaces: bool,
+    ) -> Result<pb::JoinResponse, String> {
+        let response = self.ask(urls.to_vec(), only_replaces).await?;
         if response.outcome() != Outcome::AskLeader {
             return Ok(response);
         }
         let urls = response.leader_urls.iter().filter_map(|url| Url::parse(url).ok());
-        let reason = match self.ask(urls.collect()).await {
+        let reason = match self.ask(urls.collect(), only_replaces).await {
             // Only the member that was asked first can say whether it has data.
             Ok(response) if !matches!(response.outcome(), Outcome::NoData | Outcome::AskLeader) => {
                 return Ok(response);
@@ -157,7 +174,7 @@ impl Applicant<'_> {
         Ok(pb::JoinResponse { outcome: Outcome::NotNow.into(), reason, ..response })
     }
 
-    async fn ask(&self, urls: Vec<Url>) -> Result<pb::JoinResponse, PeerError> {
+    async fn ask(&self, urls: Vec<Url>, only_replaces: bool) -> Result<pb::JoinResponse, String> {
         let member = Member {
             name: self.name.to_owned(),
             peer_urls: self.peer_urls.clone(),
@@ -169,7 +186,7 @@ impl Applicant<'_> {
             member: Some(member),
             architecture: ARCHITECTURE.to_owned(),
             token: self.settings.token.clone(),
-            only_replaces: self.past == Past::Member,
+            only_replaces,
         };
         let connect_timeout = self.election_timeout * 2;
         let channel = self.connector.channel(urls, |it| it.connect_timeout(connect_timeout));
@@ -177,10 +194,31 @@ impl Applicant<'_> {
             AutoJoinClient::new(channel).max_decoding_message_size(limits::PEER_MESSAGE_BYTES);
         let limit = self.election_timeout * ASK_ELECTION_TIMEOUTS + limits::SLOW_PEER_ALLOWANCE;
         match tokio::time::timeout(limit, client.join(request)).await {
-            Ok(response) => Ok(response?.into_inner()),
-            Err(_) => Err(PeerError::TimedOut(limit)),
+            Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
+                Err("it runs etcd or a release without --auto-join; upgrade it, or use `instarctl \
+                     member add` and start without the flag"
+                    .to_owned())
+            }
+            Ok(Err(status)) => Err(PeerError::from(status).to_string()),
+            Err(_) => Err(PeerError::TimedOut(limit).to_string()),
         }
     }
+}
+
+/// Whether a leader does not know this member's name, and no other leader may know it. After
+/// `--force-new-cluster` there can be two, and a member belongs to the one that has its name.
+fn name_is_unknown(responses: &Responses<'_>) -> bool {
+    let mut is_unknown = false;
+    for response in responses.values() {
+        match response.as_ref().map(pb::JoinResponse::outcome) {
+            Ok(Outcome::NotAMember) => is_unknown = true,
+            Ok(Outcome::NotNow | Outcome::StillAnswers) => return false,
+            Err(error) if error == UNASKED => return false,
+            _ => {}
+        }
+    }
+    is_unknown
 }
 
 /// Returns the decision, or else whom the member waits for and what the operator can do.
@@ -203,7 +241,12 @@ fn decide(responses: &Responses<'_>, past: Past, cluster_id: u64) -> Result<Deci
                 let pb::JoinResponse { cluster_id, first_machine, .. } = response.clone();
                 return Ok(Decision::Joined(Joined { cluster_id, member_id, first_machine }));
             }
-            Outcome::NotAMember => return Ok(Decision::Refused(Refused::NotAMember)),
+            Outcome::NotAMember if past == Past::Member => {
+                return Ok(Decision::Refused(Refused::NotAMember));
+            }
+            Outcome::NotAMember => {
+                from_leader.get_or_insert_with(|| "the leader has yet to add this name".to_owned());
+            }
             Outcome::StillAnswers if past == Past::Member => {
                 return Ok(Decision::Refused(Refused::StillAnswers(member_id)));
             }
@@ -287,6 +330,16 @@ mod tests {
         let other = pb::JoinResponse { outcome: Outcome::NoData.into(), ..Default::default() };
         let awaited = decide(&[("b", Ok(other))].into(), Past::Unknown, CLUSTER).unwrap_err();
         assert!(awaited.contains("another --initial-cluster"), "{awaited}");
+    }
+
+    #[test]
+    fn name_is_new_only_if_no_other_leader_may_know_it() {
+        let of =
+            |outcome: Outcome| pb::JoinResponse { outcome: outcome.into(), ..Default::default() };
+        let beside =
+            |other| name_is_unknown(&[("b", Ok(of(Outcome::NotAMember))), ("c", other)].into());
+        assert!(beside(Err("refused".to_owned())) && beside(Ok(of(Outcome::NoLeader))));
+        assert!(!beside(Err(UNASKED.to_owned())) && !beside(Ok(of(Outcome::NotNow))));
     }
 
     #[test]

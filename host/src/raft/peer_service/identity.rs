@@ -14,6 +14,7 @@ use tonic::Status;
 
 use crate::raft::history;
 use crate::raft::transport::client::Peers;
+use crate::raft::transport::error::REMOVED_BY_FORCE;
 use crate::raft::transport::peer_state::CLUSTER_MISMATCH;
 
 /// Checks the sender's identity. Each rejection tells the sender's operator what is wrong.
@@ -94,13 +95,17 @@ impl IdentityCheck {
         if !history::are_foreign(&own, &theirs) || Bug::HistoryIgnored.is_planted() {
             return Ok(());
         }
-        let reason = format!(
+        let mut reason = format!(
             "member {:x} has {}, but member {:x} has {}",
             identity.from_member_id,
             history::describe(&theirs),
             identity.to_member_id,
             history::describe(&own)
         );
+        let applied = self.peers.status().members.applied();
+        if own.ancestor_id == theirs.id && applied.removed.contains(&identity.from_member_id) {
+            reason.push_str(REMOVED_BY_FORCE);
+        }
         let mut logged = self.foreign_history.lock().unwrap_or_else(PoisonError::into_inner);
         if logged.replace(theirs) != Some(theirs) {
             tracing::warn!(

@@ -10,6 +10,9 @@ use thiserror::Error;
 use crate::raft::status::EvictionReason;
 use crate::raft::types::{DecodeError, TypeConfig};
 
+/// Ends the message of a member that has removed the sender by `--force-new-cluster`.
+pub const REMOVED_BY_FORCE: &str = ", and has removed the former";
+
 /// Why a request to a peer failed.
 #[derive(Debug, Error)]
 pub enum PeerError {
@@ -62,6 +65,11 @@ impl PeerError {
     /// Whether the peer has another history. `peer_service` uses this code for nothing else.
     pub fn is_foreign_history(&self) -> bool {
         matches!(self, Self::Status(status) if status.code() == tonic::Code::Aborted)
+    }
+
+    /// Whether the peer has left this member's history by `--force-new-cluster`.
+    pub fn is_removal_by_force(&self) -> bool {
+        self.is_foreign_history() && self.to_string().ends_with(REMOVED_BY_FORCE)
     }
 
     /// Whether the peer rejected a snapshot for lack of disk space.

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use proto::instar::peer::peer_client::PeerClient;
 use proto::instar::peer::{Identity, VoteRequest};
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{Member, READY_TIMEOUT};
+use tests::cluster::{EXIT_TIMEOUT, Member, READY_TIMEOUT};
 use tests::ctl::{Ctl, text};
 use tests::wait::until;
 use tests::{needs_etcd, needs_instar};
@@ -99,7 +99,11 @@ pub async fn forced_cluster_and_its_ancestor_stay_apart(ctx: TestContext) -> Res
     until("the ancestor still serves", reads_its_own).await?;
 
     cluster.members[2].kill();
-    wait_unready(&cluster.members[1], &["by --force-new-cluster", "data is unchanged"]).await?;
+    let left = &mut cluster.members[1];
+    left.wait_exit(EXIT_TIMEOUT).await?;
+    for reason in ["by --force-new-cluster", "data is unchanged", "permanently removed"] {
+        ensure!(left.log().contains(reason), "{}", left.log());
+    }
     Ok(Verdict::Passed)
 }
 
