@@ -18,6 +18,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const IN_USE_PERCENT: u64 = 80;
 /// A database that has reached this share of the quota is defragmented.
 const FULL_PERCENT: u64 = 90;
+/// So is one with this share unused. Rows that were deleted before a flush never reached the file.
+const UNUSED_PERCENT: u64 = 40;
 
 pub struct AutoDisarm {
     /// `None` without a quota.
@@ -57,7 +59,9 @@ impl AutoDisarm {
             // The size decides, because another member may have cleared the alarm already. The quota
             // does not count unused space, so a failure need not keep the alarm, or be repeated.
             let peak_bytes = views.latest().size().peak_bytes();
-            if self.exceeds(peak_bytes, FULL_PERCENT) && failed_at_peak != Some(peak_bytes) {
+            let is_due = self.exceeds(peak_bytes, FULL_PERCENT)
+                || self.exceeds(peak_bytes.saturating_sub(in_use_bytes), UNUSED_PERCENT);
+            if is_due && failed_at_peak != Some(peak_bytes) {
                 let result = auto_defragment::defragment_now(&node, &views, &self.directory).await;
                 failed_at_peak = None;
                 if let Err(error) = result {

@@ -26,7 +26,8 @@ const REPLICA: &str = "replica";
 const ARCHIVES: [&str; 2] = ["plain", "encrypted"];
 /// The identity that decrypts the second archive. It protects nothing else.
 const KEY: &str = "archive.key";
-const VOTER_FLAGS: [&str; 2] = ["--zone=west", "--leader-priority=2"];
+const PRIORITY_FLAG: &str = "--leader-priority=2";
+const VOTER_FLAGS: [&str; 2] = ["--zone=west", PRIORITY_FLAG];
 const REPLICA_ZONE: &str = "east";
 /// How many calls with an ID each archive has.
 const CALLS: u64 = 20;
@@ -155,7 +156,8 @@ pub async fn replica_mounts_and_archives_of_a_release_work(ctx: TestContext) -> 
 }
 
 async fn must_serve(cluster: &mut Cluster, expected: &Value) -> Result<()> {
-    cluster.members[1].flags.push(format!("--zone={REPLICA_ZONE}"));
+    // A member with other flags than it had would publish them.
+    cluster.members[1].flags.extend([format!("--zone={REPLICA_ZONE}"), PRIORITY_FLAG.to_owned()]);
     let voter = &mut cluster.members[0];
     voter.flags.extend(VOTER_FLAGS.map(str::to_owned));
     ensure!(expected["digest"] != digest(voter).await?, "there is nothing to replay");
