@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use proto::instar::peer::peer_client::PeerClient;
 use proto::instar::peer::{Identity, VoteRequest};
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{EXIT_TIMEOUT, Member, READY_TIMEOUT};
+use tests::cluster::{Member, READY_TIMEOUT};
 use tests::ctl::{Ctl, text};
 use tests::wait::until;
 use tests::{needs_etcd, needs_instar};
@@ -100,7 +100,7 @@ pub async fn forced_cluster_and_its_ancestor_stay_apart(ctx: TestContext) -> Res
 
     cluster.members[2].kill();
     let left = &mut cluster.members[1];
-    left.wait_exit(EXIT_TIMEOUT).await?;
+    left.wait_exit(READY_TIMEOUT).await?;
     for reason in ["by --force-new-cluster", "data is unchanged", "permanently removed"] {
         ensure!(left.log().contains(reason), "{}", left.log());
     }
