@@ -27,7 +27,8 @@ const TOKEN: &str = "etcd-cluster";
 /// The longest time before the operator notices that something is wrong.
 const REACTION_TIME: Duration = Duration::from_secs(5);
 
-struct Course<'a> {
+/// The operator's actions, each of which keeps the ledger informed.
+struct DisasterSteps<'a> {
     actor: Actor,
     ledger: &'a Ledger,
 }
@@ -41,16 +42,16 @@ pub async fn run(
 ) -> Result<()> {
     let ledger = Ledger::new();
     let latest = timeline.states.last().context("the timeline is empty")?;
-    let mut course = Course { actor: actor.fork(), ledger: &ledger };
+    let mut steps = DisasterSteps { actor: actor.fork(), ledger: &ledger };
     let clients = try_join_all(hosts().into_iter().map(|it| ledger.use_host(actor.fork(), it)));
     let events = async {
-        course.actor.pause(Duration::from_secs(2)).await;
+        steps.actor.pause(Duration::from_secs(2)).await;
         match disaster {
-            Disaster::ForcedCluster => course.force_next_to_cluster().await?,
-            Disaster::LostMajority => course.lose_majority().await?,
-            Disaster::Reinstall => return course.reinstall().await.map(|()| Rows::new()),
+            Disaster::ForcedCluster => steps.force_next_to_cluster().await?,
+            Disaster::LostMajority => steps.lose_majority().await?,
+            Disaster::Reinstall => return steps.reinstall().await.map(|()| Rows::new()),
             Disaster::Restore => {
-                let revision = course.restore(earlier).await?;
+                let revision = steps.restore(earlier).await?;
                 return Ok(timeline.at(revision).unwrap_or(latest).clone());
             }
         }
@@ -75,7 +76,7 @@ pub async fn run(
     repair::check_full_size(actor).await
 }
 
-impl Course<'_> {
+impl DisasterSteps<'_> {
     /// Both clusters serve for a while. Then the operator keeps one of them.
     async fn force_next_to_cluster(&mut self) -> Result<()> {
         let host = one_of(&mut self.actor.random, &voters());
@@ -154,10 +155,11 @@ impl Course<'_> {
         Ok(())
     }
 
-    /// Restarts a member with `--force-new-cluster`, and removes the flag once it has had its effect.
+    /// Restarts a member with `--force-new-cluster`, and removes the flag once it serves.
     async fn force(&mut self, host: usize) -> Result<HistoryId> {
         announce("force a new cluster", &[host]);
-        let (member, history) = (&world().members[host], self.ledger.fork());
+        let member = &world().members[host];
+        let history = self.ledger.fork();
         let flags = member.take_down();
         self.ledger.assign(host, history);
         member.data.set(Data::Own);

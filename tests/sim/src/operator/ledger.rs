@@ -70,7 +70,8 @@ impl Ledger {
 
     /// Begins a history from one member of the first, which may lack any of its keys.
     pub fn fork(&self) -> HistoryId {
-        let (id, mut histories) = (self.begin(), self.histories.borrow_mut());
+        let id = self.begin();
+        let mut histories = self.histories.borrow_mut();
         histories[id.0].sent = histories[Self::FIRST.0].sent.clone();
         id
     }

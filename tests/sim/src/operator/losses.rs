@@ -65,8 +65,8 @@ pub async fn run(mut actor: Actor, plan: &Operator) -> Result<()> {
     }
 }
 
-/// Without `--auto-join` a new member serves before it votes. If a crash swallows the leader's
-/// report of that, this waits until the faults end, and no further loss follows.
+/// Without `--auto-join` a new member serves before it votes. If the leader crashes before it
+/// reports the vote, this waits until the faults end, and no further loss follows.
 async fn replace(actor: &mut Actor, host: usize, via: &[usize]) -> Result<()> {
     let before = world().new_voters.get();
     repair::replace(actor, host, via).await?;
@@ -98,7 +98,8 @@ fn wipe(host: usize) -> Result<()> {
 
 /// Returns the hosts that it has wiped.
 async fn wipe_some(actor: &mut Actor) -> Result<Vec<usize>> {
-    let (plan, first) = (&world().plan, choose_host(actor).await);
+    let plan = &world().plan;
+    let first = choose_host(actor).await;
     wipe(first)?;
     if actor.random.random() {
         faults::separate(actor, &[first], &without(&hosts(), &[first]), UNHEARD_START);
@@ -137,7 +138,8 @@ async fn wipe_next_to_lagging_voter(actor: &mut Actor) -> Result<usize> {
 }
 
 async fn delete_file(actor: &mut Actor) -> Result<usize> {
-    let (host, file) = (choose_host(actor).await, one_of(&mut actor.random, &FILES));
+    let host = choose_host(actor).await;
+    let file = one_of(&mut actor.random, &FILES);
     announce(&format!("delete {file}"), &[host]);
     let member = &world().members[host];
     let flags = member.take_down();

@@ -22,7 +22,9 @@ const WEEK_S: i64 = 7 * 24 * 3_600;
 
 /// Returns once the faults have ended, all members are back, and the upgrade is finalised.
 pub async fn run(mut actor: Actor, plan: &Operator) -> Result<()> {
-    let (losing, setting, finalising) = (actor.fork(), actor.fork(), actor.fork());
+    let losing = actor.fork();
+    let setting = actor.fork();
+    let finalising = actor.fork();
     let side_work = async { Ok(tokio::join!(set_clocks(setting, plan), finalise(finalising))) };
     tokio::try_join!(losses::run(losing, plan), side_work)?;
     repair::finalise(&mut actor, &repair::voters()).await

@@ -1,5 +1,5 @@
-//! The procedures of docs/operations.md that bring a cluster back to its full size. Each fails if it
-//! still makes no progress `RECOVERY_TIMEOUT` after the faults have ended.
+//! The procedures of docs/operations.md that bring a cluster back to its full size. Each fails if
+//! it still makes no progress `RECOVERY_TIMEOUT` after the faults have ended.
 
 use anyhow::{Result, ensure};
 use proto::etcdserverpb as pb;
@@ -137,7 +137,8 @@ pub async fn start_with_same_name(actor: &mut Actor) -> Result<()> {
     let before = actor.retry("list the members", list).await?;
     let original = *voters().choose(&mut actor.random).expect("a cluster has a voter");
     announce("start a second member with one name", &[original]);
-    let (name, second) = (HOST_NAMES[original], &world().members[MEMBER_HOSTS - 1]);
+    let name = HOST_NAMES[original];
+    let second = &world().members[MEMBER_HOSTS - 1];
     let others = initial_cluster(without(&voters(), &[original]).into_iter());
     let cluster = format!("--initial-cluster={others},{name}={}", second.peer_url());
     second.deploy(vec![format!("--name={name}"), cluster]);

@@ -49,7 +49,8 @@ pub async fn check(actor: &mut Actor) -> Result<()> {
     let grant = async |client: Client| client.grant(0, LONGEST_STANDSTILL.as_secs() as i64).await;
     let renewed = actor.retry("grant a lease", grant).await?.id;
     let request = pb::RangeRequest { count_only: true, ..prefix(PREFIX) };
-    let (mut fewest, mut since) = (i64::MAX, actor.now());
+    let mut fewest = i64::MAX;
+    let mut since = actor.now();
     while fewest > 0 {
         let renew = async |client: Client| client.keep_alive(renewed).await;
         let ttl_s = actor.retry("renew a lease during a backlog", renew).await?.ttl;
@@ -60,7 +61,8 @@ pub async fn check(actor: &mut Actor) -> Result<()> {
         let left = actor.retry("count the leases", count).await?.count;
         ensure!(left <= fewest, "expired leases have come back: {left} after {fewest}");
         if left < fewest {
-            (fewest, since) = (left, actor.now());
+            fewest = left;
+            since = actor.now();
         }
         ensure!(actor.now() < since + LONGEST_STANDSTILL, "{left} leases do not expire");
         sleep(POLL_INTERVAL).await;
