@@ -81,6 +81,8 @@ impl DisasterSteps<'_> {
     async fn force_next_to_cluster(&mut self) -> Result<()> {
         let host = one_of(&mut self.actor.random, &voters());
         let others = without(&voters(), &[host]);
+        // They exit as removed if a fault takes their quorum while they reach the forced member.
+        hosts().into_iter().for_each(|other| world().members[other].data.set(Data::LeftBehind));
         let forced = self.force(host).await?;
         self.actor.pause(REACTION_TIME).await;
         if self.actor.random.random() {

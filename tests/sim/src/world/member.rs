@@ -305,7 +305,8 @@ impl Member {
             Data::Own => false,
             // An old copy may be that of a member that was removed since.
             Data::Lost => is_removal || matches!(result, Err(ServerError::LostData(_))),
-            Data::LeftBehind => reason.contains(FOREIGN_HISTORY),
+            // A forced cluster has removed the members that it left behind.
+            Data::LeftBehind => is_removal || reason.contains(FOREIGN_HISTORY),
         };
         if is_unusable {
             return self.kill(Death::Crash, BACKOFF_DELAY);
