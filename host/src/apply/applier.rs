@@ -391,12 +391,8 @@ impl Applier {
         drop(view);
         assert_continues(&applied_state, entries, &commands, &outcomes);
         let digests = advance(&mut applied_state, entries, &commands, &outcomes);
-        let membership = membership::after(
-            &self.raft.status.members,
-            entries,
-            &outcomes,
-            applied_state.revision,
-        );
+        let (time_ms, revision) = (applied_state.time_ms, applied_state.revision);
+        let membership = membership::after(&self.raft.status.members, entries, &outcomes, revision);
         if let Some(membership) = &membership {
             applied_state.membership = membership.encode();
         }
@@ -410,7 +406,6 @@ impl Applier {
         self.state.declare(tables).map_err(io::Error::other)?;
         let task_pending = outcomes.last().map(|outcome| outcome.task_pending);
         let applied_index = applied_state.applied_index();
-        let (time_ms, revision) = (applied_state.time_ms, applied_state.revision);
         let events = self.outputs.feed.collect(&overlay, keys, &outcomes);
         let writes = overlay.into_writes();
         let rows = if has_modules { Waiters::rows_of(&writes) } else { Vec::new() };
