@@ -147,7 +147,9 @@ async fn check_waiting(
     address: &str,
     report: &mut Report,
 ) -> Result<bool, Failure> {
-    let Some(waiting) = waiting::ask(settings, address).await else { return Ok(false) };
+    let Some(waiting) = waiting::ask(settings, address, PROBE_TIMEOUT).await else {
+        return Ok(false);
+    };
     report.problem(format!("{address}: {}", waiting.reason), &waiting.advice)?;
     Ok(true)
 }

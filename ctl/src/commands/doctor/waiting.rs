@@ -1,8 +1,9 @@
 //! Asks a member whom it waits for, over HTTP/1, which it serves before it serves gRPC.
 
+use std::time::Duration;
+
 use instar_net::discovery::Tls;
 
-use super::PROBE_TIMEOUT;
 use crate::commands::support::plain_http;
 use crate::settings::Settings;
 
@@ -20,7 +21,7 @@ pub struct Waiting {
 }
 
 /// `None` if the endpoint does not say that it waits. The other checks report why it is unreachable.
-pub async fn ask(settings: &Settings, address: &str) -> Option<Waiting> {
+pub async fn ask(settings: &Settings, address: &str, timeout: Duration) -> Option<Waiting> {
     let authority = address.split_once("://").map_or(address, |(_, authority)| authority);
     let request = async {
         if !settings.is_secure(address) {
@@ -29,7 +30,7 @@ pub async fn ask(settings: &Settings, address: &str) -> Option<Waiting> {
         let tls = settings.tls.clone().or_else(|| Tls::by_default().ok())?;
         plain_http::get_secured(&tls, authority, PATH, RESPONSE_BYTES_MAX).await.ok()
     };
-    let response = tokio::time::timeout(PROBE_TIMEOUT, request).await.ok()??;
+    let response = tokio::time::timeout(timeout, request).await.ok()??;
     parse(&String::from_utf8_lossy(&response))
 }
 

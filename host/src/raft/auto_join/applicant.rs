@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use axum::routing::any;
 use futures_util::{Stream, StreamExt, stream};
 use instar_config::{ARCHITECTURE, AutoJoin, Environment, InitialCluster, Url, limits};
 use instar_env::Bug;
@@ -20,7 +19,7 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
 use crate::raft::join::Joined;
-use crate::raft::peer_service::{PeerListener, serve_routes};
+use crate::raft::peer_service::{PeerListener, serve_routes, without_peer_service};
 use crate::raft::quorum_watch::QUORUM_ADVICE;
 use crate::raft::transport::connector::PeerConnector;
 use crate::raft::transport::error::PeerError;
@@ -127,16 +126,8 @@ impl Applicant<'_> {
             reason: "its data directory is unusable".to_owned(),
             ..pb::JoinResponse::default()
         });
-        // Peers would take a missing route for an older version, which counts as a response.
-        let not_a_member = || async {
-            Status::unavailable("it has no usable data, and waits to join")
-                .into_http::<axum::body::Body>()
-        };
-        let routes = Routes::new(AutoJoinServer::new(waiting)).into_axum_router();
-        let routes = routes.route("/instar.peer.Peer/{method}", any(not_a_member));
-        serve_routes(routes.into(), listeners, |reason| {
-            tracing::error!(reason, "cannot serve peers")
-        })
+        let routes = without_peer_service(Routes::new(AutoJoinServer::new(waiting)));
+        serve_routes(routes, listeners, |reason| tracing::error!(reason, "cannot serve peers"))
     }
 
     /// Asks only to replace a member of its name until `is_new` is set.

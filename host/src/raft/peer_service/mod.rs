@@ -113,6 +113,17 @@ pub fn serve(service: PeerService, more: Routes, listeners: Vec<PeerListener>) -
     serve_routes(routes, listeners, move |reason| status.exit.fail(reason))
 }
 
+/// Adds the response of a member without usable data to all of Raft's requests. Peers would take a
+/// missing route for an older version, which counts as a response.
+pub(crate) fn without_peer_service(routes: Routes) -> Routes {
+    let unavailable = || async {
+        let status = Status::unavailable("it has no usable data, and waits to join");
+        status.into_http::<axum::body::Body>()
+    };
+    let router = routes.into_axum_router();
+    router.route("/instar.peer.Peer/{method}", any(unavailable)).into()
+}
+
 /// Serves these routes, and no browser, on the peer ports. Calls `failed` if a listener stops.
 ///
 /// # Errors
