@@ -78,8 +78,9 @@ impl Resolver {
     /// The error of the last name that was tried.
     pub fn targets(&self, name: &str) -> Result<Vec<SrvTarget>, LookupError> {
         let mut targets = self.lookup_srv(name);
-        for suffix in self.suffixes.iter().filter(|_| !name.ends_with('.')) {
-            if targets.is_err() {
+        let is_relative = !name.ends_with('.');
+        for suffix in &self.suffixes {
+            if is_relative && targets.is_err() {
                 targets = self.lookup_srv(&format!("{name}.{suffix}"));
             }
         }

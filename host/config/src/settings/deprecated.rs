@@ -15,9 +15,10 @@ use super::value::Value;
 pub(super) fn translate(given: &mut FlagValues) -> Vec<Notice> {
     let mut notices = Vec::new();
     for flag in flags::all() {
-        let Some(value) = given.value(flag.name).filter(|_| given.is_set(flag.name)) else {
+        if !given.is_set(flag.name) {
             continue;
-        };
+        }
+        let Some(value) = given.value(flag.name) else { continue };
         let (successor, is_overridden) = match flag.effect {
             Effect::Renamed(name) => (name.to_owned(), !given.set_if_unset(name, value)),
             Effect::Gate(gate) => {

@@ -24,7 +24,7 @@ impl DistributedTracing {
             return Ok(None);
         }
         let rate = signed(given, "distributed-tracing-sampling-rate");
-        let samples = u32::try_from(rate).ok().filter(|_| rate <= MILLION);
+        let samples = if rate <= MILLION { u32::try_from(rate).ok() } else { None };
         Ok(Some(DistributedTracing {
             address: text(given, "distributed-tracing-address"),
             service_name: text(given, "distributed-tracing-service-name"),

@@ -33,8 +33,11 @@ pub(super) fn hash_checks(given: &FlagValues) -> HashChecksConfig {
     HashChecksConfig {
         at_start: is_on(&gates, INITIAL_CORRUPT_CHECK),
         periodic: interval("corrupt-check-time"),
-        after_compaction: interval("compact-hash-check-time")
-            .filter(|_| is_on(&gates, COMPACT_HASH_CHECK)),
+        after_compaction: if is_on(&gates, COMPACT_HASH_CHECK) {
+            interval("compact-hash-check-time")
+        } else {
+            None
+        },
     }
 }
 

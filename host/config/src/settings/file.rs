@@ -124,7 +124,7 @@ fn parse(content: &[u8]) -> Result<(FlagValues, Vec<Notice>), ContentError> {
     let places = places(text);
     for (key, value) in &keys {
         let place = places.get(key);
-        let written = place.filter(|_| value.is_number() || value.is_boolean());
+        let written = if value.is_number() || value.is_boolean() { place } else { None };
         let written = written.and_then(|place| source_text(text, place));
         let read = read_key(key, value, written.as_deref(), "", &mut given, &mut notices);
         read.map_err(|error| match place {

@@ -429,8 +429,11 @@ fn http_config(given: &FlagValues) -> Result<HttpConfig, ConfigError> {
     let list = |flag: &str| -> Vec<String> {
         let text = text(given, flag);
         let names: Vec<&str> = text.split(',').filter(|name| !name.is_empty()).collect();
-        let any = names.contains(&"*");
-        names.into_iter().filter(|_| !any).map(str::to_owned).collect()
+        if names.contains(&"*") {
+            Vec::new()
+        } else {
+            names.into_iter().map(str::to_owned).collect()
+        }
     };
     let cors = match list("cors") {
         // etcd's sample configuration file has the key with an empty value.

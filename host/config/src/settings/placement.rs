@@ -34,10 +34,12 @@ impl Placement {
         let mut leader_priority = 0;
         for pair in priorities.split(',') {
             let (name, number) = pair.split_once('=').ok_or_else(invalid)?;
-            let number = number.parse().ok().filter(|_| !name.is_empty() && is_zone(name));
-            match number.ok_or_else(invalid)? {
-                number if name == zone => leader_priority = number,
-                _ => {}
+            if name.is_empty() || !is_zone(name) {
+                return Err(invalid());
+            }
+            let number = number.parse().map_err(|_| invalid())?;
+            if name == zone {
+                leader_priority = number;
             }
         }
         Ok(Self { zone, leader_priority })

@@ -106,7 +106,7 @@ impl Url {
     /// The path, if this is a unix socket.
     pub fn socket_path(&self) -> Option<&Path> {
         let path = self.text.split_once("://").map(|(_, path)| Path::new(path));
-        path.filter(|_| self.is_socket)
+        if self.is_socket { path } else { None }
     }
 
     /// The address to listen on. Returns `None` unless the host is an IP address or `localhost`

@@ -290,7 +290,7 @@ impl Elections {
             if is_only_voter || std::mem::replace(&mut acknowledged, latest) != latest {
                 // openraft reports when the request was sent. Up to one timeout of that age counts
                 // as round-trip time, not as silence.
-                let age = latest.filter(|_| !is_only_voter).map(|sent| sent.elapsed());
+                let age = if is_only_voter { None } else { latest.map(|sent| sent.elapsed()) };
                 let silence = age.unwrap_or_default().saturating_sub(election_timeout);
                 self.status.leader.record_contact(silence);
                 self.status.quorum_clock.contact(now, election_timeout);
