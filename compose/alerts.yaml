@@ -38,6 +38,17 @@ groups:
             The writes that {{ $labels.instance }} has applied in the last {{ $value }} s cannot be
             restored from the archive.
 
+      # The log may be archived while its bases fail. Restores then get ever slower, and nothing expires.
+      - alert: InstarArchiveFails
+        expr: instar_archive_failing == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $labels.instance }} cannot upload to the archive, or delete from it.
+            `instarctl doctor` shows the error.
+
       - alert: InstarArchiveHasGap
         expr: increase(instar_archive_gaps_total[1h]) > 0
         labels:

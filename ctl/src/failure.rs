@@ -72,7 +72,7 @@ impl Failure {
     /// Prints the message and the hint on stderr.
     pub fn report(&self) {
         if !self.message.is_empty() {
-            eprintln!("Error: {self}");
+            eprintln!("Error: {}", without_private_keys(&self.message));
         }
         if !self.hint.is_empty() {
             eprintln!("Hint: {}", self.hint);
@@ -104,6 +104,18 @@ impl From<Status> for Failure {
         let hint = hint(&status);
         Self::error(text(&status)).with_hint(hint)
     }
+}
+
+/// Hides the private keys of age in a message that quotes an argument. Errors end up in logs.
+pub fn without_private_keys(message: &str) -> String {
+    const PREFIX: &str = "AGE-SECRET-KEY-";
+    let mut parts = message.split(PREFIX);
+    let mut text = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let rest = part.trim_start_matches(|it: char| it.is_ascii_alphanumeric() || it == '-');
+        text = format!("{text}{PREFIX}...{rest}");
+    }
+    text
 }
 
 /// The prefixes of etcd's errors, and of those with which a standard module rejects a write.
@@ -251,6 +263,12 @@ mod tests {
         let from_server = Failure::from(Status::unknown("no idea"));
         assert_eq!(from_server.message, "rpc error: code = Unknown desc = no idea");
         assert!(from_server.hint.is_empty(), "{}", from_server.hint);
+    }
+
+    #[test]
+    fn private_key_is_not_echoed() {
+        let hidden = without_private_keys("open AGE-SECRET-KEY-PQ-1QQ7: no such file");
+        assert_eq!(hidden, "open AGE-SECRET-KEY-...: no such file");
     }
 
     #[test]

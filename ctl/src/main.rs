@@ -75,7 +75,8 @@ fn run(root: &'static Command, args: impl Iterator<Item = OsString>) -> Result<(
                 Some(path) => command_line::usage(&path),
                 None => format!("Run '{} --help' for usage.", root.name),
             };
-            let text = format!("Error: {}\n{after}\n", error.message);
+            let message = failure::without_private_keys(&error.message);
+            let text = format!("Error: {message}\n{after}\n");
             _ = std::io::stderr().write_all(text.as_bytes());
             Err(Failure::silent(failure::ERROR))
         }

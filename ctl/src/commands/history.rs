@@ -1,4 +1,4 @@
-//! `history`: the recent revisions that changed keys with a prefix.
+//! `history`: the recent revisions that changed keys with a prefix, in the cluster or its archive.
 //!
 //! A watch only goes forward. The command therefore reads ever longer windows of revisions, each
 //! before the last, until it has enough.
@@ -7,11 +7,15 @@ use std::collections::VecDeque;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
+use instar_archive::job::{Revision, RevisionFilter, SAMPLE_KEYS};
+use instar_archive::{Target, format_time};
 use instar_config::logging::printable;
 
+use super::archive::job::Replayer;
+use super::support::moment;
 use super::support::past_events::{self, End, Span, check_revision, prefix_span};
 use super::support::progress::connect_for_long_request;
+use super::support::revision_times::RevisionTimes;
 use super::support::text_table::text_table;
 use crate::client::Client;
 use crate::command_line::Invocation;
@@ -21,69 +25,105 @@ use crate::output::{Format, line};
 
 const FIRST_WINDOW: i64 = 1_000;
 const WINDOW_GROWTH: i64 = 8;
-const SAMPLE_KEYS: usize = 3;
 /// The revision of an empty store, which has no events.
 const EMPTY_REVISION: i64 = 1;
 
-#[derive(Default)]
-struct Revision {
-    number: i64,
-    puts: u64,
-    deletes: u64,
-    keys: Vec<Bytes>,
-}
-
 struct Search {
-    span: Span,
-    limit: usize,
-    min_deletes: u64,
+    filter: RevisionFilter,
     /// Newest first.
     found: Vec<Revision>,
     /// Set if the search has reached a compaction.
     compacted: Option<i64>,
+    /// The same for the beginning of the archive.
+    archived_after: Option<u64>,
+    /// etcd has none.
+    has_times: bool,
 }
 
 pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let [prefix] = invocation.arguments.as_slice() else {
         return Err(Failure::arguments("history takes one argument: a prefix, or '' for all keys"));
     };
-    let span = prefix_span(&to_bytes(prefix));
     let limit = usize::try_from(invocation.unsigned("limit")).unwrap_or(usize::MAX);
     if limit == 0 {
         return Err(Failure::arguments("--limit must be at least 1"));
     }
-    let (client, output) = connect_for_long_request(&mut invocation).await?;
-    if let format @ (Format::Fields | Format::Protobuf) = output.format {
-        return Err(format.unsupported());
+    let last = match moment::target(&invocation, "before")? {
+        Some(Target::Revision(revision)) => Target::Revision(revision.saturating_sub(1)),
+        other => other.unwrap_or(Target::Latest),
+    };
+    let (prefix, min_deletes) = (to_bytes(prefix).into(), invocation.unsigned("min-deletes"));
+    let filter = RevisionFilter { prefix, last, min_deletes, limit };
+    let (found, compacted, archived_after) = Default::default();
+    let mut search = Search { filter, found, compacted, archived_after, has_times: true };
+    let format = if invocation.is_given("from-archive") {
+        let format = supported(Format::parse(&invocation.text("write-out"))?)?;
+        let replayer = Replayer::new(&invocation, &invocation.text("from-archive"))?;
+        let listed = replayer.list(search.filter.clone()).await?;
+        search.found = listed.revisions;
+        search.archived_after = Some(listed.searched_after).filter(|revision| *revision > 1);
+        format
+    } else {
+        let (client, output) = connect_for_long_request(&mut invocation).await?;
+        let format = supported(output.format)?;
+        search.in_cluster(&client).await?;
+        format
+    };
+    line(if format == Format::Json { search.json() } else { search.text() })
+}
+
+fn supported(format: Format) -> Result<Format, Failure> {
+    match format {
+        Format::Fields | Format::Protobuf => Err(format.unsupported()),
+        format => Ok(format),
     }
-    let mut last = check_revision(&client, &span, 0).await?;
-    if invocation.is_given("before-rev") {
-        last = last.min(invocation.integer("before-rev").saturating_sub(1));
-    }
-    let min_deletes = invocation.unsigned("min-deletes");
-    let mut search = Search { span, limit, min_deletes, found: Vec::new(), compacted: None };
-    search.run(&client, last).await?;
-    line(if output.format == Format::Json { search.json() } else { search.text() })
 }
 
 impl Search {
-    async fn run(&mut self, client: &Client, mut last: i64) -> Result<(), Failure> {
+    async fn in_cluster(&mut self, client: &Client) -> Result<(), Failure> {
+        let span = prefix_span(&self.filter.prefix.clone().into());
+        let latest = check_revision(client, &span, 0).await?;
+        let last = match self.filter.last {
+            Target::Latest => latest,
+            Target::Revision(revision) => latest.min(revision.cast_signed()),
+            Target::TimeMs(time_ms) => {
+                RevisionTimes::required(client, "before-time").await?.at_most(time_ms, latest)
+            }
+        };
+        self.read_windows(client, &span, last).await?;
+        let times = RevisionTimes::fetch(client).await?;
+        self.has_times = times.is_some();
+        for revision in &mut self.found {
+            revision.time_ms = times.as_ref().and_then(|times| times.of(revision.number));
+        }
+        Ok(())
+    }
+
+    async fn read_windows(
+        &mut self,
+        client: &Client,
+        span: &Span,
+        mut last: i64,
+    ) -> Result<(), Failure> {
+        let RevisionFilter { limit, min_deletes, .. } = self.filter;
         let mut window = FIRST_WINDOW;
         while let floor = self.compacted.unwrap_or(EMPTY_REVISION)
             && last > floor
-            && self.found.len() < self.limit
+            && self.found.len() < limit
         {
             let first = last.saturating_sub(window).max(floor) + 1;
             let mut newest = VecDeque::<Revision>::new();
-            let wanted = self.limit - self.found.len();
-            let is_wanted = |revision: &Revision| revision.deletes >= self.min_deletes;
-            let end = past_events::read(client, self.span.clone(), first..=last, |event| {
+            let wanted = limit - self.found.len();
+            let is_wanted = |revision: &Revision| revision.deletes >= min_deletes;
+            let end = past_events::read(client, span.clone(), first..=last, |event| {
                 if newest.back().is_none_or(|it| it.number != event.revision) {
                     newest.pop_back_if(|it| !is_wanted(it));
                     newest.drain(..newest.len().saturating_sub(wanted));
                     newest.push_back(Revision { number: event.revision, ..Revision::default() });
                 }
-                newest.back_mut().into_iter().for_each(|it| it.add(&event));
+                if let Some(revision) = newest.back_mut() {
+                    revision.add(&event.key, event.is_delete);
+                }
                 Ok(())
             });
             match end.await? {
@@ -104,45 +144,42 @@ impl Search {
             if it.puts + it.deletes > SAMPLE_KEYS as u64 {
                 keys.push("...".to_owned());
             }
-            vec![
-                it.number.to_string(),
-                it.puts.to_string(),
-                it.deletes.to_string(),
-                keys.join(", "),
-            ]
+            let mut row = vec![it.number.to_string(), it.puts.to_string(), it.deletes.to_string()];
+            if self.has_times {
+                row.push(it.time_ms.map_or("unknown".to_owned(), format_time));
+            }
+            row.push(keys.join(", "));
+            row
         };
-        let header = ["REVISION", "PUTS", "DELETES", "KEYS"];
+        let mut header = vec!["REVISION", "PUTS", "DELETES", "TIME", "KEYS"];
+        header.retain(|column| self.has_times || *column != "TIME");
         let table = if self.found.is_empty() {
             "No revision matches.".to_owned()
         } else {
-            text_table(&header, &["KEYS"], self.found.iter().map(row))
+            text_table(&header, &["TIME", "KEYS"], self.found.iter().map(row))
         };
-        match (self.found.get(self.limit - 1), self.compacted) {
-            (Some(last), _) => {
-                format!("{table}\nFor older revisions, add --before-rev {}.", last.number)
-            }
-            (None, Some(revision)) => format!("{table}\nRevisions up to {revision} are compacted."),
-            (None, None) => table,
+        if let Some(last) = self.found.get(self.filter.limit - 1) {
+            format!("{table}\nFor older revisions, add --before-rev {}.", last.number)
+        } else if let Some(revision) = self.compacted {
+            format!("{table}\nRevisions up to {revision} are compacted.")
+        } else if let Some(revision) = self.archived_after {
+            format!("{table}\nThe archive begins after revision {revision}.")
+        } else {
+            table
         }
     }
 
     fn json(&self) -> String {
-        let revisions = self.found.iter().map(|Revision { number, puts, deletes, keys }| {
+        let revisions = self.found.iter().map(|Revision { number, time_ms, puts, deletes, keys }| {
             let keys = Vec::from_iter(keys.iter().map(|key| STANDARD.encode(key)));
-            serde_json::json!({ "revision": number, "puts": puts, "deletes": deletes, "keys": keys })
+            let mut row = serde_json::json!({ "revision": number, "puts": puts, "deletes": deletes, "keys": keys });
+            if let Some(time_ms) = time_ms {
+                row["time_ms"] = (*time_ms).into();
+            }
+            row
         });
         let revisions = Vec::from_iter(revisions);
         serde_json::json!({ "revisions": revisions, "compact_revision": self.compacted })
             .to_string()
-    }
-}
-
-impl Revision {
-    fn add(&mut self, event: &past_events::Event) {
-        *(if event.is_delete { &mut self.deletes } else { &mut self.puts }) += 1;
-        if self.keys.len() < SAMPLE_KEYS {
-            // A copy, because a slice would keep the whole response in memory.
-            self.keys.push(Bytes::copy_from_slice(&event.key));
-        }
     }
 }

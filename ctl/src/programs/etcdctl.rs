@@ -226,6 +226,12 @@ const SNAPSHOT: Command =
 
 const SNAPSHOT_SAVE: Command =
     Command::new("save", "<filename>", "Saves a server's state as an etcd database file")
+        .flags(&[flag(
+            "recipient",
+            Kind::Repeated,
+            "",
+            "encrypt the file to these public keys of age, as in --archive-recipient",
+        )])
         .run(|invocation| Box::pin(snapshot::save::run(invocation)));
 
 const DOWNGRADE: Command =

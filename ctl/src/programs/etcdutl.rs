@@ -52,6 +52,9 @@ pub const DROP_AUTH: Flag = flag(
      and write",
 );
 
+pub const IDENTITY: Flag =
+    flag("identity", Kind::Repeated, "", "file with a private key of age; may be repeated");
+
 /// The defaults match the server's: a single-member cluster on localhost.
 pub const SNAPSHOT_RESTORE: Command = Command::new(
     "restore",
@@ -94,8 +97,15 @@ pub const SNAPSHOT_RESTORE: Command = Command::new(
         "bump-revision",
         Kind::Unsigned,
         "",
-        "amount to add to the latest revision, the log index, and replicated time in milliseconds",
+        "amount to add to the latest revision and the log index",
     ),
+    flag(
+        "bump-time",
+        Kind::Duration,
+        "",
+        "time that counts as passed for the timers and deadlines of modules",
+    ),
+    IDENTITY,
     flag(
         "mark-compacted",
         Kind::Bool,
@@ -110,12 +120,15 @@ pub const SNAPSHOT_STATUS: Command = Command::new(
     "<filename>",
     "Verifies a snapshot, and prints its hash, revision, key count, size and version",
 )
-.flags(&[flag(
-    "list-extra-buckets",
-    Kind::Bool,
-    "",
-    "instead, list the snapshot's Instar data: modules, state machines and their tables",
-)])
+.flags(&[
+    IDENTITY,
+    flag(
+        "list-extra-buckets",
+        Kind::Bool,
+        "",
+        "instead, list the snapshot's Instar data: modules, state machines and their tables",
+    ),
+])
 .run(|invocation| Box::pin(status::run(invocation)));
 
 pub const DATA_DIR: Flag = flag("data-dir", Kind::Text, "", "data directory of a stopped member");

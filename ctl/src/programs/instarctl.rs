@@ -5,7 +5,7 @@ use super::recovery::{ARCHIVE, HISTORY, UNDO};
 use super::{etcdctl, etcdutl};
 use crate::command_line::{Command, Flag, Kind, flag};
 use crate::commands::cluster::upgrade;
-use crate::commands::module::local_server::server_program;
+use crate::commands::support::child_process::server_program;
 use crate::commands::{doctor, machine, migrate, top};
 
 pub static ROOT: Command =

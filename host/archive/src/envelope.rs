@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Read, Write};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use age::secrecy::ExposeSecret;
@@ -16,6 +17,11 @@ use crate::object::Object;
 
 const MAGIC: &[u8; 8] = b"INSTARAR";
 const VERSION: u32 = 1;
+/// How a file of age begins, and how a private key does.
+const AGE_MAGIC: &[u8; 19] = b"age-encryption.org/";
+const PRIVATE_KEY_PREFIX: &str = "AGE-SECRET-KEY-";
+/// A longer file is not one of keys, and is not read into memory.
+const IDENTITY_FILE_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
@@ -27,6 +33,8 @@ pub enum KeyError {
     Mixed,
     #[error("cannot read a private key of age from {path}: {error}")]
     Identity { path: String, error: io::Error },
+    #[error("--identity takes the name of a file, not the private key itself")]
+    PastedIdentity,
 }
 
 /// Returns a new private key in the format of `age-keygen`, and its public key. It is a post-quantum
@@ -48,7 +56,7 @@ impl Recipients {
             match (key.parse::<pq::Recipient>(), classic) {
                 (Ok(key), _) => Ok(Box::new(key)),
                 (_, Ok(key)) => Ok(Box::new(key)),
-                _ => Err(KeyError::Recipient(key.chars().take(16).collect())),
+                _ => Err(KeyError::Recipient(key.chars().take(PRIVATE_KEY_PREFIX.len()).collect())),
             }
         };
         let recipients = Self(keys.iter().map(parse).collect::<Result<_, _>>()?);
@@ -67,6 +75,36 @@ impl Recipients {
     pub fn encrypt(&self) -> bool {
         !self.0.is_empty()
     }
+
+    /// Starts a file of age without an envelope, for a backup.
+    pub fn encrypt_to<W: Write>(&self, sink: W) -> io::Result<Encrypting<W>> {
+        self.encryptor()?.wrap_output(sink).map(Encrypting)
+    }
+}
+
+/// Encrypts what is written to it. The result is incomplete without `finish`.
+pub struct Encrypting<W: Write>(age::stream::StreamWriter<W>);
+
+impl<W: Write> Encrypting<W> {
+    pub fn finish(self) -> io::Result<W> {
+        self.0.finish()
+    }
+}
+
+impl<W: Write> Write for Encrypting<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+/// Whether a file begins like one of age.
+pub fn is_encrypted(file: &File) -> bool {
+    let mut start = [0; AGE_MAGIC.len()];
+    file.read_exact_at(&mut start, 0).is_ok() && start == *AGE_MAGIC
 }
 
 /// The private keys to decrypt with.
@@ -74,16 +112,43 @@ impl Recipients {
 pub struct Identities(Vec<Box<dyn age::Identity + Send + Sync>>);
 
 impl Identities {
-    /// Adds the keys in a file.
-    pub fn read(&mut self, path: &Path) -> Result<(), KeyError> {
-        let file =
-            File::open(path).and_then(|it| age::IdentityFile::from_buffer(BufReader::new(it)));
-        let keys = file.and_then(|file| file.into_identities().map_err(io::Error::other));
-        let keys =
-            keys.map_err(|error| KeyError::Identity { path: path.display().to_string(), error });
-        self.0.extend(keys?);
-        Ok(())
+    /// Reads the keys in some files. Editors add byte order marks, and YAML adds indentation.
+    pub fn read(paths: &[impl AsRef<Path>]) -> Result<Self, KeyError> {
+        let mut keys = Vec::new();
+        for path in paths.iter().map(AsRef::as_ref) {
+            let name = path.display().to_string();
+            let mut text = String::new();
+            let read = File::open(path)
+                .and_then(|it| it.take(IDENTITY_FILE_BYTES).read_to_string(&mut text));
+            if read.is_err() && name.to_ascii_uppercase().contains(PRIVATE_KEY_PREFIX) {
+                return Err(KeyError::PastedIdentity);
+            }
+            let found = read.and_then(|_| parse_identities(&text));
+            keys.extend(found.map_err(|error| KeyError::Identity { path: name, error })?);
+        }
+        Ok(Self(keys))
     }
+
+    /// Decrypts a file of age, from its current position. The reader fails where it is damaged.
+    pub fn decrypt(&self, stored: File) -> Result<Box<dyn Read>, ReadError> {
+        if self.0.is_empty() {
+            return Err(ReadError::NoIdentity);
+        }
+        let keys = self.0.iter().map(|key| &**key as &dyn age::Identity);
+        match age::Decryptor::new_buffered(BufReader::new(stored)).and_then(|it| it.decrypt(keys)) {
+            Ok(decrypted) => Ok(Box::new(decrypted)),
+            Err(DecryptError::NoMatchingKeys) => Err(ReadError::WrongIdentity),
+            Err(DecryptError::Io(error)) => Err(error.into()),
+            Err(_) => Err(ReadError::Altered("its header is invalid".into())),
+        }
+    }
+}
+
+fn parse_identities(text: &str) -> io::Result<Vec<Box<dyn age::Identity + Send + Sync>>> {
+    let lines = Vec::from_iter(text.trim_start_matches('\u{feff}').lines().map(str::trim));
+    let file = age::IdentityFile::from_buffer(lines.join("\n").as_bytes())?;
+    let keys = file.into_identities().map_err(io::Error::other)?;
+    if keys.is_empty() { Err(io::Error::other("it has none")) } else { Ok(keys) }
 }
 
 /// Writes bytes after their length.
@@ -113,7 +178,7 @@ pub fn write(
     if !recipients.encrypt() {
         return compress(sink);
     }
-    let mut encrypted = recipients.encryptor()?.wrap_output(sink)?;
+    let mut encrypted = recipients.encrypt_to(sink)?;
     compress(&mut encrypted)?;
     encrypted.finish().map(drop)
 }
@@ -169,20 +234,10 @@ pub struct Reader {
 impl Reader {
     /// `stored` is the object as the store has it, from its start.
     pub fn open(object: &Object, stored: File, identities: &Identities) -> Result<Self, ReadError> {
-        let stored = BufReader::new(stored);
         let compressed: Box<dyn Read> = if object.is_encrypted {
-            if identities.0.is_empty() {
-                return Err(ReadError::NoIdentity);
-            }
-            let keys = identities.0.iter().map(|key| &**key as &dyn age::Identity);
-            match age::Decryptor::new_buffered(stored).and_then(|it| it.decrypt(keys)) {
-                Ok(decrypted) => Box::new(decrypted),
-                Err(DecryptError::NoMatchingKeys) => return Err(ReadError::WrongIdentity),
-                Err(DecryptError::Io(error)) => return Err(error.into()),
-                Err(_) => return Err(ReadError::Altered("its header is invalid".into())),
-            }
+            identities.decrypt(stored)?
         } else {
-            Box::new(stored)
+            Box::new(BufReader::new(stored))
         };
         let mut reader =
             Self { decoder: FrameDecoder::new(Compressed(compressed)), has_ended: false };

@@ -5,20 +5,44 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::{Summary, Target};
+use crate::history::Summary;
 use crate::object::Point;
+use crate::target::Target;
 
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+/// The keys of a revision that are listed.
+pub const SAMPLE_KEYS: usize = 3;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Job {
     pub url: String,
     pub instance_credentials: bool,
-    /// The start of a cluster's directory name. Empty for any.
+    /// Selects histories, as in `Catalog::new`. Empty for all.
     pub cluster: String,
     pub identities: Vec<PathBuf>,
     /// An empty directory for the state and downloads. The caller removes it.
     pub work_directory: PathBuf,
-    /// Writes a backup of this point to this file. `None` verifies the archive.
-    pub export: Option<(Target, PathBuf)>,
+    pub task: Task,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Task {
+    /// Writes a backup of a point to a file.
+    Export(Target, PathBuf),
+    Verify {
+        from: Option<Target>,
+        to: Target,
+    },
+    ListRevisions(RevisionFilter),
+}
+
+/// The revisions that `history` lists.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct RevisionFilter {
+    pub prefix: Vec<u8>,
+    /// The latest point to list.
+    pub last: Target,
+    pub min_deletes: u64,
+    pub limit: usize,
 }
 
 /// Every message but `Progress` is the last.
@@ -31,6 +55,7 @@ pub enum Message {
     },
     Exported(Exported),
     Verified(Verified),
+    Listed(Listed),
     Failed(String),
 }
 
@@ -39,8 +64,12 @@ pub struct Exported {
     pub cluster: String,
     /// The last entry in the backup, and when it was proposed.
     pub point: Point,
-    /// How many entries or revisions the archive has after that, whichever is more.
-    pub later: u64,
+    /// Whether its history has later entries.
+    pub has_later: bool,
+    /// The highest of each number in the whole archive.
+    pub highest: Point,
+    /// Whether the next write was made under a wrong clock, and so may be before the target.
+    pub is_time_doubtful: bool,
     /// Describes each damaged object that others could replace.
     pub damaged: Vec<String>,
 }
@@ -51,4 +80,32 @@ pub struct Verified {
     pub ranges: Vec<Summary>,
     /// Describes each damaged object.
     pub damaged: Vec<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Listed {
+    /// Newest first.
+    pub revisions: Vec<Revision>,
+    /// The revision of the earliest base that was read.
+    pub searched_after: u64,
+}
+
+/// What one revision did to the keys under a prefix.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Revision {
+    pub number: i64,
+    pub time_ms: Option<u64>,
+    pub puts: u64,
+    pub deletes: u64,
+    /// The first `SAMPLE_KEYS`.
+    pub keys: Vec<Vec<u8>>,
+}
+
+impl Revision {
+    pub fn add(&mut self, key: &[u8], is_delete: bool) {
+        *(if is_delete { &mut self.deletes } else { &mut self.puts }) += 1;
+        if self.keys.len() < SAMPLE_KEYS {
+            self.keys.push(key.to_vec());
+        }
+    }
 }

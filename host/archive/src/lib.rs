@@ -3,7 +3,9 @@
 //! - `object`: the names of objects, which say what they hold.
 //! - `envelope`: compression and encryption of an object's content.
 //! - `store`: the trait of a store; `backend` implements it for directories and S3.
-//! - `catalog`: what a list of objects can restore; `retention`: what may be deleted.
+//! - `history`: what the objects of one cluster can restore; `retention`: what may be deleted.
+//! - `catalog`: the histories in an archive, and which of them is meant.
+//! - `clock`: corrects times that a wrong clock has given.
 //! - `job`: the messages between `instarctl` and the server binary, which replays an archive.
 //!
 //! The server uploads and replays the objects. `docs/on-disk-format.md` specifies them.
@@ -16,15 +18,21 @@
 
 mod backend;
 mod catalog;
+pub mod clock;
 pub mod envelope;
+mod history;
 pub mod job;
 mod object;
 mod retention;
 mod store;
+mod target;
 #[cfg(test)]
 mod tests;
 
-pub use backend::open;
-pub use catalog::{Catalog, Plan, PlanError, Range, Summary, Target};
-pub use object::{Chain, Kind, Object, Point, format_time};
+pub use backend::{open, open_for_reading};
+pub use catalog::{Catalog, HistorySummary};
+pub use history::{History, Plan, Range, Summary};
+pub use object::{Ancestor, Chain, Kind, Lineage, Object, Point, format_time};
+pub use retention::Retention;
 pub use store::{OpenStore, Store, StoreError};
+pub use target::{PlanError, Target};

@@ -30,7 +30,7 @@ pub fn format_time(time_ms: u64) -> String {
 /// The directory for one unbroken part of a log. A gap starts a new chain.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Chain {
-    /// The cluster's directory. A restored cluster has another, even if it has the same ID.
+    /// The cluster's directory. Each history has its own, even with the same cluster ID.
     pub cluster: String,
     pub number: u64,
     /// The member that started the chain. Two members may choose the same number.
@@ -43,6 +43,20 @@ impl Chain {
         let number = number.parse().ok()?;
         let member_id = hex(member_id)?;
         Some(Self { cluster: cluster.to_owned(), number, member_id })
+    }
+}
+
+/// Whether objects can be below a directory. An archive may share its place with other files.
+pub(crate) fn is_archive_directory(path: &str) -> bool {
+    let is_cluster = |name: &str| {
+        name.split_once('-').is_some_and(|(id, rest)| hex(id).is_some() && hex(rest).is_some())
+    };
+    match *Vec::from_iter(path.split('/')) {
+        [cluster] => is_cluster(cluster),
+        [cluster, chain] | [cluster, chain, "base" | "log"] => {
+            Chain::parse(cluster, chain).is_some()
+        }
+        _ => false,
     }
 }
 
@@ -62,6 +76,43 @@ pub enum Kind {
     },
 }
 
+/// The identity of a cluster's history, and where it comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Lineage {
+    pub id: u64,
+    pub ancestor: Option<Ancestor>,
+}
+
+/// The history that another has left, at a revision.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Ancestor {
+    pub id: u64,
+    pub revision: u64,
+    /// By `--force-new-cluster`, and not by a restore.
+    pub is_forced: bool,
+}
+
+impl Lineage {
+    fn parse(text: &str) -> Option<Self> {
+        match *Vec::from_iter(text.split('-')) {
+            [id] => Some(Self { id: hex(id)?, ancestor: None }),
+            [id, origin, ancestor, revision] => {
+                let revision = revision.parse().ok()?;
+                let is_forced = origin == "forced";
+                let ancestor = Some(Ancestor { id: hex(ancestor)?, revision, is_forced });
+                Some(Self { id: hex(id)?, ancestor })
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Ancestor {
+    pub fn origin(&self) -> &'static str {
+        if self.is_forced { "forced" } else { "restored" }
+    }
+}
+
 /// An object. It displays as its name, relative to the archive's URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Object {
@@ -69,16 +120,36 @@ pub struct Object {
     pub kind: Kind,
     /// The last entry that it holds, and when the uploader had applied it.
     pub end: Point,
+    /// The time in the name, if a catalog has found it wrong and has corrected `end`.
+    pub wrong_time_ms: Option<u64>,
     pub is_encrypted: bool,
+    /// Identifies the set of keys that it is encrypted to. Names of format 1 lack it.
+    pub recipients: Option<u32>,
+    /// Only the name of a base has it, from format 2 on.
+    pub lineage: Option<Lineage>,
     /// The stored size. 0 until it is listed.
     pub bytes: u64,
 }
 
 impl Object {
+    /// An object that is not encrypted, with a name of format 1.
+    pub fn new(chain: Chain, kind: Kind, end: Point) -> Self {
+        Self {
+            chain,
+            kind,
+            end,
+            wrong_time_ms: None,
+            is_encrypted: false,
+            recipients: None,
+            lineage: None,
+            bytes: 0,
+        }
+    }
+
     /// `None` for a name that no member writes.
     pub fn parse(name: &str, bytes: u64) -> Option<Self> {
         let [cluster, chain, _, file] = *Vec::from_iter(name.split('/')) else { return None };
-        let (stem, extension) = file.split_once('.')?;
+        let (stem, extensions) = file.split_once('.')?;
         let [index, revision, time_ms, ref rest @ ..] = *Vec::from_iter(stem.split('-')) else {
             return None;
         };
@@ -90,9 +161,14 @@ impl Object {
             [first, checksum] => Kind::Segment { first: number(first)?, checksum: hex(checksum)? },
             _ => Kind::Base,
         };
-        let chain = Chain::parse(cluster, chain)?;
-        let is_encrypted = extension.ends_with(".age");
-        let object = Self { chain, kind, end, is_encrypted, bytes };
+        let mut object = Self { bytes, ..Self::new(Chain::parse(cluster, chain)?, kind, end) };
+        for extension in extensions.split('.') {
+            match extension.split_at_checked(1)? {
+                ("h", lineage) => object.lineage = Lineage::parse(lineage),
+                ("k", recipients) => object.recipients = u32::from_str_radix(recipients, 16).ok(),
+                _ => object.is_encrypted = extension == "age",
+            }
+        }
         (object.to_string() == name && object.first() <= end.index).then_some(object)
     }
 
@@ -108,10 +184,20 @@ impl Object {
 impl fmt::Display for Object {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Point { index, revision, time_ms } = self.end;
+        let time_ms = self.wrong_time_ms.unwrap_or(time_ms);
         let directory = if self.kind == Kind::Base { "base" } else { "log" };
         write!(f, "{}/{directory}/{index:020}-{revision}-{time_ms}", self.chain)?;
         if let Kind::Segment { first, checksum } = self.kind {
             write!(f, "-{first}-{checksum:016x}")?;
+        }
+        if let Some(Lineage { id, ancestor }) = self.lineage {
+            write!(f, ".h{id:016x}")?;
+            if let Some(ancestor) = ancestor {
+                write!(f, "-{}-{:016x}-{}", ancestor.origin(), ancestor.id, ancestor.revision)?;
+            }
+        }
+        if let Some(recipients) = self.recipients {
+            write!(f, ".k{recipients:08x}")?;
         }
         f.write_str(if self.is_encrypted { ".lz4.age" } else { ".lz4" })
     }

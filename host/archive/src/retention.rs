@@ -1,21 +1,59 @@
 //! Which objects of one cluster have expired.
 //!
-//! Invariant: without them, the archive still restores every point that it restored since the
-//! cutoff, and its latest point however old that is.
+//! Invariants:
+//! - Without them, the archive still restores every point that it restored since the cutoff, and
+//!   its latest point however old that is.
+//! - A clock that jumps ahead moves the cutoff by one step at most.
 
-use crate::catalog::{Catalog, ranges_of};
+use std::time::Duration;
+
+use instar_config::limits;
+
+use crate::history::{History, ranges_of};
 use crate::object::{Chain, Kind, Object};
 
-impl Catalog {
+/// How long objects are kept, and what this member's two clocks say.
+#[derive(Debug, Clone, Copy)]
+pub struct Retention {
+    pub period: Duration,
+    pub base_interval: Duration,
+    pub now_ms: u64,
+    /// For how long the archive has had no new segment, by the monotonic clock.
+    pub idle: Duration,
+}
+
+impl History {
+    /// The time from which points are kept. The age of an object is the sum of the steps between the
+    /// objects after it, and a step counts only up to a limit: it may be a jump of the clock. A
+    /// cluster that rarely writes therefore keeps its objects longer.
+    pub fn cutoff_ms(&self, retention: Retention) -> u64 {
+        let Retention { period, base_interval, now_ms, idle } = retention;
+        let as_ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+        let step_max_ms = as_ms(base_interval.min(period / limits::ARCHIVE_RETENTION_STEPS)).max(1);
+        let mut objects = Vec::from_iter(self.objects());
+        objects.sort_by_key(|it| std::cmp::Reverse(it.end.time_ms));
+        let mut bases = objects.iter().filter(|it| it.kind == Kind::Base);
+        let Some(oldest_kept) = bases.nth(limits::ARCHIVE_BASES_MIN - 1) else { return 0 };
+
+        let (mut age_ms, mut next_ms, mut limit_ms) = (0u64, now_ms, step_max_ms.max(as_ms(idle)));
+        for time_ms in objects.iter().map(|it| it.end.time_ms) {
+            age_ms = age_ms.saturating_add(next_ms.saturating_sub(time_ms).min(limit_ms));
+            if age_ms > as_ms(period) {
+                let by_wall_clock = now_ms.saturating_sub(as_ms(period));
+                return (time_ms + 1).min(by_wall_clock).min(oldest_kept.end.time_ms);
+            }
+            (next_ms, limit_ms) = (time_ms, step_max_ms);
+        }
+        0
+    }
+
     /// The objects that no point since `cutoff_ms` needs. `current` is the chain that the cluster
     /// continues. Bases come first, so that an interrupted deletion leaves none without its log.
     pub fn expired(&self, current: &Chain, cutoff_ms: u64) -> Vec<Object> {
         let can_restore =
             self.chains.get(current).is_some_and(|objects| !ranges_of(objects, &[]).is_empty());
         let mut expired = Vec::new();
-        for (chain, objects) in
-            self.chains.iter().filter(|(chain, _)| chain.cluster == current.cluster)
-        {
+        for (chain, objects) in &self.chains {
             // An object that follows a retained one is retained, whatever its uploader's clock said.
             let retained = objects.iter().filter(|it| it.end.time_ms >= cutoff_ms);
             let first_retained = retained.map(|it| it.end.index).min().unwrap_or(u64::MAX);

@@ -2,19 +2,23 @@
 
 use std::fs::File;
 use std::io::{Read, Seek, Write};
+use std::time::Duration;
 
 use instar_config::{ArchiveUrl, limits};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::envelope::{self, Identities, ReadError, Reader, Recipients};
-use crate::{Catalog, Chain, Kind, Object, PlanError, Point, StoreError, Target};
+use crate::{
+    Ancestor, Catalog, Chain, History, Kind, Lineage, Object, PlanError, Point, Retention,
+    StoreError, Target,
+};
 
 /// Entry N has revision 10 × N and time 1,000 × N.
 fn object(number: u64, kind: Kind, index: u64) -> Object {
     let chain = Chain { cluster: "0a-1".into(), number, member_id: 7 };
     let end = Point { index, revision: 10 * index, time_ms: 1_000 * index };
-    Object { chain, kind, end, is_encrypted: false, bytes: 0 }
+    Object::new(chain, kind, end)
 }
 
 fn base(number: u64, index: u64) -> Object {
@@ -23,11 +27,6 @@ fn base(number: u64, index: u64) -> Object {
 
 fn segment(number: u64, first: u64, last: u64) -> Object {
     object(number, Kind::Segment { first, checksum: 0xc }, last)
-}
-
-fn of_cluster(cluster: &str, mut object: Object) -> Object {
-    object.chain.cluster = cluster.into();
-    object
 }
 
 fn file(bytes: &[u8]) -> File {
@@ -55,14 +54,39 @@ fn names_are_those_of_format_1() {
 }
 
 #[test]
+fn names_of_format_2_have_the_history_and_the_recipients() {
+    let ancestor = Some(Ancestor { id: 0xa, revision: 40, is_forced: true });
+    let lineage = Some(Lineage { id: 0xb, ancestor });
+    let object = Object { is_encrypted: true, recipients: Some(0xc), lineage, ..base(1, 5) };
+    let name = "0a-1/000001-0000000000000007/base/00000000000000000005-50-5000\
+                .h000000000000000b-forced-000000000000000a-40.k0000000c.lz4.age";
+    assert_eq!((object.to_string(), Object::parse(name, 0)), (name.to_owned(), Some(object)));
+    assert_eq!(Object::parse(&name.replace("forced", "copied"), 0), None);
+}
+
+#[test]
+fn identity_file_may_come_from_an_editor_and_a_pasted_key_is_not_quoted() {
+    let ((private, _), path) = (envelope::generate_key(), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&path, format!("\u{feff}  {}", private.replace('\n', " \r\n\t"))).unwrap();
+    Identities::read(&[path.path()]).unwrap();
+    let error = |path: &str| Identities::read(&[path]).err().unwrap().to_string();
+    for pasted in [&private, private.lines().last().unwrap()] {
+        assert_eq!(
+            error(pasted),
+            "--identity takes the name of a file, not the private key itself"
+        );
+    }
+    std::fs::write(&path, "# only a comment\n").unwrap();
+    assert!(error(path.path().to_str().unwrap()).starts_with("cannot read a private key"));
+}
+
+#[test]
 fn every_change_to_an_object_is_detected() {
     let directory = tempfile::tempdir().unwrap();
     let [(mine, public), (other, _)] = ["mine", "other"].map(|name| {
         let ((private, public), path) = (envelope::generate_key(), directory.path().join(name));
-        let mut identities = Identities::default();
         std::fs::write(&path, private).unwrap();
-        identities.read(&path).unwrap();
-        (identities, public)
+        (Identities::read(&[path]).unwrap(), public)
     });
     for keys in [Vec::new(), vec![public]] {
         let object = Object { is_encrypted: !keys.is_empty(), ..base(1, 5) };
@@ -102,8 +126,8 @@ fn classic_keys_work_but_not_beside_others() {
         (age::x25519::Identity::generate(), tempfile::NamedTempFile::new().unwrap());
     std::fs::write(&path, format!("# a comment\r\n{}\r\n", identity.to_string().expose_secret()))
         .unwrap();
-    let (public, mut identities) = (identity.to_public().to_string(), Identities::default());
-    identities.read(path.path()).unwrap();
+    let public = identity.to_public().to_string();
+    let identities = Identities::read(&[path.path()]).unwrap();
     let (object, mut stored) = (Object { is_encrypted: true, ..base(1, 5) }, Vec::new());
     let recipients = Recipients::parse(std::slice::from_ref(&public)).unwrap();
     envelope::write(&object, &recipients, &mut stored, &mut |_| Ok(())).unwrap();
@@ -125,6 +149,11 @@ fn directory_stores_objects_of_several_parts() {
     let objects = [small, Object { bytes: large.len() as u64, ..segment(1, 3, 4) }];
     store.put(&objects[0], &file(b"a")).unwrap();
     store.put(&objects[1], &file(&large)).unwrap();
+    // Entering any of these would fail or never end.
+    for name in ["lost+found", "0a-1/loop", "0a-1/000001-0000000000000007/log/\u{1}"] {
+        let path = directory.path().join("a b/c").join(name);
+        std::os::unix::fs::symlink(&path, &path).unwrap();
+    }
     assert_eq!(store.directories("0a-1").unwrap(), ["000001-0000000000000007"]);
     assert_eq!(store.list("0a-1", Some(&objects[0])).unwrap(), objects[1..]);
     let (mut copy, mut bytes) = (file(b""), Vec::new());
@@ -186,21 +215,125 @@ fn newest_chain_without_a_base_is_reported() {
     assert_eq!(missing(vec![segment(1, 11, 20), base(2, 30), segment(2, 31, 40)]), None);
 }
 
+/// The history `0a-ID`, with the entries `first` to `last`, whose times are `delay_s` later.
+fn history(
+    id: u64,
+    ancestor: Option<Ancestor>,
+    (first, last): (u64, u64),
+    delay_s: u64,
+) -> [Object; 2] {
+    let lineage = Some(Lineage { id, ancestor });
+    [Object { lineage, ..base(1, first) }, segment(1, first + 1, last)].map(|mut object| {
+        object.chain.cluster = format!("0a-{id}");
+        object.end.time_ms += 1_000 * delay_s;
+        object
+    })
+}
+
+fn restored(id: u64) -> Option<Ancestor> {
+    Some(Ancestor { id, revision: 100, is_forced: false })
+}
+
+/// The cluster that is chosen, or those that are offered.
+fn chosen(objects: &[Object], target: Target) -> Result<String, String> {
+    match Catalog::new(objects.to_vec(), "").plan(target) {
+        Ok(plan) => Ok(plan.base.chain.cluster),
+        Err(PlanError::Ambiguous(lines)) => {
+            Err(Vec::from_iter(lines.iter().map(|it| &it[..4])).join(" "))
+        }
+        Err(error) => Err(error.to_string()),
+    }
+}
+
 #[test]
-fn restored_cluster_is_told_apart_from_its_ancestor() {
-    let later = |object: Object| {
-        let end = Point { time_ms: object.end.time_ms + 50_000, ..object.end };
-        of_cluster("0a-2", Object { end, ..object })
+fn restored_cluster_replaces_its_ancestor_from_its_start_on() {
+    let objects = [history(1, None, (1, 20), 0), history(2, restored(1), (10, 12), 50)].concat();
+    for (target, expected) in [
+        (Target::Latest, Ok("0a-2")),
+        (Target::TimeMs(61_000), Ok("0a-2")),
+        (Target::TimeMs(11_000), Ok("0a-1")),
+        (Target::Revision(50), Ok("0a-1")),
+        (Target::Revision(110), Err("0a-1 0a-2")),
+        // The second may have had that time before its objects expired.
+        (Target::TimeMs(30_000), Err("0a-1 0a-2")),
+    ] {
+        let found = chosen(&objects, target);
+        assert_eq!(found.as_deref().map_err(String::as_str), expected, "{target}");
+    }
+    for name in ["a-1", "0000000000000001", "0a-1/000001"] {
+        let catalog = Catalog::new(objects.clone(), name);
+        assert_eq!(catalog.plan(Target::Revision(110)).unwrap().base, objects[0], "{name}");
+    }
+    let second = Catalog::new(objects, "a-2");
+    assert_eq!(second.highest.revision, 200);
+    assert_eq!(second.histories().next().unwrap().origin(), "restored from 0a-1 at revision 100");
+}
+
+#[test]
+fn no_other_history_replaces_one() {
+    let forced = Some(Ancestor { id: 1, revision: 100, is_forced: true });
+    for (what, other) in [
+        ("an empty successor", history(2, None, (1, 2), 50)),
+        ("a forced copy", history(2, forced, (10, 12), 50)),
+        ("a restore while the first runs", history(2, restored(1), (10, 12), 5)),
+        ("a restore of another", history(2, restored(3), (10, 12), 50)),
+    ] {
+        let objects = [history(1, None, (1, 20), 0), other].concat();
+        for target in [Target::Latest, Target::TimeMs(99_000)] {
+            assert_eq!(chosen(&objects, target), Err("0a-1 0a-2".to_owned()), "{what}");
+        }
+    }
+}
+
+#[test]
+fn wrong_clock_changes_neither_a_name_nor_the_plan() {
+    let mut objects =
+        [base(1, 1), segment(1, 2, 5), segment(1, 6, 6), base(1, 6), segment(1, 7, 9)];
+    objects[2..4].iter_mut().for_each(|it| it.end.time_ms += 30 * 86_400_000);
+    assert_eq!(planned(&objects, Target::TimeMs(8_000)), Ok(vec![1, 5, 6, 9]));
+    assert_eq!(planned(&objects, Target::TimeMs(9_500)), Ok(vec![6, 9]));
+    let catalog = Catalog::new(objects.to_vec(), "");
+    assert_eq!(catalog.ranges()[0].summary.end.time_ms, 9_000);
+    assert!(
+        catalog.objects().all(|it| objects.iter().any(|own| own.to_string() == it.to_string()))
+    );
+}
+
+#[test]
+fn restriction_keeps_what_its_points_need_and_shows_their_holes() {
+    let segments = [(2, 5), (6, 10), (11, 15), (21, 25)].map(|(a, b)| segment(1, a, b));
+    let objects = [&segments[..], &[base(1, 1), base(1, 8), base(1, 23)]].concat();
+    let ranges = |from, to| {
+        let mut catalog = Catalog::new(objects.clone(), "");
+        catalog.restrict(Some(Target::Revision(from)), Target::Revision(to));
+        let ranges = catalog.ranges().into_iter().map(|it| it.summary);
+        Vec::from_iter(ranges.map(|it| (it.start.index, it.end.index, it.missing.is_some())))
     };
-    let objects = [base(1, 1), segment(1, 2, 20), later(base(1, 10)), later(segment(1, 11, 12))];
-    assert_eq!(planned(&objects, Target::Latest), Ok(vec![10, 12]));
-    assert_eq!(planned(&objects, Target::TimeMs(11_000)), Ok(vec![1, 20]));
-    assert!(planned(&objects, Target::Revision(110)).unwrap_err().ends_with("0a-1, 0a-2"));
-    let chosen = Catalog::new(objects.to_vec(), "a-1").plan(Target::Revision(110));
-    assert_eq!(chosen.unwrap().base, objects[0]);
-    let concurrent = [base(1, 1), segment(1, 2, 20), of_cluster("b-1", base(1, 10))];
-    assert!(planned(&concurrent, Target::Latest).unwrap_err().contains("--cluster"));
-    assert_eq!(Catalog::new(objects.to_vec(), "").expired(&objects[2].chain, u64::MAX), []);
+    assert_eq!(ranges(30, 40), [(1, 5, false)]);
+    assert_eq!(ranges(90, 150), [(8, 15, false)]);
+    assert_eq!(ranges(90, 240), [(8, 15, true), (23, 25, false)]);
+    assert_eq!(ranges(240, 999), [(23, 25, false)]);
+    assert_eq!((ranges(0, 5), ranges(300, 999)), (Vec::new(), Vec::new()));
+}
+
+#[test]
+fn jump_of_the_clock_expires_one_step_and_the_newest_bases_stay() {
+    // A segment each second, and a base every ten.
+    let segments = (1..=1_000).map(|index| segment(1, index, index));
+    let objects = Vec::from_iter(segments.chain((1..=100).map(|at| base(1, 10 * at))));
+    let cutoff_s = |objects: &[Object], now_s: u64, idle_s| {
+        let [period, base_interval, idle] = [400, 10, idle_s].map(Duration::from_secs);
+        let retention = Retention { period, base_interval, now_ms: 1_000 * now_s, idle };
+        History::new(objects.to_vec()).cutoff_ms(retention) / 1_000
+    };
+    assert_eq!(cutoff_s(&objects, 1_000, 0), 599);
+    assert_eq!(cutoff_s(&objects, 1_300, 300), 899);
+    assert_eq!(cutoff_s(&objects, 9_000, 8_000), 980, "three bases stay");
+    assert_eq!(cutoff_s(&objects, 9_000_000, 0), 609);
+    let mut ahead = segment(1, 1_001, 1_001);
+    ahead.end.time_ms = 9_000_000_000;
+    assert_eq!(cutoff_s(&[&objects[..], &[ahead]].concat(), 9_000_000, 0), 609);
+    assert_eq!(cutoff_s(&objects, 5, 0), 0);
 }
 
 /// Chains with overlapping segments, and with bases at any index or none.
@@ -229,18 +362,20 @@ fn retention_keeps_every_retained_point_and_little_else() {
     let random = &mut StdRng::seed_from_u64(seed);
     for _ in 0..500 {
         let objects = random_chains(random);
-        let (current, cutoff) = (&objects[objects.len() - 1].chain, random.random_range(0..150));
-        let before = Catalog::new(objects.clone(), "");
+        let (current, cutoff) =
+            (&objects[objects.len() - 1].chain.clone(), random.random_range(0..150));
+        let before = History::new(objects.clone());
+        let objects = Vec::from_iter(before.objects().cloned());
         let expired = before.expired(current, 1_000 * cutoff);
         let after =
-            Catalog::new(objects.iter().filter(|it| !expired.contains(it)).cloned().collect(), "");
+            History::new(objects.iter().filter(|it| !expired.contains(it)).cloned().collect());
         for target in
             (cutoff..250).map(|index| Target::Revision(10 * index)).chain([Target::Latest])
         {
             assert_eq!(before.plan(target).ok(), after.plan(target).ok(), "{target}: {objects:?}");
         }
         // Only a base can be missing, and only one that was missing before.
-        let missing = |it: &Catalog| {
+        let missing = |it: &History| {
             Vec::from_iter(it.ranges().into_iter().flat_map(|it| it.summary.missing))
         };
         let was_missing = |it: &String| it.contains("/base") && missing(&before).contains(it);

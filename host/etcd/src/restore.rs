@@ -10,9 +10,10 @@ use crate::backup::{self, Backup, BackupError, BoxError, Extra, ExtraSelection, 
 pub struct Restore<'a> {
     pub cluster: &'a InitialCluster,
     pub members: &'a [NewMember<'a>],
-    /// The amount to add to the latest revision, the log index and replicated time (in
-    /// milliseconds).
+    /// The amount to add to the latest revision and the log index.
     pub bump: u64,
+    /// The amount to add to replicated time.
+    pub bump_ms: u64,
     pub extra_buckets: ExtraSelection,
     /// Called after the last row. The directories get their final names only if it succeeds.
     pub confirm: &'a dyn Fn() -> Result<(), BoxError>,
@@ -44,7 +45,7 @@ impl Restore<'_> {
             ExtraSelection::None => None,
             _ => backup.extra()?,
         };
-        let (index, time_ms) = backup.position(found.as_ref(), self.bump)?;
+        let (index, time_ms) = backup.position(found.as_ref(), self.bump, self.bump_ms)?;
         let mut position = RestorePoint { index, time_ms, ..RestorePoint::default() };
         if let Some(Extra { manifest, .. }) = &found {
             // The ID only names the ancestor, so a backup with a malformed one is still restored.

@@ -45,6 +45,7 @@ use super::module::active::ActiveModules;
 use super::module::mounts::Mounts;
 use super::module::waiters::Waiters;
 use super::observer::Observer;
+use super::revision_times::RevisionTimes;
 use super::stall::{LogReplay, Stall};
 use super::{deferred_reads, dispatch, membership, operation_metrics};
 use crate::metrics::metrics;
@@ -91,6 +92,7 @@ pub struct ApplyOutputs {
     pub upload_views: Arc<UploadViews>,
     pub mounts: Arc<ArcSwap<Mounts>>,
     pub waiters: Arc<Waiters>,
+    pub times: Arc<RevisionTimes>,
 }
 
 /// The state and the active components. The apply thread owns it.
@@ -146,6 +148,7 @@ impl Applier {
             upload_views: Arc::default(),
             mounts: Arc::new(ArcSwap::from_pointee(active.modules.mounts().clone())),
             waiters: Arc::default(),
+            times: Arc::default(),
         };
         outputs.digests.restart_from(Digest {
             index: applied_state.applied_index(),
@@ -390,6 +393,7 @@ impl Applier {
         let keys = view.table_named(feed::KEYS);
         drop(view);
         assert_continues(&applied_state, entries, &commands, &outcomes);
+        self.outputs.times.record(applied_state.revision, entries, &outcomes);
         let digests = advance(&mut applied_state, entries, &commands, &outcomes);
         let (time_ms, revision) = (applied_state.time_ms, applied_state.revision);
         let membership = membership::after(&self.raft.status.members, entries, &outcomes, revision);

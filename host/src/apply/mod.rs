@@ -35,6 +35,7 @@ pub(crate) mod module;
 mod observer;
 mod operation_metrics;
 mod replay;
+pub(crate) mod revision_times;
 pub(crate) mod stall;
 #[cfg(test)]
 pub(crate) mod tests;

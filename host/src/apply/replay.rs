@@ -11,6 +11,8 @@ use tokio::sync::mpsc;
 use super::active::RecoveredState;
 use super::applier::{Applier, RaftLinks};
 use super::handles::Handles;
+use super::observer::Observer;
+use super::revision_times::RevisionTimes;
 use crate::raft::clock::ReplicatedClock;
 use crate::raft::handle::RaftChannels;
 use crate::raft::membership::AppliedMembership;
@@ -27,7 +29,7 @@ pub struct Replay {
 }
 
 impl Replay {
-    pub fn new(recovered: RecoveredState) -> io::Result<Self> {
+    pub fn new(recovered: RecoveredState, observers: Vec<Arc<dyn Observer>>) -> io::Result<Self> {
         let views = recovered.views();
         let applied_state = views.latest().applied_state().clone();
         let status = Arc::new(MemberStatus::new(applied_state.applied_index()));
@@ -50,13 +52,17 @@ impl Replay {
             sync_scheduler: Arc::default(),
             read_log: Box::new(|_, _| Ok(Vec::new())),
         };
-        let applier = Applier::new(recovered, raft, Vec::new(), Duration::MAX);
+        let applier = Applier::new(recovered, raft, observers, Duration::MAX);
         Ok(Self { applier, views, status, batch: Vec::new(), batch_bytes: 0 })
     }
 
     /// The index of the last entry that was pushed, or that the state had at first.
     pub fn last_index(&self) -> u64 {
         self.batch.last().map_or(self.status.indices.applied(), |entry| entry.log_id.index)
+    }
+
+    pub fn times(&self) -> &RevisionTimes {
+        &self.applier.outputs().times
     }
 
     /// Adds the next entry. It is applied once a batch is full.

@@ -14,6 +14,7 @@ pub(crate) mod module_timers;
 mod peer_handler;
 mod peer_queries;
 pub(crate) mod prepare;
+pub(crate) mod revision_times;
 pub(crate) mod stall_alarm;
 
 #[cfg(test)]
@@ -44,6 +45,7 @@ use crate::apply::digests::DigestHistory;
 use crate::apply::handles::{Handle, Handles};
 use crate::apply::machine::auto_rollback;
 use crate::apply::machine::shadow::ShadowSlot;
+use crate::apply::revision_times::RevisionTimes;
 use crate::apply::{
     Applier, ApplyOutputs, ApplyThread, DigestComparison, EventFeed, Mounts, Observer, RaftLinks,
     RecoveredState, Waiters,
@@ -74,6 +76,7 @@ pub struct Node {
     pub shadows: Arc<ShadowSlot>,
     pub mounts: Arc<ArcSwap<Mounts>>,
     pub waiters: Arc<Waiters>,
+    pub times: Arc<RevisionTimes>,
     pub upgrade: Arc<Upgrade>,
     /// Taken when the member stops, which ends the thread.
     apply: Mutex<Option<ApplyThread>>,
@@ -110,7 +113,7 @@ impl Node {
         let upgrade = Upgrade::start(builder.options(), shared, &views, &log_state, options.commit);
         let applier = Applier::new(replica, raft_links(shared), observers, options.slow_apply);
         let outputs = applier.outputs().clone();
-        let ApplyOutputs { digests, feed, shadows, upload_views, mounts, waiters } = outputs;
+        let ApplyOutputs { digests, feed, shadows, upload_views, mounts, waiters, times } = outputs;
         let (apply, thread) = ApplyThread::start(applier)?;
         let preparer = Preparer::new(shared, machines.clone(), views.clone(), upload_views);
 
@@ -153,6 +156,7 @@ impl Node {
             shadows,
             mounts,
             waiters,
+            times,
             upgrade,
             handles,
             threads: Mutex::new(vec![log_thread, thread]),

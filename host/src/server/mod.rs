@@ -37,6 +37,7 @@ use crate::apply::RecoveredState;
 use crate::archive::{Archive, Source};
 use crate::lease::{LeaseClient, Lessor, LessorLinks};
 use crate::node::Node;
+use crate::node::revision_times::TimesFile;
 use crate::raft::PeerConnector;
 use crate::raft::error::{ExitReason, StartError};
 use crate::scheduler::Scheduler;
@@ -138,6 +139,7 @@ fn serve(
         let (lessor, links) = leases.clone();
         LeaseClient::new(lessor, links, ttl_batches.clone(), request_timeout)
     };
+    let times = TimesFile::start(data.files(), raft.node().times.clone())?;
     let source = || Source::new(raft.node(), &views, &machines, &data, log_reader);
     let archiver = archive.map(|archive| archive.start(source())).transpose()?;
     let shared = Shared {
@@ -164,6 +166,7 @@ fn serve(
         archiver.stop();
     }
     raft.stop();
+    times.stop();
     match end {
         Exit::Signal => Ok(()),
         Exit::Failed(reason) => Err(ServerError::Failed(reason)),

@@ -1,23 +1,110 @@
-//! Runs an export or a verification in the `instar` binary, which has the engine.
+//! Replays an archive in the `instar` binary, which has the engine.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use instar_archive::job::{Job, Message};
+use instar_archive::Target;
+use instar_archive::job::{Exported, Job, Listed, Message, RevisionFilter, Task, Verified};
+use instar_config::ArchiveUrl;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 
-use crate::commands::support::child_process::exit_text;
+use crate::command_line::Invocation;
+use crate::commands::support::child_process::{exit_text, server_program};
 use crate::commands::support::interrupts::Interrupts;
 use crate::failure::{self, Failure};
 use crate::go;
 
+/// An archive, with the flags that say how to read it.
+pub struct Replayer {
+    server: PathBuf,
+    url: String,
+    instance_credentials: bool,
+    pub cluster: String,
+    identities: Vec<PathBuf>,
+}
+
+/// A backup that is deleted when this is dropped.
+pub struct Export {
+    pub exported: Exported,
+    pub file: PathBuf,
+    _directory: TempDir,
+}
+
+/// Parses a URL, and warns if it may be mistyped.
+pub fn archive_url(url: &str) -> Result<ArchiveUrl, Failure> {
+    let url: ArchiveUrl = url.parse().map_err(|error| Failure::arguments(format!("{error}")))?;
+    if let Some(doubt) = url.doubt() {
+        eprintln!("Warning: {doubt}");
+    }
+    Ok(url)
+}
+
+impl Replayer {
+    pub fn new(invocation: &Invocation, url: &str) -> Result<Self, Failure> {
+        Ok(Self {
+            url: archive_url(url)?.to_string(),
+            server: server_program(&invocation.text("server"))?,
+            instance_credentials: invocation.flag("instance-credentials"),
+            cluster: invocation.text("cluster"),
+            identities: invocation.list("identity").into_iter().map(PathBuf::from).collect(),
+        })
+    }
+
+    /// Exports to a temporary directory in `parent`, and prints the warnings.
+    pub async fn export(&self, target: Target, parent: &Path) -> Result<Export, Failure> {
+        let directory = directory_in(parent)?;
+        let file = directory.path().join("backup");
+        let task = Task::Export(target, file.clone());
+        let Message::Exported(exported) = self.run(task, &directory).await? else {
+            return Err(unusable(&self.server, "it did not export"));
+        };
+        for damaged in &exported.damaged {
+            eprintln!("Warning: {damaged}; other objects were used instead");
+        }
+        if exported.is_time_doubtful {
+            let revision = exported.point.revision;
+            eprintln!(
+                "Warning: the write after revision {revision} was made under a wrong clock, and is \
+                 left out; `history --from-archive` and --to-rev find an exact point"
+            );
+        }
+        Ok(Export { exported, file, _directory: directory })
+    }
+
+    pub async fn verify(&self, from: Option<Target>, to: Target) -> Result<Verified, Failure> {
+        match self.run(Task::Verify { from, to }, &directory_in(&std::env::temp_dir())?).await? {
+            Message::Verified(verified) => Ok(verified),
+            _ => Err(unusable(&self.server, "it did not verify")),
+        }
+    }
+
+    pub async fn list(&self, filter: RevisionFilter) -> Result<Listed, Failure> {
+        match self.run(Task::ListRevisions(filter), &directory_in(&std::env::temp_dir())?).await? {
+            Message::Listed(listed) => Ok(listed),
+            _ => Err(unusable(&self.server, "it did not list revisions")),
+        }
+    }
+
+    async fn run(&self, task: Task, directory: &TempDir) -> Result<Message, Failure> {
+        let job = Job {
+            url: self.url.clone(),
+            instance_credentials: self.instance_credentials,
+            cluster: self.cluster.clone(),
+            identities: self.identities.clone(),
+            work_directory: directory.path().to_owned(),
+            task,
+        };
+        run(&self.server, &job).await
+    }
+}
+
 /// A work directory. It holds decrypted data, so only its owner may read it.
-pub fn directory_in(parent: &Path) -> Result<TempDir, Failure> {
+fn directory_in(parent: &Path) -> Result<TempDir, Failure> {
     let mut builder = tempfile::Builder::new();
     builder.prefix("instar-archive-").permissions(Permissions::from_mode(0o700));
     // Its own error would name a directory that the user has not chosen.
@@ -27,13 +114,13 @@ pub fn directory_in(parent: &Path) -> Result<TempDir, Failure> {
     })
 }
 
-pub fn unusable(program: &Path, reason: impl std::fmt::Display) -> Failure {
+fn unusable(program: &Path, reason: impl std::fmt::Display) -> Failure {
     Failure::error(format!("{} cannot replay the archive: {reason}", program.display()))
         .with_hint("give the instar binary of this release with --server")
 }
 
 /// Returns the job's result. The process has ended by then, so that its directory can be removed.
-pub async fn run(program: &Path, job: &Job) -> Result<Message, Failure> {
+async fn run(program: &Path, job: &Job) -> Result<Message, Failure> {
     let mut interrupts = Interrupts::install()?;
     let mut command = Command::new(program);
     command.arg("--replay-archive").stdin(Stdio::piped()).stdout(Stdio::piped());

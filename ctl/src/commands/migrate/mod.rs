@@ -23,7 +23,7 @@ mod comparison;
 mod leases;
 mod replay;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -111,18 +111,23 @@ async fn create_data_dirs(invocation: &Invocation, settings: &Settings) -> Resul
     // Both files hold all keys, so they are deleted even if the migration fails.
     let _part = TempPath::try_from_path(&part)?;
     let snapshot = TempPath::try_from_path(&file)?;
-    save_to(settings, None, &part, &file).await?;
+    save_to(settings, None, None, &part, &file).await?;
     let without_authentication = invocation.flag("drop-auth");
     // A module could reject or add to the replayed writes, and the clusters would diverge.
     let extra_buckets = ExtraSelection::None;
-    let options =
-        RestoreOptions { bump: 0, without_hash: false, without_authentication, extra_buckets };
+    let options = RestoreOptions {
+        bump: 0,
+        bump_ms: 0,
+        without_hash: false,
+        without_authentication,
+        extra_buckets,
+    };
     let data_dirs: Vec<PathBuf> =
         members.iter().map(|member| pattern.replace("{name}", &member.name).into()).collect();
     let new = members.iter().zip(&data_dirs);
     let new = new.map(|(member, data_dir)| NewMember { data_dir, member_id: member.member_id });
     let Some(first) = members.first() else { return Ok(()) };
-    restore::make(Path::new(&file), &first.initial_cluster, &new.collect::<Vec<_>>(), options)?;
+    restore::make(&file, Ok, &first.initial_cluster, &new.collect::<Vec<_>>(), options)?;
     for (member, data_dir) in members.iter().zip(&data_dirs) {
         line(format!("created {}: start {} with it now", data_dir.display(), member.name))?;
     }

@@ -1,7 +1,6 @@
 //! A temporary single-member server on loopback, for `module bench` and `module dev`.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use proto::etcdserverpb as pb;
 
 use crate::client::Client;
 use crate::commands::rpc;
-use crate::commands::support::child_process::exit_text;
+use crate::commands::support::child_process::{exit_text, server_program};
 use crate::failure::Failure;
 use crate::settings::Settings;
 
@@ -91,16 +90,6 @@ impl LocalServer {
             }
         }
     }
-}
-
-/// Finds the `instar` binary: the given path, else next to this binary, else in `PATH`.
-pub(crate) fn server_program(given: &str) -> Result<PathBuf, Failure> {
-    if !given.is_empty() {
-        return Ok(given.into());
-    }
-    let own = std::env::current_exe()?;
-    let sibling = own.canonicalize()?.parent().map(|directory| directory.join("instar"));
-    Ok(sibling.filter(|path| path.is_file()).unwrap_or_else(|| Path::new("instar").to_owned()))
 }
 
 pub(super) fn is_free(port: u16) -> bool {

@@ -6,8 +6,8 @@ use std::process::{Command, Stdio};
 use std::{fs, io};
 
 use super::build_output::{BUILD, write_module};
-use super::local_server::server_program;
 use super::sdk_files::SDK;
+use crate::commands::support::child_process::server_program;
 use crate::commands::support::project::output_of_tests;
 use crate::failure::Failure;
 use crate::output::Format;

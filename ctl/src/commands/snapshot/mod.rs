@@ -1,6 +1,7 @@
 //! `snapshot save`, `status` and `restore`.
 
 mod extra_buckets;
+pub mod file;
 pub mod restore;
 pub mod save;
 pub mod status;

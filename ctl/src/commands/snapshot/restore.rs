@@ -5,24 +5,19 @@
 
 use std::cell::LazyCell;
 use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use aws_lc_rs::digest::{Context, SHA256};
-use bolt::Database;
 use instar_config::{Config, InitialCluster, Invocation as ServerInvocation, Url};
 use instar_etcd::backup::{Authentication, Backup, BackupError, ExtraSelection, OrphanedKey};
 use instar_etcd::restore::Restore;
 use instar_storage::NewMember;
 
-use super::{CHECKSUM_BYTES, SECTOR_BYTES, extra_buckets};
+use super::extra_buckets;
+use super::file::{self, verify_checksum};
 use crate::command_line::Invocation;
 use crate::failure::Failure;
 use crate::{go, logging};
-
-/// The read size for computing the checksum.
-const READ_BYTES: usize = 1 << 20;
 
 pub async fn run(invocation: Invocation) -> Result<(), Failure> {
     let [path] = invocation.arguments.as_slice() else {
@@ -38,20 +33,26 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
     let data_dir = data_directory(&invocation)?;
     let options = RestoreOptions {
         bump,
+        bump_ms: invocation.duration("bump-time").as_millis() as u64,
         without_hash: invocation.flag("skip-hash-check"),
         without_authentication: invocation.flag("drop-auth"),
         extra_buckets: extra_buckets::wanted(&invocation.text("extra-buckets"))?,
     };
     let member = NewMember { data_dir: &data_dir, member_id: config.member_id };
-    make(Path::new(path), &config.initial_cluster, &[member], options)
+    // The disk of the data directory has room for a state.
+    let absolute = std::path::absolute(&data_dir)?;
+    let directory = absolute.ancestors().find(|it| it.is_dir()).unwrap_or(&absolute);
+    let decrypt = |stored| file::decrypted(&invocation, path, stored, directory);
+    make(path, decrypt, &config.initial_cluster, &[member], options)
 }
 
 /// Options of a restore.
 #[derive(Clone, Copy, Debug)]
 pub struct RestoreOptions {
-    /// The amount to add to the latest revision, the log index and replicated time (in
-    /// milliseconds).
+    /// The amount to add to the latest revision and the log index.
     pub bump: u64,
+    /// The amount to add to replicated time.
+    pub bump_ms: u64,
     /// Skips the checksum, which the file need not have.
     pub without_hash: bool,
     /// Drops users and roles, and disables authentication.
@@ -62,21 +63,22 @@ pub struct RestoreOptions {
 /// Creates the data directories for members of one cluster. The checksum is computed in parallel. A
 /// checksum error takes precedence, because other errors in a corrupt file are misleading.
 pub fn make(
-    path: &Path,
+    path: &str,
+    decrypt: impl FnOnce(File) -> Result<File, Failure>,
     cluster: &InitialCluster,
     members: &[NewMember<'_>],
     options: RestoreOptions,
 ) -> Result<(), Failure> {
-    let path = path.display().to_string();
     let log = |message| {
         for member in members {
             let data_dir = member.data_dir.display().to_string();
-            logging::log("info", message, &[("path", &path), ("data-dir", &data_dir)]);
+            logging::log("info", message, &[("path", path), ("data-dir", &data_dir)]);
         }
     };
     log("restoring snapshot");
     let file =
-        File::open(&path).map_err(|error| Failure::error(go::path_error("open", &path, &error)))?;
+        File::open(path).map_err(|error| Failure::error(go::path_error("open", path, &error)))?;
+    let file = decrypt(file)?;
     thread::scope(|scope| {
         let hasher =
             scope.spawn(|| if options.without_hash { Ok(()) } else { verify_checksum(&file) });
@@ -120,9 +122,10 @@ fn fill(
     } else {
         backup
     };
-    let RestoreOptions { bump, extra_buckets, .. } = options;
+    let RestoreOptions { bump, bump_ms, extra_buckets, .. } = options;
     let has_extra = backup.has_extra();
-    let restore = Restore { cluster, members, bump, extra_buckets, confirm: &|| Ok(confirm()?) };
+    let restore =
+        Restore { cluster, members, bump, bump_ms, extra_buckets, confirm: &|| Ok(confirm()?) };
     let report = restore.run(backup).map_err(|error| Failure::error(error.to_string()))?;
     warn_about_orphans(&report.orphans);
     if has_extra {
@@ -209,49 +212,4 @@ fn data_directory(invocation: &Invocation) -> Result<PathBuf, Failure> {
         &[("wal-dir", &wal_dir)],
     );
     Ok(data_dir)
-}
-
-/// A file that was copied from etcd's data directory has none.
-pub fn has_checksum(file: &File) -> Result<bool, Failure> {
-    Ok(file.metadata()?.len() % SECTOR_BYTES == CHECKSUM_BYTES as u64)
-}
-
-/// Verifies the SHA-256 at the end of the file.
-pub fn verify_checksum(file: &File) -> Result<(), Failure> {
-    let bytes = file.metadata()?.len();
-    if !has_checksum(file)? {
-        let message = "snapshot missing hash but --skip-hash-check=false";
-        let hint = "a file copied from a data directory has no hash: pass --skip-hash-check";
-        return Err(Failure::error(message).with_hint(hint));
-    }
-    let mut digest = Context::new(&SHA256);
-    let mut buffer = vec![0; READ_BYTES];
-    let mut at = 0;
-    let end = bytes - CHECKSUM_BYTES as u64;
-    while at < end {
-        let chunk = &mut buffer[..(end - at).min(READ_BYTES as u64) as usize];
-        file.read_exact_at(chunk, at)?;
-        digest.update(&*chunk);
-        at += chunk.len() as u64;
-    }
-    let mut expected = [0; CHECKSUM_BYTES];
-    file.read_exact_at(&mut expected, end)?;
-    let found = digest.finish();
-    if found.as_ref() == expected {
-        return Ok(());
-    }
-    let numbers = |bytes: &[u8]| bytes.iter().map(u8::to_string).collect::<Vec<String>>().join(" ");
-    let expected = numbers(&expected);
-    let found = numbers(found.as_ref());
-    let message = format!("expected sha256 [{expected}], got [{found}]");
-    Err(Failure::error(message).with_hint(locate_damage(file)))
-}
-
-/// Locates the damage after a checksum mismatch, by verifying the pages.
-fn locate_damage(file: &File) -> String {
-    let opened = file.try_clone().map_err(bolt::ReadError::from).and_then(Database::open);
-    match opened.and_then(|database| database.verify()) {
-        Ok(()) => "all pages are valid: keys, values or the hash itself were modified".to_owned(),
-        Err(damage) => damage.to_string(),
-    }
 }

@@ -1,4 +1,4 @@
-//! `snapshot save`: downloads a snapshot and verifies its checksum.
+//! `snapshot save`: downloads a snapshot, verifies its checksum, and may encrypt it.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use aws_lc_rs::digest::{Context, SHA256};
 use indicatif::{ProgressBar, ProgressStyle};
+use instar_archive::envelope::Recipients;
 use proto::etcdserverpb as pb;
 
 use super::{CHECKSUM_BYTES, SECTOR_BYTES};
@@ -27,6 +28,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         .clone()
         .try_into()
         .map_err(|_| Failure::arguments("snapshot save expects one argument <filename>"))?;
+    let recipients = recipients(&invocation)?;
     let settings = Settings::read(&mut invocation)?;
     if settings.endpoints.len() != 1 {
         let endpoints = settings.endpoints.join(" ");
@@ -38,7 +40,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let given = invocation.is_given("command-timeout");
     let timeout = given.then(|| invocation.duration("command-timeout"));
     let part = format!("{path}.part");
-    let saved = save_to(&settings, timeout, &part, &path).await;
+    let saved = save_to(&settings, timeout, recipients.as_ref(), &part, &path).await;
     if saved.is_err() {
         // The file may not have been created.
         drop(fs::remove_file(&part));
@@ -51,10 +53,25 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     }
 }
 
+/// `None` without `--recipient`. An empty one is an error: it may come from an unset variable.
+fn recipients(invocation: &Invocation) -> Result<Option<Recipients>, Failure> {
+    if !invocation.is_given("recipient") {
+        return Ok(None);
+    }
+    let keys = invocation.list("recipient").join(",");
+    let keys = keys.split([',', ' ', '\n']).filter(|key| !key.is_empty());
+    match Recipients::parse(&Vec::from_iter(keys.map(str::to_owned))) {
+        Ok(recipients) if recipients.encrypt() => Ok(Some(recipients)),
+        Ok(_) => Err(Failure::arguments("--recipient is empty")),
+        Err(error) => Err(Failure::arguments(format!("--recipient: {error}"))),
+    }
+}
+
 /// Downloads a snapshot to `part`, then renames it to `path`. Returns the server's version.
 pub async fn save_to(
     settings: &Settings,
     timeout: Option<Duration>,
+    recipients: Option<&Recipients>,
     part: &str,
     path: &str,
 ) -> Result<String, Failure> {
@@ -68,7 +85,11 @@ pub async fn save_to(
     logging::log("info", "created temporary db file", &[("path", part)]);
     let receiving = async {
         let client = Client::connect(settings, timeout).await?;
-        receive(&client, &mut file).await
+        let Some(recipients) = recipients else { return receive(&client, &mut file).await };
+        let mut encrypted = recipients.encrypt_to(&mut file)?;
+        let received = receive(&client, &mut encrypted).await?;
+        encrypted.finish()?;
+        Ok(received)
     };
     let (bytes, version) = match timeout {
         Some(timeout) => {
@@ -90,7 +111,7 @@ pub async fn save_to(
 }
 
 /// Writes the stream to a file and verifies the trailing checksum.
-async fn receive(client: &Client, file: &mut File) -> Result<(u64, String), Failure> {
+async fn receive(client: &Client, file: &mut impl Write) -> Result<(u64, String), Failure> {
     let mut stream = rpc!(client, Read, maintenance.snapshot(pb::SnapshotRequest {}))?;
     let mut bytes = 0u64;
     let mut version = String::new();

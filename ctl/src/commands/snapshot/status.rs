@@ -9,7 +9,7 @@ use instar_etcd::backup::Revision;
 use prost::Message;
 use proto::mvccpb::KeyValue;
 
-use super::extra_buckets;
+use super::{extra_buckets, file};
 use crate::command_line::Invocation;
 use crate::failure::Failure;
 use crate::go;
@@ -21,6 +21,7 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
     };
     let opened = File::open(path);
     let file = opened.map_err(|error| Failure::error(go::path_error("stat", path, &error)))?;
+    let file = file::decrypted(&invocation, path, file, &std::env::temp_dir())?;
     let format = Format::parse(&invocation.text("write-out"))?;
     if invocation.flag("list-extra-buckets") {
         return extra_buckets::list(file, format);

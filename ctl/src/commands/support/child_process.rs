@@ -1,9 +1,11 @@
-//! Formats the errors and exit statuses of child processes as Go does.
+//! Finds the server binary, and formats the errors and exit statuses of child processes as Go does.
 
 use std::io;
 use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
+use crate::failure::Failure;
 use crate::go;
 
 /// Go's names for the Linux signals, starting at 1.
@@ -61,4 +63,14 @@ pub fn exit_text(status: ExitStatus) -> String {
     let name = known.map_or_else(|| format!("signal {signal}"), |name| (*name).to_owned());
     let dumped = if status.core_dumped() { " (core dumped)" } else { "" };
     format!("signal: {name}{dumped}")
+}
+
+/// Finds the `instar` binary: the given path, else next to this binary, else in `PATH`.
+pub fn server_program(given: &str) -> Result<PathBuf, Failure> {
+    if !given.is_empty() {
+        return Ok(given.into());
+    }
+    let own = std::env::current_exe()?;
+    let sibling = own.canonicalize()?.parent().map(|directory| directory.join("instar"));
+    Ok(sibling.filter(|path| path.is_file()).unwrap_or_else(|| Path::new("instar").to_owned()))
 }

@@ -2,10 +2,12 @@
 
 pub mod child_process;
 pub mod interrupts;
+pub mod moment;
 pub mod past_events;
 pub mod plain_http;
 pub mod progress;
 pub mod project;
+pub mod revision_times;
 pub mod text_table;
 pub mod watch_stream;
 pub mod words;

@@ -3,23 +3,20 @@
 //! A backup holds every version, ordered by revision. They are written to a temporary table,
 //! ordered by key, in which the last version remains.
 
-use std::error::Error;
 use std::fs::File;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use bolt::Database;
-use bytes::Bytes;
-use instar_etcd::backup::Revision;
+use guest_kv::tables::KEY;
+use instar_etcd::backup::{BoxError, Revision};
 use instar_storage::{AppliedState, State, TableId, TableKind, TableSpec, Tables, unsynced_files};
 use prost::Message;
 use proto::mvccpb::KeyValue;
 
 use super::change::no_room;
-use crate::commands::snapshot::restore::{has_checksum, verify_checksum};
+use crate::commands::snapshot::file;
 use crate::commands::support::past_events::Span;
 use crate::failure::Failure;
-use crate::go;
 
 const TABLE: TableId = 1;
 /// The size of the table's cache, and of the rows in one commit.
@@ -28,17 +25,12 @@ const COMMIT_BYTES: usize = 4 << 20;
 
 pub struct BackupKeys(State);
 
-/// Verifies a backup, and reads its keys that have one of the prefixes.
-pub fn read(path: &str, prefixes: &[Bytes]) -> Result<BackupKeys, Failure> {
-    let file =
-        File::open(path).map_err(|error| Failure::error(go::path_error("open", path, &error)))?;
-    if has_checksum(&file)? {
-        verify_checksum(&file)?;
-    }
+/// Validates a backup as a restore does, and reads its keys that are in one of the spans.
+pub fn read(file: File, spans: &[Span]) -> Result<BackupKeys, Failure> {
     // The directory is removed at once. The open file lives on, until the process ends in any way.
     let mut state = open(tempfile::tempdir().map_err(no_room)?.path()).map_err(no_room)?;
-    copy(file, prefixes, &mut state)
-        .map_err(|error| Failure::error(format!("cannot read the backup {path}: {error}")))?;
+    copy(file, spans, &mut state)
+        .map_err(|error| Failure::error(format!("cannot read the backup: {error}")))?;
     Ok(BackupKeys(state))
 }
 
@@ -47,18 +39,18 @@ fn open(directory: &Path) -> Result<State, instar_storage::StorageError> {
     State::open_with_cache(directory, &unsynced_files(), &[table], CACHE_BYTES)
 }
 
-fn copy(file: File, prefixes: &[Bytes], state: &mut State) -> Result<(), Box<dyn Error>> {
-    let database = Database::open(file)?;
-    database.verify()?;
-    let mut rows = database.rows(b"key")?.ok_or("it has no bucket \"key\"")?;
+fn copy(backup: File, spans: &[Span], state: &mut State) -> Result<(), BoxError> {
     let mut overlay = state.overlay();
     let mut bytes = 0;
-    while let Some((revision, value)) = rows.next()? {
+    file::validate(backup, &mut |table, revision, value| {
+        if table != KEY {
+            return Ok(());
+        }
         let revision = Revision::decode(revision).ok_or("it has an invalid revision")?;
         let key = KeyValue::decode(value)?.key;
-        // The row that records a restore's revision has no key.
-        if key.is_empty() || !prefixes.iter().any(|prefix| key.starts_with(prefix)) {
-            continue;
+        // The row that records a restore's revision has no key, and so is in no span.
+        if !spans.iter().any(|(start, end)| key >= start && (end[..] == [0] || key < end)) {
+            return Ok(());
         }
         if revision.is_tombstone {
             overlay.delete(TABLE, &key)?
@@ -67,12 +59,14 @@ fn copy(file: File, prefixes: &[Bytes], state: &mut State) -> Result<(), Box<dyn
         }
         bytes += key.len() + value.len();
         if bytes >= COMMIT_BYTES {
-            state.commit(overlay.into_writes(), AppliedState::default())?;
+            let writes = std::mem::replace(&mut overlay, state.overlay()).into_writes();
+            state.commit(writes, AppliedState::default())?;
             state.persist()?;
             overlay = state.overlay();
             bytes = 0;
         }
-    }
+        Ok(())
+    })?;
     state.commit(overlay.into_writes(), AppliedState::default())?;
     Ok(())
 }

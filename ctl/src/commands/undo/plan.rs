@@ -1,8 +1,10 @@
-//! Collects the changes of an undo, and leaves out those whose lease is gone.
+//! Collects the changes of an undo, and leaves out those that cannot or must not be written.
 
 use std::collections::HashMap;
 
+use bytes::Bytes;
 use proto::etcdserverpb as pb;
+use proto::mvccpb::KeyValue;
 
 use super::change::{Change, Changes, Spool};
 use super::report::{Report, Skip};
@@ -13,11 +15,19 @@ use crate::failure::Failure;
 /// The leases whose existence is remembered.
 const LEASES_MAX: usize = 100_000;
 
+/// The flags that say which changes to make.
+#[derive(Clone, Copy)]
+pub struct Wanted {
+    pub only_missing: bool,
+    pub drop_lost_leases: bool,
+}
+
 pub struct Plan<'a> {
     pub client: &'a Client,
-    pub report: &'a mut Report,
+    report: &'a mut Report,
     /// The most operations in a transaction.
     pub batch_keys: usize,
+    wanted: Wanted,
     changes: Spool,
     leases: HashMap<i64, bool>,
 }
@@ -27,16 +37,45 @@ impl<'a> Plan<'a> {
         client: &'a Client,
         report: &'a mut Report,
         batch_keys: usize,
+        wanted: Wanted,
     ) -> Result<Self, Failure> {
-        Ok(Self { client, report, batch_keys, changes: Spool::new()?, leases: HashMap::new() })
+        Ok(Self {
+            client,
+            report,
+            batch_keys,
+            wanted,
+            changes: Spool::new()?,
+            leases: HashMap::new(),
+        })
     }
 
-    pub async fn add(&mut self, change: Change) -> Result<(), Failure> {
-        if change.lease != 0 && !self.has_lease(change.lease).await? {
-            return self.report.skip(&change, Skip::LeaseGone);
+    /// Plans to make a key what it was. `has_changed` says that a later write must be kept.
+    pub async fn add(
+        &mut self,
+        key: Bytes,
+        past: Option<KeyValue>,
+        current: Option<KeyValue>,
+        has_changed: bool,
+    ) -> Result<(), Failure> {
+        let mut change = Change::new(key, past.as_ref(), current.as_ref());
+        let is_kept = self.wanted.only_missing && current.is_some();
+        let is_open = !is_kept && !change.is_done(current.as_ref());
+        if is_open && change.lease != 0 && !self.has_lease(change.lease).await? {
+            if self.wanted.drop_lost_leases {
+                change.lease = 0;
+            } else if !has_changed {
+                return self.report.skip(&change, Skip::LeaseGone);
+            }
         }
-        self.report.change(&change)?;
-        self.changes.push(&change)
+        if is_kept || change.is_done(current.as_ref()) {
+            self.report.unchanged();
+            Ok(())
+        } else if has_changed {
+            self.report.skip(&change, Skip::ChangedSince)
+        } else {
+            self.report.change(&change)?;
+            self.changes.push(&change)
+        }
     }
 
     async fn has_lease(&mut self, id: i64) -> Result<bool, Failure> {

@@ -10,7 +10,6 @@ use proto::mvccpb::KeyValue;
 use tonic::Code;
 
 use super::backup::BackupKeys;
-use super::change::Change;
 use super::plan::Plan;
 use crate::client::{Client, Retry};
 use crate::commands::support::past_events::Span;
@@ -32,27 +31,36 @@ pub enum Source {
 
 pub async fn plan(plan: &mut Plan<'_>, spans: &[Span], source: &Source) -> Result<(), Failure> {
     for span in spans {
-        let [mut wanted, mut current] =
-            [source, &Source::Revision(0)].map(|it| Cursor::new(it, span));
-        loop {
-            let keys = tokio::try_join!(wanted.peek(plan.client), current.peek(plan.client))?;
-            let (order, key) = match keys {
-                (None, None) => break,
-                (Some(key), None) => (Ordering::Less, key),
-                (None, Some(key)) => (Ordering::Greater, key),
-                (Some(left), Some(right)) => (left.cmp(&right), left.min(right)),
-            };
-            let wanted = wanted.pop_if(order.is_le());
-            let current = current.pop_if(order.is_ge());
-            let change = Change::new(key, wanted.as_ref(), current.as_ref());
-            if change.is_done(current.as_ref()) {
-                plan.report.unchanged()
-            } else {
-                plan.add(change).await?
-            }
+        let mut pairs = Pairs::new([source, &Source::Revision(0)], span);
+        while let Some((key, [wanted, current])) = pairs.next(plan.client).await? {
+            plan.add(key, wanted, current, false).await?;
         }
     }
     Ok(())
+}
+
+/// The keys that either of two sources has in a span, in order.
+pub struct Pairs<'a>([Cursor<'a>; 2]);
+
+impl<'a> Pairs<'a> {
+    pub fn new(sources: [&'a Source; 2], span: &Span) -> Self {
+        Self(sources.map(|source| Cursor::new(source, span)))
+    }
+
+    /// The next key, and what each source has for it.
+    pub async fn next(
+        &mut self,
+        client: &Client,
+    ) -> Result<Option<(Bytes, [Option<KeyValue>; 2])>, Failure> {
+        let [left, right] = &mut self.0;
+        let (order, key) = match tokio::try_join!(left.peek(client), right.peek(client))? {
+            (None, None) => return Ok(None),
+            (Some(key), None) => (Ordering::Less, key),
+            (None, Some(key)) => (Ordering::Greater, key),
+            (Some(left), Some(right)) => (left.cmp(&right), left.min(right)),
+        };
+        Ok(Some((key, [left.pop_if(order.is_le()), right.pop_if(order.is_ge())])))
+    }
 }
 
 /// Reads a span in pages.

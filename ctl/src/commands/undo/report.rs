@@ -10,7 +10,7 @@ use super::change::Change;
 use crate::failure::Failure;
 use crate::output::line;
 
-/// The changes that are listed, except in a dry run. Skipped keys are all listed.
+/// The changes of each kind that are listed, except in a dry run. Skipped keys are all listed.
 const LISTED_CHANGES: u64 = 20;
 const AGAIN: &str = "run the same command again to continue";
 
@@ -29,6 +29,8 @@ struct Counts {
     revert: u64,
     delete: u64,
     skipped: u64,
+    /// Of those, the keys whose lease is gone.
+    without_lease: u64,
     unchanged: u64,
     written: u64,
 }
@@ -84,16 +86,14 @@ impl Report {
             (Some(_), _) => ("revert", &mut self.counts.revert),
         };
         *count += 1;
+        let is_listed = self.lists_all || *count <= LISTED_CHANGES;
         self.bar.inc(1);
-        if self.lists_all || self.changes() <= LISTED_CHANGES {
-            self.list(action, change, None)
-        } else {
-            Ok(())
-        }
+        if is_listed { self.list(action, change, None) } else { Ok(()) }
     }
 
     pub fn skip(&mut self, change: &Change, why: Skip) -> Result<(), Failure> {
         self.counts.skipped += 1;
+        self.counts.without_lease += u64::from(matches!(why, Skip::LeaseGone));
         self.bar.inc(1);
         let reason = match why {
             Skip::ChangedSince => "it has changed since".to_owned(),
@@ -124,11 +124,11 @@ impl Report {
         if transactions == 0 {
             return line(format!("Nothing to undo: {others}."));
         }
-        if !self.lists_all && self.changes() > LISTED_CHANGES {
-            line(format!(
-                "... and {} more; --dry-run lists them all",
-                self.changes() - LISTED_CHANGES
-            ))?;
+        for (action, count) in [("restore", restore), ("revert", revert), ("delete", delete)] {
+            if !self.lists_all && count > LISTED_CHANGES {
+                let more = count - LISTED_CHANGES;
+                line(format!("... and {more} more to {action}; --dry-run lists them all"))?;
+            }
         }
         line(format!(
             "Plan: restore {}, revert {revert}, delete {delete}; {others}.",
@@ -150,6 +150,22 @@ impl Report {
     pub fn wrote(&mut self, count: usize) {
         self.counts.written += count as u64;
         self.bar.inc(count as u64);
+    }
+
+    /// Fails if every key that needed a change was skipped. For one revision, a key that is as wanted
+    /// was written by an earlier run.
+    pub fn check_progress(&self, is_one_revision: bool) -> Result<(), Failure> {
+        let Counts { written, skipped, unchanged, without_lease, .. } = self.counts;
+        if skipped == 0 || written > 0 || is_one_revision && unchanged > 0 {
+            return Ok(());
+        }
+        let hint = if without_lease > 0 {
+            "--drop-lost-leases restores keys without their lease; they then never expire"
+        } else {
+            "--key or --prefix with --to-rev also reverts later changes"
+        };
+        Err(Failure::error(format!("nothing was undone: {} skipped", keys(skipped)))
+            .with_hint(hint))
     }
 
     pub fn written(&self, result: Result<(), Failure>) -> Result<(), Failure> {

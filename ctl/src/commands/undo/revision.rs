@@ -8,7 +8,6 @@ use proto::mvccpb::KeyValue;
 
 use super::change::{Change, Spool, get, pairs};
 use super::plan::Plan;
-use super::report::Skip;
 use crate::client::Client;
 use crate::commands::rpc;
 use crate::commands::support::past_events::{self, End, Span, check_revision};
@@ -86,23 +85,17 @@ async fn plan_batch(
     let now = read(plan.client, &keys, 0);
     let (before, now) = tokio::try_join!(before, now)?;
     for ((key, wanted), current) in keys.into_iter().zip(before).zip(now) {
-        let change = Change::new(key, wanted.as_ref(), current.as_ref());
         let has_changed = match &current {
             Some(current) => current.mod_revision != revision,
-            None => deleted_later.contains(&change.key),
+            None => deleted_later.contains(&key),
         };
-        if change.is_done(current.as_ref()) {
-            plan.report.unchanged();
-        } else if has_changed {
-            plan.report.skip(&change, Skip::ChangedSince)?;
-        } else {
-            plan.add(change).await?;
-        }
+        plan.add(key, wanted, current, has_changed).await?;
     }
     Ok(())
 }
 
-async fn read(
+/// Reads keys at a revision, or for 0 the latest.
+pub async fn read(
     client: &Client,
     keys: &[Bytes],
     revision: i64,

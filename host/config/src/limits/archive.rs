@@ -1,4 +1,4 @@
-//! Limits of the continuous archive.
+//! Limits of the continuous archive, and of finding a moment in the past.
 
 use std::time::Duration;
 
@@ -19,3 +19,16 @@ pub const ARCHIVE_STOP: Duration = Duration::from_secs(2);
 pub const ARCHIVE_PART_BYTES: usize = 8 << 20;
 /// The space that an archive in a directory leaves free, because a member may use the same disk.
 pub const ARCHIVE_RESERVE_BYTES: u64 = 256 << 20;
+/// The bases that the retention keeps, with the log after them, however old they seem.
+pub const ARCHIVE_BASES_MIN: usize = 3;
+/// A jump of the clock counts as this fraction of the retention period at most.
+pub const ARCHIVE_RETENTION_STEPS: u32 = 8;
+/// The requests of `archive base` that may wait on a member.
+pub const ARCHIVE_BASE_REQUESTS: usize = 16;
+/// The parts of one object that are downloaded at once.
+pub const ARCHIVE_PARALLEL_PARTS: usize = 4;
+/// The segments that a replay downloads ahead, and their size on its disk.
+pub const ARCHIVE_DOWNLOADS: usize = 32;
+pub const ARCHIVE_DOWNLOAD_BYTES: u64 = 128 << 20;
+/// The times of revisions that a member remembers. Beyond that, it keeps fewer of the older ones.
+pub const REVISION_TIMES: usize = 1 << 16;

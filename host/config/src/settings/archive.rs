@@ -49,8 +49,9 @@ impl ArchiveConfig {
             positive => Ok(positive),
         };
         let retention = text(given, "archive-retention");
+        let nanoseconds = parse_duration(&retention).ok().and_then(|it| u64::try_from(it).ok());
         let retention =
-            days_or_duration(&retention).ok_or(ConfigError::ArchiveRetention(retention))?;
+            Duration::from_nanos(nanoseconds.ok_or(ConfigError::ArchiveRetention(retention))?);
         Ok(Some(ArchiveConfig {
             url,
             instance_credentials: boolean(given, "archive-instance-credentials"),
@@ -60,14 +61,6 @@ impl ArchiveConfig {
             retention: Some(retention).filter(|retention| !retention.is_zero()),
         }))
     }
-}
-
-fn days_or_duration(text: &str) -> Option<Duration> {
-    let (text, factor) = match text.strip_suffix('d') {
-        Some(days) => (format!("{}h", days.parse::<u32>().ok()?), 24),
-        None => (text.to_owned(), 1),
-    };
-    Duration::from_nanos(parse_duration(&text).ok()?.try_into().ok()?).checked_mul(factor)
 }
 
 /// Where an archive is.
@@ -95,13 +88,42 @@ pub enum ArchiveUrlError {
     Bucket,
 }
 
+impl ArchiveUrl {
+    /// The same place, from any working directory.
+    pub fn absolute(&self) -> Self {
+        match self {
+            Self::Directory(path) => {
+                Self::Directory(std::path::absolute(path).unwrap_or_else(|_| path.clone()))
+            }
+            Self::S3 { .. } => self.clone(),
+        }
+    }
+
+    /// A warning for a path that could have been meant as a bucket.
+    pub fn doubt(&self) -> Option<String> {
+        let Self::Directory(path) = self else { return None };
+        if path.is_absolute() || path.starts_with(".") || path.starts_with("..") {
+            return None;
+        }
+        let absolute = self.absolute();
+        Some(format!("{self} is read as the local directory {absolute}; a bucket is s3://{self}"))
+    }
+}
+
 impl FromStr for ArchiveUrl {
     type Err = ArchiveUrlError;
 
     fn from_str(url: &str) -> Result<Self, ArchiveUrlError> {
         let Some((scheme, rest)) = url.split_once(":/") else {
-            let is_path = !url.is_empty() && !url.starts_with("file:") && !url.starts_with("s3:");
-            return is_path.then(|| Self::Directory(url.into())).ok_or(ArchiveUrlError::Scheme);
+            let lower = url.to_ascii_lowercase();
+            let is_mistyped = |scheme| {
+                let rest = lower.strip_prefix(scheme).unwrap_or_default();
+                [":", ";/", "//"].iter().any(|separator| rest.starts_with(separator))
+            };
+            if url.is_empty() || ["file", "s3", "s3a", "gs", "https"].into_iter().any(is_mistyped) {
+                return Err(ArchiveUrlError::Scheme);
+            }
+            return Ok(Self::Directory(url.into()));
         };
         match (scheme.to_ascii_lowercase().as_str(), rest.strip_prefix('/')) {
             ("file", Some(path)) if path.starts_with('/') => Ok(Self::Directory(path.into())),
@@ -155,11 +177,22 @@ mod tests {
             ("s3://key:secret@backups/a", Err(ArchiveUrlError::Bucket)),
             ("s3://backups/a?region=b", Err(ArchiveUrlError::Bucket)),
             ("s3:/backups", Err(ArchiveUrlError::Scheme)),
+            ("s3//backups/a", Err(ArchiveUrlError::Scheme)),
+            ("S3;//backups/a", Err(ArchiveUrlError::Scheme)),
             ("https://backups.example", Err(ArchiveUrlError::Scheme)),
             ("", Err(ArchiveUrlError::Scheme)),
         ] {
             assert_eq!(shown(url), expected.map(str::to_owned), "{url}");
         }
+    }
+
+    #[test]
+    fn only_a_path_that_looks_like_a_bucket_is_doubted() {
+        let is_doubted = |url: &str| url.parse::<ArchiveUrl>().unwrap().doubt().is_some();
+        assert!(is_doubted("backups/production"));
+        assert!(
+            !["./backups", "../backups", "/backups", "s3://backups"].into_iter().any(is_doubted)
+        );
     }
 
     #[test]
@@ -183,7 +216,7 @@ mod tests {
             let config = read(&format!("url=/a unencrypted retention={text}")).ok()??;
             Some(config.retention.map(|retention| retention.as_secs() / 3_600))
         };
-        assert_eq!(["7d", "36h", "0"].map(hours), [Some(168), Some(36), None].map(Some));
-        assert_eq!(["7", "-1h", "1h2d", "1M"].map(hours), [None; 4]);
+        assert_eq!(["7d", "1d12h", "0"].map(hours), [Some(168), Some(36), None].map(Some));
+        assert_eq!(["7", "-1h", "1w", "1M"].map(hours), [None; 4]);
     }
 }

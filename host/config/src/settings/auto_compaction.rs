@@ -72,7 +72,7 @@ mod tests {
         for (mode, text, expected) in cases {
             assert_eq!(AutoCompaction::parse(mode, text), expected, "{mode} {text}");
         }
-        for text in ["x", "-1", "-5m", "5 m", "1h30", ".s", "1.2.3s", "99999999999999h", "5d"] {
+        for text in ["x", "-1", "-5m", "5 m", "1h30", ".s", "1.2.3s", "99999999999999h", "5w"] {
             let expected = Err(ConfigError::CompactionRetention(text.to_owned()));
             assert_eq!(AutoCompaction::parse("periodic", text), expected, "{text}");
         }

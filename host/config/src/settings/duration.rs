@@ -1,4 +1,5 @@
-//! Parses durations like Go's `time.ParseDuration`, for server and client flags.
+//! Parses durations like Go's `time.ParseDuration`, for server and client flags. It also
+//! accepts days.
 
 /// Why a duration is invalid, with Go's messages.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -11,7 +12,7 @@ pub enum DurationError {
     UnknownUnit { unit: String },
 }
 
-const UNITS: [(&str, u64); 8] = [
+const UNITS: [(&str, u64); 9] = [
     ("ns", 1),
     ("us", 1_000),
     ("\u{b5}s", 1_000),
@@ -20,6 +21,7 @@ const UNITS: [(&str, u64); 8] = [
     ("s", 1_000_000_000),
     ("m", 60_000_000_000),
     ("h", 3_600_000_000_000),
+    ("d", 86_400_000_000_000),
 ];
 
 /// Parses a duration into nanoseconds, which may be negative.
@@ -94,6 +96,7 @@ mod tests {
             ("1000\u{b5}s", 1_000),
             (".5s", 500_000),
             ("1h2m3.5s", 3_723_500_000),
+            ("1d2h", 93_600_000_000),
         ] {
             assert_eq!(parse_duration(text), Ok(microseconds * 1_000), "{text}");
         }
@@ -108,7 +111,7 @@ mod tests {
         for text in ["5", "1s2", "-1"] {
             assert_eq!(parse_duration(text), Err(DurationError::MissingUnit), "{text}");
         }
-        for (text, unit) in [("1x", "x"), ("1 s", " s"), ("1d2h", "d")] {
+        for (text, unit) in [("1x", "x"), ("1 s", " s"), ("1w2h", "w")] {
             let unit = unit.to_owned();
             assert_eq!(parse_duration(text), Err(DurationError::UnknownUnit { unit }), "{text}");
         }

@@ -87,10 +87,14 @@ impl<S: Source> Backup<S> {
         Extra::read(&self.database, || self.revision())
     }
 
-    /// Returns the log index and replicated time that a restored cluster continues from, each
-    /// raised by `bump`. Stale buckets count too: starting later is harmless, and modules may have
-    /// exposed those values.
-    pub fn position(&self, extra: Option<&Extra>, bump: u64) -> Result<(u64, u64), BackupError> {
+    /// Returns the log index and replicated time that a restored cluster continues from, raised by
+    /// `bump` and `bump_ms`. Stale buckets count too: modules may have exposed those values.
+    pub fn position(
+        &self,
+        extra: Option<&Extra>,
+        bump: u64,
+        bump_ms: u64,
+    ) -> Result<(u64, u64), BackupError> {
         let (mut index, time_ms) =
             extra.map_or((0, 0), |extra| (extra.manifest.index, extra.manifest.time_ms));
         self.scan("meta", |key, value| {
@@ -100,10 +104,12 @@ impl<S: Source> Backup<S> {
             }
             Ok(())
         })?;
-        match index.max(time_ms) {
-            highest if highest > POSITION_MAX => Err(BackupError::Position),
-            highest if bump > POSITION_MAX - highest => Err(BackupError::Bump),
-            _ => Ok((index + bump, time_ms + bump)),
+        if index.max(time_ms) > POSITION_MAX {
+            Err(BackupError::Position)
+        } else if bump > POSITION_MAX - index {
+            Err(BackupError::Bump)
+        } else {
+            Ok((index + bump, time_ms.saturating_add(bump_ms).min(POSITION_MAX)))
         }
     }
 

@@ -1,7 +1,7 @@
 //! The operator's requests: membership, leadership and maintenance.
 
 use proto::etcdserverpb::StatusResponse;
-use proto::instar::v1::RoundTrips;
+use proto::instar::v1::{ArchiveBaseResponse, RevisionTime, RoundTrips};
 
 use super::error::RequestError;
 use super::identity::IdentityBackend;
@@ -30,6 +30,14 @@ pub trait ClusterBackend: StatusBackend + IdentityBackend {
 
     /// Makes a member measure its round trips to the others. `None` if it does not.
     fn round_trips(&self, id: u64) -> impl Future<Output = Option<RoundTrips>> + Send;
+
+    /// Uploads this member's state to the archive, as a base.
+    fn archive_base(
+        &self,
+    ) -> impl Future<Output = Result<ArchiveBaseResponse, RequestError>> + Send;
+
+    /// When revisions were made, as far as this member knows.
+    fn revision_times(&self) -> Vec<RevisionTime>;
 
     /// The requests of other members for this one's status. Only one backend returns them, once.
     fn status_requests(&self) -> Option<StatusRequests>;

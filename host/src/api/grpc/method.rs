@@ -69,6 +69,8 @@ pub(crate) enum Method {
     TransferLeader,
     AddReplica,
     RoundTrips,
+    ArchiveBase,
+    RevisionTimes,
     LoadTop,
     LoadSizes,
     LoadFollow,
@@ -160,6 +162,8 @@ impl Method {
             "/instar.v1.Cluster/TransferLeader" => Method::TransferLeader,
             "/instar.v1.Cluster/AddReplica" => Method::AddReplica,
             "/instar.v1.Cluster/RoundTrips" => Method::RoundTrips,
+            "/instar.v1.Cluster/ArchiveBase" => Method::ArchiveBase,
+            "/instar.v1.Cluster/RevisionTimes" => Method::RevisionTimes,
             "/instar.v1.Load/Top" => Method::LoadTop,
             "/instar.v1.Load/Sizes" => Method::LoadSizes,
             "/instar.v1.Load/Follow" => Method::LoadFollow,
@@ -194,7 +198,7 @@ impl Method {
     /// Whether a call lasts for as long as a client wants, so that its duration says nothing about
     /// the server.
     pub(crate) fn is_open_ended(self) -> bool {
-        matches!(self, Method::Lock | Method::Campaign)
+        matches!(self, Method::Lock | Method::Campaign | Method::ArchiveBase)
             || self.is_stream() && self != Method::LeaseKeepAlive
     }
 
@@ -207,6 +211,7 @@ impl Method {
             Lock | Unlock | Campaign | Proclaim | Resign | ModuleCall => true,
             MemberAdd | MemberRemove | MemberUpdate | MemberPromote | AddReplica => true,
             MoveLeader | TransferLeader | Defragment | Downgrade | UpgradeFinalise => true,
+            ArchiveBase => true,
             MachinePut | MachinePrepare | MachineActivate | MachineRollback | MachineFinalise => {
                 true
             }

@@ -378,6 +378,8 @@ async fn dispatch_rare<C: Backend>(
         Method::ClusterStatus => cluster_status::status(service, caller, message).await,
         Method::TransferLeader => cluster_status::transfer_leader(service, caller, message).await,
         Method::RoundTrips => cluster_status::round_trips(service, caller, message).await,
+        Method::ArchiveBase => cluster_status::archive_base(service, caller, message).await,
+        Method::RevisionTimes => cluster_status::revision_times(service, caller, message).await,
         Method::BrowseLevel => browse::level(service, caller, message, permit).await,
         Method::LoadTop => load::top(service, caller, message).await,
         Method::LoadHistory => load::history(service, caller, message).await,

@@ -10,8 +10,9 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use instar_config::Placement;
 use proto::instar::v1::{
-    ClusterStatus, ClusterStatusRequest, MemberStatus, RoundTripsRequest, RoundTripsResponse,
-    TransferLeaderRequest, TransferLeaderResponse,
+    ArchiveBaseRequest, ClusterStatus, ClusterStatusRequest, MemberStatus, RevisionTimesRequest,
+    RevisionTimesResponse, RoundTripsRequest, RoundTripsResponse, TransferLeaderRequest,
+    TransferLeaderResponse,
 };
 
 use super::checks::check_metadata;
@@ -84,6 +85,29 @@ pub(crate) async fn transfer_leader<C: ClusterBackend>(
     identity::require_root(service, caller).await?;
     service.backend.transfer_leader(request.target_id).await?;
     Ok(Frame::message(&TransferLeaderResponse {}))
+}
+
+pub(crate) async fn archive_base<C: ClusterBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    decode::<ArchiveBaseRequest>(message)?;
+    check_metadata(service, caller, true)?;
+    service.backend.read_index().await?;
+    identity::require_root(service, caller).await?;
+    Ok(Frame::message(&service.backend.archive_base().await?))
+}
+
+pub(crate) async fn revision_times<C: ClusterBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    decode::<RevisionTimesRequest>(message)?;
+    check_metadata(service, caller, true)?;
+    identity::require_authenticated(service, caller).await?;
+    Ok(Frame::message(&RevisionTimesResponse { times: service.backend.revision_times() }))
 }
 
 /// Responds to the status requests of peers, if this thread's backend receives them.

@@ -440,6 +440,14 @@ impl ClusterBackend for Fake {
         None
     }
 
+    async fn archive_base(&self) -> Result<proto::instar::v1::ArchiveBaseResponse, RequestError> {
+        Ok(Default::default())
+    }
+
+    fn revision_times(&self) -> Vec<proto::instar::v1::RevisionTime> {
+        Vec::new()
+    }
+
     fn status_requests(&self) -> Option<StatusRequests> {
         None
     }

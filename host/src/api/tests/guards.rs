@@ -66,11 +66,13 @@ fn decision(route: Route, has_gateway: bool) -> (&'static [Role], Guard, &'stati
 }
 
 /// Instar's own methods, and whether each needs `--machine-upgrades` on a public address.
-const METHODS: [(&str, bool); 32] = [
+const METHODS: [(&str, bool); 34] = [
     ("Browse/Level", false),
     ("Browse/Measure", false),
     ("Browse/Search", false),
     ("Cluster/AddReplica", false),
+    ("Cluster/ArchiveBase", false),
+    ("Cluster/RevisionTimes", false),
     ("Cluster/RoundTrips", false),
     ("Cluster/Status", false),
     ("Cluster/TransferLeader", false),

@@ -4,18 +4,16 @@
 
 use std::io::{self, Read, Write};
 use std::path::Path;
-use std::sync::Arc;
 
 use aws_lc_rs::digest::{Context, SHA256};
 use instar_archive::job::Exported;
-use instar_archive::{Catalog, Object, Plan, Point, Target};
+use instar_archive::{Catalog, Plan, Point, Target};
 use instar_config::limits;
-use instar_storage::{View, create_private};
+use instar_storage::create_private;
 
 use super::replayer::{ReplayError, Replayer};
-use crate::apply::Replay;
+use super::search::Search;
 use crate::backup::write_backup;
-use crate::raft::types::{self, Entry};
 
 pub fn run(
     replayer: &mut Replayer<'_>,
@@ -24,84 +22,43 @@ pub fn run(
     file: &Path,
 ) -> Result<Exported, ReplayError> {
     loop {
-        let plan = catalog.plan(target).map_err(|error| ReplayError::Plan {
-            damaged: replayer.damaged.clone(),
-            error: Box::new(error),
-        })?;
-        let point = match export(replayer, &plan, target, file) {
-            Ok(point) => point,
-            Err(error) => {
-                replayer.skip_damaged(error, &mut catalog)?;
-                continue;
+        let plan = catalog.plan(target).map_err(|error| replayer.explain(error))?;
+        match export(replayer, &plan, target, file) {
+            Ok((point, is_time_doubtful)) => {
+                let cluster = plan.base.chain.cluster;
+                let mut own = catalog.objects().filter(|it| it.chain.cluster == cluster);
+                let has_later = own.any(|it| it.end.index > point.index);
+                let (highest, damaged) = (catalog.highest, replayer.damaged.clone());
+                return Ok(Exported {
+                    cluster,
+                    point,
+                    has_later,
+                    highest,
+                    is_time_doubtful,
+                    damaged,
+                });
             }
-        };
-        let cluster = plan.base.chain.cluster;
-        let later = catalog.objects().filter(|it| it.chain.cluster == cluster).map(
-            |Object { end, .. }| {
-                end.index
-                    .saturating_sub(point.index)
-                    .max(end.revision.saturating_sub(point.revision))
-            },
-        );
-        let later = later.max().unwrap_or(0);
-        let damaged = replayer.damaged.clone();
-        return Ok(Exported { cluster, point, later, damaged });
+            Err(error) => replayer.skip_damaged(error, &mut catalog)?,
+        }
     }
 }
 
-/// Finds the last state that is not after the target.
-struct Search {
-    target: Target,
-    found: Option<Arc<View>>,
-    /// When the last command up to that state was proposed.
-    time_ms: u64,
-}
-
-impl Search {
-    /// `may_pass` says whether the entry's segment ends after the target's revision.
-    fn push(&mut self, replay: &mut Replay, entry: Entry, may_pass: bool) -> io::Result<()> {
-        if self.found.is_some() {
-            return replay.push(entry);
-        }
-        let time_ms = types::command(&entry).map_or(0, |command| command.wall_time_ms);
-        match self.target {
-            Target::TimeMs(target) if time_ms > target => {
-                self.found = Some(replay.view()?);
-                replay.push(entry)?;
-            }
-            Target::Revision(target) if may_pass => {
-                let before = replay.view()?;
-                replay.push(entry)?;
-                if replay.view()?.applied_state().revision > target {
-                    self.found = Some(before);
-                }
-            }
-            _ => replay.push(entry)?,
-        }
-        if self.found.is_none() && time_ms > 0 {
-            self.time_ms = time_ms;
-        }
-        Ok(())
-    }
-}
-
+/// Returns the point, and whether a wrong clock may have decided it.
 fn export(
     replayer: &mut Replayer<'_>,
     plan: &Plan,
     target: Target,
     file: &Path,
-) -> Result<Point, ReplayError> {
+) -> Result<(Point, bool), ReplayError> {
     let Plan { base, segments } = plan;
-    let needed = segments.iter().take_while(|it| target.against(&it.end).is_ge()).count() + 1;
-    replayer.expect(segments.iter().take(needed).chain([base]));
-    let mut loaded = replayer.load(base)?;
-    let mut search = Search { target, found: None, time_ms: base.end.time_ms };
+    replayer.expect(plan.needed_segments(target).iter().chain([base]));
+    let mut loaded = replayer.load(base, Vec::new())?;
+    let mut search = Search::new(target, base);
     for segment in segments {
-        let may_pass = target.against(&segment.end).is_lt();
         replayer.apply(segment, &mut loaded.replay, |_, replay, entry| {
-            Ok(search.push(replay, entry, may_pass)?)
+            Ok(search.push(replay, entry, segment)?)
         })?;
-        if search.found.is_some() {
+        if search.is_done {
             break;
         }
     }
@@ -109,11 +66,8 @@ fn export(
     let backup = write_backup(&view, loaded.first_machine.as_deref(), replayer.directory)?;
     copy_with_checksum(backup.file, file)?;
     let state = view.applied_state();
-    Ok(Point {
-        index: state.applied_index(),
-        revision: state.revision.max(1),
-        time_ms: search.time_ms,
-    })
+    let (index, revision) = (state.applied_index(), state.revision.max(1));
+    Ok((Point { index, revision, time_ms: search.time_ms }, search.is_doubtful))
 }
 
 /// Appends the SHA-256 that ends every backup file.

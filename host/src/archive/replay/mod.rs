@@ -1,18 +1,23 @@
-//! Replays an archive outside any cluster, to export a point (`export`) or to verify it (`verify`).
+//! Replays an archive outside any cluster, to export a point (`export`), to verify it (`verify`) or
+//! to list its revisions (`revisions`).
 //!
 //! A damaged object is left out of the catalog, and the work is planned again without it: another
 //! base or an overlapping segment may take its place.
 
+mod downloads;
 mod export;
 mod replayer;
+mod revisions;
+mod search;
 mod verify;
 
 use std::io::{self, BufRead, Write};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use instar_archive::envelope::Identities;
-use instar_archive::job::{Job, Message};
-use instar_archive::{Catalog, Store};
+use instar_archive::job::{Job, Message, Task};
+use instar_archive::{Catalog, PlanError, Store};
 
 pub use self::replayer::ReplayError;
 use self::replayer::Replayer;
@@ -24,8 +29,8 @@ pub fn run_archive_job(input: impl BufRead, mut output: impl Write) -> io::Resul
         writeln!(output, "{}", serde_json::to_string(message)?).and_then(|()| output.flush())
     };
     let mut run = || {
-        let store = instar_archive::open(&job.url.parse()?, job.instance_credentials)?;
-        replay_archive(&job, &*store, None, &mut send)
+        let store = instar_archive::open_for_reading(&job.url.parse()?, job.instance_credentials)?;
+        replay_archive(&job, store, None, &mut send)
     };
     let result = run().unwrap_or_else(|error: ReplayError| Message::Failed(error.to_string()));
     send(&result)
@@ -34,19 +39,27 @@ pub fn run_archive_job(input: impl BufRead, mut output: impl Write) -> io::Resul
 /// Runs a job on a store, whatever its URL, and returns its result. An error of `progress` ends it.
 pub fn replay_archive(
     job: &Job,
-    store: &dyn Store,
+    store: Arc<dyn Store>,
     machine_cache: Option<PathBuf>,
     progress: &mut dyn FnMut(&Message) -> io::Result<()>,
 ) -> Result<Message, ReplayError> {
-    let mut identities = Identities::default();
-    job.identities.iter().try_for_each(|path| identities.read(path))?;
-    let catalog = Catalog::new(store.list("", None)?, &job.cluster);
+    let identities = Identities::read(&job.identities)?;
+    let mut catalog = Catalog::new(store.list("", None)?, &job.cluster);
     let mut replayer =
         Replayer::new(store, identities, &job.work_directory, machine_cache, progress);
-    match &job.export {
-        Some((target, file)) => {
+    match &job.task {
+        Task::Export(target, file) => {
             export::run(&mut replayer, catalog, *target, file).map(Message::Exported)
         }
-        None => verify::run(&mut replayer, catalog).map(Message::Verified),
+        Task::Verify { from, to } => {
+            if catalog.objects().next().is_none() {
+                return Err(replayer.explain(PlanError::Empty));
+            }
+            catalog.restrict(*from, *to);
+            verify::run(&mut replayer, catalog).map(Message::Verified)
+        }
+        Task::ListRevisions(filter) => {
+            revisions::run(&mut replayer, &catalog, filter).map(Message::Listed)
+        }
     }
 }

@@ -1,19 +1,21 @@
 //! Loads a base into a temporary state, and applies segments to it. The objects are untrusted.
 
-use std::fs::{self, File};
-use std::io::{self, Seek, Write};
+use std::fs;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use instar_archive::envelope::{Identities, KeyError, ReadError, Reader};
 use instar_archive::job::Message;
-use instar_archive::{Catalog, Object, PlanError, Store, StoreError};
+use instar_archive::{Catalog, Kind, Object, PlanError, Store, StoreError};
 use instar_config::{ArchiveUrlError, Caches, limits};
 use instar_storage::{
     AppliedState, DataDir, Identity, State, StorageError, create_private, snapshot,
 };
 
-use crate::apply::Replay;
+use super::downloads::Downloads;
+use crate::apply::{Observer, Replay};
 use crate::backup::SnapshotError;
 use crate::raft::types::{self, Entry};
 use crate::startup::{StartupError, open_state};
@@ -60,7 +62,7 @@ pub struct Loaded {
 }
 
 pub struct Replayer<'a> {
-    store: &'a dyn Store,
+    downloads: Downloads,
     identities: Identities,
     pub directory: &'a Path,
     machine_cache: Option<PathBuf>,
@@ -74,14 +76,14 @@ pub struct Replayer<'a> {
 
 impl<'a> Replayer<'a> {
     pub fn new(
-        store: &'a dyn Store,
+        store: Arc<dyn Store>,
         identities: Identities,
         directory: &'a Path,
         machine_cache: Option<PathBuf>,
         progress: &'a mut dyn FnMut(&Message) -> io::Result<()>,
     ) -> Self {
         Self {
-            store,
+            downloads: Downloads::new(store, directory),
             identities,
             directory,
             machine_cache,
@@ -93,9 +95,15 @@ impl<'a> Replayer<'a> {
         }
     }
 
-    /// Sets the objects that are still to be read, for the progress.
-    pub fn expect<'o>(&mut self, objects: impl Iterator<Item = &'o Object>) {
-        self.total_bytes = self.done_bytes + objects.map(|object| object.bytes).sum::<u64>();
+    /// Sets the objects that are still to be read. Its segments must be in the order of reading.
+    pub fn expect<'o>(&mut self, objects: impl Iterator<Item = &'o Object> + Clone) {
+        self.total_bytes = self.done_bytes + objects.clone().map(|it| it.bytes).sum::<u64>();
+        self.downloads.expect(objects.filter(|it| it.kind != Kind::Base).cloned());
+    }
+
+    /// Adds the objects that were left out to the reason why there is no plan.
+    pub fn explain(&self, error: PlanError) -> ReplayError {
+        ReplayError::Plan { damaged: self.damaged.clone(), error: Box::new(error) }
     }
 
     /// Leaves out the object that an error is about, if it is damaged. Returns other errors.
@@ -123,14 +131,10 @@ impl<'a> Replayer<'a> {
     fn open(&mut self, object: &Object) -> Result<Reader, ReplayError> {
         (self.progress)(&Message::Progress { done: self.done_bytes, total: self.total_bytes })?;
         self.done_bytes += object.bytes;
-        let path = self.directory.join("download");
-        let mut file = File::options().read(true).write(true).create_new(true).open(&path)?;
-        fs::remove_file(path)?;
-        match self.store.get(object, &file) {
+        let file = match self.downloads.take(object) {
             Err(StoreError::NotFound(_)) => return Err(unreadable(object)(ReadError::Deleted)),
             result => result?,
-        }
-        file.rewind()?;
+        };
         let reader = Reader::open(object, file, &self.identities).map_err(unreadable(object))?;
         self.has_decrypted |= object.is_encrypted;
         Ok(reader)
@@ -163,7 +167,11 @@ impl<'a> Replayer<'a> {
     }
 
     /// The previous result must have been dropped.
-    pub fn load(&mut self, base: &Object) -> Result<Loaded, ReplayError> {
+    pub fn load(
+        &mut self,
+        base: &Object,
+        observers: Vec<Arc<dyn Observer>>,
+    ) -> Result<Loaded, ReplayError> {
         let (snapshot, first_machine) = self.unpack(base)?;
         let path = self.directory.join("member");
         if path.exists() {
@@ -179,7 +187,7 @@ impl<'a> Replayer<'a> {
         State::replace(data.files(), &snapshot).map_err(|error| in_snapshot(base, error))?;
         fs::remove_file(snapshot)?;
         let recovered = open_state::open(&data, self.machine_cache.clone(), &Caches::default())?;
-        let mut replay = Replay::new(recovered)?;
+        let mut replay = Replay::new(recovered, observers)?;
         let state = replay.view()?.applied_state().clone();
         compare(base, state.digest, &state)?;
         Ok(Loaded { replay, first_machine, _data: data })

@@ -2,15 +2,12 @@
 //! each segment and at each later base.
 
 use instar_archive::job::Verified;
-use instar_archive::{Catalog, PlanError, Range};
+use instar_archive::{Catalog, Range};
 
 use super::replayer::{ReplayError, Replayer};
 use crate::apply::Replay;
 
 pub fn run(replayer: &mut Replayer<'_>, mut catalog: Catalog) -> Result<Verified, ReplayError> {
-    if catalog.objects().next().is_none() {
-        return Err(ReplayError::Plan { damaged: Vec::new(), error: Box::new(PlanError::Empty) });
-    }
     let mut verified = Vec::new();
     loop {
         let ranges = catalog.ranges();
@@ -30,7 +27,7 @@ pub fn run(replayer: &mut Replayer<'_>, mut catalog: Catalog) -> Result<Verified
 fn verify(replayer: &mut Replayer<'_>, range: &Range) -> Result<(), ReplayError> {
     let mut bases = range.bases.iter().peekable();
     let Some(first) = bases.next() else { return Ok(()) };
-    let mut loaded = replayer.load(first)?;
+    let mut loaded = replayer.load(first, Vec::new())?;
     let mut check_bases = |replayer: &mut Replayer<'_>, replay: &mut Replay| {
         while let Some(base) = bases.next_if(|base| base.end.index == replay.last_index()) {
             replayer.check_base(base, replay.view()?.applied_state())?;

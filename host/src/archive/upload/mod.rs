@@ -7,9 +7,12 @@
 //! - Nothing here can delay a write. It only reads the log and views, and holds no view while it
 //!   waits for the store. The log that it keeps is bounded (`raft::retention`).
 //! - A member adds to a chain only after it has found the chain's last entry in its own log.
+//! - A point counts as restorable only after a listing has shown a base and the log after it (`check`).
 //! - The key that signs tokens is never uploaded.
 
 mod bases;
+mod check;
+mod naming;
 mod progress;
 mod segments;
 mod source;
@@ -70,6 +73,9 @@ impl Archive {
     pub fn start(self, source: Source) -> io::Result<Archiver> {
         let Self { config, store, recipients } = self;
         tracing::info!(url = %config.url, encrypted = recipients.encrypt(), "archiving");
+        if let Some(doubt) = config.url.doubt() {
+            tracing::warn!("--archive-url: {doubt}");
+        }
         let interval = config.interval;
         let status = source.status.clone();
         let progress = Arc::new(Progress::new(&config));
@@ -91,7 +97,6 @@ impl Archive {
             segments.pause()
         })?;
         let mut bases = Bases::new(uploader);
-        let reported = progress.clone();
         let of_bases = repeat("archive-base", move |turn| {
             if turn == Turn::First
                 && let Err(error) = thread::nice(BASES_NICENESS)
@@ -99,7 +104,7 @@ impl Archive {
                 tracing::warn!(%error, "cannot lower the priority of the archive's base snapshots");
             }
             if turn != Turn::Last {
-                reported.report(Task::Bases, bases.step());
+                bases.step();
             }
             bases.pause()
         })?;

@@ -1,11 +1,12 @@
 //! Finds the end of the archived log, and uploads the entries after it.
+//!
+//! Even a leader looks the end up before each upload: a copy of its data may be running elsewhere.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use instar_archive::envelope::write_field;
 use instar_archive::{Chain, Kind, Object};
@@ -16,6 +17,7 @@ use proto::instar::log::host_command::Kind as Command;
 use proto::instar::log::{self as pb, entry::Payload};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::naming;
 use super::progress::Task;
 use super::source::{BACKOFF_FACTOR, UploadError, Uploader, blank_token_key};
 use crate::apply::{self, TokenKey};
@@ -32,6 +34,9 @@ const GAP_INTERVALS: u32 = 6;
 const START_POLL: Duration = Duration::from_millis(50);
 const LEADERSHIP_POLL: Duration = Duration::from_secs(1);
 
+/// How long a new leader waits for the cluster's history, so that the first base names it.
+const HISTORY_WAIT: Duration = Duration::from_secs(2);
+
 /// A member may apply an entry before its own disk has it. It waits this long, this many times.
 const DISK_PAUSE: Duration = Duration::from_millis(10);
 const DISK_PAUSES: usize = 200;
@@ -44,8 +49,10 @@ enum End {
     Own(Object),
     /// This member has not applied its last entry yet.
     Ahead(Object),
-    /// The log no longer has its last entry, or has another in its place.
-    Lost(Object),
+    /// The log no longer has its last entry.
+    Purged(Object),
+    /// The log has another entry in its place, or as the leader's never will have it.
+    Foreign(Object),
 }
 
 /// This member's role at the start of a step.
@@ -61,24 +68,18 @@ impl Role {
     }
 }
 
-/// What earlier steps have found out about the archive's end.
-#[derive(Clone, Copy)]
-enum State {
-    /// Another member may have moved the end, so it has to be looked up.
-    Unknown,
-    /// This member has found or uploaded the end as the leader of this term.
-    Leading { term: u64 },
-    /// Every lookup since then has found an end that this member cannot continue.
-    Lost { since: Instant },
-}
-
 pub struct Segments {
     uploader: Arc<Uploader>,
     /// For the timeouts of requests to Raft.
     runtime: Runtime,
     /// The last segment of each of the newest chains.
     ends: BTreeMap<Chain, Object>,
-    state: State,
+    /// The highest number of a chain that was seen. Even if it is deleted, it is not used again.
+    last_number: u64,
+    /// The last term in which a quorum has confirmed this member as the leader, and when.
+    confirmed: Option<(u64, Instant)>,
+    /// Every lookup since then has found an end that this member cannot continue.
+    lost_since: Option<Instant>,
     looked_up: Option<Instant>,
     backoff: Duration,
 }
@@ -89,7 +90,9 @@ impl Segments {
             uploader,
             runtime: Runtime::new()?,
             ends: BTreeMap::new(),
-            state: State::Unknown,
+            last_number: 0,
+            confirmed: None,
+            lost_since: None,
             looked_up: None,
             backoff: Duration::ZERO,
         })
@@ -102,12 +105,12 @@ impl Segments {
         if progress.is_failing(Task::Segments) {
             return config.interval.max(self.backoff);
         }
-        match self.state {
-            State::Unknown | State::Lost { .. } if self.looked_up.is_none() => {
-                config.interval.min(START_POLL)
-            }
-            State::Unknown => config.interval.min(LEADERSHIP_POLL),
-            State::Lost { .. } | State::Leading { .. } => config.interval,
+        if self.looked_up.is_none() {
+            config.interval.min(START_POLL)
+        } else if self.role().leads() || self.lost_since.is_some() {
+            config.interval
+        } else {
+            config.interval.min(LEADERSHIP_POLL)
         }
     }
 
@@ -122,49 +125,38 @@ impl Segments {
 
     fn try_step(&mut self) -> Result<(), UploadError> {
         let role = self.role();
-        if let State::Leading { term } = self.state
-            && role != (Role::Leader { term })
-        {
-            self.state = State::Unknown;
-        }
         if !self.has_work(role) {
             return Ok(());
         }
-        let Some(cluster) = self.cluster_directory(role.leads())? else { return Ok(()) };
-
-        // After a failure below, the next step looks the end up again.
-        let before = std::mem::replace(&mut self.state, State::Unknown);
-        let lost_since = match before {
-            State::Lost { since } => since,
-            State::Unknown | State::Leading { .. } => Instant::now(),
-        };
+        let Some(cluster) = self.cluster_directory(role)? else { return Ok(()) };
+        let lost_since = self.lost_since.take().unwrap_or_else(Instant::now);
         let accepts_gap = role.leads() && !self.may_peer_fill_gap(lost_since);
-        let end = match before {
-            State::Leading { .. } => {
-                End::Own(self.uploader.progress.end().expect("the leader has recorded its end"))
-            }
-            State::Unknown | State::Lost { .. } => self.look_up(&cluster, role.leads())?,
-        };
-        match end {
+        match self.look_up(&cluster, role.leads())? {
             End::Own(end) => self.continue_chain(&end, role)?,
             End::Ahead(end) => {
                 assert!(!role.leads(), "a leader would wait for entries that are not in its log");
                 self.uploader.progress.set_archived(end.end.index);
             }
-            End::Lost(end) if accepts_gap => self.start_chain_after_gap(cluster, &end)?,
-            End::Lost(end) => {
+            End::Purged(end) if accepts_gap => {
+                let start = self.start_chain(cluster)?.end;
+                self.report_gap(format!("it lacks the log between {} and {start}", end.end));
+            }
+            End::Foreign(end) if accepts_gap => {
+                self.start_chain(cluster)?;
+                self.report_gap(format!(
+                    "{end} is not from this cluster's log: a copy of a member uses the archive, or \
+                     the cluster has lost entries"
+                ));
+            }
+            End::Purged(end) | End::Foreign(end) => {
                 self.uploader.progress.set_archived(end.end.index);
-                self.state = State::Lost { since: lost_since };
-                return Ok(());
+                self.lost_since = Some(lost_since);
             }
             End::None => {
                 if role.leads() {
                     self.start_chain(cluster)?;
                 }
             }
-        }
-        if let Role::Leader { term } = role {
-            self.state = State::Leading { term };
         }
         Ok(())
     }
@@ -184,6 +176,10 @@ impl Segments {
         }
         if role.leads() {
             return true;
+        }
+        // After --force-new-cluster, it may not have applied the start of its new history yet.
+        if source.status.members.is_alone() {
+            return false;
         }
         let lookup_interval = self.intervals(LOOKUP_INTERVALS);
         let is_lookup_due = self.looked_up.is_none_or(|at| at.elapsed() >= lookup_interval);
@@ -218,41 +214,48 @@ impl Segments {
         Ok(())
     }
 
-    fn start_chain_after_gap(&mut self, cluster: String, lost: &Object) -> Result<(), UploadError> {
-        let start = self.start_chain(cluster)?.end;
+    fn report_gap(&self, gap: String) {
         RarePath::ArchiveGap.reached();
-        let gap = format!("it lacks the log between {} and {start}", lost.end);
         self.uploader.progress.report_gap(gap);
-        Ok(())
     }
 
-    /// Backups have no token key, so its hash tells a restored cluster from its ancestor. A leader
-    /// creates the key if there is none.
-    fn cluster_directory(&self, leads: bool) -> Result<Option<String>, UploadError> {
+    /// `None` while the cluster's identity is incomplete. A leader creates the key that it needs.
+    fn cluster_directory(&mut self, role: Role) -> Result<Option<String>, UploadError> {
         let source = &self.uploader.source;
-        if leads && apply::token_key(&*source.views.latest())?.is_none() {
-            let key = pb::PutTokenKey { key: rand::random::<TokenKey>().to_vec().into() };
-            self.runtime.block_on(source.handle.propose_for_host(Command::PutTokenKey(key)))?;
+        if let Role::Leader { term } = role {
+            let leads_since = match self.confirmed {
+                Some((confirmed, since)) if confirmed == term => since,
+                _ => {
+                    // An entry of an earlier term may begin another history.
+                    self.runtime.block_on(source.handle.read_index())?;
+                    self.confirmed.insert((term, Instant::now())).1
+                }
+            };
+            if apply::token_key(&*source.views.latest())?.is_none() {
+                let key = pb::PutTokenKey { key: rand::random::<TokenKey>().to_vec().into() };
+                self.runtime.block_on(source.handle.propose_for_host(Command::PutTokenKey(key)))?;
+            }
+            let may_wait = self.ends.is_empty() && leads_since.elapsed() < HISTORY_WAIT;
+            if may_wait && naming::awaits_history(&source.views.latest())? {
+                return Ok(None);
+            }
         }
-        Ok(apply::token_key(&*source.views.latest())?.map(|key| {
-            let hash = digest(&SHA256, &[b"instar archive", &key[..]].concat());
-            let hash = String::from_iter(hash.as_ref()[..4].iter().map(|it| format!("{it:02x}")));
-            format!("{:016x}-{hash}", source.identity.cluster_id)
-        }))
+        Ok(naming::directory(&source.views.latest(), source.identity.cluster_id)?)
     }
 
     fn look_up(&mut self, cluster: &str, leads: bool) -> Result<End, UploadError> {
         self.list(cluster)?;
         self.looked_up = Some(Instant::now());
         let source = &self.uploader.source;
-        if leads {
-            // Afterwards this member has applied every entry of its log that was listed.
-            self.runtime.block_on(source.handle.read_index())?;
-        }
         let mut ends = Vec::from_iter(self.ends.values().cloned());
         ends.sort_by_key(|end| end.end.index);
         let latest = ends.last().cloned();
-        // `--force-new-cluster` can drop archived entries. Their chain is then another log's.
+        if leads && latest.as_ref().is_some_and(|it| it.end.index > source.status.indices.applied())
+        {
+            // Afterwards this member has applied every entry of its log that was listed.
+            self.runtime.block_on(source.handle.read_index())?;
+        }
+        // A chain whose end is not in this log is another log's. An older one may still be this one's.
         for end in ends.into_iter().rev() {
             let Kind::Segment { checksum, .. } = end.kind else { continue };
             let index = end.end.index;
@@ -265,10 +268,10 @@ impl Segments {
             match self.rows(index, index)?.first() {
                 Some(row) if xxh3_64(row) == checksum => return Ok(End::Own(end)),
                 Some(_) => {}
-                None => return Ok(End::Lost(end)),
+                None => return Ok(End::Purged(end)),
             }
         }
-        Ok(latest.map_or(End::None, End::Lost))
+        Ok(latest.map_or(End::None, End::Foreign))
     }
 
     /// Updates `ends`. Of a known chain, only the new segments are listed.
@@ -277,6 +280,7 @@ impl Segments {
         let chains = store.directories(cluster)?;
         let mut chains = Vec::from_iter(chains.iter().filter_map(|it| Chain::parse(cluster, it)));
         chains.sort();
+        self.last_number = self.last_number.max(chains.last().map_or(0, |last| last.number));
         let mut ends = BTreeMap::new();
         while ends.len() < limits::ARCHIVE_CHAINS
             && let Some(chain) = chains.pop()
@@ -293,17 +297,19 @@ impl Segments {
     /// A chain starts with a segment of the newest entries, so that it has an end to look up.
     fn start_chain(&mut self, cluster: String) -> Result<Object, UploadError> {
         let source = &self.uploader.source;
-        let number = self.ends.keys().next_back().map_or(0, |last| last.number).saturating_add(1);
+        let number = self.last_number.saturating_add(1);
         let chain = Chain { cluster, number, member_id: source.identity.member_id };
         self.upload(&chain, source.status.indices.applied())
     }
 
     /// Uploads the entries from `first` to the last applied one.
     fn upload(&mut self, chain: &Chain, first: u64) -> Result<Object, UploadError> {
-        let state = self.uploader.source.views.latest().applied_state().clone();
+        let view = self.uploader.source.views.latest();
+        let state = view.applied_state().clone();
         let last = state.applied_index();
         let checksum = xxh3_64(self.rows(last, last)?.first().ok_or_else(|| purged(last))?);
-        let segment = self.uploader.name(chain, Kind::Segment { first, checksum }, &state);
+        let segment = self.uploader.name(chain, Kind::Segment { first, checksum }, &view)?;
+        drop(view);
         let began = Instant::now();
         let content = self.uploader.prepare(&segment, &mut |sink: &mut dyn Write| {
             let mut next = first;
@@ -332,6 +338,7 @@ impl Segments {
         // Its last entry stays in the log, for the next lookup.
         self.uploader.source.status.indices.keep_for_archive(end.end.index);
         self.uploader.progress.set_end(end);
+        self.last_number = self.last_number.max(end.chain.number);
         self.ends.insert(end.chain.clone(), end.clone());
     }
 

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use instar_archive::envelope::{self, Recipients};
 use instar_archive::{Chain, Kind, Object, Point, Store, StoreError};
 use instar_config::{ArchiveConfig, limits};
-use instar_storage::{AppliedState, DataDir, Identity, LogReader, StorageError, Views};
+use instar_storage::{DataDir, Identity, LogReader, StorageError, View, Views};
 use proto::instar::log::PutTokenKey;
 
+use super::naming;
 use super::progress::Progress;
 use crate::apply::{Handle, TokenKey};
 use crate::backup::SpaceCheckedFile;
@@ -66,6 +67,10 @@ pub enum UploadError {
     Prepare(#[from] io::Error),
     #[error("cannot reach a quorum: {0}")]
     Quorum(#[from] ProposeError),
+    #[error("the archive does not have this member's log; `instarctl doctor` says why")]
+    LogNotArchived,
+    #[error("the cluster has begun another history")]
+    OtherHistory,
 }
 
 pub struct Uploader {
@@ -77,19 +82,25 @@ pub struct Uploader {
 }
 
 impl Uploader {
-    /// Names an object that ends at a state which was current just now.
-    pub fn name(&self, chain: &Chain, kind: Kind, state: &AppliedState) -> Object {
-        // A store that has never been written to is at revision 1.
-        let index = state.applied_index();
-        let revision = state.revision.max(1);
-        let end = Point { index, revision, time_ms: wall_time_ms() };
-        Object {
-            chain: chain.clone(),
-            kind,
-            end,
-            is_encrypted: self.recipients.encrypt(),
-            bytes: 0,
+    /// Names an object that ends at a view which was current just now.
+    pub fn name(&self, chain: &Chain, kind: Kind, view: &View) -> Result<Object, UploadError> {
+        if naming::directory(view, self.source.identity.cluster_id)?.as_ref()
+            != Some(&chain.cluster)
+        {
+            return Err(UploadError::OtherHistory);
         }
+        let state = view.applied_state();
+        // A store that has never been written to is at revision 1.
+        let revision = state.revision.max(1);
+        let end = Point { index: state.applied_index(), revision, time_ms: wall_time_ms() };
+        let mut object = Object::new(chain.clone(), kind, end);
+        object.is_encrypted = self.recipients.encrypt();
+        // Members of earlier releases ignore names of format 2. A cluster with a history has none.
+        if let Some(lineage) = naming::lineage(view)? {
+            object.recipients = naming::recipients(&self.config.recipients);
+            object.lineage = (kind == Kind::Base).then_some(lineage);
+        }
+        Ok(object)
     }
 
     /// Writes an object to a temporary file, so that a slow store holds neither a view nor memory.

@@ -3,10 +3,11 @@
 //! revision restores exactly the keys of that revision.
 
 use std::fs;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use instar_archive::job::{Job, Message};
+use instar_archive::job::{Job, Message, Task};
 use instar_archive::{Catalog, Store, Summary, Target};
 use rand::Rng;
 use rand::seq::IndexedRandom;
@@ -58,7 +59,11 @@ pub async fn wait_for(actor: &Actor, revision: i64) -> Result<()> {
 
 /// Verifies the archive. Returns a backup of a random revision up to `last`, if it has one.
 pub fn export(actor: &mut Actor, last: i64) -> Result<Option<Vec<u8>>> {
-    let Message::Verified(verified) = replay(actor, None)? else { bail!("no verification") };
+    let Message::Verified(verified) =
+        replay(actor, Task::Verify { from: None, to: Target::Latest })?
+    else {
+        bail!("no verification")
+    };
     ensure!(verified.damaged.is_empty(), "the archive is damaged: {:?}", verified.damaged);
     // A base that a former leader uploads late may have lost its log to the retention.
     let may_expire = world().plan.archive.as_ref().is_some_and(|it| it.retention_s > 0);
@@ -69,7 +74,7 @@ pub fn export(actor: &mut Actor, last: i64) -> Result<Option<Vec<u8>>> {
         verified.ranges.iter().flat_map(|it| it.start.revision.max(2)..=it.end.revision);
     let revisions = Vec::from_iter(revisions.filter(|revision| *revision <= last.unsigned_abs()));
     let Some(&revision) = revisions.choose(&mut actor.random) else { return Ok(None) };
-    let export = Some((Target::Revision(revision), FILE.into()));
+    let export = Task::Export(Target::Revision(revision), FILE.into());
     let Message::Exported(exported) = replay(actor, export)? else { bail!("no export") };
     // An entry that revokes several leases makes several revisions.
     let exported = exported.point.revision;
@@ -82,14 +87,16 @@ pub fn export(actor: &mut Actor, last: i64) -> Result<Option<Vec<u8>>> {
 }
 
 /// A replay needs no server. It runs outside the simulation, on real threads.
-fn replay(actor: &mut Actor, export: Option<(Target, std::path::PathBuf)>) -> Result<Message> {
+fn replay(actor: &mut Actor, task: Task) -> Result<Message> {
     fs::create_dir_all(WORK_DIRECTORY)?;
-    let job = Job { work_directory: WORK_DIRECTORY.into(), export, ..Job::default() };
-    let (bucket, cache) = (world().bucket.copy(), world().plan.machine_cache.clone());
+    let (url, cluster, identities) = Default::default();
+    let work_directory = WORK_DIRECTORY.into();
+    let job = Job { url, instance_credentials: false, cluster, identities, work_directory, task };
+    let (bucket, cache) = (Arc::new(world().bucket.copy()), world().plan.machine_cache.clone());
     let seed = actor.random.random();
     let replaying = std::thread::spawn(move || {
         libc_calls::simulate_entropy(seed);
-        let replayed = host::archive::replay_archive(&job, &bucket, Some(cache), &mut |_| Ok(()));
+        let replayed = host::archive::replay_archive(&job, bucket, Some(cache), &mut |_| Ok(()));
         replayed.map_err(|error| anyhow::anyhow!("{error}"))
     });
     replaying.join().expect("the replay does not panic").context("replay the archive")

@@ -98,6 +98,7 @@ pub fn write_members(
 /// Does what `instarctl snapshot restore` does without options. Returns the backup's revision.
 fn write_directories(cluster: &InitialCluster, members: &[NewMember<'_>]) -> Result<i64> {
     let extra_buckets = ExtraSelection::Current;
-    let restore = Restore { cluster, members, bump: 0, extra_buckets, confirm: &|| Ok(()) };
+    let restore =
+        Restore { cluster, members, bump: 0, bump_ms: 0, extra_buckets, confirm: &|| Ok(()) };
     Ok(i64::try_from(restore.run(Backup::open(File::open(FILE)?)?)?.revision)?)
 }

@@ -98,7 +98,7 @@ async fn restored_cluster_behaves_like_the_original(ctx: TestContext) -> Result<
 }
 
 /// An expired claim stays expired and a live claim stays live. A revision bump skips past every
-/// token and claim issued after the backup.
+/// token issued after the backup, and only a time bump ends a claim.
 async fn log_index_and_time_continue_after_restore(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
     let original = plan(&ctx, 1, "original").start().await?;
@@ -113,8 +113,9 @@ async fn log_index_and_time_continue_after_restore(ctx: TestContext) -> Result<V
     // start time.
     let first = save(&ctx, &original, "first").await?;
     let half = format!("--bump-revision={}", CLAIM_MS / 2);
-    let (second, _) =
-        restore(plan(&ctx, 1, "second"), &first, &[&half, "--mark-compacted"]).await?;
+    let time = format!("--bump-time={}ms", CLAIM_MS / 2);
+    let both = [&half, "--mark-compacted", &time];
+    let (second, _) = restore(plan(&ctx, 1, "second"), &first, &both).await?;
     let client = second.client(0);
     let taken = client.call_json(QUEUE, "take", json!({ "queue": "q", "for_ms": 1 })).await?;
     let token = taken["token"].as_u64().context("no token")?;
@@ -123,11 +124,10 @@ async fn log_index_and_time_continue_after_restore(ctx: TestContext) -> Result<V
     second.client(0).put("later", "").await?;
     let backup = save(&ctx, &second, "second").await?;
 
-    let (same, _) = restore(plan(&ctx, 1, "same"), &backup, &[]).await?;
+    let (same, _) = restore(plan(&ctx, 1, "same"), &backup, &both[..2]).await?;
     let (id, next) = fixture::take(&same.client(0), "q").await?;
     ensure!(id == 2 && next > token, "item {id} with token {next} after token {token}");
-    let (bumped, _) =
-        restore(plan(&ctx, 1, "bumped"), &backup, &[&half, "--mark-compacted"]).await?;
+    let (bumped, _) = restore(plan(&ctx, 1, "bumped"), &backup, &both).await?;
     let (id, next) = fixture::take(&bumped.client(0), "q").await?;
     ensure!(id == 1 && next > token + CLAIM_MS / 2, "item {id} with token {next} after {token}");
     Ok(Verdict::Passed)

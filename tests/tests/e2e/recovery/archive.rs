@@ -186,7 +186,7 @@ fn only_cluster(archive: &Archive) -> Result<std::path::PathBuf> {
 }
 
 /// The survivor lacks archived entries, and writes others at their indices.
-pub async fn forced_new_cluster_starts_another_chain(ctx: TestContext) -> Result<Verdict> {
+pub async fn forced_new_cluster_starts_another_history(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
     let archive = Archive::new(&ctx)?;
     let mut cluster = archive.unencrypted(3).start().await?;
@@ -207,6 +207,8 @@ pub async fn forced_new_cluster_starts_another_chain(ctx: TestContext) -> Result
     client.put("kept", "").await?;
     archive.put(&client, "later", "").await?;
     archive.ctl.succeeds(&archive.words("verify", &[])).await?;
-    archive.check_export(&client, common + 1, &[&format!("--to-rev={}", common + 1)]).await?;
+    let both = format!("--to-rev={}", common + 1);
+    archive.ctl.fails(&archive.words("export", &["export.db", &both]), "--cluster").await?;
+    archive.check_export(&client, common + 1, &[&both, &archive.choose(1).await?]).await?;
     Ok(Verdict::Passed)
 }

@@ -11,7 +11,7 @@ use tests::wait::{eventually, until};
 use super::support::{Archive, files};
 
 /// The first object in `log` or `base` that ends at a revision.
-fn find(archive: &Archive, directory: &str, revision: i64) -> Result<PathBuf> {
+pub fn find(archive: &Archive, directory: &str, revision: i64) -> Result<PathBuf> {
     let is_wanted = |file: &PathBuf| {
         file.parent().is_some_and(|it| it.ends_with(directory))
             && name(file).ends_with(".lz4")
@@ -62,7 +62,13 @@ pub async fn damaged_objects_are_named(ctx: TestContext) -> Result<Verdict> {
     ensure!(
         ctl.succeeds(&archive.words("status", &[])).await?.contains("Missing after revision 2")
     );
-    fs::remove_file(find(&archive, "base", 1)?)?;
+    let stdout = ctl.succeeds(&archive.words("verify", &["--to-rev=2"])).await?;
+    ensure!(stdout.contains(" 1 to 2 "), "{stdout}");
+    ctl.fails(&archive.words("verify", &["--from-rev=4"]), "the archive is incomplete").await?;
+    ctl.fails(&archive.words("verify", &["--from-rev=5"]), "no point of that range").await?;
+    while let Ok(base) = find(&archive, "base", 1) {
+        fs::remove_file(base)?;
+    }
     ctl.fails(&export, "/base lacks a base snapshot").await?;
     let is_left = |entry: fs::DirEntry| name(&entry.path()).starts_with("instar-archive-");
     ensure!(!fs::read_dir(&ctx.directory)?.flatten().any(is_left), "a work directory is left");
@@ -81,11 +87,11 @@ pub async fn retention_keeps_the_latest_points(ctx: TestContext) -> Result<Verdi
         Ok(archive.wait_for(last).await?[0]["start"]["revision"].as_i64() > Some(3))
     })
     .await?;
-    // An idle cluster keeps its last point, however old that is.
-    let is_one_point =
-        |range: &serde_json::Value| range["bases"] == 1 && range["start"]["revision"] == last;
-    until("all but the last point expire", async || {
-        Ok(is_one_point(&archive.wait_for(last).await?[0]))
+    // An idle cluster keeps its last bases, however old they are.
+    until("all but the last bases expire", async || {
+        let bases = archive.wait_for(last).await?[0]["bases"].as_u64().context("no bases")?;
+        ensure!(bases >= 3, "only {bases} bases are left");
+        Ok(bases <= 4)
     })
     .await?;
     archive.check_export(&client, last, &["--to-time=0s ago"]).await?;

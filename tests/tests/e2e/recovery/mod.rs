@@ -1,7 +1,11 @@
 //! Recovering from a mistake with `history` and `undo`, and from a loss with the archive.
 
 mod archive;
+mod bucket;
 mod damage;
+mod disasters;
+mod healing;
+mod moments;
 mod s3;
 pub mod support;
 mod undo;
@@ -13,13 +17,20 @@ pub use self::s3::SERVER as S3_SERVER;
 pub const CASES: &[Case] = &tests::cases![
     undo::revision_is_found_and_reverted,
     undo::prefix_returns_to_a_revision_or_a_backup,
+    undo::undo_is_limited_and_says_when_it_did_nothing,
     undo::million_keys_return_from_a_revision: alone slow,
     undo::million_keys_return_to_a_revision: alone slow,
     undo::million_keys_return_from_a_backup: alone slow,
     archive::export_replays_machines_modules_and_users,
     archive::leader_changes_leave_no_hole,
     archive::outage_blocks_nothing_and_a_gap_is_reported,
-    archive::forced_new_cluster_starts_another_chain,
+    archive::forced_new_cluster_starts_another_history,
+    disasters::empty_successor_and_second_restore_lose_nothing,
+    disasters::copy_of_a_member_does_not_spoil_the_archive,
+    healing::hole_is_reported_and_healed,
+    healing::new_key_restores_at_once_and_encrypts_backups,
+    moments::times_are_found_in_the_cluster_and_in_the_archive,
+    bucket::outage_latency_and_foreign_keys_do_not_stop_an_export,
     damage::damaged_objects_are_named,
     damage::retention_keeps_the_latest_points,
     s3::metadata_service_needs_a_flag,

@@ -17,11 +17,11 @@ use super::support::{Archive, revision};
 
 /// The variable with the path of SeaweedFS's program, `weed`.
 pub const SERVER: &str = "INSTAR_SEAWEEDFS";
-const CREDENTIALS: [(&str, &str); 2] =
+pub const CREDENTIALS: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", "of-the-test"), ("AWS_SECRET_ACCESS_KEY", "secret-of-the-test")];
 
 /// An archive in a bucket at a port, and the variables that configure it.
-fn in_bucket(
+pub fn in_bucket(
     ctx: &TestContext,
     port: u16,
     credentials: &[(&str, &str)],
@@ -121,8 +121,10 @@ pub async fn archive_works_on_a_real_server(ctx: TestContext) -> Result<Verdict>
     cluster.members[leader].start().await?;
     ensure!(archive.wait_for(second).await?.len() == 1, "the change of leader has left a gap");
     archive.check_export(&client, second, &["--identity=key"]).await?;
-    let has_expired =
-        async || Ok(archive.wait_for(second).await?[0]["start"]["revision"] == second);
+    let has_expired = async || {
+        ctl.succeeds("archive base").await?;
+        Ok(archive.wait_for(second).await?[0]["start"]["revision"] == second)
+    };
     until("the first base expires", has_expired).await?;
     let verify = archive.words("verify", &["--identity=key"]);
     // The retention may delete an object while it is being read.

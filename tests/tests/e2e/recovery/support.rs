@@ -75,6 +75,18 @@ impl Archive {
         .await
     }
 
+    /// The flag that selects a history, by its place in the order of time. Waits until it exists.
+    pub async fn choose(&self, at: usize) -> Result<String> {
+        eventually("the archive has the history", async || {
+            let status = self.ctl.json(&self.words("status", &["-w", "json"])).await?;
+            let name = status["histories"][at]["cluster"].as_str().context("no such history")?;
+            let mut ranges = status["ranges"].as_array().context("no ranges")?.iter();
+            ensure!(ranges.any(|range| range["cluster"] == name), "it has no base");
+            Ok(format!("--cluster={name}"))
+        })
+        .await
+    }
+
     /// Puts a key, and waits until the archive has it. Returns its revision.
     pub async fn put(&self, client: &Client, key: &str, value: &str) -> Result<i64> {
         let revision = revision(client.put(key, value).await?.header);

@@ -72,7 +72,8 @@ async fn revert_a_delete(client: &Client, ctl: &Ctl) -> Result<()> {
     // More revisions than the first window of `history` has.
     client.put_concurrently("/apple", 30, 40).await?;
 
-    let found = ctl.json("history /app/ --min-deletes 2 -w json").await?["revisions"].take();
+    let mut found = ctl.json("history /app/ --min-deletes 2 -w json").await?["revisions"].take();
+    found[0].as_object_mut().context("no revision")?.remove("time_ms");
     let keys = ["L2FwcC8wMDAwMDAw", "L2FwcC8wMDAwMDAx", "L2FwcC8wMDAwMDAy"];
     ensure!(
         found == json!([{ "revision": mistake, "puts": 0, "deletes": 303, "keys": keys }]),
@@ -133,6 +134,36 @@ async fn revert_a_transaction(client: &Client, ctl: &Ctl) -> Result<()> {
     Ok(())
 }
 
+pub async fn undo_is_limited_and_says_when_it_did_nothing(ctx: TestContext) -> Result<Verdict> {
+    let (_cluster, client, ctl) = start(&ctx, ctx.subject).await?;
+    fill(&client, 30, "old").await?;
+    client.grant(1, 3_600).await?;
+    client.put("/app/000000", "short").await?;
+    let then = revision(client.put_leased("/app/leased", 1).await?.header);
+    let revoked = revision(client.revoke(1).await?.header);
+    ctl.fails(&format!("undo --rev {revoked} -y"), "--drop-lost-leases").await?;
+    ctl.fails(&format!("undo --prefix /app/ --to-rev {then} -y"), "nothing was undone").await?;
+    let undo = format!("undo --rev {revoked} -y --drop-lost-leases");
+    ctl.succeeds(&undo).await?;
+    ensure!(client.get("/app/leased").await?.kvs[0].lease == 0);
+    ensure!(ctl.succeeds(&undo).await?.contains("0 skipped, 1 already as wanted"));
+
+    client.delete("/app/0", "/app/1").await?;
+    client.put("/app/0000029", "new").await?;
+    client.put("/app/later", "new").await?;
+    let undo = format!("undo --to-rev {then} --drop-lost-leases");
+    let prompt = ctl.fails(&format!("{undo} --prefix /app/"), "pass --yes").await?.stdout;
+    for line in ["delete   /app/later\n", "revert   /app/0000029\n", "and 10 more to restore"] {
+        ensure!(prompt.contains(line), "no {line:?} in: {prompt}");
+    }
+    let printed = ctl.succeeds(&format!("{undo} --key /app/000000 -y")).await?;
+    ensure!(printed.ends_with("Done: 1 key written, 0 skipped.\n"), "{printed}");
+    let printed = ctl.succeeds(&format!("{undo} --prefix /app/ --only-missing -y")).await?;
+    ensure!(printed.contains("restore 29 keys, revert 0, delete 0"), "{printed}");
+    ensure!(client.get("/app/0000029").await?.kvs[0].value == "new");
+    Ok(Verdict::Passed)
+}
+
 /// Returns the last revision.
 async fn write_randomly(client: &Client, random: &mut StdRng) -> Result<i64> {
     for _ in 0..60 {
@@ -183,8 +214,9 @@ pub async fn prefix_returns_to_a_revision_or_a_backup(ctx: TestContext) -> Resul
         fs::write(&backup, &bytes)?;
         ctl.fails("undo --prefix /app/ --from-backup backup.db -y", "expected sha256").await?;
         fs::write(&backup, &bytes[..middle / 512 * 512 / 2])?;
-        ctl.fails("undo --prefix /app/ --from-backup backup.db -y", "cannot read the backup")
-            .await?;
+        let undo = "undo --prefix /app/ --from-backup backup.db -y";
+        ctl.fails(undo, "snapshot missing hash").await?;
+        ctl.fails(&format!("{undo} --skip-hash-check"), "cannot read the backup").await?;
     }
     Ok(Verdict::Passed)
 }

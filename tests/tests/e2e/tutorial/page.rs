@@ -17,7 +17,7 @@ pub enum Mode {
     Skip,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Action {
     /// A command behind `$ `, with the lines below it.
     Command { text: String, expected: String, mode: Mode },
@@ -25,7 +25,7 @@ pub enum Action {
     Directive(String),
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Step {
     /// The line of the page, from 1.
     pub line: usize,
@@ -34,12 +34,22 @@ pub struct Step {
 
 pub fn parse(page: &str) -> Result<Vec<Step>> {
     let mut steps = Vec::new();
+    let mut repeated_from = None;
     let mut lines = (1..).zip(page.lines());
     while let Some((line, text)) = lines.next() {
         if let Some(comment) = text.strip_prefix("<!-- test: ") {
             let directive = comment.strip_suffix(" -->");
             let directive = directive.with_context(|| format!("line {line}: missing -->"))?;
-            steps.push(Step { line, action: Action::Directive(directive.to_owned()) });
+            match directive {
+                "twice" => repeated_from = Some(steps.len()),
+                "end twice" => {
+                    let first = repeated_from.take();
+                    steps.extend_from_within(
+                        first.with_context(|| format!("line {line}: no `twice`"))?..,
+                    );
+                }
+                _ => steps.push(Step { line, action: Action::Directive(directive.to_owned()) }),
+            }
         } else if let Some(info) = text.trim_start().strip_prefix("```") {
             let block = lines.by_ref().take_while(|(_, text)| text.trim_start() != "```");
             let block: Vec<(usize, &str)> = block.collect();

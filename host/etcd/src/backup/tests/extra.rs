@@ -114,15 +114,15 @@ fn compaction_of_the_last_rows_does_not_make_buckets_stale() {
 }
 
 #[test]
-fn index_and_time_continue_and_are_bumped() {
+fn index_and_time_continue_and_are_bumped_apart() {
     let position = |buckets: &Buckets, bump| {
         let backup = Backup::open(written(buckets)).expect("opened");
         let extra = backup.extra().expect("read");
-        backup.position(extra.as_ref(), bump).map_err(|error| error.to_string())
+        backup.position(extra.as_ref(), bump, 7).map_err(|error| error.to_string())
     };
-    assert_eq!(position(&store(), 0), Ok((9, 0)));
-    assert_eq!(position(&extended(|it| it.index = 40), 1000), Ok((1040, 1500)));
-    assert_eq!(position(&extended(|it| it.index = 2), 0), Ok((9, 500)));
+    assert_eq!(position(&store(), 0), Ok((9, 7)));
+    assert_eq!(position(&extended(|it| it.index = 40), 1000), Ok((1040, 507)));
+    assert_eq!(position(&extended(|it| it.index = 2), 0), Ok((9, 507)));
     assert_eq!(position(&store(), u64::MAX), Err("--bump-revision is too high".to_owned()));
     let error = position(&extended(|it| it.time_ms = u64::MAX), 0).expect_err("it overflows");
     assert!(error.contains("too high to continue from"), "{error}");

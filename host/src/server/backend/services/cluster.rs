@@ -3,16 +3,18 @@
 use std::time::Duration;
 
 use instar_env::thread::spawn_blocking;
-use proto::instar::v1::RoundTrips;
+use proto::instar::v1::{ArchiveBaseResponse, RevisionTime, RoundTrips};
 
 use crate::api::backend::{
     ClusterBackend, MaintenanceBackend, MemberRecord, PeerStatus, RequestError, SnapshotFile,
 };
+use crate::apply::revision_times::Run;
 use crate::backup;
 use crate::metrics::metrics;
 use crate::node::StatusRequests;
 use crate::raft::{ChangeError, MembershipChange};
 use crate::scheduler::Slot;
+use crate::server::backend::admin::{FAILED_PRECONDITION, reject};
 use crate::server::backend::node_backend::NodeBackend;
 use crate::server::backend::upgrade;
 
@@ -49,6 +51,29 @@ impl ClusterBackend for NodeBackend {
 
     async fn round_trips(&self, id: u64) -> Option<RoundTrips> {
         self.shared.node.raft.round_trips(id).await
+    }
+
+    async fn archive_base(&self) -> Result<ArchiveBaseResponse, RequestError> {
+        let Some(archive) = &self.shared.archive else {
+            return Err(reject(FAILED_PRECONDITION, "this member has no --archive-url"));
+        };
+        let uploaded = archive.request_base().ok_or(RequestError::TooManyRequests)?;
+        match uploaded.await.map_err(|_| RequestError::Stopped)? {
+            Ok(base) => {
+                let revision = base.end.revision.cast_signed();
+                Ok(ArchiveBaseResponse { name: base.to_string(), revision })
+            }
+            Err(why) => Err(reject(FAILED_PRECONDITION, format!("no base was archived: {why}"))),
+        }
+    }
+
+    fn revision_times(&self) -> Vec<RevisionTime> {
+        let time = |Run { first, last, time_ms }| RevisionTime {
+            first: first.cast_signed(),
+            last: last.cast_signed(),
+            time_ms,
+        };
+        self.shared.node.times.after(0).into_iter().map(time).collect()
     }
 
     fn status_requests(&self) -> Option<StatusRequests> {

@@ -1,6 +1,10 @@
-//! The store in a directory or an S3 bucket. Only this file uses `object_store`.
+//! The store in a directory or an S3 bucket. Only this folder uses `object_store`.
 //!
-//! Objects move in parts, so that memory is bounded and each request has a timeout.
+//! Objects move in parts, so that memory is bounded and each request has a timeout. A listing enters
+//! only the directories that can hold objects, so that foreign names cannot make it fail.
+
+mod bucket;
+mod directory;
 
 use std::error::Error;
 use std::fs::{self, File};
@@ -8,59 +12,75 @@ use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use instar_config::logging::one_line;
 use instar_config::{ArchiveUrl, limits};
 use instar_env::Runtime;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
+use object_store::aws::AmazonS3;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{BackoffConfig, ObjectStore, ObjectStoreExt, RetryConfig};
 
 use crate::object::Object;
 use crate::store::{Store, StoreError};
 
-/// How often a request is retried at once. The uploader tries again after its interval anyway.
-const RETRIES: usize = 3;
+/// How often a member retries a request at once. It tries again after its interval anyway.
+const MEMBER_RETRIES: usize = 3;
+/// For how long a reader retries a request, and its longest pause. A failure ends its whole work.
+const READER_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+const READER_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// S3's limit on the parts of an object.
 const PARTS_MAX: u64 = 10_000;
 
 struct Backend {
     objects: Box<dyn ObjectStore>,
     root: Path,
-    /// The same root, if it is local.
-    directory: Option<PathBuf>,
+    place: Place,
     runtime: Runtime,
+}
+
+enum Place {
+    Directory(PathBuf),
+    Bucket(AmazonS3),
 }
 
 /// See [`OpenStore`](crate::OpenStore). The store must not be used or dropped in a task.
 pub fn open(url: &ArchiveUrl, instance_credentials: bool) -> Result<Arc<dyn Store>, StoreError> {
-    let (objects, root, directory): (Box<dyn ObjectStore>, _, _) = match url {
+    let retry = RetryConfig { max_retries: MEMBER_RETRIES, ..RetryConfig::default() };
+    open_with(url, instance_credentials, retry)
+}
+
+/// Like `open`, for a store that rides out a short outage.
+pub fn open_for_reading(
+    url: &ArchiveUrl,
+    instance_credentials: bool,
+) -> Result<Arc<dyn Store>, StoreError> {
+    let backoff = BackoffConfig { max_backoff: READER_BACKOFF_MAX, ..BackoffConfig::default() };
+    let retry =
+        RetryConfig { backoff, max_retries: usize::MAX, retry_timeout: READER_RETRY_TIMEOUT };
+    open_with(url, instance_credentials, retry)
+}
+
+fn open_with(
+    url: &ArchiveUrl,
+    instance_credentials: bool,
+    retry: RetryConfig,
+) -> Result<Arc<dyn Store>, StoreError> {
+    let (objects, root, place): (Box<dyn ObjectStore>, _, _) = match url {
         ArchiveUrl::Directory(path) => {
             let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
             let files = LocalFileSystem::new().with_fsync(true);
-            (Box::new(files), Path::from_absolute_path(&path), Some(path))
+            (Box::new(files), Path::from_absolute_path(&path), Place::Directory(path))
         }
         ArchiveUrl::S3 { bucket, prefix } => {
-            let builder = AmazonS3Builder::from_env();
-            if !instance_credentials && !has_credentials(&builder) {
-                return Err(StoreError::NoCredentials);
-            }
-            instar_net::tls::install_default_provider();
-            let retry = RetryConfig { max_retries: RETRIES, ..RetryConfig::default() };
-            let bucket = builder.with_bucket_name(bucket).with_retry(retry).build()?;
-            (Box::new(bucket), Path::parse(prefix), None)
+            let bucket = bucket::open(bucket, instance_credentials, retry)?;
+            (Box::new(bucket.clone()), Path::parse(prefix), Place::Bucket(bucket))
         }
     };
     let root = root.map_err(|error| StoreError::Failed(error.to_string()))?;
-    Ok(Arc::new(Backend { objects, root, directory, runtime: Runtime::new()? }))
-}
-
-/// Whether the builder has credentials that need no metadata service. With a key ID alone, it fails.
-fn has_credentials(builder: &AmazonS3Builder) -> bool {
-    let has = |key| builder.get_config_value(&key).is_some_and(|value| !value.is_empty());
-    has(Key::AccessKeyId) || has(Key::WebIdentityTokenFile) && has(Key::RoleArn)
+    Ok(Arc::new(Backend { objects, root, place, runtime: Runtime::new()? }))
 }
 
 impl From<object_store::Error> for StoreError {
@@ -82,17 +102,25 @@ impl Backend {
         self.root.parts().chain(Path::from(relative).parts()).collect()
     }
 
-    /// Creates a local directory, which only its owner may read, and checks its free space.
-    fn prepare_directory(&self, needed_bytes: u64) -> Result<(), StoreError> {
-        let Some(directory) = &self.directory else { return Ok(()) };
-        let failed = |error| StoreError::Failed(format!("{}: {error}", directory.display()));
-        instar_storage::create_private_directory(directory).map_err(failed)?;
-        let free_bytes = instar_storage::free_bytes(directory).map_err(failed)?;
-        if free_bytes >= needed_bytes + limits::ARCHIVE_RESERVE_BYTES {
-            Ok(())
-        } else {
-            Err(StoreError::Full { free_mib: free_bytes >> 20 })
+    async fn list_bucket(
+        &self,
+        directory: &str,
+        after: Option<&Object>,
+    ) -> Result<Vec<Object>, StoreError> {
+        let path = self.path(directory);
+        let mut found = match after {
+            Some(after) => {
+                self.objects.list_with_offset(Some(&path), &self.path(&after.to_string()))
+            }
+            None => self.objects.list(Some(&path)),
+        };
+        let mut objects = Vec::new();
+        while let Some(found) = found.try_next().await? {
+            let name = found.location.as_ref().strip_prefix(self.root.as_ref());
+            let name = name.unwrap_or_default().trim_start_matches('/');
+            objects.extend(Object::parse(name, found.size));
         }
+        Ok(objects)
     }
 
     async fn upload(&self, path: &Path, content: &File, size: u64) -> Result<(), StoreError> {
@@ -122,47 +150,48 @@ impl Backend {
 
 impl Store for Backend {
     fn directories(&self, directory: &str) -> Result<Vec<String>, StoreError> {
+        if let Place::Directory(root) = &self.place {
+            return directory::directories(root, directory);
+        }
         let path = self.path(directory);
         let found = self.runtime.block_on(self.objects.list_with_delimiter(Some(&path)))?;
         Ok(found.common_prefixes.iter().filter_map(Path::filename).map(str::to_owned).collect())
     }
 
     fn list(&self, directory: &str, after: Option<&Object>) -> Result<Vec<Object>, StoreError> {
-        // Created outside the runtime, the stream reads a directory on this thread.
-        let path = self.path(directory);
-        let mut found = match after {
-            Some(after) => {
-                self.objects.list_with_offset(Some(&path), &self.path(&after.to_string()))
-            }
-            None => self.objects.list(Some(&path)),
-        };
-        self.runtime.block_on(async {
-            let mut objects = Vec::new();
-            while let Some(found) = found.try_next().await? {
-                let name = found.location.as_ref().strip_prefix(self.root.as_ref());
-                let name = name.unwrap_or_default().trim_start_matches('/');
-                objects.extend(Object::parse(name, found.size));
-            }
-            Ok(objects)
-        })
+        match &self.place {
+            Place::Directory(root) => directory::list(root, directory, after),
+            Place::Bucket(bucket) if directory.is_empty() => self.runtime.block_on(async {
+                let mut objects = Vec::new();
+                for cluster in bucket::clusters(bucket, &self.root).await? {
+                    objects.extend(self.list_bucket(&cluster, after).await?);
+                }
+                Ok(objects)
+            }),
+            Place::Bucket(_) => self.runtime.block_on(self.list_bucket(directory, after)),
+        }
     }
 
     fn put(&self, object: &Object, content: &File) -> Result<(), StoreError> {
         let size = content.metadata()?.len();
-        self.prepare_directory(size)?;
+        if let Place::Directory(root) = &self.place {
+            directory::prepare(root, size)?;
+        }
         self.runtime.block_on(self.upload(&self.path(&object.to_string()), content, size))
     }
 
     fn get(&self, object: &Object, mut content: &File) -> Result<(), StoreError> {
         let path = self.path(&object.to_string());
-        for start in (0..object.bytes).step_by(limits::ARCHIVE_PART_BYTES) {
-            let range = start..object.bytes.min(start + limits::ARCHIVE_PART_BYTES as u64);
-            match self.runtime.block_on(self.objects.get_range(&path, range)) {
-                Err(object_store::Error::NotFound { .. }) => {
-                    return Err(StoreError::NotFound(object.to_string()));
-                }
-                part => content.write_all(&part?)?,
+        let parts = (0..object.bytes).step_by(limits::ARCHIVE_PART_BYTES).map(|start| {
+            let end = object.bytes.min(start + limits::ARCHIVE_PART_BYTES as u64);
+            self.objects.get_range(&path, start..end)
+        });
+        let mut parts = stream::iter(parts).buffered(limits::ARCHIVE_PARALLEL_PARTS);
+        while let Some(part) = self.runtime.block_on(parts.next()) {
+            if matches!(part, Err(object_store::Error::NotFound { .. })) {
+                return Err(StoreError::NotFound(object.to_string()));
             }
+            content.write_all(&part?)?;
         }
         Ok(())
     }
@@ -178,22 +207,5 @@ impl Store for Backend {
             }
             Ok(())
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_keys_and_web_identities_count_as_credentials() {
-        let has = |keys: &[Key]| {
-            let set = |builder: AmazonS3Builder, key: &Key| builder.with_config(*key, "set");
-            has_credentials(&keys.iter().fold(AmazonS3Builder::new(), set))
-        };
-        assert!(has(&[Key::AccessKeyId, Key::SecretAccessKey]));
-        assert!(has(&[Key::WebIdentityTokenFile, Key::RoleArn]));
-        assert!(!has(&[]) && !has(&[Key::RoleArn, Key::Endpoint, Key::Token]));
-        assert!(!has(&[Key::ContainerCredentialsRelativeUri]));
     }
 }
