@@ -129,6 +129,11 @@ fn log_notice(notice: &Notice) {
             url,
             "scheme is http or unix while key and cert files are present; ignoring key and cert files"
         ),
+        Notice::Unprotected { flag, url } => tracing::warn!(
+            url,
+            "--{flag} does not protect this URL, which has no TLS and accepts anybody; change its \
+             scheme to https or unixs"
+        ),
         Notice::SkippedCipherSuites { suites } => tracing::warn!(
             "cipher-suites" = suites,
             "cipher suites without AEAD or forward secrecy are not supported - ignoring"

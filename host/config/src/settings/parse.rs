@@ -51,6 +51,8 @@ pub enum Notice {
     UnknownKey { key: String },
     /// A URL without TLS, although its side (`client` or `peer`) has a certificate.
     Insecure { side: &'static str, url: String },
+    /// A URL without TLS, although `flag` allows only certain certificates on its side.
+    Unprotected { flag: String, url: String },
     /// An unknown option of `--auth-token=jwt`.
     JwtOption { name: String },
     /// An invalid bcrypt cost, and the cost used instead.

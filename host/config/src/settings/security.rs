@@ -229,22 +229,34 @@ impl Security {
         }
     }
 
-    /// Warns about plaintext URLs on a side that has a certificate, as etcd does, and about skipped
-    /// cipher suites.
+    /// Warns about plaintext URLs on a side that has a certificate, as etcd does, or a list of
+    /// allowed names, and about skipped cipher suites.
     pub(super) fn notices(&self, listen_urls: &ListenUrls<'_>) -> Vec<Notice> {
         let sides = [
             ("client", &self.clients, &listen_urls.clients),
             ("peer", &self.peers, &listen_urls.peers),
         ];
-        let has_certificate = |side: &TransportSecurity| side.certificate != OwnCertificate::None;
-        let sides = sides.into_iter().filter(|(_, security, _)| has_certificate(security));
+        let mut notices = Vec::new();
+        for (side, security, urls) in sides {
+            for url in urls.iter().filter(|url| !url.is_secure()).map(ToString::to_string) {
+                if security.certificate != OwnCertificate::None {
+                    notices.push(Notice::Insecure { side, url: url.clone() });
+                }
+                let kind = match security.allowed_names {
+                    AllowedNames::Any => continue,
+                    AllowedNames::CommonNames(_) => "cn",
+                    AllowedNames::Hostnames(_) => "hostname",
+                    AllowedNames::Uris(_) => "uri",
+                };
+                let flag = format!("{side}-cert-allowed-{kind}");
+                notices.push(Notice::Unprotected { flag, url });
+            }
+        }
         let suites = self.clients.protocol.skipped_suites.join(",");
-        sides
-            .flat_map(|(side, _, urls)| urls.iter().map(move |url| (side, url)))
-            .filter(|(_, url)| !url.is_secure())
-            .map(|(side, url)| Notice::Insecure { side, url: url.to_string() })
-            .chain((!suites.is_empty()).then_some(Notice::SkippedCipherSuites { suites }))
-            .collect()
+        if !suites.is_empty() {
+            notices.push(Notice::SkippedCipherSuites { suites });
+        }
+        notices
     }
 }
 

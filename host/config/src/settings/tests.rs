@@ -582,6 +582,13 @@ fn zero_max_concurrent_streams_means_no_limit() {
 }
 
 #[test]
+fn allowed_names_on_a_listener_without_tls_cause_a_warning() {
+    let flags = ["--peer-trusted-ca-file=ca", "--peer-cert-allowed-uri=spiffe://a/b"];
+    let (flag, url) = ("peer-cert-allowed-uri".to_owned(), "http://localhost:2380".to_owned());
+    assert_eq!(config(&flags).notices, [Notice::Unprotected { flag, url }]);
+}
+
+#[test]
 fn tls_flags_parse() {
     let plain = config(&["--cert-file=c", "--key-file=k"]);
     let insecure = Notice::Insecure { side: "client", url: "http://localhost:2379".to_owned() };

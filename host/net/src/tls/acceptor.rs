@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use instar_config::{
-    CertificateFiles, NameKind, OwnCertificate, TlsVersion, TransportSecurity, limits, logging,
+    AllowedNames, CertificateFiles, NameKind, OwnCertificate, TlsVersion, TransportSecurity,
+    limits, logging,
 };
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -32,6 +33,7 @@ pub struct Acceptor {
     endpoint: &'static str,
     checks_addresses: bool,
     user_names: Vec<NameKind>,
+    allowed_names: AllowedNames,
 }
 
 impl Acceptor {
@@ -53,16 +55,24 @@ impl Acceptor {
             [own.cert.clone(), own.key.clone()].into_iter().chain(others).collect();
         let (checks_addresses, user_names) =
             (security.checks_addresses, security.user_names.clone());
+        let allowed_names = security.allowed_names.clone();
         let security = security.clone();
         let config = Watched::new(files, move || server_config(&security, &own).map(Arc::new));
         config.current()?;
-        Ok(Some(Arc::new(Acceptor { config, endpoint, checks_addresses, user_names })))
+        Ok(Some(Arc::new(Acceptor {
+            config,
+            endpoint,
+            checks_addresses,
+            user_names,
+            allowed_names,
+        })))
     }
 
     /// The user that the client's certificate names, if it presented one.
     pub fn user_name<S>(&self, stream: &ServerStream<S>) -> Option<String> {
         let ServerStream::Secured(stream) = stream else { return None };
-        name_of(stream.get_ref().1.peer_certificates()?.first()?, &self.user_names)
+        let certificate = stream.get_ref().1.peer_certificates()?.first()?;
+        name_of(certificate, &self.user_names, &self.allowed_names)
     }
 
     /// Performs the handshake with a connection from `remote`. On failure, logs the error and

@@ -82,14 +82,29 @@ fn common_name<'a>(certificate: &'a X509Certificate<'_>) -> Option<&'a str> {
     certificate.subject().iter_common_name().last().and_then(|name| name.as_str().ok())
 }
 
-/// The first name of the first of these kinds that the certificate has.
-pub(super) fn name_of(certificate: &CertificateDer<'_>, kinds: &[NameKind]) -> Option<String> {
+/// A name of the first of these kinds that the certificate has. Among several, it is the first that
+/// is `allowed`: a certificate must not be admitted by one name and then act as another.
+pub(super) fn name_of(
+    certificate: &CertificateDer<'_>,
+    kinds: &[NameKind],
+    allowed: &AllowedNames,
+) -> Option<String> {
     let certificate = parse(certificate).ok()?;
-    kinds.iter().find_map(|kind| match kind {
-        NameKind::CommonName => common_name(&certificate).map(str::to_owned),
-        NameKind::Uri => Names::of(&certificate).uris.into_iter().next(),
-        NameKind::Dns => Names::of(&certificate).hosts.into_iter().next(),
-    })
+    let Names { hosts, uris, .. } = Names::of(&certificate);
+    let name = kinds.iter().find_map(|kind| match (kind, allowed) {
+        (NameKind::CommonName, _) => common_name(&certificate),
+        (NameKind::Uri, AllowedNames::Uris(patterns)) => {
+            uris.iter().find(|uri| is_allowed_uri(patterns, uri)).map(String::as_str)
+        }
+        (NameKind::Uri, _) => uris.first().map(String::as_str),
+        (NameKind::Dns, AllowedNames::Hostnames(allowed)) => {
+            let is_allowed = |name: &&String| allowed.iter().any(|host| matches_host(name, host));
+            // Without such a name, it was admitted by an IP address.
+            hosts.iter().find(is_allowed).or(hosts.first()).map(String::as_str)
+        }
+        (NameKind::Dns, _) => hosts.first().map(String::as_str),
+    });
+    name.map(str::to_owned)
 }
 
 fn is_allowed(allowed: &AllowedNames, certificate: &CertificateDer<'_>) -> Result<bool, Error> {
@@ -105,9 +120,22 @@ fn is_allowed(allowed: &AllowedNames, certificate: &CertificateDer<'_>) -> Resul
         }
         AllowedNames::Uris(patterns) => {
             let uris = Names::of(&parse(certificate)?).uris;
-            Ok(patterns.iter().any(|pattern| uris.iter().any(|uri| matches_uri(pattern, uri))))
+            Ok(uris.iter().any(|uri| is_allowed_uri(patterns, uri)))
         }
     }
+}
+
+fn is_allowed_uri(patterns: &[String], uri: &str) -> bool {
+    patterns.iter().any(|pattern| matches_uri(pattern, uri))
+}
+
+/// Whether a certificate's DNS name is for `host`, by Go's rules. A wildcard stands for exactly one
+/// label. Unlike in webpki, a single label may follow it, as in `*.etcd` for the pods of a
+/// Kubernetes service.
+fn matches_host(name: &str, host: &str) -> bool {
+    let host = host.strip_suffix('.').unwrap_or(host);
+    let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
+    name.eq_ignore_ascii_case(host) || wildcard.is_some_and(|it| name.eq_ignore_ascii_case(&it))
 }
 
 fn matches_uri(pattern: &str, uri: &str) -> bool {
@@ -152,17 +180,12 @@ impl Names {
         names
     }
 
-    /// Whether a host name or address matches, by Go's rules. A wildcard stands for exactly one
-    /// label. Unlike in webpki, a single label may follow it, as in `*.etcd` for the pods of a
-    /// Kubernetes service.
+    /// Whether a host name or address matches.
     fn include(&self, host: &str) -> bool {
         if let Ok(address) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
             return self.addresses.contains(&address.to_canonical());
         }
-        let host = host.strip_suffix('.').unwrap_or(host);
-        let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
-        let forms = || [Some(host), wildcard.as_deref()].into_iter().flatten();
-        self.hosts.iter().any(|name| forms().any(|form| name.eq_ignore_ascii_case(form)))
+        self.hosts.iter().any(|name| matches_host(name, host))
     }
 }
 

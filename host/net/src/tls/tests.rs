@@ -168,7 +168,9 @@ async fn clients_are_allowed_by_uri_and_named_by_the_first_kind_that_they_have()
     };
     let (inside, outside) = (with_uri("in", "spiffe://a/db/0"), with_uri("out", "spiffe://a/web"));
     let plain = authority.sign("plain", |_| {});
-    let name = |files: &CertificateFiles, kinds| name_of(&certificate(&files.cert), kinds);
+    let name = |files: &CertificateFiles, kinds| {
+        name_of(&certificate(&files.cert), kinds, &AllowedNames::Any)
+    };
     assert_eq!(name(&inside, &[Dns, Uri]).as_deref(), Some("localhost"));
     assert_eq!(name(&inside, &[Uri, CommonName]).as_deref(), Some("spiffe://a/db/0"));
     assert_eq!(name(&plain, &[Uri, CommonName]).as_deref(), Some("plain"));
@@ -181,6 +183,23 @@ async fn clients_are_allowed_by_uri_and_named_by_the_first_kind_that_they_have()
     for (client, is_allowed) in [(inside, true), (outside, false), (plain, false)] {
         assert_eq!(handshake(&acceptor, &authority.side(client)).await.is_some(), is_allowed);
     }
+}
+
+#[test]
+fn certificate_acts_as_the_name_by_which_it_is_admitted() {
+    let authority = Authority::new();
+    let files = authority.sign("both", |params| {
+        let uris = ["spiffe://a/root", "spiffe://a/db/0"];
+        let uris = uris.map(|uri| SanType::URI(uri.try_into().expect("a URI")));
+        params.subject_alt_names.extend(uris);
+        params.subject_alt_names.push(SanType::DnsName("*.db".try_into().expect("a name")));
+    });
+    let name = |kind, allowed| name_of(&certificate(&files.cert), &[kind], &allowed).unwrap();
+    let list = |name: &str| vec![name.to_owned()];
+    assert_eq!(name(Uri, AllowedNames::Uris(list("spiffe://a/db/*"))), "spiffe://a/db/0");
+    assert_eq!(name(Uri, AllowedNames::Any), "spiffe://a/root");
+    assert_eq!(name(Dns, AllowedNames::Hostnames(list("m0.db"))), "*.db");
+    assert_eq!(name(Dns, AllowedNames::Hostnames(list("127.0.0.1"))), "localhost");
 }
 
 #[tokio::test]
