@@ -60,8 +60,8 @@ pub async fn query_leader(raft: &Consensus, leader: &LeaderStatus, query: Bytes)
     }
 }
 
-/// Runs a local query on every other member. Returns each one's id and response, which is `None`
-/// if it did not respond in time.
+/// Runs a local query on every other member but the replicas, whose state must decide nothing for
+/// the voters. Returns each one's id and response, which is `None` if it did not respond in time.
 pub async fn query_each_peer(
     raft: &Consensus,
     status: &MemberStatus,
@@ -75,7 +75,7 @@ pub async fn query_each_peer(
         let response = tokio::time::timeout(raft.request_timeout() + extra_time, request).await;
         (id, response.ok().and_then(Result::ok).flatten())
     };
-    let ids: Vec<u64> =
-        membership.nodes().map(|(id, _)| *id).filter(|id| *id != raft.member_id()).collect();
+    let members = membership.nodes().filter(|(_, member)| !member.attributes().is_replica);
+    let ids: Vec<u64> = members.map(|(id, _)| *id).filter(|id| *id != raft.member_id()).collect();
     join_all(ids.into_iter().map(query_peer)).await
 }

@@ -1,7 +1,8 @@
 //! The STALLED alarm, which reports that a member cannot run the active machine or a module.
 //!
 //! It makes the stall visible on every member, and blocks no requests. The stalled member raises
-//! and clears it itself.
+//! and clears it itself. A replica does not raise it: for `etcdctl endpoint health`, any alarm makes
+//! every member unhealthy.
 
 use instar_storage::Views;
 use proto::{Alarm, AlarmKind};

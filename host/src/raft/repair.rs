@@ -22,7 +22,7 @@ use thiserror::Error;
 
 use super::join;
 use super::membership::recorded_members;
-use super::placement::sources;
+use super::placement::{race, sources};
 use super::state_machine::SnapshotData;
 use super::status::MemberStatus;
 use super::temporary_file::TemporaryFile;
@@ -61,19 +61,21 @@ struct Fetched {
     last: LogId,
 }
 
-/// Tries these peers in turn until one sends a state that has applied `min_index`.
+/// Fetches a state that has applied `min_index` from one of these peers.
 async fn fetch(peers: &Peers, ids: &[u64], min_index: u64) -> Result<Fetched, RepairError> {
-    let mut failures = Vec::new();
-    for id in ids {
-        let fetched = peers.fetch_snapshot(*id, min_index).await.map(|it| it.snapshot);
-        let failure = match fetched.map(|it| (it.snapshot, it.meta.last_log_id)) {
-            Ok((SnapshotData::File(file), Some(last))) => return Ok(Fetched { file, last }),
-            Ok(_) => "it sent no state".to_owned(),
-            Err(error) => error.to_string(),
-        };
-        failures.push(format!("{id:x}: {failure}"));
+    if ids.is_empty() {
+        return Err(RepairError::Alone);
     }
-    Err(if ids.is_empty() { RepairError::Alone } else { RepairError::NoPeer(failures.join("; ")) })
+    match race::fetch(ids, |id, progress| peers.fetch_measured(id, min_index, progress)).await {
+        Ok(received) => match (received.snapshot.snapshot, received.snapshot.meta.last_log_id) {
+            (SnapshotData::File(file), Some(last)) => Ok(Fetched { file, last }),
+            _ => Err(RepairError::NoPeer("a peer sent no state".to_owned())),
+        },
+        Err(failures) => {
+            let failures = failures.iter().map(|(id, error)| format!("{id:x}: {error}"));
+            Err(RepairError::NoPeer(Vec::from_iter(failures).join("; ")))
+        }
+    }
 }
 
 /// Fetches a peer's state for a running member, and waits until Raft has committed all of it.

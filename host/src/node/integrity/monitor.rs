@@ -5,14 +5,18 @@
 //! id. As in etcd, the alarm blocks writes in the whole cluster. When the operator disarms it, the
 //! member replaces its state with the leader's and serves again.
 //!
+//! A replica must not stop the voters, so it raises no alarm, and replaces its state unasked.
+//!
 //! The same loop maintains the STALLED alarm, and transfers leadership away from a member that is
 //! out of service or has stopped applying ([`ApplyWatchdog`]).
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use instar_config::limits;
 use instar_storage::Views;
 use proto::{Alarm, AlarmKind};
+use tokio::time::Instant;
 
 use crate::apply::DigestComparison;
 use crate::node::peer_queries::{has_peer_applied, query_leader};
@@ -88,12 +92,18 @@ impl Stage {
 /// Runs on the Raft runtime until it shuts down.
 pub async fn watch(node: Arc<Node>, views: Views, mut reader: ActiveQuerier) {
     let mut stage = Stage::ToBeRaised;
+    let mut next_reinstall = Instant::now();
     let mut watchdog = ApplyWatchdog::default();
     let mut interval = tokio::time::interval(INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
         let why = node.status.service.out_of_service();
+        let is_replica = node.status.members.is_replica();
+        if why == Some(OutOfService::Corrupt) && is_replica {
+            reinstall_replica(&node, &mut next_reinstall).await;
+            continue;
+        }
         if why == Some(OutOfService::Corrupt) {
             node.raft.start_leadership_transfer().await;
             stage = handle_quarantine(&node, stage).await;
@@ -118,6 +128,7 @@ pub async fn watch(node: Arc<Node>, views: Views, mut reader: ActiveQuerier) {
             None => stall_alarm::clear(&node, &views, &mut reader),
             // Raise no alarm, which would make every member look unhealthy.
             Some(why) if why.is_repairing() => node.raft.start_leadership_transfer().await,
+            Some(_) if is_replica => {}
             Some(_) => stall_alarm::raise(&node).await,
         }
         check_digests(&node).await;
@@ -125,7 +136,16 @@ pub async fn watch(node: Arc<Node>, views: Views, mut reader: ActiveQuerier) {
 }
 
 async fn check_digests(node: &Node) {
+    let is_replica = node.status.members.is_replica();
     match node.compare_digests().await {
+        DigestComparison::Differs { index } if is_replica => {
+            tracing::error!(
+                index,
+                "this replica's state differs from that of the voters; it is out of service until \
+                 it has installed the leader's state"
+            );
+            node.quarantine().await;
+        }
         DigestComparison::Differs { index } => {
             tracing::error!(
                 index,
@@ -134,12 +154,28 @@ async fn check_digests(node: &Node) {
             );
             node.quarantine().await;
         }
-        DigestComparison::Split { index } if !is_alarm_active(node, 0).await => {
+        DigestComparison::Split { index } if !is_replica && !is_alarm_active(node, 0).await => {
             tracing::error!(index, "the members' states differ, and no state has a majority");
             node.propose_unattended(kv_requests::raise(corrupt(0)));
         }
         DigestComparison::Split { .. } | DigestComparison::Agrees | DigestComparison::Unknown => {}
     }
+}
+
+/// Installs the leader's state, unless it is earlier than `not_before`. A replica that keeps
+/// diverging must not keep the leader busy with snapshots.
+async fn reinstall_replica(node: &Node, not_before: &mut Instant) {
+    if Instant::now() < *not_before {
+        return;
+    }
+    let pause = match node.reinstall().await {
+        Ok(()) => limits::REPLICA_REINSTALL_PAUSE,
+        Err(error) => {
+            tracing::warn!(%error, "cannot install the leader's state; retrying");
+            limits::REPLICA_REINSTALL_RETRY
+        }
+    };
+    *not_before = Instant::now() + pause;
 }
 
 /// The CORRUPT alarm for a member. The id 0 means that the member is unknown.

@@ -1,8 +1,8 @@
 //! Moves the leadership to a voter of higher priority, once that voter has been healthy for a while.
 //!
-//! Healthy means that it serves, applies entries as they commit, and reaches a majority of the
-//! voters. The time doubles whenever it loses the leadership again. Every member counts those losses,
-//! so the next leader knows them.
+//! Healthy means that it serves, applies entries as they commit, and reaches every voter that the
+//! leader reaches, so that none loses its leader. The time doubles whenever it loses the leadership
+//! again. Every member counts those losses, so the next leader knows them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use instar_config::limits;
 use instar_env::RarePath;
 use proto::instar::peer::ProbeResponse;
+use proto::instar::v1::RoundTrips;
 
 use super::probe;
 use crate::raft::reconfigure::changer::MembershipChanger;
@@ -49,16 +50,16 @@ impl Candidate {
     }
 }
 
-/// A member's uptime, if it could lead these voters and has applied `applied_index`.
+/// A member's uptime, if it has applied `applied_index` and could lead all of `followers`.
 fn uptime_if_healthy(
     probe: &ProbeResponse,
-    voters: &[u64],
+    followers: &[u64],
     applied_index: u64,
 ) -> Option<Duration> {
-    let reached = probe.round_trips.iter().flat_map(|it| &it.to);
-    let votes = 1 + reached.filter(|it| voters.contains(&it.member_id)).count();
+    let RoundTrips { member_id, to } = probe.round_trips.as_ref()?;
+    let reaches = |id: &u64| id == member_id || to.iter().any(|it| it.member_id == *id);
     let is_healthy =
-        probe.is_serving && probe.applied_index >= applied_index && votes > voters.len() / 2;
+        probe.is_serving && probe.applied_index >= applied_index && followers.iter().all(reaches);
     is_healthy.then(|| Duration::from_millis(probe.uptime_ms))
 }
 
@@ -126,9 +127,11 @@ impl Handover {
             voters.iter().copied().filter(|id| priority(&membership, *id) > own).collect();
         let probes = join_all(higher.iter().map(|id| probe::of(&peers, *id))).await;
         let now = Instant::now();
+        let is_served = |id: &u64| *id == peers.own_id() || peers.state(*id).is_reachable();
+        let served: Vec<u64> = voters.into_iter().filter(is_served).collect();
         let stable = higher.into_iter().zip(probes).filter(|(id, probe)| {
             let uptime =
-                probe.as_ref().and_then(|it| uptime_if_healthy(it, &voters, applied_index));
+                probe.as_ref().and_then(|it| uptime_if_healthy(it, &served, applied_index));
             self.candidates.entry(*id).or_default().is_stable(uptime, now, timeout)
         });
         let best = stable.map(|(id, _)| id).max_by_key(|id| priority(&membership, *id));
@@ -154,7 +157,7 @@ impl Handover {
 
 #[cfg(test)]
 mod tests {
-    use proto::instar::v1::{RoundTrip, RoundTrips};
+    use proto::instar::v1::RoundTrip;
 
     use super::*;
 
@@ -192,15 +195,15 @@ mod tests {
     }
 
     #[test]
-    fn healthy_member_serves_keeps_up_and_reaches_a_majority() {
+    fn healthy_member_serves_keeps_up_and_reaches_the_voters_that_have_a_leader() {
         let is_healthy = |is_serving, applied_index, reached: &[u64]| {
             let to = reached.iter().map(|&member_id| RoundTrip { member_id, microseconds: 1 });
             let round_trips = Some(RoundTrips { member_id: 1, to: to.collect() });
             let probe = ProbeResponse { round_trips, is_serving, applied_index, uptime_ms: 1 };
-            uptime_if_healthy(&probe, &[1, 2, 3, 4, 5], 100).is_some()
+            uptime_if_healthy(&probe, &[1, 2, 3], 100).is_some()
         };
         assert!(is_healthy(true, 100, &[2, 3]));
         assert!(!is_healthy(false, 100, &[2, 3]) && !is_healthy(true, 99, &[2, 3]));
-        assert!(!is_healthy(true, 100, &[2, 6, 7]), "6 and 7 do not vote");
+        assert!(!is_healthy(true, 100, &[2, 6, 7]), "3 would have no leader");
     }
 }

@@ -10,6 +10,7 @@ mod connection;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -21,6 +22,7 @@ use proto::instar::log::History;
 use proto::instar::peer as pb;
 use proto::instar::peer::move_leader_response::Outcome as MoveOutcome;
 use proto::instar::peer::peer_client::PeerClient;
+use proto::instar::peer::snapshot_request::Part;
 use tonic::transport::{Channel, Endpoint};
 
 pub use self::connection::Network;
@@ -69,6 +71,27 @@ pub struct LocalIdentity {
     pub cluster_id: u64,
     pub member_id: u64,
     pub data_incarnation: [u8; 16],
+}
+
+/// How far the fetch of a snapshot has come. Clones share the counts.
+#[derive(Debug, Clone, Default)]
+pub struct FetchProgress {
+    received_bytes: Arc<AtomicU64>,
+    size_bytes: Arc<AtomicU64>,
+}
+
+impl FetchProgress {
+    pub fn set_size(&self, bytes: u64) {
+        self.size_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub fn add(&self, bytes: u64) {
+        self.received_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub fn received_of_size(&self) -> (u64, u64) {
+        (self.received_bytes.load(Ordering::Relaxed), self.size_bytes.load(Ordering::Relaxed))
+    }
 }
 
 /// The connections to all peers.
@@ -314,19 +337,36 @@ impl Peers {
         peer_id: u64,
         applied_index: u64,
     ) -> Result<Received, PeerError> {
+        self.fetch_measured(peer_id, applied_index, FetchProgress::default()).await
+    }
+
+    /// Like [`Self::fetch_snapshot`], and reports to `progress`.
+    pub async fn fetch_measured(
+        &self,
+        peer_id: u64,
+        applied_index: u64,
+        progress: FetchProgress,
+    ) -> Result<Received, PeerError> {
         let identity = Some(self.identity(peer_id));
         let request = pb::FetchSnapshotRequest { identity, applied_index };
         let mut client = self.client(peer_id, Purpose::Snapshot)?;
         let fetching = async {
             let mut parts = client.fetch_snapshot(request).await?.into_inner();
             let first = parts.next().await.transpose()?.and_then(|message| message.part);
-            let Some(pb::snapshot_request::Part::Header(header)) = first else {
+            let Some(Part::Header(header)) = first else {
                 return Err(DecodeError::Missing("header").into());
             };
             // Older versions send what they have.
             if header.last_log_id.is_none_or(|last| last.index < applied_index) {
                 return Err(PeerError::Behind(applied_index));
             }
+            progress.set_size(header.size_bytes);
+            let parts = parts.map(move |message| {
+                if let Ok(pb::SnapshotRequest { part: Some(Part::Chunk(chunk)) }) = &message {
+                    progress.add(chunk.len() as u64);
+                }
+                message
+            });
             Ok(snapshot_stream::receive(&self.snapshot_directory, peer_id, header, parts).await?)
         };
         // The peer sends nothing while it computes the size, so probe it separately.

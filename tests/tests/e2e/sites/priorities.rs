@@ -37,3 +37,26 @@ pub async fn leader_goes_home_unless_an_operator_has_moved_it(ctx: TestContext) 
     wait_for_leader(&cluster, &[0]).await?;
     Ok(Verdict::Passed)
 }
+
+pub async fn leader_stays_while_the_preferred_one_misses_a_voter(
+    ctx: TestContext,
+) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let mut cluster = in_zones(&ctx, &["a", "b", "c"])?;
+    cluster.start_all().await?;
+    cluster.members[0].terminate().await?;
+    wait_for_leader(&cluster, &[1]).await?;
+    cluster.set_cut(0, 2, true)?;
+    cluster.set_cut(2, 0, true)?;
+    cluster.members[0].start().await?;
+
+    // A lease outlasts the time after which a leader would hand over, by the cluster's own clock.
+    let client = cluster.client(2);
+    let lease = client.grant(0, 7).await?.id;
+    let has_expired = async || Ok(client.time_to_live(lease).await?.ttl < 0);
+    tests::wait::until("the lease expires", has_expired).await?;
+    ensure!(!cluster.members[1].log().contains(HANDED_OVER), "a voter has lost its leader");
+    cluster.heal()?;
+    wait_for_leader(&cluster, &[0]).await?;
+    Ok(Verdict::Passed)
+}

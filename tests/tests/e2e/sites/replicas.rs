@@ -11,6 +11,7 @@ use tests::wait::{eventually, until};
 use tests::watching::WatchStream;
 
 use super::{in_zones, purge_log};
+use crate::maintenance::corrupt;
 use crate::raw::http;
 
 async fn watch(client: &Client, requires_leader: bool) -> Result<WatchStream> {
@@ -111,5 +112,34 @@ pub async fn replica_takes_over_after_the_loss_of_all_voters(ctx: TestContext) -
         Ok(())
     })
     .await?;
+    Ok(Verdict::Passed)
+}
+
+pub async fn full_or_diverged_replica_stops_only_itself(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let spec = ClusterSpec::new(ctx.subject, 1, &ctx.directory).flag("corrupt-check-time", "100ms");
+    let mut cluster = spec.start().await?;
+    let at = cluster.add_replica(0, "").await?;
+    cluster.members[at].flags.push("--quota-backend-bytes=500000".to_owned());
+    cluster.members[at].start().await?;
+    let (voter, replica) = (cluster.client(0), cluster.client(at));
+    let value = "v".repeat(600_000);
+    let refused = replica.put("key", &value).await.err().map(|it| it.to_string());
+    ensure!(refused.is_some_and(|it| it.contains("database space exceeded")));
+    voter.put("key", &value).await?;
+    cluster.wait_equal().await?;
+
+    cluster.members[at].terminate().await?;
+    corrupt(&cluster.members[at].data_directory)?;
+    cluster.members[at].start().await?;
+    let checks = || cluster.members[0].log().matches("finished peer corruption check").count();
+    let before = checks();
+    until("the hashes are compared", async || Ok(checks() > before + 1)).await?;
+    // From here on the digests differ too.
+    voter.put("key", "second").await?;
+    cluster.members[at].wait_logged("this replica's state differs").await?;
+    voter.put("key", "third").await?;
+    eventually("the replica has the voter's state", async || cluster.wait_equal().await).await?;
+    ensure!(voter.alarms().await?.is_empty(), "the replica has raised an alarm");
     Ok(Verdict::Passed)
 }

@@ -59,11 +59,11 @@ pub async fn cluster_survives_the_loss_and_return_of_a_zone(ctx: TestContext) ->
     doctor_line(&cluster, replica, "MEND  the loss of zone b would end the quorum").await?;
     purge_log(&cluster, 1).await?;
 
-    // Zone a has no other member, so a follower sends the snapshot.
+    // Zone a has no other member, and the quorum no voter to spare, so the leader sends it.
     cluster.heal()?;
     cluster.members[0].resume()?;
     wait_for_leader(&cluster, &[0]).await?;
-    ensure!(!cluster.members[1].log().contains(SENT), "the leader has sent a snapshot");
+    ensure!(cluster.members[1].log().contains(SENT), "the leader has sent no snapshot");
     ledger.wait_progress(20).await?;
     ledger.stop_and_audit(&cluster.client(replica)).await?;
     cluster.wait_equal().await?;

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use rand::distr::{Alphanumeric, SampleString};
 use tests::case::{TestContext, Verdict};
 use tests::client::within;
-use tests::cluster::{POLL_INTERVAL, Shape};
+use tests::cluster::{Cluster, POLL_INTERVAL, Shape};
 use tests::wait::until;
 
 use super::{burst, roles, with_short_log, write_until_purged};
@@ -14,9 +14,11 @@ const STATE_MEGABYTES: usize = 6;
 /// Slow enough that a ping queues behind the data for several election timeouts.
 const LINK_BYTES_PER_SECOND: u64 = 800_000;
 
-pub async fn one_snapshot_suffices_on_slow_link(ctx: TestContext) -> Result<Verdict> {
-    let mut cluster = with_short_log(&ctx).with_links().start().await?;
-    let [leader, behind, source] = roles(&cluster).await?;
+/// A cluster with a stopped follower that needs a snapshot. Returns the leader, that follower and
+/// the other one.
+async fn with_member_behind(ctx: &TestContext) -> Result<(Cluster, [usize; 3])> {
+    let mut cluster = with_short_log(ctx).with_links().start().await?;
+    let [leader, behind, other] = roles(&cluster).await?;
     cluster.members[behind].kill();
     let client = cluster.client(leader);
     for number in 0..STATE_MEGABYTES {
@@ -24,10 +26,29 @@ pub async fn one_snapshot_suffices_on_slow_link(ctx: TestContext) -> Result<Verd
         client.put(&format!("large/{number}"), &value).await?;
     }
     write_until_purged(&cluster, leader, client.status().await?.raft_index).await?;
+    Ok((cluster, [leader, behind, other]))
+}
 
-    cluster.shape_link(source, behind, Shape::throttled(LINK_BYTES_PER_SECOND))?;
+/// The leader is tried first, and would need ten minutes.
+pub async fn slow_source_is_replaced(ctx: TestContext) -> Result<Verdict> {
+    let (mut cluster, [leader, behind, other]) = with_member_behind(&ctx).await?;
+    cluster.shape_link(leader, behind, Shape::throttled(10_000))?;
     cluster.members[behind].spawn()?;
-    let (sender, receiver) = (&cluster.members[source], &cluster.members[behind]);
+    cluster.members[leader].wait_logged("sending a snapshot").await?;
+    cluster.members[other].wait_logged("finished sending the snapshot").await?;
+    cluster.shape_link(leader, behind, Shape::default())?;
+    cluster.wait_equal().await?;
+    Ok(Verdict::Passed)
+}
+
+pub async fn one_snapshot_suffices_on_slow_link(ctx: TestContext) -> Result<Verdict> {
+    let (mut cluster, [leader, behind, other]) = with_member_behind(&ctx).await?;
+    let client = cluster.client(leader);
+    cluster.shape_link(leader, behind, Shape::throttled(LINK_BYTES_PER_SECOND))?;
+    // The other source cannot be reached, so that all bytes come from one.
+    cluster.set_cut(behind, other, true)?;
+    cluster.members[behind].spawn()?;
+    let (sender, receiver) = (&cluster.members[leader], &cluster.members[behind]);
     until("the transfer begins", async || Ok(receiver.log().contains("receiving a snapshot")))
         .await?;
     // Enough for several purges.
