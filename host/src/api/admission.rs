@@ -1,7 +1,6 @@
 //! Passes requests through the scheduler: names their client, and waits for their turn.
 
 use std::pin::pin;
-use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
@@ -12,12 +11,12 @@ use super::backend::{
     IdentityBackend, KvBackend, RangeOutcome, ReadResponse, RequestError, WriteResponse,
 };
 use super::context::Service;
-use super::grpc::backpressure::{SendPermit, Traffic};
 use super::grpc::status::{Code, Status};
+use super::grpc::wire::Frame;
 use super::identity::{self, Caller, Principal};
 use crate::apply::internal_request;
 use crate::load::Stage;
-use crate::scheduler::{Client, Slot, Work};
+use crate::scheduler::{Client, Reservation, Slot, Work, hold_until_sent};
 
 /// Authenticates a request, and waits until it may run.
 pub(crate) async fn admit<C: IdentityBackend>(
@@ -48,6 +47,7 @@ pub(crate) async fn admit_as<C: IdentityBackend>(
         }
         None => Client::new(caller.client_id(None)),
     };
+    let client = client.on(caller.backlog.map(|backlog| backlog.scheduled.clone()));
     Ok(caller.account.time(Stage::Queue, pin!(scheduler.admit(client, work))).await?)
 }
 
@@ -77,68 +77,68 @@ pub(crate) async fn write<C: KvBackend>(
     caller: Caller<'_>,
     request: Bytes,
 ) -> Result<WriteResponse, Status> {
-    let (principal, mut slot) =
-        admit(service, caller, Work::Write { bytes: request.len() }).await?;
-    let response = {
-        let proposal = pin!(service.backend.propose(principal.attach(request), Some(&slot)));
-        caller.account.time(Stage::Raft, proposal).await?
-    };
-    slot.charge(Duration::ZERO, response.body.len());
-    Ok(response)
+    let (principal, slot) = admit(service, caller, Work::Write { bytes: request.len() }).await?;
+    let proposal = pin!(service.backend.propose(principal.attach(request), Some(slot)));
+    Ok(caller.account.time(Stage::Raft, proposal).await?)
 }
 
 /// Runs a client's query when it is its turn, and its connection has room for the response. A query
-/// `is_heavy` if it may read many rows.
+/// `is_heavy` if it may read many rows. It then keeps that room until the response is dropped.
 pub(crate) async fn read<C: KvBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     request: Bytes,
     is_heavy: bool,
-    permit: &mut SendPermit<'_>,
 ) -> Result<ReadResponse, Status> {
     if is_heavy {
         // Boxed, to keep the future small for gets.
-        return Box::pin(read_range(service, caller, request, permit)).await;
+        return Box::pin(read_range(service, caller, request)).await;
     }
-    caller.account.time(Stage::Queue, pin!(permit.wait_for_room(Traffic::Light))).await;
+    if let Some(backlog) = caller.backlog {
+        caller.account.time(Stage::Queue, pin!(backlog.wait_for_room())).await;
+    }
     let (principal, _slot) = admit(service, caller, Work::PointRead).await?;
     Ok(service.backend.query(principal.attach(request)).await?)
 }
 
-/// Tries a read as a small one, unless an earlier read of its call was large.
+/// Tries a read as a small one, and repeats it if it must wait as a larger one.
 async fn read_range<C: KvBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     request: Bytes,
-    permit: &mut SendPermit<'_>,
 ) -> Result<ReadResponse, Status> {
-    let (traffic, work) = match permit.traffic() {
-        Traffic::Large => (Traffic::Large, Work::LargeRead),
-        Traffic::Light | Traffic::Range => (Traffic::Range, Work::RangeRead),
-    };
     let account = caller.account;
-    account.time(Stage::Queue, pin!(permit.wait_for_room(traffic))).await;
-    let (mut principal, mut slot) = admit(service, caller, work).await?;
+    let (mut principal, mut slot) = admit(service, caller, Work::RangeRead).await?;
     let client = slot.client().clone();
     loop {
-        let request = principal.attach(request.clone());
-        let may_grow = permit.has_room_for_large();
-        let read = pin!(service.backend.query_range(request, slot, may_grow));
-        match account.time(Stage::Read, read).await? {
-            RangeOutcome::Served(response, memory) => {
-                match memory {
-                    Some(memory) => permit.hold_large(memory),
-                    None => account.notes().is_small_read = true,
-                }
-                return Ok(response);
+        let read = pin!(service.backend.query_range(principal.attach(request.clone()), slot));
+        let work = match account.time(Stage::Read, read).await? {
+            RangeOutcome::Served(response, unsent) => {
+                account.notes().is_small_read |= unsent.is_small();
+                let body = hold_until_sent(response.body, unsent);
+                return Ok(ReadResponse { body, ..response });
             }
-            RangeOutcome::Deferred => {}
-        }
-        let resume = pin!(async {
-            permit.wait_for_room(Traffic::Large).await;
-            service.backend.scheduler().resume(client.clone(), Work::LargeRead).await
-        });
+            RangeOutcome::Deferred(work) => work,
+        };
+        let resume = pin!(service.backend.scheduler().resume(client.clone(), work));
         slot = account.time(Stage::Queue, resume).await.map_err(RequestError::from)?;
         principal = identity::principal(service, caller).await?;
+    }
+}
+
+/// Room on a connection for one large response that is not a range read's.
+pub(crate) struct Room(Reservation);
+
+impl Room {
+    /// Keeps the room until `frame` is sent.
+    pub(crate) fn fill(self, frame: Frame) -> Frame {
+        Frame { body: hold_until_sent(frame.body, self.0), ..frame }.scheduled()
+    }
+}
+
+pub(crate) async fn reserve_room(caller: Caller<'_>) -> Room {
+    match caller.backlog {
+        Some(backlog) => Room(backlog.scheduled.reserve(Work::LargeRead).await),
+        None => Room(Reservation::default()),
     }
 }

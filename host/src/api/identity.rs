@@ -24,6 +24,7 @@ use proto::instar::kv::request::Kind;
 use super::auth::tokens::Cluster;
 use super::backend::{IdentityBackend, ProcedureBackend, RequestError};
 use super::context::Service;
+use super::grpc::backpressure::SendBacklog;
 use super::grpc::status::{Code, Status};
 use crate::apply::{Standby, internal_identity, internal_request};
 use crate::load::{Account, Source};
@@ -52,13 +53,15 @@ pub(crate) struct Caller<'a> {
     /// A reference, because a caller is copied into many futures.
     address: &'a Address,
     pub(crate) account: &'a Account,
+    /// That of the HTTP/2 connection on which the response is sent, if there is one.
+    pub(crate) backlog: Option<&'a SendBacklog>,
 }
 
 impl<'a> Caller<'a> {
     pub(crate) fn of(head: &'a request::Parts, address: &'a Address, account: &'a Account) -> Self {
         let is_from_gateway = head.headers.contains_key(FROM_GATEWAY);
         let certificate_name = if is_from_gateway { None } else { head.extensions.get() };
-        Caller { headers: &head.headers, certificate_name, address, account }
+        Caller { headers: &head.headers, certificate_name, address, account, backlog: None }
     }
 
     /// An HTTP/1.1 client, which can authenticate only with a token.
@@ -67,7 +70,16 @@ impl<'a> Caller<'a> {
         address: &'a Address,
         account: &'a Account,
     ) -> Self {
-        Caller { headers, certificate_name: None, address, account }
+        Caller { headers, certificate_name: None, address, account, backlog: None }
+    }
+
+    pub(crate) fn on(self, backlog: &'a SendBacklog) -> Self {
+        Caller { backlog: Some(backlog), ..self }
+    }
+
+    /// For a read that takes no room on the connection.
+    pub(crate) fn without_connection(self) -> Self {
+        Caller { backlog: None, ..self }
     }
 
     pub(crate) fn address(&self) -> Address {

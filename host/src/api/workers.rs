@@ -27,6 +27,7 @@ use super::connection;
 use super::context::{Load, Service, ThreadRequest};
 use super::grpc::descriptors;
 use super::grpc::otel::{Export, ExportError};
+use super::net::connection_limit::ConnectionLimit;
 use super::net::listener::{Listeners, Port};
 use super::net::socket::Detached;
 use super::services::{cluster_status, load};
@@ -241,7 +242,7 @@ async fn accept_all(
 ) {
     let queues: Arc<[mpsc::Sender<Accepted>]> = queues.into();
     let next_worker = Arc::new(AtomicUsize::new(0));
-    let permits = Arc::new(Semaphore::new(limits::CLIENT_CONNECTIONS));
+    let permits = Arc::new(ConnectionLimit::of_process());
     let mut accepting = JoinSet::new();
     for (port, socket) in sockets {
         accepting.spawn(accept(port, socket, queues.clone(), next_worker.clone(), permits.clone()));
@@ -255,7 +256,7 @@ async fn accept(
     socket: Accepting,
     queues: Arc<[mpsc::Sender<Accepted>]>,
     next_worker: Arc<AtomicUsize>,
-    permits: Arc<Semaphore>,
+    permits: Arc<ConnectionLimit>,
 ) {
     loop {
         let stream = match socket.accept().await {
@@ -266,13 +267,7 @@ async fn accept(
                 continue;
             }
         };
-        let Ok(permit) = permits.clone().try_acquire_owned() else {
-            tracing::warn!(
-                limit = limits::CLIENT_CONNECTIONS,
-                "rejected a client: too many connections"
-            );
-            continue;
-        };
+        let Some(permit) = permits.admit(port.protocols) else { continue };
         // This fails if the client is already gone.
         let Ok(stream) = Detached::new(stream) else { continue };
         let queue = &queues[next_worker.fetch_add(1, Ordering::Relaxed) % queues.len()];

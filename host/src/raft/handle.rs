@@ -132,12 +132,7 @@ impl<R: Send + 'static> RaftHandle<R> {
         timeout: Duration,
     ) -> Result<impl Future<Output = Result<R, ProposeError>> + Send + 'static, ProposeError> {
         self.check_disk()?;
-        let status = &self.channels.status;
-        let apply_lag = status.indices.committed().saturating_sub(status.indices.applied());
-        // An out-of-service member applies nothing, but must still be able to propose its alarm.
-        let is_lagging =
-            apply_lag > limits::APPLY_LAG_ENTRIES && status.service.out_of_service().is_none();
-        if is_lagging || self.waiters.is_full() {
+        if self.waiters.is_full() {
             return Err(ProposeError::TooManyRequests);
         }
         let (receiver, ()) = self.push(command, timeout, drop);
@@ -373,37 +368,25 @@ mod tests {
     use super::*;
     use crate::raft::disk_health::StallDetector;
 
-    /// Matches etcd's `maxGapBetweenApplyAndCommitIndex`.
     #[test]
-    fn commands_are_rejected_while_apply_lags() {
-        const APPLIED: u64 = 7;
-        let status = Arc::new(MemberStatus::new(APPLIED));
+    fn only_background_work_is_accepted_while_too_much_is_pending() {
         let (proposals, _proposed) = mpsc::channel(1);
         let (read_batches, _batches) = mpsc::channel(1);
         let channels = RaftChannels {
             member_id: 1,
             incarnation: 2,
             request_timeout: Duration::from_secs(1),
-            status: status.clone(),
+            status: Arc::new(MemberStatus::new(0)),
             proposals,
             read_batches,
         };
         let handle = RaftHandle::<()>::new(0, channels);
-        let rejection = || handle.submit(Bytes::new(), 0).err();
-
-        status.indices.set_committed(APPLIED + 5_000);
-        assert_eq!(rejection(), None);
-        status.indices.set_committed(APPLIED + 5_001);
-        assert_eq!(rejection(), Some(ProposeError::TooManyRequests));
+        let largest = Bytes::from(vec![0; instar_config::limits::PROPOSALS_PER_WORKER_BYTES]);
+        assert_eq!(handle.submit(largest, 0).err(), None);
+        assert_eq!(handle.submit(Bytes::new(), 0).err(), Some(ProposeError::TooManyRequests));
         assert_eq!(handle.pending(), 1, "a rejected command has no waiter");
         drop(handle.submit_background(Command::default()));
         assert_eq!(handle.pending(), 2, "background work is not refused");
-        // An out-of-service member must still be able to propose its alarm.
-        status.set_corrupt(true);
-        assert_eq!(rejection(), None);
-        status.set_corrupt(false);
-        status.set_applied(APPLIED + 1, None);
-        assert_eq!(rejection(), None);
     }
 
     /// A member whose disk stalled before it was ready used a whole CPU, and ignored stop signals.

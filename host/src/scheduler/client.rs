@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use instar_config::{ClientLimit, ClientSetting, DEFAULT_WEIGHT, Subject};
 
+use super::connection::{Connection, Reservation};
 use super::rate_limit::RateLimit;
+use super::work::Work;
 
 /// The identity that shares are given to. It is the same on all of a client's connections.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -26,17 +28,38 @@ pub struct Client {
     pub(super) id: ClientId,
     pub(super) weight: u32,
     rate_limit: Option<Arc<RateLimit>>,
+    /// `None` if its responses stay in the server.
+    connection: Option<Arc<Connection>>,
 }
 
 impl Client {
     /// A client with the default weight and no rate limit.
     pub fn new(id: ClientId) -> Client {
-        Client { id, weight: DEFAULT_WEIGHT, rate_limit: None }
+        Client { id, weight: DEFAULT_WEIGHT, rate_limit: None, connection: None }
     }
 
     /// The member itself.
     pub fn member() -> Client {
         Client::new(ClientId::Member)
+    }
+
+    /// The client, for a request on one of its connections.
+    pub fn on(self, connection: Option<Arc<Connection>>) -> Client {
+        Client { connection, ..self }
+    }
+
+    pub(super) async fn reserve(&self, work: Work) -> Reservation {
+        match &self.connection {
+            Some(connection) => connection.reserve(work).await,
+            None => Reservation::default(),
+        }
+    }
+
+    pub(super) fn try_reserve(&self, work: Work) -> Option<Reservation> {
+        match &self.connection {
+            Some(connection) => connection.try_reserve(work),
+            None => Some(Reservation::default()),
+        }
     }
 
     pub(super) fn rate_limit(&self) -> Option<&RateLimit> {
@@ -101,6 +124,7 @@ impl Users {
             id: ClientId::User(name),
             weight: weight.map_or(DEFAULT_WEIGHT, |(_, weight)| weight),
             rate_limit: rate.map(|(_, rate)| Arc::new(RateLimit::new(rate))),
+            connection: None,
         }
     }
 }

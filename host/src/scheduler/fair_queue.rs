@@ -147,6 +147,11 @@ impl<T> FairQueue<T> {
         self.waiting
     }
 
+    /// The total size of the requests that have started.
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight
+    }
+
     /// Changes the share and the capacity.
     pub(super) fn resize(&mut self, share: usize, capacity: usize) {
         if (share, capacity) != (self.limits.share, self.limits.capacity) {

@@ -11,10 +11,14 @@ use std::time::Duration;
 
 use instar_env::Bug;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::client::{Client, ClientId};
+use super::connection::Reservation;
 use super::fair_queue::{FairQueue, Limits, Request, Ticket};
 use super::refused::Refused;
+use super::work::Work;
+use super::write_window::{EndedWrite, WriteWindow};
 use crate::metrics::{QueueMetrics, metrics};
 
 /// A waiting request's client, and where to send its slot.
@@ -26,17 +30,52 @@ pub(super) struct Gate {
     unscheduled_limit: usize,
     /// A copy of [`FairQueue::waiting`].
     waiting: AtomicUsize,
-    queue: Mutex<FairQueue<Waiter>>,
+    state: Mutex<State>,
     metrics: QueueMetrics,
+}
+
+struct State {
+    queue: FairQueue<Waiter>,
+    /// Sets the limits of a gate for writes.
+    window: Option<WriteWindow>,
+}
+
+impl State {
+    fn follow_window(&mut self) {
+        if let Some(limits) = self.window.as_ref().map(WriteWindow::limits) {
+            self.queue.resize(limits.share, limits.capacity);
+        }
+    }
+
+    /// How a request is counted that the queue has just started.
+    fn started(&self) -> Counted {
+        match &self.window {
+            Some(window) => Counted::Write { began: Instant::now(), began_wide: window.is_wide() },
+            None => Counted::Scheduled,
+        }
+    }
 }
 
 impl Gate {
     pub(super) fn new(limits: Limits, unscheduled: usize, metrics: QueueMetrics) -> Arc<Gate> {
+        Gate::with(State { queue: FairQueue::new(limits), window: None }, unscheduled, metrics)
+    }
+
+    pub(super) fn for_writes(
+        window: WriteWindow,
+        unscheduled: usize,
+        metrics: QueueMetrics,
+    ) -> Arc<Gate> {
+        let queue = FairQueue::new(window.limits());
+        Gate::with(State { queue, window: Some(window) }, unscheduled, metrics)
+    }
+
+    fn with(state: State, unscheduled: usize, metrics: QueueMetrics) -> Arc<Gate> {
         Arc::new(Gate {
             unscheduled: AtomicUsize::new(0),
             unscheduled_limit: unscheduled,
             waiting: AtomicUsize::new(0),
-            queue: Mutex::new(FairQueue::new(limits)),
+            state: Mutex::new(state),
             metrics,
         })
     }
@@ -46,21 +85,36 @@ impl Gate {
         self.waiting.load(Ordering::Relaxed)
     }
 
-    /// Adopts the share and the capacity of `limits`.
-    pub(super) fn resize(self: &Arc<Self>, limits: Limits) {
-        self.change(|queue| queue.resize(limits.share, limits.capacity));
-    }
-
     /// Returns a slot if the request need not wait, and otherwise the client.
     pub(super) fn try_enter(self: &Arc<Self>, client: Client, size: usize) -> Result<Slot, Client> {
         let is_below_limit = self.unscheduled.load(Ordering::Relaxed) < self.unscheduled_limit;
-        let is_scheduled = !is_below_limit || self.waiting() > 0;
-        if !is_scheduled {
+        let counted = if is_below_limit && self.waiting() == 0 {
             self.unscheduled.fetch_add(size, Ordering::Relaxed);
-        } else if !self.change(|queue| queue.try_start(&client, size)) {
-            return Err(client);
+            Some(Counted::Unscheduled)
+        } else {
+            self.change(|state| {
+                if state.queue.try_start(&client, size) { Some(state.started()) } else { None }
+            })
+        };
+        match counted {
+            Some(counted) => {
+                Ok(Slot::new(client, Some(Place { gate: self.clone(), size, counted })))
+            }
+            None => Err(client),
         }
-        Ok(Slot::new(client, Some(Place { gate: self.clone(), size, is_scheduled })))
+    }
+
+    /// Like [`Self::try_enter`], if the client's connection has room for the response too.
+    pub(super) fn try_enter_with_room(
+        self: &Arc<Self>,
+        client: Client,
+        work: Work,
+        size: usize,
+    ) -> Result<Slot, Client> {
+        let Some(reservation) = client.try_reserve(work) else { return Err(client) };
+        let mut slot = self.try_enter(client, size)?;
+        slot.reservation = reservation;
+        Ok(slot)
     }
 
     /// Joins the queue immediately. The future returns when it is the request's turn.
@@ -71,7 +125,7 @@ impl Gate {
     ) -> impl Future<Output = Result<Slot, Refused>> + use<> {
         let (sender, receiver) = oneshot::channel();
         let waiting = self.metrics.begin_wait();
-        let ticket = self.change(|queue| queue.push(&client, size, (client.clone(), sender)));
+        let ticket = self.change(|state| state.queue.push(&client, size, (client.clone(), sender)));
         let mut queued = Queued { gate: self.clone(), id: client.id, ticket: Some(ticket) };
         async move {
             // Only `queued` removes a sender from the queue without using it.
@@ -85,16 +139,18 @@ impl Gate {
     }
 
     /// Changes the queue, and then starts and refuses what has become due.
-    fn change<R>(self: &Arc<Self>, change: impl FnOnce(&mut FairQueue<Waiter>) -> R) -> R {
-        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
-        let result = change(&mut queue);
-        let started: Vec<_> = std::iter::from_fn(|| queue.start_next()).collect();
-        let refused: Vec<_> = std::iter::from_fn(|| queue.refuse_next()).collect();
-        self.waiting.store(queue.waiting(), Ordering::Relaxed);
+    fn change<R>(self: &Arc<Self>, change: impl FnOnce(&mut State) -> R) -> R {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.follow_window();
+        let result = change(&mut state);
+        let started = std::iter::from_fn(|| Some((state.queue.start_next()?, state.started())));
+        let started: Vec<_> = started.collect();
+        let refused: Vec<_> = std::iter::from_fn(|| state.queue.refuse_next()).collect();
+        self.waiting.store(state.queue.waiting(), Ordering::Relaxed);
         // Sending fails if the request has just been dropped. That drops its slot, which locks.
-        drop(queue);
-        for Request { size, item: (client, sender) } in started {
-            let place = Place { gate: self.clone(), size, is_scheduled: true };
+        drop(state);
+        for (Request { size, item: (client, sender) }, counted) in started {
+            let place = Place { gate: self.clone(), size, counted };
             drop(sender.send(Ok(Slot::new(client, Some(place)))));
         }
         for Request { item: (_, sender), .. } in refused {
@@ -121,7 +177,7 @@ impl Queued {
 impl Drop for Queued {
     fn drop(&mut self) {
         if let Some(ticket) = self.ticket {
-            self.gate.change(|queue| queue.cancel(&self.id, ticket));
+            self.gate.change(|state| state.queue.cancel(&self.id, ticket));
         }
     }
 }
@@ -137,17 +193,28 @@ pub struct Slot {
     cost: u64,
     /// `None` for work that has no gate.
     place: Option<Place>,
+    reservation: Reservation,
+    is_applied: bool,
 }
 
 struct Place {
     gate: Arc<Gate>,
     size: usize,
-    is_scheduled: bool,
+    counted: Counted,
+}
+
+/// How a gate counts a request in flight.
+#[derive(Clone, Copy)]
+enum Counted {
+    Unscheduled,
+    Scheduled,
+    Write { began: Instant, began_wide: bool },
 }
 
 impl Slot {
     fn new(client: Client, place: Option<Place>) -> Slot {
-        Slot { client, queue_time: None, cost: 0, place }
+        let reservation = Reservation::default();
+        Slot { client, queue_time: None, cost: 0, place, reservation, is_applied: false }
     }
 
     /// A slot for work that has no gate.
@@ -170,6 +237,22 @@ impl Slot {
         }
     }
 
+    /// Records the whole wait of a request, and the room that it got on its connection.
+    pub(super) fn set_wait(&mut self, time: Duration, reservation: Reservation) {
+        self.queue_time = Some(time);
+        self.reservation = reservation;
+    }
+
+    pub(super) fn take_reservation(&mut self) -> Reservation {
+        std::mem::take(&mut self.reservation)
+    }
+
+    /// Ends a write that has been applied, so that its latency says how loaded the cluster is.
+    pub fn applied(mut self, response_bytes: usize) {
+        self.charge(Duration::ZERO, response_bytes);
+        self.is_applied = true;
+    }
+
     /// Adds a thread's time, and bytes that were read or sent, to the cost.
     pub fn charge(&mut self, time: Duration, bytes: usize) {
         let nanoseconds = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
@@ -183,36 +266,52 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        match &self.place {
-            Some(_) if Bug::WaitedSlotKept.is_planted() && self.queue_time.is_some() => {}
-            Some(Place { gate, size, is_scheduled: true }) => {
-                gate.change(|queue| queue.finish(&self.client.id, *size, self.cost));
-            }
-            Some(Place { gate, size, .. }) => {
-                gate.unscheduled.fetch_sub(*size, Ordering::Relaxed);
-            }
-            None => {}
+        let Some(Place { gate, size, counted }) = &self.place else { return };
+        if Bug::WaitedSlotKept.is_planted() && self.queue_time.is_some() {
+            return;
         }
+        if let Counted::Unscheduled = counted {
+            gate.unscheduled.fetch_sub(*size, Ordering::Relaxed);
+            return;
+        }
+        gate.change(|state| {
+            if let Counted::Write { began, began_wide } = *counted
+                && let Some(window) = &mut state.window
+            {
+                window.observe(EndedWrite {
+                    bytes: *size,
+                    latency: if self.is_applied { Some(began.elapsed()) } else { None },
+                    began_wide,
+                    in_flight_bytes: state.queue.in_flight(),
+                    waiting_bytes: state.queue.waiting(),
+                });
+                state.follow_window();
+            }
+            state.queue.finish(&self.client.id, *size, self.cost);
+        });
     }
 }
 
 /// Counts a response against the memory budget, until it is dropped.
-pub struct Memory {
+pub(super) struct Memory {
     gate: Arc<Gate>,
     id: ClientId,
     bytes: usize,
+    /// The most that it counts as, so that one connection cannot take its client's whole share.
+    counted_bytes: usize,
 }
 
 impl Memory {
-    pub(super) fn new(gate: &Arc<Gate>, client: &Client) -> Memory {
-        Memory { gate: gate.clone(), id: client.id.clone(), bytes: 0 }
+    pub(super) fn new(gate: &Arc<Gate>, client: &Client, counted_bytes: usize) -> Memory {
+        Memory { gate: gate.clone(), id: client.id.clone(), bytes: 0, counted_bytes }
     }
 
     pub(super) fn set(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
         if before != bytes {
             metrics().scheduler.response_bytes.add(bytes as i64 - before as i64);
-            self.gate.change(|queue| queue.hold(&self.id, before, bytes));
+            let [before, after] = [before, bytes].map(|it| it.min(self.counted_bytes));
+            self.gate.change(|state| state.queue.hold(&self.id, before, after));
         }
     }
 }

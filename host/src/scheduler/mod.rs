@@ -16,12 +16,15 @@
 //! has few bytes in the log while small requests arrive, and yields the CPU after each slice.
 //!
 //! - The scheduler only delays requests. It runs none, and nothing replicated depends on it.
+//! - It delays a request only for the sake of others. A slow [`Connection`] waits for itself, and
+//!   the gates for writes widen while the cluster could take more (`write_window`).
 //! - A request is refused only if its queue is full, or if it is a write that waits until the
 //!   request timeout. In both cases it has had no effect.
 //! - Dropping the future of a waiting request removes it from its queue.
 //! - A [`Slot`] is the one record of a request's client, queue time and cost.
 
 mod client;
+mod connection;
 mod fair_queue;
 mod gate;
 mod rate_limit;
@@ -29,9 +32,11 @@ mod read;
 mod refused;
 #[cfg(test)]
 mod tests;
+mod work;
+mod write_window;
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use instar_config::{ClientLimit, limits};
@@ -40,100 +45,89 @@ use tokio::time::Instant;
 
 use self::client::Users;
 pub use self::client::{Client, ClientId};
+pub use self::connection::{Connection, Reservation, hold_until_sent};
 use self::fair_queue::Limits;
 use self::gate::Gate;
-pub use self::gate::{Memory, Slot};
-use self::read::LargeReads;
-pub use self::read::{Interrupted, Read};
+pub use self::gate::Slot;
+use self::read::ReadGates;
+pub use self::read::{Interrupted, Read, Unsent};
 pub use self::refused::Refused;
+pub use self::work::Work;
+use self::write_window::WriteWindow;
 use crate::metrics::{QueueMetrics, metrics};
-
-/// What a request is about to do.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Work {
-    /// Reads a few rows on its API thread. Only a rate limit delays it.
-    PointRead,
-    /// Reads a range, whose size is not known yet: see [`Read`].
-    RangeRead,
-    LargeRead,
-    /// Reads a page of history for lagging watchers, which counts as one slice of a large read.
-    WatchPage,
-    /// Proposes a request of this size.
-    Write {
-        bytes: usize,
-    },
-    ModuleQuery,
-    /// One step of a search by the Browse service.
-    ScanStep,
-    Backup,
-}
+use crate::raft::MemberStatus;
 
 /// The scheduler of one member.
 pub struct Scheduler {
     cores: usize,
     request_timeout: Duration,
+    status: Arc<MemberStatus>,
     users: Users,
     small_writes: Arc<Gate>,
     large_writes: Arc<Gate>,
     small_reads: Arc<Gate>,
-    large_reads: Arc<Gate>,
-    /// The large reads that are running a slice: one per core.
-    slices: Arc<Gate>,
+    reads: ReadGates,
     module_queries: Arc<Gate>,
     scans: Arc<Gate>,
     backups: Arc<Gate>,
-    /// Whether a small request has arrived since the last large write.
-    has_seen_small: AtomicBool,
-    /// Until then, large writes have the lower share.
-    busy_until: Mutex<Instant>,
+    small_requests: Arc<SmallRequests>,
     rate_metrics: QueueMetrics,
+    apply_metrics: QueueMetrics,
 }
 
 impl Scheduler {
     /// `request_timeout` limits how long a write waits.
-    pub fn new(cores: usize, request_timeout: Duration, limits: &[ClientLimit]) -> Arc<Scheduler> {
-        let gate = |class, queue, limits, unscheduled| {
-            Gate::new(limits, unscheduled, metrics().scheduler.queue(class, queue))
-        };
+    pub fn new(
+        cores: usize,
+        request_timeout: Duration,
+        limits: &[ClientLimit],
+        status: Arc<MemberStatus>,
+    ) -> Arc<Scheduler> {
+        let queue = |class, queue| metrics().scheduler.queue(class, queue);
+        let gate = |name, limits| Gate::new(limits, 0, queue("large", name));
         let writes = tunable!(limits::SMALL_WRITES_SHARE_BYTES);
         let small_writes = Limits::new(writes, writes + writes / 2, limits::WAITING_WRITES_BYTES);
+        let small_writes = WriteWindow::new(move || small_writes);
+        let small_requests = Arc::new(SmallRequests::new());
+        let recent = small_requests.clone();
+        let large_writes = WriteWindow::new(move || large_write_limits(recent.are_recent()));
         let waiting = tunable!(limits::WAITING_REQUESTS);
         let reads = cores * limits::SMALL_READS_SHARE;
-        let large_share = large_reads_share(cores);
-        let large_reads = Limits {
-            memory_bytes: limits::RESPONSES_BYTES,
-            memory_share_bytes: tunable!(limits::RESPONSES_SHARE_BYTES),
-            ..Limits::new(large_share, 2 * large_share, waiting)
-        };
+        let small_reads = Limits::new(reads, 2 * reads, waiting);
         // One client leaves room for another, if there is room for two.
         let all_but_one = |all: usize| Limits::new((all - 1).max(1), all, waiting);
         Arc::new(Scheduler {
             cores,
             request_timeout,
+            status,
             users: Users::new(limits),
-            small_writes: gate("small", "writes", small_writes, writes / 2),
-            large_writes: gate("large", "writes", large_write_limits(false), 0),
-            small_reads: gate("small", "reads", Limits::new(reads, 2 * reads, waiting), reads / 2),
-            large_reads: gate("large", "reads", large_reads, 0),
-            // Its queue is bounded by the number of threads.
-            slices: gate("large", "slices", Limits::new(cores, cores, usize::MAX), 0),
-            module_queries: gate("large", "module_queries", all_but_one(limits::MODULE_QUERIES), 0),
-            scans: gate("large", "scans", all_but_one(limits::BROWSE_SCAN_THREADS), 0),
-            backups: gate("large", "backups", all_but_one(limits::CLIENT_SNAPSHOTS), 0),
-            has_seen_small: AtomicBool::new(false),
-            busy_until: Mutex::new(Instant::now()),
-            rate_metrics: metrics().scheduler.queue("any", "rate_limit"),
+            small_writes: Gate::for_writes(small_writes, writes / 2, queue("small", "writes")),
+            large_writes: Gate::for_writes(large_writes, 0, queue("large", "writes")),
+            small_reads: Gate::new(small_reads, reads / 2, queue("small", "reads")),
+            reads: ReadGates {
+                large: gate("reads", large_read_limits(cores)),
+                huge: gate("huge_reads", large_read_limits(cores)),
+                // Its queue is bounded by the number of threads.
+                slices: gate("slices", Limits::new(cores, cores, usize::MAX)),
+            },
+            module_queries: gate("module_queries", all_but_one(limits::MODULE_QUERIES)),
+            scans: gate("scans", all_but_one(limits::BROWSE_SCAN_THREADS)),
+            backups: gate("backups", all_but_one(limits::CLIENT_SNAPSHOTS)),
+            small_requests,
+            rate_metrics: queue("any", "rate_limit"),
+            apply_metrics: queue("any", "apply"),
         })
     }
 
-    /// The threads that range reads need: one for each large read, and half as many for the others.
+    /// The threads that range reads need: one for each large or huge read, and some for the others.
     pub fn read_threads(&self) -> usize {
-        3 * large_reads_share(self.cores)
+        let large = large_read_limits(self.cores);
+        2 * large.capacity + large.share
     }
 
     /// The reads that wait to start.
     pub fn waiting_reads(&self) -> usize {
-        self.small_reads.waiting() + self.large_reads.waiting()
+        self.small_reads.waiting() + self.reads.large.waiting() + self.reads.huge.waiting()
     }
 
     /// A user as a client, with its weight and rate limit. `roles` is called only if a limit names
@@ -172,41 +166,86 @@ impl Scheduler {
     /// As for [`Self::admit`].
     pub async fn resume(&self, client: Client, work: Work) -> Result<Slot, Refused> {
         let Some((gate, size)) = self.gate(work) else { return Ok(Slot::free(client)) };
-        match gate.try_enter(client, size) {
+        let entered = match self.awaited_index(work) {
+            None => gate.try_enter_with_room(client, work, size),
+            Some(_) => Err(client),
+        };
+        match entered {
             Ok(slot) => Ok(slot),
             // Boxed, to keep the future small for requests that do not wait.
-            Err(client) => Box::pin(self.with_timeout(work, gate.enter(client, size))).await,
+            Err(client) => {
+                Box::pin(self.with_timeout(work, self.wait(client, work, gate, size))).await
+            }
         }
     }
 
-    /// Paces a read that has a slot for [`Work::RangeRead`] or [`Work::LargeRead`]. The read is
-    /// abandoned once the second value is dropped.
-    pub fn read(&self, slot: Slot, may_become_large: bool) -> (Read, Arc<()>) {
-        let gates = LargeReads { reads: self.large_reads.clone(), slices: self.slices.clone() };
-        Read::new(gates, slot, may_become_large)
+    /// Waits for the request's connection, then at its gate, and then for this member to apply.
+    async fn wait(
+        &self,
+        client: Client,
+        work: Work,
+        gate: &Arc<Gate>,
+        size: usize,
+    ) -> Result<Slot, Refused> {
+        let began = Instant::now();
+        let reservation = client.reserve(work).await;
+        let mut slot = match gate.try_enter(client, size) {
+            Ok(slot) => slot,
+            Err(client) => gate.enter(client, size).await?,
+        };
+        // It keeps its slot meanwhile, so that later writes wait in the fair order.
+        if let Some(index) = self.awaited_index(work) {
+            let waiting = self.apply_metrics.begin_wait();
+            tokio::select! {
+                biased;
+                () = self.status.indices.wait_applied(index) => {}
+                _ = self.status.service.wait_out_of_service() => {}
+            }
+            waiting.end();
+        }
+        slot.set_wait(began.elapsed(), reservation);
+        Ok(slot)
+    }
+
+    /// The entry that this member must apply before it proposes a write. Shares alone do not bound
+    /// what is unapplied, because other members write too, and a cancelled write stays in the log.
+    fn awaited_index(&self, work: Work) -> Option<u64> {
+        let Work::Write { .. } = work else { return None };
+        let MemberStatus { indices, service, disk, .. } = &*self.status;
+        let applied = indices.applied();
+        let index = indices.committed().saturating_sub(limits::APPLY_LAG_ENTRIES);
+        // A member that cannot apply rejects the write at once, with the reason.
+        if applied >= index || service.out_of_service().is_some() || disk.stall().is_some() {
+            return None;
+        }
+        Some(index)
+    }
+
+    /// Paces a read that has a slot for a range read of any size. The read is abandoned once the
+    /// second value is dropped.
+    pub fn read(&self, slot: Slot) -> (Read, Arc<()>) {
+        Read::new(self.reads.clone(), slot)
     }
 
     /// The gate for some work, and how much of its capacity the work takes.
     fn gate(&self, work: Work) -> Option<(&Arc<Gate>, usize)> {
         Some(match work {
             Work::PointRead => {
-                self.note_small_request();
+                self.small_requests.note();
                 return None;
             }
             Work::RangeRead => {
-                self.note_small_request();
+                self.small_requests.note();
                 (&self.small_reads, 1)
             }
             Work::Write { bytes } if bytes <= limits::SMALL_WRITE_BYTES => {
-                self.note_small_request();
+                self.small_requests.note();
                 (&self.small_writes, bytes + limits::WRITE_OVERHEAD_BYTES)
             }
-            Work::Write { bytes } => {
-                self.large_writes.resize(large_write_limits(self.is_busy()));
-                (&self.large_writes, bytes + limits::WRITE_OVERHEAD_BYTES)
-            }
-            Work::LargeRead => (&self.large_reads, 1),
-            Work::WatchPage => (&self.slices, 1),
+            Work::Write { bytes } => (&self.large_writes, bytes + limits::WRITE_OVERHEAD_BYTES),
+            Work::LargeRead => (&self.reads.large, 1),
+            Work::HugeRead => (&self.reads.huge, 1),
+            Work::WatchPage => (&self.reads.slices, 1),
             Work::ModuleQuery => (&self.module_queries, 1),
             Work::ScanStep => (&self.scans, 1),
             Work::Backup => (&self.backups, 1),
@@ -226,28 +265,41 @@ impl Scheduler {
             _ => admitted.await,
         }
     }
+}
 
-    fn note_small_request(&self) {
+/// Whether small requests have arrived recently, to which large writes give way.
+struct SmallRequests {
+    began: Instant,
+    /// In milliseconds since `began`.
+    recent_until: AtomicU64,
+}
+
+impl SmallRequests {
+    fn new() -> SmallRequests {
+        SmallRequests { began: Instant::now(), recent_until: AtomicU64::new(0) }
+    }
+
+    fn note(&self) {
+        let until = (self.began.elapsed() + limits::LARGE_WRITES_BUSY_TIME).as_millis() as u64;
         // Read first, so that threads do not take the cache line from each other.
-        if !self.has_seen_small.load(Ordering::Relaxed) {
-            self.has_seen_small.store(true, Ordering::Relaxed);
+        if self.recent_until.load(Ordering::Relaxed) < until {
+            self.recent_until.store(until, Ordering::Relaxed);
         }
     }
 
-    /// Whether small requests have arrived recently. Only large writes pay for reading the clock.
-    fn is_busy(&self) -> bool {
-        let now = Instant::now();
-        let until = self.busy_until.lock();
-        let mut until = until.unwrap_or_else(PoisonError::into_inner);
-        if self.has_seen_small.swap(false, Ordering::Relaxed) {
-            *until = now + limits::LARGE_WRITES_BUSY_TIME;
-        }
-        now < *until
+    fn are_recent(&self) -> bool {
+        self.began.elapsed() < Duration::from_millis(self.recent_until.load(Ordering::Relaxed))
     }
 }
 
-fn large_reads_share(cores: usize) -> usize {
-    cores.min(limits::LARGE_READS_SHARE)
+/// The limits of large reads. Huge reads have the same again.
+fn large_read_limits(cores: usize) -> Limits {
+    let share = cores.min(limits::LARGE_READS_SHARE);
+    Limits {
+        memory_bytes: limits::RESPONSES_BYTES,
+        memory_share_bytes: tunable!(limits::RESPONSES_SHARE_BYTES),
+        ..Limits::new(share, share + share.div_ceil(2), tunable!(limits::WAITING_REQUESTS))
+    }
 }
 
 fn large_write_limits(is_busy: bool) -> Limits {

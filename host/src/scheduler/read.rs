@@ -2,12 +2,13 @@
 //!
 //! How much a range holds is known only as it is read, so every read starts as a small one. Once it
 //! has done more work than that allows, it continues as a large read if one could start right now.
-//! Otherwise it is interrupted, and its caller queues it as a large read.
+//! Otherwise it is interrupted, and its caller queues it as a large read. A large read becomes a
+//! huge one in the same way.
 //!
-//! A large read keeps its thread, but runs in slices. Only as many slices as there are cores run at
-//! once, and they are shared fairly. Between two slices the read ends if its caller has gone.
+//! A large or huge read keeps its thread, but runs in slices. Only as many slices as there are cores
+//! run at once, and they are shared fairly. Between two slices the read ends if its caller has gone.
 //!
-//! Invariant: only a large read blocks its thread, and there are more threads than large reads.
+//! Invariant: a small read never blocks its thread, and there are more threads than other reads.
 
 use std::sync::{Arc, Weak};
 use std::time::Instant;
@@ -15,51 +16,89 @@ use std::time::Instant;
 use instar_config::limits;
 use instar_env::{thread, tunable};
 
+use super::connection::Reservation;
 use super::gate::{Gate, Memory, Slot};
+use super::work::Work;
 
-/// The gates that a large read passes.
-pub(super) struct LargeReads {
-    pub(super) reads: Arc<Gate>,
-    /// Those that are running a slice.
+/// The gates that a read passes once it is not small.
+#[derive(Clone)]
+pub(super) struct ReadGates {
+    pub(super) large: Arc<Gate>,
+    pub(super) huge: Arc<Gate>,
+    /// The reads that are running a slice: one per core.
     pub(super) slices: Arc<Gate>,
+}
+
+impl ReadGates {
+    /// The gate for a read that is not small, and the most that its response counts as there.
+    fn of(&self, work: Work) -> (&Arc<Gate>, usize) {
+        let connection_bytes = limits::CONNECTION_RESPONSES_BYTES;
+        if work == Work::HugeRead {
+            (&self.huge, connection_bytes / limits::CONNECTION_HUGE_READS)
+        } else {
+            (&self.large, connection_bytes / limits::CONNECTION_LARGE_READS)
+        }
+    }
+
+    fn memory(&self, work: Work, slot: &Slot) -> Memory {
+        let (gate, counted_bytes) = self.of(work);
+        Memory::new(gate, slot.client(), counted_bytes)
+    }
 }
 
 /// Why a read must stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Interrupted {
-    /// It is large, and must wait for its turn as `Work::LargeRead`.
-    TooLarge,
+    /// It must wait for its turn as this work.
+    TooLarge(Work),
     /// Its call was cancelled, or its deadline has passed.
     Abandoned,
 }
 
+/// What the response of a read takes of the memory budget and of its connection. Keep it until the
+/// response is sent.
+#[must_use]
+pub struct Unsent {
+    /// `None` for a small read.
+    memory: Option<Memory>,
+    _reservation: Reservation,
+}
+
+impl Unsent {
+    pub fn is_small(&self) -> bool {
+        self.memory.is_none()
+    }
+}
+
 /// The scheduler's side of one read.
 pub struct Read {
-    gates: LargeReads,
+    gates: ReadGates,
     slot: Slot,
-    may_become_large: bool,
     caller: Weak<()>,
     /// The permission to run the current slice. `None` while the read is small.
     slice: Option<Slot>,
     slice_began: Instant,
     slice_work: usize,
+    /// The work of all slices.
+    total_work: usize,
     /// The size of the response so far.
     response_bytes: usize,
     memory: Memory,
 }
 
 impl Read {
-    pub(super) fn new(gates: LargeReads, slot: Slot, may_become_large: bool) -> (Read, Arc<()>) {
+    pub(super) fn new(gates: ReadGates, slot: Slot) -> (Read, Arc<()>) {
         let caller = Arc::new(());
+        let work = if slot.is_at(&gates.huge) { Work::HugeRead } else { Work::LargeRead };
         let read = Read {
-            memory: Memory::new(&gates.reads, slot.client()),
+            memory: gates.memory(work, &slot),
             gates,
             slot,
-            may_become_large,
             caller: Arc::downgrade(&caller),
             slice: None,
             slice_began: Instant::now(),
             slice_work: 0,
+            total_work: 0,
             response_bytes: 0,
         };
         (read, caller)
@@ -71,19 +110,19 @@ impl Read {
     /// The read must not run.
     pub fn begin(&mut self) -> Result<(), Interrupted> {
         self.slice_began = Instant::now();
-        if self.is_large() { self.next_slice() } else { Ok(()) }
+        if self.is_small() { Ok(()) } else { self.next_slice() }
     }
 
-    fn is_large(&self) -> bool {
-        self.slot.is_at(&self.gates.reads)
+    fn is_small(&self) -> bool {
+        !self.slot.is_at(&self.gates.large) && !self.slot.is_at(&self.gates.huge)
     }
 
     /// The work that the read may still do before `proceed` has anything to decide.
     pub fn work_left(&self) -> usize {
-        let limit = if self.is_large() {
-            tunable!(limits::READ_SLICE_WORK)
-        } else {
+        let limit = if self.is_small() {
             tunable!(limits::SMALL_READ_WORK)
+        } else {
+            tunable!(limits::READ_SLICE_WORK)
         };
         limit.saturating_sub(self.slice_work)
     }
@@ -103,30 +142,35 @@ impl Read {
             return Ok(());
         }
         self.charge();
-        if !self.is_large() {
-            self.become_large()?;
+        if self.is_small() {
+            self.continue_as(Work::LargeRead)?;
+        } else if self.slot.is_at(&self.gates.large)
+            && self.total_work > tunable!(limits::LARGE_READ_WORK)
+        {
+            self.continue_as(Work::HugeRead)?;
         }
         self.memory.set(self.response_bytes);
         if thread::may_wait_in_guest() { self.next_slice() } else { Ok(()) }
     }
 
-    /// Ends the read. If it is large, returns its response's part of the memory budget. Keep that
-    /// until the response is sent.
-    pub fn finish(mut self, response_bytes: usize) -> Option<Memory> {
+    /// Ends the read.
+    pub fn finish(mut self, response_bytes: usize) -> Unsent {
         self.charge();
+        let _reservation = self.slot.take_reservation();
         // The last few rows may have made it large.
-        if !self.is_large() && response_bytes <= tunable!(limits::SMALL_READ_WORK) {
-            return None;
+        if self.is_small() && response_bytes <= tunable!(limits::SMALL_READ_WORK) {
+            return Unsent { memory: None, _reservation };
         }
         self.memory.set(response_bytes);
-        Some(self.memory)
+        Unsent { memory: Some(self.memory), _reservation }
     }
 
-    fn become_large(&mut self) -> Result<(), Interrupted> {
-        let client = self.may_become_large.then(|| self.slot.client().clone());
-        let slot = client.and_then(|client| self.gates.reads.try_enter(client, 1).ok());
-        let mut slot = slot.ok_or(Interrupted::TooLarge)?;
+    fn continue_as(&mut self, work: Work) -> Result<(), Interrupted> {
+        let client = self.slot.client().clone();
+        let slot = self.gates.of(work).0.try_enter_with_room(client, work, 1);
+        let mut slot = slot.map_err(|_| Interrupted::TooLarge(work))?;
         slot.add_queue_time(self.slot.queue_time());
+        self.memory = self.gates.memory(work, &slot);
         self.slot = slot;
         Ok(())
     }
@@ -136,6 +180,7 @@ impl Read {
         let time = self.slice_began.elapsed();
         let work = std::mem::take(&mut self.slice_work);
         self.slice_began += time;
+        self.total_work += work;
         self.slot.charge(time, work);
         if let Some(slice) = &mut self.slice {
             slice.charge(time, work);

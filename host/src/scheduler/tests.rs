@@ -13,7 +13,7 @@ const LARGE_PUT: Work = Work::Write { bytes: 1 << 20 };
 const SMALL_PUT: Work = Work::Write { bytes: 100 };
 
 fn scheduler(cores: usize) -> Arc<Scheduler> {
-    Scheduler::new(cores, TIMEOUT, &[])
+    Scheduler::new(cores, TIMEOUT, &[], Arc::new(MemberStatus::new(0)))
 }
 
 fn user(name: &str) -> Client {
@@ -31,8 +31,15 @@ fn take_all(scheduler: &Scheduler, name: &str, work: Work) -> Vec<Slot> {
 
 #[tokio::test(start_paused = true)]
 async fn client_that_fills_one_gate_blocks_no_other_client_and_no_other_gate() {
-    let all =
-        [Work::LargeRead, Work::ModuleQuery, Work::Backup, SMALL_PUT, LARGE_PUT, Work::RangeRead];
+    let all = [
+        Work::HugeRead,
+        Work::LargeRead,
+        Work::ModuleQuery,
+        Work::Backup,
+        SMALL_PUT,
+        LARGE_PUT,
+        Work::RangeRead,
+    ];
     let scheduler = scheduler(2);
     let mut held = Vec::new();
     for work in all {
@@ -94,7 +101,7 @@ async fn slot_of_a_request_that_is_dropped_before_it_wakes_goes_to_the_next() {
 async fn rate_limit_allows_a_burst_and_then_delays() {
     let limit =
         ClientLimit { subject: Subject::User("slow".into()), setting: ClientSetting::Rate(10) };
-    let scheduler = Scheduler::new(1, TIMEOUT, &[limit]);
+    let scheduler = Scheduler::new(1, TIMEOUT, &[limit], Arc::new(MemberStatus::new(0)));
     let admit = |name: &str, work| {
         let client = scheduler.user(name.into(), 1, |_| Err("no limit names a role"));
         scheduler.admit(client.unwrap(), work)
@@ -114,9 +121,9 @@ async fn rate_limit_allows_a_burst_and_then_delays() {
 }
 
 /// Starts a read, and lets it do all the work of a small one.
-fn outgrow(scheduler: &Scheduler, name: &str, may_become_large: bool) -> (Read, Arc<()>) {
-    let slot = at_once(scheduler, name, Work::RangeRead).expect("a slot");
-    let (mut read, caller) = scheduler.read(slot, may_become_large);
+fn outgrow(scheduler: &Scheduler, client: Client) -> (Read, Arc<()>) {
+    let slot = scheduler.admit(client, Work::RangeRead).now_or_never().expect("no wait");
+    let (mut read, caller) = scheduler.read(slot.expect("a slot"));
     assert_eq!(read.begin(), Ok(()));
     read.count(0, limits::SMALL_READ_WORK - 1, true);
     assert_eq!(read.proceed(), Ok(()));
@@ -127,11 +134,13 @@ fn outgrow(scheduler: &Scheduler, name: &str, may_become_large: bool) -> (Read, 
 #[tokio::test]
 async fn read_becomes_large_only_if_it_need_not_wait() {
     let scheduler = scheduler(2);
-    assert_eq!(outgrow(&scheduler, "heavy", false).0.proceed(), Err(Interrupted::TooLarge));
-    let (mut read, caller) = outgrow(&scheduler, "heavy", true);
+    let (mut read, caller) = outgrow(&scheduler, user("heavy"));
     assert_eq!(read.proceed(), Ok(()));
     let _others = take_all(&scheduler, "heavy", Work::LargeRead);
-    assert_eq!(outgrow(&scheduler, "heavy", true).0.proceed(), Err(Interrupted::TooLarge));
+    assert_eq!(
+        outgrow(&scheduler, user("heavy")).0.proceed(),
+        Err(Interrupted::TooLarge(Work::LargeRead))
+    );
     drop(caller);
     assert_eq!(read.proceed(), Ok(()), "until its slice ends");
     read.count(0, limits::READ_SLICE_WORK, false);
@@ -141,27 +150,117 @@ async fn read_becomes_large_only_if_it_need_not_wait() {
 #[tokio::test]
 async fn large_read_yields_its_core_between_slices() {
     let scheduler = scheduler(1);
-    let (mut read, _caller) = outgrow(&scheduler, "heavy", true);
+    let (mut read, _caller) = outgrow(&scheduler, user("heavy"));
     assert_eq!(read.proceed(), Ok(()));
     let mut page = pin!(scheduler.admit(Client::new(ClientId::Member), Work::WatchPage));
     assert!(page.as_mut().now_or_never().is_none());
     read.count(0, limits::READ_SLICE_WORK, false);
     let next_slice = std::thread::spawn(move || read.proceed());
     let page = page.await.expect("the read's core");
-    assert_eq!((scheduler.slices.waiting(), next_slice.is_finished()), (1, false));
+    assert_eq!((scheduler.reads.slices.waiting(), next_slice.is_finished()), (1, false));
     drop(page);
     assert_eq!(next_slice.join().unwrap(), Ok(()));
 }
 
+/// Runs a read with a response of this size, unless it would have to wait.
+fn list(scheduler: &Scheduler, client: &Client, bytes: usize) -> Result<Unsent, Interrupted> {
+    let (mut read, _caller) = outgrow(scheduler, client.clone());
+    read.proceed()?;
+    read.count(0, bytes - limits::SMALL_READ_WORK, true);
+    read.proceed()?;
+    Ok(read.finish(bytes))
+}
+
+const PAGE_BYTES: usize = limits::LARGE_READ_WORK;
+const LIST_BYTES: usize = 2 * limits::RESPONSES_BYTES;
+
 #[tokio::test]
-async fn unsent_response_delays_only_the_large_reads_of_its_client() {
+async fn slow_connection_holds_up_only_its_own_reads_of_that_size() {
     let scheduler = scheduler(2);
-    assert!(outgrow(&scheduler, "heavy", true).0.finish(100).is_none());
-    let response = outgrow(&scheduler, "heavy", true).0.finish(limits::RESPONSES_BYTES);
-    assert!(at_once(&scheduler, "heavy", Work::RangeRead).is_some());
-    assert!(at_once(&scheduler, "light", Work::LargeRead).is_some());
-    let mut next = pin!(scheduler.admit(user("heavy"), Work::LargeRead));
+    let [slow, other] = [(); 2].map(|()| user("same").on(Some(Arc::default())));
+    let fill = |bytes| Vec::from_iter(std::iter::from_fn(|| list(&scheduler, &slow, bytes).ok()));
+    let lists = fill(LIST_BYTES);
+    assert_eq!(lists.len(), limits::CONNECTION_HUGE_READS);
+    let pages = fill(PAGE_BYTES);
+    assert_eq!(pages.len(), limits::CONNECTION_LARGE_READS);
+    assert!(outgrow(&scheduler, slow.clone()).0.finish(100).is_small());
+    assert!(list(&scheduler, &other, PAGE_BYTES).is_ok());
+    assert!(list(&scheduler, &other, LIST_BYTES).is_ok());
+    let mut next = pin!(scheduler.resume(slow.clone(), Work::HugeRead));
     assert!(next.as_mut().now_or_never().is_none());
-    drop(response);
+    drop(lists);
     assert!(next.await.is_ok());
+}
+
+#[tokio::test]
+async fn many_unsent_lists_delay_only_the_huge_reads_of_their_client() {
+    let scheduler = scheduler(2);
+    let connect = |name| user(name).on(Some(Arc::default()));
+    let unsent = std::iter::from_fn(|| list(&scheduler, &connect("heavy"), LIST_BYTES).ok());
+    let unsent: Vec<_> = unsent.collect();
+    assert_eq!(unsent.len(), 8);
+    assert!(list(&scheduler, &connect("heavy"), PAGE_BYTES).is_ok());
+    assert!(list(&scheduler, &connect("light"), LIST_BYTES).is_ok());
+    let mut next = pin!(scheduler.resume(connect("heavy"), Work::HugeRead));
+    assert!(next.as_mut().now_or_never().is_none());
+    drop(unsent);
+    assert!(next.await.is_ok());
+}
+
+/// The figures of the manual.
+#[tokio::test]
+async fn small_writes_have_six_mebibytes_in_flight_and_two_more_unscheduled() {
+    let scheduler = scheduler(2);
+    let slots = ["a", "b", "c"].map(|name| take_all(&scheduler, name, Work::Write { bytes: 0 }));
+    let in_flight = slots.each_ref().map(|slots| slots.len() * limits::WRITE_OVERHEAD_BYTES);
+    assert_eq!(in_flight, [(2 + 4) << 20, 2 << 20, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_wait_while_applying_lags_unless_the_member_is_out_of_service() {
+    let scheduler = scheduler(1);
+    let status = &scheduler.status;
+    status.indices.set_committed(limits::APPLY_LAG_ENTRIES);
+    assert!(at_once(&scheduler, "light", SMALL_PUT).is_some());
+    status.indices.set_committed(limits::APPLY_LAG_ENTRIES + 1);
+    assert!(at_once(&scheduler, "light", Work::RangeRead).is_some());
+    assert_eq!(scheduler.admit(user("light"), SMALL_PUT).await.err(), Some(Refused::TimedOut));
+    let mut put = pin!(scheduler.admit(user("light"), SMALL_PUT));
+    assert!(put.as_mut().now_or_never().is_none());
+    // What is committed later does not delay it further.
+    status.indices.set_committed(3 * limits::APPLY_LAG_ENTRIES);
+    status.set_applied(1, None);
+    assert!(put.now_or_never().is_some_and(|slot| slot.is_ok()));
+    status.set_corrupt(true);
+    assert!(at_once(&scheduler, "light", SMALL_PUT).is_some());
+}
+
+/// Writes at once, next to small requests, through a cluster with this round trip and throughput.
+/// Returns how many timed out, and the longest time that one spent in the cluster.
+async fn burst(writes: usize, bytes: usize, round_trip_ms: u64, rate: f64) -> (usize, Duration) {
+    let scheduler = scheduler(2);
+    let busy_until = std::cell::Cell::new(Instant::now());
+    let write = async |_| {
+        drop(at_once(&scheduler, "other", Work::PointRead));
+        let slot = scheduler.admit(user("writer"), Work::Write { bytes }).await.ok()?;
+        let began = Instant::now();
+        busy_until.set(busy_until.get().max(began) + Duration::from_secs_f64(bytes as f64 / rate));
+        tokio::time::sleep_until(busy_until.get() + Duration::from_millis(round_trip_ms)).await;
+        drop(at_once(&scheduler, "other", Work::PointRead));
+        slot.applied(0);
+        Some(began.elapsed())
+    };
+    let latencies = join_all((0..writes).map(write)).await;
+    let timed_out = latencies.iter().filter(|it| it.is_none()).count();
+    (timed_out, latencies.into_iter().flatten().max().unwrap_or_default())
+}
+
+#[tokio::test(start_paused = true)]
+async fn more_writes_are_in_flight_only_while_the_cluster_is_idle() {
+    for (writes, bytes) in [(1_000, 250_000), (200, 1_400_000), (8_000, 30_000)] {
+        assert_eq!(burst(writes, bytes, 600, 1e9).await.0, 0, "{writes} of {bytes} bytes");
+    }
+    // 2 MiB take 0.1 s here, and a small write waits behind what is in flight.
+    let (timed_out, longest) = burst(500, 250_000, 1, 20e6).await;
+    assert!(timed_out == 0 && longest < Duration::from_millis(400), "{timed_out}, {longest:?}");
 }

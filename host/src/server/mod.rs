@@ -146,7 +146,7 @@ fn serve(
         node: raft.node().clone(),
         archive: archiver.as_ref().map(|archiver| archiver.progress()),
         views,
-        scheduler: Scheduler::new(thread::cores(), request_timeout, &config.client_limits),
+        scheduler: new_scheduler(config, raft.node(), request_timeout),
         machines: machines.clone(),
         files: data.files().to_owned(),
         snapshot_directory: data.snapshots(),
@@ -310,4 +310,8 @@ fn start_shutdown_watchdog() -> std::io::Result<Arc<()>> {
         assert!(watched.upgrade().is_none(), "shutdown timed out: a thread did not stop");
     })?;
     Ok(guard)
+}
+
+fn new_scheduler(config: &Config, node: &Node, request_timeout: Duration) -> Arc<Scheduler> {
+    Scheduler::new(thread::cores(), request_timeout, &config.client_limits, node.status.clone())
 }

@@ -40,6 +40,7 @@ mod membership;
 mod membership_differential;
 mod metrics;
 mod migration;
+mod mixed_loads;
 mod module_calls;
 mod module_faults;
 mod module_settings;
@@ -125,6 +126,8 @@ const CASES: &[Case] = &tests::cases![
     overload::burst_of_small_reads_is_served,
     overload::light_requests_overtake_queued_lists,
     overload::unread_lists_delay_only_their_clients_lists,
+    overload::slow_connection_holds_up_only_itself,
+    mixed_loads::whatever_succeeds_on_etcd_succeeds: alone slow,
     overload::large_reads_return_what_small_ones_do,
     overload::rate_limit_delays_only_its_users,
     overload::concurrent_backups_wait_for_their_turn,
@@ -277,6 +280,7 @@ const CASES: &[Case] = &tests::cases![
     bad_clients::oversized_requests_are_rejected,
     bad_clients::oversized_response_is_not_retried,
     bad_clients::idle_connections_use_little_memory,
+    overload::leaked_connections_leave_descriptors_for_peers,
     bad_clients::unread_responses_use_bounded_memory,
     watch::random_streams_match_etcd,
     watch::backlogs_arrive_on_an_idle_store,

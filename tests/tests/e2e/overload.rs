@@ -181,6 +181,53 @@ pub async fn unread_lists_delay_only_their_clients_lists(ctx: TestContext) -> Re
     Ok(Verdict::Passed)
 }
 
+/// All connections have one address, and so are one client.
+pub async fn slow_connection_holds_up_only_itself(ctx: TestContext) -> Result<Verdict> {
+    const HUGE: &str = "/huge/";
+    const MEGABYTES: usize = 70;
+    let cluster = spec(&ctx).start().await?;
+    let (client, address) = (cluster.client(0), &cluster.members[0].address);
+    let megabyte = "v".repeat(1_000_000);
+    for number in 0..MEGABYTES {
+        client.put(&format!("{HUGE}{number}"), &megabyte).await?;
+    }
+    fill(&client, LARGE, 1_000, 1_000).await?;
+    let unread = send_ranges(address, None, HUGE, 4).await?;
+    let are_held = async || Ok(metric(address, RESPONSE_BYTES).await? >= 2e6 * MEGABYTES as f64);
+    wait::until("two lists are held", are_held).await?;
+
+    ensure!(client.range(prefix(LARGE)).await?.kvs.len() == 1_000);
+    let read = pb::request_op::Request::RequestRange(prefix(LARGE));
+    client.txn_of(vec![pb::RequestOp { request: Some(read) }, put_op("seen", "")]).await?;
+    ensure!(client.range(prefix(HUGE)).await?.kvs.len() == MEGABYTES);
+    // Had those requests waited, the server would have reset the lists after a minute.
+    ensure!(try_join_all(unread.into_iter().map(keys_in)).await? == [MEGABYTES; 4]);
+    Ok(Verdict::Passed)
+}
+
+pub async fn leaked_connections_leave_descriptors_for_peers(ctx: TestContext) -> Result<Verdict> {
+    const OPEN_FILES: usize = 400;
+    let mut cluster = spec(&ctx).prepare()?;
+    let member = &mut cluster.members[0];
+    let script = format!(r#"ulimit -n {OPEN_FILES} && exec "$0" "$@""#);
+    let server = std::mem::replace(&mut member.binary, "/bin/sh".into());
+    member.flags.splice(..0, ["-c".to_owned(), script, server.display().to_string()]);
+    member.start().await?;
+    let client = member.client();
+    client.put("key", "before").await?;
+    let mut leaked = Vec::new();
+    for _ in 0..OPEN_FILES {
+        leaked.push(tokio::net::TcpStream::connect(&member.address).await?);
+    }
+    member.wait_logged("rejected a client: too many connections").await?;
+
+    let peer_address = member.peer_url().replace("http://", "");
+    ensure!(raw::http(&peer_address, "GET", "/version").await?.status.contains("200"));
+    client.maintenance.clone().defragment(pb::DefragmentRequest {}).await?;
+    ensure!(!member.log().contains("oo many open files"), "it ran out of descriptors");
+    Ok(Verdict::Passed)
+}
+
 /// Large reads are interrupted, repeated and run in slices. Small pages are none of that.
 pub async fn large_reads_return_what_small_ones_do(ctx: TestContext) -> Result<Verdict> {
     const KEYS: usize = 4_000;

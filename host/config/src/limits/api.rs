@@ -4,6 +4,12 @@ use std::time::Duration;
 
 /// Concurrent client connections. Further ones are closed on accept.
 pub const CLIENT_CONNECTIONS: usize = 50_000;
+/// The file descriptors that client connections leave to the member's own files and its peers: an
+/// eighth of the limit on open files, within these bounds. The lower one is etcd's.
+pub const RESERVED_DESCRIPTORS: (usize, usize) = (150, 1_024);
+/// Connections that `--listen-metrics-urls` accepts beyond the limit on client connections, so that
+/// health probes still succeed.
+pub const METRICS_CONNECTIONS: usize = 16;
 /// Accepted connections that wait for a worker thread. At the limit, accepting pauses.
 pub const ACCEPTED_CONNECTIONS: usize = 1_024;
 /// The kernel's queue of connections that are not yet accepted. The kernel lowers it to
@@ -84,20 +90,14 @@ pub const SEND_STALL: Duration = Duration::from_secs(60);
 pub const SEND_BUFFER_BYTES: usize = 64 << 10;
 /// Messages up to this size are queued without waiting for the client's window.
 pub const SMALL_MESSAGE_BYTES: usize = 4 << 10;
-/// Unread responses on one connection, counted separately for large reads, other range reads and
-/// other calls. Above this size no new call of that kind starts.
+/// Unread responses on one connection, other than those of range reads and backups. Above this size
+/// no new call starts.
 pub const UNREAD_RESPONSES_BYTES: usize = 4 << 20;
 /// Unread messages on one stream. Above this size nothing more is queued; a single message may be
 /// larger.
 pub const STREAM_QUEUE_BYTES: usize = 64 << 10;
 /// Event bytes that a stream sends directly before it checks the client's window again.
 pub const DIRECT_SEND_BYTES: usize = 8 << 10;
-/// Range reads of one connection that are queued, running or being sent, unless they are known to
-/// be large. Further ones wait. It exceeds `LARGE_READS_SHARE`, because a read that turns out to be
-/// large counts here until it has run.
-pub const CONNECTION_RANGE_READS: usize = 32;
-/// The same for large reads and module queries.
-pub const CONNECTION_LARGE_READS: usize = 16;
 /// Tokens whose last use a member tracks, at about 100 bytes each. Above this, some tokens expire
 /// relative to when they were issued.
 pub const TOKENS_IN_USE: usize = 100_000;

@@ -63,9 +63,6 @@ pub const BACKGROUND_STEPS: usize = 32;
 pub const APPLY_BATCH_ENTRIES: usize = 1_024;
 /// Raft does not wait for the apply thread to finish a batch with at most this many commands.
 pub const APPLY_UNAWAITED_ENTRIES: usize = 2;
-/// Committed but unapplied entries above which requests are rejected: etcd's
-/// `maxGapBetweenApplyAndCommitIndex`.
-pub const APPLY_LAG_ENTRIES: u64 = 5_000;
 /// The number of commands at which a batch is proposed regardless of the batches in flight.
 pub const PROPOSAL_BATCH_COMMANDS: usize = 2_048;
 /// How long commands wait to be batched while few are in flight. Also the maximum batching delay of
@@ -85,7 +82,7 @@ pub const PROPOSALS_PER_WORKER_BYTES: usize = 256 << 20;
 pub const PROPOSAL_BATCHES: usize = 1_024;
 /// The size of the commands that wait for a leader or a quorum. Further ones are rejected.
 pub const RETRY_QUEUE_BYTES: usize = 256 << 20;
-/// Proposal batches in flight from a follower to the leader. Further ones wait at the follower.
+/// Messages with proposals in flight from a follower to the leader. Further ones wait at the follower.
 pub const FORWARDED_BATCHES: usize = 64;
 /// Read batches that wait for a read index: one per worker thread.
 pub const READ_INDEX_BATCHES: usize = 256;
@@ -144,6 +141,10 @@ pub const SNAPSHOT_NO_SPACE_PAUSE: Duration = Duration::from_secs(30);
 /// How long a transfer of a snapshot or of entries may make no progress. One chunk in this time is
 /// 2 KiB per second.
 pub const TRANSFER_STALL: Duration = Duration::from_secs(30);
+/// How often a member that fetches a snapshot measures its sources, and may try another.
+pub const SNAPSHOT_REVIEW_INTERVAL: Duration = Duration::from_secs(2);
+/// The sources that it tries in addition to one that has not failed. Each reads its whole state.
+pub const SNAPSHOT_TRIALS: usize = 2;
 /// How often the progress of a snapshot transfer is logged.
 pub const SNAPSHOT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How many entries a new member may lag when it is promoted to voter. The leader sends that many
@@ -151,6 +152,10 @@ pub const SNAPSHOT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub const VOTER_LAG_ENTRIES: u64 = 1_024;
 /// Replicas in a cluster. Each has up to five connections to each other member.
 pub const REPLICAS: usize = 32;
+/// How long a replica that diverges again stays out of service after it last replaced its state.
+pub const REPLICA_REINSTALL_PAUSE: Duration = Duration::from_secs(5 * 60);
+/// How long it waits after a failure to replace it.
+pub const REPLICA_REINSTALL_RETRY: Duration = Duration::from_secs(10);
 /// For how many election timeouts a member must be healthy before it gets the leadership for its
 /// priority.
 pub const HANDOVER_STABLE_TIMEOUTS: u32 = 5;

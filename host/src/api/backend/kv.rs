@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::error::RequestError;
 use super::identity::IdentityBackend;
 use crate::runtime::Admission;
-use crate::scheduler::{Memory, Slot};
+use crate::scheduler::{Slot, Unsent, Work};
 
 /// Passes requests, which are `instar.kv.Request` messages, to the state machine.
 pub trait KvBackend: IdentityBackend {
@@ -18,7 +18,7 @@ pub trait KvBackend: IdentityBackend {
     fn propose(
         &self,
         request: Bytes,
-        slot: Option<&Slot>,
+        slot: Option<Slot>,
     ) -> impl Future<Output = Result<WriteResponse, RequestError>> + Send;
 
     /// Serves a read of few rows from this member's state. For a linearizable read, the caller has
@@ -29,13 +29,11 @@ pub trait KvBackend: IdentityBackend {
     ) -> impl Future<Output = Result<ReadResponse, RequestError>> + Send;
 
     /// Like `query`, for a read that may touch many rows. It runs where it blocks no other call.
-    /// One that starts as a small read is deferred if it is large, unless it `may_become_large` and
-    /// the scheduler has room for it.
+    /// It is deferred if it outgrows its slot, and the scheduler has no room for a larger read.
     fn query_range(
         &self,
         request: Bytes,
         slot: Slot,
-        may_become_large: bool,
     ) -> impl Future<Output = Result<RangeOutcome, RequestError>> + Send;
 
     /// Waits until the compaction up to `revision` is physically complete on this member.
@@ -99,10 +97,9 @@ pub struct ReadResponse {
 
 /// How a read of many rows has ended.
 pub enum RangeOutcome {
-    /// With the response's part of the memory budget, if the read was large.
-    Served(ReadResponse, Option<Memory>),
-    /// It is large, and must be repeated with a slot for a large read.
-    Deferred,
+    Served(ReadResponse, Unsent),
+    /// It must be repeated with a slot for this work.
+    Deferred(Work),
 }
 
 /// Serves an `instar.kv.Request` that only reads.

@@ -20,7 +20,7 @@ use instar_config::limits;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-use super::backpressure::{SendBacklog, Traffic};
+use super::backpressure::SendBacklog;
 use super::direct_send::{DirectSender, SharedSendStream};
 use super::status::{Code, Status};
 use super::wire::{FRAME_PREFIX_BYTES, Frame};
@@ -341,11 +341,7 @@ impl<'a> Responder<'a> {
     }
 
     /// Sends one response message, waiting for flow-control capacity.
-    pub(crate) async fn message(
-        &mut self,
-        frame: Frame,
-        traffic: Traffic,
-    ) -> Result<(), Disconnected> {
+    pub(crate) async fn message(&mut self, frame: Frame) -> Result<(), Disconnected> {
         self.count(frame.message_bytes());
         if frame.bytes() <= limits::SMALL_MESSAGE_BYTES {
             let stream = self.stream()?;
@@ -358,7 +354,7 @@ impl<'a> Responder<'a> {
             stream.send_data(rest, false)?;
             return Ok(());
         }
-        let _waiting = self.backlog.add(frame.bytes(), traffic);
+        let _waiting = self.backlog.add(if frame.is_scheduled { 0 } else { frame.bytes() });
         self.is_mid_message = true;
         let stream = self.stream()?;
         for part in [frame.head, frame.body] {

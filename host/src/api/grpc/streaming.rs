@@ -309,12 +309,12 @@ impl<'r, 'c> Responses<'r, 'c> {
             let is_small = frame.body.is_empty() && frame.head.len() < COALESCED_BYTES;
             if !small.is_empty() && (!is_small || small.len() + frame.head.len() > COALESCED_BYTES)
             {
-                joined.push_back(Frame { head: small.split().freeze(), body: Bytes::new() });
+                joined.push_back(Frame::whole(small.split().freeze()));
             }
             if is_small { small.extend_from_slice(&frame.head) } else { joined.push_back(frame) }
         }
         if !small.is_empty() {
-            joined.push_back(Frame { head: small.freeze(), body: Bytes::new() });
+            joined.push_back(Frame::whole(small.freeze()));
         }
         self.queue = joined;
     }

@@ -159,6 +159,8 @@ pub(crate) struct Frame {
     pub(crate) head: Bytes,
     /// Empty if `head` holds the whole message.
     pub(crate) body: Bytes,
+    /// Whether the scheduler limits such responses, so that the connection's backlog does not.
+    pub(crate) is_scheduled: bool,
 }
 
 /// Up to this size, a copy is cheaper than a second frame.
@@ -185,10 +187,20 @@ impl Frame {
         write(&mut head);
         debug_assert_eq!(head.len(), FRAME_PREFIX_BYTES + before_bytes);
         if body.len() > COPY_BYTES {
-            return Frame { head: head.freeze(), body: body.clone() };
+            return Frame { head: head.freeze(), body: body.clone(), is_scheduled: false };
         }
         head.put_slice(body);
-        Frame { head: head.freeze(), body: Bytes::new() }
+        Frame::whole(head.freeze())
+    }
+
+    /// Bytes that are framed already.
+    pub(crate) fn whole(head: Bytes) -> Frame {
+        Frame { head, body: Bytes::new(), is_scheduled: false }
+    }
+
+    /// Marks a response that the scheduler limits.
+    pub(crate) fn scheduled(self) -> Frame {
+        Frame { is_scheduled: true, ..self }
     }
 
     /// Frames an encoded message.

@@ -1,5 +1,6 @@
 //! Listening sockets, and the I/O adapters between a client's socket and HTTP/2.
 
+pub(crate) mod connection_limit;
 pub(crate) mod drain;
 pub(crate) mod listener;
 pub(crate) mod ping_policy;

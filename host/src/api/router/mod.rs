@@ -18,7 +18,7 @@ use instar_config::limits;
 use super::accounting::{self, Ended};
 use super::backend::{Backend, RequestError};
 use super::context::Service;
-use super::grpc::backpressure::{SendBacklog, SendPermit};
+use super::grpc::backpressure::SendBacklog;
 use super::grpc::call::{
     self, Disconnected, Encoding, LargeMessages, Responder, unless_disconnected,
 };
@@ -86,7 +86,7 @@ pub(crate) async fn serve<C: Backend>(
     let account = Account::default();
     let path = head.uri.path();
     let method = Method::find(path);
-    let caller = Caller::of(&head, &address, &account);
+    let caller = Caller::of(&head, &address, &account).on(&backlog);
     let outcome = match method {
         None => Ok(Err(no_such_method(path))),
         Some(method) => {
@@ -184,14 +184,13 @@ async fn run<C: Backend>(
     let backlog = responder.backlog();
     let account = caller.account;
     let receive = async {
-        let permit = account.time(Stage::Queue, pin!(backlog.permit())).await;
+        account.time(Stage::Queue, pin!(backlog.wait_for_room())).await;
         let max_bytes = service.max_message_bytes();
         let large = LargeMessages { budget: &service.large_messages, backlog };
         let message = pin!(call::receive(&mut body, max_bytes, large, encoding));
-        Ok::<_, Status>((permit, account.time(Stage::Receive, message).await?))
+        account.time(Stage::Receive, message).await
     };
-    // The permit is held until the call ends.
-    let (mut permit, message) = match unless_disconnected(responder, pin!(receive)).await? {
+    let message = match unless_disconnected(responder, pin!(receive)).await? {
         Ok(received) => received,
         Err(status) => {
             let is_streamed = matches!(method, Method::RangeStream | Method::Snapshot);
@@ -207,19 +206,19 @@ async fn run<C: Backend>(
     }
     match method {
         Method::RangeStream => {
-            Box::pin(kv::range_stream(service, caller, message, &mut permit, responder)).await
+            Box::pin(kv::range_stream(service, caller, message, responder)).await
         }
         Method::Snapshot => {
             Box::pin(maintenance::snapshot(service, caller, message, responder)).await
         }
         unary => {
             let response = {
-                let response = pin!(dispatch_unary(service, unary, caller, message, &mut permit));
+                let response = pin!(dispatch_unary(service, unary, caller, message));
                 unless_disconnected(responder, response).await?
             };
             match response {
                 Ok(frame) => {
-                    let send = pin!(responder.message(frame, permit.traffic()));
+                    let send = pin!(responder.message(frame));
                     account.time(Stage::Send, send).await.map(Ok)
                 }
                 Err(status) => Ok(Err(status)),
@@ -342,13 +341,12 @@ async fn dispatch_unary<C: Backend>(
     method: Method,
     caller: Caller<'_>,
     message: &Bytes,
-    permit: &mut SendPermit<'_>,
 ) -> Result<Frame, Status> {
     let frame = match method {
         Method::Put | Method::Range | Method::Txn | Method::DeleteRange => {
-            kv::unary(service, method, caller, message, permit).await
+            kv::unary(service, method, caller, message).await
         }
-        rare => Box::pin(dispatch_rare(service, rare, caller, message, permit)).await,
+        rare => Box::pin(dispatch_rare(service, rare, caller, message)).await,
     }?;
     if frame.bytes() > limits::RESPONSE_MESSAGE_BYTES {
         let message = format!(
@@ -367,7 +365,6 @@ async fn dispatch_rare<C: Backend>(
     method: Method,
     caller: Caller<'_>,
     message: &Bytes,
-    permit: &mut SendPermit<'_>,
 ) -> Result<Frame, Status> {
     match method {
         Method::HealthCheck => health::check(service, caller, message),
@@ -380,7 +377,7 @@ async fn dispatch_rare<C: Backend>(
         Method::RoundTrips => cluster_status::round_trips(service, caller, message).await,
         Method::ArchiveBase => cluster_status::archive_base(service, caller, message).await,
         Method::RevisionTimes => cluster_status::revision_times(service, caller, message).await,
-        Method::BrowseLevel => browse::level(service, caller, message, permit).await,
+        Method::BrowseLevel => browse::level(service, caller, message).await,
         Method::LoadTop => load::top(service, caller, message).await,
         Method::LoadHistory => load::history(service, caller, message).await,
         Method::MemberList => cluster::member_list(service, caller, message).await,
@@ -404,7 +401,7 @@ async fn dispatch_rare<C: Backend>(
         | Method::ModuleConfigure
         | Method::ModuleStatistics => module::unary(service, method, caller, message).await,
         Method::ModuleCall => procedure::unary_call(service, caller, message).await,
-        Method::ModuleQuery => procedure::unary_query(service, caller, message, permit).await,
+        Method::ModuleQuery => procedure::unary_query(service, caller, message).await,
         Method::Lock | Method::Unlock => lock::unary(service, method, caller, message).await,
         Method::Campaign | Method::Proclaim | Method::Leader | Method::Resign => {
             election::unary(service, method, caller, message).await
@@ -412,8 +409,8 @@ async fn dispatch_rare<C: Backend>(
         Method::LeaseGrant
         | Method::LeaseRevoke
         | Method::LeaseTimeToLive
-        | Method::LeaseLeases => lease::unary(service, method, caller, message, permit).await,
-        Method::Auth(method) => auth::unary(service, method, caller, message, permit).await,
-        _ => kv::unary_admin(service, method, caller, message, permit).await,
+        | Method::LeaseLeases => lease::unary(service, method, caller, message).await,
+        Method::Auth(method) => auth::unary(service, method, caller, message).await,
+        _ => kv::unary_admin(service, method, caller, message).await,
     }
 }

@@ -12,7 +12,6 @@ use super::kv;
 use crate::api::auth::passwords::Passwords;
 use crate::api::backend::AuthBackend;
 use crate::api::context::Service;
-use crate::api::grpc::backpressure::SendPermit;
 use crate::api::grpc::decode::decode;
 use crate::api::grpc::method::AuthMethod;
 use crate::api::grpc::status::{Code, Status};
@@ -24,7 +23,6 @@ pub(crate) async fn unary<C: AuthBackend>(
     method: AuthMethod,
     caller: Caller<'_>,
     message: &Bytes,
-    permit: &mut SendPermit<'_>,
 ) -> Result<Frame, Status> {
     let (kind, message) = match method {
         AuthMethod::Authenticate => return authenticate(service, caller, message).await,
@@ -66,7 +64,7 @@ pub(crate) async fn unary<C: AuthBackend>(
     };
     let request = wire::etcd_request(kind, &message);
     let admission = service.backend.admit(&request)?;
-    kv::serve(service, caller, kind, request, message.len(), admission, permit).await
+    kv::serve(service, caller, kind, request, message.len(), admission).await
 }
 
 /// Rejects a non-root caller before spending CPU time on a hash. Catches up first, because the

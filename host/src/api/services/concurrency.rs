@@ -22,7 +22,6 @@ use tokio::sync::watch;
 use super::quota;
 use crate::api::backend::{KvBackend, MemberBackend, RequestError, WatchBackend};
 use crate::api::context::Service;
-use crate::api::grpc::backpressure::SendBacklog;
 use crate::api::grpc::method::WATCH;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::{self, EtcdRequest};
@@ -84,18 +83,16 @@ impl<C: KvBackend + WatchBackend> LocalClient<'_, C> {
         }
         let request = wire::etcd_request(kind, &message);
         let admission = backend.admit(&request)?;
+        // The response stays in the server, so it takes no room on the connection.
+        let caller = self.caller.without_connection();
         if admission.route == Route::Write {
-            let proposed = admission::write(self.service, self.caller, request).await?;
+            let proposed = admission::write(self.service, caller, request).await?;
             return Ok((proposed.revision, proposed.body));
         }
         if admission.route == Route::Read {
             backend.read_index().await?;
         }
-        // The response stays in the server, so no connection's backlog applies.
-        let backlog = SendBacklog::default();
-        let permit = &mut backlog.permit().await;
-        let response =
-            admission::read(self.service, self.caller, request, admission.heavy, permit).await?;
+        let response = admission::read(self.service, caller, request, admission.heavy).await?;
         Ok((response.revision, response.body))
     }
 

@@ -13,7 +13,6 @@ use super::{mount, quota};
 use crate::api::admission;
 use crate::api::backend::{KvBackend, ProcedureBackend, ReadResponse, RequestError};
 use crate::api::context::Service;
-use crate::api::grpc::backpressure::SendPermit;
 use crate::api::grpc::call::{Disconnected, Responder, unless_disconnected};
 use crate::api::grpc::decode::{decode, streamed};
 use crate::api::grpc::method::Method;
@@ -31,7 +30,6 @@ pub(crate) async fn unary<C: ProcedureBackend>(
     method: Method,
     caller: Caller<'_>,
     message: &Bytes,
-    permit: &mut SendPermit<'_>,
 ) -> Result<Frame, Status> {
     let kind = match method {
         Method::Put => EtcdRequest::Put,
@@ -63,10 +61,10 @@ pub(crate) async fn unary<C: ProcedureBackend>(
         }
         if let Some(mount) = mount::of_get(service, message) {
             // Boxed, like the call below, to keep the future small for other keys.
-            return Box::pin(mount::get(service, caller, mount, message, permit)).await;
+            return Box::pin(mount::get(service, caller, mount, message)).await;
         }
     }
-    serve(service, caller, kind, request, message.len(), admission, permit).await
+    serve(service, caller, kind, request, message.len(), admission).await
 }
 
 async fn put<C: ProcedureBackend>(
@@ -103,11 +101,10 @@ pub(crate) async fn serve<C: KvBackend>(
     request: Bytes,
     message_bytes: usize,
     admission: Admission,
-    permit: &mut SendPermit<'_>,
 ) -> Result<Frame, Status> {
     match admission.route {
         Route::Write => propose(service, caller, kind, request, message_bytes).await,
-        Route::Read | Route::LocalRead => query(service, caller, request, admission, permit).await,
+        Route::Read | Route::LocalRead => query(service, caller, request, admission).await,
     }
 }
 
@@ -117,13 +114,12 @@ pub(crate) async fn unary_admin<C: ProcedureBackend>(
     method: Method,
     caller: Caller<'_>,
     message: &Bytes,
-    permit: &mut SendPermit<'_>,
 ) -> Result<Frame, Status> {
     match method {
         Method::Compact => compact(service, caller, message).await,
-        Method::Hash => hash(service, caller, InternalRequest::Hash, message, permit).await,
-        Method::HashKv => hash(service, caller, InternalRequest::HashKv, message, permit).await,
-        other => unary(service, other, caller, message, permit).await,
+        Method::Hash => hash(service, caller, InternalRequest::Hash, message).await,
+        Method::HashKv => hash(service, caller, InternalRequest::HashKv, message).await,
+        other => unary(service, other, caller, message).await,
     }
 }
 
@@ -164,12 +160,11 @@ async fn read<C: KvBackend>(
     caller: Caller<'_>,
     request: Bytes,
     admission: Admission,
-    permit: &mut SendPermit<'_>,
 ) -> Result<ReadResponse, Status> {
     if admission.route == Route::Read {
         caller.account.time(Stage::Raft, pin!(service.backend.read_index())).await?;
     }
-    admission::read(service, caller, request, admission.heavy, permit).await
+    admission::read(service, caller, request, admission.heavy).await
 }
 
 pub(crate) async fn query<C: KvBackend>(
@@ -177,10 +172,10 @@ pub(crate) async fn query<C: KvBackend>(
     caller: Caller<'_>,
     request: Bytes,
     admission: Admission,
-    permit: &mut SendPermit<'_>,
 ) -> Result<Frame, Status> {
-    let response = read(service, caller, request, admission, permit).await?;
-    Ok(respond(service, caller, response.revision, response.body))
+    let response = read(service, caller, request, admission).await?;
+    let frame = respond(service, caller, response.revision, response.body);
+    Ok(if admission.heavy { frame.scheduled() } else { frame })
 }
 
 /// Responds when the compaction is applied or, if it is `physical`, when this member has removed
@@ -206,7 +201,6 @@ async fn hash<C: KvBackend>(
     caller: Caller<'_>,
     kind: InternalRequest,
     message: &Bytes,
-    permit: &mut SendPermit<'_>,
 ) -> Result<Frame, Status> {
     let request = wire::internal_request(kind, message);
     let admission = service.backend.admit(&request)?;
@@ -216,7 +210,7 @@ async fn hash<C: KvBackend>(
         _ => &metrics().maintenance.hash_rev_seconds,
     };
     let _timer = seconds.start_timer();
-    query(service, caller, request, admission, permit).await
+    query(service, caller, request, admission).await
 }
 
 /// Serves RangeStream. Each message is one query, which runs while the previous message is sent. A
@@ -225,7 +219,6 @@ pub(crate) async fn range_stream<C: KvBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
-    permit: &mut SendPermit<'_>,
     responder: &mut Responder<'_>,
 ) -> Result<Result<(), Status>, Disconnected> {
     let target_bytes = u64::from(service.settings.max_request_bytes);
@@ -236,7 +229,7 @@ pub(crate) async fn range_stream<C: KvBackend>(
         Ok(admission) => admission,
         Err(status) => return Ok(Err(streamed(status))),
     };
-    let first = read(service, caller, request, admission, permit);
+    let first = read(service, caller, request, admission);
     let mut result = unless_disconnected(responder, pin!(first)).await?;
     // Later queries read at the same revision, which this member already has.
     let admission = Admission { route: Route::LocalRead, ..admission };
@@ -248,21 +241,16 @@ pub(crate) async fn range_stream<C: KvBackend>(
         let header = response.next.is_none().then(|| service.header(response.revision));
         let frame = Frame::range_stream(header.as_ref(), response.body);
         caller.account.notes().revision = response.revision;
-        let traffic = permit.traffic();
-        let memory = permit.take_memory();
         let mut next = pin!(maybe_done(async {
-            let result = read(service, caller, response.next?, admission, permit).await;
-            permit.wake_next();
-            Some(result)
+            Some(read(service, caller, response.next?, admission).await)
         }));
         {
-            let mut send = pin!(responder.message(frame, traffic));
+            let mut send = pin!(responder.message(frame.scheduled()));
             match select(send.as_mut(), next.as_mut()).await {
                 Either::Left((sent, _)) => sent?,
                 Either::Right(_) => caller.account.time(Stage::Send, send).await?,
             }
         }
-        drop(memory);
         unless_disconnected(responder, next.as_mut()).await?;
         match next.take_output().flatten() {
             Some(next) => result = next,

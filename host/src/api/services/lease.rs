@@ -19,7 +19,6 @@ use crate::api::accounting::{self, Ended};
 use crate::api::admission;
 use crate::api::backend::LeaseBackend;
 use crate::api::context::Service;
-use crate::api::grpc::backpressure::SendPermit;
 use crate::api::grpc::call::Disconnected;
 use crate::api::grpc::decode::{decode, decode_streamed};
 use crate::api::grpc::method::{KEEP_ALIVE, Method};
@@ -37,7 +36,6 @@ pub(crate) async fn unary<C: LeaseBackend>(
     method: Method,
     caller: Caller<'_>,
     message: &Bytes,
-    permit: &mut SendPermit<'_>,
 ) -> Result<Frame, Status> {
     match method {
         Method::LeaseGrant => grant(service, caller, message).await,
@@ -48,12 +46,12 @@ pub(crate) async fn unary<C: LeaseBackend>(
             service.backend.admit(&request)?;
             kv::propose(service, caller, EtcdRequest::LeaseRevoke, request, message.len()).await
         }
-        Method::LeaseTimeToLive => time_to_live(service, caller, message, permit).await,
+        Method::LeaseTimeToLive => time_to_live(service, caller, message).await,
         _ => {
             let request = wire::internal_request(InternalRequest::LeaseLeases, message);
             let admission = service.backend.admit(&request)?;
             check_metadata(service, caller, false)?;
-            kv::query(service, caller, request, admission, permit).await
+            kv::query(service, caller, request, admission).await
         }
     }
 }
@@ -88,7 +86,6 @@ async fn time_to_live<C: LeaseBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
-    permit: &mut SendPermit<'_>,
 ) -> Result<Frame, Status> {
     let request = decode::<pb::LeaseTimeToLiveRequest>(message)?;
     check_metadata(service, caller, false)?;
@@ -96,9 +93,7 @@ async fn time_to_live<C: LeaseBackend>(
     identity::require_authenticated(service, caller).await?;
     let remaining = service.backend.lease_remaining(request.id).await?;
     let known = match remaining {
-        Some(seconds) => {
-            known(service, caller, message, permit).await?.map(|known| (seconds, known))
-        }
+        Some(seconds) => known(service, caller, message).await?.map(|known| (seconds, known)),
         None => None,
     };
     let (revision, response) = match known {
@@ -122,11 +117,10 @@ async fn known<C: LeaseBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
-    permit: &mut SendPermit<'_>,
 ) -> Result<Option<(u64, pb::LeaseTimeToLiveResponse)>, Status> {
     let request = wire::internal_request(InternalRequest::LeaseTimeToLive, message);
     let admission = service.backend.admit(&request)?;
-    match admission::read(service, caller, request, admission.heavy, permit).await {
+    match admission::read(service, caller, request, admission.heavy).await {
         Ok(response) => Ok(Some((response.revision, decode(&response.body)?))),
         Err(status) if status.code == Code::NotFound as u32 => Ok(None),
         Err(status) => Err(status),

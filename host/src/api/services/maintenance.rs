@@ -16,7 +16,6 @@ use super::quota::quota_bytes;
 use crate::api::admission;
 use crate::api::backend::{MaintenanceBackend, SnapshotFile, StatusBackend};
 use crate::api::context::Service;
-use crate::api::grpc::backpressure::Traffic;
 use crate::api::grpc::call::{Disconnected, Responder, unless_disconnected};
 use crate::api::grpc::decode::{decode, decode_streamed};
 use crate::api::grpc::status::{Code, Status};
@@ -131,7 +130,7 @@ pub(crate) async fn snapshot<C: MaintenanceBackend>(
         };
         if chunk.is_empty() {
             let sum = Bytes::copy_from_slice(reader.sum.finish().as_ref());
-            responder.message(snapshot_response(0, sum), Traffic::Large).await?;
+            responder.message(snapshot_response(0, sum)).await?;
             tracing::info!(
                 "total-bytes" = size_bytes,
                 took = ?started.elapsed(),
@@ -144,7 +143,7 @@ pub(crate) async fn snapshot<C: MaintenanceBackend>(
         for blob in chunk.chunks(limits::CLIENT_SNAPSHOT_CHUNK_BYTES) {
             remaining_bytes -= blob.len() as u64;
             let response = snapshot_response(remaining_bytes, chunk.slice_ref(blob));
-            responder.message(response, Traffic::Large).await?;
+            responder.message(response).await?;
         }
     }
 }
@@ -173,7 +172,7 @@ impl HashingReader {
 fn snapshot_response(remaining_bytes: u64, blob: Bytes) -> Frame {
     let version = ETCD_CLUSTER_VERSION.to_owned();
     let response = pb::SnapshotResponse { header: None, remaining_bytes, blob, version };
-    Frame::message(&response)
+    Frame::message(&response).scheduled()
 }
 
 /// Maintenance.Downgrade. There is no earlier version to downgrade to, so every target is invalid

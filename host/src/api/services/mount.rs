@@ -19,9 +19,9 @@ use proto::instar::v1::{CallModuleRequest, QueryModuleRequest};
 
 use super::waiting::{Call, Ended, Needs};
 use super::{procedure, quota};
+use crate::api::admission;
 use crate::api::backend::{ProcedureBackend, RequestError};
 use crate::api::context::Service;
-use crate::api::grpc::backpressure::{SendPermit, Traffic};
 use crate::api::grpc::decode::decode;
 use crate::api::grpc::status::{Code, Status};
 use crate::api::grpc::wire::Frame;
@@ -67,7 +67,7 @@ pub(super) async fn put<C: ProcedureBackend, F: Future<Output = Result<Frame, St
     let put: pb::PutRequest = decode(message)?;
     let name = path(&put.key, &mount)?;
     Target::parse(name).map_err(RequestError::Rejected)?;
-    quota::check_procedure(service, &put.value).await;
+    quota::check_procedure(service, &put.value).await?;
     let procedure = String::from_utf8_lossy(name).into_owned();
     let request = CallModuleRequest { name: mount.module.clone(), procedure, argument: put.value };
     // Without its mount, a call that has waited would be stored as a key.
@@ -97,14 +97,13 @@ pub(super) async fn get<C: ProcedureBackend>(
     caller: Caller<'_>,
     mount: Mount,
     message: &Bytes,
-    permit: &mut SendPermit<'_>,
 ) -> Result<Frame, Status> {
     let range: pb::RangeRequest = decode(message)?;
     let query = parse_query(path(&range.key, &mount)?)?;
     let named = range.key.slice(..mount.prefix.len() + query.procedure.len());
     let right = Right::Read(KeyRange { key: named.clone(), range_end: Bytes::new() });
     identity::require(service, caller, right).await?;
-    permit.wait_for_room(Traffic::Large).await;
+    let room = admission::reserve_room(caller).await;
     let argument = query.argument.clone();
     let name = mount.module;
     let revision = range.revision.max(0);
@@ -121,7 +120,7 @@ pub(super) async fn get<C: ProcedureBackend>(
     let body = pb::RangeResponse { header: None, kvs, more, count: 1 }.encode_to_vec().into();
     // A client may watch from the header's revision on, so that must not be newer than the result.
     let latest = if revision > 0 { service.backend.revision() } else { page.revision as u64 };
-    Ok(Frame::response(&service.header(latest), &body))
+    Ok(room.fill(Frame::response(&service.header(latest), &body)))
 }
 
 /// Splits at the first `separator`. The second part is empty if there is none.

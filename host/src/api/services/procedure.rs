@@ -12,7 +12,6 @@ use super::waiting::{Call, Ended, Needs};
 use crate::api::admission;
 use crate::api::backend::{ProcedureBackend, RequestError};
 use crate::api::context::Service;
-use crate::api::grpc::backpressure::{SendPermit, Traffic};
 use crate::api::grpc::decode::decode;
 use crate::api::grpc::status::Status;
 use crate::api::grpc::wire::Frame;
@@ -34,13 +33,12 @@ pub(crate) async fn unary_query<C: ProcedureBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
-    permit: &mut SendPermit<'_>,
 ) -> Result<Frame, Status> {
     let request: pb::QueryModuleRequest = decode(message)?;
     // Like a range, a serializable query is served by a learner too.
     check_metadata(service, caller, request.serializable)?;
-    permit.wait_for_room(Traffic::Large).await;
-    Ok(Frame::message(&query(service, caller, request, Via::Service).await?))
+    let room = admission::reserve_room(caller).await;
+    Ok(room.fill(Frame::message(&query(service, caller, request, Via::Service).await?)))
 }
 
 /// Calls a procedure, and waits if it says so.
@@ -66,11 +64,12 @@ async fn propose<C: ProcedureBackend>(
 ) -> Result<pb::CallModuleResponse, Status> {
     let principal = identity::of_module_caller(service, caller).await?;
     check_name(&request.procedure)?;
-    quota::check_procedure(service, &request.argument).await;
+    quota::check_procedure(service, &request.argument).await?;
     let work = Work::Write { bytes: request.argument.len() };
-    let (principal, _slot) = admit(service, caller, principal, work).await?;
+    let (principal, slot) = admit(service, caller, principal, work).await?;
     let call = pin!(service.backend.call_module(request, principal.identity()));
     let response = caller.account.time(Stage::Raft, call).await?;
+    slot.applied(response.result.len());
     caller.account.notes().revision = response.revision.cast_unsigned();
     Ok(response)
 }

@@ -2,6 +2,9 @@
 //! raises the NOSPACE alarm. Until the alarm is disarmed, every member rejects requests that grow
 //! the database.
 //!
+//! A replica only rejects the request. Its quota may be smaller than that of the voters, and it must
+//! not stop them.
+//!
 //! etcd compares the quota with its file's size. Instar compares it with the keys and values of the
 //! rows, which etcd's file holds too, so whatever fits in etcd fits here.
 //!
@@ -43,16 +46,31 @@ pub(crate) async fn check<C: KvBackend>(
     {
         return Ok(());
     }
-    raise_alarm(service).await;
-    Err(Status::new(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"))
+    if !service.backend.raft_status().is_replica {
+        raise_alarm(service).await;
+    }
+    Err(no_space())
+}
+
+fn no_space() -> Status {
+    Status::new(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded")
 }
 
 /// Call this before a module's procedure. Its writes are unknown in advance and it may free space,
-/// so it always runs. Under the alarm its puts are rejected, both of keys and of its own rows.
-pub(crate) async fn check_procedure<C: KvBackend>(service: &Service<C>, argument: &Bytes) {
-    if !has_room(service, KV_OVERHEAD_BYTES + argument.len() as u64) {
-        raise_alarm(service).await;
+/// so it still runs: under the alarm its puts are rejected, both of keys and of its own rows. Only a
+/// replica rejects the call, because it raises no alarm.
+pub(crate) async fn check_procedure<C: KvBackend>(
+    service: &Service<C>,
+    argument: &Bytes,
+) -> Result<(), Status> {
+    if has_room(service, KV_OVERHEAD_BYTES + argument.len() as u64) {
+        return Ok(());
     }
+    if service.backend.raft_status().is_replica {
+        return Err(no_space());
+    }
+    raise_alarm(service).await;
+    Ok(())
 }
 
 /// Rejects a component that would exceed the quota. Raises no alarm, because other writes may still

@@ -75,7 +75,8 @@ pub(super) struct FakeScheduler(Arc<Scheduler>);
 
 impl Default for FakeScheduler {
     fn default() -> FakeScheduler {
-        FakeScheduler(Scheduler::new(2, std::time::Duration::from_secs(60), &[]))
+        let status = Arc::new(crate::raft::MemberStatus::new(0));
+        FakeScheduler(Scheduler::new(2, std::time::Duration::from_secs(60), &[], status))
     }
 }
 
@@ -300,7 +301,7 @@ impl KvBackend for Fake {
     async fn propose(
         &self,
         request: Bytes,
-        _: Option<&Slot>,
+        _: Option<Slot>,
     ) -> Result<WriteResponse, RequestError> {
         if self.benchmark_response.is_some() {
             tokio::task::yield_now().await;
@@ -322,16 +323,11 @@ impl KvBackend for Fake {
         Ok(WriteResponse { revision, body: Bytes::new() })
     }
 
-    async fn query_range(
-        &self,
-        request: Bytes,
-        slot: Slot,
-        _: bool,
-    ) -> Result<RangeOutcome, RequestError> {
-        let (read, _waiting) = self.scheduler.0.read(slot, false);
+    async fn query_range(&self, request: Bytes, slot: Slot) -> Result<RangeOutcome, RequestError> {
+        let (read, _waiting) = self.scheduler.0.read(slot);
         let response = self.query(request).await?;
-        let memory = read.finish(response.body.len());
-        Ok(RangeOutcome::Served(response, memory))
+        let unsent = read.finish(response.body.len());
+        Ok(RangeOutcome::Served(response, unsent))
     }
 
     async fn query(&self, request: Bytes) -> Result<ReadResponse, RequestError> {

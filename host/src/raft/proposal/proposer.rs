@@ -155,20 +155,28 @@ impl<R: Send + 'static> Proposer<R> {
         if leader_id == self.peers.own_id() {
             return batch;
         }
-        let Ok(permit) = forwards.clone().try_acquire_owned() else { return batch };
-        let peers = self.peers.clone();
-        let handles = self.handles.clone();
-        let failures = failures.clone();
-        let latest = batch.iter().map(|proposal| proposal.deadline).max();
-        let latest = latest.unwrap_or_else(Instant::now);
-        tokio::spawn(async move {
-            // By then all waiters have timed out. A hung leader must not hold a permit that its
-            // successor needs.
-            let forwarding = forward(&peers, &handles, leader_id, batch, &failures);
-            drop(tokio::time::timeout_at(latest.into(), forwarding).await);
-            drop((permit, in_flight));
-        });
-        Vec::new()
+        let in_flight = Arc::new(in_flight);
+        let mut rest = batch;
+        // The messages travel in parallel, or each would add a round trip.
+        while !rest.is_empty()
+            && let Ok(permit) = forwards.clone().try_acquire_owned()
+        {
+            let chunk: Vec<Proposal> = rest.drain(..chunk_length(&rest)).collect();
+            let peers = self.peers.clone();
+            let handles = self.handles.clone();
+            let failures = failures.clone();
+            let in_flight = in_flight.clone();
+            let latest = chunk.iter().map(|proposal| proposal.deadline).max();
+            let latest = latest.unwrap_or_else(Instant::now);
+            tokio::spawn(async move {
+                // By then all waiters have timed out. A hung leader must not hold a permit that its
+                // successor needs.
+                let forwarding = forward(&peers, &handles, leader_id, chunk, &failures);
+                drop(tokio::time::timeout_at(latest.into(), forwarding).await);
+                drop((permit, in_flight));
+            });
+        }
+        rest
     }
 
     async fn propose(
@@ -246,32 +254,28 @@ async fn report_failures(
     }
 }
 
-/// Forwards a batch to the leader. Proposals that it certainly did not accept are reported for a
-/// retry.
+/// Forwards one message to the leader. Proposals that it certainly did not accept are reported for
+/// a retry.
 async fn forward<R: Send + 'static>(
     peers: &Peers,
     handles: &RaftHandles<R>,
     leader_id: u64,
-    mut batch: Vec<Proposal>,
+    batch: Vec<Proposal>,
     failures: &mpsc::UnboundedSender<Failure>,
 ) {
-    while !batch.is_empty() {
-        let rest = batch.split_off(chunk_length(&batch));
-        match peers.propose(leader_id, &batch).await {
-            Ok(true) => {}
-            Ok(false) => retry_later(batch, failures),
-            Err(error) if error.was_never_sent() || Bug::UnknownProposalRetried.is_planted() => {
-                retry_later(batch, failures);
-            }
-            Err(error) => {
-                tracing::warn!(error = %error, leader = format!("{leader_id:x}"), "cannot forward proposals");
-                handles.fail(
-                    batch.iter().map(|proposal| proposal.command.origin),
-                    ProposeError::ConnectionLost,
-                );
-            }
+    match peers.propose(leader_id, &batch).await {
+        Ok(true) => {}
+        Ok(false) => retry_later(batch, failures),
+        Err(error) if error.was_never_sent() || Bug::UnknownProposalRetried.is_planted() => {
+            retry_later(batch, failures);
         }
-        batch = rest;
+        Err(error) => {
+            tracing::warn!(error = %error, leader = format!("{leader_id:x}"), "cannot forward proposals");
+            handles.fail(
+                batch.iter().map(|proposal| proposal.command.origin),
+                ProposeError::ConnectionLost,
+            );
+        }
     }
 }
 

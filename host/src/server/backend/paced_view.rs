@@ -8,27 +8,26 @@ use instar_config::limits;
 use instar_storage::{PastCount, StorageError, TableId, TableKind, Tables, View, VisitValue};
 
 use crate::runtime::QueryError;
-use crate::scheduler::{Interrupted, Memory, Read};
+use crate::scheduler::{Interrupted, Read, Unsent};
 
 /// The rows that `get_many` reads first, to learn their size.
 const SAMPLE_ROWS: usize = 4;
 
-/// Runs queries at the pace that `read` sets. For a large read, also returns the part of the memory
-/// budget that the response takes, which is its `size`.
+/// Runs queries at the pace that `read` sets. Also returns what a response of that `size` holds.
 pub(super) fn run<T>(
     view: &Arc<View>,
     mut read: Read,
     size: impl FnOnce(&T) -> usize,
     queries: impl FnOnce(&Arc<PacedView>) -> Result<T, QueryError>,
-) -> Result<(Result<T, QueryError>, Option<Memory>), Interrupted> {
+) -> Result<(Result<T, QueryError>, Unsent), Interrupted> {
     read.begin()?;
     let paced = Arc::new(PacedView { view: view.clone(), read: Mutex::new(Ok(read)) });
     let reply = queries(&paced);
     let mut read = paced.read.lock().unwrap_or_else(PoisonError::into_inner);
     // If the read was interrupted, `reply` is only the error that stopped the state machine.
     let read = std::mem::replace(&mut *read, Err(Interrupted::Abandoned))?;
-    let memory = read.finish(reply.as_ref().map_or(0, size));
-    Ok((reply, memory))
+    let unsent = read.finish(reply.as_ref().map_or(0, size));
+    Ok((reply, unsent))
 }
 
 pub(super) struct PacedView {

@@ -315,6 +315,10 @@ fn low_limits(random: &mut StdRng) -> BTreeMap<&'static str, u64> {
             limits.insert(name, one_of(random, choices));
         }
     }
+    // Derived, so that a seed that once failed still makes the same choices.
+    if let Some(&slice) = limits.get("READ_SLICE_WORK") {
+        limits.insert("LARGE_READ_WORK", 4 * slice);
+    }
     // Only together do these make a small snapshot wait for its receiver.
     if random.random_ratio(1, 3) {
         // HTTP/2's initial window. Before 0.4.21, h2 can stall a stream whose window shrinks.

@@ -33,7 +33,6 @@ use super::checks::check_metadata;
 use crate::api::admission;
 use crate::api::backend::{BrowseBackend, LoadBackend, Priority};
 use crate::api::context::Service;
-use crate::api::grpc::backpressure::{SendPermit, Traffic};
 use crate::api::grpc::call::Disconnected;
 use crate::api::grpc::decode::decode;
 use crate::api::grpc::status::{Code, Status};
@@ -46,21 +45,21 @@ pub(crate) async fn level<C: BrowseBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
-    permit: &mut SendPermit<'_>,
 ) -> Result<Frame, Status> {
     let request = decode::<LevelRequest>(message)?;
     check_metadata(service, caller, request.serializable)?;
-    permit.wait_for_room(Traffic::Large).await;
+    let room = admission::reserve_room(caller).await;
     let read = Read {
         prefix: request.prefix.clone(),
         revision: request.revision,
         serializable: request.serializable,
     };
-    let (target, slot) = target(service, caller, read, Work::LargeRead).await?;
+    let (target, slot) =
+        target(service, caller.without_connection(), read, Work::LargeRead).await?;
     let response = service.backend.query_many(Priority::Normal, slot, move |query| {
         level::list(query, target, &request, Instant::now() + limits::BROWSE_SAMPLE_TIME)
     });
-    Ok(Frame::message(&response.await?))
+    Ok(room.fill(Frame::message(&response.await?)))
 }
 
 pub(crate) async fn search<C: BrowseBackend>(

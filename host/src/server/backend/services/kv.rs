@@ -16,7 +16,7 @@ use crate::apply::{self, MachineDigest, TokenKey};
 use crate::metrics::metrics;
 use crate::node::kv_requests;
 use crate::runtime::{Admission, PinnedView, QueryError, QueryResponse};
-use crate::scheduler::{Client, Memory, Slot, Work};
+use crate::scheduler::{Client, Interrupted, Slot, Work, hold_until_sent};
 use crate::server::backend::node_backend::NodeBackend;
 use crate::server::backend::{admin, paced_view};
 
@@ -29,11 +29,11 @@ impl KvBackend for NodeBackend {
     async fn propose(
         &self,
         request: Bytes,
-        slot: Option<&Slot>,
+        slot: Option<Slot>,
     ) -> Result<WriteResponse, RequestError> {
         self.check_service()?;
         let guard = FailedProposalGuard;
-        let outcome = match slot.and_then(Slot::queue_time) {
+        let outcome = match slot.as_ref().and_then(Slot::queue_time) {
             None => self.handle.propose(request).await?,
             // Boxed, like the reads below, because it is rare and would enlarge every put's future.
             Some(waited) => Box::pin(self.handle.propose_after(request, waited)).await?,
@@ -41,8 +41,14 @@ impl KvBackend for NodeBackend {
         std::mem::forget(guard);
         let revision = outcome.revision;
         let body = outcome.response.map_err(RequestError::Rejected)?;
-        let Some(view) = outcome.view else { return Ok(WriteResponse { revision, body }) };
-        let client = slot.map_or_else(Client::member, |slot| slot.client().clone());
+        let deferred = outcome.view.map(|view| {
+            (view, slot.as_ref().map_or_else(Client::member, |slot| slot.client().clone()))
+        });
+        // Its reads may wait for their connection, and other writes must not wait with them.
+        if let Some(slot) = slot {
+            slot.applied(body.len());
+        }
+        let Some((view, client)) = deferred else { return Ok(WriteResponse { revision, body }) };
         match Box::pin(self.complete_response(body, view, client)).await {
             Ok(body) => Ok(WriteResponse { revision, body }),
             Err(error) => Err(applied_without_response(revision, error)),
@@ -56,16 +62,11 @@ impl KvBackend for NodeBackend {
         self.respond(&view, &request, reply)
     }
 
-    async fn query_range(
-        &self,
-        request: Bytes,
-        slot: Slot,
-        may_become_large: bool,
-    ) -> Result<RangeOutcome, RequestError> {
+    async fn query_range(&self, request: Bytes, slot: Slot) -> Result<RangeOutcome, RequestError> {
         self.check_service()?;
         let view = self.shared.views.latest();
         // The read stops after its current slice if this future is dropped.
-        let (read, _waiting) = self.shared.scheduler.read(slot, may_become_large);
+        let (read, _waiting) = self.shared.scheduler.read(slot);
         let own_view = view.clone();
         let own_request = request.clone();
         let ended = self.query_pool.run(move |reader| {
@@ -74,9 +75,12 @@ impl KvBackend for NodeBackend {
                 reader.query_through(&own_view, paced, &own_request)
             })
         });
-        // Only a read that is too large can be interrupted while this future exists.
-        let Ok((reply, memory)) = ended.await? else { return Ok(RangeOutcome::Deferred) };
-        Ok(RangeOutcome::Served(self.respond(&view, &request, reply)?, memory))
+        match ended.await? {
+            Ok((reply, unsent)) => {
+                Ok(RangeOutcome::Served(self.respond(&view, &request, reply)?, unsent))
+            }
+            Err(interrupted) => Ok(RangeOutcome::Deferred(next_work(interrupted)?)),
+        }
     }
 
     /// Compaction proceeds in steps through the log, so check again after each applied entry.
@@ -159,18 +163,27 @@ impl NodeBackend {
         PinnedView(view): PinnedView,
         client: Client,
     ) -> Result<Bytes, RequestError> {
-        let slot = self.shared.scheduler.resume(client, Work::LargeRead).await?;
-        let (read, _waiting) = self.shared.scheduler.read(slot, true);
-        let ended = self.query_pool.run(move |reader| {
-            paced_view::run(&view, read, Bytes::len, |paced| {
-                let mut run = |query: &[u8]| Ok(reader.query_through(&view, paced, query)?.body);
-                apply::complete_response(&body, &mut run)
-            })
-        });
-        // A large read is interrupted only once this future is dropped.
-        let (body, memory) = ended.await?.map_err(|_| RequestError::Timeout)?;
-        let body = body.map_err(|error| self.shared.query_error(error))?;
-        Ok(Bytes::from_owner(CountedBody { body, _memory: memory }))
+        let mut work = Work::LargeRead;
+        loop {
+            let slot = self.shared.scheduler.resume(client.clone(), work).await?;
+            let (read, _waiting) = self.shared.scheduler.read(slot);
+            let body = body.clone();
+            let view = view.clone();
+            let ended = self.query_pool.run(move |reader| {
+                paced_view::run(&view, read, Bytes::len, |paced| {
+                    let mut run =
+                        |query: &[u8]| Ok(reader.query_through(&view, paced, query)?.body);
+                    apply::complete_response(&body, &mut run)
+                })
+            });
+            match ended.await? {
+                Ok((body, unsent)) => {
+                    let body = body.map_err(|error| self.shared.query_error(error))?;
+                    return Ok(hold_until_sent(body, unsent));
+                }
+                Err(interrupted) => work = next_work(interrupted)?,
+            }
+        }
     }
 
     /// Counts a client's query, and shows it to a shadow run.
@@ -198,15 +211,12 @@ impl NodeBackend {
     }
 }
 
-/// A response that counts against the scheduler's memory budget until it is sent.
-struct CountedBody {
-    body: Bytes,
-    _memory: Option<Memory>,
-}
-
-impl AsRef<[u8]> for CountedBody {
-    fn as_ref(&self) -> &[u8] {
-        &self.body
+/// The work as which an interrupted read is repeated.
+fn next_work(interrupted: Interrupted) -> Result<Work, RequestError> {
+    match interrupted {
+        Interrupted::TooLarge(work) => Ok(work),
+        // Only once its caller has gone, who then does not ask.
+        Interrupted::Abandoned => Err(RequestError::Timeout),
     }
 }
 

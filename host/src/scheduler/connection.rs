@@ -1,0 +1,76 @@
+//! Limits the range reads of one connection, from their admission until their response is sent.
+//!
+//! A connection that reads slowly therefore waits for itself, and takes only a part of its client's
+//! memory. Each size has its own limit, so a page never waits for a huge list.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use instar_config::limits;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::work::Work;
+
+#[derive(Debug)]
+pub struct Connection {
+    small_reads: Arc<Semaphore>,
+    large_reads: Arc<Semaphore>,
+    huge_reads: Arc<Semaphore>,
+}
+
+impl Default for Connection {
+    fn default() -> Connection {
+        Connection {
+            small_reads: Arc::new(Semaphore::new(limits::CONNECTION_RANGE_READS)),
+            large_reads: Arc::new(Semaphore::new(limits::CONNECTION_LARGE_READS)),
+            huge_reads: Arc::new(Semaphore::new(limits::CONNECTION_HUGE_READS)),
+        }
+    }
+}
+
+/// Counts a read against its connection, until it is dropped. The default counts nothing.
+#[derive(Default)]
+#[must_use]
+pub struct Reservation {
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Connection {
+    /// Waits until the connection has room for the response to some work.
+    pub async fn reserve(&self, work: Work) -> Reservation {
+        let Some(reads) = self.reads(work) else { return Reservation::default() };
+        // Fails only if the semaphore is closed, which never happens.
+        Reservation { _permit: reads.clone().acquire_owned().await.ok() }
+    }
+
+    /// `None` if [`Self::reserve`] would wait.
+    pub(super) fn try_reserve(&self, work: Work) -> Option<Reservation> {
+        let Some(reads) = self.reads(work) else { return Some(Reservation::default()) };
+        Some(Reservation { _permit: Some(reads.clone().try_acquire_owned().ok()?) })
+    }
+
+    fn reads(&self, work: Work) -> Option<&Arc<Semaphore>> {
+        match work {
+            Work::RangeRead => Some(&self.small_reads),
+            Work::LargeRead => Some(&self.large_reads),
+            Work::HugeRead => Some(&self.huge_reads),
+            _ => None,
+        }
+    }
+}
+
+/// Keeps `guard` until the last part of `body` has been sent or dropped.
+pub fn hold_until_sent(body: Bytes, guard: impl Send + 'static) -> Bytes {
+    Bytes::from_owner(Guarded { body, _guard: guard })
+}
+
+struct Guarded<G> {
+    body: Bytes,
+    _guard: G,
+}
+
+impl<G> AsRef<[u8]> for Guarded<G> {
+    fn as_ref(&self) -> &[u8] {
+        &self.body
+    }
+}
