@@ -16,7 +16,7 @@ use super::grpc::wire::Frame;
 use super::identity::{self, Caller, Principal};
 use crate::apply::internal_request;
 use crate::load::Stage;
-use crate::scheduler::{Client, Reservation, Slot, Work, hold_until_sent};
+use crate::scheduler::{Reservation, Slot, Work, hold_until_sent};
 
 /// Authenticates a request, and waits until it may run.
 pub(crate) async fn admit<C: IdentityBackend>(
@@ -45,7 +45,7 @@ pub(crate) async fn admit_as<C: IdentityBackend>(
         Some((name, auth_revision)) => {
             scheduler.user(name.clone(), auth_revision, |name| roles(service, name))?
         }
-        None => Client::new(caller.client_id(None)),
+        None => scheduler.unauthenticated(caller.client_id(None)),
     };
     let client = client.on(caller.backlog.map(|backlog| backlog.scheduled.clone()));
     Ok(caller.account.time(Stage::Queue, pin!(scheduler.admit(client, work))).await?)

@@ -67,9 +67,11 @@ impl Client {
     }
 }
 
-/// Applies the limits to users.
+/// Applies the limits to users, and to clients that are not users.
 pub(super) struct Users {
     limits: Vec<ClientLimit>,
+    /// The certificates and addresses that a limit names.
+    others: BTreeMap<ClientId, Client>,
     known: Mutex<Known>,
 }
 
@@ -82,7 +84,31 @@ struct Known {
 
 impl Users {
     pub(super) fn new(limits: &[ClientLimit]) -> Users {
-        Users { limits: limits.to_vec(), known: Mutex::default() }
+        let mut others = BTreeMap::new();
+        for ClientLimit { subject, setting } in limits {
+            let id = match subject {
+                Subject::Certificate(name) => ClientId::Certificate(name.as_str().into()),
+                Subject::Address(address) => ClientId::Address(*address),
+                Subject::User(_) | Subject::Role(_) => continue,
+            };
+            let client = others.entry(id.clone()).or_insert_with(|| Client::new(id));
+            match *setting {
+                ClientSetting::Weight(weight) => client.weight = weight,
+                ClientSetting::Rate(rate) => {
+                    client.rate_limit = Some(Arc::new(RateLimit::new(rate)));
+                }
+            }
+        }
+        Users { limits: limits.to_vec(), others, known: Mutex::default() }
+    }
+
+    pub(super) fn other(&self, id: ClientId) -> Client {
+        // A listener on `[::]` sees IPv4 clients at mapped addresses.
+        let id = match id {
+            ClientId::Address(address) => ClientId::Address(address.map(|it| it.to_canonical())),
+            id => id,
+        };
+        self.others.get(&id).cloned().unwrap_or_else(|| Client::new(id))
     }
 
     pub(super) fn client<E>(
@@ -113,7 +139,7 @@ impl Users {
             let is_own = match subject {
                 Subject::User(user) if **user == *name => true,
                 Subject::Role(role) if roles.contains(role) => false,
-                Subject::User(_) | Subject::Role(_) => continue,
+                _ => continue,
             };
             match *setting {
                 ClientSetting::Weight(value) => weight = weight.max(Some((is_own, value))),

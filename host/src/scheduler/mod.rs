@@ -144,6 +144,11 @@ impl Scheduler {
         self.users.client(name, auth_revision, roles)
     }
 
+    /// A client that is not a user, with its weight and rate limit.
+    pub fn unauthenticated(&self, id: ClientId) -> Client {
+        self.users.other(id)
+    }
+
     /// Waits until a new request may run. It counts towards the client's rate limit.
     ///
     /// # Errors

@@ -221,10 +221,10 @@ pub(super) static FLAGS: &[Flag] = &[
         Member,
         Text,
         "",
-        "Comma-separated weights and rate limits of users and roles, such as \
-         'user:api:weight=400,role:batch:rate=50'. Under overload, clients get shares in \
-         proportion to their weights, by default 100. A rate is in requests per second, for each \
-         user on this member; further requests wait.",
+        "Comma-separated weights and rate limits of users, roles, and clients as `instarctl top` \
+         names them, such as 'user:api:weight=400,role:batch:rate=50,10.0.4.7:rate=5'. Under \
+         overload, clients get shares in proportion to their weights, by default 100. A rate is in \
+         requests per second, for each client on this member; further requests wait.",
     ),
     flag(
         "snapshot-count",
