@@ -32,6 +32,9 @@ pub struct Notes {
     pub request_bytes: usize,
     /// The state machine's response, without its header.
     pub response: Bytes,
+    /// For the request log: the LeaseTimeToLiveResponse, with keys, of the lease that the call
+    /// revokes. Empty if there is no such lease, and `None` if that is not known.
+    pub revoked_lease: Option<Bytes>,
     pub revision: u64,
     /// When the call began its last wait for Raft.
     pub raft_began: Option<Instant>,

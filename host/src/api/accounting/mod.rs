@@ -6,12 +6,14 @@
 
 mod operations;
 mod request_line;
+mod revocation;
 mod slow_line;
 
 use std::time::{Duration, Instant};
 
 use proto::instar::v1::Usage;
 
+pub(crate) use self::revocation::note_revoked_lease;
 pub(crate) use self::slow_line::{report_dropped_lines, warn_if_slow};
 use super::backend::{IdentityBackend, RequestError};
 use super::context::Service;

@@ -45,6 +45,10 @@ impl<'a> Operation<'a> {
                 _ => {}
             }
         }
+        if kind == Kind::Range {
+            operation.key = without_argument(operation.key);
+            operation.range_end = without_argument(operation.range_end);
+        }
         operation
     }
 
@@ -57,6 +61,14 @@ impl<'a> Operation<'a> {
         let ends_later = self.range_end == [0] || self.range_end > prefix;
         self.key.starts_with(prefix) || self.key < prefix && ends_later
     }
+}
+
+/// Cuts a mounted query's argument off its key, because it may quote values. The mounts are not
+/// consulted: a query that fails, or has a mistyped mount, holds the same argument.
+fn without_argument(key: &[u8]) -> &[u8] {
+    let Some(at) = key.iter().position(|byte| *byte == b'?') else { return key };
+    let (name, options) = key.split_at(at);
+    if options.starts_with(b"?arg=") || options.starts_with(b"?page=") { name } else { key }
 }
 
 /// As etcd prints the fields of a request.
@@ -86,9 +98,59 @@ pub(super) fn find<'a>(
         // Its create request starts like a range.
         Method::Watch => (Kind::Range, Fields(message).find(|(field, _)| *field == 1)?.1),
         Method::Lock | Method::Unlock | Method::Campaign | Method::Leader => (Kind::Name, message),
+        // Their leader key starts with the election's name.
+        Method::Proclaim | Method::Resign => {
+            (Kind::Name, Fields(message).find(|(field, _)| *field == 1)?.1)
+        }
         _ => return None,
     };
     Some(Operation::read(kind, message)).filter(wanted)
+}
+
+/// The deletes that revoking a lease makes. `lease` is a LeaseTimeToLiveResponse with its keys.
+pub(super) fn deletes_of_lease(lease: &[u8]) -> impl Iterator<Item = Operation<'_>> {
+    let keys = Fields(lease).filter(|(field, _)| *field == 5);
+    keys.map(|(_, key)| Operation { kind: Kind::Delete, key, range_end: &[], value_bytes: 0 })
+}
+
+/// Whether the comparisons of a TxnResponse held.
+pub(super) fn has_succeeded(response: &[u8]) -> bool {
+    Fields(response).number(2) != 0
+}
+
+/// Whether a DeleteRangeResponse counts any key.
+pub(super) fn has_deleted(response: &[u8]) -> bool {
+    Fields(response).number(2) != 0
+}
+
+/// The first operation of a transaction that has changed a key with this prefix, by its response.
+pub(super) fn change_in_txn<'a>(
+    txn: &'a [u8],
+    response: &[u8],
+    prefix: &[u8],
+) -> Option<Operation<'a>> {
+    change_in_branch(txn, response, prefix, TXN_DEPTH)
+}
+
+fn change_in_branch<'a>(
+    txn: &'a [u8],
+    response: &[u8],
+    prefix: &[u8],
+    depth: u32,
+) -> Option<Operation<'a>> {
+    let branch = if has_succeeded(response) { 2 } else { 3 };
+    let requests = Fields(txn).filter(|(field, _)| *field == branch);
+    let responses = Fields(response).filter(|(field, _)| *field == 3);
+    requests.zip(responses).find_map(|((_, request), (_, response))| {
+        let (_, response) = Fields(response).next()?;
+        let operation = match Fields(request).next()? {
+            (2, put) => Operation::read(Kind::Put, put),
+            (3, delete) if has_deleted(response) => Operation::read(Kind::Delete, delete),
+            (4, txn) => return change_in_branch(txn, response, prefix, depth.checked_sub(1)?),
+            _ => return None,
+        };
+        Some(operation).filter(|operation| operation.touches(prefix))
+    })
 }
 
 fn find_in_txn<'a>(
@@ -146,6 +208,16 @@ mod tests {
         let expected = [r#"Compare key:"a/" range_end:"a0""#, r#"Put key:"\"\x0a" value_size:6"#];
         assert_eq!(all(&encoded), expected);
         (0..encoded.len()).for_each(|end| assert!(all(&encoded[..end]).len() < 2));
+    }
+
+    #[test]
+    fn argument_of_a_query_is_cut_off() {
+        for (key, shown) in
+            [("/m/find?arg=x", "/m/find"), ("/m/find?page=A&arg=x", "/m/find"), ("/a?b", "/a?b")]
+        {
+            let range = pb::RangeRequest { key: key.into(), ..Default::default() }.encode_to_vec();
+            assert_eq!(find(Method::Range, &range, |_| true).expect(key).key, shown.as_bytes());
+        }
     }
 
     #[test]

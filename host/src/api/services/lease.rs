@@ -40,10 +40,11 @@ pub(crate) async fn unary<C: LeaseBackend>(
     match method {
         Method::LeaseGrant => grant(service, caller, message).await,
         Method::LeaseRevoke => {
-            decode::<pb::LeaseRevokeRequest>(message)?;
+            let revoke = decode::<pb::LeaseRevokeRequest>(message)?;
             check_metadata(service, caller, false)?;
             let request = wire::etcd_request(EtcdRequest::LeaseRevoke, message);
             service.backend.admit(&request)?;
+            accounting::note_revoked_lease(service, caller, revoke.id).await?;
             kv::propose(service, caller, EtcdRequest::LeaseRevoke, request, message.len()).await
         }
         Method::LeaseTimeToLive => time_to_live(service, caller, message).await,

@@ -99,6 +99,10 @@ pub(super) async fn get<C: ProcedureBackend>(
     message: &Bytes,
 ) -> Result<Frame, Status> {
     let range: pb::RangeRequest = decode(message)?;
+    // Even a malformed argument stays out of the logs.
+    let key = range.key.slice(..split(&range.key, b'?').0.len());
+    let logged = pb::RangeRequest { key, ..Default::default() };
+    caller.account.notes().request = logged.encode_to_vec().into();
     let query = parse_query(path(&range.key, &mount)?)?;
     let named = range.key.slice(..mount.prefix.len() + query.procedure.len());
     let right = Right::Read(KeyRange { key: named.clone(), range_end: Bytes::new() });

@@ -113,3 +113,69 @@ pub async fn request_log_is_filtered_and_holds_no_secrets(ctx: TestContext) -> R
     ensure!([VALUE, PASSWORD, &token, "\x1b"].iter().all(|secret| !log.contains(secret)), "{log}");
     Ok(Verdict::Passed)
 }
+
+pub async fn request_log_says_who_changed_a_key(ctx: TestContext) -> Result<Verdict> {
+    let file = ctx.directory.join("requests.log");
+    let spec = ClusterSpec::new(Program::Instar, 1, &ctx.directory)
+        .flag("request-log", text(&file))
+        .flag("request-log-writes-only", true)
+        .flag("request-log-prefix", "/svc/");
+    let mut cluster = spec.start().await?;
+    let client = cluster.client(0);
+    for (lease, key) in [(7, "/svc/db"), (8, "/other")] {
+        client.grant(lease, 600).await?;
+        client.put_leased("/a", lease).await?;
+        client.put_leased(key, lease).await?;
+        client.revoke(lease).await?;
+    }
+    ensure!(client.revoke(9).await.is_err());
+    let compare = vec![pb::Compare { key: "/svc/db".into(), ..Default::default() }];
+    let create =
+        pb::TxnRequest { compare, success: vec![put_op("/svc/db", VALUE)], failure: vec![] };
+    client.txn(create.clone()).await?;
+    client.txn(create.clone()).await?;
+    let otherwise = pb::TxnRequest { failure: vec![put_op("/svc/else", VALUE)], ..create };
+    let request = Some(pb::request_op::Request::RequestTxn(otherwise));
+    client.txn_of(vec![pb::RequestOp { request }]).await?;
+    client.delete("/svc/none", "").await?;
+
+    cluster.members[0].terminate().await?;
+    let log = std::fs::read_to_string(&file)?;
+    let fields = ["method", "key", "lease", "succeeded", "changed"];
+    let expected = [
+        json!(["KV/Put", "/svc/db", null, null, null]),
+        json!(["Lease/LeaseRevoke", "/svc/db", "0000000000000007", null, null]),
+        json!(["KV/Txn", "/svc/db", null, true, true]),
+        json!(["KV/Txn", "/svc/db", null, false, false]),
+        json!(["KV/Txn", "/svc/else", null, true, true]),
+        json!(["KV/DeleteRange", "/svc/none", null, null, false]),
+    ];
+    ensure!(lines(&log).map(|line| pick(&line, &fields)).eq(expected), "{log}");
+    Ok(Verdict::Passed)
+}
+
+pub async fn logs_hold_no_argument_of_a_mounted_query(ctx: TestContext) -> Result<Verdict> {
+    let file = ctx.directory.join("requests.log");
+    let spec = ClusterSpec::new(Program::Instar, 1, &ctx.directory)
+        .flag("request-log", text(&file))
+        .flag("warning-unary-request-duration", "1ns");
+    let mut cluster = spec.start().await?;
+    let member = &mut cluster.members[0];
+    let (client, ctl) = (member.client(), Ctl::instarctl()?.of(member));
+    ctl.succeeds("module install counter --grant=/counters/ --mount=/rpc/").await?;
+    eventually("the queries are logged as slow", async || {
+        for key in ["/rpc/get?arg=hush", "/rpc/get?hush", "/mistyped/get?page=A&arg=hush"] {
+            // A query that fails holds the same argument.
+            drop(client.get(key).await);
+        }
+        ensure!(["/rpc/get", "/mistyped/get"].iter().all(|key| member.log().contains(key)));
+        Ok(())
+    })
+    .await?;
+    ensure!(!top(&ctl, "--by=key").await?.to_string().contains("hush"));
+    member.terminate().await?;
+    let log = std::fs::read_to_string(&file)?;
+    ensure!(log.contains(r#""key":"/rpc/get""#) && !log.contains("hush"), "{log}");
+    ensure!(!member.log().contains("hush"), "{}", member.log());
+    Ok(Verdict::Passed)
+}

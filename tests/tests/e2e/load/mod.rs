@@ -13,5 +13,7 @@ pub const CASES: &[Case] = &tests::cases![
     sizes::sizes_are_exact_and_follow_compaction: slow,
     logs::slow_request_line_names_caller_keys_and_stages,
     logs::request_log_is_filtered_and_holds_no_secrets,
+    logs::request_log_says_who_changed_a_key,
+    logs::logs_hold_no_argument_of_a_mounted_query,
     doctor::doctor_names_the_client_and_the_prefix: slow,
 ];
