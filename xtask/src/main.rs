@@ -2,6 +2,7 @@
 //!
 //! They install what they need, so a host needs nothing but Rust.
 
+mod alerts;
 mod cluster;
 mod compat;
 mod console;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use instar_config::{AuthConfig, GrpcConfig, HttpConfig};
 pub use instar_console::File as ConsoleFile;
+use instar_net::tls::CertificateFile;
 
 /// This member's IDs, and the flags that the API needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,6 +24,8 @@ pub struct Settings {
     pub minimum_lease_ttl_s: i64,
     /// Whether clients may replace the state machine.
     pub machine_upgrades: bool,
+    /// The certificates whose expiry is a metric.
+    pub certificate_files: Vec<CertificateFile>,
     pub build: Build,
 }
 

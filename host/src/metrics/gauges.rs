@@ -32,6 +32,10 @@ pub struct Gauges {
     pub quota_bytes: i64,
     /// The other members.
     pub peers: Vec<u64>,
+    /// The kind of each active alarm.
+    pub alarms: Vec<&'static str>,
+    /// Each file of certificates, and when it expires.
+    pub certificate_expiries: Vec<(String, i64)>,
     /// The gauges that the state machine exports.
     pub machine: Vec<MachineGauge>,
 }
@@ -77,6 +81,8 @@ pub(super) struct SampledGauges {
     disk_free: IntGauge,
     quota: IntGauge,
     known_peers: IntGaugeVec,
+    alarms: IntGaugeVec,
+    certificate_expiry: IntGaugeVec,
     apply_lag: IntGauge,
     open_files: IntGauge,
     file_limit: IntGauge,
@@ -105,6 +111,8 @@ impl SampledGauges {
             disk_free: to.gauge("instar_disk_free_bytes", "Free bytes on the disk of the data directory, or on the disk of the log if that has fewer; -1 if unknown."),
             quota: to.gauge("etcd_server_quota_backend_bytes", "Current backend storage quota size in bytes."),
             known_peers: to.gauges("etcd_network_known_peers", "The current number of known peers.", &["Local", "Remote"]),
+            alarms: to.gauges("instar_alarms", "Number of members for which the alarm is active. An alarm that is not active is left out.", &["alarm"]),
+            certificate_expiry: to.gauges("instar_certificate_expiry_timestamp_seconds", "When the file of a TLS flag expires, in seconds since 1970: the first certificate of a chain to do so, or the last of the trusted CAs. 0 if the file is unreadable.", &["file"]),
             apply_lag: to.gauge("instar_apply_queue_entries", "Committed entries waiting to be applied."),
             open_files: to.gauge("os_fd_used", "The number of used file descriptors."),
             file_limit: to.gauge("os_fd_limit", "The file descriptor limit."),
@@ -139,6 +147,13 @@ impl SampledGauges {
         self.known_peers.with_label_values(&[&local, &local]).set(1);
         for peer in &sample.peers {
             self.known_peers.with_label_values(&[&local, &member_label(*peer)]).set(1);
+        }
+        self.alarms.reset();
+        for alarm in &sample.alarms {
+            self.alarms.with_label_values(&[alarm]).inc();
+        }
+        for (file, expiry) in &sample.certificate_expiries {
+            self.certificate_expiry.with_label_values(&[file]).set(*expiry);
         }
         let lag = sample.proposals_committed.saturating_sub(sample.proposals_applied);
         self.apply_lag.set(number(lag));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use instar_config::{ClusterState, Config, Discovery};
+use instar_net::tls::CertificateFile;
 use instar_storage::{DataDir, Identity};
 use proto::instar::v1::Uploads;
 
@@ -20,7 +21,9 @@ pub(super) fn api_settings(
     identity: &Identity,
     build: api::Build,
 ) -> api::Settings {
+    let sides = [&config.security.clients, &config.security.peers];
     api::Settings {
+        certificate_files: sides.into_iter().flat_map(CertificateFile::all_of).collect(),
         cluster_id: identity.cluster_id,
         member_id: identity.member_id,
         max_request_bytes: config.max_request_bytes,

@@ -8,7 +8,8 @@ use std::process::Command;
 use self::Phase::{Background, Compile, Test};
 use self::Tier::{Default, Full};
 use crate::{
-    compat, console, e2e, fuzz, go, kubernetes, library, manifests, python, setup, sim, typescript,
+    alerts, compat, console, e2e, fuzz, go, kubernetes, library, manifests, python, setup, sim,
+    typescript,
 };
 
 pub struct Step {
@@ -54,6 +55,7 @@ pub const STEPS: &[Step] = &[
     step("typescript", (Default, Background), "tsc, ESLint and the SDK's tests", typescript::run),
     step("python", (Default, Background), "ruff and mypy", python::run),
     step("manifests", (Default, Background), "the files in compose/", manifests::run),
+    step("alerts", (Default, Background), "promtool's tests of the alerting rules", alerts::run),
     step("etcd", (Default, Background), "compiles the real etcd, for comparisons", build_etcd),
     step("unit", (Default, Test), "unit tests and examples in doc comments", unit),
     step("library", (Default, Test), "unit tests of the standard modules", library::test),

@@ -9,6 +9,7 @@ mod acceptor;
 mod adapted;
 mod connector;
 mod der;
+mod expiry;
 mod files;
 mod keys;
 mod names;
@@ -30,6 +31,7 @@ use thiserror::Error;
 
 pub use acceptor::Acceptor;
 pub use connector::Connector;
+pub use expiry::CertificateFile;
 pub use keys::PairError;
 pub(crate) use keys::check_pair;
 pub(crate) use protocol::default_provider;

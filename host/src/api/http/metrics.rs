@@ -2,6 +2,7 @@
 
 use http::{HeaderValue, StatusCode};
 use instar_config::{ETCD_CLUSTER_VERSION, ETCD_VERSION, PRODUCT_VERSION};
+use instar_net::tls::CertificateFile;
 use serde_json::json;
 
 use super::response::{HttpResponse, error, reply};
@@ -31,6 +32,9 @@ fn gauges<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> Gauges {
     let status = backend.status();
     let own = service.settings.member_id;
     let members = backend.members().into_iter().map(|member| member.id);
+    let expiry = |file: &CertificateFile| {
+        (file.path().display().to_string(), file.expiry().unwrap_or_default())
+    };
     Gauges {
         member_id: own,
         etcd_version: ETCD_VERSION,
@@ -54,6 +58,8 @@ fn gauges<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> Gauges {
         disk_free_bytes: backend.disk_free_bytes(),
         quota_bytes: quota_bytes(&service.settings),
         peers: members.filter(|id| *id != own).collect(),
+        alarms: status.alarms.iter().map(|alarm| alarm.kind.name()).collect(),
+        certificate_expiries: service.settings.certificate_files.iter().map(expiry).collect(),
         machine: backend.machine_metrics(),
     }
 }

@@ -39,6 +39,7 @@ use crate::metrics::Calls;
 use crate::runtime::Rejection;
 
 pub(super) const SETTINGS: Settings = Settings {
+    certificate_files: Vec::new(),
     cluster_id: 0xc1,
     member_id: 0xa1,
     max_request_bytes: 1_572_864,

@@ -1,0 +1,256 @@
+# Tests of alerts.yaml: `cargo xtask test alerts`. The member `a` has the fault, and `b` is healthy.
+# An alert without `exp_alerts` must not fire.
+rule_files:
+  - alerts.yaml
+
+tests:
+  - name: an election is no outage, and a lost quorum is
+    interval: 1m
+    input_series:
+      - series: 'etcd_server_has_leader{job="etcd", instance="a"}'
+        values: 1 0 1 1 0 0 0
+      - series: 'etcd_server_has_leader{job="etcd", instance="b"}'
+        values: 1x6
+    alert_rule_test:
+      - { alertname: InstarNoLeader, eval_time: 1m }
+      - alertname: InstarNoLeader
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", severity: "critical" }
+            exp_annotations:
+              summary: >-
+                a has no leader. `instarctl doctor` says why.
+
+  - name: a member is down
+    interval: 1m
+    input_series:
+      - series: 'up{job="etcd", instance="a"}'
+        values: 1 0x9
+      - series: 'up{job="etcd", instance="b"}'
+        values: 1x10
+      - series: 'up{job="other", instance="c"}'
+        values: 0x10
+      - series: 'etcd_network_peer_sent_failures_total{job="etcd", instance="b", To="a1"}'
+        values: 0+60x10
+      - series: 'etcd_network_peer_sent_failures_total{job="etcd", instance="b", To="c1"}'
+        values: 0 0 9x8
+    alert_rule_test:
+      - { alertname: InstarMemberDown, eval_time: 2m }
+      - alertname: InstarMemberDown
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", severity: "critical" }
+            exp_annotations:
+              summary: >-
+                a does not respond to Prometheus.
+      - alertname: InstarMemberUnreachable
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { job: "etcd", To: "a1", severity: "warning" }
+            exp_annotations:
+              summary: >-
+                Other members cannot reach member a1.
+
+  - name: the quota fills
+    interval: 1m
+    input_series:
+      - series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="etcd", instance="a"}'
+        values: 90x10
+      - series: 'etcd_server_quota_backend_bytes{job="etcd", instance="a"}'
+        values: 100x10
+      - series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="etcd", instance="b"}'
+        values: 70x10
+      - series: 'etcd_server_quota_backend_bytes{job="etcd", instance="b"}'
+        values: 100x10
+      - series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="etcd", instance="no-quota"}'
+        values: 70x10
+      - series: 'etcd_server_quota_backend_bytes{job="etcd", instance="no-quota"}'
+        values: 0x10
+      - series: 'instar_alarms{job="etcd", instance="a", alarm="NOSPACE"}'
+        values: _ _ 1x8
+      - series: 'instar_alarms{job="etcd", instance="b", alarm="NOSPACE"}'
+        values: _ _ 1x8
+    alert_rule_test:
+      - alertname: InstarQuotaNearlyFull
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", severity: "warning" }
+            exp_annotations:
+              summary: >-
+                a uses 90% of its quota. `instarctl top --by size` shows what takes the space.
+      - { alertname: InstarAlarm, eval_time: 1m }
+      - alertname: InstarAlarm
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { job: "etcd", alarm: "NOSPACE", severity: "critical" }
+            exp_annotations:
+              summary: >-
+                The alarm NOSPACE is raised. `instarctl alarm list` names the member.
+
+  - name: a disk stalls or fills
+    interval: 1m
+    input_series:
+      - series: 'instar_disk_stalled{job="etcd", instance="a"}'
+        values: 0 1 0
+      - series: 'instar_disk_free_bytes{job="etcd", instance="a"}'
+        values: 1000000000+0x6
+      - series: 'instar_state_file_bytes{job="etcd", instance="a"}'
+        values: 900000000x6
+      - series: 'instar_disk_free_bytes{job="etcd", instance="b"}'
+        values: 2000000000+0x6
+      - series: 'instar_state_file_bytes{job="etcd", instance="b"}'
+        values: 900000000x6
+      - series: 'instar_disk_free_bytes{job="etcd", instance="unknown"}'
+        values: -1+0x6
+      - series: 'instar_state_file_bytes{job="etcd", instance="unknown"}'
+        values: 900000000x6
+    alert_rule_test:
+      - alertname: InstarDiskStalled
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", severity: "critical" }
+            exp_annotations:
+              summary: >-
+                A write to the disk of a hangs.
+      - { alertname: InstarDiskStalled, eval_time: 2m }
+      - alertname: InstarDiskNearlyFull
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", severity: "warning" }
+            exp_annotations:
+              summary: >-
+                The disk of a lacks the space to defragment or repair its state.
+
+  - name: damage is found at run time
+    interval: 1m
+    input_series:
+      - series: 'instar_state_damaged{job="etcd", instance="a"}'
+        values: 0 1x9
+      - series: 'instar_state_damaged{job="etcd", instance="repaired"}'
+        values: 0 1 0x8
+      - series: 'instar_state_damage_detected_total{job="etcd", instance="a"}'
+        values: 0 1x70
+      - series: 'instar_state_damage_detected_total{job="etcd", instance="b"}'
+        values: 0x71
+    alert_rule_test:
+      - alertname: InstarStateDamaged
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", severity: "critical" }
+            exp_annotations:
+              summary: >-
+                The state of a is damaged, and no peer has repaired it yet.
+      - alertname: InstarDamageDetected
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", severity: "warning" }
+            exp_annotations:
+              summary: >-
+                a has found damaged data. Check its disk and memory.
+      - { alertname: InstarDamageDetected, eval_time: 70m }
+
+  - name: damage is found at the start
+    interval: 1m
+    input_series:
+      - series: 'instar_state_damage_detected_total{job="etcd", instance="a"}'
+        values: 0x70
+      - series: 'instar_log_bits_corrected_total{job="etcd", instance="a"}'
+        values: 1x70
+      - series: 'process_start_time_seconds{job="etcd", instance="a"}'
+        values: 0x70
+    alert_rule_test:
+      - alertname: InstarDamageDetected
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", severity: "warning" }
+            exp_annotations:
+              summary: >-
+                a has found damaged data. Check its disk and memory.
+      - { alertname: InstarDamageDetected, eval_time: 70m }
+
+  - name: a certificate expires in 13 days, and another in 15
+    interval: 1m
+    input_series:
+      - series: 'instar_certificate_expiry_timestamp_seconds{job="etcd", instance="a", file="a.pem"}'
+        values: 1123200x6
+      - series: 'instar_certificate_expiry_timestamp_seconds{job="etcd", instance="b", file="b.pem"}'
+        values: 1296000x6
+    alert_rule_test:
+      - alertname: InstarCertificateExpires
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { file: "a.pem", job: "etcd", instance: "a", severity: "warning" }
+            exp_annotations:
+              summary: >-
+                On a, a.pem expires within 14 days, or is unreadable.
+
+  - name: overload
+    interval: 1m
+    input_series:
+      - series: 'instar_scheduler_refused_total{job="etcd", instance="a", class="small", queue="writes"}'
+        values: 0 0 5x20
+      - series: 'instar_scheduler_queue_seconds_sum{job="etcd", instance="a", class="small", queue="writes"}'
+        values: 0+120x20
+      - series: 'instar_scheduler_queue_seconds_count{job="etcd", instance="a", class="small", queue="writes"}'
+        values: 0+120x20
+      - series: 'instar_scheduler_queue_seconds_sum{job="etcd", instance="b", class="small", queue="writes"}'
+        values: 0+120x20
+      - series: 'instar_scheduler_queue_seconds_count{job="etcd", instance="b", class="small", queue="writes"}'
+        values: 0+12000x20
+    alert_rule_test:
+      - alertname: InstarRefusesRequests
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { instance: "a", class: "small", queue: "writes", severity: "critical" }
+            exp_annotations:
+              summary: >-
+                a refuses requests, because its queue for small writes is full.
+      - { alertname: InstarRefusesRequests, eval_time: 10m }
+      - alertname: InstarRequestsWait
+        eval_time: 18m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", class: "small", queue: "writes", severity: "warning" }
+            exp_annotations:
+              summary: >-
+                On a, small writes wait more than half a second for their turn.
+
+  - name: the archive
+    interval: 1m
+    input_series:
+      - series: 'instar_archive_lag_seconds{job="etcd", instance="a"}'
+        values: 0 120x20
+      - series: 'instar_archive_lag_seconds{job="etcd", instance="b"}'
+        values: 0 120 5x19
+      - series: 'instar_archive_failing{job="etcd", instance="a"}'
+        values: 0 1x20
+      - series: 'instar_archive_failing{job="etcd", instance="b"}'
+        values: 0 1 1 0x18
+      - series: 'instar_archive_gaps_total{job="etcd", instance="a"}'
+        values: 0 0 1x70
+      - series: 'instar_archive_gaps_total{job="etcd", instance="b"}'
+        values: 0x72
+    alert_rule_test:
+      - alertname: InstarArchiveLags
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", severity: "critical" }
+            exp_annotations:
+              summary: >-
+                The writes that a has applied in the last 120 s cannot be restored from the archive.
+      - { alertname: InstarArchiveFails, eval_time: 10m }
+      - alertname: InstarArchiveFails
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", severity: "warning" }
+            exp_annotations:
+              summary: >-
+                a cannot upload to the archive, or delete from it. `instarctl doctor` shows the
+                error.
+      - alertname: InstarArchiveHasGap
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", severity: "warning" }
+            exp_annotations:
+              summary: >-
+                The archive has a gap, and a has started from a new base.
+      - { alertname: InstarArchiveHasGap, eval_time: 70m }
