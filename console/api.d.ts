@@ -279,7 +279,12 @@ declare namespace Api {
     version: string;
     commit: string;
   };
-  type Finding = { ok: boolean; summary: string; advice: string };
+  type Finding = {
+    result: "ok" | "problem" | "skipped";
+    ok: boolean;
+    summary: string;
+    advice: string;
+  };
   type Formatted = { kind: string; json?: string | null; yaml?: string | null };
   type DiffLine = {
     op: "equal" | "delete" | "insert";
@@ -304,6 +309,7 @@ declare namespace Api {
     "Lease/LeaseTimeToLive": [{ ID: Int; keys: boolean }, Lease];
     "Lease/LeaseRevoke": [{ ID: Int }, unknown];
     "Cluster/Status": [Empty, ClusterStatus];
+    "Cluster/RevisionTimes": [Empty, { times?: { first: Int; last: Int; time_ms: Int }[] }];
     "Cluster/TransferLeader": [{ target_id: Int }, unknown];
     "Cluster/MemberAdd": [
       { peerURLs: string[]; isLearner: boolean },

@@ -1,6 +1,8 @@
 //! The checks of `instarctl doctor` that concern the cluster, as this member sees it. They need no
 //! quorum, and show only what the caller may read.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use http::{HeaderValue, Response};
@@ -19,12 +21,11 @@ pub(crate) async fn check(
     token: Option<&HeaderValue>,
 ) -> Result<Response<Body>, Error> {
     let cluster: pb::ClusterStatus = get(member, "instar.v1.Cluster/Status", token).await?;
-    let mut found = members(&cluster);
-    if doctor::has_zones(&cluster) {
-        match get(member, "instar.v1.Cluster/RoundTrips", token).await {
-            Ok(round_trips) => found.extend(doctor::zones(&cluster, &round_trips)),
-            Err(why) => found.push(doctor::not_checked("the zones", why)),
-        }
+    let round_trips = get(member, "instar.v1.Cluster/RoundTrips", token).await;
+    let mut found = members(&cluster, round_trips.as_ref().unwrap_or(&Default::default()));
+    match round_trips {
+        Ok(round_trips) => found.extend(doctor::zones(&cluster, &round_trips)),
+        Err(why) => found.push(doctor::failed("the links between the members", why)),
     }
     if can_read_components(&cluster) {
         let (upgrade, machines, modules) = tokio::join!(
@@ -35,11 +36,13 @@ pub(crate) async fn check(
         found.extend(doctor::components(upgrade.map(Some), machines.map(Some), modules.map(Some)));
     }
     found.extend(load(member, token, &cluster).await);
-    let found = found.into_iter().map(|finding| match finding {
-        Finding::Ok(summary) => json!({ "ok": true, "summary": summary, "advice": "" }),
-        Finding::Problem(summary, advice) => {
-            json!({ "ok": false, "summary": summary, "advice": advice })
-        }
+    let found = doctor::ranked(found, false).into_iter().map(|finding| {
+        let (result, summary, advice) = match finding {
+            Finding::Ok(summary) => ("ok", summary, ""),
+            Finding::Problem(summary, advice) => ("problem", summary, advice),
+            Finding::NotChecked(summary) | Finding::Failed(summary) => ("skipped", summary, ""),
+        };
+        json!({ "result": result, "ok": result == "ok", "summary": summary, "advice": advice })
     });
     message::json(&json!({ "findings": found.collect::<Vec<_>>() }))
 }
@@ -58,9 +61,13 @@ async fn load(
     match get(member, "instar.v1.Load/History", token).await {
         Ok(history) => {
             let load = doctor::load(top, &history, quota_bytes).await;
-            doctor::archive(&history).into_iter().chain(load).collect()
+            doctor::disks(&history)
+                .into_iter()
+                .chain(doctor::archive(&history))
+                .chain(load)
+                .collect()
         }
-        Err(why) => vec![doctor::not_checked("the load", why)],
+        Err(why) => vec![doctor::failed("the load", why)],
     }
 }
 
@@ -89,21 +96,11 @@ async fn call<M: Message + Default>(
     timed.map_err(|_| Error::Timeout(method))?
 }
 
-fn members(cluster: &pb::ClusterStatus) -> Vec<Finding> {
-    let mut found = Vec::new();
-    for pb::MemberStatus { member, status, reachable, error, .. } in &cluster.members {
-        let Some(member) = member else { continue };
-        let name = match member.name.as_str() {
-            "" => format!("member {:x}", member.id),
-            name => name.to_owned(),
-        };
-        match status {
-            Some(status) => found.extend(doctor::status(&name, status)),
-            None if *reachable => found.push(doctor::not_checked(&name, error)),
-            None => found.push(doctor::never_started(member).unwrap_or_else(|| {
-                let advice = "start the member, or check the network between the members";
-                Finding::Problem(format!("{name} is unreachable ({error})"), advice)
-            })),
+fn members(cluster: &pb::ClusterStatus, round_trips: &pb::RoundTripsResponse) -> Vec<Finding> {
+    let mut found = doctor::members(cluster, round_trips, &BTreeMap::new());
+    for pb::MemberStatus { member, status, .. } in &cluster.members {
+        if let (Some(member), Some(status)) = (member, status) {
+            found.extend(doctor::serving(&member.name, status));
         }
     }
     let statuses: Vec<_> = cluster.members.iter().filter_map(|it| it.status.as_ref()).collect();

@@ -374,23 +374,25 @@ async fn findings_survive_failed_calls() {
         fixture.post("findings", "").await
     };
     let lines = |(_, body): (u16, Value)| -> Vec<String> {
-        let line = |it: &Value| format!("{} {}", it["ok"], it["summary"].as_str().unwrap());
+        let line = |it: &Value| format!("{} {}", it["result"], it["summary"]).replace('"', "");
         body["findings"].as_array().unwrap().iter().map(line).collect()
     };
     let mut expected = vec![
-        "true a is serving: version 3, term 0",
-        "true b: not checked (too old)",
-        "false c is unreachable (refused)",
-        "false member 4 was never started",
-        "false the cluster has 4 voters",
-        "true the upgrade: not checked (instar: instar.v1.Upgrade/Status timed out)",
-        "true the state machine: not checked (denied)",
-        "true module ttl is disabled",
-        "true the load: not checked (denied)",
+        "problem c is unreachable at  (refused)",
+        "problem member 4 was never started",
+        "problem the cluster has 4 voters",
+        "skipped the status of b: not checked (too old)",
+        "skipped the links between the members: not checked (instar: instar.v1.Cluster/RoundTrips timed out)",
+        "skipped the upgrade: not checked (instar: instar.v1.Upgrade/Status timed out)",
+        "skipped the state machine: not checked (denied)",
+        "skipped the load: not checked (denied)",
+        "ok a is serving: version 3, term 0",
+        "ok module ttl is disabled",
     ];
     assert_eq!(lines(check(encoded(cluster(1))).await), expected);
-    expected.drain(5..8);
-    expected.insert(1, "false a has no leader");
+    let no_quorum = "problem no quorum: a reaches 2 of 4 voters: c is unreachable at  (refused); \
+                     member 4 was never started";
+    expected = vec![no_quorum, expected[2], expected[3], expected[4], expected[7]];
     assert_eq!(lines(check(encoded(cluster(0))).await), expected);
     assert_eq!(check(Err(denied())).await, (403, json!({ "code": 7, "message": "denied" })));
     let tokens = fixture.member.tokens.lock().unwrap();

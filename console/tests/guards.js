@@ -59,7 +59,7 @@ export async function userSeesOnlyWhatTheirRolesAllow(browser, cluster) {
 }
 
 /**
- * Writes a CA, a server certificate and one for the user bob.
+ * Writes a CA, a server certificate one for the user bob, and one for no user.
  * @param {string} cwd @param {string} host
  */
 function makeCertificates(cwd, host) {
@@ -72,6 +72,7 @@ function makeCertificates(cwd, host) {
   make("ca");
   make("server", ...signed, "-addext", `subjectAltName=IP:${host}`);
   make("bob", ...signed);
+  make("stranger", ...signed);
 }
 
 /** @type {Guard} */
@@ -122,6 +123,15 @@ export async function certificateSignsInToAReadOnlyConsole(browser, cluster) {
       assert.equal(await cluster.value("/bob/notes"), "for bob");
     },
   );
+  const stranger = [
+    { origin: member.tlsUrl, certPath: file("stranger.crt"), keyPath: file("stranger.key") },
+  ];
+  const options = { clientCertificates: stranger, ignoreHTTPSErrors: true };
+  await Tab.once(browser, member.tlsUrl, options, async (tab) => {
+    await tab.visit("access");
+    await tab.sees("Authentication is on, and stranger is not a user");
+    assert.equal(await tab.page.getByText("Authentication is off").count(), 0);
+  });
 }
 
 /**

@@ -2,9 +2,10 @@
 //!
 //! The client starts at a random endpoint and uses the first that accepts the connection. If that
 //! connection is lost, reads and idempotent writes are retried on another endpoint until the
-//! command's deadline. Other writes are not retried.
+//! command's deadline. Other writes are not retried. If the first request gets no answer, `probe`
+//! looks for the reason.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -35,8 +36,8 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
 use crate::failure::{self, Failure, innermost};
-use crate::logging;
 use crate::settings::{Credentials, Settings};
+use crate::{logging, probe};
 
 /// Default request size limit, in bytes.
 const REQUEST_BYTES_MAX: usize = 2 << 20;
@@ -102,9 +103,11 @@ fn was_not_proposed(status: &Status) -> bool {
 pub struct Client {
     settings: Settings,
     /// The command's deadline, if it has one.
-    deadline: Option<Instant>,
+    deadline: Cell<Option<Instant>>,
     channel: RefCell<Channel>,
     headers: RefCell<Headers>,
+    /// Whether no request has ended yet.
+    is_new: Cell<bool>,
 }
 
 // Defines a constructor for each service client, with the message size limits applied.
@@ -123,14 +126,14 @@ impl Client {
     /// Connects and authenticates. `timeout` covers this and all later calls.
     pub async fn connect(settings: &Settings, timeout: Option<Duration>) -> Result<Self, Failure> {
         let deadline = timeout.map(|timeout| Instant::now() + timeout);
-        let channel = dial(settings, deadline, None).await?;
+        let channel = first_dial(settings, deadline).await?;
         Self::with_channel(channel, settings, deadline).await
     }
 
     /// Connects without a deadline. After the dial timeout, prints once why it cannot connect.
     pub async fn connect_without_deadline(settings: &Settings) -> Result<Self, Failure> {
         let dial_deadline = Instant::now() + settings.dial_timeout;
-        let channel = match dial(settings, Some(dial_deadline), None).await {
+        let channel = match first_dial(settings, Some(dial_deadline)).await {
             // Only a timeout carries a hint.
             Err(failure) if !failure.hint.is_empty() => {
                 eprintln!("Hint: {}", failure.hint);
@@ -148,9 +151,10 @@ impl Client {
     ) -> Result<Self, Failure> {
         let client = Self {
             settings: settings.clone(),
-            deadline,
+            deadline: Cell::new(deadline),
             channel: RefCell::new(channel),
             headers: RefCell::default(),
+            is_new: Cell::new(true),
         };
         let authenticated = client.authenticate().await;
         authenticated.map_err(|failure| failure.with_code(failure::BAD_CONNECTION))?;
@@ -159,12 +163,19 @@ impl Client {
 
     /// Removes the deadline for later calls.
     pub fn without_deadline(self) -> Self {
-        Self { deadline: None, ..self }
+        self.deadline.set(None);
+        self
     }
 
     /// Sets a new deadline for later calls.
     pub fn with_timeout(self, timeout: Duration) -> Self {
-        Self { deadline: Instant::now().checked_add(timeout), ..self }
+        self.restart_timeout(timeout);
+        self
+    }
+
+    /// Like `with_timeout`, for a client that is shared.
+    pub fn restart_timeout(&self, timeout: Duration) {
+        self.deadline.set(Instant::now().checked_add(timeout));
     }
 
     /// Obtains a token, if there are credentials, and attaches it to later requests.
@@ -260,9 +271,24 @@ impl Client {
         F: Fn(Service) -> A,
         A: Future<Output = Result<Response<T>, Status>>,
     {
+        let response = self.send_with_retries(retry, attempt).await;
+        let is_first = self.is_new.replace(false);
+        match response {
+            Err(failure) if is_first && is_unexplained(&failure) => {
+                Err(explained(failure, &self.settings).await)
+            }
+            response => response,
+        }
+    }
+
+    async fn send_with_retries<T, F, A>(&self, retry: Retry, attempt: F) -> Result<T, Failure>
+    where
+        F: Fn(Service) -> A,
+        A: Future<Output = Result<Response<T>, Status>>,
+    {
         let mut learners = if self.settings.endpoints.len() > 1 { LEARNER_RETRIES_MAX } else { 0 };
         loop {
-            let status = match with_deadline(self.deadline, attempt(self.service())).await? {
+            let status = match with_deadline(self.deadline.get(), attempt(self.service())).await? {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) => status,
             };
@@ -271,7 +297,7 @@ impl Client {
                 || (has_certificate_only && status.message() == AUTH_REVISION_OLD)
             {
                 debug(&self.settings, "request not proposed, retrying", "", status.message());
-                with_deadline(self.deadline, tokio::time::sleep(RETRY_INTERVAL)).await?;
+                with_deadline(self.deadline.get(), tokio::time::sleep(RETRY_INTERVAL)).await?;
                 continue;
             }
             let why = Some(failure::text(&status));
@@ -283,7 +309,7 @@ impl Client {
                 debug(&self.settings, "connection lost", "", why.as_deref().unwrap_or_default());
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            let channel = dial(&self.settings, self.deadline, why).await?;
+            let channel = dial(&self.settings, self.deadline.get(), why).await?;
             self.channel.replace(channel);
         }
     }
@@ -291,7 +317,7 @@ impl Client {
     /// Fetches an HTTP endpoint of the server, and stops once it has read `bytes_max`. Works only
     /// over TLS: on plaintext connections, servers treat all HTTP/2 as gRPC.
     pub async fn http_get(&self, path: &'static str, bytes_max: usize) -> Result<Vec<u8>, Failure> {
-        with_deadline(self.deadline, self.read_body(path, bytes_max)).await?
+        with_deadline(self.deadline.get(), self.read_body(path, bytes_max)).await?
     }
 
     async fn read_body(&self, path: &'static str, bytes_max: usize) -> Result<Vec<u8>, Failure> {
@@ -316,6 +342,30 @@ impl Client {
     /// The configured endpoints.
     pub fn endpoints(&self) -> &[String] {
         &self.settings.endpoints
+    }
+}
+
+/// Whether an error may come from something other than a member's API.
+fn is_unexplained(failure: &Failure) -> bool {
+    let signs = ["deadline exceeded", "error reading from server", "protocol error", "HTTP status"];
+    let codes = [Code::Unavailable, Code::Cancelled];
+    signs.iter().any(|sign| failure.message.contains(sign))
+        || codes.into_iter().any(|code| failure.has_code(code))
+}
+
+/// Replaces the hint, if an endpoint has a fault that is known.
+async fn explained(failure: Failure, settings: &Settings) -> Failure {
+    // Boxed, to keep the futures of all requests small.
+    match Box::pin(probe::hint(settings)).await {
+        Some(hint) => failure.with_hint(hint),
+        None => failure,
+    }
+}
+
+async fn first_dial(settings: &Settings, deadline: Option<Instant>) -> Result<Channel, Failure> {
+    match dial(settings, deadline, None).await {
+        Err(failure) if is_unexplained(&failure) => Err(explained(failure, settings).await),
+        dialled => dialled,
     }
 }
 

@@ -53,6 +53,8 @@ export async function clusterPageShowsMembersChartsAndAlarms(tab, cluster) {
     alarm: "NOSPACE",
   });
   await tab.sees("Alarm NOSPACE on infra1");
+  await tab.page.reload();
+  await tab.sees("The alarm NOSPACE is raised for infra1", tab.main.locator(".problems"));
   await tab.checkAccessible();
   await tab.press("Disarm");
   await tab.sees(/alarm disarm$/, tab.dialog);

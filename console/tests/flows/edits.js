@@ -208,6 +208,66 @@ export async function outputOfEtcdctlIsImportedUnderItsOwnKeys(tab, cluster) {
 }
 
 /** @type {Flow} */
+export async function keysWithoutValuesAreImportedOnlyAfterAWarning(tab, cluster) {
+  await cluster.put("/names/a", "kept");
+  const buffer = Buffer.from(JSON.stringify({ kvs: [{ key: btoa("/names/a") }] }));
+  await tab.visit("keys", { prefix: "/names/" });
+  await tab.press("Import");
+  await tab.dialog.getByLabel("File").setInputFiles({ name: "a.json", mimeType: "", buffer });
+  await tab.sees("The file has no values", tab.dialog);
+  await tab.dialog.getByLabel("Overwrite keys that exist").check();
+  await tab.press("Import", tab.dialog);
+  await tab.sees("confirm the empty ones", tab.dialog);
+  assert.equal(await cluster.value("/names/a"), "kept");
+  await tab.dialog.getByLabel("Write empty values").check();
+  await tab.confirm("Import");
+  assert.equal((await cluster.get("/names/a"))?.value, undefined);
+}
+
+/** @type {Flow} */
+export async function revertRestoresTheLeaseOrWarns(tab, cluster) {
+  const lease = await cluster.lease(3600);
+  await cluster.put("/reverted", "leased", lease);
+  await cluster.put("/reverted", "plain");
+  await tab.visit("keys/history", { key: "/reverted" });
+  await tab
+    .row("Create")
+    .getByText(/\d\d:\d\d:\d\d/)
+    .waitFor({ state: "attached" });
+  await tab.press(/^Revert/, tab.row("Create"));
+  await tab.confirm("Revert");
+  assert.equal((await cluster.get("/reverted"))?.lease, lease);
+
+  await cluster.put("/reverted", "plain");
+  await cluster.post("lease/revoke", { ID: lease });
+  await tab.visit("keys/history", { key: "/reverted" });
+  await tab.press(/^Revert/, tab.row("Create"));
+  await tab.sees("without a lease, and never expires", tab.dialog);
+  await tab.confirm("Revert");
+  assert.equal(await cluster.value("/reverted"), "leased");
+}
+
+/** @type {Flow} */
+export async function prefixThatAnotherClientEmptiedOffersHistoryAndUndo(tab, cluster) {
+  await cluster.putAll(numbered("/emptied/", 3, "old"));
+  for (let at = 0; at < 8; at++) await cluster.put("/elsewhere", "before");
+  await cluster.post("kv/deleterange", { key: btoa("/emptied/"), range_end: btoa("/emptied0") });
+  for (let at = 0; at < 5; at++) await cluster.put("/elsewhere", "after");
+  await tab.visit("keys", { prefix: "/emptied/" });
+  await tab.sees(/Revision .* deleted 3 keys/);
+  await tab.checkAccessible();
+  await tab.follow("History of /emptied/0001");
+  await tab.row("Delete").waitFor();
+  await tab.visit("keys", { prefix: "/emptied/" });
+  await tab.press("Undo the delete");
+  await tab.confirm("Restore");
+  assert.deepEqual(
+    [await cluster.count("/emptied/"), await cluster.value("/emptied/0002")],
+    [3, "old"],
+  );
+}
+
+/** @type {Flow} */
 export async function brokenJsonIsSavedOnlyAfterAWarning(tab, cluster) {
   await cluster.put("/json/key", '{"a": 1}');
   await tab.visit("keys/edit", { key: "/json/key" });

@@ -2,7 +2,7 @@
 
 import { decode, encode, prefixRange } from "../lib/bytes.js";
 import { call } from "./client.js";
-import { ApiError, messageOf } from "./error.js";
+import { ApiError, isCompacted, messageOf } from "./error.js";
 
 /** The size that a page of keys should have, and the bounds of its length. */
 const PAGE = { bytes: 4 << 20, first: 16, most: 1000 };
@@ -61,6 +61,43 @@ export async function swap(key, seen, value, lease) {
 export async function countKeys(prefix) {
   const { count, header } = await call("KV/Range", { ...prefixRange(prefix), count_only: true });
   return { keys: Number(count ?? 0), revision: header.revision ?? "0" };
+}
+
+/**
+ * Finds the revision that emptied a prefix, by counting its keys at ever older revisions and then
+ * bisecting. Keys that existed only briefly, long ago, may be missed.
+ * @param {Bytes} prefix @param {AbortSignal} signal
+ * @returns {Promise<{ keys: number, revision: bigint } | undefined>} What it deleted.
+ */
+export async function lastEmptying(prefix, signal) {
+  /** @param {bigint} revision @returns {Promise<number | undefined>} Unless it is compacted. */
+  const keysAt = async (revision) => {
+    if (revision < 1n) return undefined;
+    const request = { ...prefixRange(prefix), count_only: true, revision: String(revision) };
+    try {
+      return Number((await call("KV/Range", request, { signal })).count ?? 0);
+    } catch (error) {
+      if (isCompacted(error)) return undefined;
+      throw error;
+    }
+  };
+  const now = await countKeys(prefix);
+  if (now.keys > 0) return undefined;
+  let empty = BigInt(now.revision);
+  let before = empty - 1n;
+  let keys = await keysAt(before);
+  for (let step = 2n; keys === 0; step *= 2n) {
+    empty = before;
+    before -= step;
+    keys = await keysAt(before);
+  }
+  while (empty - before > 1n) {
+    const middle = (before + empty) / 2n;
+    const found = await keysAt(middle);
+    if (found === 0) empty = middle;
+    else [before, keys] = [middle, found];
+  }
+  return keys ? { keys, revision: empty } : undefined;
 }
 
 /**

@@ -55,6 +55,13 @@ function outage() {
   return notice("bad", "No quorum", cause, effect);
 }
 
+function unknownUser() {
+  if (!session.isUnknownUser) return undefined;
+  const advice = "Add a user with that name, or sign in with a password. ";
+  const title = `Authentication is on, and ${session.user} is not a user`;
+  return notice("warn", title, advice, button("Sign in", signIn, "small"));
+}
+
 function signOut() {
   credentials.forget();
   location.reload();
@@ -62,8 +69,10 @@ function signOut() {
 
 function account() {
   if (!session.isIdentified && credentials.user() === "") return undefined;
-  const user = session.isIdentified ? session.user : credentials.user();
-  if (user === "") return h("div", "", icon("user"), muted("Authentication is off"));
+  if (session.isAuthEnabled === false) {
+    return h("div", "", icon("user"), muted("Authentication is off"));
+  }
+  const user = credentials.user() || session.certificateName;
   const action = credentials.token()
     ? button("Sign out", signOut, "small")
     : button("Switch", signIn, "small", "Switch to a user with a password");
@@ -134,7 +143,7 @@ export class Shell {
     );
     const version = h("div", "", muted(`Instar ${session.version} (${session.commit})`));
     patch(this.#status, member, account(), theme, version);
-    patch(this.#banner, outage());
+    patch(this.#banner, outage() ?? unknownUser());
   }
 
   /** @param {boolean} isFolded */

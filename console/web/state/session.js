@@ -1,7 +1,7 @@
 // Who the user is. It decides only what the console offers: the server checks every request.
 
 import { call, credentials } from "../api/client.js";
-import { Code, hasCode } from "../api/error.js";
+import { Code, hasCode, messageOf } from "../api/error.js";
 
 export const session = {
   isReadOnly: false,
@@ -10,10 +10,13 @@ export const session = {
   /** The binary that served the pages. */
   version: "",
   commit: "",
-  /** Whether the next three are known. Reading them needs a quorum. */
+  /** Whether the next four are known. Reading them needs a quorum. */
   isIdentified: false,
-  isAuthEnabled: false,
+  /** Not set if reading it has failed. */
+  isAuthEnabled: /** @type {boolean | undefined} */ (undefined),
   user: "",
+  /** Whether `user` is only the name in a certificate, and no user has that name. */
+  isUnknownUser: false,
   isRoot: true,
 };
 
@@ -40,6 +43,17 @@ export async function unlessDenied(response) {
 }
 
 export async function identify() {
+  try {
+    await readRoles();
+  } catch (error) {
+    if (!messageOf(error).includes("user name not found")) throw error;
+    const user = credentials.user() || session.certificateName;
+    const unknown = { isAuthEnabled: true, user, isUnknownUser: true, isRoot: false };
+    Object.assign(session, { isIdentified: true, ...unknown });
+  }
+}
+
+async function readRoles() {
   const status = await unlessDenied(call("Auth/AuthStatus", {}));
   const isAuthEnabled = status === undefined || status.enabled === true;
   const user = isAuthEnabled ? credentials.user() || session.certificateName : "";

@@ -21,6 +21,7 @@ const PATHS = {
   check: "M4 10.5l4 4 8-9",
   warning: "M10 3l8 14H2zM10 8.5v4M10 14.7v.1",
   cross: "M5 5l10 10M15 5 5 15",
+  minus: "M4 10h12",
   plus: "M10 4v12M4 10h12",
   download: "M10 3v10M6 9.5l4 4 4-4M3.5 17h13",
   upload: "M10 13.5v-10M6 7l4-4 4 4M3.5 17h13",

@@ -6,6 +6,7 @@ pub mod auth;
 pub mod check;
 pub mod cluster;
 pub mod concurrency;
+pub mod console;
 pub mod doctor;
 pub mod history;
 pub mod kv;

@@ -6,7 +6,7 @@ use super::{etcdctl, etcdutl};
 use crate::command_line::{Command, Flag, Kind, flag};
 use crate::commands::cluster::upgrade;
 use crate::commands::support::child_process::server_program;
-use crate::commands::{doctor, machine, migrate, top};
+use crate::commands::{console, doctor, machine, migrate, top};
 
 pub static ROOT: Command =
     Command::new("instarctl", "", "Command-line client for Instar and etcd clusters.")
@@ -59,6 +59,15 @@ const DOCTOR: Command =
         .flags(&[flag("data-dir", Kind::Text, ".", "writable directory on the disk to check")])
         .run(|invocation| Box::pin(doctor::run(invocation)));
 
+const CONSOLE: Command = Command::new(
+    "console",
+    "[options]",
+    "Serves a member's web console on a loopback port, using --cacert, --cert and --key",
+)
+.group(etcdctl::MAINTENANCE)
+.flags(&[flag("port", Kind::Unsigned, "0", "port to listen on; 0 picks a free one")])
+.run(|invocation| Box::pin(console::run(invocation)));
+
 const TOP: Command = Command::new(
     "top",
     "[options]",
@@ -66,7 +75,7 @@ const TOP: Command = Command::new(
 )
 .group(etcdctl::MAINTENANCE)
 .examples(&[
-    ("instarctl top", "show the clients with the highest load, until interrupted"),
+    ("instarctl top", "show the clients with the highest load, until you type q"),
     ("instarctl top --by prefix --client alice", "show where one client reads and writes"),
     ("instarctl top --by size", "show the largest prefixes and keys, and their history"),
     ("instarctl top --follow --cluster --prefix /app/", "print each request for these keys"),
@@ -193,9 +202,9 @@ const MACHINE: Command =
             .run(|invocation| Box::pin(machine::finalise(invocation))),
         ]);
 
-static ALL: [Command; etcdctl::COMMANDS + 10] = {
+static ALL: [Command; etcdctl::COMMANDS + 11] = {
     let commands = etcdctl::commands(DEFRAG);
-    let mut all = [HASHKV; etcdctl::COMMANDS + 10];
+    let mut all = [HASHKV; etcdctl::COMMANDS + 11];
     all[etcdctl::COMMANDS + 1] = MIGRATE;
     all[etcdctl::COMMANDS + 2] = DOCTOR;
     all[etcdctl::COMMANDS + 3] = MACHINE;
@@ -205,6 +214,7 @@ static ALL: [Command; etcdctl::COMMANDS + 10] = {
     all[etcdctl::COMMANDS + 7] = HISTORY;
     all[etcdctl::COMMANDS + 8] = UNDO;
     all[etcdctl::COMMANDS + 9] = ARCHIVE;
+    all[etcdctl::COMMANDS + 10] = CONSOLE;
     let mut at = 0;
     while at < commands.len() {
         all[at] = commands[at];

@@ -88,6 +88,7 @@ mod tests {
         let summary = |finding| match finding {
             Finding::Ok(summary) => summary,
             Finding::Problem(summary, _) => format!("! {summary}"),
+            other => other.line(),
         };
         archive(&pb::HistoryResponse { header: None, members }).into_iter().map(summary).collect()
     }

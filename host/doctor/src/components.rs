@@ -7,7 +7,7 @@ use instar_config::limits::MODULE_FAILURES;
 use proto::instar::v1 as pb;
 use proto::{member_label, upload_disagreement};
 
-use crate::{Finding, not_checked};
+use crate::{Finding, failed, not_checked};
 
 /// The first version of the built-in state machine. A lower one is a user's own.
 const FIRST_MACHINE_VERSION: [u64; 3] = [1, 0, 0];
@@ -36,7 +36,7 @@ fn findings<T>(
 ) -> Vec<Finding> {
     match response {
         Ok(served) => served.iter().flat_map(evaluate).collect(),
-        Err(why) => vec![not_checked(subject, why)],
+        Err(why) => vec![failed(subject, why)],
     }
 }
 
@@ -129,10 +129,10 @@ fn module(module: &pb::ModuleStatus) -> Vec<Finding> {
     if module.removing {
         return Vec::new();
     }
-    let failed = format!("failed {failures} times in a row: {last_failure}");
+    let failing = format!("failed {failures} times in a row: {last_failure}");
     let mut found = vec![if module.disabled_by_failures {
         Finding::Problem(
-            format!("module {name} was disabled because it {failed}"),
+            format!("module {name} was disabled because it {failing}"),
             "requests bypass it: fix it and run `instarctl module activate`, or run `module \
              remove`",
         )
@@ -140,7 +140,7 @@ fn module(module: &pb::ModuleStatus) -> Vec<Finding> {
         Finding::Ok(format!("module {name} is disabled"))
     } else if *failures > 0 {
         Finding::Problem(
-            format!("module {name} has {failed}"),
+            format!("module {name} has {failing}"),
             "see `instarctl module logs` and the server log; the next success resets the count",
         )
     } else {
@@ -164,7 +164,7 @@ mod tests {
     fn problems(all: Vec<Finding>) -> String {
         let summary = |finding| match finding {
             Finding::Problem(summary, _) => Some(summary),
-            Finding::Ok(_) => None,
+            _ => None,
         };
         all.into_iter().filter_map(summary).collect::<Vec<_>>().join("\n")
     }
@@ -186,7 +186,7 @@ mod tests {
         ];
         assert_eq!(versions(&members), expected);
         let old = "the members' versions: not checked (the responding member runs Instar 0.1.0)";
-        assert_eq!(versions(&members[1..]), [ok(old)]);
+        assert_eq!(versions(&members[1..]), [Finding::NotChecked(old.to_owned())]);
         assert_eq!(versions(&[]), []);
     }
 

@@ -3,29 +3,20 @@
 
 mod archive;
 mod components;
+mod disks;
+mod finding;
 mod load;
 mod members;
+mod network;
 mod zones;
-
-use std::fmt::Display;
 
 pub use archive::archive;
 pub use components::{components, has_versions};
+pub use disks::disks;
+pub use finding::{Finding, failed, not_checked, ranked};
 pub use load::{LOAD_REQUESTS, NO_LOAD_SERVICE, load, member_name, space};
 pub use members::{
-    disagreements, even_voters, lacks_space, never_started, serves_linearizable_reads, status,
+    disagreements, even_voters, lacks_space, members, serves_linearizable_reads, serving,
 };
+pub use network::{Absence, has_lost_quorum};
 pub use zones::{has_zones, zones};
-
-#[derive(Debug, PartialEq, Eq)]
-pub enum Finding {
-    Ok(String),
-    /// The problem, and how to fix it.
-    Problem(String, &'static str),
-}
-
-/// Reports a check that could not run. That is not a problem: a user without the root role has
-/// nothing to fix, and an outage is reported by the other checks.
-pub fn not_checked(subject: &str, why: impl Display) -> Finding {
-    Finding::Ok(format!("{subject}: not checked ({why})"))
-}

@@ -6,7 +6,7 @@ use instar_config::logging::printable;
 use proto::instar::v1 as pb;
 use proto::instar::v1::top_request::{By, Sort};
 
-use crate::{Finding, not_checked};
+use crate::{Finding, failed};
 
 pub const NO_LOAD_SERVICE: &str =
     "the server does not report its load: it runs etcd or an older release of Instar";
@@ -25,19 +25,6 @@ pub fn member_name(member: &pb::LoadMember) -> String {
     if member.name.is_empty() { format!("member {:x}", member.id) } else { member.name.clone() }
 }
 
-/// The finding about a member that did not report its load.
-fn unreported(name: &str, error: &str) -> Finding {
-    // Such a member responds to clients, so no other check notices it.
-    if error.contains(" has history ") {
-        return Finding::Problem(
-            format!("{name} has another history: {error}"),
-            "stop the members whose history you do not want, and add them again with empty data \
-             directories",
-        );
-    }
-    not_checked(&format!("the load of {name}"), error)
-}
-
 /// Checks for overload, lagging watchers and fast growth. `top` calls Load.Top.
 pub async fn load<E: Display, F: Future<Output = Result<pb::TopResponse, E>>>(
     top: impl Fn(pb::TopRequest) -> F,
@@ -48,7 +35,9 @@ pub async fn load<E: Display, F: Future<Output = Result<pb::TopResponse, E>>>(
         let clients = top(first(By::Client, Sort::Work)).await?;
         let total = clients.total.unwrap_or_default();
         let missing = clients.members.iter().filter(|member| !member.error.is_empty());
-        let mut found = Vec::from_iter(missing.map(|it| unreported(&member_name(it), &it.error)));
+        let unreported =
+            |it: &pb::LoadMember| failed(&format!("the load of {}", member_name(it)), &it.error);
+        let mut found = Vec::from_iter(missing.map(unreported));
         found.push(overload(&total, &culprit(&top, Sort::Work, clients).await?));
         if total.lag >= LAG {
             let clients = top(first(By::Client, Sort::Lag)).await?;
@@ -77,7 +66,7 @@ pub async fn load<E: Display, F: Future<Output = Result<pb::TopResponse, E>>>(
         }
         Ok(found)
     };
-    checked.await.unwrap_or_else(|why: E| vec![not_checked("the load", why)])
+    checked.await.unwrap_or_else(|why: E| vec![failed("the load", why)])
 }
 
 fn first(by: By, sort: Sort) -> pb::TopRequest {
@@ -212,7 +201,7 @@ mod tests {
         };
         let summary = |finding| match finding {
             Finding::Problem(summary, _) => Some(summary),
-            Finding::Ok(_) => None,
+            _ => None,
         };
         found.into_iter().filter_map(summary).collect()
     }

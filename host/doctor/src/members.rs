@@ -1,34 +1,133 @@
 //! The checks of the members' statuses and of the membership. They apply to etcd too.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use proto::instar::v1::{ClusterStatus, MemberStatus, RoundTripsResponse};
 use proto::{AlarmKind, etcdserverpb as pb};
 
-use crate::Finding;
+use crate::network::{self, Absence, id, name};
+use crate::{Finding, failed};
 
 /// The status error for a missing leader, which has its own check.
 const NO_LEADER: &str = "no leader";
+/// How the status error for an alarm starts. Every member reports all alarms.
+const ALARM: &str = "memberID:";
 /// The quota usage above which a problem is reported, in percent.
 const QUOTA_PERCENT: i64 = 80;
 
-/// Checks the status of one member. `name` is its name or address.
-pub fn status(name: &str, status: &pb::StatusResponse) -> Vec<Finding> {
-    let version = &status.version;
-    let term = status.raft_term;
-    let mut found = vec![Finding::Ok(format!("{name} is serving: version {version}, term {term}"))];
-    if status.leader == 0 {
-        let advice =
-            "a majority of the members must be running and able to reach each other's peer URLs";
-        found.push(Finding::Problem(format!("{name} has no leader"), advice));
+/// Checks the members as one of them sees them. Causes come first, and their effects are left out.
+/// `tried` has what the caller knows about those that do not respond, by ID.
+pub fn members(
+    cluster: &ClusterStatus,
+    measured: &RoundTripsResponse,
+    tried: &BTreeMap<u64, Absence>,
+) -> Vec<Finding> {
+    let mut found = network::absent(cluster, tried);
+    for member in &cluster.members {
+        let errors = member.status.iter().flat_map(own_errors);
+        found.extend(errors.map(|error| member_error(&name(member), error)));
+        if member.reachable && !member.error.is_empty() {
+            found.push(failed(&format!("the status of {}", name(member)), &member.error));
+        }
     }
-    let errors = status.errors.iter().filter(|error| !error.ends_with(NO_LEADER));
-    found.extend(errors.map(|error| member_error(name, error)));
-    if is_nearly_full(status) {
-        let share = status.db_size_in_use.saturating_mul(100) / status.db_size_quota;
-        let advice = "delete keys and compact, or restart with a larger --quota-backend-bytes";
-        found.push(Finding::Problem(format!("{name}: {share} % of the quota is used"), advice));
+    let alarms = alarms(cluster);
+    let is_healthy = |member: &MemberStatus| {
+        let has_error = member.status.iter().flat_map(own_errors).next().is_some();
+        member.reachable && !has_error && !alarms.iter().any(|alarm| alarm.stops(member))
+    };
+    found.extend(network::links(cluster, measured, is_healthy));
+    found.extend(alarms.iter().filter_map(|alarm| alarm.finding(cluster)));
+    if tried.is_empty() && !found.iter().any(Finding::is_problem) {
+        found.extend(without_leader(cluster));
     }
+    found.extend(quota(cluster));
     found
+}
+
+/// Says that a member serves, if it does. `name` is its name or address.
+pub fn serving(name: &str, status: &pb::StatusResponse) -> Option<Finding> {
+    if status.leader == 0 || own_errors(status).next().is_some() {
+        return None;
+    }
+    let pb::StatusResponse { version, raft_term, .. } = status;
+    Some(Finding::Ok(format!("{name} is serving: version {version}, term {raft_term}")))
+}
+
+/// What is wrong with this member itself.
+fn own_errors(status: &pb::StatusResponse) -> impl Iterator<Item = &String> {
+    status.errors.iter().filter(|error| !error.ends_with(NO_LEADER) && !error.starts_with(ALARM))
+}
+
+fn member_error(name: &str, error: &str) -> Finding {
+    let advice = "see that member's log; it serves again automatically once the cause is fixed";
+    Finding::Problem(format!("{name}: {}", error.trim_end()), advice)
+}
+
+/// An active alarm, and the members that it was raised for.
+struct Alarm<'a> {
+    kind: &'a str,
+    members: BTreeSet<u64>,
+}
+
+fn alarms(cluster: &ClusterStatus) -> Vec<Alarm<'_>> {
+    let statuses = cluster.members.iter().flat_map(|member| &member.status);
+    let mut kinds: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
+    for error in statuses.flat_map(|status| &status.errors) {
+        let Some((member, kind)) = error.strip_prefix(ALARM).and_then(|it| it.split_once("alarm:"))
+        else {
+            continue;
+        };
+        kinds.entry(kind.trim()).or_default().extend(member.trim().parse::<u64>());
+    }
+    kinds.into_iter().map(|(kind, members)| Alarm { kind, members }).collect()
+}
+
+impl Alarm<'_> {
+    /// Whether it takes this member out of service.
+    fn stops(&self, member: &MemberStatus) -> bool {
+        self.kind != AlarmKind::NoSpace.name() && self.members.contains(&id(member))
+    }
+
+    /// `None` for a stall that each stalled member explains itself.
+    fn finding(&self, cluster: &ClusterStatus) -> Option<Finding> {
+        let find = |wanted: &u64| cluster.members.iter().find(|member| id(member) == *wanted);
+        let explains = |it: &MemberStatus| it.status.iter().flat_map(own_errors).next().is_some();
+        let advice = if self.kind != AlarmKind::Stalled.name() {
+            "see `alarm list`; fix the cause, then run `alarm disarm`"
+        } else if self.members.iter().all(|member| find(member).is_some_and(explains)) {
+            return None;
+        } else {
+            "see that member's log for the cause; the alarm clears automatically once it is fixed"
+        };
+        let label = |id: &u64| find(id).map_or_else(|| format!("member {id:x}"), name);
+        let names = Vec::from_iter(self.members.iter().map(label)).join(", ");
+        Some(Finding::Problem(format!("the alarm {} is raised for {names}", self.kind), advice))
+    }
+}
+
+fn without_leader(cluster: &ClusterStatus) -> Option<Finding> {
+    let lacks_one = |it: &&MemberStatus| it.status.as_ref().is_some_and(|it| it.leader == 0);
+    let names = Vec::from_iter(cluster.members.iter().filter(lacks_one).map(name));
+    let verb = match names.len() {
+        0 => return None,
+        1 => "has",
+        _ => "have",
+    };
+    Some(Finding::Problem(
+        format!("{} {verb} no leader", names.join(", ")),
+        "a majority of the members must be running and able to reach each other's peer URLs",
+    ))
+}
+
+/// Reports only the fullest member, because all have the same data.
+fn quota(cluster: &ClusterStatus) -> Option<Finding> {
+    let share = |member: &MemberStatus| {
+        let status = member.status.as_ref().filter(|status| is_nearly_full(status))?;
+        Some((status.db_size_in_use.saturating_mul(100) / status.db_size_quota, name(member)))
+    };
+    let (share, name) = cluster.members.iter().filter_map(share).max()?;
+    let advice = "delete keys and compact, or restart with a larger --quota-backend-bytes";
+    Some(Finding::Problem(format!("{name}: {share} % of the quota is used"), advice))
 }
 
 fn is_nearly_full(status: &pb::StatusResponse) -> bool {
@@ -40,16 +139,6 @@ fn is_nearly_full(status: &pb::StatusResponse) -> bool {
 /// Whether a member has reached its quota, or soon will.
 pub fn lacks_space(status: &pb::StatusResponse) -> bool {
     is_nearly_full(status) || status.errors.iter().any(|it| it.contains(AlarmKind::NoSpace.name()))
-}
-
-/// Reports an error from a member's status.
-fn member_error(name: &str, error: &str) -> Finding {
-    let advice = if error.contains(AlarmKind::Stalled.name()) {
-        "see that member's log for the cause; the alarm clears automatically once it is fixed"
-    } else {
-        "see `alarm list`; fix the cause, then run `alarm disarm`"
-    };
-    Finding::Problem(format!("{name}: {}", error.trim_end()), advice)
 }
 
 /// Whether the member with this status can serve the requests that the other checks need.
@@ -71,7 +160,7 @@ pub fn disagreements(statuses: &[&pb::StatusResponse]) -> Vec<Finding> {
             "--initial-cluster and --initial-cluster-token must be the same on all members",
         ));
     }
-    if distinct(|status| Some(status.leader.to_string())).len() > 1 {
+    if BTreeSet::from_iter(statuses.iter().map(|it| it.leader).filter(|id| *id != 0)).len() > 1 {
         found.push(Finding::Problem(
             "the endpoints report different leaders".to_owned(),
             "if this persists, check that the members can reach each other's peer URLs",
@@ -95,28 +184,74 @@ pub fn even_voters<'a>(members: impl IntoIterator<Item = &'a pb::Member>) -> Opt
     Some(Finding::Problem(format!("the cluster has {voters} voters"), advice))
 }
 
-/// A member gets its name when it first starts.
-pub fn never_started(member: &pb::Member) -> Option<Finding> {
-    let advice = if member.is_learner {
-        "start or remove it"
-    } else {
-        "start or remove it: until then it counts as a failed voter"
-    };
-    let summary = format!("member {:x} was never started", member.id);
-    member.name.is_empty().then_some(Finding::Problem(summary, advice))
-}
-
 #[cfg(test)]
 mod tests {
+    use proto::instar::v1::{RoundTrip, RoundTrips};
+
     use super::*;
 
-    #[test]
-    fn advice_matches_the_alarm() {
-        let advice = |error| match member_error("a:1", error) {
-            Finding::Problem(_, advice) => advice,
-            Finding::Ok(summary) => panic!("expected a problem: {summary}"),
+    /// The healthy members m1 to m3, as m1 sees them.
+    fn cluster() -> ClusterStatus {
+        let member = |id| MemberStatus {
+            member: Some(pb::Member { id, name: format!("m{id}"), ..Default::default() }),
+            status: Some(pb::StatusResponse { leader: 1, ..Default::default() }),
+            reachable: true,
+            ..Default::default()
         };
-        assert!(advice("memberID:7 alarm:NOSPACE ").contains("alarm disarm"));
-        assert!(advice("memberID:7 alarm:STALLED ").contains("automatically"));
+        let header = Some(pb::ResponseHeader { member_id: 1, ..Default::default() });
+        ClusterStatus { header, members: (1..=3).map(member).collect() }
+    }
+
+    /// `ms` gives the round trip between two members, unless their link is cut.
+    fn lines(cluster: &ClusterStatus, ms: impl Fn([u64; 2]) -> Option<u32>) -> Vec<String> {
+        let trips = |from| {
+            let trip =
+                |to| Some(RoundTrip { member_id: to, microseconds: ms([from, to])? * 1_000 });
+            RoundTrips { member_id: from, to: (1..=3).filter_map(trip).collect() }
+        };
+        let measured = RoundTripsResponse { members: (1..=3).map(trips).collect() };
+        members(cluster, &measured, &BTreeMap::new()).iter().map(Finding::line).collect()
+    }
+
+    fn status(member: &mut MemberStatus) -> &mut pb::StatusResponse {
+        member.status.as_mut().expect("a status")
+    }
+
+    #[test]
+    fn alarm_is_reported_once_and_a_stall_by_its_reason() {
+        let mut cluster = cluster();
+        assert!(lines(&cluster, |_| Some(1)).is_empty());
+        for member in &mut cluster.members {
+            let alarms = ["1 alarm:NOSPACE ", "3  alarm:NOSPACE", "2 alarm:STALLED "];
+            status(member).errors = alarms.map(|alarm| format!("memberID:{alarm}")).into();
+        }
+        let full = "MEND the alarm NOSPACE is raised for m1, m3";
+        assert_eq!(lines(&cluster, |_| Some(1)), [full, "MEND the alarm STALLED is raised for m2"]);
+        status(&mut cluster.members[1]).errors.push("it cannot compile".to_owned());
+        assert_eq!(lines(&cluster, |_| Some(1)), ["MEND m2: it cannot compile", full]);
+    }
+
+    #[test]
+    fn lost_quorum_is_one_finding() {
+        let mut cluster = cluster();
+        status(&mut cluster.members[0]).leader = 0;
+        assert_eq!(lines(&cluster, |_| Some(1)), ["MEND m1 has no leader"]);
+        for member in &mut cluster.members[1..] {
+            *member = MemberStatus { reachable: false, status: None, ..member.clone() };
+        }
+        let [line] = &lines(&cluster, |_| None)[..] else { panic!("expected one finding") };
+        assert!(line.starts_with("MEND no quorum: m1 reaches 1 of 3 voters: m2 is unreachable"));
+    }
+
+    #[test]
+    fn slow_links_name_their_member_unless_it_is_in_another_zone() {
+        let mut cluster = cluster();
+        let ms = |pair: [u64; 2]| Some(if pair.contains(&3) { 300 } else { 1 });
+        let slow = "MEND the network is slow between m3 and m1, m2: a round trip takes 300 ms";
+        assert_eq!(lines(&cluster, ms), [slow]);
+        cluster.members[2].zone = "far".to_owned();
+        assert!(lines(&cluster, ms).is_empty());
+        let cut = lines(&cluster, |pair| (pair != [3, 2]).then_some(1));
+        assert_eq!(cut, ["MEND the network is cut between m2 and m3"]);
     }
 }

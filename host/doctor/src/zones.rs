@@ -135,6 +135,7 @@ mod tests {
         let line = |finding| match finding {
             Finding::Ok(summary) => format!("ok {summary}"),
             Finding::Problem(summary, _) => format!("MEND {summary}"),
+            other => other.line(),
         };
         zones(&cluster(words), measured).into_iter().map(line).collect()
     }

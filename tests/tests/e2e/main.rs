@@ -13,6 +13,7 @@ mod containers;
 mod ctl;
 mod damage;
 mod deployment_tools;
+mod diagnosis;
 mod differential;
 mod discovery;
 mod endpoints;
@@ -322,6 +323,7 @@ fn main() -> ExitCode {
         damage::CASES,
         faults::CASES,
         load::CASES,
+        diagnosis::CASES,
         lost_disks::CASES,
         module_calls::CASES,
         module_faults::CASES,

@@ -79,7 +79,7 @@ export function accessPage({ query, signal }) {
   const toggle = session.isAuthEnabled
     ? button("Disable authentication", disable, "risky")
     : button("Enable authentication", enable, "primary");
-  const open = session.isIdentified && !session.isAuthEnabled;
+  const open = session.isAuthEnabled === false;
   return [
     heading(
       "Users and roles",

@@ -80,7 +80,7 @@ function alarms() {
   return [...errors].flatMap((error) => {
     const [, memberID, name] = ALARM.exec(error) ?? [];
     if (!name) return [];
-    const advice = ALARM_ADVICE[name] ?? "The checks below say what to do.";
+    const advice = ALARM_ADVICE[name] ?? "The problems below say what to do.";
     const cause = name === "NOSPACE" && link("#/load?by=size", "See what takes the space.");
     const action = mayAdminister() && button("Disarm", () => disarm(memberID, name), "small");
     const text = [advice, " ", session.isRoot && cause, " ", action];
@@ -177,19 +177,40 @@ function events() {
   return h("ol", { class: "list", role: "list" }, items);
 }
 
-/** @param {AbortSignal} signal */
-async function findings(signal) {
-  const all = (await call("findings", {}, { signal })).findings;
+/** @param {Api.Finding} finding */
+function wording({ summary }) {
+  const startsWithName = members().some(
+    ({ member }) => member.name && summary.split(/[ :,]/)[0] === member.name,
+  );
+  return startsWithName ? summary : sentence(summary);
+}
+
+/**
+ * Lists the checks without a problem, and puts the problems in an element of their own.
+ * @param {HTMLElement} problems @param {AbortSignal} signal
+ */
+async function findings(problems, signal) {
+  /** @type {Api.Finding[]} */
+  let all = [];
+  try {
+    all = (await call("findings", {}, { signal })).findings;
+  } finally {
+    const found = all.filter(({ result }) => result === "problem");
+    patch(
+      problems,
+      found.map((it) => notice("warn", wording(it), sentence(it.advice))),
+    );
+  }
   const items = all
-    .toSorted((a, b) => Number(a.ok) - Number(b.ok))
-    .map(({ ok, summary, advice }) => {
-      const mark = h("span", ok ? "good" : "warn", icon(ok ? "check" : "warning"));
-      const startsWithName = members().some(({ member }) => summary.startsWith(`${member.name} `));
-      const text = [
-        h("span", "unseen", ok ? "Passed: " : "Problem: "),
-        startsWithName ? summary : sentence(summary),
-      ];
-      return h("li", "", mark, h("div", "grow", text, !ok && h("div", "hint", sentence(advice))));
+    .filter(({ result }) => result !== "problem")
+    .map((it) => {
+      const mark = it.ok ? h("span", "good", icon("check")) : h("span", "muted", icon("minus"));
+      return h(
+        "li",
+        "",
+        mark,
+        h("div", "grow", it.ok && h("span", "unseen", "Passed: "), wording(it)),
+      );
     });
   return h("ul", "list", items);
 }
@@ -197,10 +218,11 @@ async function findings(signal) {
 /** @param {Visit} visit */
 export function clusterPage({ signal }) {
   const [top, list, history] = [h("div", "stack"), h("div"), h("div")];
+  const problems = h("div", "stack problems");
   const checks = live(
     signal,
     () => FINDINGS_MS,
-    () => findings(signal),
+    () => findings(problems, signal),
   );
   let newest = cluster.events[0];
   onCluster(() => {
@@ -221,6 +243,7 @@ export function clusterPage({ signal }) {
   return [
     heading("Cluster", "", mayAdminister() && maintenance, backup),
     top,
+    problems,
     card("Members", mayAdminister() && add, list),
     charts(Object.values(CHARTS), signal),
     h(

@@ -3,20 +3,21 @@
 // Each version is read at the revision before the next one. That ends where the key was created;
 // anything earlier is found only by a watch from the oldest revision, which the user must ask for.
 
+import { call } from "../../api/client.js";
 import { isCompacted } from "../../api/error.js";
 import { getKey, swap } from "../../api/keys.js";
 import { watch } from "../../api/watch.js";
 import { decode, encode } from "../../lib/bytes.js";
-import { count, size } from "../../lib/format.js";
+import { count, hexId, moment, size } from "../../lib/format.js";
 import { bytesIn, go, keyHref } from "../../lib/route.js";
 import { mayWrite } from "../../state/session.js";
 import { fill, h, patch } from "../../ui/dom.js";
 import { button, failure, loaded, toast } from "../../ui/feedback.js";
 import { ask, field, select } from "../../ui/form.js";
-import { card, link, muted, row, state, table } from "../../ui/parts.js";
+import { card, link, muted, notice, row, state, table } from "../../ui/parts.js";
 import { diffView } from "../../ui/value.js";
 import { authors, keyHeading } from "./parts.js";
-import { undoChange } from "./undo.js";
+import { isGone, undoChange } from "./undo.js";
 import { changeBadge } from "./watch.js";
 
 /** @import { Visit } from "../../lib/route.js" @import { Column } from "../../ui/parts.js" */
@@ -24,6 +25,37 @@ import { changeBadge } from "./watch.js";
 const PAGE_VERSIONS = 20;
 /** The most versions that a search keeps, newest first. */
 const KEPT_VERSIONS = 200;
+
+/**
+ * The lease that a revert gives a key, and what the user should know about it. Without one, the key
+ * keeps the lease that it has.
+ * @param {Api.KeyValue} version @param {Api.KeyValue | undefined} current
+ */
+async function leaseAfterRevert({ lease }, current) {
+  if (lease === current?.lease) return {};
+  if (lease && !(await isGone(lease))) {
+    return { lease, note: notice("info", `The key gets its lease ${hexId(lease)} back`) };
+  }
+  const effect = current?.lease
+    ? `The key keeps its lease ${hexId(current.lease)}, and expires with it.`
+    : "The key is written without a lease, and never expires.";
+  const cause = lease ? "The lease of that version is gone" : "That version had no lease";
+  return { note: notice("warn", cause, effect) };
+}
+
+/**
+ * When each revision was made. The member keeps fewer of the older times.
+ * @param {AbortSignal} signal @returns {Promise<(revision: Api.Int) => string>}
+ */
+async function revisionTimes(signal) {
+  const { times = [] } = await call("Cluster/RevisionTimes", {}, { signal });
+  return (revision) => {
+    const run = times.find(({ last }) => Number(last) >= Number(revision));
+    if (!run) return "";
+    const time = moment(new Date(Number(run.time_ms)));
+    return Number(run.first) <= Number(revision) ? time : `Before ${time}`;
+  };
+}
 
 /** @param {Bytes} key @param {Api.KeyValue} version */
 async function revert(key, version) {
@@ -33,9 +65,10 @@ async function revert(key, version) {
     "",
     `Writes the value of revision ${count(version.mod_revision)} as a new revision.`,
   );
-  const fields = [text, await diffView("Changes", decode(current?.value), value)];
+  const { lease, note } = await leaseAfterRevert(version, current);
+  const fields = [text, note, await diffView("Changes", decode(current?.value), value)];
   const isDone = await ask({ title: "Revert", verb: "Revert", isWide: true }, fields, async () => {
-    const { isSaved } = await swap(key, current, value);
+    const { isSaved } = await swap(key, current, value, lease);
     if (!isSaved) throw new Error("The key has changed in the meantime. Cancel, and revert again.");
     toast(`Reverted to revision ${count(version.mod_revision)}.`);
   });
@@ -54,6 +87,8 @@ class History {
   #end = "more";
   /** @type {Map<string, string>} */
   #authors = new Map();
+  /** @type {(revision: Api.Int) => string} */
+  #timeOf = () => "";
 
   /** @param {Bytes} key @param {AbortSignal} signal */
   constructor(key, signal) {
@@ -61,8 +96,12 @@ class History {
     this.signal = signal;
   }
 
-  async start() {
+  /** @param {boolean} searches Whether the user has asked for deleted versions. */
+  async start(searches) {
     await this.#older();
+    if (searches) this.#searchAll();
+    this.#timeOf = await revisionTimes(this.signal);
+    this.#show();
     void authors(this.key, this.signal).then((found) => {
       this.#authors = found;
       this.#show();
@@ -127,12 +166,14 @@ class History {
     this.comparison.scrollIntoView({ block: "nearest" });
   }
 
+  #searchAll() {
+    void this.#search("1").catch((error) => fill(this.comparison, failure(error)));
+  }
+
   #ending() {
-    const search = () =>
-      void this.#search("1").catch((error) => fill(this.comparison, failure(error)));
     return {
       more: button("Show older versions", () => this.#older(), "small"),
-      created: button("Search for deleted versions", search, "small"),
+      created: button("Search for deleted versions", () => this.#searchAll(), "small"),
       compacted: muted("Older versions have been compacted."),
       searching: muted("Versions since the last compaction appear as they are found."),
     }[this.#end];
@@ -140,8 +181,14 @@ class History {
 
   #show() {
     /** @type {Column[]} */
-    const columns = ["Revision", "Change", ["Size", "number wide"], ["Actions", "controls"]];
-    if (this.#authors.size > 0) columns.splice(3, 0, ["Changed by", "wide"]);
+    const columns = [
+      "Revision",
+      ["Time", "wide"],
+      "Change",
+      ["Size", "number wide"],
+      ["Actions", "controls"],
+    ];
+    if (this.#authors.size > 0) columns.splice(4, 0, ["Changed by", "wide"]);
     const rows = this.#versions.map((version, at) => {
       const { kv, type } = version;
       const revision = count(kv.mod_revision);
@@ -166,6 +213,7 @@ class History {
       const author = this.#authors.size > 0 ? [this.#authors.get(kv.mod_revision)] : [];
       return row(columns, kv.mod_revision, [
         name,
+        this.#timeOf(kv.mod_revision),
         changeBadge(version),
         !type && size(decode(kv.value).length),
         ...author,
@@ -183,7 +231,7 @@ export function historyPage(visit) {
   const key = bytesIn(visit, "key");
   const content = loaded(visit.signal, async () => {
     const history = new History(key, visit.signal);
-    await history.start();
+    await history.start(visit.query.has("deleted"));
     return [history.comparison, history.list];
   });
   return [...keyHeading(visit, key), content];

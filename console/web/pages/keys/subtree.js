@@ -9,7 +9,7 @@ import { go, prefixHref } from "../../lib/route.js";
 import { fill, h } from "../../ui/dom.js";
 import { problem } from "../../ui/feedback.js";
 import { ask, checkbox, chosenFile, field, input, saveFile } from "../../ui/form.js";
-import { code } from "../../ui/parts.js";
+import { code, notice } from "../../ui/parts.js";
 import { progress, write } from "./bulk.js";
 import { offerUndo } from "./undo.js";
 
@@ -99,7 +99,8 @@ async function readExport(file) {
       new Map(kvs.map((kv) => [decode(kv.key), decode(kv.value)])),
     ];
     if (values.size > 0 && [...values.keys()].every((key) => key !== "" && key.startsWith(from))) {
-      return { from, pairs: [...values].map(([key, value]) => ({ key, value })) };
+      const pairs = [...values].map(([key, value]) => ({ key, value }));
+      return { from, pairs, hasValues: kvs.some((kv) => kv.value !== undefined) };
     }
   } catch (cause) {
     throw new Error("The file is not an export, or the output of etcdctl get -w json.", { cause });
@@ -118,8 +119,14 @@ export async function importPrefix(prefix) {
     checkbox("Overwrite keys that exist"),
     checkbox("Move the keys under the current prefix"),
   ];
+  const [emptyValues, warning] = [checkbox("Write empty values"), h("div", "stack")];
   const read = async () => {
-    const { from, pairs } = await readExport(chosenFile(picker));
+    const { from, pairs, hasValues } = await readExport(chosenFile(picker));
+    const text = "It may be the output of --keys-only. Every key would be written empty.";
+    fill(
+      warning,
+      !hasValues && [notice("warn", "The file has no values", text), emptyValues.element],
+    );
     if (!move.box.checked) return pairs;
     return pairs.map(({ key, value }) => ({ key: prefix + key.slice(from.length), value }));
   };
@@ -152,10 +159,14 @@ export async function importPrefix(prefix) {
     prefix !== "" && move.element,
     overwrite.element,
     preview,
+    warning,
     shown,
   ];
   const isDone = await ask({ title: "Import keys", verb: "Import" }, fields, async (signal) => {
     const pairs = await read();
+    if (warning.hasChildNodes() && !emptyValues.box.checked) {
+      throw new Error("Choose a file with values, or confirm the empty ones.");
+    }
     shown.max = pairs.length;
     await write([pairs], overwrite.box.checked, shown, signal);
   });

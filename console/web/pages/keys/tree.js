@@ -10,6 +10,7 @@ import { h, patch } from "../../ui/dom.js";
 import { button, loaded } from "../../ui/feedback.js";
 import { icon } from "../../ui/icons.js";
 import { badge, card, code, muted, row, state, table } from "../../ui/parts.js";
+import { emptied } from "./emptied.js";
 import { prefixHeading } from "./parts.js";
 import { copyPrefix, deletePrefix, exportPrefix, importPrefix } from "./subtree.js";
 
@@ -175,11 +176,8 @@ export function treePage(visit) {
       keys > 0 && mayWrite() && button("Copy", () => copyPrefix(prefix), "small"),
       keys > 0 && mayWrite() && button("Delete", () => deletePrefix(prefix), "small risky"),
     ];
-    return card(
-      counted(keys, "key"),
-      actions,
-      keys > 0 ? table("Keys", COLUMNS, tree.body) : empty(prefix),
-    );
+    if (keys > 0) return card(counted(keys, "key"), actions, table("Keys", COLUMNS, tree.body));
+    return [emptied(prefix, visit.signal), card(counted(keys, "key"), actions, empty(prefix))];
   });
   return [...prefixHeading(visit, prefix), content];
 }

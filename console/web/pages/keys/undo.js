@@ -19,7 +19,7 @@ import { progress, write } from "./bulk.js";
 const NAMED_KEYS = 5;
 
 /** @param {Api.Int | undefined} ID */
-async function isGone(ID) {
+export async function isGone(ID) {
   return (
     Boolean(ID) &&
     (await call("Lease/LeaseTimeToLive", { ID: ID ?? "0", keys: false })).TTL === "-1"
@@ -47,7 +47,7 @@ async function* withLeases(pages) {
 }
 
 /** @param {string} what @param {number} keys @param {Deleted} deleted */
-async function undoDelete(what, keys, deleted) {
+export async function undoDelete(what, keys, deleted) {
   const [shown, atomic] = [progress(keys), keys > 1 && " This is not atomic."];
   const text = h("p", "", `Restores ${what}. A key that exists again is kept.`, atomic);
   const restore = (/** @type {AbortSignal} */ signal) =>

@@ -11,9 +11,9 @@ use super::workload::{
 };
 use crate::client::Client;
 use crate::command_line::Invocation;
-use crate::commands::support::plain_http;
 use crate::failure::{self, Failure};
 use crate::output::line;
+use crate::plain_http;
 use crate::settings::Settings;
 
 const DATASCALE_KEY_BYTES: usize = 512;

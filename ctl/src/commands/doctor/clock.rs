@@ -2,10 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
-use crate::commands::support::plain_http;
-
 /// Enough for the response headers.
-const RESPONSE_BYTES_MAX: usize = 8192;
+pub const RESPONSE_BYTES_MAX: usize = 8192;
 
 /// The difference between two clocks, and whether the server's is ahead.
 #[derive(Debug)]
@@ -14,15 +12,12 @@ pub struct Difference {
     pub is_ahead: bool,
 }
 
-/// Compares the local clock with that of a plaintext server at `host:port`. `None` if it sends no
-/// date.
-pub async fn compare(authority: &str) -> std::io::Result<Option<Difference>> {
-    let response = plain_http::get(authority, "/version", RESPONSE_BYTES_MAX).await?;
-    let now = SystemTime::now();
-    Ok(date(&String::from_utf8_lossy(&response)).map(|theirs| match now.duration_since(theirs) {
+/// Compares the local clock with that of a response that has just arrived. `None` if it has no date.
+pub fn compare(response: &str) -> Option<Difference> {
+    Some(match SystemTime::now().duration_since(date(response)?) {
         Ok(apart) => Difference { apart, is_ahead: false },
         Err(ahead) => Difference { apart: ahead.duration(), is_ahead: true },
-    }))
+    })
 }
 
 /// Parses the `Date` header, which has a resolution of one second.

@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
 
-use instar_doctor::Finding;
+use instar_doctor::{Finding, not_checked};
 
 use super::clock::Difference;
 use crate::go;
@@ -24,7 +24,7 @@ pub fn open_files(limits: &str) -> Finding {
     // The columns are soft, then hard. The server raises its soft limit to the hard one.
     let hard = row.and_then(|row| row.split_whitespace().nth(1));
     match hard.map(|hard| (hard, hard.parse::<u64>())) {
-        None => Finding::Ok("open files: limit unknown on this system".to_owned()),
+        None => not_checked("open files", "the limit is unknown on this system"),
         Some((_, Ok(count))) if count < OPEN_FILES_MIN => Finding::Problem(
             format!("open files: limited to {count}, and each client needs one"),
             "raise the limit: LimitNOFILE= in the systemd unit, `ulimits` in Compose, or ulimit \
@@ -76,16 +76,12 @@ pub fn unwritable(directory: &Path, error: &io::Error) -> Finding {
     Finding::Problem(format!("disk: cannot write in {shown} ({why})"), advice)
 }
 
-/// Advice for a port that is in use but does not respond. `hint` is the connection error, if any.
-pub fn port_in_use(by: &str, hint: &str) -> String {
-    let advice = match hint {
-        "" => {
-            "if that is the server, check its log and whether its URL is https://; otherwise \
-             stop it, or move the server to another port"
-        }
-        hint => hint,
-    };
-    format!("the port is in use by {by}: {advice}")
+/// Advice for a port that is in use but does not respond.
+pub fn port_in_use(by: &str) -> String {
+    format!(
+        "the port is in use by {by}: if that is the server, it is frozen, so resume or restart it; \
+         otherwise stop it, or move the server to another port"
+    )
 }
 
 pub fn clock(address: &str, clock: &Difference) -> Finding {
@@ -126,7 +122,7 @@ mod tests {
         {
             assert_eq!(open_files(&limits(hard)), Finding::Ok(expected.to_owned()));
         }
-        assert!(is_ok(&open_files("")));
+        assert!(matches!(open_files(""), Finding::NotChecked(_)));
     }
 
     #[test]
@@ -151,21 +147,12 @@ mod tests {
     fn advice_matches_the_cause() {
         let advice = |finding| match finding {
             Finding::Problem(_, advice) => advice,
-            Finding::Ok(summary) => panic!("expected a problem: {summary}"),
+            other => panic!("expected a problem: {other:?}"),
         };
         let disk = |kind| advice(unwritable(Path::new("/data"), &io::Error::from(kind)));
         assert!(disk(ErrorKind::StorageFull).starts_with("free up space"));
         assert!(disk(ErrorKind::ReadOnlyFilesystem).starts_with("mount it read-write"));
         assert!(disk(ErrorKind::PermissionDenied).contains("--data-dir"));
-    }
-
-    /// For an expired certificate, the advice must not be to stop the server.
-    #[test]
-    fn connection_error_replaces_the_generic_port_advice() {
-        let expired = "cannot connect to https://a:1: certificate expired";
-        let by = "instar (process 7)";
-        assert_eq!(port_in_use(by, expired), format!("the port is in use by {by}: {expired}"));
-        assert!(port_in_use(by, "").contains("https://"), "{}", port_in_use(by, ""));
     }
 
     #[test]

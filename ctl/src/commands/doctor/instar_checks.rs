@@ -1,28 +1,30 @@
-//! Makes the requests for the checks that apply only to Instar: the members' zones and versions,
+//! Makes the requests for the checks that apply only to Instar: the members' versions,
 //! upgrade status, upload settings, the state machine and modules.
+
+use std::time::Duration;
 
 use instar_doctor::Finding;
 use proto::instar::v1 as pb;
 use tonic::{Code, Response, Status};
 
 use crate::client::{Client, Retry};
-use crate::commands::rpc;
 use crate::failure::Failure;
 
 /// `clients` has one client for each endpoint that serves linearizable reads.
-pub async fn check(clients: &[Client]) -> Vec<Finding> {
+pub async fn check(clients: &[&Client], timeout: Duration) -> Vec<Finding> {
     let [client, others @ ..] = clients else { return Vec::new() };
-    let mut status = upgrade_status(client).await;
+    let mut status = upgrade_status(client, timeout).await;
     // In a mixed cluster, only the newer members report versions.
     for other in others {
         if status.as_ref().map_or(true, has_versions) {
             break;
         }
-        let second = upgrade_status(other).await;
+        let second = upgrade_status(other, timeout).await;
         if second.as_ref().is_ok_and(has_versions) {
             status = second;
         }
     }
+    client.restart_timeout(timeout);
     let machines = client.call(Retry::Read, |connection| {
         let mut service = client.machine(connection);
         async move { if_served(service.list(pb::ListRequest {}).await) }
@@ -34,23 +36,11 @@ pub async fn check(clients: &[Client]) -> Vec<Finding> {
     instar_doctor::components(status, machines.await, modules.await)
 }
 
-/// The checks of zones, which need no leader. `None` if this server lacks the service.
-pub async fn zones(client: &Client) -> Option<Vec<Finding>> {
-    let status = client.call(Retry::Read, |connection| {
-        let mut service = client.instar_cluster(connection);
-        async move { if_served(service.status(pb::ClusterStatusRequest {}).await) }
-    });
-    let status = status.await.ok()??;
-    if !instar_doctor::has_zones(&status) {
-        return Some(Vec::new());
-    }
-    Some(match rpc!(client, Read, instar_cluster.round_trips(pb::RoundTripsRequest {})) {
-        Ok(round_trips) => instar_doctor::zones(&status, &round_trips),
-        Err(why) => vec![instar_doctor::not_checked("the zones", why)],
-    })
-}
-
-async fn upgrade_status(client: &Client) -> Result<Option<pb::UpgradeStatus>, Failure> {
+async fn upgrade_status(
+    client: &Client,
+    timeout: Duration,
+) -> Result<Option<pb::UpgradeStatus>, Failure> {
+    client.restart_timeout(timeout);
     let status = client.call(Retry::Read, |connection| {
         let mut service = client.upgrade(connection);
         async move { if_served(service.status(pb::UpgradeStatusRequest {}).await) }

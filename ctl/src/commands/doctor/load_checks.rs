@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use instar_doctor::{Finding, NO_LOAD_SERVICE, not_checked};
+use instar_doctor::{Finding, NO_LOAD_SERVICE, failed, not_checked};
 use proto::etcdserverpb::StatusResponse;
 use proto::instar::v1 as pb;
 use tonic::Code;
@@ -16,41 +16,42 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Uses the first of `clients` whose member has the service. `timeout` is for one request.
 pub async fn check(
-    clients: Vec<Client>,
+    clients: &[&Client],
     statuses: &[&StatusResponse],
     timeout: Duration,
 ) -> Vec<Finding> {
     let mut found = Vec::new();
     for client in clients {
-        let client = client.with_timeout(timeout);
+        client.restart_timeout(timeout);
         match rpc!(client, Read, load.history(pb::HistoryRequest::default())) {
             Ok(history) => return causes(client, &history, statuses, timeout).await,
             Err(why) if why.has_code(Code::Unimplemented) => {
                 found = vec![not_checked("the load", NO_LOAD_SERVICE)];
             }
-            Err(why) => found = vec![not_checked("the load", why)],
+            Err(why) => found = vec![failed("the load", why)],
         }
     }
     found
 }
 
 async fn causes(
-    client: Client,
+    client: &Client,
     history: &pb::HistoryResponse,
     statuses: &[&StatusResponse],
     timeout: Duration,
 ) -> Vec<Finding> {
-    let client = &client.with_timeout(timeout * instar_doctor::LOAD_REQUESTS);
+    client.restart_timeout(timeout * instar_doctor::LOAD_REQUESTS);
     let top = |request: pb::TopRequest| async move { rpc!(client, Read, load.top(request)) };
     let quota_bytes = statuses.first().map_or(0, |status| status.db_size_quota);
-    let mut found = instar_doctor::archive(history);
+    let mut found = instar_doctor::disks(history);
+    found.extend(instar_doctor::archive(history));
     found.extend(instar_doctor::load(top, history, quota_bytes).await);
     if statuses.iter().any(|status| instar_doctor::lacks_space(status)) {
         let request = pb::SizesRequest { limit: 1, ..Default::default() };
         let sizes = tokio::time::timeout(SCAN_TIMEOUT, top::measure(client, request, drop));
         found.push(match sizes.await {
             Ok(Ok(sizes)) => instar_doctor::space(&sizes),
-            Ok(Err(why)) => not_checked("what takes the space", why),
+            Ok(Err(why)) => failed("what takes the space", why),
             Err(_) => not_checked("what takes the space", "it takes long: run `top --by size`"),
         });
     }

@@ -91,6 +91,7 @@ pub async fn check(
     if let Some(client) = client {
         let mut urls = members.iter().flat_map(|member| &member.client_ur_ls);
         let uses_tls = urls.any(|url| servers.settings.is_secure(url));
+        client.restart_timeout(servers.invocation.duration("command-timeout"));
         let is_enabled = has_authentication(client).await;
         found.extend(authentication(is_enabled, uses_tls));
     }
@@ -341,7 +342,7 @@ fn majority(count: &Count, members: &[pb::Member]) -> Vec<Finding> {
 
 fn authentication(is_enabled: Result<bool, Failure>, uses_tls: bool) -> Vec<Finding> {
     let notes = match is_enabled {
-        Err(why) => return vec![Finding::Ok(format!("take-over: auth not checked ({why})"))],
+        Err(why) => return vec![not_checked("take-over: authentication", why)],
         Ok(false) => return Vec::new(),
         Ok(true) => [
             Some("simple tokens become invalid, and clients authenticate again"),
@@ -383,6 +384,7 @@ mod tests {
         match finding {
             Finding::Ok(summary) => format!("ok {summary}"),
             Finding::Problem(summary, _) => format!("MEND {summary}"),
+            other => format!("{other:?}"),
         }
     }
 

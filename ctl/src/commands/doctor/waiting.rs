@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use instar_net::discovery::Tls;
-
-use crate::commands::support::plain_http;
+use super::report::Problem;
+use crate::plain_http;
 use crate::settings::Settings;
 
 const PATH: &str = "/readyz/linearizable_read";
 const RESPONSE_BYTES_MAX: usize = 16 << 10;
 const FAILED: &str = "[-]linearizable_read failed: ";
 /// How the reasons of a member that waits for others begin.
-const WAITS: [&str; 2] = ["no quorum: ", "waiting "];
+const WAITS: [&str; 2] = [NO_QUORUM, "waiting "];
+const NO_QUORUM: &str = "no quorum: ";
 
 /// Whom a member waits for, and its advice.
 #[derive(Debug, PartialEq, Eq)]
@@ -20,18 +20,47 @@ pub struct Waiting {
     pub advice: String,
 }
 
+impl Waiting {
+    pub fn lacks_quorum(&self) -> bool {
+        self.reason.starts_with(NO_QUORUM)
+    }
+
+    /// Whether it takes the others for dead, rather than for members of another cluster.
+    pub fn awaits_missing_members(&self) -> bool {
+        self.lacks_quorum() && self.advice.starts_with("Start the missing members")
+    }
+
+    /// A member that `is_cut_off` cannot know that the others still have a quorum, and its own advice
+    /// would split the cluster.
+    pub fn problem(&self, address: &str, is_cut_off: bool) -> Problem {
+        let Waiting { reason, advice } = self;
+        if !is_cut_off {
+            return Problem { summary: format!("{address}: {reason}"), advice: advice.clone() };
+        }
+        let reason = reason.strip_prefix(NO_QUORUM).unwrap_or(reason);
+        Problem {
+            summary: format!("{address} is cut off from the others, which have a quorum: {reason}"),
+            advice: "check the network and the peer certificates between the members, and use \
+                     another endpoint meanwhile"
+                .to_owned(),
+        }
+    }
+}
+
 /// `None` if the endpoint does not say that it waits. The other checks report why it is unreachable.
 pub async fn ask(settings: &Settings, address: &str, timeout: Duration) -> Option<Waiting> {
-    let authority = address.split_once("://").map_or(address, |(_, authority)| authority);
-    let request = async {
-        if !settings.is_secure(address) {
-            return plain_http::get(authority, PATH, RESPONSE_BYTES_MAX).await.ok();
-        }
-        let tls = settings.tls.clone().or_else(|| Tls::by_default().ok())?;
-        plain_http::get_secured(&tls, authority, PATH, RESPONSE_BYTES_MAX).await.ok()
-    };
-    let response = tokio::time::timeout(timeout, request).await.ok()??;
-    parse(&String::from_utf8_lossy(&response))
+    parse(&readiness(settings, address, timeout).await?)
+}
+
+/// Whether the member serves a linearizable read in time.
+pub async fn is_ready(settings: &Settings, address: &str, timeout: Duration) -> bool {
+    let response = readiness(settings, address, timeout).await;
+    response.is_some_and(|response| plain_http::status(&response) == Some(200))
+}
+
+async fn readiness(settings: &Settings, address: &str, timeout: Duration) -> Option<String> {
+    let request = plain_http::get_text(settings, address, PATH, RESPONSE_BYTES_MAX);
+    tokio::time::timeout(timeout, request).await.ok()?.ok()
 }
 
 fn parse(response: &str) -> Option<Waiting> {

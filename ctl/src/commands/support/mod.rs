@@ -4,7 +4,6 @@ pub mod child_process;
 pub mod interrupts;
 pub mod moment;
 pub mod past_events;
-pub mod plain_http;
 pub mod progress;
 pub mod project;
 pub mod revision_times;

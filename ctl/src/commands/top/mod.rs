@@ -3,6 +3,8 @@
 mod advice;
 mod follow;
 mod sizes;
+mod source;
+mod terminal;
 mod text;
 mod traffic;
 
@@ -39,7 +41,9 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     if let format @ (Format::Fields | Format::Protobuf) = settings.output.format {
         return Err(format.unsupported());
     }
+    let keeps_running = !invocation.flag("once") && invocation.text("by") != "size";
     let result = tokio::select! {
+        result = terminal::quit(), if keeps_running => result,
         result = show(&invocation, &settings) => result,
         result = interrupted() => result,
     };

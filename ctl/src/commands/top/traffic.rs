@@ -7,11 +7,13 @@ use instar_config::logging::{one_line, printable};
 use instar_doctor::member_name;
 use proto::instar::v1 as pb;
 use proto::instar::v1::top_request::By;
+use unicode_width::UnicodeWidthStr as _;
 
+use super::advice::explain;
+use super::source::Source;
+use super::terminal::{Size, shorten};
 use super::text::{self, ESTIMATES, marked, rate, time};
-use crate::client::Client;
 use crate::command_line::Invocation;
-use crate::commands::rpc;
 use crate::failure::Failure;
 use crate::go;
 use crate::output::{CLEAR_SCREEN, Format, Object, array, line};
@@ -19,6 +21,8 @@ use crate::settings::Settings;
 
 const COLUMNS: [&str; 10] =
     ["LOAD", "REQ/S", "IN/S", "OUT/S", "TIME", "QUEUE", "REFUSED/S", "WATCHERS", "LAG", "LEASES"];
+/// The columns from this one on are left out of a narrow terminal while they have only zeros.
+const FIRST_OPTIONAL_COLUMN: usize = 6;
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(100);
 
 pub async fn run(
@@ -26,25 +30,39 @@ pub async fn run(
     settings: &Settings,
     request: pb::TopRequest,
 ) -> Result<(), Failure> {
-    let timeout = invocation.duration("command-timeout");
     let once = invocation.flag("once");
-    let clear = if !once && std::io::stdout().is_terminal() { CLEAR_SCREEN } else { "" };
-    let mut client = Client::connect(settings, Some(timeout)).await?;
+    let is_json = settings.output.format == Format::Json;
+    let is_screen = !once && !is_json && std::io::stdout().is_terminal();
+    let mut source = Source::connect(settings, invocation.duration("command-timeout")).await?;
+    let mut response = Ok(source.top(&request).await?);
+    if !once && let Err(failure) = source.learn_members().await {
+        eprintln!("Only --endpoints will be used, because the members are unknown: {failure}");
+    }
+    let draw = |text: &str| line(format!("{CLEAR_SCREEN}{text}"));
     loop {
-        let top = rpc!(client, Read, load.top(request.clone()))?;
-        match settings.output.format {
-            Format::Json => line(json(request.by(), &top))?,
-            _ => line(format!("{clear}{}", screen(request.by(), &top)))?,
+        let size = if is_screen { Size::of_terminal() } else { Size::UNLIMITED };
+        match response {
+            Ok(top) if is_json => line(json(request.by(), &top))?,
+            Ok(top) if is_screen => draw(&size.fit(&screen(request.by(), &top, size.columns)))?,
+            Ok(top) => line(screen(request.by(), &top, size.columns))?,
+            Err(failure) if is_screen => draw(&reconnecting(failure))?,
+            Err(failure) => eprintln!("{}", reconnecting(failure)),
         }
         if once {
             return Ok(());
         }
         tokio::time::sleep(invocation.duration("interval").max(SHORTEST_INTERVAL)).await;
-        client = client.with_timeout(timeout);
+        response = source.top(&request).await;
     }
 }
 
-fn screen(by: By, top: &pb::TopResponse) -> String {
+fn reconnecting(failure: Failure) -> String {
+    let Failure { message, hint, .. } = explain(failure);
+    format!("Reconnecting: {message}\n{hint}").trim_end().to_owned()
+}
+
+/// `width` is that of the terminal.
+fn screen(by: By, top: &pb::TopResponse, width: usize) -> String {
     let total = top.total.unwrap_or_default();
     let (counted, missing): (Vec<_>, _) = top.members.iter().partition(|it| it.error.is_empty());
     let mut lines = vec![format!(
@@ -65,15 +83,30 @@ fn screen(by: By, top: &pb::TopResponse) -> String {
         By::Method => ("METHOD", &[]),
         By::Key => ("KEY", &[]),
     };
-    let rows = top.rows.iter().map(|row| cells(by, row, &total));
-    lines.extend([String::new(), text::table(&[&[first], &COLUMNS[..], last].concat(), rows)]);
+    let rows = top.rows.iter().map(|row| cells(by, row, &total, width / 2)).collect();
+    lines.extend([String::new(), table([&[first], &COLUMNS[..], last].concat(), rows, width)]);
     if top.rows.iter().any(|row| row.is_estimate) {
         lines.extend([String::new(), ESTIMATES.to_owned()]);
     }
     lines.join("\n")
 }
 
-fn cells(by: By, row: &pb::TopRow, total: &pb::Usage) -> Vec<String> {
+fn table(mut header: Vec<&str>, mut rows: Vec<Vec<String>>, width: usize) -> String {
+    loop {
+        let table = text::table(&header, rows.clone());
+        let is_zero = |column: &usize| rows.iter().all(|row| row[*column] == "0");
+        let is_too_wide = table.lines().any(|line| line.width() > width);
+        match (FIRST_OPTIONAL_COLUMN..header.len()).rev().find(is_zero) {
+            Some(column) if is_too_wide => {
+                header.remove(column);
+                rows.iter_mut().for_each(|row| drop(row.remove(column)));
+            }
+            _ => return table,
+        }
+    }
+}
+
+fn cells(by: By, row: &pb::TopRow, total: &pb::Usage, name_width: usize) -> Vec<String> {
     let usage = row.usage.unwrap_or_default();
     let name = match by {
         By::Client if !row.client.is_empty() => row.client.clone(),
@@ -83,7 +116,7 @@ fn cells(by: By, row: &pb::TopRow, total: &pb::Usage) -> Vec<String> {
     };
     let share = |part: f64, whole: f64| if whole > 0.0 { part / whole } else { 0.0 };
     let mut cells = vec![
-        marked(name, row.is_estimate),
+        marked(shorten(&name, name_width), row.is_estimate),
         format!("{:.0} %", 100.0 * share(usage.work, total.work)),
         rate(usage.requests),
         go::size(usage.bytes_in as u64),
@@ -165,6 +198,9 @@ PREFIX         LOAD  REQ/S  IN/S  OUT/S     TIME  QUEUE  REFUSED/S  WATCHERS  LA
 /a\x1b[2J/ ~  100 %     20   0 B    0 B  5.00 ms      0          0         0    0       0
 
 ";
-        assert_eq!(screen(By::Prefix, &top), expected.to_owned() + ESTIMATES);
+        assert_eq!(screen(By::Prefix, &top, usize::MAX), expected.to_owned() + ESTIMATES);
+        let narrow = Size { columns: 60, rows: 6 }.fit(&screen(By::Prefix, &top, 60));
+        let last = r"/a\x1b[2J/ ~  100 %     20   0 B    0 B  5.00 ms      0";
+        assert_eq!((narrow.lines().count(), narrow.lines().last()), (5, Some(last)));
     }
 }

@@ -101,6 +101,11 @@ impl Tls {
         Ok(Self { config, servers: Arc::new(servers), own, server_name: flags.server_name.clone() })
     }
 
+    /// Whether the client has a certificate of its own.
+    pub fn has_certificate(&self) -> bool {
+        self.own.is_some()
+    }
+
     pub fn secure(&self, endpoint: Endpoint) -> Result<Endpoint, tonic::transport::Error> {
         endpoint.tls_config_with_verifier(self.config.clone(), self.servers.clone())
     }

@@ -1,0 +1,159 @@
+//! Asks each of the given endpoints, and says why one cannot be used.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use instar_doctor::{Finding, not_checked};
+use proto::etcdserverpb as pb;
+
+use super::ports::{self, Port};
+use super::report::Problem;
+use super::servers::Servers;
+use super::waiting::{self, Waiting};
+use super::{clock, finding, take_over};
+use crate::client::Client;
+use crate::commands::cluster::endpoint;
+use crate::commands::rpc;
+use crate::failure::Failure;
+use crate::probe::{self, Fault};
+use crate::settings::Settings;
+use crate::{go, plain_http};
+
+/// The timeout of each request that needs no quorum.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The default peer port.
+const PEER_PORT: u16 = 2380;
+/// Enough for a server's metrics.
+const METRICS_BYTES_MAX: usize = 4 << 20;
+const FREE_BYTES_METRIC: &str = "instar_disk_free_bytes ";
+
+/// What an endpoint has answered. One that waits for other members may serve gRPC too.
+pub struct Endpoint<'a> {
+    pub address: &'a str,
+    pub waiting: Option<Waiting>,
+    pub answer: Result<Answer, Failure>,
+}
+
+pub struct Answer {
+    pub client: Client,
+    pub status: pb::StatusResponse,
+    pub members: Vec<pb::Member>,
+}
+
+pub async fn ask<'a>(servers: Servers<'_>, address: &'a str) -> Endpoint<'a> {
+    let request = async {
+        let client = endpoint::connect(servers.invocation, servers.settings, address).await?;
+        let list = pb::MemberListRequest { linearizable: false };
+        let members = rpc!(client, Read, cluster.member_list(list))?.members;
+        let status = rpc!(client, Read, maintenance.status(pb::StatusRequest {}))?;
+        Ok(Answer { client, status, members })
+    };
+    let mut waiting = waiting::ask(servers.settings, address, PROBE_TIMEOUT).await;
+    if waiting.is_some() {
+        // It serves gRPC only if it has been ready before.
+        let answer = tokio::time::timeout(PROBE_TIMEOUT, request).await;
+        return Endpoint { address, waiting, answer: answer.unwrap_or(Err(Failure::deadline())) };
+    }
+    let answer = request.await;
+    // It may have noticed the loss of its quorum while it should have checked the password.
+    if answer.as_ref().is_err_and(|failure| failure.hint.contains(Fault::NoLeader.advice())) {
+        waiting = waiting::ask(servers.settings, address, PROBE_TIMEOUT).await;
+    }
+    Endpoint { address, waiting, answer }
+}
+
+/// Checks the clock and the free disk space of an endpoint that responds.
+pub async fn check_host(settings: &Settings, address: &str, used: i64) -> Vec<Finding> {
+    let get = async |path, bytes_max| {
+        let response = plain_http::get_text(settings, address, path, bytes_max);
+        match tokio::time::timeout(PROBE_TIMEOUT, response).await {
+            Ok(response) => response.map_err(|error| go::io_error(&error)),
+            Err(_) => Err("timed out".to_owned()),
+        }
+    };
+    let version = get("/version", clock::RESPONSE_BYTES_MAX).await;
+    let subject = format!("the clock of {address}");
+    let clock = match version.map(|response| clock::compare(&response)) {
+        Ok(Some(clock)) => finding::clock(address, &clock),
+        Ok(None) => not_checked(&subject, "no Date header received"),
+        Err(why) => not_checked(&subject, why),
+    };
+    let free_bytes = |metrics: String| -> Option<u64> {
+        metrics.lines().find_map(|line| line.strip_prefix(FREE_BYTES_METRIC)?.trim().parse().ok())
+    };
+    let subject = format!("the free disk space of {address}");
+    let space = match get("/metrics", METRICS_BYTES_MAX).await.map(free_bytes) {
+        Ok(Some(free)) => finding::disk_space(address, free, u64::try_from(used).unwrap_or(0)),
+        Ok(None) => not_checked(&subject, "its metrics do not report it"),
+        Err(why) => not_checked(&subject, why),
+    };
+    vec![clock, space]
+}
+
+/// Says why an endpoint has failed a request. Adds what it finds about this host to `host`.
+pub async fn explain(
+    servers: Servers<'_>,
+    address: &str,
+    why: &Failure,
+    host: &mut Vec<Finding>,
+) -> Problem {
+    let problem = |summary, advice: &str| Problem { summary, advice: advice.to_owned() };
+    let fault = probe::examine(servers.settings, address, PROBE_TIMEOUT).await;
+    if matches!(fault, None | Some(Fault::NoLeader))
+        && let Some(Finding::Problem(summary, advice)) =
+            take_over::explain_failure(servers, address).await
+    {
+        return problem(summary, advice);
+    }
+    let Some(fault) = fault else {
+        let advice = match why.hint.as_str() {
+            "" => "check --user, and that the member is not a learner; otherwise see its log",
+            hint => hint,
+        };
+        return problem(format!("{address} does not serve the checks ({why})"), advice);
+    };
+    let summary = format!("{address} {fault}");
+    if !matches!(fault, Fault::Unreachable(_) | Fault::Silent) {
+        return problem(summary, fault.advice());
+    }
+    match resolve(address).await.first().map_or(Port::Remote, |local| ports::check(*local)) {
+        Port::Remote => problem(summary, fault.advice()),
+        Port::InUse(by) => problem(summary, &finding::port_in_use(&by)),
+        Port::Free => {
+            // On a host with several members, the default peer port is another member's.
+            if servers.settings.endpoints.len() == 1 {
+                host.push(check_peer_port());
+            }
+            problem(summary, "its port is free: start the server")
+        }
+    }
+}
+
+fn check_peer_port() -> Finding {
+    match ports::check(SocketAddr::from((Ipv4Addr::LOCALHOST, PEER_PORT))) {
+        Port::InUse(by) => Finding::Problem(
+            format!("peer port {PEER_PORT} is in use by {by}"),
+            "start the server with different --listen-peer-urls",
+        ),
+        _ => Finding::Ok(format!("peer port {PEER_PORT} is free")),
+    }
+}
+
+/// The addresses of an endpoint or URL. Empty if it has none.
+async fn resolve(url: &str) -> Vec<SocketAddr> {
+    let found = tokio::net::lookup_host(plain_http::authority(url)).await;
+    found.map(Vec::from_iter).unwrap_or_default()
+}
+
+/// The member that advertises an endpoint, possibly under another name.
+pub async fn member_at<'m>(address: &str, members: &'m [pb::Member]) -> Option<&'m pb::Member> {
+    let addresses = resolve(address).await;
+    for member in members {
+        for url in &member.client_ur_ls {
+            if url == address || resolve(url).await.iter().any(|it| addresses.contains(it)) {
+                return Some(member);
+            }
+        }
+    }
+    None
+}

@@ -1,0 +1,156 @@
+//! Finds out why an endpoint fails gRPC calls, which mostly end in a bare timeout.
+//!
+//! It makes a few HTTP/1 requests, which etcd and Instar answer alike. It sends no password or token.
+
+use std::io;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, timeout_at};
+
+use crate::plain_http::{self, status};
+use crate::settings::Settings;
+
+/// Enough for the headers, and for the body of `/health`.
+const RESPONSE_BYTES_MAX: usize = 2048;
+/// How long the search for a hint may delay an error.
+const HINT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Why an endpoint cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Fault {
+    #[error("is unreachable ({0})")]
+    Unreachable(String),
+    #[error("accepts connections, but does not respond")]
+    Silent,
+    #[error("requires TLS")]
+    RequiresTls,
+    #[error("does not use TLS")]
+    LacksTls,
+    #[error("has a certificate from a CA that this client does not trust")]
+    UnknownAuthority,
+    #[error("has a certificate that this client rejects ({0})")]
+    InvalidCertificate(String),
+    #[error("requires a client certificate")]
+    RequiresCertificate,
+    #[error("rejects the client certificate ({0})")]
+    RejectsCertificate(String),
+    #[error("is a peer port")]
+    PeerPort,
+    #[error("has no leader")]
+    NoLeader,
+}
+
+impl Fault {
+    pub fn advice(&self) -> &'static str {
+        match self {
+            Self::Unreachable(_) => {
+                "start the server, check --endpoints, or look for a firewall in between"
+            }
+            Self::Silent => "if it is a member, it is frozen or overloaded: see its host and log",
+            Self::RequiresTls => "write the endpoint with https://, and pass its CA in --cacert",
+            Self::LacksTls => "write the endpoint with http://",
+            Self::UnknownAuthority => "pass that CA's certificate in --cacert",
+            Self::InvalidCertificate(_) => {
+                "use a name that the certificate has, or renew the server's certificate"
+            }
+            Self::RequiresCertificate => "pass --cert and --key",
+            Self::RejectsCertificate(_) => {
+                "--cert must be valid, and signed by a CA in the server's --trusted-ca-file"
+            }
+            Self::PeerPort => "use the member's client port, by default 2379",
+            Self::NoLeader => {
+                "without a quorum it cannot check a password or serve requests: start a majority \
+                 of the members, and check that they can reach each other"
+            }
+        }
+    }
+}
+
+/// A hint about the first of the endpoints that has a fault other than being unreachable.
+pub async fn hint(settings: &Settings) -> Option<String> {
+    let endpoints = &settings.endpoints;
+    let faults = join_all(endpoints.iter().map(|it| examine(settings, it, HINT_TIMEOUT))).await;
+    endpoints.iter().zip(faults).find_map(|(endpoint, fault)| match fault? {
+        Fault::Unreachable(_) => None,
+        fault => Some(format!("{endpoint} {fault}: {}", fault.advice())),
+    })
+}
+
+/// `None` if no fault is found in time.
+pub async fn examine(settings: &Settings, endpoint: &str, timeout: Duration) -> Option<Fault> {
+    if plain_http::is_socket(endpoint) {
+        return None;
+    }
+    let deadline = Instant::now() + timeout;
+    if let Err(fault) = contact(settings, endpoint, timeout).await {
+        return Some(fault);
+    }
+    let get = async |path| {
+        let response = plain_http::get_text(settings, endpoint, path, RESPONSE_BYTES_MAX);
+        timeout_at(deadline, response).await.ok()?.ok()
+    };
+    let health = get("/health").await?;
+    if health.contains("RAFT NO LEADER") {
+        Some(Fault::NoLeader)
+    } else if status(&health) == Some(404) && get("/version").await?.contains("etcdserver") {
+        Some(Fault::PeerPort)
+    } else {
+        None
+    }
+}
+
+/// Checks that the server at a URL answers a request that costs it nothing.
+pub async fn contact(settings: &Settings, url: &str, timeout: Duration) -> Result<(), Fault> {
+    let deadline = Instant::now() + timeout;
+    // The kernel of a frozen server still accepts connections.
+    match timeout_at(deadline, tokio::net::TcpStream::connect(plain_http::authority(url))).await {
+        Ok(Ok(_)) => {}
+        Ok(Err(error)) => return Err(unreachable(&error)),
+        Err(_) => return Err(Fault::Unreachable("timed out".to_owned())),
+    }
+    let response = plain_http::get_text(settings, url, "/", RESPONSE_BYTES_MAX);
+    let error = match timeout_at(deadline, response).await.map_err(|_| Fault::Silent)? {
+        // Go's server answers in plaintext that it wants TLS.
+        Ok(text) if status(&text).is_some() && !text.contains("to an HTTPS server") => {
+            return Ok(());
+        }
+        Ok(_) => io::Error::other("no HTTP response"),
+        Err(error) => error,
+    };
+    if settings.is_secure(url) {
+        let has_certificate = settings.tls.as_ref().is_some_and(|tls| tls.has_certificate());
+        return Err(tls_fault(&error, has_certificate).unwrap_or_else(|| unreachable(&error)));
+    }
+    let secure = format!("https://{}", plain_http::authority(url));
+    match timeout_at(deadline, plain_http::connect(settings, &secure)).await {
+        Ok(Ok(_)) => Err(Fault::RequiresTls),
+        Ok(Err(tls)) if tls_fault(&tls, false).is_some_and(|it| it != Fault::LacksTls) => {
+            Err(Fault::RequiresTls)
+        }
+        _ => Err(unreachable(&error)),
+    }
+}
+
+fn unreachable(error: &io::Error) -> Fault {
+    Fault::Unreachable(crate::go::io_error(error))
+}
+
+/// Classifies an error of rustls. `None` for any other.
+fn tls_fault(error: &io::Error, has_certificate: bool) -> Option<Fault> {
+    let text = error.to_string();
+    if let Some(why) = text.strip_prefix("invalid peer certificate: ") {
+        let is_unknown = why == "UnknownIssuer" || why == "BadSignature";
+        return Some(if is_unknown {
+            Fault::UnknownAuthority
+        } else {
+            Fault::InvalidCertificate(why.to_owned())
+        });
+    }
+    match text.strip_prefix("received fatal alert: ") {
+        Some(alert) if has_certificate => Some(Fault::RejectsCertificate(alert.to_owned())),
+        Some(_) => Some(Fault::RequiresCertificate),
+        None if text.starts_with("received corrupt message") => Some(Fault::LacksTls),
+        None => None,
+    }
+}
