@@ -47,7 +47,7 @@ pub const UNDO: Command =
             flag("to-time", Kind::Text, "", "make the keys what they were at this time"),
             flag("from-backup", Kind::Text, "", "make the keys what they are in this backup file"),
             flag("prefix", Kind::Repeated, "", "only keys with this prefix; may be repeated"),
-            flag("key", Kind::Repeated, "", "only this key; may be repeated"),
+            flag("only-key", Kind::Repeated, "", "only this key; may be repeated"),
             flag("only-missing", Kind::Bool, "", "only restore keys that do not exist now"),
             flag(
                 "drop-lost-leases",

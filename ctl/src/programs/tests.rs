@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::instarctl;
-use crate::command_line::reference;
+use crate::command_line::{Command, reference};
 
 const INTRODUCTION: &str = "\
 # instarctl reference
@@ -44,4 +44,19 @@ fn released_abbreviations_still_select_their_commands() {
     for (short, name) in [("c", "call"), ("d", "disable"), ("a", "activate"), ("p", "put")] {
         assert_eq!(module.find(short).map(|command| command.name), Some(name));
     }
+}
+
+/// A command's own `--key` would take the place of the TLS key.
+#[test]
+fn no_command_of_instar_hides_a_global_flag() {
+    fn check(command: &Command) {
+        for flag in command.flags {
+            let is_global = instarctl::ROOT.shared.iter().any(|global| global.name == flag.name);
+            assert!(!is_global, "{} hides --{}", command.name, flag.name);
+        }
+        command.children.iter().for_each(check);
+    }
+    ["history", "undo", "archive", "snapshot", "top", "doctor", "machine", "module", "upgrade"]
+        .into_iter()
+        .for_each(|name| check(instarctl::ROOT.find(name).expect("a command")));
 }

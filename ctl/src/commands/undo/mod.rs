@@ -53,7 +53,7 @@ enum Mode {
 pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let mode = mode(&invocation)?;
     let given = |flag| Vec::from_iter(invocation.list(flag).iter().map(|it| to_bytes(it)));
-    let spans = spans(given("prefix"), given("key"));
+    let spans = spans(given("prefix"), given("only-key"));
     let (client, output) = connect_for_long_request(&mut invocation).await?;
     if let format @ (Format::Fields | Format::Protobuf | Format::Table) = output.format {
         return Err(format.unsupported());
@@ -123,7 +123,7 @@ async fn make_plan(
 /// Checks the flags, and returns the one of `MODES` that is given.
 fn mode(invocation: &Invocation) -> Result<Mode, Failure> {
     no_arguments(invocation)
-        .map_err(|it| it.with_hint("give it as --prefix PREFIX or --key KEY"))?;
+        .map_err(|it| it.with_hint("give it as --prefix PREFIX or --only-key KEY"))?;
     let given = Vec::from_iter(MODES.into_iter().filter(|flag| invocation.is_given(flag)));
     let [mode] = given[..] else {
         return Err(Failure::arguments(
@@ -131,17 +131,17 @@ fn mode(invocation: &Invocation) -> Result<Mode, Failure> {
         )
         .with_hint("`history PREFIX` lists the recent revisions"));
     };
-    let has_keys = invocation.is_given("prefix") || invocation.is_given("key");
+    let has_keys = invocation.is_given("prefix") || invocation.is_given("only-key");
     let problem = match mode {
         "rev" if invocation.integer(mode) < 2 => "--rev must be at least 2, the first write",
         "to-rev" if invocation.integer(mode) < 1 => "--to-rev must be at least 1",
         "to-rev" | "to-time" | "from-backup" if !has_keys => {
-            "--to-rev, --to-time and --from-backup need --prefix or --key; --prefix '' selects all keys"
+            "--to-rev, --to-time and --from-backup need --prefix or --only-key; --prefix '' selects all keys"
         }
         "from-backup" if invocation.is_given("from-archive") => {
             "give only one of --from-backup and --from-archive"
         }
-        _ if invocation.list("key").iter().any(String::is_empty) => "--key is empty",
+        _ if invocation.list("only-key").iter().any(String::is_empty) => "--only-key is empty",
         _ if invocation.unsigned("max-txn-ops") == 0 => "--max-txn-ops must be at least 1",
         "rev" => return Ok(Mode::Revert(invocation.integer(mode))),
         _ => {

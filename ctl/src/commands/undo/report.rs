@@ -162,7 +162,7 @@ impl Report {
         let hint = if without_lease > 0 {
             "--drop-lost-leases restores keys without their lease; they then never expire"
         } else {
-            "--key or --prefix with --to-rev also reverts later changes"
+            "--only-key or --prefix with --to-rev also reverts later changes"
         };
         Err(Failure::error(format!("nothing was undone: {} skipped", keys(skipped)))
             .with_hint(hint))

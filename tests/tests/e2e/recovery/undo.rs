@@ -156,7 +156,7 @@ pub async fn undo_is_limited_and_says_when_it_did_nothing(ctx: TestContext) -> R
     for line in ["delete   /app/later\n", "revert   /app/0000029\n", "and 10 more to restore"] {
         ensure!(prompt.contains(line), "no {line:?} in: {prompt}");
     }
-    let printed = ctl.succeeds(&format!("{undo} --key /app/000000 -y")).await?;
+    let printed = ctl.succeeds(&format!("{undo} --only-key /app/000000 -y")).await?;
     ensure!(printed.ends_with("Done: 1 key written, 0 skipped.\n"), "{printed}");
     let printed = ctl.succeeds(&format!("{undo} --prefix /app/ --only-missing -y")).await?;
     ensure!(printed.contains("restore 29 keys, revert 0, delete 0"), "{printed}");
