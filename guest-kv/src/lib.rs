@@ -78,7 +78,7 @@ use wire::request::{AlarmAction, DeleteRange, Put, Request};
 
 /// The schema of the durable tables. Schema 2 adds per-directory key counts.
 pub const SCHEMA_VERSION: u32 = if counters::ENABLED { 2 } else { 1 };
-const VERSION: &str = if counters::ENABLED { "1.1.3" } else { "1.0.3" };
+const VERSION: &str = if counters::ENABLED { "1.1.4" } else { "1.0.4" };
 
 /// The state machine's name, version and tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -229,7 +229,7 @@ pub fn query<T: Tables>(
 
 /// Returns the command that the leader should propose next, if a compaction is in progress.
 pub fn next_task<T: Tables>(tables: &T) -> Option<Vec<u8>> {
-    compaction::next_task(State::read(tables))
+    compaction::next_task(tables, State::read(tables))
 }
 
 /// Runs one step of the migration from an older schema. Its progress is stored in the tables.

@@ -43,8 +43,8 @@ pub fn hash_kv<T: Tables>(
     let recorded = names_compaction.then(|| CompactionHash::current(tables, state)).flatten();
     let revision = if revision == 0 { state.revision } else { revision };
     let (hash, compacted) = match recorded {
-        Some(mut recorded) => {
-            recorded.advance(tables, u64::MAX, u64::MAX);
+        Some(recorded) => {
+            let recorded = recorded.complete(tables);
             let previous = recorded.previous;
             (recorded.after(hash_rows(tables, previous, previous, revision)), previous)
         }

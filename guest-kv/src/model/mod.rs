@@ -388,7 +388,7 @@ impl<S: Subject> Pair<S> {
     fn shorten_step(&self, command: &[u8]) -> Result<Vec<u8>, String> {
         let mut request = Request::decode(command).map_err(|error| format!("task: {error}"))?;
         if let Some(Kind::CompactionStep(step)) = &mut request.kind {
-            same("task revision", step.revision, self.model.compacted)?;
+            same("task revision is compacted", step.revision <= self.model.compacted, true)?;
             step.row_limit = (self.index % 23) as u32;
         }
         Ok(request.encode_to_vec())

@@ -2,19 +2,19 @@
 //!
 //! For the revision of a compaction, etcd returns the hash that the store had before it. That hash
 //! covers the live rows up to the previous compaction, which remain, and all rows after it, which
-//! may not. A compaction hashes only the latter, so its cost does not grow with the size of the
-//! store.
+//! may not. A compaction hashes only the latter, as it reads them to find the dead ones. The rest is
+//! hashed when a client asks.
 //!
 //! The `meta` row `compactionHash` holds the two revisions and the number of hashed bytes (8 bytes
 //! big-endian each), their CRC (4), and the key of `key` at which hashing resumes, if it is
 //! unfinished.
 //!
-//! Invariant: a compaction removes no row until hashing has finished. A state machine before 1.0.2
+//! Invariant: a compaction removes no such row before it is hashed. A state machine before 1.0.2
 //! ignores the row, so `current` checks that it is still valid.
 
 use std::ops::ControlFlow;
 
-use crc::{CRC_32_ISCSI, Crc, Table as CrcTable};
+use crc::{CRC_32_ISCSI, Crc, Digest, Table as CrcTable};
 
 use crate::mvcc::revision::{Revision, number};
 use crate::mvcc::state::{self, State};
@@ -48,8 +48,7 @@ impl CompactionHash {
     /// compaction, or removed rows before they were hashed.
     pub fn current<T: Tables>(tables: &T, state: &State) -> Option<Self> {
         let hash = tables.get(META, ROW_KEY, Self::parse)?;
-        let has_all_rows =
-            || state.compaction_pending && state::compaction_cursor(tables).is_empty();
+        let has_all_rows = || state.compaction_pending && !state::has_compaction_cursor(tables);
         (hash.revision == state.compacted && (hash.is_finished() || has_all_rows())).then_some(hash)
     }
 
@@ -57,27 +56,18 @@ impl CompactionHash {
         self.next.is_empty()
     }
 
-    /// Hashes more rows, until it reaches one of the limits or the end.
-    pub fn advance<T: Tables>(&mut self, tables: &T, row_limit: u64, byte_limit: u64) {
+    /// Hashes the rows that are left.
+    pub fn complete<T: Tables>(self, tables: &T) -> Self {
         if self.is_finished() {
-            return;
+            return self;
         }
-        let start = std::mem::take(&mut self.next);
-        let end = Revision { main: self.revision, sub: i64::MAX }.tombstone_key();
-        let (mut digest, mut rows, mut bytes) = (CASTAGNOLI.digest(), 0, 0);
-        let _ = scan_all(tables, KEY, &start, &end, PAGE_ROWS, &mut |key, row| {
-            digest.update(key);
-            digest.update(row);
-            rows += 1;
-            bytes += (key.len() + row.len()) as u64;
-            if rows < row_limit && bytes < byte_limit {
-                return ControlFlow::Continue(());
-            }
-            self.next = [key, &[0]].concat();
-            ControlFlow::Break(())
+        let (start, end) = (self.next.clone(), Revision { main: self.revision, sub: i64::MAX });
+        let mut hasher = Hasher::new(self);
+        let _ = scan_all(tables, KEY, &start, &end.tombstone_key(), PAGE_ROWS, &mut |key, row| {
+            hasher.add(key, row);
+            ControlFlow::Continue(())
         });
-        self.crc = concatenate(self.crc, digest.finalize(), bytes);
-        self.bytes += bytes;
+        hasher.finish(None)
     }
 
     /// The CRC of some bytes followed by the hashed rows, given the CRC of those bytes.
@@ -108,6 +98,39 @@ impl CompactionHash {
             })
         };
         read().unwrap_or_else(|| corrupt("the compaction hash in the meta table is too short"))
+    }
+}
+
+/// Continues an unfinished hash with rows in their order.
+pub struct Hasher {
+    hash: CompactionHash,
+    digest: Digest<'static, u32, CrcTable<16>>,
+    bytes: u64,
+}
+
+impl Hasher {
+    pub fn new(hash: CompactionHash) -> Self {
+        Self { hash, digest: CASTAGNOLI.digest(), bytes: 0 }
+    }
+
+    /// Skips a row that is hashed already, or is from before the previous compaction.
+    pub fn add(&mut self, key: &[u8], row: &[u8]) {
+        if key >= &self.hash.next[..] {
+            self.digest.update(key);
+            self.digest.update(row);
+            self.bytes += (key.len() + row.len()) as u64;
+        }
+    }
+
+    /// `next` is the key before which all rows were added, or `None` if none is left.
+    pub fn finish(self, next: Option<&[u8]>) -> CompactionHash {
+        let Self { hash, digest, bytes } = self;
+        CompactionHash {
+            crc: concatenate(hash.crc, digest.finalize(), bytes),
+            bytes: hash.bytes + bytes,
+            next: next.map_or(Vec::new(), |next| next.max(&hash.next).to_vec()),
+            ..hash
+        }
     }
 }
 

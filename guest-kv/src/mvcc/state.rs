@@ -6,8 +6,8 @@
 //! missing row means an empty store.
 //!
 //! The `meta` table holds etcd's `scheduledCompactRev` and `finishedCompactRev` (17-byte revision
-//! keys), and `compactionCursor`, the key of `history` at which an unfinished compaction resumes.
-//! Its other rows belong to `compaction_hash` and `auth`.
+//! keys), and `compactionCursor`, which a machine before 1.0.4 writes once it has removed a row. Its
+//! other rows belong to `compaction`, `compaction_hash` and `auth`.
 
 use crate::mvcc::revision::{Revision, number};
 use crate::tables::{META, STATE, Tables, corrupt};
@@ -141,17 +141,13 @@ pub fn is_compaction_key(key: &[u8]) -> bool {
     key == SCHEDULED_KEY || key == FINISHED_KEY
 }
 
-/// The key of `history` at which the unfinished compaction resumes; empty at the start.
-pub fn compaction_cursor<T: Tables>(tables: &T) -> Vec<u8> {
-    tables.get(META, CURSOR_KEY, <[u8]>::to_vec).unwrap_or_default()
+/// Whether an earlier state machine has removed rows in the unfinished compaction.
+pub fn has_compaction_cursor<T: Tables>(tables: &T) -> bool {
+    tables.get(META, CURSOR_KEY, |_| ()).is_some()
 }
 
-pub fn set_compaction_cursor<T: Tables>(tables: &mut T, cursor: &[u8]) {
-    if cursor.is_empty() {
-        tables.delete(META, CURSOR_KEY);
-    } else {
-        tables.put(META, CURSOR_KEY, cursor);
-    }
+pub fn delete_compaction_cursor<T: Tables>(tables: &mut T) {
+    tables.delete(META, CURSOR_KEY);
 }
 
 fn compaction_row<T: Tables>(tables: &T, key: &[u8]) -> Option<i64> {

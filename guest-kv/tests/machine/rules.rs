@@ -112,7 +112,8 @@ fn unfinished_hash_is_ignored_once_rows_are_removed() {
     store.compact(302);
     let unfinished = store.tables.get(META, b"compactionHash", <[u8]>::to_vec).expect("a row");
     store.tables.delete(META, b"compactionHash");
-    store.apply(small_step(302));
+    (0..40).for_each(|_| drop(store.apply(small_step(302))));
+    store.tables.put(META, b"compactionCursor", b"a");
     store.tables.put(META, b"compactionHash", &unfinished);
     assert_eq!(hash(&store, 302), hash(&store, 0));
     store.finish_compaction();
@@ -176,10 +177,10 @@ fn compaction_is_validated_and_can_be_superseded() {
     let step = |revision, row_limit| Kind::CompactionStep(CompactionStep { revision, row_limit });
     assert!(store.apply(step(3, 2)).task_pending);
     assert!(store.compact(10).task_pending);
-    // A late step of the superseded compaction does nothing.
+    // The earlier compaction finishes first.
     let outcome = store.apply(step(3, 1000));
     let expected =
-        CompactionProgress { scheduled_revision: 10, finished_revision: 0, pending: true };
+        CompactionProgress { scheduled_revision: 10, finished_revision: 3, pending: true };
     assert_eq!(outcome.response, Ok(expected.encode_to_vec()));
     let mut steps = 1;
     while store.apply(step(10, 0)).task_pending {

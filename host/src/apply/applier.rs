@@ -61,8 +61,7 @@ use crate::runtime::{self, Applied, ComponentRegistry, Cost, Machine, Outcome};
 const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of applied entries that triggers a checkpoint.
 const CHECKPOINT_ENTRIES: u64 = 5_000;
-/// The number of removed rows that triggers one. Compaction removes scattered rows, and each can
-/// dirty a page.
+/// The number of scattered deletions that triggers one, because each can dirty a page.
 const CHECKPOINT_REMOVALS: u64 = 1_000;
 /// How often a due checkpoint is retried while the disk is busy.
 const BUSY_DISK_INTERVAL: Duration = Duration::from_millis(10);
@@ -226,7 +225,7 @@ impl Applier {
         }
         let is_due = self.unpersisted.entries >= CHECKPOINT_ENTRIES
             || self.state.is_cache_filling()
-            || self.state.removed_rows() >= CHECKPOINT_REMOVALS
+            || self.state.scattered_removals() >= CHECKPOINT_REMOVALS
             || self.unpersisted.since.is_some_and(|since| since.elapsed() >= CHECKPOINT_INTERVAL);
         if is_due
             && !self.state.is_busy()
@@ -531,7 +530,9 @@ impl Applier {
             // Sync the log first. If a crash leaves it behind the state, openraft discards it, and
             // lagging members then need a snapshot.
             self.raft.sync_scheduler.flush_now();
-            let (started, persisting) = (Instant::now(), self.raft.status.checkpoints.begin());
+            let is_heavy = self.state.scattered_removals() >= CHECKPOINT_REMOVALS;
+            let (started, persisting) =
+                (Instant::now(), self.raft.status.checkpoints.begin(is_heavy));
             let (durable_index, status) =
                 (self.raft.durable_applied_index.clone(), self.raft.status.clone());
             let on_disk = move |applied: Result<Option<AppliedId>, StorageError>| {

@@ -8,7 +8,7 @@
 //! Invariants:
 //! - Overlapping steps are spaced by twice the time that applying the last one took. They use about
 //!   half of the apply thread's time at most, and a client's write seldom waits for more than one.
-//! - Steps wait for the disk, so that applying never blocks on their dirty pages.
+//! - Steps that dirty many pages wait for the disk, so that applying never blocks on those.
 
 use std::time::Duration;
 
@@ -23,10 +23,10 @@ use crate::raft::status::Checkpoints;
 
 /// The shortest interval between overlapping steps: the resolution of timers.
 const MIN_INTERVAL: Duration = Duration::from_millis(1);
-/// The longest wait for a checkpoint in progress, during which reads are slow. It is bounded
+/// The longest wait for a heavy checkpoint in progress, during which reads are slow. It is bounded
 /// because the disk is never idle under constant writes.
 const DISK_WAIT: Duration = Duration::from_millis(20);
-/// How many steps may be taken per checkpoint. Each can dirty hundreds of pages, and applying would
+/// How many steps may be taken per heavy checkpoint. Each can dirty hundreds of pages, and applying would
 /// block if the disk fell too far behind.
 const MAX_STEPS_PER_CHECKPOINT: u32 = 16;
 

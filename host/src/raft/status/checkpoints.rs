@@ -1,4 +1,5 @@
-//! Counts the checkpoints of the state, so that background work can keep to the pace of the disk.
+//! Counts the *heavy* checkpoints of the state, those with many scattered deletions, so that the
+//! background work which causes them can keep to the pace of the disk.
 
 use std::sync::Arc;
 
@@ -20,12 +21,15 @@ struct Counts {
 }
 
 /// Marks a checkpoint of the state as in progress until dropped.
-pub struct CheckpointGuard(Arc<Checkpoints>);
+pub struct CheckpointGuard {
+    checkpoints: Arc<Checkpoints>,
+    is_heavy: bool,
+}
 
 impl Drop for CheckpointGuard {
     fn drop(&mut self) {
-        self.0.disk.state_writes().end();
-        self.0.counts.send_modify(|counts| counts.ended += 1);
+        self.checkpoints.disk.state_writes().end();
+        self.checkpoints.counts.send_modify(|counts| counts.ended += u64::from(self.is_heavy));
     }
 }
 
@@ -34,7 +38,7 @@ impl Checkpoints {
         Self { counts: watch::Sender::default(), disk }
     }
 
-    /// Waits until the checkpoints that are in progress now have ended.
+    /// Waits until the heavy checkpoints that are in progress now have ended.
     pub async fn wait_ended(&self) {
         let mut counts = self.counts.subscribe();
         let begun = counts.borrow().begun;
@@ -42,15 +46,15 @@ impl Checkpoints {
         drop(counts.wait_for(|counts| counts.ended >= begun).await);
     }
 
-    /// The number of checkpoints that have ended.
+    /// The number of heavy checkpoints that have ended.
     pub fn ended(&self) -> u64 {
         self.counts.borrow().ended
     }
 
     /// Returns a guard to hold while the state is being persisted.
-    pub(crate) fn begin(self: &Arc<Self>) -> CheckpointGuard {
+    pub(crate) fn begin(self: &Arc<Self>, is_heavy: bool) -> CheckpointGuard {
         self.disk.state_writes().begin();
-        self.counts.send_modify(|counts| counts.begun += 1);
-        CheckpointGuard(self.clone())
+        self.counts.send_modify(|counts| counts.begun += u64::from(is_heavy));
+        CheckpointGuard { checkpoints: self.clone(), is_heavy }
     }
 }

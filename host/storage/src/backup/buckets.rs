@@ -8,8 +8,7 @@ pub const TABLE_BUCKETS: [&str; 4] = ["key", META, "lease", "alarm"];
 pub const COMPACTIONS: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCompactRev"];
 /// Instar's own `meta` rows, which are not backed up: the cursor of an unfinished compaction (etcd
 /// restarts it), and the record of invalidated tokens (a restored cluster has no tokens).
-const COMPACTION_CURSOR: &[u8] = b"compactionCursor";
-const TOKENS_ENDED: &[u8] = b"tokensEnded";
+const NOT_SAVED: [&[u8]; 3] = [b"compactionCursor", b"compactionSweep", b"tokensEnded"];
 pub const META: &str = "meta";
 
 /// Where a backup stores a row of the `meta` table.
@@ -26,7 +25,7 @@ pub fn place_of_meta_row(key: &[u8]) -> Place<'_> {
     match bucket_of(key) {
         Some((bucket, key)) => Place::Etcd(bucket, key),
         None if COMPACTIONS.contains(&key) => Place::Etcd(META, key),
-        None if [COMPACTION_CURSOR, TOKENS_ENDED].contains(&key) => Place::Nowhere,
+        None if NOT_SAVED.contains(&key) => Place::Nowhere,
         None => Place::Extra,
     }
 }

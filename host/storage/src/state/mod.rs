@@ -92,8 +92,7 @@ pub struct State {
     peak_bytes: u64,
     /// Committed rows that are not in the file yet.
     buffer: WriteBuffer,
-    /// The number of durable rows deleted since the last persist.
-    removed_rows: u64,
+    scattered_removals: u64,
     /// The size of the durable rows written since then.
     written_bytes: usize,
     disk_usage: DiskUsage,
@@ -182,7 +181,7 @@ impl State {
             contents,
             peak_bytes,
             buffer,
-            removed_rows: 0,
+            scattered_removals: 0,
             written_bytes: 0,
             disk_usage,
             views: Views::new(latest.clone()),
@@ -369,10 +368,10 @@ impl State {
         })
     }
 
-    /// The number of durable rows deleted since the last persist. Deletions are scattered, so each
-    /// may add a page that `persist` has to write.
-    pub fn removed_rows(&self) -> u64 {
-        self.removed_rows
+    /// The durable rows that were deleted since the last persist, and were not near another. Each may
+    /// add a page that `persist` has to write.
+    pub fn scattered_removals(&self) -> u64 {
+        self.scattered_removals
     }
 
     /// Whether the rows written since the last persist approach the cache's room for dirty pages.
@@ -422,7 +421,7 @@ impl State {
         assert_eq!(self.buffer.rows(), 0, "a checkpoint would lack committed rows");
         assert!(!self.saver.has_unwritten(), "a checkpoint would lack changes to derived tables");
         self.unless_failed(|state| {
-            state.removed_rows = 0;
+            state.scattered_removals = 0;
             state.written_bytes = 0;
             let applied = state.latest.applied_state().applied;
             let disk_usage = state.disk_usage.clone();
@@ -472,9 +471,9 @@ impl State {
             bytes += key.len() + value.map_or(0, Bytes::len);
             removed += u64::from(value.is_none());
         }
-        self.removed_rows += removed;
         self.written_bytes += bytes;
         if self.buffer.has_room(rows, bytes) {
+            self.scattered_removals += removed;
             // The quota must see at once what a compaction has freed.
             let mut deleted_bytes = 0;
             for (table, key, value) in writes.rows() {
@@ -531,6 +530,7 @@ impl State {
         } else if batch.is_none() {
             self.saver.write(&transaction, &mut writer, applied_state)?;
         }
+        self.scattered_removals += writer.scattered_removals;
         let contents = writer.finish()?;
         self.peak_bytes = self.peak_bytes.max(contents.totals.bytes);
         if is_durable {

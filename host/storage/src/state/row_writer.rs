@@ -1,10 +1,11 @@
 //! Writes rows to a state file, and keeps its totals and its blocks consistent with them.
 
+use std::cmp::Ordering;
 use std::ops::Bound;
 
 use bytes::Bytes;
 use instar_config::limits;
-use redb::{ReadableTable, TableDefinition, WriteTransaction};
+use redb::{ReadableTable, Table, TableDefinition, WriteTransaction};
 
 use super::blocks::{BlockWriter, Marker, Packing};
 use super::database::{META, failed, table_name};
@@ -14,6 +15,10 @@ use crate::{StateFormat, StorageError};
 
 pub(super) const ROWS_BYTES: &str = "rows_bytes";
 pub(super) const PACKING: &str = "blocks";
+
+/// The rows that a cursor passes to reach the next deletion, before it searches instead. They are
+/// about as many as share a page.
+const NEARBY_ROWS: usize = 16;
 
 /// What a writer must know of a file's earlier transactions.
 #[derive(Debug, Clone, Copy, Default)]
@@ -35,6 +40,8 @@ pub(super) struct RowWriter<'t> {
     before: Contents,
     totals: Totals,
     blocks: Option<BlockWriter<'t>>,
+    /// The deletions of `write_sorted` that were not near the one before.
+    pub(super) scattered_removals: u64,
 }
 
 impl<'t> RowWriter<'t> {
@@ -52,7 +59,7 @@ impl<'t> RowWriter<'t> {
             (packing, _) => packing,
         };
         let blocks = packing.map(|packing| BlockWriter::new(transaction, packing));
-        Ok(Self { transaction, before, totals: before.totals, blocks })
+        Ok(Self { transaction, before, totals: before.totals, blocks, scattered_removals: 0 })
     }
 
     /// Writes rows of a durable table, deleting those without a value.
@@ -65,23 +72,25 @@ impl<'t> RowWriter<'t> {
         Ok(())
     }
 
-    /// Like `write`, for keys that ascend. Of many rows, those after the table's last are appended.
+    /// Like `write`, for keys that ascend. Those after the table's last are appended, and deletions
+    /// that are close together share one search.
     pub(super) fn write_sorted(
         &mut self,
         table: TableId,
         rows: &[(Bytes, Option<Bytes>)],
     ) -> Result<(), StorageError> {
-        let mut within = rows.len();
-        if rows.len() >= limits::BULK_ROWS {
-            let name = table_name(table);
-            let definition = TableDefinition::<&[u8], &[u8]>::new(&name);
-            let stored = self.transaction.open_table(definition).map_err(failed)?;
-            let last = stored.last().map_err(failed)?;
-            within =
-                last.map_or(0, |(last, _)| rows.partition_point(|(key, _)| key <= last.value()));
-        }
+        let name = table_name(table);
+        let definition = TableDefinition::<&[u8], &[u8]>::new(&name);
+        let mut stored = self.transaction.open_table(definition).map_err(failed)?;
+        let last = stored.last().map_err(failed)?;
+        let within =
+            last.map_or(0, |(last, _)| rows.partition_point(|(key, _)| key <= last.value()));
         let (within, after) = rows.split_at(within);
-        self.write(table, within.iter().map(|(key, value)| (&key[..], value.as_deref())))?;
+        let deleted = within.iter().filter(|(_, value)| value.is_none());
+        self.remove_sorted(&mut stored, deleted.map(|(key, _)| &key[..]))?;
+        drop(stored);
+        let put = within.iter().filter(|(_, value)| value.is_some());
+        self.write(table, put.map(|(key, value)| (&key[..], value.as_deref())))?;
         if after.is_empty() {
             return Ok(());
         }
@@ -89,6 +98,47 @@ impl<'t> RowWriter<'t> {
             table,
             after.iter().filter_map(|(key, value)| Some((&key[..], value.as_deref()?))),
         )
+    }
+
+    fn remove_sorted<'a>(
+        &mut self,
+        table: &mut Table<'_, &[u8], &[u8]>,
+        keys: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<(), StorageError> {
+        let mut keys = keys.peekable();
+        while let Some(&first) = keys.peek() {
+            self.scattered_removals += 1;
+            let mut cursor = table.lower_bound_mut(Bound::Included(first)).map_err(failed)?;
+            let mut passed = 0;
+            while passed < NEARBY_ROWS
+                && let Some(&key) = keys.peek()
+            {
+                let next = cursor.peek_next().map_err(failed)?;
+                match next.map_or(Ordering::Greater, |(next, _)| next.value().cmp(key)) {
+                    Ordering::Less => {
+                        cursor.next().map_err(failed)?;
+                        passed += 1;
+                        continue;
+                    }
+                    Ordering::Equal => {
+                        if let Some((_, before)) = cursor.remove_next().map_err(failed)? {
+                            let value_bytes = self.free(before.value());
+                            self.totals.remove(key.len() + value_bytes);
+                        }
+                    }
+                    Ordering::Greater => {}
+                }
+                keys.next();
+                passed = 0;
+            }
+            cursor.close().map_err(failed)?;
+        }
+        Ok(())
+    }
+
+    /// Frees the blocks of a row that was overwritten or deleted. Returns the length of its value.
+    fn free(&mut self, stored: &[u8]) -> usize {
+        self.blocks.as_mut().map_or(stored.len(), |blocks| blocks.remove(stored))
     }
 
     /// Like `write`, for any table. Returns `totals` with these writes applied.
@@ -109,11 +159,7 @@ impl<'t> RowWriter<'t> {
                 None => table.remove(key),
             };
             if let Some(before) = before.map_err(failed)? {
-                let value_bytes = match &mut self.blocks {
-                    Some(blocks) => blocks.remove(before.value()),
-                    None => before.value().len(),
-                };
-                totals.remove(key.len() + value_bytes);
+                totals.remove(key.len() + self.free(before.value()));
             }
         }
         Ok(totals)

@@ -4,17 +4,17 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
 use crate::api_server::calls::Listing;
 use crate::api_server::objects::{Content, Objects};
-use crate::api_server::resource::Resource;
+use crate::api_server::resource::{Resource, scattered};
 use crate::api_server::traffic::{Flow, Traffic};
 use crate::cluster::Cluster;
 use crate::figure;
-use crate::generator::in_background;
+use crate::generator::{closed_loop, in_background};
 use crate::grpc::{Api, Endpoint};
-use crate::meter::{DiskMeter, MIB, Meter, Sample, ms};
+use crate::meter::{DiskMeter, MIB, Meter, Sample, ms, now_ns};
 use crate::options::Config;
 
 /// The cluster size to which the rates in `KINDS` apply.
@@ -23,6 +23,10 @@ const MIX_NODES: f64 = 25_000.0;
 const QUICK_DIVISOR: usize = 50;
 const STEADY_TIME: Duration = Duration::from_secs(20);
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// The measured cycles of `history-cycles`, and the seconds of writes in each.
+const CYCLES: usize = 3;
+const CYCLE_S: f64 = 300.0;
+const CYCLE_CLIENTS: usize = 8;
 
 struct Kind {
     prefix: &'static str,
@@ -76,6 +80,56 @@ pub async fn run(
     replace_member(&mut sample, cluster, &traffic).await?;
     sample.add_restarts(cluster).await?;
     traffic.flows.iter().for_each(|flow| sample.failures.merge(flow.resource.failures.take()));
+    Ok(sample)
+}
+
+/// Writes five minutes of the mix as fast as the cluster takes it, and compacts the five minutes before
+/// those, as an API server does. The first cycle has nothing to remove, and is not measured.
+pub async fn cycles(cluster: &mut Cluster, config: &Config, nodes: usize) -> Result<Sample> {
+    let nodes = if config.is_quick { nodes.div_ceil(QUICK_DIVISOR) } else { nodes };
+    let mut resources = Vec::new();
+    for kind in &KINDS {
+        resources.push(load(cluster, kind, nodes, Content::Realistic).await?);
+    }
+    let api = cluster.connect().await?;
+    let put_bytes = || resources.iter().map(|it| it.put_bytes.get()).sum::<u64>();
+    let (mut start, mut writes, mut compacting) = (None, 0, Duration::ZERO);
+    let mut compaction_disk = 0.0;
+    for cycle in 0..=CYCLES {
+        if cycle == 1 {
+            start = Some((DiskMeter::start(cluster)?, Meter::start(&cluster.pids())?, put_bytes()));
+            (writes, compacting, compaction_disk) = (0, Duration::ZERO, 0.0);
+        }
+        let (revision, bytes_before) = (api.revision().await?, put_bytes());
+        for (kind, resource) in KINDS.iter().zip(&resources) {
+            let count = (kind.writes_per_s * CYCLE_S * nodes as f64 / MIX_NODES) as usize;
+            writes += count as u64;
+            if kind.is_event {
+                resource.grow_to(resource.count() + count, &cluster.members()).await?;
+                continue;
+            }
+            let resource = resource.clone();
+            let update = async move |api: &Api, turn| {
+                resource.write(api, scattered(turn, resource.count()), now_ns()).await
+            };
+            let turns = cycle * count..(cycle + 1) * count;
+            closed_loop(&cluster.members(), CYCLE_CLIENTS, turns, update).await?;
+        }
+        tokio::time::sleep(config.flush_time).await;
+        let (disk, began) = (DiskMeter::start(cluster)?, Instant::now());
+        api.compact(revision).await?;
+        compacting += began.elapsed();
+        tokio::time::sleep(config.flush_time).await;
+        compaction_disk += disk.per_byte(cluster, put_bytes() - bytes_before)?;
+    }
+    let (disk, meter, bytes_before) = start.context("there is no measured cycle")?;
+    let mut sample = Sample { requests: writes, ..Sample::default() };
+    sample.add(figure::UPDATE_CPU, meter.cost(&cluster.pids())?.cpu_us_per(writes));
+    sample.add(figure::UPDATE_DISK, disk.per_byte(cluster, put_bytes() - bytes_before)?);
+    sample.add("a compaction: time, s", compacting.as_secs_f64() / CYCLES as f64);
+    sample.add("a compaction: disk bytes per byte put", compaction_disk / CYCLES as f64);
+    sample.add_footprint(cluster)?;
+    resources.iter().for_each(|resource| sample.failures.merge(resource.failures.take()));
     Ok(sample)
 }
 

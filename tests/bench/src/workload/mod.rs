@@ -6,6 +6,7 @@
 mod browse;
 pub mod calls;
 mod delay;
+mod history;
 mod kubernetes;
 mod leases;
 mod machines;
@@ -29,6 +30,7 @@ use crate::generator::Group;
 use crate::meter::{Sample, ms};
 use crate::options::Config;
 use calls::{Action, Target};
+use history::Bulk;
 use module_setup::Language;
 use modules::ModuleLoad;
 use neighbours::{Aggressor, User};
@@ -43,6 +45,10 @@ pub enum Shape {
     Kubernetes(usize, Content),
     Pods(Content),
     Steady,
+    /// The number of nodes.
+    Cycles(usize),
+    FullRate,
+    Removal(Bulk),
     /// The zones of the voters, and those of the replicas.
     Sites(&'static [&'static str], &'static [&'static str]),
     ReplicaWatchers,
@@ -109,6 +115,15 @@ pub static WORKLOADS: &[Workload] = {
         on(&[1], "pods-realistic", Pods(Content::Realistic)),
         on(&[1], "pods-random", Pods(Content::Random)),
         on(&[1, 3], "steady", Steady),
+        on(&[1], "history-cycles", Cycles(1_000)),
+        on(&[1], "history-full-rate", FullRate),
+        on(&[1], "history-compaction", Removal(Bulk::Compaction(500_000))),
+        on(&[1], "history-compaction-10x", Removal(Bulk::Compaction(5_000_000))),
+        on(&[1], "history-delete", Removal(Bulk::Delete(500_000))),
+        on(&[1], "history-delete-2x", Removal(Bulk::Delete(1_000_000))),
+        on(&[1], "history-delete-10x", Removal(Bulk::Delete(5_000_000))),
+        on(&[1], "history-lease", Removal(Bulk::LeaseEnd(100_000))),
+        on(&[1], "history-lease-10x", Removal(Bulk::LeaseEnd(1_000_000))),
         on(&[1], "sizes", Sizes),
         on(&[1], "start", Start),
         on(&[1], "delay", Delay),
@@ -209,7 +224,7 @@ impl Workload {
     pub fn is_scenario(&self) -> bool {
         use Shape::*;
         matches!(self.shape, Sizes | Start | Delay | Scale | Browse | Tools)
-            || matches!(self.shape, Sites(..) | ReplicaWatchers)
+            || matches!(self.shape, Sites(..) | ReplicaWatchers | Cycles(_) | FullRate | Removal(_))
             || self.has_tls()
             || self.has_victim()
     }
@@ -225,7 +240,10 @@ impl Workload {
 
     /// Whether `--all` leaves it out: it takes very long, or measures more than the server.
     pub fn runs_only_by_name(&self) -> bool {
-        matches!(self.shape, Shape::Scale | Shape::Tools | Shape::Neighbours(..))
+        matches!(
+            self.shape,
+            Shape::Scale | Shape::Tools | Shape::Neighbours(..) | Shape::Removal(_)
+        )
     }
 
     pub fn reason_to_skip(&self) -> Option<String> {
@@ -268,6 +286,9 @@ impl Workload {
             Kubernetes(nodes, content) => kubernetes::run(cluster, config, nodes, content).await,
             Pods(content) => pods::run(cluster, config, content).await,
             Steady => steady::run(cluster, config).await,
+            Cycles(nodes) => kubernetes::cycles(cluster, config, nodes).await,
+            FullRate => history::full_rate(cluster, config).await,
+            Removal(bulk) => history::bulk(cluster, config, bulk).await,
             ReplicaWatchers => sites::watchers(cluster, config).await,
             Delay => delay::run(cluster, config).await,
             Scale => scale::run(cluster, config).await,
