@@ -192,12 +192,14 @@ impl Ruleset {
 
 /// The format of the state file. It is the version of the applied state, so a binary that lacks it
 /// rejects both the file and snapshots of it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum StateFormat {
     #[default]
     V1 = 1,
     /// Adds blocks for large values, and saved derived tables. Rows of format 1 stay valid.
     V2 = 2,
+    /// Compresses the values in blocks. Those of format 2 stay valid.
+    V3 = 3,
 }
 
 impl StateFormat {
@@ -294,7 +296,8 @@ const V8: Rules = Rules {
 };
 
 /// Not released yet.
-const V9: Rules = Rules { name: "instar/9", records_history: true, ..V8 };
+const V9: Rules =
+    Rules { name: "instar/9", records_history: true, state_format: StateFormat::V3, ..V8 };
 
 // Only builds between two releases created clusters in these. Each value is that of the release
 // before or after, so they need no code of their own.
@@ -378,7 +381,8 @@ mod tests {
                 |it| !it.modules.reads_committed_state,
             ],
         );
-        since(Environment::V6, &[|it| it.state_format == StateFormat::V2]);
+        since(Environment::V6, &[|it| it.state_format >= StateFormat::V2]);
+        since(Environment::V9, &[|it| it.state_format == StateFormat::V3]);
         since(
             Environment::V7,
             &[

@@ -134,6 +134,9 @@ impl Policy {
             // Each value is rounded up to a power of two.
             StateFormat::V1 => 2.0,
             StateFormat::V2 => self.measured_factor.max(1.0),
+            // Only the copy shows how well the earlier values compress.
+            StateFormat::V3 if sample.has_unpacked_rows => return true,
+            StateFormat::V3 => self.measured_factor.max(1.0),
         };
         let copied = (highest as f64 * factor) as u64;
         let (kept, least_freed) = if sample.has_unpacked_rows {
@@ -147,7 +150,7 @@ impl Policy {
 
     fn learn(&mut self, after: &Sample) {
         // The file's fixed overhead would dominate a small sample.
-        if after.format == StateFormat::V2 && after.needed_bytes >= limits::RECLAIM_MIN_BYTES / 4 {
+        if after.format >= StateFormat::V2 && after.needed_bytes >= limits::RECLAIM_MIN_BYTES / 4 {
             self.measured_factor = (after.file_bytes as f64 / after.needed_bytes as f64).min(2.0);
         }
     }
@@ -192,6 +195,9 @@ mod tests {
 
     #[test]
     fn rows_of_format_1_are_converted_once_format_2_is_allowed() {
+        let upgraded =
+            |_| Sample { format: StateFormat::V3, has_unpacked_rows: true, ..sample(1000, 1000) };
+        assert!(due(upgraded).is_some());
         assert_eq!(due(|_| Sample { format: StateFormat::V1, ..sample(2000, 1000) }), None);
         let unpacked = |second| Sample { has_unpacked_rows: true, ..sample(1400, 1000 + second) };
         assert_eq!(due(unpacked), Some(15));

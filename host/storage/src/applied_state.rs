@@ -59,8 +59,9 @@ impl AppliedState {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (fixed, membership) = bytes.split_at_checked(FIXED_BYTES)?;
         let number = |at: usize| fixed.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes);
-        let format =
-            [StateFormat::V1, StateFormat::V2].into_iter().find(|it| *it as u8 == fixed[0])?;
+        let format = [StateFormat::V1, StateFormat::V2, StateFormat::V3]
+            .into_iter()
+            .find(|it| *it as u8 == fixed[0])?;
         if fixed[1] > 1 {
             return None;
         }

@@ -8,11 +8,11 @@
 //! A block is deleted with the last value in it. Until then its unused bytes are counted in a table
 //! of their own, so that deleting a value rewrites no block. A defragmentation recovers them.
 //!
-//! Values are not compressed. LZ4 or zstd would at least halve a file of Kubernetes objects, but
-//! add 15 to 25 % to the CPU time of a create, and save nothing on encrypted values.
+//! From format 3 on, each value is compressed with LZ4 if that saves enough. Compressing whole blocks
+//! would save more, but a list reads scattered values, and would decompress a block for each.
 //!
 //! Invariants:
-//! - A stored value is a pointer if it has a pointer's length and begins with the file's marker.
+//! - A stored value is a pointer if it has a length of a pointer and begins with the file's marker.
 //!   The marker is random, and is chosen after all rows of format 1 were written. A later value
 //!   that looks like a pointer is stored in a block, however short it is.
 //! - Block numbers are never reused, and only the open block is ever rewritten.
@@ -48,14 +48,20 @@ const SHARED_BYTES: usize = (8 << 10) - PAGE_OVERHEAD_BYTES;
 const LARGEST_PAGE_BYTES: usize = 64 << 10;
 
 pub(super) type Marker = [u8; 8];
+/// A pointer to a compressed value has four more.
 const POINTER_BYTES: usize = 22;
+/// A value is stored compressed if that saves at least this fraction of it.
+const LEAST_SAVING_DIVISOR: usize = 8;
 
 /// The location of a value.
 #[derive(Clone, Copy)]
 struct Pointer {
     block: u64,
     offset: u16,
+    /// The bytes in the blocks.
     length: u32,
+    /// The length of the value, if those bytes are compressed.
+    plain_length: Option<u32>,
 }
 
 /// The part of a value that is in one block.
@@ -67,24 +73,39 @@ struct Piece {
 }
 
 impl Pointer {
-    fn encode(self, marker: &Marker) -> [u8; POINTER_BYTES] {
-        let mut bytes = [0; POINTER_BYTES];
-        bytes[..8].copy_from_slice(marker);
-        bytes[8..16].copy_from_slice(&self.block.to_le_bytes());
-        bytes[16..18].copy_from_slice(&self.offset.to_le_bytes());
-        bytes[18..].copy_from_slice(&self.length.to_le_bytes());
+    fn encode(self, marker: &Marker) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(POINTER_BYTES + size_of::<u32>());
+        bytes.extend_from_slice(marker);
+        bytes.extend_from_slice(&self.block.to_le_bytes());
+        bytes.extend_from_slice(&self.offset.to_le_bytes());
+        bytes.extend_from_slice(&self.length.to_le_bytes());
+        if let Some(plain_length) = self.plain_length {
+            bytes.extend_from_slice(&plain_length.to_le_bytes());
+        }
         bytes
     }
 
     /// Returns `None` if the stored bytes are the value itself.
     fn decode(stored: &[u8], marker: &Marker) -> Option<Self> {
         let (block, rest) = stored.strip_prefix(marker)?.split_first_chunk()?;
-        let (offset, length) = rest.split_first_chunk()?;
+        let (offset, rest) = rest.split_first_chunk()?;
+        let (length, rest) = rest.split_first_chunk()?;
+        let plain_length =
+            if rest.is_empty() { None } else { Some(u32::from_le_bytes(rest.try_into().ok()?)) };
         Some(Self {
             block: u64::from_le_bytes(*block),
             offset: u16::from_le_bytes(*offset),
-            length: u32::from_le_bytes(length.try_into().ok()?),
+            length: u32::from_le_bytes(*length),
+            plain_length,
         })
+    }
+
+    fn value_bytes(self) -> usize {
+        self.plain_length.unwrap_or(self.length) as usize
+    }
+
+    fn saved_bytes(self) -> u64 {
+        self.plain_length.map_or(0, |plain| plain.saturating_sub(self.length).into())
     }
 
     fn pieces(self) -> impl Iterator<Item = Piece> {
@@ -118,8 +139,10 @@ pub(super) struct Packing {
     pub(super) marker: Marker,
     block: u64,
     offset: u16,
-    /// Whether the file held much data before it had blocks.
+    /// Whether the file held much data when it last changed its format.
     pub(super) has_unpacked_rows: bool,
+    /// What compression saves on the values in the file. `None` before format 3.
+    pub(super) saved_bytes: Option<u64>,
 }
 
 impl Packing {
@@ -129,22 +152,34 @@ impl Packing {
         has_unpacked_rows: bool,
     ) -> Result<Self, StorageError> {
         transaction.open_table(BLOCKS).map_err(failed)?;
-        Ok(Self { marker: rand::random(), block: 0, offset: 0, has_unpacked_rows })
+        Ok(Self {
+            marker: rand::random(),
+            block: 0,
+            offset: 0,
+            has_unpacked_rows,
+            saved_bytes: None,
+        })
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let block = self.block.to_le_bytes();
         let offset = self.offset.to_le_bytes();
-        [&self.marker[..], &block, &offset, &[u8::from(self.has_unpacked_rows)]].concat()
+        let mut bytes =
+            [&self.marker[..], &block, &offset, &[u8::from(self.has_unpacked_rows)]].concat();
+        bytes.extend(self.saved_bytes.into_iter().flat_map(u64::to_le_bytes));
+        bytes
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (marker, rest) = bytes.split_first_chunk()?;
         let (block, rest) = rest.split_first_chunk()?;
-        let &[low, high, unpacked] = rest else { return None };
+        let (&[low, high, unpacked], rest) = rest.split_first_chunk()?;
+        let saved_bytes =
+            if rest.is_empty() { None } else { Some(u64::from_le_bytes(rest.try_into().ok()?)) };
         let block = u64::from_le_bytes(*block);
         let offset = u16::from_le_bytes([low, high]);
-        let packing = Self { marker: *marker, block, offset, has_unpacked_rows: unpacked == 1 };
+        let packing =
+            Self { marker: *marker, block, offset, has_unpacked_rows: unpacked == 1, saved_bytes };
         (usize::from(offset) < SHARED_BYTES).then_some(packing)
     }
 }
@@ -159,23 +194,40 @@ pub(super) struct BlockWriter<'t> {
     open: Vec<u8>,
     /// For each block: the bytes that this transaction has freed, and its size.
     freed: BTreeMap<u64, (usize, usize)>,
+    /// A buffer for one compressed value.
+    compressed: Vec<u8>,
 }
 
 impl<'t> BlockWriter<'t> {
     pub(super) fn new(transaction: &'t WriteTransaction, packing: Packing) -> Self {
-        Self { transaction, packing, blocks: None, open: Vec::new(), freed: BTreeMap::new() }
+        let (open, freed, compressed) = Default::default();
+        Self { transaction, packing, blocks: None, open, freed, compressed }
     }
 
     /// Stores a value in blocks and returns its pointer, or `None` if it belongs in its row.
-    pub(super) fn add(
-        &mut self,
-        value: &[u8],
-    ) -> Result<Option<[u8; POINTER_BYTES]>, StorageError> {
-        let Packing { marker, block, offset, .. } = self.packing;
+    pub(super) fn add(&mut self, value: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+        let marker = self.packing.marker;
         if value.len() < PACKED_FROM_BYTES && Pointer::decode(value, &marker).is_none() {
             return Ok(None);
         }
-        let pointer = Pointer { block, offset, length: value.len() as u32 };
+        let mut buffer = std::mem::take(&mut self.compressed);
+        let is_enabled = self.packing.saved_bytes.is_some();
+        let pointer = match if is_enabled { compress(value, &mut buffer) } else { None } {
+            Some(compressed) => {
+                Pointer { plain_length: Some(value.len() as u32), ..self.append(compressed)? }
+            }
+            None => self.append(value)?,
+        };
+        self.compressed = buffer;
+        if let Some(saved_bytes) = &mut self.packing.saved_bytes {
+            *saved_bytes += pointer.saved_bytes();
+        }
+        Ok(Some(pointer.encode(&marker)))
+    }
+
+    fn append(&mut self, value: &[u8]) -> Result<Pointer, StorageError> {
+        let Packing { block, offset, .. } = self.packing;
+        let pointer = Pointer { block, offset, length: value.len() as u32, plain_length: None };
         let mut open = std::mem::take(&mut self.open);
         let blocks = self.blocks()?;
         if open.len() < usize::from(offset) {
@@ -204,7 +256,7 @@ impl<'t> BlockWriter<'t> {
         self.packing.block = next;
         self.packing.offset = open.len() as u16;
         self.open = open;
-        Ok(Some(pointer.encode(&marker)))
+        Ok(pointer)
     }
 
     /// Frees the blocks of a row that was overwritten or deleted. Returns the length of its value.
@@ -215,7 +267,10 @@ impl<'t> BlockWriter<'t> {
         for piece in pointer.pieces() {
             self.freed.entry(piece.block).or_insert((0, piece.block_bytes)).0 += piece.length;
         }
-        pointer.length as usize
+        if let Some(saved_bytes) = &mut self.packing.saved_bytes {
+            *saved_bytes = saved_bytes.saturating_sub(pointer.saved_bytes());
+        }
+        pointer.value_bytes()
     }
 
     pub(super) fn finish(mut self) -> Result<Packing, StorageError> {
@@ -253,6 +308,15 @@ impl<'t> BlockWriter<'t> {
     }
 }
 
+/// `None` if it does not save enough, as with an encrypted value.
+fn compress<'b>(value: &[u8], buffer: &'b mut Vec<u8>) -> Option<&'b [u8]> {
+    let room = lz4_flex::block::get_maximum_output_size(value.len());
+    buffer.resize(buffer.len().max(room), 0);
+    let length =
+        lz4_flex::compress_into(value, buffer).expect("the buffer has room for any result");
+    (length <= value.len() - value.len() / LEAST_SAVING_DIVISOR).then(|| &buffer[..length])
+}
+
 pub(super) fn open_blocks(transaction: &ReadTransaction) -> Result<Blocks, StorageError> {
     transaction.open_table(BLOCKS).map_err(failed)
 }
@@ -264,6 +328,8 @@ pub(super) struct BlockReader<'a> {
     /// The last block that was read. Rows that were written together share it.
     last: Option<(u64, AccessGuard<'a, &'static [u8]>)>,
     joined: Vec<u8>,
+    /// A buffer for one decompressed value.
+    plain: Vec<u8>,
     file: &'a VerifiedFile,
     read_bytes: usize,
     /// Opened once this read has turned out to be large.
@@ -272,13 +338,21 @@ pub(super) struct BlockReader<'a> {
 
 impl<'a> BlockReader<'a> {
     pub(super) fn new(blocks: Option<&'a (Marker, Blocks)>, file: &'a VerifiedFile) -> Self {
-        Self { blocks, last: None, joined: Vec::new(), file, read_bytes: 0, direct: None }
+        Self {
+            blocks,
+            last: None,
+            joined: Vec::new(),
+            plain: Vec::new(),
+            file,
+            read_bytes: 0,
+            direct: None,
+        }
     }
 
     /// The length of `value`, without reading its blocks.
     pub(super) fn length(&self, stored: &[u8]) -> usize {
         let pointer = self.blocks.and_then(|(marker, _)| Pointer::decode(stored, marker));
-        pointer.map_or(stored.len(), |pointer| pointer.length as usize)
+        pointer.map_or(stored.len(), Pointer::value_bytes)
     }
 
     /// The value of a row, given the bytes that the row stores.
@@ -310,7 +384,18 @@ impl<'a> BlockReader<'a> {
             self.joined.extend_from_slice(piece.ok_or_else(|| missing(block))?);
             self.last = Some((block, content));
         }
-        Ok(&self.joined)
+        if pointer.plain_length.is_none() {
+            return Ok(&self.joined);
+        }
+        let length = pointer.value_bytes();
+        self.plain.resize(self.plain.len().max(length), 0);
+        match lz4_flex::decompress_into(&self.joined, &mut self.plain[..length]) {
+            Ok(written) if written == length => Ok(&self.plain[..length]),
+            _ => {
+                let block = pointer.block;
+                Err(StorageError::corrupt(FILE, format_args!("block {block} has an invalid value")))
+            }
+        }
     }
 }
 

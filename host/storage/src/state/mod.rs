@@ -35,6 +35,7 @@ mod saved_derived;
 mod scrub;
 mod size;
 pub mod snapshot;
+mod table_writes;
 mod view;
 mod write_behind;
 mod write_buffer;
@@ -340,7 +341,7 @@ impl State {
     }
 
     fn can_save_derived(&self) -> bool {
-        self.latest.applied_state().format == StateFormat::V2 && self.failure().is_none()
+        self.latest.applied_state().format >= StateFormat::V2 && self.failure().is_none()
     }
 
     /// Adds empty tables for a state machine that is being activated. Readers see them after the
@@ -604,6 +605,7 @@ fn size(
         totals,
         peak_bytes,
         derived_bytes: derived.iter().map(|(_, table)| table.rows.bytes()).sum(),
+        compressed_away_bytes: contents.packing.and_then(|it| it.saved_bytes).unwrap_or(0),
         has_unpacked_rows: contents.packing.is_some_and(|packing| packing.has_unpacked_rows),
         disk_usage: disk_usage.clone(),
     }

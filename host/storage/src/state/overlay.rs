@@ -4,7 +4,6 @@
 //! one ordered map, with a separate undo log for the current entry, so reading one's own writes
 //! takes one lookup.
 
-use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
@@ -12,18 +11,9 @@ use bytes::{Bytes, BytesMut};
 use instar_config::limits;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::layers;
+use super::table_writes::{TableWrites, Written};
 use crate::tables::{TableId, TableKind, TableSpec, Tables, Visit, VisitValue, bounds, get_each};
 use crate::{StorageError, View};
-
-/// A written row: its value (`None` for a deletion), and the entry that wrote it last.
-#[derive(Debug, Clone)]
-struct Written {
-    value: Option<Bytes>,
-    entry: u64,
-}
-
-type TableWrites = BTreeMap<Bytes, Written>;
 
 /// A batch in progress.
 pub struct Overlay {
@@ -79,7 +69,7 @@ const DELETE: u8 = 2;
 
 impl Overlay {
     pub fn new(base: Arc<View>) -> Self {
-        let tables = base.table_ids().map(|id| (id, TableWrites::new())).collect();
+        let tables = base.table_ids().map(|id| (id, TableWrites::default())).collect();
         Self {
             base,
             tables,
@@ -100,7 +90,7 @@ impl Overlay {
     pub fn declare(&mut self, specs: &[TableSpec]) {
         for spec in specs {
             if self.tables.iter().all(|(id, _)| *id != spec.id) {
-                self.tables.push((spec.id, TableWrites::new()));
+                self.tables.push((spec.id, TableWrites::default()));
                 self.fresh.push((spec.id, spec.kind));
             }
         }
@@ -111,7 +101,7 @@ impl Overlay {
     pub fn without_derived(&self) -> Self {
         let is_derived = |id: TableId| self.kind(id) == Some(TableKind::Derived);
         let tables = self.tables.iter().map(|(id, writes)| {
-            if is_derived(*id) { (*id, TableWrites::new()) } else { (*id, writes.clone()) }
+            if is_derived(*id) { (*id, TableWrites::default()) } else { (*id, writes.clone()) }
         });
         let derived = self.tables.iter().filter(|(id, _)| is_derived(*id));
         let derived = derived.map(|(id, _)| (*id, TableKind::Derived));
@@ -179,7 +169,7 @@ impl Overlay {
     /// The keys under a prefix that the current entry has put or deleted, in order.
     pub fn written_keys(&self, table: TableId, prefix: &[u8]) -> impl Iterator<Item = &Bytes> {
         let from = (Bound::Included(prefix), Bound::Unbounded);
-        let rows = self.writes(table).into_iter().flat_map(move |it| it.range::<[u8], _>(from));
+        let rows = self.writes(table).into_iter().flat_map(move |it| it.range(from));
         let rows = rows.take_while(move |(key, _)| key.starts_with(prefix));
         rows.filter(|(_, written)| written.entry == self.entry).map(|(key, _)| key)
     }
@@ -217,13 +207,13 @@ impl Overlay {
                 continue;
             };
             match before {
-                Some(written) => writes.insert(key, written),
+                Some(written) => drop(writes.insert(key, written)),
                 None => writes.remove(&key),
-            };
+            }
         }
         while let Some((entry, _)) = self.large_entries.pop_if(|(_, start)| *start >= position) {
             for (_, writes) in &mut self.tables {
-                writes.retain(|_, written| written.entry < entry);
+                writes.remove_from_entry(entry);
             }
         }
         self.begin_entry();
@@ -231,10 +221,8 @@ impl Overlay {
     }
 
     pub fn into_writes(self) -> Writes {
-        let rows = |writes: TableWrites| {
-            writes.into_iter().map(|(key, written)| (key, written.value)).collect()
-        };
-        let tables = self.tables.into_iter().map(|(table, writes)| (table, rows(writes))).collect();
+        let tables =
+            self.tables.into_iter().map(|(table, writes)| (table, writes.into_rows())).collect();
         Writes { tables, base_index: self.base.applied_state().applied_index() }
     }
 
@@ -342,8 +330,6 @@ impl Tables for Overlay {
         if writes.is_empty() && !self.is_fresh(table) {
             return self.base.scan(table, start, end, reverse, visit);
         }
-        let rows = writes.range::<[u8], _>(range);
-        let rows = rows.map(|(key, row)| (key.as_ref(), row.value.as_deref()));
         let below = |visit: Visit<'_>| {
             if self.is_fresh(table) {
                 Ok(())
@@ -351,7 +337,7 @@ impl Tables for Overlay {
                 self.base.scan(table, start, end, reverse, visit)
             }
         };
-        layers::scan(rows, reverse, below, visit)
+        writes.scan(range, reverse, below, visit)
     }
 
     fn count_up_to(
@@ -366,7 +352,7 @@ impl Tables for Overlay {
         let Some(range) = bounds(start, end) else { return Ok(0) };
         let mut added = 0;
         let mut replaced = 0;
-        for (key, written) in writes.range::<[u8], _>(range) {
+        for (key, written) in writes.range(range) {
             added += u64::from(written.value.is_some());
             replaced += u64::from(!is_fresh && self.base.get(table, key, &mut |_| ())?);
         }

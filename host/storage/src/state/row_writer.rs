@@ -51,13 +51,18 @@ impl<'t> RowWriter<'t> {
         before: Contents,
         format: StateFormat,
     ) -> Result<Self, StorageError> {
-        let packing = match (before.packing, format) {
-            (None, StateFormat::V2) => {
-                let is_large = before.totals.bytes >= limits::RECLAIM_MIN_BYTES;
-                Some(Packing::begin(transaction, is_large)?)
-            }
-            (packing, _) => packing,
-        };
+        let is_large = before.totals.bytes >= limits::RECLAIM_MIN_BYTES;
+        let mut packing = before.packing;
+        if packing.is_none() && format >= StateFormat::V2 {
+            packing = Some(Packing::begin(transaction, is_large)?);
+        }
+        if let Some(packing) = &mut packing
+            && packing.saved_bytes.is_none()
+            && format >= StateFormat::V3
+        {
+            packing.saved_bytes = Some(0);
+            packing.has_unpacked_rows = is_large;
+        }
         let blocks = packing.map(|packing| BlockWriter::new(transaction, packing));
         Ok(Self { transaction, before, totals: before.totals, blocks, scattered_removals: 0 })
     }
@@ -202,6 +207,6 @@ impl<'t> RowWriter<'t> {
         insert: impl FnOnce(&[u8]) -> T,
     ) -> Result<T, StorageError> {
         let pointer = self.blocks.as_mut().map_or(Ok(None), |blocks| blocks.add(value))?;
-        Ok(insert(pointer.as_ref().map_or(value, |pointer| pointer)))
+        Ok(insert(pointer.as_deref().unwrap_or(value)))
     }
 }

@@ -33,6 +33,8 @@ pub struct Size {
     pub(super) peak_bytes: u64,
     /// The keys and values of the derived tables.
     pub(super) derived_bytes: u64,
+    /// By how much the values in the file are shorter than in `totals`.
+    pub(super) compressed_away_bytes: u64,
     pub(super) has_unpacked_rows: bool,
     pub(super) disk_usage: DiskUsage,
 }
@@ -45,7 +47,8 @@ impl Size {
     /// share of the unused end of a page.
     const ROW_BYTES: u64 = 32;
 
-    /// etcd's `dbSizeInUse`: the keys and values of all durable rows. The quota limits this.
+    /// etcd's `dbSizeInUse`: the keys and values of all durable rows, before compression. The quota
+    /// limits this.
     pub fn in_use_bytes(&self) -> u64 {
         Self::reported(self.totals.bytes)
     }
@@ -60,13 +63,14 @@ impl Size {
         self.disk_usage.bytes.load(Ordering::Relaxed)
     }
 
-    /// An estimate of `file_bytes` after a defragmentation, in format 2. The saved derived tables
+    /// An estimate of `file_bytes` after a defragmentation, from format 2 on. The saved derived tables
     /// are compressed, but there can be two copies of them.
     pub fn needed_bytes(&self) -> u64 {
-        self.totals.bytes + self.totals.rows * Self::ROW_BYTES + self.derived_bytes
+        let stored_bytes = self.totals.bytes.saturating_sub(self.compressed_away_bytes);
+        stored_bytes + self.totals.rows * Self::ROW_BYTES + self.derived_bytes
     }
 
-    /// Whether many rows were written in format 1 to a file that now has format 2.
+    /// Whether many rows were written in an earlier format than the file now has.
     pub fn has_unpacked_rows(&self) -> bool {
         self.has_unpacked_rows
     }

@@ -424,7 +424,7 @@ mod tests {
     /// Small batches stay in the write buffer, where they hide rows of the file.
     #[test]
     fn size_is_exact_for_stored_packed_and_buffered_rows() {
-        for format in [StateFormat::V1, StateFormat::V2] {
+        for format in [StateFormat::V1, StateFormat::V2, StateFormat::V3] {
             let table = TableSpec { id: 1, name: "rows".into(), kind: TableKind::Durable };
             let mut state = State::open(Path::new(""), &in_memory(), &[table]).unwrap();
             let stored = (0..20).map(|key| (key, Some(usize::from(key) * 700))).collect();

@@ -35,7 +35,7 @@ fn file_bytes(state: &mut State) -> u64 {
     state.view().size().file_bytes()
 }
 
-/// Lengths near the size of a block, or far from any.
+/// Lengths near the size of a block, or far from any. Half of the values end in zeros.
 fn random_value(random: &mut StdRng) -> Vec<u8> {
     let length = match random.random_range(0..4) {
         0 => random.random_range(0..1_000),
@@ -44,8 +44,33 @@ fn random_value(random: &mut StdRng) -> Vec<u8> {
         _ => random.random_range(0..100_000),
     };
     let mut value = vec![0; length];
-    random.fill(&mut value[..]);
+    let random_bytes = if random.random() { length } else { random.random_range(0..=length) };
+    random.fill(&mut value[..random_bytes]);
     value
+}
+
+#[test]
+fn compression_shrinks_the_file_but_not_what_the_quota_counts() {
+    let directory = scratch();
+    let mut state = open(directory.path());
+    let rows = |first: u32| {
+        (first..first + 2_000).map(|key| (key, Some(key.to_string().repeat(3_000).into_bytes())))
+    };
+    commit(&mut state, rows(1_000));
+    assert!(file_bytes(&mut state) > 24_000_000, "format 2 has no compressed values");
+    commit(&mut state, []);
+    commit(&mut state, rows(3_000));
+    assert!(file_bytes(&mut state) < 28_000_000);
+    drop(state);
+
+    let mut state = open(directory.path());
+    let view = state.view();
+    assert!(view.size().has_unpacked_rows() && view.size().in_use_bytes() > 48_000_000);
+    assert!((24_000_000..25_000_000).contains(&view.size().needed_bytes()));
+    let values = rows_of(&*view, ROWS).into_iter().map(|(_, _, value)| Some(value));
+    assert!(values.eq(rows(1_000).chain(rows(3_000)).map(|(_, value)| value)));
+    commit(&mut state, (3_000..5_000).map(|key| (key, None)));
+    assert!((24_000_000..24_200_000).contains(&state.view().size().needed_bytes()));
 }
 
 #[test]

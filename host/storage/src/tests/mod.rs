@@ -47,7 +47,11 @@ fn applied_state(index: u64) -> AppliedState {
         revision: index * 2,
         digest: u128::from(index) << 70 | 5,
         machine: [index as u8; 32],
-        format: if index < 3 { StateFormat::V1 } else { StateFormat::V2 },
+        format: match index {
+            ..3 => StateFormat::V1,
+            3..6 => StateFormat::V2,
+            _ => StateFormat::V3,
+        },
     }
 }
 

@@ -51,6 +51,7 @@ fn seeds() -> Vec<Vec<u8>> {
         seed(0, StateFormat::V1),
         seed(INSTALLED, StateFormat::V1),
         seed(INSTALLED, StateFormat::V2),
+        seed(INSTALLED, StateFormat::V3),
     ]
 }
 
