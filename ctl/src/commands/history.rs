@@ -60,6 +60,9 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         let format = supported(Format::parse(&invocation.text("write-out"))?)?;
         let replayer = Replayer::new(&invocation, &invocation.text("from-archive"))?;
         let listed = replayer.list(search.filter.clone()).await?;
+        for (first, last) in listed.gaps {
+            eprintln!("Warning: the archive lacks the changes of the revisions {first} to {last}");
+        }
         search.found = listed.revisions;
         search.archived_after = Some(listed.searched_after).filter(|revision| *revision > 1);
         format

@@ -3,13 +3,13 @@
 //! Invariant: a history is chosen without `--cluster` only if no other could be meant. Only a restore
 //! says that a history has replaced another. An empty cluster or a copy says nothing of the kind.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::Serialize;
 
 use crate::history::{History, Plan, Range};
-use crate::object::{Ancestor, Object, Point, format_time};
+use crate::object::{Ancestor, Chain, Object, Point, format_time};
 use crate::target::{PlanError, Target};
 
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ pub struct Catalog {
 /// A history as `archive status` lists it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct HistorySummary {
-    /// The name of its directory.
+    /// The name of its directory. If copies of a member share that, also the number of its first chain.
     pub cluster: String,
     /// The ID that members log. An archive of an earlier release has none.
     pub history: Option<String>,
@@ -45,7 +45,7 @@ pub struct AncestorSummary {
 
 impl HistorySummary {
     /// `None` for a history without objects.
-    fn of(history: &History) -> Option<Self> {
+    fn of(cluster: String, history: &History) -> Option<Self> {
         let first = history.objects().min_by_key(|it| (it.end.time_ms, it.end.index))?;
         let last = history.objects().max_by_key(|it| (it.end.time_ms, it.end.index))?;
         let lineage = history.lineage();
@@ -56,7 +56,7 @@ impl HistorySummary {
             revision: it.revision,
         };
         Some(Self {
-            cluster: first.chain.cluster.clone(),
+            cluster,
             history: lineage.map(|it| format!("{:016x}", it.id)),
             start: first.end,
             end: last.end,
@@ -82,14 +82,39 @@ impl HistorySummary {
         };
         self.ancestor.as_ref().is_some_and(is_ancestor) && other.end.time_ms <= self.start.time_ms
     }
+}
 
-    fn is_named(&self, prefix: &str) -> bool {
-        // Elsewhere, a cluster's ID is printed without leading zeros.
-        let begins = |name: &String| {
-            name.trim_start_matches('0').starts_with(prefix.trim_start_matches('0'))
-        };
-        begins(&self.cluster) || self.history.as_ref().is_some_and(begins)
+/// Whether the name of one of a history's chains, or its ID, begins with `prefix`.
+fn is_named((summary, history): &(HistorySummary, History), prefix: &str) -> bool {
+    // Elsewhere, a cluster's ID is printed without leading zeros.
+    let begins =
+        |name: &str| name.trim_start_matches('0').starts_with(prefix.trim_start_matches('0'));
+    history.chains.keys().any(|chain| begins(&chain.to_string()))
+        || summary.history.as_deref().is_some_and(begins)
+}
+
+/// Groups objects by their log: that of a directory, or of its chains from one fork to the next.
+fn by_log(objects: Vec<Object>) -> BTreeMap<String, Vec<Object>> {
+    let mut lowest = BTreeMap::new();
+    for Chain { cluster, number, .. } in objects.iter().map(|it| &it.chain) {
+        let first = lowest.entry(cluster).or_insert(*number);
+        *first = (*first).min(*number);
     }
+    let mut forks = BTreeMap::<_, BTreeSet<_>>::new();
+    for Chain { cluster, number, .. } in objects.iter().filter(|it| it.is_fork).map(|it| &it.chain)
+    {
+        forks.entry(cluster.clone()).or_default().extend([lowest[cluster], *number]);
+    }
+    let mut logs = BTreeMap::<_, Vec<_>>::new();
+    for object in objects {
+        let Chain { cluster, number, .. } = &object.chain;
+        let name = match forks.get(cluster).and_then(|starts| starts.range(..=number).next_back()) {
+            Some(start) => format!("{cluster}/{start:06}"),
+            None => cluster.clone(),
+        };
+        logs.entry(name).or_default().push(object);
+    }
+    logs
 }
 
 impl fmt::Display for HistorySummary {
@@ -102,35 +127,47 @@ impl fmt::Display for HistorySummary {
 }
 
 impl Catalog {
-    /// Selects the histories whose directory or ID begins with `name`. A name that goes on after a
-    /// slash selects chains.
+    /// Selects the histories whose directory, chain or ID begins with `name`.
     pub fn new(objects: Vec<Object>, name: &str) -> Self {
-        let (name, chain) = name.split_once('/').unwrap_or((name, ""));
-        let mut by_cluster = BTreeMap::<_, Vec<_>>::new();
         let mut highest = Point::default();
-        for object in objects {
+        for object in &objects {
             highest.index = highest.index.max(object.end.index);
             highest.revision = highest.revision.max(object.end.revision);
-            let cluster = &object.chain.cluster;
-            if chain.is_empty() || object.chain.to_string()[cluster.len() + 1..].starts_with(chain)
-            {
-                by_cluster.entry(cluster.clone()).or_default().push(object);
-            }
         }
-        let summarised = |history| Some((HistorySummary::of(&history)?, history));
-        let mut histories: Vec<_> =
-            by_cluster.into_values().map(History::new).filter_map(summarised).collect();
+        let summarised = |(cluster, objects)| {
+            let history = History::new(objects);
+            Some((HistorySummary::of(cluster, &history)?, history))
+        };
+        let mut histories = Vec::from_iter(by_log(objects).into_iter().filter_map(summarised));
         histories.sort_by_key(|(summary, _)| summary.start.time_ms);
         let mut clusters = BTreeMap::new();
         for (summary, _) in &histories {
             highest.time_ms = highest.time_ms.max(summary.end.time_ms);
             clusters.extend(summary.history.clone().map(|id| (id, summary.cluster.clone())));
         }
-        histories.retain(|(summary, _)| summary.is_named(name));
+        histories.retain(|history| is_named(history, name));
         for ancestor in histories.iter_mut().filter_map(|(summary, _)| summary.ancestor.as_mut()) {
             ancestor.cluster = clusters.get(&ancestor.history).cloned();
         }
         Self { histories, highest }
+    }
+
+    /// Keeps only the history that has a chain, and its ancestors.
+    pub fn keep_ancestry_of(&mut self, chain: &str) -> Result<(), PlanError> {
+        let live = self.histories.iter().position(|history| is_named(history, chain));
+        let mut kept = vec![self.histories.remove(live.ok_or(PlanError::OtherCluster)?)];
+        while let Some(ancestor) = kept.last().and_then(|(last, _)| last.ancestor.clone()) {
+            let is_ancestor =
+                |(it, _): &mut (HistorySummary, _)| it.history.as_ref() == Some(&ancestor.history);
+            let before = kept.len();
+            kept.extend(self.histories.extract_if(.., is_ancestor));
+            if kept.len() == before {
+                break;
+            }
+        }
+        kept.reverse();
+        self.histories = kept;
+        Ok(())
     }
 
     pub fn histories(&self) -> impl Iterator<Item = &HistorySummary> {
@@ -144,8 +181,8 @@ impl Catalog {
 
     /// Leaves out an object that cannot be read.
     pub fn set_damaged(&mut self, object: &Object) {
-        for (summary, history) in &mut self.histories {
-            if summary.cluster == object.chain.cluster {
+        for (_, history) in &mut self.histories {
+            if history.chains.contains_key(&object.chain) {
                 history.set_damaged(object);
             }
         }
@@ -160,16 +197,23 @@ impl Catalog {
 
     /// The ranges of each history, from its oldest to its newest.
     pub fn ranges(&self) -> Vec<Range> {
-        self.histories.iter().flat_map(|(_, history)| history.ranges()).collect()
+        let mut ranges = Vec::new();
+        for (summary, history) in &self.histories {
+            for mut range in history.ranges() {
+                range.summary.cluster.clone_from(&summary.cluster);
+                ranges.push(range);
+            }
+        }
+        ranges
     }
 
     /// Chooses the objects that restore `target`.
     pub fn plan(&self, target: Target) -> Result<Plan, PlanError> {
-        self.history_with(target)?.plan(target)
+        self.history_with(target)?.1.plan(target)
     }
 
     /// The one history that `target` can refer to.
-    pub fn history_with(&self, target: Target) -> Result<&History, PlanError> {
+    pub fn history_with(&self, target: Target) -> Result<&(HistorySummary, History), PlanError> {
         let could_be_meant = |(summary, history): &&(HistorySummary, History)| match target {
             Target::Revision(revision) => has_had(summary, history, revision),
             Target::Latest | Target::TimeMs(_) => self.is_current_at(summary, target),
@@ -180,7 +224,7 @@ impl Catalog {
         }
         match meant[..] {
             [] => Err(PlanError::Empty),
-            [(_, history)] => Ok(history),
+            [only] => Ok(only),
             _ => Err(PlanError::Ambiguous(meant.iter().map(|it| it.0.to_string()).collect())),
         }
     }

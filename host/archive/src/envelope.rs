@@ -101,6 +101,12 @@ impl<W: Write> Write for Encrypting<W> {
     }
 }
 
+/// Whether a file has a private key, which nothing may replace.
+pub fn has_private_key(path: &Path) -> bool {
+    let is_small = path.metadata().is_ok_and(|it| it.is_file() && it.len() <= IDENTITY_FILE_BYTES);
+    is_small && std::fs::read_to_string(path).is_ok_and(|text| text.contains(PRIVATE_KEY_PREFIX))
+}
+
 /// Whether a file begins like one of age.
 pub fn is_encrypted(file: &File) -> bool {
     let mut start = [0; AGE_MAGIC.len()];

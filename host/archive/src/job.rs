@@ -18,6 +18,8 @@ pub struct Job {
     pub instance_credentials: bool,
     /// Selects histories, as in `Catalog::new`. Empty for all.
     pub cluster: String,
+    /// The chain of the running cluster, if only its history and those before it may be meant.
+    pub live_chain: Option<String>,
     pub identities: Vec<PathBuf>,
     /// An empty directory for the state and downloads. The caller removes it.
     pub work_directory: PathBuf,
@@ -66,6 +68,8 @@ pub struct Exported {
     pub point: Point,
     /// Whether its history has later entries.
     pub has_later: bool,
+    /// Names the histories that were not chosen.
+    pub others: Vec<String>,
     /// The highest of each number in the whole archive.
     pub highest: Point,
     /// Whether the next write was made under a wrong clock, and so may be before the target.
@@ -88,6 +92,8 @@ pub struct Listed {
     pub revisions: Vec<Revision>,
     /// The revision of the earliest base that was read.
     pub searched_after: u64,
+    /// The first and the last revision of each later part that the archive cannot replay.
+    pub gaps: Vec<(u64, u64)>,
 }
 
 /// What one revision did to the keys under a prefix.

@@ -127,6 +127,8 @@ pub struct Object {
     pub recipients: Option<u32>,
     /// Only the name of a base has it, from format 2 on.
     pub lineage: Option<Lineage>,
+    /// Set on the first segment of a chain that has left another log's, from format 2 on.
+    pub is_fork: bool,
     /// The stored size. 0 until it is listed.
     pub bytes: u64,
 }
@@ -142,6 +144,7 @@ impl Object {
             is_encrypted: false,
             recipients: None,
             lineage: None,
+            is_fork: false,
             bytes: 0,
         }
     }
@@ -166,6 +169,7 @@ impl Object {
             match extension.split_at_checked(1)? {
                 ("h", lineage) => object.lineage = Lineage::parse(lineage),
                 ("k", recipients) => object.recipients = u32::from_str_radix(recipients, 16).ok(),
+                ("f", "ork") => object.is_fork = true,
                 _ => object.is_encrypted = extension == "age",
             }
         }
@@ -195,6 +199,9 @@ impl fmt::Display for Object {
             if let Some(ancestor) = ancestor {
                 write!(f, "-{}-{:016x}-{}", ancestor.origin(), ancestor.id, ancestor.revision)?;
             }
+        }
+        if self.is_fork {
+            f.write_str(".fork")?;
         }
         if let Some(recipients) = self.recipients {
             write!(f, ".k{recipients:08x}")?;

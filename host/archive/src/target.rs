@@ -39,6 +39,8 @@ pub enum PlanError {
     Empty,
     #[error("several histories could be meant; choose one with --cluster:\n  {}", .0.join("\n  "))]
     Ambiguous(Vec<String>),
+    #[error("the archive does not have the running cluster; check the URL, or give --cluster")]
+    OtherCluster,
     #[error("cannot restore {target}: {cause}; {}", closest(.before, .after))]
     Unreachable { target: Target, cause: String, before: Option<Point>, after: Option<Point> },
 }

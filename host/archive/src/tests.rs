@@ -286,6 +286,32 @@ fn no_other_history_replaces_one() {
 }
 
 #[test]
+fn chains_after_a_fork_are_another_history() {
+    let fork = Object { is_fork: true, ..segment(3, 12, 12) };
+    assert_eq!(Object::parse(&fork.to_string(), 0).as_ref(), Some(&fork));
+    let objects =
+        [base(1, 1), base(2, 5), segment(2, 6, 15), fork, base(3, 12), segment(3, 13, 30)];
+    let catalog = Catalog::new(objects.to_vec(), "a-1");
+    let names = Vec::from_iter(catalog.histories().map(|it| it.cluster.as_str()));
+    assert_eq!(names, ["0a-1/000001", "0a-1/000003"]);
+    assert!(matches!(catalog.plan(Target::Latest), Err(PlanError::Ambiguous(_))));
+    let chosen = Catalog::new(objects.to_vec(), &objects[1].chain.to_string());
+    assert_eq!(chosen.plan(Target::Latest).unwrap().base, objects[1]);
+}
+
+#[test]
+fn running_cluster_selects_itself_and_its_ancestors() {
+    let first = history(1, None, (1, 20), 0);
+    let [live, rehearsal] =
+        [(2, 1), (3, 2)].map(|(id, of)| history(id, restored(of), (10, 12), 25 * id));
+    let mut catalog = Catalog::new([first, live.clone(), rehearsal].concat(), "");
+    assert_eq!(catalog.keep_ancestry_of("0b-1/000001"), Err(PlanError::OtherCluster));
+    catalog.keep_ancestry_of(&live[0].chain.to_string()).unwrap();
+    assert_eq!(Vec::from_iter(catalog.histories().map(|it| it.cluster.as_str())), ["0a-1", "0a-2"]);
+    assert_eq!(catalog.plan(Target::Latest).unwrap().base, live[0]);
+}
+
+#[test]
 fn wrong_clock_changes_neither_a_name_nor_the_plan() {
     let mut objects =
         [base(1, 1), segment(1, 2, 5), segment(1, 6, 6), base(1, 6), segment(1, 7, 9)];

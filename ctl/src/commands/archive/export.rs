@@ -33,7 +33,10 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
     check_replaceable(&path)?;
     let renamed = fs::rename(&export.file, &path);
     renamed.map_err(|error| Failure::error(go::path_error("create", &path, &error)))?;
-    let Exported { cluster, point, has_later, highest, damaged, .. } = export.exported;
+    let Exported { cluster, point, has_later, others, highest, damaged, .. } = export.exported;
+    for other in others {
+        eprintln!("Note: the archive also has {other}");
+    }
     let bump = bump(point, highest, clock::now_ms());
     if is_json {
         let fields = json!({ "cluster": cluster, "point": point, "bump_revision": bump, "damaged": damaged });
@@ -61,8 +64,9 @@ fn check_replaceable(path: &str) -> Result<(), Failure> {
     if is_free {
         return Ok(());
     }
-    let failure =
-        Failure::error(format!("{path} exists and is not a backup, so it is not replaced"));
+    let failure = Failure::error(format!(
+        "{path} exists and is not a backup, or is encrypted, so it is not replaced"
+    ));
     Err(failure.with_hint("give the name of a new file, and the private key in --identity"))
 }
 

@@ -25,6 +25,8 @@ pub struct Replayer {
     url: String,
     instance_credentials: bool,
     pub cluster: String,
+    /// See `Job`.
+    pub live_chain: Option<String>,
     identities: Vec<PathBuf>,
 }
 
@@ -51,6 +53,7 @@ impl Replayer {
             server: server_program(&invocation.text("server"))?,
             instance_credentials: invocation.flag("instance-credentials"),
             cluster: invocation.text("cluster"),
+            live_chain: None,
             identities: invocation.list("identity").into_iter().map(PathBuf::from).collect(),
         })
     }
@@ -95,6 +98,7 @@ impl Replayer {
             url: self.url.clone(),
             instance_credentials: self.instance_credentials,
             cluster: self.cluster.clone(),
+            live_chain: self.live_chain.clone(),
             identities: self.identities.clone(),
             work_directory: directory.path().to_owned(),
             task,

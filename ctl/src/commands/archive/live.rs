@@ -3,11 +3,12 @@
 use std::fs::File;
 use std::time::{Duration, Instant};
 
-use instar_archive::Target;
+use instar_archive::{PlanError, Target};
 use instar_config::limits;
 use proto::etcdserverpb as pb;
 use proto::instar::v1::{ArchiveBaseRequest, ArchiveStatus, HistoryRequest};
 use serde_json::json;
+use tonic::Code;
 
 use super::arguments::is_json;
 use super::job::Replayer;
@@ -19,6 +20,7 @@ use crate::commands::{connect, no_arguments, rpc};
 use crate::failure::Failure;
 use crate::output::line;
 
+const SAME_ARCHIVE: &str = "check that this is the archive that the members write to";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// With a short archive interval, a busy member may still need this long.
 const WAIT_MIN: Duration = Duration::from_secs(10);
@@ -29,7 +31,7 @@ pub async fn base(mut invocation: Invocation) -> Result<(), Failure> {
     no_arguments(&invocation)?;
     let (client, _) = connect_for_long_request(&mut invocation).await?;
     let is_json = is_json(&invocation)?;
-    let base = rpc!(client, Never, instar_cluster.archive_base(ArchiveBaseRequest {}))?;
+    let base = rpc!(client, Idempotent, instar_cluster.archive_base(ArchiveBaseRequest {}))?;
     line(if is_json {
         json!({ "name": base.name, "revision": base.revision }).to_string()
     } else {
@@ -48,19 +50,13 @@ pub async fn check(mut invocation: Invocation) -> Result<(), Failure> {
     let status = wait_for(client, index, invocation.duration("command-timeout")).await?;
     let url = invocation.arguments.first().unwrap_or(&status.url);
     let mut replayer = Replayer::new(&invocation, url)?;
-    replayer.cluster = status.cluster;
-    let export = replayer.export(Target::Latest, &std::env::temp_dir()).await.map_err(|it| {
-        let hint = "if objects are missing or damaged, `archive base` replaces them";
-        if it.hint.is_empty() && !it.message.contains("--identity") {
-            it.with_hint(hint)
-        } else {
-            it
-        }
-    })?;
+    replayer.cluster = status.cluster.clone();
+    let export = replayer.export(Target::Latest, &std::env::temp_dir()).await;
+    let export = export.map_err(|failure| explain(failure, url))?;
     let (cluster, point) = (&export.exported.cluster, export.exported.point);
     if point.index < index {
         let failure = Failure::error(format!("{url} ends at {point}, before the write"));
-        return Err(failure.with_hint("check that this is the archive that the members write to"));
+        return Err(failure.with_hint(SAME_ARCHIVE));
     }
     let validated = file::validate(File::open(&export.file)?, &mut |_, _, _| Ok(()));
     validated.map_err(|error| Failure::error(format!("the export cannot be restored: {error}")))?;
@@ -70,6 +66,26 @@ pub async fn check(mut invocation: Invocation) -> Result<(), Failure> {
     } else {
         format!("A write made now can be restored: {point} of cluster {cluster} was exported.")
     })
+}
+
+fn explain(failure: Failure, url: &str) -> Failure {
+    if failure.message.ends_with(&PlanError::Empty.to_string()) {
+        Failure::error(format!("{url} does not have this cluster")).with_hint(SAME_ARCHIVE)
+    } else if failure.message.contains("cannot restore") {
+        failure.with_hint("`archive base` replaces them, if objects are missing or damaged")
+    } else {
+        failure
+    }
+}
+
+/// The chain to which the running cluster archives. `None` if it has none, or does not say.
+pub async fn chain(client: &Client) -> Result<Option<String>, Failure> {
+    let members = match rpc!(client, Read, load.history(HistoryRequest { seconds: 1 })) {
+        Err(failure) if failure.has_code(Code::Unimplemented) => return Ok(None),
+        history => history?.members,
+    };
+    let statuses = members.into_iter().filter_map(|member| member.archive);
+    Ok(statuses.filter(|it| !it.cluster.is_empty()).max_by_key(|it| it.index).map(|it| it.cluster))
 }
 
 /// Makes log entries that change no key, and returns an index that covers them.

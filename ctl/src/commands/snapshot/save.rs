@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use aws_lc_rs::digest::{Context, SHA256};
 use indicatif::{ProgressBar, ProgressStyle};
-use instar_archive::envelope::Recipients;
+use instar_archive::envelope::{self, Recipients};
 use proto::etcdserverpb as pb;
 
 use super::{CHECKSUM_BYTES, SECTOR_BYTES};
@@ -23,11 +23,14 @@ use crate::{go, logging};
 const FILE_MODE: u32 = 0o600;
 
 pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
-    let [path] = invocation
+    let [path]: [String; 1] = invocation
         .arguments
         .clone()
         .try_into()
         .map_err(|_| Failure::arguments("snapshot save expects one argument <filename>"))?;
+    if envelope::has_private_key(path.as_ref()) {
+        return Err(Failure::arguments(format!("{path} has a private key, so it is not replaced")));
+    }
     let recipients = recipients(&invocation)?;
     let settings = Settings::read(&mut invocation)?;
     if settings.endpoints.len() != 1 {

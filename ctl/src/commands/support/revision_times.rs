@@ -33,10 +33,12 @@ impl RevisionTimes {
         Self::fetch(client).await?.ok_or_else(|| Failure::error(why))
     }
 
+    /// Leaves out the times of a wrong clock: an undo must not rest on a guess.
     fn new(mut runs: Vec<RevisionTime>, now_ms: u64) -> Self {
         let mut times = Vec::from_iter(runs.iter().map(|run| run.time_ms));
         clock::correct(&mut times, now_ms);
-        runs.iter_mut().zip(times).for_each(|(run, time_ms)| run.time_ms = time_ms);
+        let mut corrected = times.into_iter();
+        runs.retain(|run| corrected.next() == Some(run.time_ms));
         Self { runs, now_ms }
     }
 
@@ -89,7 +91,7 @@ impl RevisionTimes {
 mod tests {
     use super::*;
 
-    /// It is second 1,000. The revisions 7 and 8 were dropped, and 10 to 19 came in a snapshot.
+    /// It is second 1,000. Revision 5 has a wrong time, 7 and 8 were dropped, and 10 to 19 came in a snapshot.
     fn times() -> RevisionTimes {
         let runs = [(3, 4, 100), (5, 5, 9_000), (6, 6, 200), (9, 9, 201), (20, 20, 900)];
         let run = |(first, last, seconds): (_, _, u64)| RevisionTime {
@@ -103,13 +105,14 @@ mod tests {
     #[test]
     fn revision_has_a_time_only_if_it_is_known_closely() {
         let seconds = [2, 4, 5, 7, 10, 21].map(|it| times().of(it).map(|time| time / 1_000));
-        assert_eq!(seconds, [None, Some(100), Some(200), Some(201), None, None]);
+        assert_eq!(seconds, [None, Some(100), None, Some(201), None, None]);
     }
 
     #[test]
     fn time_has_a_revision_only_if_it_is_known_closely() {
         let at = |time_ms, latest| times().revision_at(time_ms, latest).map_err(|it| it.message);
-        assert_eq!([150_000, 200_500, 950_000].map(|it| at(it, 20)), [Ok(4), Ok(6), Ok(20)]);
+        assert_eq!([200_500, 950_000].map(|it| at(it, 20)), [Ok(6), Ok(20)]);
+        assert!(at(150_000, 20).unwrap_err().contains("revisions 4 to 5"));
         assert!(at(99_000, 20).unwrap_err().contains("revisions 1 to 2"));
         assert!(at(500_000, 20).unwrap_err().contains("revisions 9 to 19"));
         assert!(at(950_000, 25).unwrap_err().contains("revisions 20 to 25"));

@@ -29,6 +29,7 @@ use self::plan::{Plan, Wanted};
 use self::prefix::Source;
 use self::report::Report;
 use super::archive::job::Replayer;
+use super::archive::live;
 use super::no_arguments;
 use super::snapshot::file;
 use super::support::moment;
@@ -91,7 +92,11 @@ async fn make_plan(
 ) -> Result<(), Failure> {
     let mut archive = None;
     if invocation.is_given("from-archive") {
-        archive = Some(Replayer::new(invocation, &invocation.text("from-archive"))?);
+        let mut replayer = Replayer::new(invocation, &invocation.text("from-archive"))?;
+        if replayer.cluster.is_empty() {
+            replayer.live_chain = live::chain(plan.client).await?;
+        }
+        archive = Some(replayer);
     }
     let source = match (mode, &archive) {
         (Mode::Revert(revision), None) => return revision::plan(plan, spans, *revision).await,

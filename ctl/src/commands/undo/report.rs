@@ -121,6 +121,9 @@ impl Report {
             return line(json!({ "plan": plan }).to_string());
         }
         let others = format!("{skipped} skipped, {unchanged} already as wanted");
+        if transactions + skipped + unchanged == 0 {
+            return line("Nothing to undo: no key matches, now or then.");
+        }
         if transactions == 0 {
             return line(format!("Nothing to undo: {others}."));
         }

@@ -22,20 +22,19 @@ pub fn run(
     file: &Path,
 ) -> Result<Exported, ReplayError> {
     loop {
-        let plan = catalog.plan(target).map_err(|error| replayer.explain(error))?;
+        let (summary, history) = catalog.history_with(target).map_err(|it| replayer.explain(it))?;
+        let plan = history.plan(target).map_err(|error| replayer.explain(error))?;
         match export(replayer, &plan, target, file) {
             Ok((point, is_time_doubtful)) => {
-                let cluster = plan.base.chain.cluster;
-                let mut own = catalog.objects().filter(|it| it.chain.cluster == cluster);
-                let has_later = own.any(|it| it.end.index > point.index);
-                let (highest, damaged) = (catalog.highest, replayer.damaged.clone());
+                let others = catalog.histories().filter(|other| *other != summary);
                 return Ok(Exported {
-                    cluster,
+                    cluster: summary.cluster.clone(),
                     point,
-                    has_later,
-                    highest,
+                    has_later: history.objects().any(|it| it.end.index > point.index),
+                    others: others.map(ToString::to_string).collect(),
+                    highest: catalog.highest,
                     is_time_doubtful,
-                    damaged,
+                    damaged: replayer.damaged.clone(),
                 });
             }
             Err(error) => replayer.skip_damaged(error, &mut catalog)?,

@@ -44,22 +44,38 @@ pub fn replay_archive(
     progress: &mut dyn FnMut(&Message) -> io::Result<()>,
 ) -> Result<Message, ReplayError> {
     let identities = Identities::read(&job.identities)?;
-    let mut catalog = Catalog::new(store.list("", None)?, &job.cluster);
     let mut replayer =
-        Replayer::new(store, identities, &job.work_directory, machine_cache, progress);
-    match &job.task {
+        Replayer::new(store.clone(), identities, &job.work_directory, machine_cache, progress);
+    loop {
+        let mut catalog = Catalog::new(store.list("", None)?, &job.cluster);
+        if let Some(chain) = &job.live_chain {
+            catalog.keep_ancestry_of(chain).map_err(|error| replayer.explain(error))?;
+        }
+        match run_task(&job.task, &mut replayer, catalog) {
+            Err(error) if replayer.lists_again_after(&error) => {}
+            result => return result,
+        }
+    }
+}
+
+fn run_task(
+    task: &Task,
+    replayer: &mut Replayer<'_>,
+    mut catalog: Catalog,
+) -> Result<Message, ReplayError> {
+    match task {
         Task::Export(target, file) => {
-            export::run(&mut replayer, catalog, *target, file).map(Message::Exported)
+            export::run(replayer, catalog, *target, file).map(Message::Exported)
         }
         Task::Verify { from, to } => {
             if catalog.objects().next().is_none() {
                 return Err(replayer.explain(PlanError::Empty));
             }
             catalog.restrict(*from, *to);
-            verify::run(&mut replayer, catalog).map(Message::Verified)
+            verify::run(replayer, catalog).map(Message::Verified)
         }
         Task::ListRevisions(filter) => {
-            revisions::run(&mut replayer, &catalog, filter).map(Message::Listed)
+            revisions::run(replayer, &catalog, filter).map(Message::Listed)
         }
     }
 }

@@ -20,6 +20,9 @@ use crate::backup::SnapshotError;
 use crate::raft::types::{self, Entry};
 use crate::startup::{StartupError, open_state};
 
+/// How often the archive is listed again because an object has gone. It may just have expired.
+const LISTINGS_AGAIN: u32 = 3;
+
 #[derive(Debug, thiserror::Error)]
 pub enum ReplayError {
     #[error(transparent)]
@@ -70,6 +73,7 @@ pub struct Replayer<'a> {
     done_bytes: u64,
     total_bytes: u64,
     has_decrypted: bool,
+    listings_left: u32,
     /// Describes the objects that were left out.
     pub damaged: Vec<String>,
 }
@@ -91,6 +95,7 @@ impl<'a> Replayer<'a> {
             done_bytes: 0,
             total_bytes: 0,
             has_decrypted: false,
+            listings_left: LISTINGS_AGAIN,
             damaged: Vec::new(),
         }
     }
@@ -106,6 +111,17 @@ impl<'a> Replayer<'a> {
         ReplayError::Plan { damaged: self.damaged.clone(), error: Box::new(error) }
     }
 
+    /// Whether the work must start again with a new listing.
+    pub fn lists_again_after(&mut self, error: &ReplayError) -> bool {
+        let is_deleted = matches!(error, ReplayError::Object { error: ReadError::Deleted, .. });
+        if !is_deleted || self.listings_left == 0 {
+            return false;
+        }
+        self.listings_left -= 1;
+        self.damaged.clear();
+        true
+    }
+
     /// Leaves out the object that an error is about, if it is damaged. Returns other errors.
     pub fn skip_damaged(
         &mut self,
@@ -117,6 +133,9 @@ impl<'a> Replayer<'a> {
                 error: ReadError::NoIdentity | ReadError::Version(_), ..
             } => Err(error),
             ReplayError::Object { error: ReadError::WrongIdentity, .. } if !self.has_decrypted => {
+                Err(error)
+            }
+            ReplayError::Object { error: ReadError::Deleted, .. } if self.listings_left > 0 => {
                 Err(error)
             }
             ReplayError::Object { object, .. } => {

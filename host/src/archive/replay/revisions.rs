@@ -7,7 +7,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use instar_archive::job::{Listed, Revision, RevisionFilter};
-use instar_archive::{Catalog, Object, Point};
+use instar_archive::{Catalog, Object, Point, Summary};
 use instar_storage::{Tables, View};
 
 use super::replayer::{ReplayError, Replayer};
@@ -19,10 +19,19 @@ pub fn run(
     catalog: &Catalog,
     filter: &RevisionFilter,
 ) -> Result<Listed, ReplayError> {
-    let history = catalog.history_with(filter.last).map_err(|error| replayer.explain(error))?;
-    let mut listed = Listed { revisions: Vec::new(), searched_after: 0 };
+    let (_, history) =
+        catalog.history_with(filter.last).map_err(|error| replayer.explain(error))?;
+    let mut listed = Listed { revisions: Vec::new(), searched_after: 0, gaps: Vec::new() };
+    // The last revision before the ranges that were searched.
+    let mut next = history.objects().map(|it| it.end.revision).max().unwrap_or(0);
     for range in history.ranges().iter().rev() {
-        let mut end = range.summary.end.index;
+        let Summary { start, end, .. } = range.summary;
+        let is_wanted = filter.last.against(&end).is_gt() && listed.revisions.len() < filter.limit;
+        if is_wanted && end.revision < next {
+            listed.gaps.push((end.revision + 1, next));
+        }
+        next = start.revision;
+        let mut end = end.index;
         for base in range.bases.iter().rev() {
             if filter.last.against(&base.end).is_ge() && listed.revisions.len() < filter.limit {
                 let is_needed = |it: &&Object| it.end.index > base.end.index && it.first() <= end;

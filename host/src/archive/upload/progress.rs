@@ -83,7 +83,7 @@ impl Progress {
             interval_ms: self.interval.as_millis() as u64,
             revision: known.restorable.map_or(0, |point| point.revision as i64),
             index: known.restorable.map_or(0, |point| point.index),
-            cluster: known.end.as_ref().map(|end| end.chain.cluster.clone()).unwrap_or_default(),
+            cluster: known.end.as_ref().map(|end| end.chain.to_string()).unwrap_or_default(),
             recipients: self.recipients.clone(),
             error: known.errors.iter().flatten().next().cloned().unwrap_or_default(),
             gap: gap.map(|(gap, _)| gap.clone()).unwrap_or_default(),

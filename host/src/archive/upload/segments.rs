@@ -138,11 +138,11 @@ impl Segments {
                 self.uploader.progress.set_archived(end.end.index);
             }
             End::Purged(end) if accepts_gap => {
-                let start = self.start_chain(cluster)?.end;
+                let start = self.start_chain(cluster, false)?.end;
                 self.report_gap(format!("it lacks the log between {} and {start}", end.end));
             }
             End::Foreign(end) if accepts_gap => {
-                self.start_chain(cluster)?;
+                self.start_chain(cluster, true)?;
                 self.report_gap(format!(
                     "{end} is not from this cluster's log: a copy of a member uses the archive, or \
                      the cluster has lost entries"
@@ -154,7 +154,7 @@ impl Segments {
             }
             End::None => {
                 if role.leads() {
-                    self.start_chain(cluster)?;
+                    self.start_chain(cluster, false)?;
                 }
             }
         }
@@ -206,7 +206,7 @@ impl Segments {
         self.advance(end);
         let lags = self.uploader.progress.log_lag() > self.intervals(FOLLOWER_INTERVALS);
         if (role.leads() || lags) && !self.has_all_applied(end) {
-            self.upload(&end.chain, end.end.index + 1)?;
+            self.upload(&end.chain, end.end.index + 1, false)?;
             if !role.leads() {
                 RarePath::ArchivedByFollower.reached();
             }
@@ -295,20 +295,21 @@ impl Segments {
     }
 
     /// A chain starts with a segment of the newest entries, so that it has an end to look up.
-    fn start_chain(&mut self, cluster: String) -> Result<Object, UploadError> {
+    fn start_chain(&mut self, cluster: String, is_fork: bool) -> Result<Object, UploadError> {
         let source = &self.uploader.source;
         let number = self.last_number.saturating_add(1);
         let chain = Chain { cluster, number, member_id: source.identity.member_id };
-        self.upload(&chain, source.status.indices.applied())
+        self.upload(&chain, source.status.indices.applied(), is_fork)
     }
 
     /// Uploads the entries from `first` to the last applied one.
-    fn upload(&mut self, chain: &Chain, first: u64) -> Result<Object, UploadError> {
+    fn upload(&mut self, chain: &Chain, first: u64, is_fork: bool) -> Result<Object, UploadError> {
         let view = self.uploader.source.views.latest();
         let state = view.applied_state().clone();
         let last = state.applied_index();
         let checksum = xxh3_64(self.rows(last, last)?.first().ok_or_else(|| purged(last))?);
-        let segment = self.uploader.name(chain, Kind::Segment { first, checksum }, &view)?;
+        let mut segment = self.uploader.name(chain, Kind::Segment { first, checksum }, &view)?;
+        segment.is_fork = is_fork && naming::lineage(&view)?.is_some();
         drop(view);
         let began = Instant::now();
         let content = self.uploader.prepare(&segment, &mut |sink: &mut dyn Write| {

@@ -89,9 +89,17 @@ pub fn export(actor: &mut Actor, last: i64) -> Result<Option<Vec<u8>>> {
 /// A replay needs no server. It runs outside the simulation, on real threads.
 fn replay(actor: &mut Actor, task: Task) -> Result<Message> {
     fs::create_dir_all(WORK_DIRECTORY)?;
-    let (url, cluster, identities) = Default::default();
+    let (url, cluster, live_chain, identities) = Default::default();
     let work_directory = WORK_DIRECTORY.into();
-    let job = Job { url, instance_credentials: false, cluster, identities, work_directory, task };
+    let job = Job {
+        url,
+        instance_credentials: false,
+        cluster,
+        live_chain,
+        identities,
+        work_directory,
+        task,
+    };
     let (bucket, cache) = (Arc::new(world().bucket.copy()), world().plan.machine_cache.clone());
     let seed = actor.random.random();
     let replaying = std::thread::spawn(move || {

@@ -63,9 +63,11 @@ pub async fn copy_of_a_member_does_not_spoil_the_archive(ctx: TestContext) -> Re
     needs_instar!(ctx);
     let archive = Archive::new(&ctx)?;
     let mut cluster = archive.unencrypted(1).start().await?;
-    let (client, original) = (cluster.client(0), archive.choose(0).await?);
+    let (client, ctl) = (cluster.client(0), archive.ctl.of(&cluster.members[0]));
+    archive.choose(0).await?;
     for is_forced in [true, false] {
-        archive.put(&client, "common", "").await?;
+        client.put("common", "").await?;
+        ctl.succeeds("archive check").await?;
         let directory = ctx.directory.join(format!("copy-{is_forced}"));
         let spec =
             ClusterSpec::new(Program::Instar, 1, &directory).flag("archive-url", &archive.url);
@@ -81,15 +83,22 @@ pub async fn copy_of_a_member_does_not_spoil_the_archive(ctx: TestContext) -> Re
             archive.choose(1).await?;
         }
         copy.client(0).put_concurrently("rehearsal/", 2, 10).await?;
-        let last = archive.put(&copy.client(0), "rehearsal", "").await?;
+        let last = revision(copy.client(0).put("rehearsal", "").await?.header);
+        archive.ctl.of(&copy.members[0]).succeeds("archive check").await?;
         copy.members[0].terminate().await?;
 
-        while revision(client.put("production", "").await?.header) < last {}
-        let last = archive.put(&client, "last", "").await?;
-        archive.check_export(&client, last, &[&original]).await?;
+        // The original stays behind the copy, whose index therefore says nothing.
+        let next = revision(client.put("production", "").await?.header);
+        ensure!(
+            next < last && ctl.json("archive check -w json").await?["point"]["revision"] == next
+        );
+        let own = archive.choose(if is_forced { 0 } else { 2 }).await?;
+        archive.check_export(&client, next, &[&own]).await?;
         archive.ctl.succeeds(&archive.words("verify", &[])).await?;
+        let undo = format!("undo --prefix= --to-rev {next} --from-archive {}", archive.url);
+        ensure!(ctl.succeeds(&undo).await?.starts_with("Nothing to undo"));
     }
     archive.ctl.fails(&archive.words("export", &["export.db"]), "--force-new-cluster on").await?;
-    archive.ctl.of(&cluster.members[0]).doctor_says("a copy of a member uses the archive").await?;
+    ctl.doctor_says("a copy of a member uses the archive").await?;
     Ok(Verdict::Passed)
 }

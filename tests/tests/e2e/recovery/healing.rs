@@ -27,6 +27,8 @@ pub async fn hole_is_reported_and_healed(ctx: TestContext) -> Result<Verdict> {
     let hole = format!("has lost the segment after revision {} ", lost - 1);
     eventually("doctor reports the hole", async || ctl.doctor_says(&hole).await).await?;
     ensure!(ctl.json("archive check -w json").await?["point"]["revision"] == last);
+    let listed = ctl.run(&["history", "", "--from-archive", &archive.url]).await?.stderr;
+    ensure!(listed.contains(&format!("changes of the revisions {lost} to {last}")), "{listed}");
     let address = &cluster.members[leader].address;
     let restorable = async || metric(address, "instar_archive_restorable_revision").await;
     until("the metric has it", async || Ok(restorable().await? == last as f64)).await?;
@@ -67,6 +69,7 @@ pub async fn new_key_restores_at_once_and_encrypts_backups(ctx: TestContext) -> 
     let private = fs::read_to_string(ctx.directory.join("new.key"))?;
     ctl.fails(&archive.words("export", &["new.key", "--identity=new.key"]), "is not a backup")
         .await?;
+    ctl.fails("snapshot save new.key", "has a private key").await?;
     ensure!(fs::read_to_string(ctx.directory.join("new.key"))? == private);
     let pasted = private.lines().last().unwrap_or_default();
     for words in [["export.db", "--identity", pasted], ["export.db", "--to-rev", pasted]] {
