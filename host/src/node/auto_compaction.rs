@@ -1,8 +1,8 @@
 //! Automatic compaction on etcd's schedule (server/etcdserver/api/v3compactor).
 //!
 //! Every member tracks the schedule, so that a new leader knows the earlier revisions. Only the
-//! leader compacts, and not while a compaction is in progress: a new one restarts the scan of the
-//! history, so with a short period none would ever reach the last keys.
+//! leader compacts, and not while a compaction is in progress: a state machine before 1.0.4 would
+//! restart its scan, so with a short period none would ever reach the last keys.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
