@@ -387,10 +387,8 @@ impl Applier {
     ) -> io::Result<()> {
         let Execution { commands, applied, switch, has_modules, .. } = execution;
         let Applied { overlay, outcomes, used_instance, cost } = applied;
-        let view = self.state.view();
-        let mut applied_state = view.applied_state().clone();
-        let keys = view.table_named(feed::KEYS);
-        drop(view);
+        let mut applied_state = self.state.view().applied_state().clone();
+        let keys = self.state.view().table_named(feed::KEYS);
         assert_continues(&applied_state, entries, &commands, &outcomes);
         self.outputs.times.record(applied_state.revision, entries, &outcomes);
         let digests = advance(&mut applied_state, entries, &commands, &outcomes);

@@ -135,9 +135,8 @@ impl Node {
             builder.start(Arc::new(apply.clone()), Arc::new(handler), peer_listeners).await?;
 
         let (ttl_batches, lease_requests) = mpsc::channel(limits::READ_INDEX_BATCHES);
-        let leader = raft.leader_client();
         let timeout = raft.request_timeout();
-        tokio::spawn(lease_queries::run(leader, timeout, lease_requests));
+        tokio::spawn(lease_queries::run(raft.leader_client(), timeout, lease_requests));
         let handle = handles.own();
         let reader = machines.reader();
         tokio::spawn(auto_rollback::roll_back_on_query_fault(machines.clone(), handle.clone()));
