@@ -105,7 +105,7 @@ groups:
       # The rate of the sum is the average number of requests that wait.
       - alert: InstarRequestsWait
         expr: |
-          rate(instar_scheduler_queue_seconds_sum{queue=~"reads|writes"}[5m]) > 1
+          rate(instar_scheduler_queue_seconds_sum{queue=~"reads|huge_reads|writes|apply"}[5m]) > 1
           and
           rate(instar_scheduler_queue_seconds_sum[5m])
             / rate(instar_scheduler_queue_seconds_count[5m]) > 0.5
