@@ -137,11 +137,7 @@ impl HashChecks {
         // Peers take about as long as this member did.
         let raft = &self.node.raft;
         let status = &self.node.status;
-        let mut responses = query_each_peer(raft, status, &query, started.elapsed() * 2).await;
-        // Replicas that are down must neither prevent a majority nor make the check repeat.
-        let membership = status.members.latest();
-        let is_replica = |id| membership.get_node(&id).is_some_and(|it| it.attributes().is_replica);
-        responses.retain(|(id, reply)| reply.is_some() || !is_replica(*id));
+        let responses = query_each_peer(raft, status, &query, started.elapsed() * 2).await;
         let members = responses.len() + 1;
         let comparable = responses.into_iter().filter_map(|(id, reply)| {
             let other = HashKvResponse::decode(reply?).ok()?;
