@@ -296,6 +296,6 @@ pub async fn findings_need_no_quorum(ctx: TestContext) -> Result<Verdict> {
     wait_for(&["m0 is serving", "m1 is serving", "has 2 voters", "state machine kv"]).await?;
     wait_for(&[concat!(") runs Instar ", env!("CARGO_PKG_VERSION"), ", commit ")]).await?;
     cluster.members[1].kill();
-    wait_for(&["m0 has no leader", "m1 is unreachable"]).await?;
+    wait_for(&["no quorum: m0 reaches 1 of 2 voters: m1 is unreachable"]).await?;
     Ok(Verdict::Passed)
 }

@@ -1,6 +1,6 @@
 //! Finds out from the names in the archive whether a chain restores its end.
 
-use instar_archive::{History, Kind, Object, Point};
+use instar_archive::{Catalog, History, Kind, Object, Point, Target};
 
 use super::source::{UploadError, Uploader};
 
@@ -26,7 +26,10 @@ pub fn chain(uploader: &Uploader, end: &Object, had_base: bool) -> Result<ChainS
         |it: &Object| (it.is_encrypted, it.recipients) == (own.is_encrypted, own.recipients);
     let last = bases.into_iter().max_by_key(|it| (it.end.index, has_own_keys(it), it.end.time_ms));
     let Some(base) = last else {
-        let restorable = History::new(store.list(&chain.cluster, None)?).last_point();
+        // The directory may also have the chains of a copy.
+        let catalog = Catalog::new(store.list(&chain.cluster, None)?, &chain.to_string());
+        let restorable =
+            catalog.history_with(Target::Latest).ok().and_then(|(_, it)| it.last_point());
         let loss = had_base.then(|| format!("{chain}/base has lost its base snapshots"));
         return Ok(ChainState::NeedsBase { restorable, loss });
     };
