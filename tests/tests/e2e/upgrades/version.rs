@@ -178,8 +178,11 @@ pub async fn must_end_equal(cluster: &mut Cluster) -> Result<()> {
             applied_state.applied_index(),
         ));
     }
-    let is_equal = applied_states.iter().all(|applied_state| {
-        (applied_state.0, applied_state.1) == (applied_states[0].0, applied_states[0].1)
+    // A new member may still propose that it has compiled a component, after the first has stopped.
+    let is_equal = applied_states.iter().all(|(revision, digest, index)| {
+        let agrees =
+            |other: &(_, _, _)| other.0 == *revision && (other.1 == *digest || other.2 != *index);
+        applied_states.iter().all(agrees)
     });
     ensure!(
         is_equal && applied_states[0].1 != 0,
