@@ -101,9 +101,10 @@ fn read(key: &str) -> Result<(i64, i64), Rejection> {
 fn add(request: &Add<'_>) -> Result<i64, Rejection> {
     let (before, lease) = read(&request.key)?;
     let by = request.by.unwrap_or(1);
+    // The message omits the value, because a caller may have permission only to change it.
     let refuse = |effect: &str| {
         let key = quoted(request.key.as_bytes());
-        Err(Rejection::new(Code::OutOfRange, format!("{key} is {before}: adding {by} {effect}")))
+        Err(Rejection::new(Code::OutOfRange, format!("adding {by} to {key} {effect}")))
     };
     match before.checked_add(by) {
         None => refuse("would overflow"),
@@ -150,6 +151,14 @@ mod tests {
         assert_eq!(block.unwrap(), r#"{"first":1,"last":10}"#);
         let one = call(&mut host, "next", r#"{"key":"/c/s"}"#);
         assert_eq!(one.unwrap(), r#"{"first":11,"last":11}"#);
+    }
+
+    #[test]
+    fn rejection_does_not_show_the_value() {
+        let mut host = Host::granting(["/c/"]);
+        host.put::<Counter>("/c/a", "4711").unwrap();
+        let rejection = host.call::<Counter>("add", r#"{"key":"/c/a","max":0}"#).unwrap_err();
+        assert_eq!(rejection.message, r#"adding 1 to "/c/a" gives more than `max`"#);
     }
 
     #[test]

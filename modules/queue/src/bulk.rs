@@ -71,9 +71,15 @@ pub fn push(
     jobs.iter().enumerate().map(push).collect()
 }
 
-/// Skips the jobs that the worker no longer holds. Rejecting the call would have the others, which
-/// are done, delivered again.
-pub fn ack(rows: Rows<'_>, jobs: &[Receipt]) -> Result<Acked, Rejection> {
+/// What an acknowledgement does about a job that the worker no longer holds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Stale {
+    /// Rejecting the call would have the others, which are done, delivered again.
+    Skip,
+    Reject,
+}
+
+pub fn ack(rows: Rows<'_>, jobs: &[Receipt], stale: Stale) -> Result<Acked, Rejection> {
     check_length(jobs)?;
     let mut result = Acked::default();
     for Receipt { id, token } in jobs {
@@ -82,6 +88,7 @@ pub fn ack(rows: Rows<'_>, jobs: &[Receipt]) -> Result<Acked, Rejection> {
                 rows.remove(job)?;
                 result.acked += 1;
             }
+            Err(rejection) if stale == Stale::Reject => return Err(rejection),
             Err(Rejection { code: Code::Aborted, .. }) => result.stale.push(*id),
             Err(Rejection { code: Code::NotFound, .. }) => result.missing.push(*id),
             Err(other) => return Err(other),

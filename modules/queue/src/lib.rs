@@ -1,6 +1,7 @@
 //! Job queues with visibility timeouts, fencing tokens, delays and dead-letter queues.
 
 mod bulk;
+mod overview;
 mod rows;
 
 use std::num::{NonZeroU32, NonZeroU64};
@@ -16,7 +17,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use rows::{Job, Rows, incomplete, next_serial};
+use bulk::Stale;
+use rows::{Job, Rows, incomplete, next_id, next_token};
 
 const NAME_BYTES: usize = 200;
 const BODY_BYTES: usize = 256 << 10;
@@ -98,6 +100,11 @@ request!(Release { id: u64, token: u64, delay: Option<Millis> });
 request!(Length {});
 request!(Counted { count: Option<NonZeroU32> });
 
+/// The argument of `list`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct List {}
+
 /// `null` is a body like any other.
 fn present<'de, D: Deserializer<'de>>(parser: D) -> Result<Option<Box<RawValue>>, D::Error> {
     Deserialize::deserialize(parser).map(Some)
@@ -134,12 +141,14 @@ impl Module for Queue {
         Procedure::call("push", "Adds jobs"),
         Procedure::call("take", "Returns available jobs, or waits for one"),
         Procedure::call("ack", "Deletes jobs that are done"),
+        Procedure::call("ack-all", "Deletes jobs that are done, or none if one is stale"),
         Procedure::call("extend", "Starts a taken job's timeout again"),
         Procedure::call("release", "Returns a taken job to the queue"),
         Procedure::call("purge", "Deletes jobs"),
         Procedure::call("redrive", "Moves dead jobs back"),
         Procedure::query("length", "Counts the jobs"),
         Procedure::query("peek", "Shows the next jobs"),
+        Procedure::query("list", "Lists the queues"),
     ];
 
     fn init(config: &[u8]) -> Result<(), ConfigError> {
@@ -159,12 +168,13 @@ impl Module for Queue {
             "take" => return respond(&take(&parsed(path, json)?, now_ms)?),
             "purge" => return respond(&bulk::purge(&parsed(path, json)?)?),
             "redrive" => return respond(&bulk::redrive(&parsed(path, json)?, now_ms)?),
-            "ack" => match parsed(path, json)? {
+            "ack" | "ack-all" => match parsed(path, json)? {
                 Ack { queue, id: Some(id), token: Some(token), jobs: None } => {
                     Rows(&queue).remove(held(&queue, id, token)?)?;
                 }
                 Ack { queue, id: None, token: None, jobs: Some(jobs) } => {
-                    return respond(&bulk::ack(open(&queue)?, &jobs)?);
+                    let stale = if name == "ack" { Stale::Skip } else { Stale::Reject };
+                    return respond(&bulk::ack(open(&queue)?, &jobs, stale)?);
                 }
                 _ => return Err(Rejection::invalid_argument("pass `id` and `token`, or `jobs`")),
             },
@@ -183,7 +193,12 @@ impl Module for Queue {
         Ok(b"{}".to_vec())
     }
 
-    fn query(procedure: &str, json: &[u8], _: &[u8], _: Moment) -> Result<Page, Rejection> {
+    fn query(
+        procedure: &str,
+        json: &[u8],
+        cursor: &[u8],
+        moment: Moment,
+    ) -> Result<Page, Rejection> {
         let (name, path) = split_path(procedure);
         match name {
             "length" => {
@@ -191,8 +206,22 @@ impl Module for Queue {
                 Page::json(&json!({"length": open(&queue)?.length()?}))
             }
             "peek" => Page::json(&peek(&parsed(path, json)?)?),
+            // A client with permission for one path must not see the other queues.
+            _ if path.is_some() => Err(unknown_procedure::<Self>(procedure)),
+            "list" => {
+                let List {} = argument(json)?;
+                overview::list(cursor, moment.time_ms)
+            }
+            "instar.gauges" => overview::gauges(moment.time_ms),
+            // The rest of a transaction must not be applied for a job that another worker holds.
+            "instar.transactions" => Ok(Page::new(r#"{"instar.transactions":{"ack":"ack-all"}}"#)),
             _ => Err(unknown_procedure::<Self>(procedure)),
         }
+    }
+
+    /// The only timer has done its work by waiting.
+    fn on_timer(_: &[u8], _: &[u8], _: Moment) -> Result<(), Rejection> {
+        Ok(())
     }
 }
 
@@ -244,7 +273,7 @@ fn push(
         return Err(Rejection::invalid_argument(message));
     }
     room(rows)?;
-    let job = Job::new(next_serial()?);
+    let job = Job::new(next_id()?);
     rows.insert(job, body, now_ms, delay.map_or(0, |delay| delay.0))?;
     Ok(job.id)
 }
@@ -282,7 +311,7 @@ fn take(request: &Take, now_ms: u64) -> Result<Jobs, Rejection> {
                 job.token = 0;
                 Rows(&dead).insert(job, &body, now_ms, 0)?;
             } else {
-                (job.attempts, job.token) = (job.attempts + 1, next_serial()?);
+                (job.attempts, job.token) = (job.attempts + 1, next_token()?);
                 rows.reschedule(job, now_ms, timeout_ms)?;
                 taken.jobs.push(Shown { token: Some(job.token), ..Shown::new(job, &body)? });
             }

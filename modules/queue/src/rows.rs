@@ -1,7 +1,7 @@
 //! The rows of a queue.
 //!
 //! ```text
-//! s                       the last ID or token that was issued, for all queues
+//! s                       `Shared`, for all queues
 //! l QUEUE 0               the queue's length
 //! j QUEUE 0 ID            a job's state
 //! b QUEUE 0 ID            its body, which is written once
@@ -12,15 +12,74 @@
 //! a timer, and no call reads past jobs that are not available.
 
 use common::{pack, stored, unpack};
-use instar_sdk::{Code, Rejection, context, store};
+use instar_sdk::{Code, Rejection, context, kv, store, timer};
 
-const SERIAL: &[u8] = b"s";
+const SHARED: &[u8] = b"s";
+const LENGTH: u8 = b'l';
+/// The timer that lasts until all jobs are available. It does nothing, but a cluster records the time
+/// only while a timer waits, and would otherwise forget in a restart how long jobs have waited.
+const CLOCK_TIMER: &[u8] = b"clock";
+/// Its due time is a multiple of this, so that few calls move it.
+const CLOCK_STEP_MS: u64 = 10_000;
+/// More tokens than a cluster issues in a millisecond. JavaScript reads them exactly until 2255.
+const TOKENS_PER_MS: u64 = 1_000;
 
-/// Returns a number that is higher than all earlier ones.
-pub fn next_serial() -> Result<u64, Rejection> {
-    let [last] = stored(SERIAL)?.unwrap_or([0]);
-    store::put(SERIAL, pack([last + 1]))?;
-    Ok(last + 1)
+#[derive(Clone, Copy)]
+struct Shared {
+    /// The highest ID or token. Version 0.1 issues both from this number, and drops the others.
+    serial: u64,
+    id: u64,
+    clock_due_ms: u64,
+}
+
+impl Shared {
+    fn read() -> Result<Shared, Rejection> {
+        let row = store::get(SHARED).unwrap_or_else(|| pack([0]));
+        let ([serial], rest) = unpack(&row)?;
+        let [id, clock_due_ms] = if rest.is_empty() { [serial, 0] } else { unpack(rest)?.0 };
+        Ok(Shared { serial, id, clock_due_ms })
+    }
+
+    fn write(self) -> Result<(), Rejection> {
+        Ok(store::put(SHARED, pack([self.serial, self.id, self.clock_due_ms]))?)
+    }
+}
+
+pub fn next_id() -> Result<u64, Rejection> {
+    let shared = Shared::read()?;
+    let id = shared.id + 1;
+    Shared { serial: shared.serial.max(id), id, ..shared }.write()?;
+    Ok(id)
+}
+
+/// Returns a token that is higher than all earlier ones. It follows the wall clock, because a restore
+/// takes the rows back to before tokens that workers still hold.
+pub fn next_token() -> Result<u64, Rejection> {
+    let shared = Shared::read()?;
+    let serial = (shared.serial + 1).max(context::wall_time_ms().saturating_mul(TOKENS_PER_MS));
+    Shared { serial, ..shared }.write()?;
+    Ok(serial)
+}
+
+fn keep_time(now_ms: u64, until_ms: u64) -> Result<(), Rejection> {
+    let shared = Shared::read()?;
+    if until_ms <= shared.clock_due_ms {
+        return Ok(());
+    }
+    let clock_due_ms = until_ms.checked_next_multiple_of(CLOCK_STEP_MS).unwrap_or(until_ms);
+    timer::after(CLOCK_TIMER, clock_due_ms - now_ms, [])?;
+    Shared { clock_due_ms, ..shared }.write()
+}
+
+/// The names and lengths of the first `count` queues after the one named `after`.
+pub fn queues(after: &[u8], count: u32) -> Result<Vec<(String, u64)>, Rejection> {
+    // A zero byte ends a name, so a one skips that queue's row and no other.
+    let start = if after.is_empty() { vec![LENGTH] } else { [&[LENGTH], after, &[1]].concat() };
+    let queue = |(key, row): &(Vec<u8>, Vec<u8>)| {
+        let ([length], _) = unpack(row)?;
+        Ok((String::from_utf8_lossy(&key[1..key.len() - 1]).into_owned(), length))
+    };
+    store::scan(start, kv::behind(&[LENGTH]), count).iter().map(queue).collect()
 }
 
 #[derive(Clone, Copy, Default)]
@@ -52,13 +111,13 @@ impl Rows<'_> {
     }
 
     pub fn length(self) -> Result<u64, Rejection> {
-        Ok(stored(&self.key(b'l', []))?.map_or(0, |[length]| length))
+        Ok(stored(&self.key(LENGTH, []))?.map_or(0, |[length]| length))
     }
 
     fn set_length(self, length: u64) -> Result<(), Rejection> {
         match length {
-            0 => Ok(store::delete(self.key(b'l', []))?),
-            _ => Ok(store::put(self.key(b'l', []), pack([length]))?),
+            0 => Ok(store::delete(self.key(LENGTH, []))?),
+            _ => Ok(store::put(self.key(LENGTH, []), pack([length]))?),
         }
     }
 
@@ -105,6 +164,9 @@ impl Rows<'_> {
     }
 
     fn place(self, job: Job, now_ms: u64, wait_ms: u64) -> Result<(), Rejection> {
+        if wait_ms > 0 {
+            keep_time(now_ms, now_ms + wait_ms)?;
+        }
         let wall_ms = context::wall_time_ms().saturating_add(wait_ms);
         store::put(self.key(b'o', [now_ms + wait_ms, job.id]), [])?;
         let state = pack([now_ms + wait_ms, wall_ms, job.attempts, job.token]);

@@ -150,6 +150,8 @@ fn batch_ack_reports_the_jobs_that_it_skips() {
     let jobs = take(host, json!({"count": 4}));
     call(host, "release", receipt(&jobs[1])).unwrap();
     call(host, "ack", receipt(&jobs[2])).unwrap();
+    assert_eq!(call(host, "ack-all", json!({"jobs": jobs})), Err(Code::Aborted));
+    assert_eq!(call(host, "ack-all", json!({"jobs": jobs[2..]})), Err(Code::NotFound));
     let result = call(host, "ack", json!({"jobs": jobs}));
     assert_eq!(result, Ok(json!({"acked": 2, "stale": [2], "missing": [3]})));
     assert_eq!(call(host, "length", json!({})), Ok(json!({"length": 1})));
@@ -227,4 +229,54 @@ fn take_waits_for_a_push_or_for_the_next_job_to_be_available() {
     host.pass_ms(2_000);
     assert_eq!(take(host).unwrap(), br#"{"jobs":[]}"#, "the job is dead now, which must be stored");
     assert_eq!(call(host, "length", json!({"queue": "q.dead"})), Ok(json!({"length": 1})));
+}
+
+#[test]
+fn one_timer_waits_until_the_last_job_is_available() {
+    let host = &mut host("");
+    call(host, "push", json!({"body": 1})).unwrap();
+    assert!(host.timers().is_empty());
+    call(host, "push", json!({"body": 2, "delay": "1m"})).unwrap();
+    take(host, json!({"timeout": "1s"}));
+    assert!(host.advance::<Queue>(59_999).is_empty());
+    assert_eq!(host.advance::<Queue>(10_000).len(), 1);
+    assert!(host.timers().is_empty());
+}
+
+#[test]
+fn token_of_a_later_copy_is_higher() {
+    let token = |later_ms| {
+        let host = &mut host("");
+        host.set_wall_time_ms(host.wall_time_ms() + later_ms);
+        push_many(host, 100, "x").unwrap();
+        let jobs = take(host, json!({"count": 100}));
+        [0, 99].map(|at| jobs[at]["token"].as_u64().unwrap())
+    };
+    let ([_, last], [first, _]) = (token(0), token(1));
+    assert!(last < first && first < 1 << 53, "{last} {first}");
+}
+
+#[test]
+fn queues_are_listed_in_pages_and_as_gauges() {
+    let host = &mut host("");
+    push_many(host, 2, "x").unwrap();
+    call(host, "push", json!({"queue": "q.dead", "body": 1, "delay": "1h"})).unwrap();
+    host.pass_ms(2_500);
+    let query = |host: &mut Host, name| -> Vec<Value> {
+        let pages = host.query::<Queue>(name, "").unwrap();
+        pages.iter().map(|page| serde_json::from_slice(page).unwrap()).collect()
+    };
+    let queues = json!([
+        {"queue": "q", "length": 2, "oldest_age_ms": 2_500},
+        {"queue": "q.dead", "length": 1, "oldest_age_ms": 0},
+    ]);
+    assert_eq!(query(host, "list"), [json!({"queues": queues})]);
+    let age = json!({"name": "oldest_age_seconds", "item": "q", "value": 2});
+    assert_eq!(query(host, "instar.gauges")[0]["instar.gauges"][1], age);
+    assert!(host.query::<Queue>("list/q", "").is_err());
+
+    for number in 0..999 {
+        call(host, "push", json!({"queue": format!("a{number}"), "body": 1})).unwrap();
+    }
+    assert_eq!(query(host, "list")[1..], [json!({"queues": [queues[1]]})]);
 }

@@ -26,7 +26,7 @@ use bucket::{Bucket, Limit};
 /// fit the name of a timer.
 const NAME_BYTES: usize = 1_024;
 const DEFAULT_PER: Millis = Millis(1_000);
-/// The first byte of a bucket's row.
+/// The first byte of a bucket's row. `bucket` uses a third.
 const NAMED: u8 = b'n';
 const WRITES: u8 = b'w';
 

@@ -34,12 +34,44 @@ fn buckets_refill_at_their_rate() {
 }
 
 #[test]
+fn changed_limit_keeps_the_tokens_that_were_taken() {
+    let (daily, fast) = ("buckets: [{rate: 3, per: 1d}]", "buckets: [{rate: 1000}]");
+    for (before, cost, after, expected) in [
+        (daily, 3, fast, (true, 997, 0)),
+        (daily, 3, "buckets: [{rate: 3}]", (false, 0, 334)),
+        (daily, 3, "buckets: [{rate: 3, per: 1d, burst: 10}]", (true, 6, 0)),
+        (daily, 3, "buckets: [{rate: 3, per: 1d, burst: 1}]", (false, 0, 28_800_000)),
+        (fast, 2, daily, (true, 0, 0)),
+        (fast, 1000, daily, (false, 0, 28_800_000)),
+    ] {
+        let host = &mut host(before);
+        take(host, &format!(r#"{{"key":"a","cost":{cost}}}"#));
+        host.configure::<RateLimit>(after).unwrap();
+        let cost = u8::from(after != fast);
+        assert_eq!(take(host, &format!(r#"{{"key":"a","cost":{cost}}}"#)), expected, "{after}");
+    }
+}
+
+#[test]
+fn writes_resume_at_a_raised_rate_and_a_refilled_bucket_stays_full() {
+    let host = &mut host("writes: [{prefix: /w/, rate: 1, per: 1d}]");
+    host.put::<RateLimit>("/w/a", "").unwrap();
+    host.configure::<RateLimit>("writes: [{prefix: /w/, rate: 1}]").unwrap();
+    assert!(host.put::<RateLimit>("/w/a", "").is_err());
+    host.pass_ms(1_000);
+    host.put::<RateLimit>("/w/a", "").unwrap();
+    host.pass_ms(1_000);
+    host.configure::<RateLimit>("writes: [{prefix: /w/, rate: 1, per: 1d}]").unwrap();
+    host.put::<RateLimit>("/w/a", "").unwrap();
+}
+
+#[test]
 fn only_full_buckets_are_deleted() {
     let host = &mut host("");
     take(host, r#"{"key":"fast","rate":1}"#);
     take(host, r#"{"key":"slow","rate":1,"per":"1h"}"#);
     host.advance::<RateLimit>(3_599_999);
-    assert_eq!(host.rows().len(), 1);
+    assert_eq!(host.rows().len(), 2, "the rows of one bucket");
     host.advance::<RateLimit>(1);
     assert!(host.rows().is_empty() && host.timers().is_empty());
 }
