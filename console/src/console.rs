@@ -110,7 +110,7 @@ impl Console {
     ) -> Result<Response<Body>, Error> {
         if name == "metrics" {
             require_get(&head.method)?;
-            return Ok(on.member.metrics());
+            return Ok(on.member.metrics().await);
         }
         require_post(&head.method)?;
         // An empty token would count as an invalid one, and override the certificate.

@@ -31,7 +31,7 @@ pub trait Member: Sync {
     ) -> BoxFuture<'_, Result<Messages, CallError>>;
 
     /// The response to `GET /metrics`.
-    fn metrics(&self) -> Response<Body>;
+    fn metrics(&self) -> BoxFuture<'_, Response<Body>>;
 }
 
 /// The status of a failed call.

@@ -52,8 +52,8 @@ impl Member for Mock {
         }
     }
 
-    fn metrics(&self) -> Response<Body> {
-        message::response(TEXT, "metrics")
+    fn metrics(&self) -> BoxFuture<'_, Response<Body>> {
+        Box::pin(async { message::response(TEXT, "metrics") })
     }
 }
 

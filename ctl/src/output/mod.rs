@@ -6,6 +6,7 @@ mod json;
 mod json_object;
 mod lines;
 mod machines;
+pub mod module_usage;
 mod modules;
 mod protobuf;
 mod reply;

@@ -1,11 +1,12 @@
 //! Text and JSON output for modules.
 
+use instar_config::logging::one_line;
 use proto::instar::v1::{
     FailurePolicy, ModuleComponent, ModulePermission, ModuleSettings, ModuleStatus, Modules,
 };
 
-use super::digest_name;
 use super::json_object::{Object, array, base64, string};
+use super::{digest_name, module_usage};
 
 /// Uploaded components that no module uses.
 fn waiting(modules: &Modules) -> impl Iterator<Item = &ModuleComponent> {
@@ -130,6 +131,14 @@ pub fn text(modules: &Modules) -> String {
             let reason = &module.last_failure;
             lines.push(format!("  failed {failures} times in a row: {reason}"));
         }
+        if module.activating {
+            lines.push("  activation hook: running".to_owned());
+        } else if !module.activation_failure.is_empty() {
+            let reason = one_line(&module.activation_failure);
+            lines
+                .push(format!("  activation hook: stopped, until it is activated again: {reason}"));
+        }
+        lines.extend(module.usage.iter().flat_map(module_usage::text));
     }
     for component in waiting(modules) {
         let ready = component.ready_voters;
@@ -167,6 +176,9 @@ pub fn json(modules: &Modules) -> String {
             .quoted("failure_policy", policy_name(module.failure_policy()))
             .raw("disabled_by_failures", module.disabled_by_failures)
             .raw("settings", settings_json(&module.settings.clone().unwrap_or_default()))
+            .raw("activating", module.activating)
+            .quoted("activation_failure", &module.activation_failure)
+            .raw("usage", module_usage::json(module.usage.as_ref()))
             .end()
     };
     let component = |component: &ModuleComponent| {

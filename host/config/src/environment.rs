@@ -156,6 +156,19 @@ pub struct ModuleRules {
     pub has_request_ids: bool,
     /// Whether the activation of a new version sets the timer of the module's hook.
     pub has_activation_hooks: bool,
+    /// Whether a failed step of that hook is recorded, and repeated by the next activation.
+    pub resumes_activation_hooks: bool,
+    /// Whether a call that writes rows is allowed under NOSPACE if it frees as much as it adds.
+    pub allows_shrinking_calls: bool,
+    /// Whether request IDs end at a fixed age, and count for their user. Otherwise they last until
+    /// later calls delete them, and all users share one limit.
+    pub expires_request_ids: bool,
+    /// Whether puts under a prefix are rejected for a while after it was a mount.
+    pub guards_former_mounts: bool,
+    /// Whether a module can name other procedures to run in a transaction.
+    pub has_transaction_procedures: bool,
+    /// Whether a role that may use a procedure may use it with any path.
+    pub permissions_cover_paths: bool,
 }
 
 impl ModuleRules {
@@ -242,6 +255,12 @@ const V3: Rules = Rules {
         has_mounts: false,
         has_request_ids: false,
         has_activation_hooks: false,
+        resumes_activation_hooks: false,
+        allows_shrinking_calls: false,
+        expires_request_ids: false,
+        guards_former_mounts: false,
+        has_transaction_procedures: false,
+        permissions_cover_paths: false,
     },
 };
 
@@ -296,8 +315,21 @@ const V8: Rules = Rules {
 };
 
 /// Not released yet.
-const V9: Rules =
-    Rules { name: "instar/9", records_history: true, state_format: StateFormat::V3, ..V8 };
+const V9: Rules = Rules {
+    name: "instar/9",
+    records_history: true,
+    state_format: StateFormat::V3,
+    modules: ModuleRules {
+        resumes_activation_hooks: true,
+        allows_shrinking_calls: true,
+        expires_request_ids: true,
+        guards_former_mounts: true,
+        has_transaction_procedures: true,
+        permissions_cover_paths: true,
+        ..V8.modules
+    },
+    ..V8
+};
 
 // Only builds between two releases created clusters in these. Each value is that of the release
 // before or after, so they need no code of their own.
@@ -405,5 +437,16 @@ mod tests {
         );
         since(Environment::V8, &[|it| it.has_placement]);
         since(Environment::V9, &[|it| it.records_history]);
+        since(
+            Environment::V9,
+            &[
+                |it| it.modules.resumes_activation_hooks,
+                |it| it.modules.allows_shrinking_calls,
+                |it| it.modules.expires_request_ids,
+                |it| it.modules.guards_former_mounts,
+                |it| it.modules.has_transaction_procedures,
+                |it| it.modules.permissions_cover_paths,
+            ],
+        );
     }
 }

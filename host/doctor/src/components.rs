@@ -3,10 +3,12 @@
 
 use std::fmt::Display;
 
-use instar_config::limits::MODULE_FAILURES;
+use instar_config::limits::{MODULE_FAILURES, MODULE_REQUEST_TABLE_BYTES};
+use instar_config::logging::one_line;
 use proto::instar::v1 as pb;
 use proto::{member_label, upload_disagreement};
 
+use crate::load::size;
 use crate::{Finding, failed, not_checked};
 
 /// The first version of the built-in state machine. A lower one is a user's own.
@@ -154,6 +156,43 @@ fn module(module: &pb::ModuleStatus) -> Vec<Finding> {
             "once the upgrade is finalised, run `instarctl module activate` for it with --on-failure",
         ));
     }
+    if !module.activation_failure.is_empty() {
+        found.push(Finding::Problem(
+            format!(
+                "the activation hook of module {name} has stopped: {}",
+                one_line(&module.activation_failure)
+            ),
+            "see `instarctl module logs`; `module activate` or `module configure` repeats the step",
+        ));
+    }
+    found.extend(module.usage.iter().flat_map(|it| usage(name, it)));
+    found
+}
+
+fn usage(name: &str, usage: &pb::ModuleUsage) -> Vec<Finding> {
+    let Some(contents) = &usage.contents else {
+        return vec![not_checked(&format!("the data of module {name}"), "it is being measured")];
+    };
+    let calls =
+        usage.procedures.iter().map(|it| format!("{} {}", one_line(&it.procedure), it.calls));
+    let calls = Vec::from_iter(calls).join(", ");
+    let mut found = vec![Finding::Ok(format!(
+        "module {name} has {} of private data, {} request IDs and {} waiting calls; calls: {}",
+        size(contents.private_bytes as f64),
+        contents.request_ids,
+        usage.waiting_calls,
+        if calls.is_empty() { "none" } else { &calls },
+    ))];
+    if contents.request_id_bytes >= MODULE_REQUEST_TABLE_BYTES / 4 * 3 {
+        found.push(Finding::Problem(
+            format!(
+                "module {name} keeps {} of results for request IDs, and one user may have {}",
+                size(contents.request_id_bytes as f64),
+                size(MODULE_REQUEST_TABLE_BYTES as f64)
+            ),
+            "calls with an ID fail at the limit: omit the ID from calls with large results",
+        ));
+    }
     found
 }
 
@@ -223,6 +262,18 @@ mod tests {
         for built_in in [&["1.0.1", ""][..], &["1.0.2", "1.0.1"], &[""], &[]] {
             assert!(!is_suggested("kv", "1.0.0", built_in), "{built_in:?}");
         }
+    }
+
+    #[test]
+    fn stopped_hook_and_many_request_ids_are_problems() {
+        let contents = pb::ModuleContents { request_id_bytes: 200 << 20, ..Default::default() };
+        let status = pb::ModuleStatus {
+            activation_failure: "row 7".to_owned(),
+            usage: Some(pb::ModuleUsage { contents: Some(contents), ..Default::default() }),
+            ..Default::default()
+        };
+        let found = problems(module(&status));
+        assert!(found.contains("has stopped: row 7") && found.contains("209.7 MB"), "{found}");
     }
 
     #[test]

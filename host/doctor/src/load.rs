@@ -131,8 +131,22 @@ fn growth(history: &pb::MemberHistory, quota_bytes: i64) -> Option<(f64, f64)> {
     })
 }
 
-/// Names the prefix that takes the most space.
-pub fn space(sizes: &pb::SizesResponse) -> Finding {
+/// Names the prefix or the module that takes the most space.
+pub fn space(sizes: &pb::SizesResponse, modules: &[pb::ModuleStatus]) -> Finding {
+    let in_keys = sizes.total.as_ref().map_or(0, |it| it.live_bytes + it.history_bytes);
+    let in_modules = modules.iter().map(module_bytes).sum::<u64>();
+    let in_prefix = sizes.prefixes.first().map_or(0, |it| it.live_bytes + it.history_bytes);
+    if let Some(module) = modules.iter().max_by_key(|it| module_bytes(it))
+        && module_bytes(module) > in_prefix
+    {
+        let bytes = module_bytes(module) as f64;
+        let percent = 100.0 * bytes / (in_keys + in_modules) as f64;
+        return Finding::Problem(
+            format!("{percent:.0} % of the data is in the module {}: {}", module.name, size(bytes)),
+            "a compaction does not free it: use the module's own procedures, such as `purge` of \
+             `queue`, or raise --quota-backend-bytes; `top --by size` has the details",
+        );
+    }
     let (Some(largest), Some(total)) = (sizes.prefixes.first(), &sizes.total) else {
         return Finding::Ok("no key takes any space".to_owned());
     };
@@ -143,7 +157,7 @@ pub fn space(sizes: &pb::SizesResponse) -> Finding {
     let keys = largest.keys;
     let live = largest.live_bytes;
     let history = largest.history_bytes;
-    let percent = 100.0 * (live + history) as f64 / (total.live_bytes + total.history_bytes) as f64;
+    let percent = 100.0 * (live + history) as f64 / (in_keys + in_modules) as f64;
     let live = size(live as f64);
     let history = size(history as f64);
     Finding::Problem(
@@ -161,7 +175,13 @@ pub fn space(sizes: &pb::SizesResponse) -> Finding {
     )
 }
 
-fn size(bytes: f64) -> String {
+/// A module's private data, and the results for its request IDs.
+pub fn module_bytes(module: &pb::ModuleStatus) -> u64 {
+    let contents = module.usage.as_ref().and_then(|usage| usage.contents.as_ref());
+    contents.map_or(0, |it| it.private_bytes + it.request_id_bytes)
+}
+
+pub(crate) fn size(bytes: f64) -> String {
     match bytes {
         ..1e6 => format!("{:.1} kB", bytes / 1e3),
         _ => format!("{:.1} MB", bytes / 1e6),

@@ -17,7 +17,7 @@ use super::failure::ApplyFailure;
 use super::machine::context::MachineContext;
 use super::machine::{auto_rollback, environment, migration, schema};
 use super::module::active::{self, ActiveModules};
-use super::module::{activation, batch, removal};
+use super::module::{activation, batch, former_mounts, removal};
 use super::{deferred_reads, host_commands, host_table};
 use crate::raft::status::MembershipStatus;
 use crate::raft::types::Entry;
@@ -100,6 +100,13 @@ fn check_code(
     }
 }
 
+/// The module of a `configure --unmount`.
+fn unmounted_by(command: Option<&Kind>) -> Option<String> {
+    let Some(Kind::ConfigureModule(configure)) = command else { return None };
+    let mount = configure.settings.as_ref()?.mount.as_ref()?;
+    mount.is_empty().then(|| configure.name.clone())
+}
+
 fn execute_host_command(
     context: MachineContext<'_>,
     members: &MembershipStatus,
@@ -123,6 +130,8 @@ fn execute_host_command(
         Some(Kind::ConfigureModule(configure)) => Some((configure.name.clone(), false)),
         _ => None,
     };
+    let changes_mounts = configured.is_some() || matches!(command, Some(Kind::RemoveModule(_)));
+    let unmounted = unmounted_by(command.as_ref());
     let changes_code = matches!(command, Some(Kind::Settle(_) | Kind::Activate(_)));
     let mut response = host_commands::execute(command, &mut overlay, &command_context)?;
     if response.is_ok()
@@ -138,6 +147,10 @@ fn execute_host_command(
     {
         overlay.discard_entry();
         response = Err(rejection);
+    }
+    if changes_mounts && response.is_ok() && context.module_rules().guards_former_mounts {
+        let now_ms = host_command_of(entry).map_or(0, |command| command.time_ms);
+        former_mounts::record(&*context.view(), &mut overlay, unmounted.as_deref(), now_ms)?;
     }
     assert!(response.is_ok() || overlay.entry_is_empty(), "a rejected command writes nothing");
     let mut outcome = Outcome::from_host(response, &mut overlay, revision, context.environment());

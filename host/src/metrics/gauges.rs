@@ -1,8 +1,11 @@
 //! Gauges that are sampled at scrape time.
 
+use std::collections::BTreeMap;
+
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 use prometheus::{IntGauge, IntGaugeVec};
+use proto::instar::v1::ModuleUsage;
 
 use super::member_label;
 use super::registrar::Registrar;
@@ -38,6 +41,7 @@ pub struct Gauges {
     pub certificate_expiries: Vec<(String, i64)>,
     /// The gauges that the state machine exports.
     pub machine: Vec<MachineGauge>,
+    pub modules: BTreeMap<String, ModuleUsage>,
 }
 
 /// A gauge defined by the state machine. Its name is a valid metric name.

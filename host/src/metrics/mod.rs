@@ -13,6 +13,7 @@ mod calls;
 mod gauges;
 mod guest;
 mod missing;
+mod module_usage;
 mod modules;
 mod registrar;
 mod scheduler;
@@ -262,6 +263,7 @@ impl Metrics {
     pub fn render(&self, sample: &Gauges, calls: &Calls) -> Result<Vec<u8>, prometheus::Error> {
         let gauges = self.sampled.lock().unwrap_or_else(PoisonError::into_inner);
         gauges.set(sample);
+        self.modules.usage.set(&sample.modules);
         self.calls.set(calls);
         // Sorted by name.
         let mut families = self.registry.gather();

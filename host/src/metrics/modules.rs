@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use prometheus::{Counter, CounterVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 
+use super::module_usage::SampledUsage;
 use super::registrar::Registrar;
 
 /// Module usage on this member, by name and export, and the modules' replicated status.
@@ -18,6 +19,7 @@ pub struct Modules {
     pub upload_disagreement: IntGauge,
     enabled: IntGaugeVec,
     consecutive_failures: IntGaugeVec,
+    pub(super) usage: SampledUsage,
     /// The modules that have series in the two gauges.
     named: Mutex<BTreeSet<String>>,
 }
@@ -74,6 +76,7 @@ impl Modules {
                 "Number of requests on which the module has failed since it last succeeded.",
                 &["module"],
             ),
+            usage: SampledUsage::new(to),
             named: Mutex::default(),
         }
     }

@@ -49,7 +49,7 @@ pub use machine::steps::{Commit, DryRun, Migrated};
 pub use module::{
     Access, Actor, Configured, Export, Finished, Hook, Hooks, KeyValue, Line, Module,
     ModuleDescription, Moment, Operation, Page, Read, Reply, StateReader, Telemetry, Timer,
-    TouchedKey, Usage, Written,
+    TouchedKey, Usage, WAIT_MARK, Written, split_path,
 };
 #[cfg(feature = "native-guest")]
 pub use native::{Machine, Querier, Runtime};

@@ -148,6 +148,7 @@ fn serve(
         views,
         scheduler: new_scheduler(config, raft.node(), request_timeout),
         machines: machines.clone(),
+        module_meter: Arc::default(),
         files: data.files().to_owned(),
         snapshot_directory: data.snapshots(),
         max_txn_ops: config.max_txn_ops,

@@ -1,6 +1,7 @@
 //! Tests of modules as applications use them: through etcd's API, waiting, and with retries.
 
 mod guide;
+mod visible;
 mod waiting;
 
 use anyhow::{Context, Result, ensure};
@@ -15,12 +16,14 @@ use tests::{needs_etcd, needs_instar, needs_program};
 use tonic::Status;
 
 use self::guide::workers_do_each_job_once;
+use self::visible::usage_is_shown_in_every_tool;
 use self::waiting::waiting_calls_cost_no_entries_and_are_woken;
 use crate::module_calls;
 
 pub const CASES: &[Case] = &tests::cases![
     module_calls::etcdctl_calls_and_queries_mounted_modules,
     module_calls::waiting_calls_cost_no_entries_and_are_woken,
+    module_calls::usage_is_shown_in_every_tool,
     module_calls::activation_hook_runs_once_for_each_version,
     module_calls::workers_do_each_job_once: compiling,
 ];
@@ -77,6 +80,11 @@ pub async fn etcdctl_calls_and_queries_mounted_modules(ctx: TestContext) -> Resu
     for key in ["/rpc/queue/length/mail", r#"/rpc/queue/length?arg={"queue":"mail"}"#] {
         ensure!(get.trimmed(&[key]).await? == r#"{"length":2}"#);
     }
+    let length = || pb::RangeRequest { key: "/rpc/queue/length/mail".into(), ..Default::default() };
+    let counted = client.range(pb::RangeRequest { count_only: true, ..length() }).await?;
+    ensure!(counted.count == 1 && counted.kvs.is_empty(), "{counted:?}");
+    let named = client.range(pb::RangeRequest { keys_only: true, ..length() }).await?.kvs;
+    ensure!(matches!(&named[..], [only] if only.key == length().key && only.value.is_empty()));
     etcdctl.fails("put /rpc/queue/ack/mail {\"id\":9,\"token\":9}", "has no job 9").await?;
     ensure!(client.range(prefix("/rpc/")).await?.count == 0);
     ensure!(client.delete("/rpc/", "/rpc0").await?.deleted == 0);
@@ -142,5 +150,26 @@ pub async fn activation_hook_runs_once_for_each_version(ctx: TestContext) -> Res
         until("the hook has ended", async || Ok(last().await?.value == expected)).await?;
         ensure!(last().await?.version == steps, "{:?}", last().await?);
     }
+
+    // The second step of this version fails until the module may write /second.
+    let source = include_str!("module_calls/migrating.c").replace("VERSION", "3.0.0");
+    let source = source.replace(
+        r#"instar_text("/steps")"#,
+        r#"instar_text(payload->len == 1 ? "/second" : "/steps")"#,
+    );
+    std::fs::write(project.join("main.c"), source)?;
+    ctl.succeeds("module deploy --grant /steps").await?;
+    let hook = async || anyhow::Ok(client.modules().await?.modules.pop().unwrap_or_default());
+    until("the hook has stopped", async || {
+        Ok(hook().await?.activation_failure == "the step failed")
+    })
+    .await?;
+    ensure!(ctl.succeeds("module list").await?.contains("activation hook: stopped"));
+    ctl.doctor_says("the activation hook of module migrating has stopped: the step failed").await?;
+    ctl.succeeds("module activate migrating --grant /steps --grant /second").await?;
+    until("the hook has ended", async || Ok(!hook().await?.activating)).await?;
+    let last = client.get("/steps").await?.kvs.pop().unwrap_or_default();
+    ensure!(last.value == "3.0.0+++" && last.version == 8, "{last:?}");
+    ensure!(hook().await?.activation_failure.is_empty());
     Ok(Verdict::Passed)
 }

@@ -50,7 +50,7 @@ async fn causes(
         let request = pb::SizesRequest { limit: 1, ..Default::default() };
         let sizes = tokio::time::timeout(SCAN_TIMEOUT, top::measure(client, request, drop));
         found.push(match sizes.await {
-            Ok(Ok(sizes)) => instar_doctor::space(&sizes),
+            Ok(Ok((sizes, modules))) => instar_doctor::space(&sizes, &modules),
             Ok(Err(why)) => failed("what takes the space", why),
             Err(_) => not_checked("what takes the space", "it takes long: run `top --by size`"),
         });

@@ -1,5 +1,8 @@
 //! `top --by size`: what takes the space. It reads all data, so it runs once.
 
+use std::cmp::Reverse;
+use std::time::Duration;
+
 use indicatif::ProgressBar;
 use instar_config::logging::printable;
 use proto::instar::v1 as pb;
@@ -10,11 +13,12 @@ use crate::command_line::Invocation;
 use crate::commands::rpc;
 use crate::failure::Failure;
 use crate::go::size;
-use crate::output::{Format, Object, array, line};
+use crate::output::{Format, Object, array, line, module_usage};
 use crate::settings::Settings;
 
 /// The rows of the lists after the first, unless `--limit` is given. All four then fit a screen.
 const SHORT_LIST: usize = 5;
+const MODULES_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub async fn run(
     invocation: &Invocation,
@@ -27,11 +31,42 @@ pub async fn run(
     let sizes = sizes.await;
     bar.finish_and_clear();
     let rows = if invocation.is_given("limit") { usize::MAX } else { SHORT_LIST };
-    line(if settings.output.format == Format::Json { json(&sizes?) } else { screen(&sizes?, rows) })
+    let (sizes, modules) = sizes?;
+    line(if settings.output.format == Format::Json {
+        json(&sizes, &modules)
+    } else {
+        screen(&sizes, &modules, rows)
+    })
 }
 
-/// Reports progress, and returns the result.
+/// Reports progress. Returns the sizes of the keys, and unless a prefix is given the modules, with
+/// the largest first.
 pub async fn measure(
+    client: &Client,
+    request: pb::SizesRequest,
+    report: impl Fn(f64),
+) -> Result<(pb::SizesResponse, Vec<pb::ModuleStatus>), Failure> {
+    let has_prefix = !request.prefix.is_empty();
+    let sizes = measure_keys(client, request, report).await?;
+    if has_prefix {
+        return Ok((sizes, Vec::new()));
+    }
+    client.restart_timeout(MODULES_TIMEOUT);
+    let mut modules = match rpc!(client, Read, module.list(pb::ListModulesRequest {})) {
+        Ok(listed) => listed.modules,
+        // Unlike the keys, they need a leader and a voter.
+        Err(why) => {
+            eprintln!("Warning: the modules are not counted: {why}");
+            Vec::new()
+        }
+    };
+    // An older server does not report it.
+    modules.retain(|module| module.usage.is_some());
+    modules.sort_by_key(|module| Reverse(instar_doctor::module_bytes(module)));
+    Ok((sizes, modules))
+}
+
+async fn measure_keys(
     client: &Client,
     request: pb::SizesRequest,
     report: impl Fn(f64),
@@ -46,7 +81,25 @@ pub async fn measure(
     Err(Failure::error("the server ended the scan without a result"))
 }
 
-fn screen(sizes: &pb::SizesResponse, rows: usize) -> String {
+fn modules_table(modules: &[pb::ModuleStatus]) -> String {
+    let row = |module: &pb::ModuleStatus| {
+        let usage = module.usage.clone().unwrap_or_default();
+        let measured = match &usage.contents {
+            Some(it) => [
+                it.private_rows.to_string(),
+                size(it.private_bytes),
+                format!("{} ({})", it.request_ids, size(it.request_id_bytes)),
+            ],
+            None => ["?"; 3].map(str::to_owned),
+        };
+        let activity = [usage.waiting_calls.to_string(), module_usage::calls(&usage)];
+        [&[module.name.clone()][..], &measured, &activity].concat()
+    };
+    let header = ["MODULE", "ROWS", "PRIVATE", "REQUEST IDS", "WAITING", "CALLS"];
+    table(&header, modules.iter().map(row))
+}
+
+fn screen(sizes: &pb::SizesResponse, modules: &[pb::ModuleStatus], rows: usize) -> String {
     let total = sizes.total.clone().unwrap_or_default();
     let summary = format!(
         "revision {}: {} keys with {}, and {} of history",
@@ -68,6 +121,9 @@ fn screen(sizes: &pb::SizesResponse, rows: usize) -> String {
     };
     let header = ["PREFIX", "KEYS", "LIVE", "HISTORY", "REVISIONS/S"];
     let mut parts = vec![summary, table(&header, sizes.prefixes.iter().map(prefix))];
+    if !modules.is_empty() {
+        parts.push(modules_table(modules));
+    }
     let mut add = |title: &str, header: [&str; 3], all: Vec<Vec<String>>| {
         if !all.is_empty() {
             parts.push(format!("{title}\n{}", table(&header, all.into_iter().take(rows))));
@@ -85,7 +141,13 @@ fn screen(sizes: &pb::SizesResponse, rows: usize) -> String {
     parts.join("\n\n")
 }
 
-fn json(sizes: &pb::SizesResponse) -> String {
+fn json(sizes: &pb::SizesResponse, modules: &[pb::ModuleStatus]) -> String {
+    let module = |it: &pb::ModuleStatus| {
+        Object::new()
+            .quoted("name", &it.name)
+            .raw("usage", module_usage::json(it.usage.as_ref()))
+            .end()
+    };
     let prefix = |it: &pb::PrefixSize| {
         Object::new()
             .quoted("prefix", &printable(&it.prefix))
@@ -111,5 +173,6 @@ fn json(sizes: &pb::SizesResponse) -> String {
         .raw("largest_keys", array(sizes.largest_keys.iter().map(key).collect()))
         .raw("most_rewritten_keys", array(sizes.most_rewritten_keys.iter().map(key).collect()))
         .raw("leases", array(sizes.leases.iter().map(lease).collect()))
+        .raw("modules", array(modules.iter().map(module).collect()))
         .end()
 }

@@ -5,7 +5,8 @@ use instar_config::logging::printable;
 use crate::commands::support::text_table::text_table;
 
 /// Columns with these headers hold text. The others hold numbers.
-const TEXT: [&str; 7] = ["CLIENT", "USER AGENT", "PREFIX", "METHOD", "KEY", "LEASE", "ONE OF THEM"];
+const TEXT: [&str; 9] =
+    ["CLIENT", "USER AGENT", "PREFIX", "METHOD", "KEY", "LEASE", "ONE OF THEM", "MODULE", "CALLS"];
 
 pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     text_table(header, &TEXT, rows)

@@ -129,10 +129,25 @@ pub const MODULE_RANDOM_BYTES: u32 = 64 << 10;
 pub const MODULE_CALLS_PER_TXN: usize = 16;
 /// The length of a call's request ID.
 pub const MODULE_REQUEST_ID_BYTES: usize = 128;
-/// How long the result for a request ID is kept at least, in replicated time.
+/// How long the result for a request ID is kept, in replicated time.
 pub const MODULE_REQUEST_ID_MS: u64 = 600_000;
-/// The results that are kept for one module. The last may exceed it.
+/// The results that one module keeps for a user, with half of those for other users. The last may
+/// exceed it.
 pub const MODULE_REQUEST_TABLE_BYTES: u64 = 256 << 20;
+/// How long puts under a prefix are rejected after it was a mount, in replicated time.
+pub const MODULE_FORMER_MOUNT_MS: u64 = 600_000;
+/// Such prefixes in a cluster. The oldest is forgotten.
+pub const MODULE_FORMER_MOUNTS: usize = 64;
+/// The stored reason why a step of an activation hook failed, in characters.
+pub const MODULE_STEP_REASON_CHARS: usize = 200;
+/// The fuel for a query that a member makes on its own, such as that for a module's gauges.
+pub const MODULE_HOST_QUERY_FUEL: u64 = 200_000_000;
+/// The gauges of one module. Further ones are ignored.
+pub const MODULE_GAUGES: usize = 100;
+/// The name of such a gauge, and separately its item.
+pub const MODULE_GAUGE_NAME_BYTES: usize = 256;
+/// The procedures of one module whose calls are counted by name.
+pub const MODULE_COUNTED_PROCEDURES: usize = 32;
 /// A prefix that a call waits for is cut to this length.
 pub const MODULE_WAIT_PREFIX_BYTES: usize = 256;
 /// The different calls of which a member remembers that they have waited. One that it has forgotten

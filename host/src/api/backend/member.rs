@@ -1,6 +1,9 @@
 //! The state of this member.
 
+use std::collections::BTreeMap;
+
 use proto::Alarm;
+use proto::instar::v1::ModuleUsage;
 
 use super::error::RequestError;
 use crate::metrics::MachineGauge;
@@ -46,6 +49,9 @@ pub trait MetricsBackend: StatusBackend {
 
     /// The metrics that the state machine reports.
     fn machine_metrics(&self) -> Vec<MachineGauge>;
+
+    /// What each module holds and does, by name.
+    fn module_usage(&self) -> impl Future<Output = BTreeMap<String, ModuleUsage>> + Send;
 
     /// The number of this member's proposals that await their outcome.
     fn pending_proposals(&self) -> u64;

@@ -55,8 +55,8 @@ impl<C: IdentityBackend + MetricsBackend> Member for Client<C> {
         async { Ok(call.await.map_err(call_error)?.map_err(call_error).boxed()) }.boxed()
     }
 
-    fn metrics(&self) -> HttpResponse {
-        metrics::metrics(&self.service)
+    fn metrics(&self) -> BoxFuture<'_, HttpResponse> {
+        metrics::metrics(&self.service).boxed()
     }
 }
 

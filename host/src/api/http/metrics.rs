@@ -17,8 +17,10 @@ const PROMETHEUS_TEXT: HeaderValue =
     HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8; escaping=underscores");
 const JSON: HeaderValue = HeaderValue::from_static("application/json; charset=utf-8");
 
-pub(crate) fn metrics<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> HttpResponse {
-    match metrics::metrics().render(&gauges(service), &service.calls) {
+pub(crate) async fn metrics<C: IdentityBackend + MetricsBackend>(
+    service: &Service<C>,
+) -> HttpResponse {
+    match metrics::metrics().render(&gauges(service).await, &service.calls) {
         Ok(text) => reply(StatusCode::OK, PROMETHEUS_TEXT, text),
         Err(failure) => error(
             StatusCode::INTERNAL_SERVER_ERROR,
@@ -27,8 +29,10 @@ pub(crate) fn metrics<C: IdentityBackend + MetricsBackend>(service: &Service<C>)
     }
 }
 
-fn gauges<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> Gauges {
+async fn gauges<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> Gauges {
     let backend = &service.backend;
+    // First, because it may wait.
+    let modules = backend.module_usage().await;
     let status = backend.status();
     let own = service.settings.member_id;
     let members = backend.members().into_iter().map(|member| member.id);
@@ -61,6 +65,7 @@ fn gauges<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> Gauges {
         alarms: status.alarms.iter().map(|alarm| alarm.kind.name()).collect(),
         certificate_expiries: service.settings.certificate_files.iter().map(expiry).collect(),
         machine: backend.machine_metrics(),
+        modules,
     }
 }
 

@@ -87,7 +87,7 @@ async fn dispatch<C: Backend>(
         Route::Gateway => gateway::serve(client, &format!("/v3/{rest}"), request).await,
         Route::ModuleCall => module::call(service, &client.address, rest, request).await,
         Route::ModuleQuery => module::query(service, &client.address, rest, request).await,
-        Route::Metrics => metrics::metrics(service),
+        Route::Metrics => metrics::metrics(service).await,
         Route::Vars => metrics::vars(service),
         Route::Grpc | Route::Unknown => not_found(),
         Route::Checks if checks.is_empty() => not_found(),

@@ -113,14 +113,15 @@ pub(super) async fn get<C: ProcedureBackend>(
     let revision = range.revision.max(0);
     let query = QueryModuleRequest { name, revision, serializable: true, ..query };
     let page = procedure::query(service, caller, query, Via::Mount).await?;
-    let more = !page.next_page_token.is_empty();
+    let more = !page.next_page_token.is_empty() && !range.count_only;
     let key = if more {
         let token = URL_SAFE_NO_PAD.encode(page.next_page_token);
         [&named[..], b"?page=", token.as_bytes(), b"&arg=", &argument].concat().into()
     } else {
         range.key
     };
-    let kvs = vec![call_result(key, page.result)];
+    let value = if range.keys_only { Bytes::new() } else { page.result };
+    let kvs = if range.count_only { Vec::new() } else { vec![call_result(key, value)] };
     let body = pb::RangeResponse { header: None, kvs, more, count: 1 }.encode_to_vec().into();
     // A client may watch from the header's revision on, so that must not be newer than the result.
     let latest = if revision > 0 { service.backend.revision() } else { page.revision as u64 };

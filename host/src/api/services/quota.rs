@@ -57,7 +57,7 @@ fn no_space() -> Status {
 }
 
 /// Call this before a module's procedure. Its writes are unknown in advance and it may free space,
-/// so it still runs: under the alarm its puts are rejected, both of keys and of its own rows. Only a
+/// so it still runs: under the alarm it is rejected if it puts keys or adds to its own rows. Only a
 /// replica rejects the call, because it raises no alarm.
 pub(crate) async fn check_procedure<C: KvBackend>(
     service: &Service<C>,

@@ -89,15 +89,14 @@ where
     /// Returns `None` at the deadline.
     async fn park(&self, mut wait: Wait, deadline: Option<Instant>) -> Result<Option<T>, Status> {
         let waiters = self.service.backend.waiters();
-        let module = &self.request.name;
-        let number = waiters.arrive();
+        let arrival = waiters.arrive(&self.request.name);
         let principal = identity::principal(self.service, self.caller).await?;
         let equal = self.fingerprint(&principal, self.auth_revision()?)?;
         let Some(_first) = self.before(deadline, waiters.queue(equal)).await? else {
             return Ok(None);
         };
         loop {
-            let subscription = waiters.subscribe(number, module, &wait);
+            let subscription = waiters.subscribe(&arrival, &wait);
             let Some(turn) = self.before(deadline, waiters.queue(self.rivals(&wait))).await? else {
                 return Ok(None);
             };

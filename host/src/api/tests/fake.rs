@@ -231,6 +231,12 @@ impl MetricsBackend for Fake {
         None
     }
 
+    async fn module_usage(
+        &self,
+    ) -> std::collections::BTreeMap<String, proto::instar::v1::ModuleUsage> {
+        std::collections::BTreeMap::new()
+    }
+
     fn machine_metrics(&self) -> Vec<MachineGauge> {
         Vec::new()
     }

@@ -1,22 +1,65 @@
 //! Completes an activation or a change of settings, once the module's slot is written: the steps
-//! that run the module or the state machine.
+//! that run the module or the state machine. Also keeps the state of a module's activation hook.
 
 use bytes::Bytes;
-use instar_storage::Overlay;
+use instar_config::limits::MODULE_STEP_REASON_CHARS;
+use instar_storage::host_table::HOST_TABLE;
+use instar_storage::{Overlay, StorageError, Tables};
+use prost::Message;
 use proto::after_prefix;
+use proto::instar::log::FailedStep;
 
 use super::active::ActiveModule;
-use super::commands::{module_slot, module_slots};
+use super::commands::{FAILED_STEP, module_slot, module_slots, prefix};
 use super::mounts::{Mount, Mounts};
 use super::reader::{MachineReader, Origin, ReadMode, SharedQuerier};
 use super::timers;
 use crate::apply::command::{FAILED_PRECONDITION, INTERNAL, reject};
 use crate::apply::failure::ApplyFailure;
+use crate::apply::host_table;
 use crate::apply::machine::context::MachineContext;
 use crate::runtime::{CallError, QueryError, Read, Rejection, StateReader, Timer};
 
 /// The timer that runs a module's activation hook. The module sets it again for each further step.
-const HOOK_TIMER: &str = "instar.activate";
+pub(super) const HOOK_TIMER: &[u8] = b"instar.activate";
+
+/// How far a module's activation hook has come.
+#[derive(Debug, PartialEq, Eq)]
+pub enum HookState {
+    /// Also for a module without a hook.
+    Done,
+    Running,
+    /// With the module's own reason, if it gave one.
+    Failed(String),
+}
+
+pub fn hook_state(tables: &impl Tables, module: &str) -> Result<HookState, StorageError> {
+    if timers::read(tables, module, HOOK_TIMER)?.is_some() {
+        return Ok(HookState::Running);
+    }
+    let failed = host_table::row::<FailedStep>(tables, &prefix(FAILED_STEP, module))?;
+    Ok(failed.map_or(HookState::Done, |step| HookState::Failed(step.reason)))
+}
+
+/// Keeps the step at `cursor` for the next activation or change of settings.
+pub(super) fn record_failure(
+    overlay: &mut Overlay,
+    module: &str,
+    cursor: Bytes,
+    reason: &str,
+) -> Result<(), StorageError> {
+    let step =
+        FailedStep { cursor, reason: reason.chars().take(MODULE_STEP_REASON_CHARS).collect() };
+    overlay.put(HOST_TABLE, &prefix(FAILED_STEP, module), &step.encode_to_vec())
+}
+
+/// Returns the cursor of the step that has failed, and forgets the failure.
+fn take_failure(overlay: &mut Overlay, module: &str) -> Result<Option<Bytes>, StorageError> {
+    let key = prefix(FAILED_STEP, module);
+    let Some(step) = host_table::row::<FailedStep>(overlay, &key)? else { return Ok(None) };
+    overlay.delete(HOST_TABLE, &key)?;
+    Ok(Some(step.cursor))
+}
 
 /// If this rejects, so must the command. `has_hook` is set for a version with an activation hook.
 pub(crate) fn complete(
@@ -31,14 +74,15 @@ pub(crate) fn complete(
     if let Err(rejection) = ActiveModule::load(overlay, context.registry, slot)? {
         return Ok(Err(rejection));
     }
+    let failed_cursor = take_failure(overlay, name)?;
+    let step = |payload| Timer { after_ms: 0, every_ms: 0, payload };
+    let now_ms = view.applied_state().time_ms;
     if is_new_version && context.module_rules().has_activation_hooks {
         // Without a hook, the steps that the previous version has left are cancelled.
-        let timer = if has_hook {
-            Some(Timer { after_ms: 0, every_ms: 0, payload: Bytes::new() })
-        } else {
-            None
-        };
-        timers::write(overlay, name, HOOK_TIMER.as_bytes(), timer, view.applied_state().time_ms)?;
+        let timer = if has_hook { Some(step(Bytes::new())) } else { None };
+        timers::write(overlay, name, HOOK_TIMER, timer, now_ms)?;
+    } else if let Some(cursor) = failed_cursor {
+        timers::write(overlay, name, HOOK_TIMER, Some(step(cursor)), now_ms)?;
     }
     let before = Mounts::of(&module_slots(&*view)?);
     let mounts = Mounts::of(&module_slots(overlay)?);

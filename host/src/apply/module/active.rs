@@ -1,19 +1,23 @@
 //! The enabled modules, compiled and initialised, and which entries involve them.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
+use instar_config::limits::MODULE_HOST_QUERY_FUEL;
 use instar_config::{Environment, ModuleRules};
 use instar_env::thread;
 use instar_storage::host_table::HOST_TABLE;
-use instar_storage::{Overlay, StorageError, Tables};
+use instar_storage::{Overlay, StorageError, Tables, View};
 use proto::instar::log as pb;
 use proto::instar::log::host_command::Kind;
 use proto::instar::v1::FailurePolicy;
 
 use super::commands::{module_slots, row_prefix};
+use super::conventions::{self, NoState};
+use super::former_mounts::{self, FormerMounts};
 use super::kv_access::{Effects, Requested, effects, touches};
 use super::mounts::Mounts;
 use super::reader::SharedQuerier;
@@ -26,9 +30,12 @@ use crate::apply::machine::environment;
 use crate::metrics::metrics;
 use crate::raft::types::Entry;
 use crate::runtime::{
-    Access, CallError, ComponentRegistry, Configured, Hooks, Machine, Module, Operation,
-    QueryError, Rejection, StateReader,
+    Access, CallError, ComponentRegistry, Configured, Hooks, Machine, Module, Moment, Operation,
+    QueryError, Rejection, StateReader, split_path,
 };
+
+/// The query in which a module names the procedures that replace others in a transaction.
+const TRANSACTIONS_QUERY: &str = "instar.transactions";
 
 /// The enabled modules, in name order.
 #[derive(Default)]
@@ -36,6 +43,7 @@ pub struct ActiveModules {
     modules: Vec<ActiveModule>,
     /// Those of disabled modules too.
     mounts: Mounts,
+    former_mounts: FormerMounts,
     /// The state's environment. `None` if they were not loaded from a state.
     environment: Option<Environment>,
     /// The instance that serves their reads, and the machine that it belongs to.
@@ -48,6 +56,8 @@ pub(super) struct ActiveModule {
     pub code: Configured,
     pub prefixes: Arc<[Bytes]>,
     pub row_prefix: Bytes,
+    /// Its response to [`TRANSACTIONS_QUERY`], which depends only on its code and settings.
+    in_transactions: OnceLock<BTreeMap<String, String>>,
 }
 
 /// What an entry asks of the modules.
@@ -56,6 +66,8 @@ pub(super) enum Work {
     Request(Bytes, Effects),
     /// A put or a transaction with a put under a mount.
     Mounted(Bytes),
+    /// One with a put under a former mount.
+    Unmounted(Rejection),
     Call(pb::CallModule),
     Timer(pb::FireTimer),
 }
@@ -80,7 +92,8 @@ impl ActiveModules {
             }
         }
         let environment = Some(environment_of(tables)?);
-        Ok(Self { modules, mounts, environment, querier: Mutex::default() })
+        let former_mounts = FormerMounts::read(tables)?;
+        Ok(Self { modules, mounts, former_mounts, environment, querier: Mutex::default() })
     }
 
     /// Loads the enabled modules of `overlay`, if they, the mounts or the environment have changed.
@@ -92,6 +105,7 @@ impl ActiveModules {
         let slots = module_slots(overlay)?;
         if slots.iter().filter(|slot| slot.enabled).eq(self.iter().map(|it| &it.slot))
             && Mounts::of(&slots) == self.mounts
+            && FormerMounts::read(overlay)? == self.former_mounts
             && Some(environment_of(overlay)?) == self.environment
         {
             return Ok(None);
@@ -151,7 +165,8 @@ impl ActiveModules {
         let mut watching =
             self.iter().filter(|it| it.serves().admit || it.serves().react).peekable();
         let is_watched = watching.peek().is_some();
-        if !is_watched && self.mounts.is_empty() {
+        let former = self.former_mounts.at(command.time_ms);
+        if !is_watched && self.mounts.is_empty() && former.clone().next().is_none() {
             return None;
         }
         let is_call = |it: &Requested| match &it.operation {
@@ -159,6 +174,15 @@ impl ActiveModules {
             Operation::Delete { .. } => false,
         };
         let effects = effects(&command.request);
+        if let Effects::Operations(requested) = &effects
+            && let Some(rejection) =
+                requested.iter().filter(|it| !is_call(it)).find_map(|it| match &it.operation {
+                    Operation::Put { key, .. } => former_mounts::rejection(former.clone(), key),
+                    Operation::Delete { .. } => None,
+                })
+        {
+            return Some(Work::Unmounted(rejection));
+        }
         let is_involved = match &effects {
             Effects::Operations(requested) if requested.iter().any(is_call) => {
                 return Some(Work::Mounted(command.request.clone()));
@@ -194,7 +218,29 @@ impl ActiveModule {
             Err(error) => return Err(ApplyFailure::CannotRun(error.to_string())),
         };
         let (prefixes, row_prefix) = (slot.prefixes.clone().into(), row_prefix(&slot.name).into());
-        Ok(Ok(ActiveModule { slot, settings, code, prefixes, row_prefix }))
+        let in_transactions = OnceLock::new();
+        Ok(Ok(ActiveModule { slot, settings, code, prefixes, row_prefix, in_transactions }))
+    }
+
+    /// The procedure that a transaction runs for `procedure`, with the same path.
+    pub fn procedure_in_transaction(
+        &self,
+        procedure: &str,
+        view: Arc<View>,
+    ) -> Result<String, ApplyFailure> {
+        let replacements = match self.in_transactions.get() {
+            Some(known) => known,
+            None => {
+                let environment = environment_of(&*view)?;
+                let access = self.access(Box::new(NoState), view, 0, environment);
+                let moment = Moment { index: 0, time_ms: 0, revision: 0 };
+                let fuel = MODULE_HOST_QUERY_FUEL;
+                let asked = conventions::ask(&self.code, access, moment, TRANSACTIONS_QUERY, fuel)?;
+                self.in_transactions.get_or_init(|| asked)
+            }
+        };
+        let (name, path) = split_path(procedure);
+        Ok(format!("{}{path}", replacements.get(name).map_or(name, String::as_str)))
     }
 
     pub fn name(&self) -> &str {

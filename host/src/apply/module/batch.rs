@@ -88,6 +88,7 @@ fn execute_entry<'a>(
     let origin = match work {
         Work::Request(_, Effects::OfLeases { is_expiry: true }) => Origin::LeaseExpiry,
         Work::Request(request, _) | Work::Mounted(request) => Origin::ClientOf(request.clone()),
+        Work::Unmounted(_) => Origin::Client(None),
         Work::Call(call) => Origin::Client(call.identity.clone()),
         Work::Timer(timer) => Origin::Timer(timer.name.clone()),
     };
@@ -95,6 +96,7 @@ fn execute_entry<'a>(
     let result = match work {
         Work::Request(request, effects) => apply_request(&mut entry, request, effects, None),
         Work::Mounted(request) => mounted::apply(&mut entry, request),
+        Work::Unmounted(rejection) => Err(rejection.clone().into()),
         Work::Call(call) => procedures::call(&mut entry, call),
         Work::Timer(timer) => procedures::fire_timer(&mut entry, &timer.name),
     };

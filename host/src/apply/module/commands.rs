@@ -22,13 +22,15 @@ use crate::runtime::{Fault, Rejection};
 
 /// Key tags in the host table. `host_table` uses the lower ones.
 const SLOT: u8 = 16;
-const ROW: u8 = 17;
+pub(super) const ROW: u8 = 17;
 pub(super) const TIMER: u8 = 18;
 pub(super) const TIMER_BY_DUE_TIME: u8 = 19;
 const WALL_CLOCK_ROW: &[u8] = &[20];
 pub(super) const REQUEST: u8 = 21;
 pub(super) const REQUEST_BY_TIME: u8 = 22;
 pub(super) const REQUEST_SIZE: u8 = 23;
+pub(super) const FAILED_STEP: u8 = 24;
+pub(super) const FORMER_MOUNTS_ROW: &[u8] = &[25];
 
 fn slot_key(name: &str) -> Vec<u8> {
     [&[SLOT], name.as_bytes()].concat()
@@ -45,8 +47,8 @@ pub fn row_prefix(name: &str) -> Vec<u8> {
 }
 
 /// The key prefixes of everything that a module has stored.
-pub(super) fn data_prefixes(name: &str) -> [Vec<u8>; 6] {
-    [ROW, TIMER, TIMER_BY_DUE_TIME, REQUEST, REQUEST_BY_TIME, REQUEST_SIZE]
+pub(super) fn data_prefixes(name: &str) -> [Vec<u8>; 7] {
+    [ROW, TIMER, TIMER_BY_DUE_TIME, REQUEST, REQUEST_BY_TIME, REQUEST_SIZE, FAILED_STEP]
         .map(|tag| prefix(tag, name))
 }
 

@@ -1,19 +1,24 @@
 //! Modules: their life cycle, their part in applying entries, and their queries.
 //!
 //! ```text
-//! batch > mounted > procedures > hooks > admit, react > changes > entry > draft
-//! batch, activation, query, validation, waiters > active, permissions, request_ids, timers
-//!     > reader, commands, removal > kv_access, settings > mounts, target, wait
+//! batch > mounted > procedures > alarms, hooks > admit, react > changes > entry > draft
+//! batch, contents, validation > activation, query, waiters > active, former_mounts, permissions
+//!     > conventions, request_ids > timers > reader, commands, removal > kv_access, settings
+//!     > mounts, target, wait
 //! ```
 
 pub(crate) mod activation;
 pub(crate) mod active;
 mod admit;
+mod alarms;
 pub(crate) mod batch;
 mod changes;
 pub(crate) mod commands;
+pub(crate) mod contents;
+mod conventions;
 mod draft;
 mod entry;
+pub(crate) mod former_mounts;
 mod hooks;
 pub(crate) mod kv_access;
 pub(crate) mod mounted;

@@ -19,15 +19,15 @@ use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{self as pb, InternalRaftRequest};
 use proto::instar::kv;
 
-use super::admit;
 use super::entry::{EntryContext, Stop};
 use super::hooks::apply_request;
 use super::kv_access::{self, Effects, KeyWrites};
 use super::mounts::{Mount, Mounts};
-use super::procedures;
+use super::procedures::{self, Invocation};
 use super::reader::{BeforePage, ReadMode};
 use super::target::{ID_MARK, Target};
 use super::wait::Wait;
+use super::{admit, alarms};
 use crate::apply::command::{FAILED_PRECONDITION, INTERNAL, INVALID_ARGUMENT, reject};
 use crate::apply::fields::Fields;
 use crate::runtime::{LocalFailure, Written};
@@ -191,7 +191,7 @@ fn make_calls<'c>(
     entry: &mut EntryContext<'_, '_>,
     calls: &[Call<'c>],
     identity: Option<&kv::Identity>,
-    may_wait: bool,
+    is_put: bool,
 ) -> Result<Made<'c>, Stop> {
     let mut made = Made::default();
     for &(mount, put) in calls {
@@ -207,15 +207,23 @@ fn make_calls<'c>(
         } else {
             ReadMode::Page(BeforePage::with_writes(made.keys.clone(), entry.revision()))
         };
-        let ran = procedures::run(entry, module, target, &put.value, identity, mode);
+        let procedure = if !is_put && entry.rules().has_transaction_procedures {
+            module.procedure_in_transaction(target.procedure, entry.draft.context.view())?
+        } else {
+            target.procedure.to_owned()
+        };
+        let invocation =
+            Invocation { target, procedure: &procedure, argument: &put.value, identity };
+        let ran = procedures::run(entry, module, invocation, mode);
         let (result, mut written) = match ran {
-            Err(Stop::Rejected(rejection)) if !may_wait => {
+            Err(Stop::Rejected(rejection)) if !is_put => {
                 let wait = Wait::parse(rejection.code, &rejection.message).ok_or(rejection)?;
                 (without_waiting(wait)?, Written::default())
             }
             ran => ran?,
         };
-        procedures::prepare(entry, &written)?;
+        alarms::check(entry, module, &written, 0)?;
+        procedures::grant_leases(entry, &written)?;
         made.parts.push((Some(&mount.module), kv_access::txn(&written)));
         Arc::make_mut(&mut made.keys).append(&mut written.keys);
         made.revoked.extend(written.revoked.drain(..).map(|lease| (mount.module.as_str(), lease)));

@@ -40,6 +40,10 @@ impl Mounts {
         self.0.is_empty()
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Mount> {
+        self.0.iter()
+    }
+
     /// The mount that a key lies under.
     pub fn find(&self, key: &[u8]) -> Option<&Mount> {
         self.0.iter().find(|mount| key.starts_with(mount.prefix.as_bytes()))

@@ -1,5 +1,6 @@
 //! Decides who may call or query a module while authentication is on.
 
+use instar_config::ModuleRules;
 use instar_storage::Tables;
 use proto::instar::kv;
 use proto::instar::kv::request::Kind;
@@ -7,7 +8,7 @@ use proto::instar::kv::request::Kind;
 use super::reader::MachineReader;
 use super::settings::Settings;
 use crate::apply::command::{INVALID_ARGUMENT, PERMISSION_DENIED};
-use crate::runtime::{QueryError, Rejection};
+use crate::runtime::{QueryError, Rejection, split_path};
 
 const ROOT_ROLE: &str = "root";
 
@@ -35,9 +36,12 @@ pub(super) fn check(
     roles: &[String],
     settings: &Settings,
     procedure: &str,
+    rules: &ModuleRules,
 ) -> Result<(), Rejection> {
+    let (name, _) = split_path(procedure);
+    let covers = |it: &String| it == procedure || (rules.permissions_cover_paths && it == name);
     let mut own = settings.permissions.iter().filter(|it| roles.contains(&it.role));
     let is_allowed = roles.iter().any(|role| role == ROOT_ROLE)
-        || own.any(|it| it.procedures.is_empty() || it.procedures.iter().any(|it| it == procedure));
+        || own.any(|it| it.procedures.is_empty() || it.procedures.iter().any(covers));
     if is_allowed { Ok(()) } else { Err(etcd_error(PERMISSION_DENIED, "permission denied")) }
 }

@@ -4,10 +4,7 @@
 //! module -> grant leases -> its rows -> its keys as one request (`hooks`) -> revoke leases
 //! ```
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
-use instar_storage::Tables;
 use proto::instar::{kv, log as pb};
 
 use super::active::ActiveModule;
@@ -16,14 +13,20 @@ use super::entry::{EntryContext, Stop};
 use super::hooks::apply_request;
 use super::kv_access::{self, effects};
 use super::reader::ReadMode;
-use super::request_ids::Request;
+use super::request_ids::{self, Request};
 use super::target::Target;
-use super::{permissions, timers};
+use super::{activation, alarms, permissions, timers};
 use crate::apply::command::{FAILED_PRECONDITION, reject};
 use crate::runtime::{Hook, Written};
 
-/// The machine's alarm table, as in etcd. It is empty unless an alarm is active.
-const ALARMS: &str = "alarm";
+/// What a client asks of a module.
+pub(super) struct Invocation<'a> {
+    pub target: Target<'a>,
+    /// The procedure to run. In a transaction, the module may choose another than the target's.
+    pub procedure: &'a str,
+    pub argument: &'a [u8],
+    pub identity: Option<&'a kv::Identity>,
+}
 
 pub(super) fn enabled<'a>(
     entry: &EntryContext<'a, '_>,
@@ -52,11 +55,12 @@ pub(super) fn call(entry: &mut EntryContext<'_, '_>, call: &pb::CallModule) -> R
         Target { procedure, request_id: None }
     };
     if let Some(roles) = roles {
-        permissions::check(&roles, &module.settings, target.procedure)?;
+        permissions::check(&roles, &module.settings, target.procedure, entry.rules())?;
     }
-    let (result, written) =
-        run(entry, module, target, argument, identity.as_ref(), ReadMode::Before(None))?;
-    apply_writes(entry, module, written)?;
+    let invocation =
+        Invocation { target, procedure: target.procedure, argument, identity: identity.as_ref() };
+    let (result, written) = run(entry, module, invocation, ReadMode::Before(None))?;
+    apply_writes(entry, module, written, 0)?;
     Ok(result)
 }
 
@@ -65,14 +69,12 @@ pub(super) fn call(entry: &mut EntryContext<'_, '_>, call: &pb::CallModule) -> R
 pub(super) fn run<'a>(
     entry: &mut EntryContext<'a, '_>,
     module: &'a ActiveModule,
-    target: Target<'_>,
-    argument: &[u8],
-    identity: Option<&kv::Identity>,
+    Invocation { target, procedure, argument, identity }: Invocation<'_>,
     mode: ReadMode,
 ) -> Result<(Bytes, Written), Stop> {
-    let request = Request::of(module.name(), target, argument, identity);
+    let request = Request::of(module.name(), target, argument, identity, entry.rules());
     if let Some(request) = &request
-        && let Some(result) = request.first_result(&**entry.draft.tables()?)?
+        && let Some(result) = request.first_result(&**entry.draft.tables()?, entry.time_ms)?
     {
         return Ok((result, Written::default()));
     }
@@ -80,7 +82,7 @@ pub(super) fn run<'a>(
         let message = format!("the module {:?} has no procedures to call", module.name());
         return Err(reject(FAILED_PRECONDITION, message).into());
     }
-    let hook = Hook::Call { procedure: target.procedure, argument };
+    let hook = Hook::Call { procedure, argument };
     let finished = entry.run_checked(module, hook, entry.revision(), mode, |_| Ok(()))?;
     let result = finished.reply?.body;
     if let Some(request) = request {
@@ -94,35 +96,49 @@ pub(super) fn fire_timer(entry: &mut EntryContext<'_, '_>, name: &str) -> Result
     let module = enabled(entry, name)?;
     let due = timers::take_due(entry.draft.overlay()?, name, entry.time_ms)?;
     let (timer, payload) = due.ok_or_else(|| reject(FAILED_PRECONDITION, "no timer is due"))?;
+    if entry.rules().expires_request_ids && timer == request_ids::TIMER {
+        request_ids::delete_expired(entry.draft.overlay()?, name, entry.time_ms)?;
+        entry.draft.host_step(Ok(Bytes::new()))?;
+        return Ok(Bytes::new());
+    }
     let fired = entry.draft.checkpoint()?;
-    let handled = entry.run(module, Hook::Timer { name: &timer, payload: &payload });
-    let applied = handled.and_then(|finished| {
-        finished.reply?;
-        apply_writes(entry, module, finished.written)
-    });
+    // Only this text may be stored: those of faults can change between releases.
+    let mut own_reason = String::new();
+    let applied = match entry.run(module, Hook::Timer { name: &timer, payload: &payload }) {
+        Ok(finished) => match finished.reply {
+            Ok(_) => apply_writes(entry, module, finished.written, timer.len() + payload.len()),
+            Err(rejection) => {
+                own_reason.clone_from(&rejection.message);
+                Err(rejection.into())
+            }
+        },
+        Err(stop) => Err(stop),
+    };
     match applied {
         Ok(()) => {}
         // Rejecting the entry restores the timer, which then fires after the alarm.
-        Err(Stop::RejectedByMachine(rejection)) if has_alarm(entry)? => {
+        Err(Stop::RejectedByMachine(rejection)) if alarms::is_any_active(entry)? => {
             return Err(rejection.into());
         }
         Err(Stop::Rejected(rejection) | Stop::RejectedByMachine(rejection)) => {
-            let (timer, reason) = (timer.escape_ascii(), rejection.message);
+            let (shown, reason) = (timer.escape_ascii(), rejection.message);
             module
                 .code
-                .log_error(entry.index, &format!("timer \"{timer}\" had no effect: {reason}"));
+                .log_error(entry.index, &format!("timer \"{shown}\" had no effect: {reason}"));
             entry.draft.roll_back(fired)?;
+            if entry.rules().resumes_activation_hooks && timer == activation::HOOK_TIMER {
+                activation::record_failure(entry.draft.overlay()?, name, payload, &own_reason)?;
+            }
         }
         Err(stop @ Stop::Failed(_)) => return Err(stop),
     }
     Ok(Bytes::new())
 }
 
-/// Checks that the rows and timers may be stored, and grants the leases.
-pub(super) fn prepare(entry: &mut EntryContext<'_, '_>, written: &Written) -> Result<(), Stop> {
-    if written.rows.values().any(Option::is_some) || written.timers.values().any(Option::is_some) {
-        check_alarms(entry)?;
-    }
+pub(super) fn grant_leases(
+    entry: &mut EntryContext<'_, '_>,
+    written: &Written,
+) -> Result<(), Stop> {
     for (id, ttl_s) in &written.granted {
         entry.run_machine(kv_access::lease_grant(*id, *ttl_s))?;
     }
@@ -133,8 +149,10 @@ fn apply_writes(
     entry: &mut EntryContext<'_, '_>,
     module: &ActiveModule,
     mut written: Written,
+    freed_bytes: usize,
 ) -> Result<(), Stop> {
-    prepare(entry, &written)?;
+    alarms::check(entry, module, &written, freed_bytes)?;
+    grant_leases(entry, &written)?;
     let txn = if written.keys.is_empty() { None } else { Some(kv_access::txn(&written)) };
     let revoked = std::mem::take(&mut written.revoked);
     // The module's own `react` sees its rows, except in version 1, where they are written last.
@@ -162,25 +180,4 @@ pub(super) fn apply_own(
     request: &Bytes,
 ) -> Result<(), Stop> {
     apply_request(entry, request, &effects(request), Some(module)).map(drop)
-}
-
-fn has_alarm(entry: &EntryContext<'_, '_>) -> Result<bool, Stop> {
-    let tables = entry.draft.tables()?;
-    let Some(alarms) = tables.base().table_named(ALARMS) else { return Ok(false) };
-    Ok(tables.count(alarms, b"", b"")? > 0)
-}
-
-/// Private rows use space like keys. If an alarm makes the machine reject a put, a call that writes
-/// rows gets the same rejection. Reactions are exempt, because they may follow a deletion, which
-/// frees space.
-fn check_alarms(entry: &mut EntryContext<'_, '_>) -> Result<(), Stop> {
-    if !has_alarm(entry)? {
-        return Ok(());
-    }
-    let key = (Bytes::from_static(b"any"), Some((Bytes::new(), 0)));
-    let put = Written { keys: BTreeMap::from([key]), ..Written::default() };
-    let before = entry.draft.checkpoint()?;
-    let probe = entry.run_machine(kv_access::txn(&put));
-    entry.draft.roll_back(before)?;
-    probe.map(drop)
 }

@@ -8,22 +8,25 @@ use bytes::Bytes;
 use instar_config::Environment;
 use instar_config::limits::MODULE_CURSOR_BYTES;
 use instar_storage::View;
+use instar_storage::host_table::HOST_TABLE;
 use proto::instar::kv;
 use proto::instar::v1::{CallModuleRequest, QueryModuleRequest, QueryModuleResponse};
+use serde::de::DeserializeOwned;
 
-use super::active::ActiveModule;
-use super::commands::{failed, module_slot, not_enabled};
+use super::active::{ActiveModule, environment_of};
+use super::commands::{failed, module_slot, not_enabled, row_prefix};
 use super::mounts::Via;
-use super::permissions;
 use super::reader::{MachineReader, Origin, ReadMode, SharedQuerier};
 use super::request_ids::Request;
 use super::target::Target;
 use super::wait::Wait;
+use super::{conventions, permissions};
 use crate::apply::auth_state;
 use crate::apply::command::{Failed, INVALID_ARGUMENT, reject};
 use crate::raft::clock::wall_time_ms;
 use crate::runtime::{
-    CallError, ComponentRegistry, Hook, LocalFailure, Moment, QueryError, Rejection,
+    Access, CallError, ComponentRegistry, Configured, Hook, LocalFailure, Moment, QueryError,
+    Rejection,
 };
 
 pub struct ModuleQuery {
@@ -55,7 +58,8 @@ pub fn query_module(
     if via == Via::Service
         && let Some(roles) = roles
     {
-        permissions::check(&roles, &module.settings, procedure)?;
+        let rules = &environment_of(&**view)?.rules().modules;
+        permissions::check(&roles, &module.settings, procedure, rules)?;
     }
     let is_restricted = is_authenticated && !module.settings.unrestricted_queries;
     let restricted = if is_restricted { identity } else { None };
@@ -104,18 +108,20 @@ pub fn would_wait(
         (Err(failure @ QueryError::Failed(_)), _) => return Err(failure),
         _ => return Ok(None),
     };
-    let request = Request::of(name, target, argument, identity.as_ref());
-    match request.map(|request| request.first_result(&**view)) {
+    let applied = view.applied_state();
+    let time_ms = time_ms.max(applied.time_ms);
+    let rules = &environment_of(&**view)?.rules().modules;
+    let request = Request::of(name, target, argument, identity.as_ref(), rules);
+    match request.map(|request| request.first_result(&**view, time_ms)) {
         None | Some(Ok(None)) => {}
         Some(Ok(Some(_)) | Err(Failed::Rejected(_))) => return Ok(None),
         Some(Err(Failed::Storage(error))) => return Err(error.into()),
     }
-    let applied = view.applied_state();
     let (index, revision) = (applied.applied_index(), applied.revision.max(1));
     let reader = Box::new(reader(view, registry, revision, identity));
     let access = module.access(reader, view.clone(), rand::random(), Environment::NEWEST);
     let hook = Hook::Call { procedure: target.procedure, argument };
-    let moment = Moment { index, time_ms: time_ms.max(applied.time_ms), revision };
+    let moment = Moment { index, time_ms, revision };
     match module.code.run_unrecorded(hook, access, moment, module.settings.fuel) {
         Ok(finished) => Ok(finished.reply.err().and_then(|it| Wait::parse(it.code, &it.message))),
         Err(CallError::Fault(_)) => Ok(None),
@@ -123,8 +129,34 @@ pub fn would_wait(
     }
 }
 
+/// Runs one of the host's queries, with access to the module's rows and to the keys under `grants`.
+pub(super) fn ask<T: DeserializeOwned + Default>(
+    view: &Arc<View>,
+    registry: &ComponentRegistry,
+    code: &Configured,
+    grants: &[Bytes],
+    procedure: &str,
+    time_ms: u64,
+    fuel: u64,
+) -> Result<T, QueryError> {
+    let applied = view.applied_state();
+    let (index, revision) = (applied.applied_index(), applied.revision.max(1));
+    let mode = ReadMode::Query { is_historical: false, restriction: None };
+    let access = Access {
+        prefixes: grants.into(),
+        reader: Box::new(MachineReader { mode, ..reader(view, registry, revision, None) }),
+        tables: view.clone(),
+        table: HOST_TABLE,
+        row_prefix: row_prefix(&code.description().name).into(),
+        seed: 0,
+        environment: environment_of(&**view)?,
+    };
+    let moment = Moment { index, time_ms: time_ms.max(applied.time_ms), revision };
+    Ok(conventions::ask(code, access, moment, procedure, fuel)?)
+}
+
 /// Reads keys at `revision`, with no restriction.
-pub(super) fn reader(
+fn reader(
     view: &Arc<View>,
     registry: &ComponentRegistry,
     revision: u64,
@@ -166,7 +198,7 @@ fn position(request: &QueryModuleRequest, latest: u64) -> Result<(u64, &[u8]), R
     Ok((revision, cursor))
 }
 
-fn load(
+pub(super) fn load(
     view: &View,
     registry: &Arc<ComponentRegistry>,
     name: &str,

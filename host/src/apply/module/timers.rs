@@ -27,6 +27,14 @@ fn due_key(module: &str, due_ms: u64, name: &[u8]) -> Vec<u8> {
     [&prefix(TIMER_BY_DUE_TIME, module)[..], &due_ms.to_be_bytes(), name].concat()
 }
 
+pub(super) fn read(
+    tables: &impl Tables,
+    module: &str,
+    name: &[u8],
+) -> Result<Option<ModuleTimer>, StorageError> {
+    host_table::row(tables, &key(module, name))
+}
+
 /// Sets or cancels a timer at replicated time `now_ms`.
 pub(super) fn write(
     overlay: &mut Overlay,
@@ -77,7 +85,7 @@ pub(super) fn take_due(
         RarePath::TimerNotDue.reached();
         return Ok(None);
     };
-    let timer = host_table::row::<ModuleTimer>(overlay, &key(module, &name))?;
+    let timer = read(overlay, module, &name)?;
     let timer =
         timer.ok_or_else(|| StorageError::corrupt("the modules' timers", "a row is missing"))?;
     let next = (now_ms - timer.due_ms).checked_rem(timer.every_ms).map(|late_ms| ModuleTimer {

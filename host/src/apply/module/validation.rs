@@ -7,20 +7,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use instar_config::limits::MODULE_DEFAULT_FUEL;
 use instar_storage::View;
-use instar_storage::host_table::HOST_TABLE;
 use proto::instar::v1::ModuleSettings;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 
 use super::active::environment_of;
-use super::commands::{module_slot, row_prefix};
-use super::query;
-use super::reader::{MachineReader, ReadMode};
+use super::commands::module_slot;
+use super::query::ask;
 use super::settings::{self, Settings};
 use crate::apply::command::{FAILED_PRECONDITION, INVALID_ARGUMENT, reject};
-use crate::runtime::{
-    Access, CallError, ComponentRegistry, Configured, Hook, Module, Moment, QueryError, Rejection,
-};
+use crate::runtime::{ComponentRegistry, Module, QueryError, Rejection};
 
 /// The query in which a module lists the prefixes of its configuration. `init` cannot check them:
 /// it does not know the grants, and is not run again when they change.
@@ -74,48 +69,17 @@ pub fn check_module_settings(
     let settings = Settings::of(settings::merge(stored, changes, environment)?.as_ref());
     let code = module.configure(&settings.config, settings.memory_bytes, environment)?;
 
-    let prefixes: Vec<Prefix> = ask(view, registry, &code, grants, PREFIXES_QUERY)?;
+    let prefixes: Vec<Prefix> =
+        ask(view, registry, &code, grants, PREFIXES_QUERY, 0, MODULE_DEFAULT_FUEL)?;
     prefixes.iter().try_for_each(|prefix| check_prefix(&description.name, prefix, grants))?;
-    let checked: Checked = ask(view, registry, &code, grants, DESCRIBE_QUERY)?;
+    let checked: Checked =
+        ask(view, registry, &code, grants, DESCRIBE_QUERY, 0, MODULE_DEFAULT_FUEL)?;
     if checked.has_activation_hook && !rules.has_activation_hooks {
         let message = "this module has an activation hook, which needs a finalised upgrade: run \
                        `instarctl upgrade finalise`";
         return Err(reject(FAILED_PRECONDITION, message).into());
     }
     Ok(checked)
-}
-
-/// Runs one of the host's queries. Its response is a JSON object whose field has the query's name,
-/// so that no module gives one by accident. Returns the default if the module does not know it.
-fn ask<T: DeserializeOwned + Default>(
-    view: &Arc<View>,
-    registry: &ComponentRegistry,
-    code: &Configured,
-    grants: &[Bytes],
-    procedure: &str,
-) -> Result<T, QueryError> {
-    let applied = view.applied_state();
-    let (index, revision) = (applied.applied_index(), applied.revision.max(1));
-    let mode = ReadMode::Query { is_historical: false, restriction: None };
-    let access = Access {
-        prefixes: grants.into(),
-        reader: Box::new(MachineReader { mode, ..query::reader(view, registry, revision, None) }),
-        tables: view.clone(),
-        table: HOST_TABLE,
-        row_prefix: row_prefix(&code.description().name).into(),
-        seed: 0,
-        environment: environment_of(&**view)?,
-    };
-    let hook = Hook::Query { procedure, argument: b"", cursor: b"" };
-    let moment = Moment { index, time_ms: applied.time_ms, revision };
-    // A module that does not know the query may reject it, fail on it, or return anything.
-    let page = match code.run_unrecorded(hook, access, moment, MODULE_DEFAULT_FUEL) {
-        Ok(finished) => finished.reply.unwrap_or_default(),
-        Err(CallError::Fault(_)) => return Ok(T::default()),
-        Err(local) => return Err(local.into()),
-    };
-    let response: serde_json::Value = serde_json::from_slice(&page.body).unwrap_or_default();
-    Ok(T::deserialize(&response[procedure]).unwrap_or_default())
 }
 
 fn check_prefix(module: &str, needed: &Prefix, grants: &[Bytes]) -> Result<(), Rejection> {

@@ -9,8 +9,7 @@ use bytes::Bytes;
 use instar_config::limits::MODULE_WAIT_PREFIX_BYTES;
 
 use crate::apply::command::FAILED_PRECONDITION;
-
-const MARK: &str = "instar.wait";
+use crate::runtime::WAIT_MARK;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Wait {
@@ -28,7 +27,7 @@ impl Wait {
     /// Returns `None` for any other rejection.
     pub fn parse(code: u32, message: &str) -> Option<Wait> {
         let mut words = message.split(' ');
-        if code != FAILED_PRECONDITION || words.next() != Some(MARK) {
+        if code != FAILED_PRECONDITION || words.next() != Some(WAIT_MARK) {
             return None;
         }
         let mut wait = Wait::default();

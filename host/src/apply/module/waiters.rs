@@ -36,6 +36,8 @@ struct State {
     /// The subscriptions by the number of their call, which is its order of arrival.
     subscribed: BTreeMap<u64, Arc<Notify>>,
     last_number: u64,
+    /// The number of waiting calls of each module that has any.
+    waiting: BTreeMap<String, u64>,
     /// Each queue with the number of its members.
     queues: BTreeMap<Fingerprint, (Arc<Queue<()>>, usize)>,
     /// The calls that the log has told to wait.
@@ -78,15 +80,22 @@ impl Waiters {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The number of a call that begins to wait. Calls are woken in this order.
-    pub fn arrive(&self) -> u64 {
+    /// Counts a call that begins to wait, until the result is dropped.
+    pub fn arrive<'a>(&'a self, module: &'a str) -> Arrival<'a> {
         let mut state = self.state();
         state.last_number += 1;
-        state.last_number
+        *state.waiting.entry(module.to_owned()).or_default() += 1;
+        Arrival { waiters: self, module, number: state.last_number }
+    }
+
+    /// The number of a module's calls that wait.
+    pub fn waiting(&self, module: &str) -> u64 {
+        self.state().waiting.get(module).copied().unwrap_or(0)
     }
 
     /// A call has one subscription at a time.
-    pub fn subscribe(&self, number: u64, module: &str, wait: &Wait) -> Subscription<'_> {
+    pub fn subscribe(&self, call: &Arrival<'_>, wait: &Wait) -> Subscription<'_> {
+        let Arrival { module, number, .. } = *call;
         let own = row_prefix(module);
         let rows: Vec<_> = wait.rows.iter().map(|row| [&own[..], row].concat()).collect();
         let mut state = self.state();
@@ -177,6 +186,25 @@ impl Waiters {
     }
 }
 
+/// A call that waits.
+pub struct Arrival<'a> {
+    waiters: &'a Waiters,
+    module: &'a str,
+    /// Calls are woken in this order.
+    number: u64,
+}
+
+impl Drop for Arrival<'_> {
+    fn drop(&mut self) {
+        let mut state = self.waiters.state();
+        let Some(calls) = state.waiting.get_mut(self.module) else { return };
+        *calls -= 1;
+        if *calls == 0 {
+            state.waiting.remove(self.module);
+        }
+    }
+}
+
 pub struct Subscription<'a> {
     waiters: &'a Waiters,
     number: u64,
@@ -240,9 +268,12 @@ mod tests {
         assert!(third.as_mut().now_or_never().is_some());
 
         let wait = Wait { keys: vec![vec![1], vec![1]], rows: vec![vec![]], ..Wait::default() };
-        drop(waiters.subscribe(waiters.arrive(), "m", &wait));
+        let call = waiters.arrive("m");
+        drop(waiters.subscribe(&call, &wait));
+        assert_eq!([waiters.waiting("m"), waiters.waiting("other")], [1, 0]);
+        drop(call);
         let state = waiters.state();
-        assert!(state.queues.is_empty() && state.subscribed.is_empty());
+        assert!(state.queues.is_empty() && state.subscribed.is_empty() && state.waiting.is_empty());
         assert!(state.keys.0.is_empty() && state.rows.0.is_empty());
     }
 }

@@ -28,11 +28,11 @@ use instar_config::{Environment, MODULE_NAME_SECTION};
 use wasmtime::wasmparser::{Parser, Payload};
 
 use log::{Level, Lines};
-use telemetry::Run;
+use telemetry::{Answer, Run};
 pub use telemetry::{Line, Page, Telemetry, Usage};
 pub use types::{
     Access, Actor, Export, Finished, Hook, Hooks, KeyValue, ModuleDescription, Moment, Operation,
-    Read, Reply, StateReader, Timer, TouchedKey, Written,
+    Read, Reply, StateReader, Timer, TouchedKey, WAIT_MARK, Written, split_path,
 };
 
 use super::engine::ruleset::{Ruleset, Variants};
@@ -42,6 +42,8 @@ use crate::metrics::metrics;
 
 /// gRPC's `FAILED_PRECONDITION`.
 const FAILED_PRECONDITION: u32 = 9;
+/// The code with which the SDKs reject an unknown procedure.
+const UNIMPLEMENTED: u32 = 12;
 
 /// A compiled module. Clones share the compiled code.
 #[derive(Clone)]
@@ -199,7 +201,14 @@ impl Configured {
         let (fuel, time) = (before - *fuel, started.elapsed());
         metrics().guest.fuel.inc_by(fuel);
         let (description, telemetry) = (&self.description, &self.module.inner.telemetry);
-        let run = Run { export: hook.export(), failed: result.is_err(), fuel, started, time };
+        let procedure = match hook {
+            Hook::Call { procedure, .. } | Hook::Query { procedure, .. } => {
+                Some((split_path(procedure).0, answer(&result)))
+            }
+            Hook::Admit(_) | Hook::React(_) | Hook::Timer { .. } => None,
+        };
+        let failed = result.is_err();
+        let run = Run { export: hook.export(), procedure, failed, fuel, started, time };
         telemetry.record(&description.name, run);
         telemetry.log(&description.name, moment.index, lines);
         result
@@ -249,6 +258,15 @@ impl Configured {
         let mut lines = Lines::default();
         lines.push(level, text);
         self.module.inner.telemetry.log(&self.description().name, index, lines);
+    }
+}
+
+fn answer(result: &Result<Finished, CallError>) -> Answer {
+    match result.as_ref().map(|finished| &finished.reply) {
+        Ok(Ok(_)) => Answer::Accepted,
+        Ok(Err(rejection)) if rejection.message.starts_with(WAIT_MARK) => Answer::Accepted,
+        Ok(Err(rejection)) if rejection.code == UNIMPLEMENTED => Answer::Unknown,
+        Ok(Err(_)) | Err(_) => Answer::Rejected,
     }
 }
 

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use instar_config::limits::MODULE_LOG_LINES;
+use instar_config::limits::{MODULE_COUNTED_PROCEDURES, MODULE_LOG_LINES};
+use proto::instar::v1::ProcedureCalls;
 use tokio::sync::watch;
 
 use super::log::Lines;
@@ -44,9 +45,24 @@ pub struct Page {
     pub dropped: u64,
 }
 
+/// The name under which unknown procedures are counted, and those beyond the limit.
+const OTHER_PROCEDURES: &str = "other";
+
+/// How a procedure has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Answer {
+    /// With a result, or by waiting.
+    Accepted,
+    Rejected,
+    /// The module has no such procedure.
+    Unknown,
+}
+
 /// One call of an export.
-pub(crate) struct Run {
+pub(crate) struct Run<'a> {
     pub export: Export,
+    /// Of a call or a query.
+    pub procedure: Option<(&'a str, Answer)>,
     pub failed: bool,
     pub fuel: u64,
     pub started: Instant,
@@ -56,11 +72,32 @@ pub(crate) struct Run {
 #[derive(Default)]
 struct Record {
     usage: BTreeMap<Export, (Usage, ModuleCounters)>,
+    procedures: Vec<ProcedureCalls>,
     /// When it ran on the apply thread.
     timeline: Timeline,
     lines: VecDeque<Line>,
     /// The number of the oldest retained line.
     first: u64,
+}
+
+impl Record {
+    fn count(&mut self, procedure: &str, answer: Answer) {
+        let position = |name: &str| self.procedures.iter().position(|it| it.procedure == name);
+        let has_room =
+            answer != Answer::Unknown && self.procedures.len() < MODULE_COUNTED_PROCEDURES;
+        let name =
+            if has_room || position(procedure).is_some() { procedure } else { OTHER_PROCEDURES };
+        let at = position(name).unwrap_or(self.procedures.len());
+        if at == self.procedures.len() {
+            self.procedures.push(ProcedureCalls {
+                procedure: name.to_owned(),
+                calls: 0,
+                rejected: 0,
+            });
+        }
+        self.procedures[at].calls += 1;
+        self.procedures[at].rejected += u64::from(answer != Answer::Accepted);
+    }
 }
 
 /// Telemetry of all modules, by name. Bounded by the number of module slots, because only activated
@@ -77,7 +114,7 @@ impl Default for Telemetry {
 }
 
 impl Telemetry {
-    pub(super) fn record(&self, module: &str, run: Run) {
+    pub(super) fn record(&self, module: &str, run: Run<'_>) {
         self.with_record(module, |record| {
             let new = || (Usage::default(), metrics().modules.counters(module, run.export.name()));
             let (usage, counters) = record.usage.entry(run.export).or_insert_with(new);
@@ -86,6 +123,9 @@ impl Telemetry {
             usage.fuel += run.fuel;
             usage.time += run.time;
             counters.add(run.failed, run.fuel, run.time);
+            if let Some((procedure, answer)) = run.procedure {
+                record.count(procedure, answer);
+            }
             if run.export != Export::Query {
                 record.timeline.add(run.started, run.time);
             }
@@ -126,6 +166,13 @@ impl Telemetry {
             let usage = record.usage.iter();
             all.extend(usage.map(|(export, (usage, _))| (name.clone(), *export, *usage)));
         }
+        all
+    }
+
+    /// A module's calls and queries, in the order of their names.
+    pub fn procedures(&self, module: &str) -> Vec<ProcedureCalls> {
+        let mut all = self.lock().get(module).map_or_else(Vec::new, |it| it.procedures.clone());
+        all.sort_by(|a, b| a.procedure.cmp(&b.procedure));
         all
     }
 
@@ -190,7 +237,10 @@ mod tests {
     fn run(telemetry: &Telemetry, module: &str, index: u64, count: usize) {
         let (failed, time) = (index.is_multiple_of(2), Duration::from_micros(7));
         let started = Instant::now();
-        telemetry.record(module, Run { export: Export::Call, failed, fuel: 10, started, time });
+        telemetry.record(
+            module,
+            Run { export: Export::Call, procedure: None, failed, fuel: 10, started, time },
+        );
         let mut lines = Lines::default();
         (0..count).for_each(|line| lines.push(Level::Info, &format!("{index}.{line}")));
         telemetry.log(module, index, lines);
@@ -221,6 +271,18 @@ mod tests {
         let time = Duration::from_micros(28);
         let usage = Usage { runs: 4, failures: 2, fuel: 40, time };
         assert_eq!(telemetry.usage(), [("m".to_owned(), Export::Call, usage)]);
+    }
+
+    #[test]
+    fn names_of_procedures_are_bounded() {
+        let mut record = Record::default();
+        record.count("typo", Answer::Unknown);
+        record.count("push", Answer::Rejected);
+        (0..100).for_each(|number| record.count(&number.to_string(), Answer::Accepted));
+        record.count("push", Answer::Accepted);
+        let counts = record.procedures.iter().map(|it| (&*it.procedure, it.calls, it.rejected));
+        assert_eq!(Vec::from_iter(counts.take(2)), [("other", 71, 1), ("push", 2, 1)]);
+        assert_eq!(record.procedures.len(), MODULE_COUNTED_PROCEDURES);
     }
 
     #[test]

@@ -9,6 +9,14 @@ use instar_storage::{TableId, Tables};
 
 use crate::runtime::{Budget, QueryError, Rejection};
 
+/// The first word of the rejection with which a procedure answers "not yet".
+pub const WAIT_MARK: &str = "instar.wait";
+
+/// Splits `push/mail` into the procedure's name and the rest, which begins with the slash.
+pub fn split_path(procedure: &str) -> (&str, &str) {
+    procedure.split_at(procedure.find('/').unwrap_or(procedure.len()))
+}
+
 /// A module's validated self-description.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ModuleDescription {

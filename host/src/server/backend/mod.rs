@@ -3,6 +3,7 @@
 mod admin;
 mod machine;
 mod module;
+mod module_usage;
 mod node_backend;
 mod paced_view;
 mod procedure;

@@ -10,9 +10,9 @@ use super::admin::{
     compile_error, digest_of, propose, reject, stored_component, unavailable, upload,
 };
 use super::shared::Shared;
-use super::upgrade;
+use super::{module_usage, upgrade};
 use crate::api::backend::{ModuleRequest, RequestError};
-use crate::apply::{self, Checked, Handle, MachineDigest};
+use crate::apply::{self, Checked, Handle, HookState, MachineDigest};
 use crate::raft::MemberRecord;
 use crate::runtime::{Fault, Module};
 
@@ -27,7 +27,7 @@ pub async fn serve(
         upgrade::check_upload(shared).await?;
     }
     match request {
-        ModuleRequest::List => {}
+        ModuleRequest::List => return list_with_usage(shared).await,
         ModuleRequest::Put { component, grants } => {
             let digest = put(shared, handle, component).await?;
             if !grants.is_empty() {
@@ -298,10 +298,17 @@ fn late_voter(shared: &Shared, digest: &Bytes) -> Result<Option<u64>, RequestErr
     Ok(members.iter().find(is_late).map(|member| member.id))
 }
 
-fn list(shared: &Shared) -> Result<pb::Modules, RequestError> {
-    let view = shared.views.latest();
-    let has_settings = upgrade::environment(shared)?.rules().modules.has_settings;
-    let status = |slot: log_pb::ModuleSlot| pb::ModuleStatus {
+async fn list_with_usage(shared: &Shared) -> Result<pb::Modules, RequestError> {
+    let mut usage = module_usage::usage(shared).await?;
+    let mut listed = list(shared)?;
+    for module in &mut listed.modules {
+        module.usage = usage.remove(&module.name);
+    }
+    Ok(listed)
+}
+
+fn status(slot: log_pb::ModuleSlot, hook: HookState, has_settings: bool) -> pb::ModuleStatus {
+    pb::ModuleStatus {
         disabled_by_failures: apply::is_disabled_by_failures(&slot),
         failure_policy: slot.failure_policy,
         name: slot.name,
@@ -313,8 +320,26 @@ fn list(shared: &Shared) -> Result<pb::Modules, RequestError> {
         removing: slot.removing,
         // Always set where there are settings, so that a client can recognise an older server.
         settings: has_settings.then(|| slot.settings.unwrap_or_default()),
-    };
-    let slots = apply::module_slots(&*view).map_err(unavailable)?;
+        activating: hook == HookState::Running,
+        activation_failure: match hook {
+            HookState::Done | HookState::Running => String::new(),
+            HookState::Failed(reason) if reason.is_empty() => {
+                "a step failed, or its writes were rejected".to_owned()
+            }
+            HookState::Failed(reason) => reason,
+        },
+        usage: None,
+    }
+}
+
+fn list(shared: &Shared) -> Result<pb::Modules, RequestError> {
+    let view = shared.views.latest();
+    let has_settings = upgrade::environment(shared)?.rules().modules.has_settings;
+    let mut modules = Vec::new();
+    for slot in apply::module_slots(&*view).map_err(unavailable)? {
+        let hook = apply::hook_state(&*view, &slot.name).map_err(unavailable)?;
+        modules.push(status(slot, hook, has_settings));
+    }
     let mut components = Vec::new();
     let mut blobs: Vec<_> = apply::blobs(&*view).map_err(unavailable)?.into_iter().collect();
     blobs.sort_by_key(|(_, blob)| blob.number);
@@ -341,5 +366,5 @@ fn list(shared: &Shared) -> Result<pb::Modules, RequestError> {
                 .unwrap_or_default(),
         });
     }
-    Ok(pb::Modules { modules: slots.into_iter().map(status).collect(), components })
+    Ok(pb::Modules { modules, components })
 }

@@ -1,11 +1,15 @@
 //! The state that the backends of all worker threads share.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use instar_config::limits::QUERY_RESPONSE_BYTES;
 use instar_storage::{StorageError, Views};
+use proto::instar::v1::ModuleContents;
+use tokio::sync::{Mutex, watch};
+use tokio::time::Instant;
 
 use super::admin::reject;
 use crate::api::backend::RequestError;
@@ -24,12 +28,21 @@ pub struct Shared {
     pub views: Views,
     pub scheduler: Arc<Scheduler>,
     pub machines: Arc<ComponentRegistry>,
+    pub module_meter: Arc<ModuleMeter>,
     /// The directory with the member's data files.
     pub files: PathBuf,
     /// Holds a client's snapshot while it is sent.
     pub snapshot_directory: PathBuf,
     pub max_txn_ops: u32,
     pub request_timeout: Duration,
+}
+
+/// The state of `module_usage`.
+#[derive(Default)]
+pub struct ModuleMeter {
+    pub(super) latest: watch::Sender<BTreeMap<String, ModuleContents>>,
+    /// When the next measurement may begin. The task that makes it holds the lock.
+    pub(super) turn: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Shared {

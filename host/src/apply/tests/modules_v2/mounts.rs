@@ -1,7 +1,7 @@
 //! Tests of calls through a mount, alone and in transactions.
 
 use bytes::Bytes;
-use instar_config::limits::MODULE_CALLS_PER_TXN;
+use instar_config::limits::{MODULE_CALLS_PER_TXN, MODULE_FORMER_MOUNT_MS};
 use instar_config::{Environment, MODULE_NAME_SECTION};
 use prost::Message;
 use proto::authpb::{Permission, permission};
@@ -91,9 +91,93 @@ fn put_is_a_call_and_stores_nothing() {
     fixture.accept(|log| log.disable_module(PROBE));
     assert!(fixture.reject(|log| log.put(RUN, "[]")).contains("is disabled"));
     assert_eq!(fixture.keys(), ["/p/n"]);
+}
+
+#[test]
+fn former_mount_rejects_puts_for_a_while() {
+    let ends: [fn(&mut Fixture); 3] = [
+        |fixture| fixture.change(mount("")),
+        |fixture| fixture.change(mount("/moved/")),
+        |fixture| {
+            fixture.accept(|log| log.disable_module(PROBE));
+            fixture.accept(|log| log.remove_module(PROBE));
+        },
+    ];
+    for end in ends {
+        let mut fixture = mounted();
+        fixture.log.time_ms = Some(5_000);
+        end(&mut fixture);
+        fixture.restart();
+        fixture.log.time_ms = Some(5_000 + MODULE_FORMER_MOUNT_MS - 1);
+        assert!(fixture.reject(|log| log.put(RUN, "[]")).contains("was unmounted"));
+        assert!(
+            txn(&mut fixture, unless("/none", vec![Op::RequestPut(put(RUN, 0))], vec![])).is_err()
+        );
+        fixture.accept(|log| log.put("/other", "0"));
+        fixture.log.time_ms = Some(5_000 + MODULE_FORMER_MOUNT_MS);
+        fixture.accept(|log| log.put(RUN, "[]"));
+        assert_eq!(fixture.keys(), ["/other", RUN]);
+    }
+}
+
+#[test]
+fn former_mount_can_be_mounted_again_or_freed() {
+    let mut fixture = mounted();
+    fixture.change(mount(""));
+    fixture.change(mount("/rpc/"));
+    assert_eq!(call(&mut fixture, put(RUN, add("/p/n"))), Ok(json!([1])));
+    fixture.change(mount(""));
+    fixture.reject(|log| log.put(RUN, "[]"));
     fixture.change(mount(""));
     fixture.accept(|log| log.put(RUN, "[]"));
-    assert_eq!(fixture.keys(), ["/p/n", RUN]);
+
+    let mut earlier = Fixture::with(probes::rust(), Environment::V8);
+    earlier.change(mount("/rpc/"));
+    earlier.change(mount(""));
+    earlier.accept(|log| log.put(RUN, "[]"));
+}
+
+#[test]
+fn role_with_a_procedure_may_use_its_paths() {
+    for (environment, covers) in [(Environment::V8, false), (Environment::NEWEST, true)] {
+        let mut fixture = Fixture::with(probes::rust(), environment);
+        fixture.add_users();
+        fixture.set_auth(true);
+        fixture.log.identity = user("app");
+        for (procedure, is_allowed) in [("run", true), ("run/mail", covers), ("runs", false)] {
+            let response = fixture.apply(|log| log.call(PROBE, procedure, "[]"));
+            assert_eq!(response.is_ok(), is_allowed, "{environment} {procedure}");
+        }
+    }
+}
+
+#[test]
+fn alarm_judges_a_call_by_its_balance() {
+    let row = |key: &str, bytes| json!({"op": "row_put", "key": key, "value": "x".repeat(bytes)});
+    let delete_row = json!({"op": "row_delete", "key": "r"});
+    let delete_key = json!({"op": "delete", "key": "/p/k"});
+    for (environment, alarm, allows) in [
+        (Environment::NEWEST, AlarmType::Nospace, true),
+        (Environment::NEWEST, AlarmType::Corrupt, false),
+        (Environment::V8, AlarmType::Nospace, false),
+    ] {
+        for (script, shrinks) in [
+            (json!([row("r", 500)]), true),
+            (json!([row("r", 501)]), false),
+            (json!([row("new", 1)]), false),
+            (json!([delete_row, row("a longer key", 500)]), true),
+            (json!([delete_row, row("s", 700)]), false),
+            (json!([delete_key, row("s", 500)]), true),
+            (json!([delete_key, row("s", 600)]), false),
+        ] {
+            let mut fixture = Fixture::with(probes::rust(), environment);
+            fixture.run(json!([row("r", 500)]));
+            fixture.accept(|log| log.put("/p/k", &"x".repeat(500)));
+            fixture.accept(|log| log.alarm(AlarmAction::Activate, alarm));
+            let is_applied = fixture.try_run(script.clone()).is_ok();
+            assert_eq!(is_applied, allows && shrinks, "{environment} {alarm:?} {script:.80}");
+        }
+    }
 }
 
 #[test]
@@ -222,8 +306,8 @@ fn permissions_of_the_path_decide() {
 #[test]
 fn call_that_frees_space_is_allowed_under_nospace() {
     let mut fixture = mounted();
-    let write = json!([{"op": "row_put", "key": "r", "value": "1"}]);
-    fixture.run(write.clone());
+    fixture.run(json!([{"op": "row_put", "key": "r", "value": "1"}]));
+    let write = json!([{"op": "row_put", "key": "r", "value": "10"}]);
     fixture.add_users();
     fixture.set_auth(true);
     fixture.accept(|log| log.alarm(AlarmAction::Activate, AlarmType::Nospace));

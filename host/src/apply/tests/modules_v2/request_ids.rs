@@ -1,7 +1,9 @@
 //! Tests of calls with a request ID.
 
 use instar_config::Environment;
-use instar_config::limits::{MODULE_REQUEST_ID_MS, MODULE_REQUEST_TABLE_BYTES};
+use instar_config::limits::{
+    MODULE_REMOVED_ROWS, MODULE_REQUEST_ID_MS, MODULE_REQUEST_TABLE_BYTES,
+};
 use instar_storage::host_table::HOST_TABLE;
 use instar_storage::{Overlay, Tables};
 use serde_json::json;
@@ -12,6 +14,7 @@ use crate::apply::command::Failed;
 use crate::apply::module::removal::next_step;
 use crate::apply::module::request_ids::Request;
 use crate::apply::module::target::Target;
+use crate::runtime::Export;
 
 const ADD: &str = r#"[{"op": "add", "key": "/p/n"}]"#;
 
@@ -25,8 +28,8 @@ fn rows(fixture: &Fixture) -> u64 {
 }
 
 #[test]
-fn repeat_gets_the_first_result_until_it_is_old() {
-    let mut fixture = Fixture::new();
+fn earlier_environment_keeps_a_result_until_a_later_call_deletes_it() {
+    let mut fixture = Fixture::with(probes::rust(), Environment::V8);
     assert_eq!(add(&mut fixture, "a").as_deref(), Ok("[1]"));
     fixture.restart();
     fixture.log.time_ms = Some(MODULE_REQUEST_ID_MS);
@@ -48,6 +51,44 @@ fn repeat_gets_the_first_result_until_it_is_old() {
         fixture.accept(|log| log.remove_module_step(PROBE));
     }
     assert_eq!(rows(&fixture), 0);
+}
+
+#[test]
+fn id_expires_without_other_calls_and_its_rows_are_deleted() {
+    let mut fixture = Fixture::new();
+    let ids = Vec::from_iter((1..=MODULE_REMOVED_ROWS + 20).map(|id| id.to_string()));
+    ids.iter().for_each(|id| assert_eq!(add(&mut fixture, id), Ok(format!("[{id}]"))));
+    fixture.restart();
+    fixture.log.time_ms = Some(MODULE_REQUEST_ID_MS);
+    assert_eq!(add(&mut fixture, "7").as_deref(), Ok("[7]"));
+
+    fixture.log.time_ms = Some(2 * MODULE_REQUEST_ID_MS);
+    let again = Ok(format!("[{}]", ids.len() + 1));
+    assert_eq!(add(&mut fixture, "7"), again);
+    let fire_all =
+        |fixture: &mut Fixture| while fixture.apply(|log| log.fire_timer(PROBE)).is_ok() {};
+    fire_all(&mut fixture);
+    assert_eq!((add(&mut fixture, "7"), rows(&fixture)), (again, 4));
+    fixture.log.time_ms = Some(4 * MODULE_REQUEST_ID_MS);
+    fire_all(&mut fixture);
+    assert_eq!((rows(&fixture), fixture.runs(Export::Timer)), (0, 0));
+}
+
+#[test]
+fn ids_from_before_the_upgrade_last_and_then_expire() {
+    let mut fixture = Fixture::with(probes::rust(), Environment::V8);
+    let ids = Vec::from_iter((1..=20).map(|id| id.to_string()));
+    ids.iter().for_each(|id| assert_eq!(add(&mut fixture, id), Ok(format!("[{id}]"))));
+    fixture.accept(|log| log.settle(Some(Environment::V8), Environment::NEWEST));
+    fixture.log.time_ms = Some(MODULE_REQUEST_ID_MS);
+    assert_eq!(add(&mut fixture, "new").as_deref(), Ok("[21]"));
+    assert_eq!(add(&mut fixture, "7").as_deref(), Ok("[7]"));
+    fixture.log.time_ms = Some(MODULE_REQUEST_ID_MS + 1);
+    for _ in 0..2 {
+        for (id, count) in ids.iter().zip(22..) {
+            assert_eq!(add(&mut fixture, id), Ok(format!("[{count}]")));
+        }
+    }
 }
 
 #[test]
@@ -74,18 +115,22 @@ fn earlier_environment_passes_the_id_to_the_module() {
 }
 
 #[test]
-fn full_table_rejects_new_ids_and_forgets_none_early() {
+fn user_at_the_limit_is_rejected_loses_no_id_early_and_leaves_room_for_others() {
     let fixture = Fixture::new();
     let mut overlay = Overlay::new(fixture.replica.view());
-    let request = |id| {
+    let request = |name, id| {
         let target = Target { procedure: "run", request_id: Some(id) };
-        Request::of(PROBE, target, b"", None).expect("it has an ID")
+        let rules = &Environment::NEWEST.rules().modules;
+        Request::of(PROBE, target, b"", user(name).as_ref(), rules).expect("it has an ID")
     };
     let result = vec![0; 2 << 20].into();
     let ids = Vec::from_iter((0..MODULE_REQUEST_TABLE_BYTES >> 21).map(|id| id.to_string()));
-    assert!(ids.iter().all(|id| request(id).record(&mut overlay, &result, 0).is_ok()));
-    let full = request("new").record(&mut overlay, &result, MODULE_REQUEST_ID_MS);
+    assert!(ids.iter().all(|id| request("a", id).record(&mut overlay, &result, 0).is_ok()));
+    let last_ms = MODULE_REQUEST_ID_MS;
+    let full = request("a", "new").record(&mut overlay, &result, last_ms);
     assert!(matches!(full, Err(Failed::Rejected(it)) if it.code == 8));
-    assert!(ids.iter().all(|id| matches!(request(id).first_result(&overlay), Ok(Some(_)))));
-    assert!(request("new").record(&mut overlay, &result, MODULE_REQUEST_ID_MS + 1).is_ok());
+    assert!(request("b", "new").record(&mut overlay, &result, last_ms).is_ok());
+    let is_kept = |id| matches!(request("a", id).first_result(&overlay, last_ms), Ok(Some(_)));
+    assert!(ids.iter().map(String::as_str).all(is_kept));
+    assert!(request("a", "new").record(&mut overlay, &result, last_ms + 1).is_ok());
 }

@@ -1,6 +1,9 @@
 //! The state of this member.
 
+use std::collections::BTreeMap;
+
 use instar_storage::free_bytes;
+use proto::instar::v1::ModuleUsage;
 use proto::{Alarm, AlarmKind};
 
 use crate::api::backend::{
@@ -10,6 +13,7 @@ use crate::api::backend::{
 use crate::metrics::{MachineGauge, metrics};
 use crate::node::kv_requests;
 use crate::raft::OutOfService;
+use crate::server::backend::module_usage;
 use crate::server::backend::node_backend::NodeBackend;
 
 /// The revision of a store that has never been written to, as in etcd.
@@ -97,6 +101,13 @@ impl MetricsBackend for NodeBackend {
         figures.map_err(|error| self.shared.query_error(error)).unwrap_or_else(|error| {
             tracing::warn!(error = %error, "cannot read the state machine's metrics");
             Vec::new()
+        })
+    }
+
+    async fn module_usage(&self) -> BTreeMap<String, ModuleUsage> {
+        module_usage::usage(&self.shared).await.unwrap_or_else(|error| {
+            tracing::warn!(error = %error, "cannot read the modules' usage");
+            BTreeMap::new()
         })
     }
 
