@@ -5,6 +5,7 @@
 mod applications;
 mod configurations;
 mod leases;
+mod promises;
 mod rules;
 mod search;
 
@@ -19,6 +20,10 @@ use tests::cluster::{Cluster, ClusterSpec};
 use tests::ctl::{Ctl, ROOT, text};
 use tests::needs_instar;
 
+pub use self::promises::{
+    all_modules_keep_their_promises_on_three_members, modules_keep_their_promises_after,
+    small_modules_keep_their_promises,
+};
 use crate::backups::fixture::log_in;
 
 macro_rules! page {

@@ -232,6 +232,8 @@ const CASES: &[Case] = &tests::cases![
     own_machine::new_project_is_tested_built_and_activated: compiling slow,
     own_machine::faulty_machine_fails_its_check,
     library::standard_modules_work_with_auth_and_after_restore: compiling,
+    library::small_modules_keep_their_promises: compiling,
+    library::all_modules_keep_their_promises_on_three_members: compiling slow,
     modules::calls_are_replicated_and_durable,
     modules::activation_waits_for_all_voters,
     modules::failing_calls_are_isolated,

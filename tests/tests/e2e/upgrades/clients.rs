@@ -5,11 +5,13 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use tests::case::{TestContext, Verdict};
 use tests::cluster::Member;
+use tests::ctl::Ctl;
 use tonic::Code;
 
 use super::version::Version::{Current, Released};
-use super::version::{is_finalised, plan, released};
+use super::version::{is_finalised, plan, release, released};
 use crate::backups::fixture::{self, must_fail};
+use crate::library::modules_keep_their_promises_after;
 
 /// Commands whose JSON output is stable on an idle cluster.
 const COMMANDS: [&[&str]; 10] = [
@@ -48,6 +50,13 @@ pub async fn released_clients_and_components_work(ctx: TestContext) -> Result<Ve
         old.succeeds(arguments).await?;
     }
     Ok(Verdict::Passed)
+}
+
+pub async fn released_standard_modules_can_be_upgraded(ctx: TestContext) -> Result<Verdict> {
+    if !release()?.has_services() {
+        return Ok(Verdict::Skipped("this release cannot mount modules".to_owned()));
+    }
+    modules_keep_their_promises_after(&ctx, Ctl::new(Released.instarctl()?)).await
 }
 
 async fn use_examples(member: &Member) -> Result<()> {

@@ -18,7 +18,9 @@ use tests::case::{Case, TestContext, Verdict};
 use tests::cluster::{Cluster, Member};
 use tests::ctl::Ctl;
 
-use self::clients::released_clients_and_components_work;
+use self::clients::{
+    released_clients_and_components_work, released_standard_modules_can_be_upgraded,
+};
 use self::load::Load;
 use self::version::Version::{self, Current, Released};
 use self::version::{is_finalised, make_leader, must_be_healthy, must_end_equal, plan, release};
@@ -34,6 +36,7 @@ pub const CASES: &[Case] = &tests::cases![
     upgrades::snapshots_and_joins_work_across_versions,
     upgrades::backups_restore_across_versions,
     upgrades::released_clients_and_components_work,
+    upgrades::released_standard_modules_can_be_upgraded,
     upgrades::built_in_machine_runs_on_the_released_binary,
     upgrades::browsing_works_in_a_mixed_cluster,
 ];
