@@ -1,6 +1,7 @@
 //! Tests of the recognised formats and their renderings.
 
 use instar_config::limits;
+use instar_kubernetes::testing::{field, object};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -138,21 +139,9 @@ fn aliases_cannot_expand_without_bound() {
     assert_eq!(kind(large), Kind::Text);
 }
 
-/// Encodes a length-delimited protobuf field.
-fn field(number: usize, content: impl AsRef<[u8]>) -> Vec<u8> {
-    let mut field = Vec::new();
-    for varint in [number << 3 | 2, content.as_ref().len()] {
-        prost::encode_length_delimiter(varint, &mut field).unwrap();
-    }
-    [&field, content.as_ref()].concat()
-}
-
 #[test]
 fn kubernetes_objects_show_their_type_and_metadata() {
-    let object = |raw: &[u8]| {
-        let type_meta = [field(1, "v1"), field(2, "Pod")].concat();
-        format(&[b"k8s\0".to_vec(), field(1, type_meta), field(2, raw), field(3, "")].concat())
-    };
+    let object = |raw: &[u8]| format(&object("Pod", raw));
     let owner = [field(1, "Job"), field(3, "j"), field(4, "u0"), field(5, "batch/v1"), vec![48, 1]];
     let metadata = [
         field(1, "web-1"),
@@ -202,7 +191,7 @@ spec: text
 
 macro_rules! stored {
     ($name:literal) => {
-        include_bytes!(concat!("testdata/", $name, ".pb"))
+        include_bytes!(concat!("../../../kubernetes/testdata/", $name, ".pb"))
     };
 }
 

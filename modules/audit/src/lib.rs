@@ -4,11 +4,13 @@
 
 mod journal;
 mod list;
+mod object;
 mod record;
 
 use std::num::NonZeroU64;
 
 use common::config::{Millis, parse, scalar};
+use common::kubernetes::Format;
 use common::{PREFIXES_QUERY, Prefix, argument, require, unknown_procedure};
 use instar_sdk::context::{self, Caller};
 use instar_sdk::{
@@ -33,12 +35,19 @@ struct Settings {
     max_age: Option<Millis>,
     #[serde(deserialize_with = "scalar")]
     values: bool,
+    format: Format,
     publish: Option<String>,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Settings { max_records: DEFAULT_RECORDS, max_age: None, values: false, publish: None }
+        Settings {
+            max_records: DEFAULT_RECORDS,
+            max_age: None,
+            values: false,
+            format: Format::Plain,
+            publish: None,
+        }
     }
 }
 
@@ -99,7 +108,7 @@ fn record_all(events: &[Event], moment: Moment) -> Result<(), Rejection> {
         return Ok(());
     }
     let mut journal = Journal::open(settings, events)?;
-    let mut request = Request::new(caller, settings.values, moment);
+    let mut request = Request::new(caller, settings.values, settings.format, moment);
     for event in recorded {
         journal.append(&request.record(journal.next_id(), event)?, moment.time_ms)?;
     }

@@ -8,6 +8,7 @@ use instar_sdk::{Page, Rejection, store};
 use serde::Deserialize;
 
 use crate::journal::{RECORDS, row};
+use crate::object::Summary;
 use crate::record::{KEY_BYTES, USER_BYTES, beginning};
 
 #[derive(Deserialize)]
@@ -16,6 +17,9 @@ pub struct Filter {
     key: Option<String>,
     prefix: Option<String>,
     user: Option<String>,
+    kind: Option<String>,
+    namespace: Option<String>,
+    name: Option<String>,
     since: Option<Time>,
     until: Option<Time>,
     #[serde(default)]
@@ -31,6 +35,7 @@ struct Stored<'a> {
     time: &'a str,
     user: Option<OwnedBytes>,
     key: OwnedBytes,
+    object: Option<Summary>,
 }
 
 impl Filter {
@@ -50,6 +55,16 @@ impl Filter {
                 .user
                 .as_ref()
                 .is_none_or(|it| user == Some(beginning(it.as_bytes(), USER_BYTES)))
+            && self.selects_object(record.object.as_ref())
+    }
+
+    fn selects_object(&self, object: Option<&Summary>) -> bool {
+        let fields = [
+            (&self.kind, object.map(|it| &it.kind)),
+            (&self.namespace, object.map(|it| &it.namespace)),
+            (&self.name, object.map(|it| &it.name)),
+        ];
+        fields.into_iter().all(|(wanted, found)| wanted.is_none() || wanted.as_ref() == found)
     }
 }
 

@@ -1,10 +1,13 @@
 //! Formats records. Their size is bounded, so that no request is too large to be recorded.
 
+use common::kubernetes::{Format, Unreadable};
 use common::{Bytes, timestamp};
 use instar_sdk::context::{self, Caller};
 use instar_sdk::kv::KeyValue;
 use instar_sdk::{Event, Moment, Rejection};
 use serde::Serialize;
+
+use crate::object::{Described, Objects, Summary};
 
 /// The recorded part of a key, of a value, and of a user's name.
 pub const KEY_BYTES: usize = 512;
@@ -26,6 +29,10 @@ struct Record<'a> {
     action: &'static str,
     key: Bytes<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    object: Option<Summary>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unreadable: Option<Unreadable>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<Bytes<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     previous: Option<Bytes<'a>>,
@@ -41,20 +48,28 @@ pub struct Request {
     revision: u64,
     /// What is left of `REQUEST_VALUE_BYTES`, or `None` if values are not recorded.
     value_bytes: Option<usize>,
+    /// `None` unless the values are Kubernetes' objects.
+    objects: Option<Objects>,
 }
 
 impl Request {
-    pub fn new(caller: Caller, records_values: bool, moment: Moment) -> Request {
+    pub fn new(caller: Caller, records_values: bool, format: Format, moment: Moment) -> Request {
         Request {
             caller,
             time: timestamp(context::wall_time_ms()),
             revision: moment.revision + 1,
             value_bytes: records_values.then_some(REQUEST_VALUE_BYTES),
+            objects: (format == Format::Kubernetes).then(Objects::new),
         }
     }
 
     pub fn record<'a>(&'a mut self, id: u64, event: &'a Event) -> Result<Vec<u8>, Rejection> {
-        let mut truncated = false;
+        let latest = event.current.as_ref().or(event.previous.as_ref());
+        let described = match (&mut self.objects, latest) {
+            (Some(objects), Some(latest)) => objects.describe(&latest.value)?,
+            _ => Described::default(),
+        };
+        let mut truncated = described.is_truncated;
         let mut cut = |bytes: &'a [u8], limit: usize| {
             truncated |= bytes.len() > limit;
             Bytes(beginning(bytes, limit))
@@ -87,6 +102,8 @@ impl Request {
             module,
             action,
             key,
+            object: described.object,
+            unreadable: described.unreadable,
             value,
             previous,
             truncated,

@@ -1,5 +1,6 @@
 //! Tests of recording, retention and the query.
 
+use instar_kubernetes::testing::{ENCRYPTED, POD, deletion_timestamp, field, label, object};
 use instar_sdk::Operation;
 use instar_sdk::context::Caller;
 use instar_sdk::testing::Host;
@@ -136,4 +137,44 @@ fn every_delete_of_a_large_lease_is_recorded() {
     let records = list(host, json!({"after_revision": before}));
     assert_eq!(records.len(), 1_500);
     assert!(records.iter().all(|it| it["action"] == "delete" && it["revision"] == before + 1));
+}
+
+fn put_bytes(key: &str, value: &[u8]) -> Operation {
+    Operation::Put { key: key.into(), value: value.into(), lease: 0 }
+}
+
+#[test]
+fn records_name_kubernetes_objects() {
+    let host = &mut host("");
+    host.request::<Audit>(vec![put_bytes("/p/pod", POD)]).unwrap();
+    host.configure::<Audit>("format: kubernetes").unwrap();
+    let annotation = field(12, [field(1, "applied"), field(2, "secret")].concat());
+    let metadata = [field(1, "shop"), deletion_timestamp(), label("a", "b"), annotation].concat();
+    for value in [ENCRYPTED, b"{}", &object("Namespace", &field(1, metadata))] {
+        host.request::<Audit>(vec![put_bytes("/p/a", value)]).unwrap();
+    }
+    host.delete::<Audit>("/p/pod").unwrap();
+    let records = list(host, json!({}));
+    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "name": "shop", "uid": "",
+                           "deletionTimestamp": "1970-01-01T00:01:01Z", "labels": {"a": "b"}});
+    assert_eq!(records[1]["object"], namespace);
+    assert_eq!([&records[2]["unreadable"], &records[3]["unreadable"]], ["malformed", "encrypted"]);
+    assert_eq!((records[4].get("object"), records[4].get("unreadable")), (None, None));
+    assert_eq!(ids(host, json!({"kind": "Pod", "namespace": "default", "name": "web"})), [5]);
+    assert_eq!(ids(host, json!({"namespace": ""})), [4]);
+    assert!(ids(host, json!({"kind": "Pod", "name": "shop"})).is_empty());
+}
+
+#[test]
+fn the_size_of_recorded_objects_is_bounded() {
+    let host = &mut host("format: kubernetes");
+    let labelled = |bytes| object("Pod", &field(1, label("a", &"x".repeat(bytes))));
+    host.request::<Audit>(vec![put_bytes("/p/a", &labelled(5_000))]).unwrap();
+    let record = list(host, json!({"kind": "Pod"})).remove(0);
+    assert_eq!((record["object"].get("labels"), &record["truncated"]), (None, &json!(true)));
+    let put = |at| put_bytes(&format!("/p/{at:04}"), &labelled(1_000));
+    host.request::<Audit>((0..1_000).map(put).collect()).unwrap();
+    let records = list(host, json!({"prefix": "/p/0"}));
+    assert_eq!((records[0].get("object"), &records[0]["truncated"]), (None, &json!(true)));
+    assert_eq!((records.len(), records[999].get("truncated")), (1_000, None));
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use serde_json::value::RawValue;
 
 /// The last millisecond of the year 9999, after which RFC 3339 has no form.
-const LAST_TIME_MS: u64 = 253_402_300_799_999;
+pub(crate) const LAST_TIME_MS: u64 = 253_402_300_799_999;
 
 /// Parses a procedure's argument. An empty one is an object without fields.
 pub fn argument<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<T, Rejection> {

@@ -1,8 +1,10 @@
-//! What the standard modules share: configuration, arguments, results, reads and an allocator.
+//! What the standard modules share: configuration, arguments, results, reads, Kubernetes'
+//! objects and an allocator.
 
 pub mod config;
 pub mod heap;
 mod json;
+pub mod kubernetes;
 mod prefixes;
 mod reading;
 

@@ -1,6 +1,7 @@
 //! Checks a parsed expression, and finds the variables and fields that it reads.
 
 use cel::IdedExpr;
+use cel::common::ast::operators::{INDEX, OPT_INDEX, OPT_SELECT};
 use cel::common::ast::{CallExpr, EntryExpr, Expr, LiteralValue};
 
 use crate::{Functions, pattern};
@@ -65,10 +66,30 @@ impl Variables {
     }
 }
 
-pub(crate) fn analyse(tree: &IdedExpr, functions: &Functions) -> Result<Variables, String> {
-    let mut analysis = Analysis { functions, bound: Vec::new(), variables: Variables::default() };
+/// A variable, and the fields that are selected from it one after another.
+pub type Path = Vec<String>;
+
+pub(crate) fn analyse(
+    tree: &IdedExpr,
+    functions: &Functions,
+) -> Result<(Variables, Vec<Path>), String> {
+    let (bound, variables, paths) = Default::default();
+    let mut analysis = Analysis { functions, bound, variables, paths };
     analysis.visit(tree, 0)?;
-    Ok(analysis.variables)
+    Ok((analysis.variables, analysis.paths))
+}
+
+/// The operand and the field of `a.b`, `a.?b`, `a["b"]` or `a[?"b"]`.
+fn selection(node: &IdedExpr) -> Option<(&IdedExpr, &str)> {
+    match &node.expr {
+        Expr::Select(select) => Some((&select.operand, &select.field)),
+        Expr::Call(call) if [INDEX, OPT_INDEX, OPT_SELECT].contains(&call.func_name.as_str()) => {
+            let [operand, field] = &call.args[..] else { return None };
+            let Expr::Literal(LiteralValue::String(field)) = &field.expr else { return None };
+            Some((operand, field.inner()))
+        }
+        _ => None,
+    }
 }
 
 struct Analysis<'a> {
@@ -76,6 +97,7 @@ struct Analysis<'a> {
     /// The variables of the enclosing macros, such as `x` in `list.all(x, x > 0)`.
     bound: Vec<(&'a str, Fields)>,
     variables: Variables,
+    paths: Vec<Path>,
 }
 
 impl<'a> Analysis<'a> {
@@ -89,6 +111,7 @@ impl<'a> Analysis<'a> {
             return Err(format!("an expression is nested at most {DEPTH} levels deep"));
         }
         let depth = depth + 1;
+        self.paths.extend(self.path(node));
         match &node.expr {
             Expr::Unspecified | Expr::Literal(_) => {}
             Expr::Ident(name) => self.read(name, read),
@@ -123,6 +146,21 @@ impl<'a> Analysis<'a> {
             }
         }
         Ok(())
+    }
+
+    fn path(&self, mut node: &IdedExpr) -> Option<Path> {
+        let mut path = Vec::new();
+        while let Some((operand, field)) = selection(node) {
+            path.push(field.to_owned());
+            node = operand;
+        }
+        let Expr::Ident(name) = &node.expr else { return None };
+        if self.bound.iter().any(|(bound, _)| bound == name) {
+            return None;
+        }
+        path.push(name.trim_start_matches('.').to_owned());
+        path.reverse();
+        Some(path)
     }
 
     fn visit_call(&mut self, call: &'a CallExpr, depth: usize) -> Result<(), String> {

@@ -16,7 +16,7 @@ use cel::common::value::Val;
 use cel::parser::PrattParser;
 use cel::{Context, Env, ExecutionError, IdedExpr, Value};
 
-pub use analysis::{Fields, Variables};
+pub use analysis::{Fields, Path, Variables};
 pub use json::{from_json, top_level};
 
 /// The length of an expression.
@@ -58,6 +58,8 @@ pub struct Expression {
     tree: IdedExpr,
     /// The names that it reads. Some may be those of types, such as `int`.
     pub variables: Variables,
+    /// The fields that it names, with every beginning of each path.
+    pub paths: Vec<Path>,
 }
 
 impl Expression {
@@ -71,8 +73,8 @@ impl Expression {
             Some(error) => format!("at {}:{}: {}", error.pos.0, error.pos.1, error.msg),
             None => errors.to_string(),
         })?;
-        let variables = analysis::analyse(&tree, functions)?;
-        Ok(Expression { tree, variables })
+        let (variables, paths) = analysis::analyse(&tree, functions)?;
+        Ok(Expression { tree, variables, paths })
     }
 
     /// Fails if the expression reads a variable that is not one of `known`.

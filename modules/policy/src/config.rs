@@ -2,16 +2,17 @@
 
 use common::Prefix;
 use common::config::{check_unique, parse_with_files, scalar};
+use common::kubernetes::{FIELDS, Format, METADATA_FIELDS};
 use expression::{Expression, Functions, Variables, pattern};
 use instar_sdk::context::fuel_left;
 use regex::bytes::Regex;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::Rules;
 use crate::deletes::CHECKED_KEYS;
 use crate::rule::{DELETE_VARIABLES, Rule, VARIABLES};
 use crate::schema::{Files, Schema};
+use crate::{ByFormat, Rules};
 
 const NAME_BYTES: usize = 100;
 /// The fuel that `init` spends on warming patterns, of its 20 billion. Warming is optional.
@@ -29,6 +30,8 @@ struct Entry {
     name: String,
     #[serde(default)]
     prefix: String,
+    #[serde(default)]
+    format: Format,
     message: Option<String>,
     #[serde(default, deserialize_with = "scalar")]
     warn: bool,
@@ -56,12 +59,14 @@ pub fn compile(config: &[u8]) -> Result<Rules, String> {
     let (functions, files) = (Functions::new()?, Files::new(&included)?);
     let with_prefix = entries.iter().enumerate().filter(|(_, entry)| !entry.prefix.is_empty());
     let prefixes = with_prefix.map(|(at, it)| Prefix::of_rule("rules", at, &it.prefix)).collect();
-    let (mut rules, mut variables) = (Vec::new(), Variables::default());
+    let (mut rules, mut variables) = (Vec::new(), ByFormat::<Variables>::default());
     for (at, entry) in entries.into_iter().enumerate() {
         let place = format!("rules[{at}] ({})", common::quoted(entry.name.as_bytes()));
         let rule =
             entry.compile(&functions, &files).map_err(|why| format!("{place}: {why:.800}"))?;
-        rule.cel.iter().for_each(|(expression, _)| variables.extend(&expression.variables));
+        if let Some((expression, _)) = &rule.cel {
+            variables[rule.format as usize].extend(&expression.variables);
+        }
         rules.push(rule);
     }
     warm(&rules);
@@ -87,11 +92,15 @@ impl Entry {
         let cel = |source: String, variables: &[&str]| {
             let expression = Expression::compile(&source, functions)?;
             expression.check_variables(variables, functions)?;
+            if self.format == Format::Kubernetes {
+                check_kubernetes_fields(&expression)?;
+            }
             Ok((expression, source.trim().to_owned()))
         };
         Ok(Rule {
             name: self.name,
             prefix: self.prefix.into_bytes(),
+            format: self.format,
             message: self.message,
             warns: self.warn,
             except_roles: self.except_roles,
@@ -104,6 +113,23 @@ impl Entry {
             max_delete: self.max_delete,
         })
     }
+}
+
+/// A test for a field that is never there would make a rule pass for every object.
+fn check_kubernetes_fields(expression: &Expression) -> Result<(), String> {
+    for path in &expression.paths {
+        let path = Vec::from_iter(path.iter().map(String::as_str));
+        let (name, known) = match path[..] {
+            ["object" | "oldObject", name] => (name, &FIELDS[..]),
+            ["object" | "oldObject", "metadata", name] => (name, &METADATA_FIELDS[..]),
+            _ => continue,
+        };
+        if !known.contains(&name) {
+            let known = known.join(", ");
+            return Err(format!("`format: kubernetes` has no field `{name}` here, only {known}"));
+        }
+    }
+    Ok(())
 }
 
 fn field<S, T>(

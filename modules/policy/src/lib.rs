@@ -24,11 +24,14 @@ const EXPLANATION_CHARS: usize = 600;
 
 pub struct Policy;
 
+/// One for each `Format`.
+type ByFormat<T> = [T; 2];
+
 struct Rules {
     rules: Vec<Rule>,
     functions: Functions,
     /// What the CEL expressions of all rules read.
-    variables: Variables,
+    variables: ByFormat<Variables>,
     prefixes: Vec<Prefix>,
 }
 
@@ -107,5 +110,7 @@ fn report(rule: &Rule, key: Option<&[u8]>, checked: Result<(), String>) -> Resul
     Ok(())
 }
 
+#[cfg(test)]
+mod kubernetes_tests;
 #[cfg(test)]
 mod tests;

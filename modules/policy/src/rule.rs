@@ -1,9 +1,11 @@
 //! A compiled rule, and its checks. A check that fails returns the explanation.
 
+use std::borrow::Cow;
 use std::cell::OnceCell;
 
+use common::kubernetes::{Format, Object, Unreadable};
 use common::quoted;
-use expression::{Expression, Scope, from_json, null, strings, text};
+use expression::{Datum, Expression, Fields, Scope, from_json, null, strings, text};
 use instar_sdk::Rejection;
 use instar_sdk::context::Caller;
 use instar_sdk::kv::{self, KeyValue};
@@ -11,7 +13,7 @@ use regex::bytes::Regex;
 use serde_json::Value;
 
 use crate::schema::Schema;
-use crate::{LazyCaller, Request, Rules, document};
+use crate::{ByFormat, LazyCaller, Request, Rules, document};
 
 /// The variables of CEL expressions.
 pub const VARIABLES: [&str; 6] = ["object", "oldObject", "key", "value", "user", "roles"];
@@ -21,6 +23,7 @@ pub const DELETE_VARIABLES: [&str; 5] = ["oldObject", "key", "value", "user", "r
 pub struct Rule {
     pub name: String,
     pub prefix: Vec<u8>,
+    pub format: Format,
     pub message: Option<String>,
     pub warns: bool,
     pub except_roles: Vec<String>,
@@ -42,15 +45,19 @@ pub struct Put<'a> {
     lease: i64,
     /// Whether it stands for a key that exists, which no request is writing.
     is_stored: bool,
-    document: OnceCell<serde_json::Result<Value>>,
-    /// With the reason why it lacks `object`, if it does.
-    scope: OnceCell<(Scope<'a>, Option<serde_json::Error>)>,
+    /// The explanation, if the value does not have the format.
+    documents: ByFormat<OnceCell<Result<Value, String>>>,
+    /// With the reason why it lacks `object` or `oldObject`, if it does.
+    scopes: ByFormat<OnceCell<(Scope<'a>, Lacking)>>,
 }
+
+/// The variables that could not be set, each with the reason.
+type Lacking = Vec<(&'static str, String)>;
 
 impl<'a> Put<'a> {
     pub fn new(request: Request<'a>, key: &'a [u8], value: &'a [u8], lease: i64) -> Put<'a> {
-        let (document, scope) = (OnceCell::new(), OnceCell::new());
-        Put { request, key, value, lease, is_stored: false, document, scope }
+        let (documents, scopes) = Default::default();
+        Put { request, key, value, lease, is_stored: false, documents, scopes }
     }
 
     pub fn of_stored(request: Request<'a>, stored: &'a KeyValue) -> Put<'a> {
@@ -61,27 +68,63 @@ impl<'a> Put<'a> {
         kv::get(self.key).map_err(|refusal| Rejection::from(refusal).message)
     }
 
-    fn new_scope(&self) -> (Scope<'a>, Option<serde_json::Error>) {
+    fn new_document(&self, format: Format) -> Result<Value, String> {
+        let json = as_json(format, self.value).map_err(|why| format!("the value is {why}"))?;
+        document::parse(&json).map_err(not_json)
+    }
+
+    fn new_scope(&self, format: Format) -> (Scope<'a>, Lacking) {
         let Rules { functions, variables, .. } = self.request.rules;
-        let (mut scope, mut invalid) = (functions.scope(), None);
-        for (name, fields) in variables.iter() {
+        let (mut scope, mut lacking) = (functions.scope(), Vec::new());
+        for (name, fields) in variables[format as usize].iter() {
             match name {
-                "object" => match from_json(self.value, fields) {
-                    Ok(object) => scope.set(name, object),
-                    Err(error) => invalid = Some(error),
+                "object" => match as_json(format, self.value) {
+                    Ok(json) => match from_json(leaked(json), fields) {
+                        Ok(object) => scope.set(name, object),
+                        Err(error) => lacking.push(("object", not_json(error))),
+                    },
+                    Err(why) => lacking.push(("object", format!("the value is {why}"))),
                 },
                 "oldObject" if self.is_stored => {}
-                // If the read is refused, the variable is missing and the rule fails.
-                "oldObject" => self.stored().into_iter().for_each(|stored| {
-                    // The scope borrows from it. Parsing costs enough fuel to bound the leak.
-                    let old = stored.and_then(|it| from_json(it.value.leak(), fields).ok());
-                    scope.set(name, old.unwrap_or_else(null));
-                }),
+                "oldObject" => match self.stored() {
+                    Ok(Some(stored)) => match as_json(format, stored.value.leak()) {
+                        Ok(json) => scope.set(name, old_object(leaked(json), fields)),
+                        Err(why) => {
+                            lacking.push(("oldObject", format!("the stored value is {why}")))
+                        }
+                    },
+                    Ok(None) => scope.set(name, null()),
+                    Err(why) => lacking.push(("oldObject", why)),
+                },
                 _ => set_common(&mut scope, name, self.request.caller, self.key, self.value),
             }
         }
-        (scope, invalid)
+        (scope, lacking)
     }
+}
+
+/// What a rule with this format sees of a value.
+fn as_json(format: Format, value: &[u8]) -> Result<Cow<'_, [u8]>, Unreadable> {
+    match format {
+        Format::Plain => Ok(Cow::Borrowed(value)),
+        Format::Kubernetes => Object::read_as_json(value).map(Cow::Owned),
+    }
+}
+
+/// For a scope, which borrows from its values. Parsing costs enough fuel to bound the leak.
+fn leaked(json: Cow<'_, [u8]>) -> &[u8] {
+    match json {
+        Cow::Borrowed(json) => json,
+        Cow::Owned(json) => json.leak(),
+    }
+}
+
+fn old_object<'a>(json: &'a [u8], fields: &Fields) -> Datum<'a> {
+    from_json(json, fields).unwrap_or_else(|_| null())
+}
+
+fn not_json(error: serde_json::Error) -> String {
+    format!("the value is not JSON: {error}")
 }
 
 impl Rule {
@@ -99,7 +142,6 @@ impl Rule {
     }
 
     pub fn check_put(&self, put: &Put<'_>) -> Result<(), String> {
-        let not_json = |error| self.undecided(format!("the value is not JSON: {error}"));
         for (what, regex, text) in
             [("key", &self.key_regex, put.key), ("value", &self.regex, put.value)]
         {
@@ -116,23 +158,46 @@ impl Rule {
         {
             return Err(self.immutable(put.key));
         }
+        if self.format == Format::Kubernetes && self.cel_delete.is_some() && !put.is_stored {
+            self.check_start_of_deletion(put)?;
+        }
         if let Some(schema) = &self.schema {
-            let document = put.document.get_or_init(|| document::parse(put.value));
-            let document = document.as_ref().map_err(not_json)?;
+            let document = &put.documents[self.format as usize];
+            let document = document.get_or_init(|| put.new_document(self.format));
+            let document = document.as_ref().map_err(|why| self.undecided(why.clone()))?;
             schema.validate(document).map_err(|violation| self.violated(violation))?;
         }
         let Some((expression, source)) = &self.cel else { return Ok(()) };
         if put.is_stored && self.needs_request() {
             return Ok(());
         }
-        let (scope, invalid) = put.scope.get_or_init(|| put.new_scope());
-        match (expression.holds(scope), invalid) {
-            (Ok(true), _) => Ok(()),
-            (Ok(false), _) => Err(self.violated(format!("`{source}` is false"))),
-            (Err(_), Some(error)) if expression.variables.get("object").is_some() => {
-                Err(not_json(error))
+        let scope = &put.scopes[self.format as usize];
+        let (scope, lacking) = scope.get_or_init(|| put.new_scope(self.format));
+        match expression.holds(scope) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(self.violated(format!("`{source}` is false"))),
+            Err(why) => {
+                let read =
+                    lacking.iter().find(|(name, _)| expression.variables.get(name).is_some());
+                Err(self.undecided(read.map_or_else(|| why.to_string(), |(_, why)| why.clone())))
             }
-            (Err(why), _) => Err(self.undecided(why.to_string())),
+        }
+    }
+
+    /// Kubernetes starts to delete an object with finalizers or a grace period by an update that
+    /// sets `deletionTimestamp`. Its controllers then delete what depends on it.
+    fn check_start_of_deletion(&self, put: &Put<'_>) -> Result<(), String> {
+        match Object::read(put.value) {
+            Ok(object) if !object.is_terminating() => return Ok(()),
+            Ok(_) => {}
+            // It may be such an update. Once it is stored, the rule may never let it be deleted.
+            Err(_) => self.check_delete(put.request, put.key, put.value).map_err(|why| {
+                format!("{why}, and the rule must treat this put as the start of a deletion")
+            })?,
+        }
+        match put.stored()? {
+            Some(stored) => self.check_delete(put.request, put.key, &stored.value),
+            None => Ok(()),
         }
     }
 
@@ -176,10 +241,17 @@ impl Rule {
         value: &[u8],
     ) -> Result<(), String> {
         let Some((expression, source)) = &self.cel_delete else { return Ok(()) };
+        // To reject the rest of a deletion would leave the object terminating for ever.
+        if self.format == Format::Kubernetes
+            && Object::read(value).is_ok_and(|object| object.is_terminating())
+        {
+            return Ok(());
+        }
+        let json = as_json(self.format, value);
         let mut scope = request.rules.functions.scope();
         for (name, fields) in expression.variables.iter() {
-            match name {
-                "oldObject" => scope.set(name, from_json(value, fields).unwrap_or_else(|_| null())),
+            match (name, &json) {
+                ("oldObject", Ok(json)) => scope.set(name, old_object(json, fields)),
                 _ => set_common(&mut scope, name, request.caller, key, value),
             }
         }
@@ -189,7 +261,10 @@ impl Rule {
             Ok(false) => {
                 Err(self.violated(format!("{key} cannot be deleted: `{source}` is false")))
             }
-            Err(why) => Err(self.undecided(format!("{key} cannot be deleted: {why}"))),
+            Err(why) => Err(self.undecided(match &json {
+                Ok(_) => format!("{key} cannot be deleted: {why}"),
+                Err(why) => format!("{key} cannot be deleted: its value is {why}"),
+            })),
         }
     }
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::*;
 
 /// Writes keys that `Policy` does not see.
-struct Unseen;
+pub struct Unseen;
 
 impl Module for Unseen {
     const NAME: &'static str = "unseen";
@@ -20,14 +20,14 @@ fn fill(host: &mut Host, prefix: &str, count: usize, value: &str, lease: i64) {
     host.request::<Unseen>((0..count).map(put).collect()).unwrap();
 }
 
-fn host(rule: &str) -> Host {
+pub fn host(rule: &str) -> Host {
     let mut host = Host::granting(["/c/"]);
     host.configure::<Policy>(&format!("rules: [{{name: r, {rule}}}]")).unwrap();
     host
 }
 
 /// The explanation, or "ok".
-fn outcome(result: Result<(), Rejection>) -> String {
+pub fn outcome(result: Result<(), Rejection>) -> String {
     let explain = |it: Rejection| it.message.strip_prefix("policy: rule \"r\": ").unwrap().into();
     result.map_or_else(explain, |()| "ok".to_owned())
 }

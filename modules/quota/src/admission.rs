@@ -7,7 +7,7 @@ use instar_sdk::{Code, Operation, Rejection, kv};
 
 use crate::config::{Per, Quota};
 use crate::ledger::{self, Charge};
-use crate::{Quotas, counting};
+use crate::{Quotas, counting, kubernetes};
 
 /// Keys that a request counts itself for one account, while the ledger is incomplete.
 const DIRECT_KEYS: usize = 2_000;
@@ -46,15 +46,40 @@ pub fn check(
         *keys += u64::from(old.is_none());
         *bytes += size.saturating_sub(old.unwrap_or(0));
     }
-    let budget = reads_keys.then(Budget::start);
+    // The keys of other accounts are not a range. Until they are counted, their use is too low.
+    let is_range = matches!(quota.per, Per::Prefix | Per::Child);
+    let budget = (reads_keys && is_range).then(Budget::start);
     for (account, growth) in growth.into_iter().filter(|(_, growth)| *growth != [0, 0]) {
         let used = match &budget {
             Some(budget) => count_directly(quota, account, budget)?,
             None => ledger::usage(quota, account)?,
         };
-        check_account(quota, account, used, growth)?;
+        if let Err(rejection) = check_account(quota, account, used, growth)
+            && !(quota.is_kubernetes() && are_exempt(quota, account, operations, user)?)
+        {
+            return Err(rejection);
+        }
     }
     Ok(())
+}
+
+/// Whether all puts to an account are updates that pass even over its limit.
+fn are_exempt(
+    quota: &Quota,
+    account: &[u8],
+    operations: &[Operation],
+    user: Option<&[u8]>,
+) -> Result<bool, Rejection> {
+    for operation in operations {
+        if let Operation::Put { key, value, .. } = operation
+            && quota.covers(key)
+            && quota.account(key, user) == Some(account)
+            && !kv::get(key)?.is_some_and(|stored| kubernetes::is_exempt(&stored.value, value))
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Counts an account's keys. If there are too many, the result is a lower bound.
@@ -92,6 +117,8 @@ fn check_account(
         let prefix = quota.prefix.as_bytes();
         let subject = match quota.per {
             Per::Prefix | Per::Child => quoted(&[prefix, account].concat()),
+            Per::Segment => format!("under {}, segment {}", quoted(prefix), quoted(account)),
+            Per::Namespace => format!("namespace {}", quoted(account)),
             Per::User => format!("under {}, user {}", quoted(prefix), quoted(account)),
         };
         let message =

@@ -3,11 +3,16 @@
 use std::collections::BTreeMap;
 
 use common::config::{Scalar, Size, check_unique, keyword, parse, scalar};
+use common::kubernetes::Format;
 use common::pack;
 use serde::{Deserialize, Serialize};
 
+use crate::kubernetes;
+
 const QUOTAS: usize = 100;
 const PREFIX_BYTES: usize = 1_024;
+/// The highest `segment`. Its sum with `Per::Segment` is one byte of an ID.
+const SEGMENTS: u32 = 100;
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -21,6 +26,10 @@ pub struct Quota {
     pub prefix: String,
     #[serde(default, deserialize_with = "scalar")]
     pub per: Per,
+    /// For `Per::Segment`: its position after the prefix, from 1.
+    #[serde(default, deserialize_with = "scalar")]
+    pub segment: Option<u32>,
+    format: Option<Format>,
     #[serde(default, deserialize_with = "scalar")]
     max_keys: Option<u64>,
     max_bytes: Option<Size>,
@@ -41,13 +50,24 @@ pub enum Per {
     Prefix = 0,
     Child = 1,
     User = 2,
+    Namespace = 3,
+    Segment = 128,
 }
 
 impl Scalar for Per {
-    const EXPECTED: &'static str = "`prefix`, `child` or `user`";
+    const EXPECTED: &'static str = "`prefix`, `child`, `segment`, `namespace` or `user`";
 
     fn parse(text: &str) -> Result<Self, Option<&'static str>> {
-        keyword(text, &[("prefix", Per::Prefix), ("child", Per::Child), ("user", Per::User)])
+        keyword(
+            text,
+            &[
+                ("prefix", Per::Prefix),
+                ("child", Per::Child),
+                ("segment", Per::Segment),
+                ("namespace", Per::Namespace),
+                ("user", Per::User),
+            ],
+        )
     }
 }
 
@@ -74,28 +94,63 @@ pub fn read(config: &[u8]) -> Result<Vec<Quota>, String> {
             return Err(format!("quotas[{at}].prefix: it has at most {PREFIX_BYTES} bytes"));
         }
         if quota.per == Per::Prefix && !quota.overrides.is_empty() {
-            return Err(format!("quotas[{at}].overrides: they need `per: child` or `per: user`"));
+            return Err(format!("quotas[{at}].overrides: they need a `per` other than `prefix`"));
         }
         if quota.max_keys.is_none() && quota.max_bytes.is_none() && quota.overrides.is_empty() {
             return Err(format!("quotas[{at}]: it limits nothing: give it max_keys or max_bytes"));
         }
+        quota.check_grouping().map_err(|why| format!("quotas[{at}].{why}"))?;
         let length = pack([quota.prefix.len() as u64]);
-        quota.id = [&[quota.per as u8], &length[..], quota.prefix.as_bytes()].concat();
+        let grouping = quota.per as u8 + quota.segment.unwrap_or(0) as u8;
+        quota.id = [&[grouping], &length[..], quota.prefix.as_bytes()].concat();
     }
     check_unique("quotas", &quotas, "`prefix` and `per`", |quota| quota.id.clone())?;
     Ok(quotas)
 }
 
 impl Quota {
+    /// The error starts with the name of a field.
+    fn check_grouping(&self) -> Result<(), String> {
+        match (self.per, self.segment) {
+            (Per::Segment, Some(1..=SEGMENTS))
+            | (Per::Prefix | Per::Child | Per::User | Per::Namespace, None) => {}
+            (Per::Segment, _) => {
+                return Err(format!(
+                    "segment: give its position after the prefix, 1 to {SEGMENTS}"
+                ));
+            }
+            (_, Some(_)) => return Err("segment: it needs `per: segment`".to_owned()),
+        }
+        if self.per == Per::Namespace && !self.prefix.ends_with('/') {
+            return Err(
+                "prefix: `per: namespace` needs the API server's --etcd-prefix and a slash, \
+                        such as /registry/"
+                    .to_owned(),
+            );
+        }
+        if self.per == Per::Namespace && self.format == Some(Format::Plain) {
+            return Err("format: `per: namespace` implies `kubernetes`; omit it".to_owned());
+        }
+        Ok(())
+    }
+
+    pub fn is_kubernetes(&self) -> bool {
+        self.per == Per::Namespace || self.format == Some(Format::Kubernetes)
+    }
+
     pub fn covers(&self, key: &[u8]) -> bool {
         key.starts_with(self.prefix.as_bytes())
     }
 
     /// The account of a covered key that `user` writes, or `None` if it is charged to nobody.
     pub fn account<'a>(&self, key: &'a [u8], user: Option<&'a [u8]>) -> Option<&'a [u8]> {
+        let rest = &key[self.prefix.len()..];
         match self.per {
             Per::Prefix => Some(b""),
-            Per::Child => key[self.prefix.len()..].split(|byte| *byte == b'/').next(),
+            Per::Child | Per::Segment => {
+                rest.split(|byte| *byte == b'/').nth(self.segment.unwrap_or(1) as usize - 1)
+            }
+            Per::Namespace => kubernetes::namespace(rest),
             Per::User => user,
         }
     }

@@ -1,9 +1,10 @@
-//! Limits the number and size of keys, by prefix and by user. `react` keeps a ledger, and `admit`
-//! checks puts against it.
+//! Limits the number and size of keys, by prefix, by segment of the key, by Kubernetes namespace
+//! and by user. `react` keeps a ledger, and `admit` checks puts against it.
 
 mod admission;
 mod config;
 mod counting;
+mod kubernetes;
 mod ledger;
 
 use common::{
@@ -60,6 +61,8 @@ struct Report {
 struct Usage<'a> {
     prefix: &'a str,
     per: Per,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    segment: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     name: Option<Bytes<'a>>,
     keys: u64,
@@ -163,9 +166,17 @@ fn report(quotas: &Quotas, cursor: &[u8]) -> Result<Page, Rejection> {
             let (account, ([keys, bytes], _)) = (&row[rows.len()..], unpack(&sums)?);
             let config::Limits { max_keys, max_bytes } = quota.limits(account);
             let name = (quota.per != Per::Prefix).then_some(Bytes(account));
-            let (prefix, per) = (&quota.prefix, quota.per);
-            let usage =
-                to_raw_value(&Usage { prefix, per, name, keys, bytes, max_keys, max_bytes })?;
+            let (prefix, per, segment) = (&quota.prefix, quota.per, quota.segment);
+            let usage = to_raw_value(&Usage {
+                prefix,
+                per,
+                segment,
+                name,
+                keys,
+                bytes,
+                max_keys,
+                max_bytes,
+            })?;
             size += usage.get().len() + 1;
             report.usage.push(usage);
             if size >= PAGE_BYTES || budget.is_used() {
@@ -176,5 +187,7 @@ fn report(quotas: &Quotas, cursor: &[u8]) -> Result<Page, Rejection> {
     Page::json(&report)
 }
 
+#[cfg(test)]
+mod kubernetes_tests;
 #[cfg(test)]
 mod tests;

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::*;
 
 /// Writes keys that `Quota` does not see.
-struct Unseen;
+pub struct Unseen;
 
 impl Module for Unseen {
     const NAME: &'static str = "unseen";
@@ -14,11 +14,11 @@ impl Module for Unseen {
     const SERVES: Served = Served::NONE;
 }
 
-fn configure(host: &mut Host, quota: &str) {
+pub fn configure(host: &mut Host, quota: &str) {
     host.configure::<Quota>(&format!("quotas: [{{prefix: /q/, {quota}}}]")).unwrap();
 }
 
-fn host(quota: &str) -> Host {
+pub fn host(quota: &str) -> Host {
     let mut host = Host::granting(["/q/"]);
     configure(&mut host, quota);
     host
@@ -34,7 +34,7 @@ fn put(host: &mut Host, key: &str, value: &str) -> String {
 }
 
 /// Completes the background count, and returns the name, keys and bytes of each account.
-fn usage(host: &mut Host) -> Value {
+pub fn usage(host: &mut Host) -> Value {
     assert!(host.advance::<Quota>(0).iter().all(|fired| fired.result.is_ok()));
     let report: Value =
         serde_json::from_slice(&host.query::<Quota>("usage", "").unwrap()[0]).unwrap();
@@ -77,6 +77,19 @@ fn children_have_their_own_accounts() {
     }
     assert!(put(host, "/q/a/2", "").starts_with(r#"quota: "/q/a" would have 3 keys"#));
     assert_eq!(usage(host), json!([["a", 2, 10], ["ab", 1, 7], ["big", 3, 24]]));
+}
+
+#[test]
+fn any_segment_can_name_the_account() {
+    let host = &mut host("per: segment, segment: 2, max_keys: 2");
+    for key in ["/q/a/x", "/q/b/x/1", "/q/x/y", "/q/x"] {
+        assert_eq!(put(host, key, ""), "ok", "{key}");
+    }
+    assert!(put(host, "/q/c/x/1", "").starts_with(r#"quota: under "/q/", segment "x" would"#));
+    assert_eq!(usage(host), json!([["x", 2, 14], ["y", 1, 6]]));
+    configure(host, "per: segment, segment: 3, max_keys: 2");
+    assert_eq!(put(host, "/q/x", ""), "ok");
+    assert_eq!(usage(host), json!([["1", 1, 8]]));
 }
 
 #[test]
@@ -138,6 +151,11 @@ fn invalid_configurations_name_the_place() {
         ("quotas: [{prefix: a}]", "quotas[0]: it limits nothing"),
         ("quotas: [{prefix: a, max_bytes: 1XB}]", "quotas[0].max_bytes: invalid value"),
         ("quotas: [{prefix: a, overrides: {b: {}}}]", "quotas[0].overrides: they need"),
+        ("quotas: [{prefix: a, max_keys: 1, per: segment}]", "quotas[0].segment: give"),
+        ("quotas: [{prefix: a, max_keys: 1, per: segment, segment: 0}]", "segment: give"),
+        ("quotas: [{prefix: a, max_keys: 1, segment: 1}]", "quotas[0].segment: it needs"),
+        ("quotas: [{prefix: a, max_keys: 1, per: namespace}]", "quotas[0].prefix: `per"),
+        ("quotas: [{prefix: /, max_keys: 1, per: namespace, format: plain}]", "quotas[0].format"),
         ("quotas: [{prefix: a, max_keys: 1}, {prefix: a, max_keys: 2}]", "quotas[1]: quotas[0]"),
     ] {
         let error = Host::granting([]).configure::<Quota>(config).unwrap_err();

@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU64;
 
+use common::kubernetes::{Format, Object, Unreadable};
 use common::{Budget, Bytes, PAGE_BYTES, embed, invalid_cursor, pack, quoted, unpack};
 use expression::{Expression, Functions, from_json, integer, text, top_level};
 use instar_sdk::kv::KeyValue;
@@ -20,6 +21,8 @@ pub struct Request {
     prefix: String,
     #[serde(rename = "where")]
     condition: Option<String>,
+    #[serde(default)]
+    format: Format,
     #[serde(default)]
     keys_only: bool,
     limit: Option<NonZeroU64>,
@@ -49,6 +52,7 @@ struct Item<'a> {
 /// Why a key was skipped. It is only formatted for the first such key of a page.
 enum Skipped {
     NotJson(serde_json::Error),
+    Unreadable(Unreadable),
     Undecided(expression::Undecided),
 }
 
@@ -65,9 +69,17 @@ pub fn page(request: &Request, cursor: &[u8], functions: &Functions) -> Result<P
     for stored in common::values(request.prefix.as_bytes(), after, BATCH) {
         let stored = stored?;
         found.scanned += 1;
-        match condition.as_ref().map_or(Ok(true), |it| holds(it, &stored, functions)) {
+        let object = match request.format {
+            Format::Plain => None,
+            Format::Kubernetes => Some(Object::read_as_json(&stored.value)),
+        };
+        let json = match &object {
+            None => Ok(&stored.value[..]),
+            Some(object) => object.as_deref().map_err(|why| *why),
+        };
+        match condition.as_ref().map_or(Ok(true), |it| holds(it, &stored, json, functions)) {
             Ok(true) => {
-                let item = item(&stored, request.keys_only)?;
+                let item = item(&stored, json, request.keys_only)?;
                 bytes += item.get().len() + 1;
                 found.items.push(item);
                 matches = matches.saturating_add(1);
@@ -93,24 +105,36 @@ impl Found {
                 format!("{}: the value is not a JSON object", quoted(key))
             }
             Skipped::NotJson(error) => format!("{}: the value is not JSON: {error}", quoted(key)),
+            Skipped::Unreadable(why) => format!("{}: the value is {why}", quoted(key)),
             Skipped::Undecided(why) => format!("{}: {why}", quoted(key)),
         });
     }
 }
 
-fn holds(condition: &Expression, kv: &KeyValue, functions: &Functions) -> Result<bool, Skipped> {
+/// What the request's format makes of a value.
+type Json<'a> = Result<&'a [u8], Unreadable>;
+
+fn holds(
+    condition: &Expression,
+    kv: &KeyValue,
+    json: Json<'_>,
+    functions: &Functions,
+) -> Result<bool, Skipped> {
     let (mut scope, variables) = (functions.scope(), &condition.variables);
-    let mut invalid = None;
+    let mut invalid = json.err().map(Skipped::Unreadable);
     // A value need not be JSON if the condition can be decided without its fields.
-    if variables.names().any(|name| !is_built_in(name)) {
-        invalid = top_level(&kv.value, variables, &mut scope).err();
+    if let Ok(json) = json
+        && variables.names().any(|name| !is_built_in(name))
+    {
+        invalid = top_level(json, variables, &mut scope).err().map(Skipped::NotJson);
     }
     // These come last, so that a field of the same name cannot replace one.
     for (name, fields) in variables.iter() {
         match name {
-            "_object" => match from_json(&kv.value, fields) {
-                Ok(object) => scope.set(name, object),
-                Err(error) => invalid = Some(error),
+            "_object" => match json.map(|json| from_json(json, fields)) {
+                Ok(Ok(object)) => scope.set(name, object),
+                Ok(Err(error)) => invalid = Some(Skipped::NotJson(error)),
+                Err(why) => invalid = Some(Skipped::Unreadable(why)),
             },
             "_key" => scope.set(name, text(&kv.key)),
             "_value" => scope.set(name, text(&kv.value)),
@@ -121,7 +145,7 @@ fn holds(condition: &Expression, kv: &KeyValue, functions: &Functions) -> Result
             _ => {}
         }
     }
-    condition.holds(&scope).map_err(|why| invalid.map_or(Skipped::Undecided(why), Skipped::NotJson))
+    condition.holds(&scope).map_err(|why| invalid.unwrap_or(Skipped::Undecided(why)))
 }
 
 fn is_built_in(name: &str) -> bool {
@@ -129,14 +153,15 @@ fn is_built_in(name: &str) -> bool {
     matches!(name, "_object" | "_key" | "_value") || metadata.contains(&name)
 }
 
-fn item(stored: &KeyValue, keys_only: bool) -> Result<Box<RawValue>, Rejection> {
+fn item(stored: &KeyValue, json: Json<'_>, keys_only: bool) -> Result<Box<RawValue>, Rejection> {
     let (key, mod_revision) = (Bytes(&stored.key), stored.mod_revision);
     let mut item = Item { key, mod_revision, value: None, text: None, truncated: false };
     if !keys_only {
-        if stored.value.len() <= VALUE_BYTES {
-            item.value = embed(&stored.value);
+        let shown = json.unwrap_or(&stored.value);
+        if shown.len() <= VALUE_BYTES {
+            item.value = json.ok().and_then(embed);
             if item.value.is_none() {
-                let text = to_raw_value(&Bytes(&stored.value))?;
+                let text = to_raw_value(&Bytes(shown))?;
                 item.text = Some(text).filter(|text| text.get().len() <= VALUE_BYTES);
             }
         }

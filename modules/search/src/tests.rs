@@ -1,5 +1,6 @@
 //! Tests of both queries.
 
+use instar_kubernetes::testing::{ENCRYPTED, POD, field, object};
 use instar_sdk::testing::Host;
 use instar_sdk::{Code, Operation};
 use serde_json::{Value, json};
@@ -105,4 +106,28 @@ fn bad_requests_are_rejected() {
         let body: Value = serde_json::from_slice(&page.unwrap().body).unwrap();
         assert_eq!(body["scanned"], scanned);
     }
+}
+
+#[test]
+fn kubernetes_objects_are_found_by_their_metadata() {
+    let widget = br#"{"apiVersion":"a.b/v1","kind":"Widget","metadata":{"labels":{"app":"web"}}}"#;
+    let bare = object("Namespace", &field(1, field(1, "shop")));
+    let values = [("/s/a", POD), ("/s/b", widget), ("/s/c", &bare), ("/s/d", ENCRYPTED)];
+    let put = |(key, value): (&str, &[u8])| Operation::Put {
+        key: key.into(),
+        value: value.into(),
+        lease: 0,
+    };
+    let host = &mut Host::granting(["/s/"]);
+    host.request::<Search>(values.map(put).into()).unwrap();
+    let mut find = |condition: &str| {
+        let request = json!({"prefix": "/s/", "format": "kubernetes", "where": condition});
+        pages(host, "find", request).remove(0)
+    };
+    let page = find("metadata.labels.?app.orValue('') == 'web' && size(_object) == 3");
+    let kinds = page["items"].as_array().unwrap().iter().map(|item| &item["value"]["kind"]);
+    assert_eq!(kinds.collect::<Vec<_>>(), ["Pod", "Widget"]);
+    assert_eq!(page["skipped"], 1);
+    assert_eq!(page["skipped_because"], r#""/s/d": the value is encrypted by the API server"#);
+    assert!(find("_key == '/s/d'")["items"][0]["text"]["base64"].is_string());
 }

@@ -4,6 +4,8 @@
 //! `INSTAR_KUBERNETES` names the directory with these binaries. There are no kubelets: nodes are
 //! only API objects, so pods are created, watched and scheduled, but never run.
 
+mod recipes;
+
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -16,6 +18,7 @@ use tests::ctl::Ctl;
 use tests::wait::Wait;
 use tokio::process::{Child, Command};
 
+pub use self::recipes::recipes_work;
 use crate::metrics::metric;
 
 pub const PROGRAMS: &str = "INSTAR_KUBERNETES";
@@ -37,6 +40,11 @@ pub(crate) struct ControlPlane {
 
 impl ControlPlane {
     pub(crate) async fn start(directory: &Path, cluster: &Cluster) -> Result<Self> {
+        Self::start_with(directory, cluster, &[]).await
+    }
+
+    /// `flags` are for the API server.
+    async fn start_with(directory: &Path, cluster: &Cluster, flags: &[String]) -> Result<Self> {
         let programs =
             std::env::var_os(PROGRAMS).with_context(|| format!("{PROGRAMS} is not set"))?;
         let mut plane = Self {
@@ -46,7 +54,7 @@ impl ControlPlane {
         };
         let port = free_port();
         plane.write_files(port)?;
-        plane.start_api_server(port, cluster)?;
+        plane.start_api_server(port, cluster, flags)?;
         wait("the API server is ready")
             .eventually(async || plane.kubectl("get --raw /readyz").await)
             .await?;
@@ -84,7 +92,7 @@ impl ControlPlane {
         Ok(())
     }
 
-    fn start_api_server(&mut self, port: u16, cluster: &Cluster) -> Result<()> {
+    fn start_api_server(&mut self, port: u16, cluster: &Cluster, more: &[String]) -> Result<()> {
         let members: Vec<_> =
             cluster.members.iter().map(|member| format!("http://{}", member.address)).collect();
         let flags = [
@@ -99,7 +107,7 @@ impl ControlPlane {
             format!("--service-account-key-file={}", self.file("accounts.pub")),
             format!("--service-account-signing-key-file={}", self.file("accounts.key")),
         ];
-        self.spawn("kube-apiserver", &flags)
+        self.spawn("kube-apiserver", &[&flags, more].concat())
     }
 
     fn spawn(&mut self, program: &str, flags: &[String]) -> Result<()> {

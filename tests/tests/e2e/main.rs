@@ -312,6 +312,7 @@ const CONTAINER_CASES: &[Case] = &tests::cases![
 const KUBERNETES_CASES: &[Case] = &tests::cases![
     kubernetes::control_plane_survives_failover_and_upgrade,
     kubernetes::deleted_namespace_is_undone,
+    kubernetes::recipes_work,
     takeover::control_plane_keeps_running: alone,
 ];
 

@@ -14,7 +14,7 @@
 //! processes. `sleep` is skipped: the next command is retried until its output matches.
 
 mod manual;
-mod page;
+pub mod page;
 mod servers;
 
 use std::fmt::Write as _;

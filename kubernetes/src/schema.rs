@@ -3,9 +3,9 @@
 
 use Type::{Flag, Hidden, List, Map, Message, Number, Optional, Quantity, Text, Time, Unknown};
 
-pub(super) type Schema = &'static [(u32, &'static str, Type)];
+pub(crate) type Schema = &'static [(u32, &'static str, Type)];
 
-pub(super) enum Type {
+pub(crate) enum Type {
     Unknown,
     Hidden,
     Text,
@@ -21,7 +21,7 @@ pub(super) enum Type {
     Optional(&'static Type),
 }
 
-pub(super) fn of_kind(kind: &str) -> Schema {
+pub(crate) fn of_kind(kind: &str) -> Schema {
     match kind {
         "Pod" => POD,
         "Deployment" | "ReplicaSet" | "StatefulSet" => WORKLOAD,
@@ -30,8 +30,32 @@ pub(super) fn of_kind(kind: &str) -> Schema {
     }
 }
 
-const METADATA: (u32, &str, Type) = (1, "metadata", Message(OBJECT_META));
-const OBJECT_META: Schema = &[
+/// The number of the field `status` in the kinds of [`WITH_STATUS`]. In others it may hold data.
+pub(crate) const STATUS: u32 = 3;
+pub(crate) const WITH_STATUS: &[&str] = &[
+    "CronJob",
+    "DaemonSet",
+    "Deployment",
+    "HorizontalPodAutoscaler",
+    "Ingress",
+    "Job",
+    "Namespace",
+    "Node",
+    "PersistentVolume",
+    "PersistentVolumeClaim",
+    "Pod",
+    "PodDisruptionBudget",
+    "ReplicaSet",
+    "ReplicationController",
+    "ResourceClaim",
+    "ResourceQuota",
+    "Service",
+    "StatefulSet",
+];
+
+pub(crate) const METADATA: (u32, &str, Type) = (1, "metadata", Message(OBJECT_META));
+pub(crate) const MANAGED_FIELDS: u32 = 17;
+pub(crate) const OBJECT_META: Schema = &[
     (1, "name", Text),
     (2, "generateName", Text),
     (3, "namespace", Text),
@@ -43,7 +67,7 @@ const OBJECT_META: Schema = &[
     (12, "annotations", Map(&Text)),
     (13, "ownerReferences", List(&Message(OWNER))),
     (14, "finalizers", List(&Text)),
-    (17, "managedFields", Hidden),
+    (MANAGED_FIELDS, "managedFields", Hidden),
 ];
 const OWNER: Schema = &[
     (1, "kind", Text),
