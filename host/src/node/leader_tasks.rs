@@ -14,7 +14,7 @@ use instar_env::Bug;
 use instar_storage::{StorageError, View, Views};
 use proto::instar::log::host_command::Kind;
 
-use self::pipeline::StepError;
+use self::pipeline::{Activity, StepError};
 use crate::apply::component_gc;
 use crate::apply::handles::Handle;
 use crate::apply::machine::schema;
@@ -59,9 +59,9 @@ impl LeaderTasks {
             let next = || {
                 if self.status.leader.leads() { next_step(&self.views.latest()) } else { None }
             };
-            if let Err(error) =
-                pipeline::run(next, |step| self.submit(step), &self.status.checkpoints).await
-            {
+            let submit = |step| self.submit(step);
+            let steps = pipeline::run(next, submit, || self.activity(), &self.status.checkpoints);
+            if let Err(error) = steps.await {
                 match error {
                     StepError::Rejected(reason) => {
                         tracing::warn!(task, reason, "a maintenance step was rejected");
@@ -78,6 +78,15 @@ impl LeaderTasks {
                 changed = pending.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(IDLE_INTERVAL), if !Bug::LeaderTasksNotResumed.is_planted() => {}
             }
+        }
+    }
+
+    fn activity(&self) -> Activity {
+        let view = self.views.latest();
+        Activity {
+            has_followers: !self.status.members.is_alone(),
+            put_rows: view.size().put_rows(),
+            put_bytes: view.size().put_bytes(),
         }
     }
 

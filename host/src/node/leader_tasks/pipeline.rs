@@ -6,8 +6,11 @@
 //! alone. Surplus steps at the end of a task are stale, as when two leaders propose one.
 //!
 //! Invariants:
-//! - Overlapping steps are spaced by twice the time that applying the last one took. They use about
-//!   half of the apply thread's time at most, and a client's write seldom waits for more than one.
+//! - Steps are spaced by twice the time that applying the last one took. They then use about half of
+//!   the apply thread's time, so a slower follower keeps up, and a client's write seldom waits for more
+//!   than one. A member without followers does not wait while no step is in flight.
+//! - Writes override the spacing: a step is due after half as much was written as a step of a
+//!   compaction removes. No rate of writes can therefore outrun a compaction.
 //! - Steps that dirty many pages wait for the disk, so that applying never blocks on those.
 
 use std::time::Duration;
@@ -29,6 +32,18 @@ const DISK_WAIT: Duration = Duration::from_millis(20);
 /// How many steps may be taken per heavy checkpoint. Each can dirty hundreds of pages, and applying would
 /// block if the disk fell too far behind.
 const MAX_STEPS_PER_CHECKPOINT: u32 = 16;
+/// A step is due after this many rows were put, or after `STEP_PUT_BYTES`.
+const STEP_PUT_ROWS: u64 = 250;
+const STEP_PUT_BYTES: u64 = 1 << 20;
+
+/// What else goes on in the cluster.
+#[derive(Clone, Copy, Default)]
+pub struct Activity {
+    pub has_followers: bool,
+    /// Counters of the rows that were put. They can restart from zero.
+    pub put_rows: u64,
+    pub put_bytes: u64,
+}
 
 /// Why a step did not advance its task.
 #[derive(Debug, PartialEq, Eq)]
@@ -46,6 +61,7 @@ pub enum StepError {
 pub async fn run<C, F>(
     mut next: impl FnMut() -> Option<C>,
     submit: impl Fn(C) -> F,
+    activity: impl Fn() -> Activity,
     checkpoints: &Checkpoints,
 ) -> Result<(), StepError>
 where
@@ -56,28 +72,27 @@ where
     let mut throttle = DiskThrottle::default();
     let mut current = None;
     let mut window = 1;
-    let mut sent_at = Instant::now();
-    let mut interval = MIN_INTERVAL;
+    let mut pace = Pace::new(activity());
     while let Some(step) = next() {
         if current.as_ref() != Some(&step) {
             current = Some(step.clone());
             window = 1;
         }
-        let is_due = in_flight.len() < window && Instant::now() >= sent_at + interval;
-        if is_due || in_flight.is_empty() {
+        pace.observe(activity());
+        if in_flight.len() < window && pace.is_due(in_flight.len()) {
             throttle.step(checkpoints).await;
             if !in_flight.is_empty() {
                 RarePath::StepsOverlapped.reached();
             }
             in_flight.push(submit(step.clone()).map(move |result| (step, result)));
-            sent_at = Instant::now();
+            pace.sent();
         }
         let has_room = in_flight.len() < window;
         tokio::select! {
             biased;
             Some((step, result)) = in_flight.next() => match result {
                 Ok(apply_time) => {
-                    interval = (apply_time * 2).max(MIN_INTERVAL);
+                    pace.interval = (apply_time * 2).max(MIN_INTERVAL);
                     if current == Some(step) {
                         window = (window + 1).min(limits::BACKGROUND_STEPS);
                     }
@@ -85,10 +100,53 @@ where
                 Err(StepError::Rejected(_)) if next().as_ref() != Some(&step) => {}
                 Err(error) => return Err(error),
             },
-            () = sleep_until(sent_at + interval), if has_room => {}
+            () = sleep_until(pace.next_at()), if has_room => {}
         }
     }
     Ok(())
+}
+
+/// Decides when the next step is due.
+struct Pace {
+    seen: Activity,
+    /// The steps that writes have made due, in units of `1 / Self::STEP`.
+    owed: u64,
+    /// `None` before the first step.
+    sent_at: Option<Instant>,
+    interval: Duration,
+}
+
+impl Pace {
+    const STEP: u64 = STEP_PUT_ROWS * STEP_PUT_BYTES;
+
+    fn new(seen: Activity) -> Self {
+        Self { seen, owed: 0, sent_at: None, interval: MIN_INTERVAL }
+    }
+
+    fn observe(&mut self, now: Activity) {
+        let rows = now.put_rows.saturating_sub(self.seen.put_rows);
+        let bytes = now.put_bytes.saturating_sub(self.seen.put_bytes);
+        let added = rows.saturating_mul(STEP_PUT_BYTES).max(bytes.saturating_mul(STEP_PUT_ROWS));
+        let most = limits::BACKGROUND_STEPS as u64 * Self::STEP;
+        self.owed = self.owed.saturating_add(added).min(most);
+        self.seen = now;
+    }
+
+    fn next_at(&self) -> Instant {
+        match self.sent_at {
+            Some(sent_at) if self.owed < Self::STEP => sent_at + self.interval,
+            _ => Instant::now(),
+        }
+    }
+
+    fn is_due(&self, in_flight: usize) -> bool {
+        self.next_at() <= Instant::now() || in_flight == 0 && !self.seen.has_followers
+    }
+
+    fn sent(&mut self) {
+        self.sent_at = Some(Instant::now());
+        self.owed = self.owed.saturating_sub(Self::STEP);
+    }
 }
 
 /// Counts the steps since the last checkpoint.
@@ -138,6 +196,14 @@ mod tests {
 
     /// Surplus steps are rejected. `command` maps the number of applied steps to the next command.
     async fn simulate(apply_time: Duration, command: fn(u32) -> u32) -> Run {
+        simulate_beside(Activity::default, apply_time, command).await
+    }
+
+    async fn simulate_beside(
+        activity: impl Fn() -> Activity,
+        apply_time: Duration,
+        command: fn(u32) -> u32,
+    ) -> Run {
         let began = Instant::now();
         let (ends, longest_wait) = (RefCell::new(Vec::new()), Cell::new(Duration::ZERO));
         let next = || {
@@ -158,7 +224,7 @@ mod tests {
                 }
             })
         };
-        assert_eq!(run(next, submit, &no_checkpoints()).await, Ok(()));
+        assert_eq!(run(next, submit, activity, &no_checkpoints()).await, Ok(()));
         let proposed = ends.borrow().len() as u32;
         Run { took: began.elapsed(), proposed, longest_wait: longest_wait.get() }
     }
@@ -182,6 +248,32 @@ mod tests {
         assert_eq!((run.proposed, run.longest_wait), (STEPS, Duration::ZERO));
     }
 
+    /// Followers that shared a core fell hundreds of milliseconds behind a leader that had its own.
+    #[tokio::test(start_paused = true)]
+    async fn slow_steps_leave_half_of_the_time_only_if_there_are_followers() {
+        let apply_time = ROUND_TRIP * 10;
+        let alone = simulate(apply_time, |_| 0).await;
+        assert_eq!(alone.took, (apply_time + ROUND_TRIP) * STEPS);
+        let followed = || Activity { has_followers: true, ..Activity::default() };
+        let followed = simulate_beside(followed, apply_time, |_| 0).await;
+        assert!(followed.took >= apply_time * 2 * (STEPS - 1), "{:?}", followed.took);
+    }
+
+    /// With half of the apply thread, a compaction removed fewer rows than the other half wrote.
+    #[tokio::test(start_paused = true)]
+    async fn many_writes_override_the_spacing() {
+        let apply_time = Duration::from_millis(8);
+        for (rows, bytes) in [(STEP_PUT_ROWS, 0), (1, STEP_PUT_BYTES)] {
+            let began = Instant::now();
+            let activity = || {
+                let turns = began.elapsed().div_duration_f64(apply_time) as u64;
+                Activity { has_followers: true, put_rows: turns * rows, put_bytes: turns * bytes }
+            };
+            let run = simulate_beside(activity, apply_time, |_| 0).await;
+            assert!(run.took < apply_time * STEPS + ROUND_TRIP * 8, "{:?}", run.took);
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn step_that_names_its_position_is_proposed_once() {
         assert_eq!(simulate(MIN_INTERVAL, |applied| applied).await.proposed, STEPS);
@@ -192,7 +284,8 @@ mod tests {
         let rejection = || StepError::Rejected("rejected by the test".to_owned());
         let submit = |_| std::future::ready(Err(rejection()));
         let mut steps = [1, 2, 2, 2].into_iter();
-        assert_eq!(run(|| steps.next(), submit, &no_checkpoints()).await, Err(rejection()));
+        let result = run(|| steps.next(), submit, Activity::default, &no_checkpoints()).await;
+        assert_eq!(result, Err(rejection()));
         assert_eq!(steps.next(), None, "the first step was stale, and the second was proposed");
     }
 }

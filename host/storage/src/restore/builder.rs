@@ -16,7 +16,7 @@ use super::file::{RestoredFile, RowWriter};
 use crate::data_dir::{self, DataDirError, Identity, RESTORED};
 use crate::host_table::{HOST_TABLE, SLOTS_ROW};
 use crate::state::chunk::Chunk;
-use crate::state::snapshot;
+use crate::state::snapshot::{self, Version};
 use crate::tables::{TableId, TableSpec};
 use crate::{AppliedState, Log, LogBatch, StateFormat, StorageError, files};
 
@@ -42,7 +42,7 @@ impl RestoreBuilder {
         tables: Vec<TableSpec>,
     ) -> Result<Self, StorageError> {
         let (log, _) = Log::open(directory, &files())?;
-        let head_bytes = snapshot::head(&applied_state, &tables).len() as u64;
+        let head_bytes = snapshot::head(Version::Plain, &applied_state, &tables).len() as u64;
         let writer = Some(RowWriter::start(&directory.join(RESTORED), head_bytes)?);
         let chunk = Chunk::default();
         let directory = directory.to_owned();
@@ -102,7 +102,7 @@ impl RestoreBuilder {
         file.finish(|sum| {
             let applied_state =
                 AppliedState { revision, digest: sum.digest128(), ..self.applied_state };
-            let head = snapshot::head(&applied_state, &self.tables);
+            let head = snapshot::head(Version::Plain, &applied_state, &self.tables);
             let end = snapshot::end(sum, &head, rows);
             (head, end)
         })?;

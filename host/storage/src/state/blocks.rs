@@ -8,8 +8,8 @@
 //! A block is deleted with the last value in it. Until then its unused bytes are counted in a table
 //! of their own, so that deleting a value rewrites no block. A defragmentation recovers them.
 //!
-//! From format 3 on, each value is compressed with LZ4 if that saves enough. Compressing whole blocks
-//! would save more, but a list reads scattered values, and would decompress a block for each.
+//! From format 3 on, each value is compressed by itself (`value`). Compressing whole blocks would save
+//! more, but a list reads scattered values, and would decompress a block for each.
 //!
 //! Invariants:
 //! - A stored value is a pointer if it has a length of a pointer and begins with the file's marker.
@@ -27,6 +27,7 @@ use redb::{
 
 use super::database::{FILE, failed};
 use super::pages::{DirectReader, VerifiedFile};
+use super::value::{self, Value};
 use crate::StorageError;
 
 /// A block number, big-endian because the scrub expects keys in byte order.
@@ -50,8 +51,6 @@ const LARGEST_PAGE_BYTES: usize = 64 << 10;
 pub(super) type Marker = [u8; 8];
 /// A pointer to a compressed value has four more.
 const POINTER_BYTES: usize = 22;
-/// A value is stored compressed if that saves at least this fraction of it.
-const LEAST_SAVING_DIVISOR: usize = 8;
 
 /// The location of a value.
 #[derive(Clone, Copy)]
@@ -104,8 +103,13 @@ impl Pointer {
         self.plain_length.unwrap_or(self.length) as usize
     }
 
+    /// The length of the value as a [`Value`] is encoded.
+    fn encoded_bytes(self) -> usize {
+        self.length as usize + self.plain_length.map_or(0, |_| value::LENGTH_BYTES)
+    }
+
     fn saved_bytes(self) -> u64 {
-        self.plain_length.map_or(0, |plain| plain.saturating_sub(self.length).into())
+        self.value_bytes().saturating_sub(self.encoded_bytes()) as u64
     }
 
     fn pieces(self) -> impl Iterator<Item = Piece> {
@@ -205,22 +209,32 @@ impl<'t> BlockWriter<'t> {
     }
 
     /// Stores a value in blocks and returns its pointer, or `None` if it belongs in its row.
-    pub(super) fn add(&mut self, value: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
-        let marker = self.packing.marker;
-        if value.len() < PACKED_FROM_BYTES && Pointer::decode(value, &marker).is_none() {
-            return Ok(None);
+    pub(super) fn add(&mut self, value: Value<'_>) -> Result<Option<Vec<u8>>, StorageError> {
+        let is_short = value.bytes.len() < PACKED_FROM_BYTES;
+        if value.plain_length.is_some() || is_short || self.packing.saved_bytes.is_none() {
+            return self.add_unchanged(value);
         }
         let mut buffer = std::mem::take(&mut self.compressed);
-        let is_enabled = self.packing.saved_bytes.is_some();
-        let pointer = match if is_enabled { compress(value, &mut buffer) } else { None } {
-            Some(compressed) => {
-                Pointer { plain_length: Some(value.len() as u32), ..self.append(compressed)? }
-            }
-            None => self.append(value)?,
-        };
+        let pointer = self.add_unchanged(Value::compress(value.bytes, &mut buffer));
         self.compressed = buffer;
-        if let Some(saved_bytes) = &mut self.packing.saved_bytes {
-            *saved_bytes += pointer.saved_bytes();
+        pointer
+    }
+
+    /// Like `add`, without an attempt to compress the value.
+    pub(super) fn add_unchanged(
+        &mut self,
+        value: Value<'_>,
+    ) -> Result<Option<Vec<u8>>, StorageError> {
+        let marker = self.packing.marker;
+        let Value { bytes, plain_length } = value;
+        let fits_row = plain_length.is_none() && bytes.len() < PACKED_FROM_BYTES;
+        if fits_row && Pointer::decode(bytes, &marker).is_none() {
+            return Ok(None);
+        }
+        let pointer = Pointer { plain_length, ..self.append(bytes)? };
+        match &mut self.packing.saved_bytes {
+            Some(saved_bytes) => *saved_bytes += pointer.saved_bytes(),
+            None => assert!(plain_length.is_none(), "a compressed value before format 3"),
         }
         Ok(Some(pointer.encode(&marker)))
     }
@@ -308,15 +322,6 @@ impl<'t> BlockWriter<'t> {
     }
 }
 
-/// `None` if it does not save enough, as with an encrypted value.
-fn compress<'b>(value: &[u8], buffer: &'b mut Vec<u8>) -> Option<&'b [u8]> {
-    let room = lz4_flex::block::get_maximum_output_size(value.len());
-    buffer.resize(buffer.len().max(room), 0);
-    let length =
-        lz4_flex::compress_into(value, buffer).expect("the buffer has room for any result");
-    (length <= value.len() - value.len() / LEAST_SAVING_DIVISOR).then(|| &buffer[..length])
-}
-
 pub(super) fn open_blocks(transaction: &ReadTransaction) -> Result<Blocks, StorageError> {
     transaction.open_table(BLOCKS).map_err(failed)
 }
@@ -350,15 +355,45 @@ impl<'a> BlockReader<'a> {
     }
 
     /// The length of `value`, without reading its blocks.
-    pub(super) fn length(&self, stored: &[u8]) -> usize {
-        let pointer = self.blocks.and_then(|(marker, _)| Pointer::decode(stored, marker));
-        pointer.map_or(stored.len(), Pointer::value_bytes)
+    pub(super) fn value_bytes(&self, stored: &[u8]) -> usize {
+        self.pointer(stored).map_or(stored.len(), Pointer::value_bytes)
+    }
+
+    /// The length of a row's value as a [`Value`] is encoded, without reading its blocks.
+    pub(super) fn encoded_bytes(&self, stored: &[u8]) -> usize {
+        self.pointer(stored).map_or(stored.len(), Pointer::encoded_bytes)
     }
 
     /// The value of a row, given the bytes that the row stores.
     pub(super) fn value<'v>(&'v mut self, stored: &'v [u8]) -> Result<&'v [u8], StorageError> {
-        let Some((marker, blocks)) = self.blocks else { return Ok(stored) };
-        let Some(pointer) = Pointer::decode(stored, marker) else { return Ok(stored) };
+        let Some(pointer) = self.pointer(stored) else { return Ok(stored) };
+        self.join(pointer)?;
+        let value = Value { bytes: &self.joined, plain_length: pointer.plain_length };
+        value.decompress(&mut self.plain).ok_or_else(|| {
+            StorageError::corrupt(
+                FILE,
+                format_args!("block {} has an invalid value", pointer.block),
+            )
+        })
+    }
+
+    /// Like `value`, but a compressed value stays so.
+    pub(super) fn stored_value<'v>(
+        &'v mut self,
+        stored: &'v [u8],
+    ) -> Result<Value<'v>, StorageError> {
+        let Some(pointer) = self.pointer(stored) else { return Ok(Value::plain(stored)) };
+        self.join(pointer)?;
+        Ok(Value { bytes: &self.joined, plain_length: pointer.plain_length })
+    }
+
+    fn pointer(&self, stored: &[u8]) -> Option<Pointer> {
+        self.blocks.and_then(|(marker, _)| Pointer::decode(stored, marker))
+    }
+
+    /// Reads the pieces of a value into `joined`.
+    fn join(&mut self, pointer: Pointer) -> Result<(), StorageError> {
+        let Some((_, blocks)) = self.blocks else { return Err(missing(pointer.block)) };
         if self.read_bytes >= limits::DIRECT_READ_FROM_BYTES {
             // Reopening follows the commits, whose pages are reused during a long scan.
             self.direct = DirectReader::open(self.file, BLOCKS_NAME);
@@ -384,18 +419,7 @@ impl<'a> BlockReader<'a> {
             self.joined.extend_from_slice(piece.ok_or_else(|| missing(block))?);
             self.last = Some((block, content));
         }
-        if pointer.plain_length.is_none() {
-            return Ok(&self.joined);
-        }
-        let length = pointer.value_bytes();
-        self.plain.resize(self.plain.len().max(length), 0);
-        match lz4_flex::decompress_into(&self.joined, &mut self.plain[..length]) {
-            Ok(written) if written == length => Ok(&self.plain[..length]),
-            _ => {
-                let block = pointer.block;
-                Err(StorageError::corrupt(FILE, format_args!("block {block} has an invalid value")))
-            }
-        }
+        Ok(())
     }
 }
 

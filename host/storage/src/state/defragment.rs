@@ -163,12 +163,12 @@ impl Defragmentation {
         let view = self.views.latest();
         let mut chunk = Chunk::default();
         let mut next = None;
-        view.scan(table, from, &[], false, &mut |key, value| {
+        view.scan_stored(table, from, &mut |key, value| {
             if chunk.bytes().len() >= limits::ROW_CHUNK_BYTES {
                 next = Some(key.to_vec());
                 return ControlFlow::Break(());
             }
-            chunk.push(table, key, value);
+            chunk.push_stored(table, key, value);
             ControlFlow::Continue(())
         })?;
         self.commit(&view, |_, writer| {

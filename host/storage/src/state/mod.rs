@@ -36,6 +36,7 @@ mod scrub;
 mod size;
 pub mod snapshot;
 mod table_writes;
+mod value;
 mod view;
 mod write_behind;
 mod write_buffer;
@@ -69,7 +70,7 @@ use self::size::{DiskUsage, Totals};
 use self::view::Stored;
 pub use self::view::{View, Views};
 use self::write_buffer::WriteBuffer;
-use crate::tables::{TableId, TableKind, TableSpec, Tables};
+use crate::tables::{TableId, TableKind, TableSpec};
 use crate::{AppliedId, AppliedState, FileOpener, StateFormat, StorageError};
 
 /// The single writer of the state.
@@ -91,6 +92,8 @@ pub struct State {
     pub(crate) contents: Contents,
     /// The highest total size of rows that the file has held.
     peak_bytes: u64,
+    /// The durable rows that were put since the file was opened.
+    put: Totals,
     /// Committed rows that are not in the file yet.
     buffer: WriteBuffer,
     scattered_removals: u64,
@@ -181,6 +184,7 @@ impl State {
             stored,
             contents,
             peak_bytes,
+            put: Totals::default(),
             buffer,
             scattered_removals: 0,
             written_bytes: 0,
@@ -464,22 +468,30 @@ impl State {
         let mut rows = 0;
         let mut bytes = 0;
         let mut removed = 0;
+        let mut put = self.put;
         for (table, key, value) in writes.rows().filter(|(table, ..)| !self.is_derived(*table)) {
             if !self.specs.iter().any(|spec| spec.id == table) {
                 return Err(StorageError::NoTable(table));
             }
             rows += 1;
             bytes += key.len() + value.map_or(0, Bytes::len);
-            removed += u64::from(value.is_none());
+            match value {
+                Some(value) => put.add(key.len() + value.len()),
+                None => removed += 1,
+            }
         }
+        self.put = put;
         self.written_bytes += bytes;
         if self.buffer.has_room(rows, bytes) {
             self.scattered_removals += removed;
             // The quota must see at once what a compaction has freed.
             let mut deleted_bytes = 0;
             for (table, key, value) in writes.rows() {
-                if value.is_none() && !self.is_derived(table) {
-                    self.latest.get(table, key, &mut |it| deleted_bytes += key.len() + it.len())?;
+                if value.is_none()
+                    && !self.is_derived(table)
+                    && let Some(value_bytes) = self.latest.value_bytes(table, key)?
+                {
+                    deleted_bytes += key.len() + value_bytes;
                 }
             }
             let derived = &self.derived;
@@ -577,6 +589,7 @@ impl State {
     /// A view of the committed state with these derived tables.
     fn view_with(&self, derived: &[(TableId, DerivedTable)], applied_state: AppliedState) -> View {
         let size = size(&self.contents, self.peak_bytes, &self.buffer, derived, &self.disk_usage);
+        let size = Size { put: self.put, ..size };
         View::new(applied_state, &self.specs, &self.stored, &self.buffer, derived, size)
     }
 }
@@ -603,9 +616,10 @@ fn size(
     };
     Size {
         totals,
+        put: Totals::default(),
         peak_bytes,
         derived_bytes: derived.iter().map(|(_, table)| table.rows.bytes()).sum(),
-        compressed_away_bytes: contents.packing.and_then(|it| it.saved_bytes).unwrap_or(0),
+        compressed_away_bytes: contents.saved_bytes(),
         has_unpacked_rows: contents.packing.is_some_and(|packing| packing.has_unpacked_rows),
         disk_usage: disk_usage.clone(),
     }

@@ -136,7 +136,7 @@ impl Overlay {
         let entry = self.entry;
         match self.write_deletion(table, key)? {
             Some(before) => Ok(before.entry != entry && before.value.is_some()),
-            None => Ok(!self.is_fresh(table) && self.base.get(table, key, &mut |_| ())?),
+            None => Ok(!self.is_fresh(table) && self.base.value_bytes(table, key)?.is_some()),
         }
     }
 

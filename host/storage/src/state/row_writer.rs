@@ -10,6 +10,7 @@ use redb::{ReadableTable, Table, TableDefinition, WriteTransaction};
 use super::blocks::{BlockWriter, Marker, Packing};
 use super::database::{META, failed, table_name};
 use super::size::Totals;
+use super::value::Value;
 use crate::tables::TableId;
 use crate::{StateFormat, StorageError};
 
@@ -19,6 +20,9 @@ pub(super) const PACKING: &str = "blocks";
 /// The rows that a cursor passes to reach the next deletion, before it searches instead. They are
 /// about as many as share a page.
 const NEARBY_ROWS: usize = 16;
+
+/// `BlockWriter::add`, or its variant that does not compress.
+type AddToBlocks<'t> = fn(&mut BlockWriter<'t>, Value<'_>) -> Result<Option<Vec<u8>>, StorageError>;
 
 /// What a writer must know of a file's earlier transactions.
 #[derive(Debug, Clone, Copy, Default)]
@@ -31,6 +35,16 @@ pub(crate) struct Contents {
 impl Contents {
     pub(crate) fn marker(&self) -> Option<Marker> {
         self.packing.map(|packing| packing.marker)
+    }
+
+    /// What compression saves on the values of the durable tables.
+    pub(super) fn saved_bytes(&self) -> u64 {
+        self.packing.and_then(|packing| packing.saved_bytes).unwrap_or(0)
+    }
+
+    /// The totals with each [`Value`] as it is encoded.
+    pub(super) fn stored_totals(&self) -> Totals {
+        Totals { bytes: self.totals.bytes.saturating_sub(self.saved_bytes()), ..self.totals }
     }
 }
 
@@ -73,8 +87,17 @@ impl<'t> RowWriter<'t> {
         table: TableId,
         rows: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
     ) -> Result<(), StorageError> {
-        self.totals = self.write_named(&table_name(table), rows, self.totals)?;
+        self.totals = self.write_named(&table_name(table), rows, self.totals, BlockWriter::add)?;
         Ok(())
+    }
+
+    /// Like `write`, for a table of records that are compressed already, and not in the totals.
+    pub(super) fn write_records<'a>(
+        &mut self,
+        name: &str,
+        rows: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+    ) -> Result<(), StorageError> {
+        self.write_named(name, rows, Totals::default(), BlockWriter::add_unchanged).map(drop)
     }
 
     /// Like `write`, for keys that ascend. Those after the table's last are appended, and deletions
@@ -99,10 +122,8 @@ impl<'t> RowWriter<'t> {
         if after.is_empty() {
             return Ok(());
         }
-        self.append(
-            table,
-            after.iter().filter_map(|(key, value)| Some((&key[..], value.as_deref()?))),
-        )
+        let put = after.iter().filter_map(|(key, value)| Some((key, value.as_deref()?)));
+        self.append(table, put.map(|(key, value)| (&key[..], Value::plain(value))))
     }
 
     fn remove_sorted<'a>(
@@ -146,12 +167,13 @@ impl<'t> RowWriter<'t> {
         self.blocks.as_mut().map_or(stored.len(), |blocks| blocks.remove(stored))
     }
 
-    /// Like `write`, for any table. Returns `totals` with these writes applied.
-    pub(super) fn write_named<'a>(
+    /// Returns `totals` with these writes applied.
+    fn write_named<'a>(
         &mut self,
         name: &str,
         rows: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
         mut totals: Totals,
+        add: AddToBlocks<'t>,
     ) -> Result<Totals, StorageError> {
         let definition = TableDefinition::<&[u8], &[u8]>::new(name);
         let mut table = self.transaction.open_table(definition).map_err(failed)?;
@@ -159,7 +181,7 @@ impl<'t> RowWriter<'t> {
             let before = match value {
                 Some(value) => {
                     totals.add(key.len() + value.len());
-                    self.store(value, |stored| table.insert(key, stored))?
+                    self.store(Value::plain(value), add, |stored| table.insert(key, stored))?
                 }
                 None => table.remove(key),
             };
@@ -174,7 +196,7 @@ impl<'t> RowWriter<'t> {
     pub(super) fn append<'a>(
         &mut self,
         table: TableId,
-        rows: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+        rows: impl Iterator<Item = (&'a [u8], Value<'a>)>,
     ) -> Result<(), StorageError> {
         let name = table_name(table);
         let definition = TableDefinition::<&[u8], &[u8]>::new(&name);
@@ -182,8 +204,9 @@ impl<'t> RowWriter<'t> {
         // A cursor fills pages sequentially, without a search per row.
         let mut end = table.upper_bound_mut(Bound::<&[u8]>::Unbounded).map_err(failed)?;
         for (key, value) in rows {
-            self.store(value, |stored| end.insert_before(key, stored))?.map_err(failed)?;
-            self.totals.add(key.len() + value.len());
+            let inserted = self.store(value, BlockWriter::add, |it| end.insert_before(key, it))?;
+            inserted.map_err(failed)?;
+            self.totals.add(key.len() + value.plain_bytes());
         }
         end.close().map_err(failed)
     }
@@ -203,10 +226,12 @@ impl<'t> RowWriter<'t> {
     /// Calls `insert` with what the row must hold: the value, or a pointer to it.
     fn store<T>(
         &mut self,
-        value: &[u8],
+        value: Value<'_>,
+        add: AddToBlocks<'t>,
         insert: impl FnOnce(&[u8]) -> T,
     ) -> Result<T, StorageError> {
-        let pointer = self.blocks.as_mut().map_or(Ok(None), |blocks| blocks.add(value))?;
-        Ok(insert(pointer.as_deref().unwrap_or(value)))
+        let pointer = self.blocks.as_mut().map_or(Ok(None), |blocks| add(blocks, value))?;
+        assert!(pointer.is_some() || value.plain_length.is_none(), "a compressed value in a row");
+        Ok(insert(pointer.as_deref().unwrap_or(value.bytes)))
     }
 }

@@ -21,11 +21,10 @@ use redb::{ReadTransaction, ReadableTable, TableDefinition, TableError, WriteTra
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::catch_panic::guarded;
-use super::chunk::{ROW_HEAD_BYTES, fields, row_head};
+use super::chunk::{fields, row_head};
 use super::database::{FILE, META, failed};
 use super::derived::{DerivedTable, RowSet, RowSetBuilder};
 use super::row_writer::RowWriter;
-use super::size::Totals;
 use super::view::Stored;
 use crate::tables::TableId;
 use crate::{AppliedState, StorageError};
@@ -237,7 +236,7 @@ impl Saver {
         }
         if !rows.is_empty() {
             let rows = rows.iter().map(|(key, record)| (&key[..], record.as_deref()));
-            writer.write_named(TABLE, rows, Totals::default())?;
+            writer.write_records(TABLE, rows)?;
         }
         let Some(complete) = &self.complete else { return self.invalidate(transaction) };
         let saved_at = *self.saved_at.insert(checksum(applied_state));
@@ -310,10 +309,7 @@ fn malformed() -> StorageError {
 
 /// Appends a row in the encoding of snapshots. Returns its size.
 fn encode((table, key, value): Change<'_>, out: &mut Vec<u8>) -> usize {
-    let mut head = row_head(table, key, value.unwrap_or_default());
-    if value.is_none() {
-        head[ROW_HEAD_BYTES - size_of_val(&DELETED)..].copy_from_slice(&DELETED.to_le_bytes());
-    }
+    let head = row_head(table, key, value.map_or(DELETED, |value| value.len() as u32));
     let before = out.len();
     for part in [&head, key, value.unwrap_or_default()] {
         out.extend_from_slice(part);

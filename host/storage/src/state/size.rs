@@ -29,6 +29,8 @@ impl Totals {
 #[derive(Debug)]
 pub struct Size {
     pub(super) totals: Totals,
+    /// The rows that were put since the file was opened.
+    pub(super) put: Totals,
     /// The highest `totals.bytes` that this file has held.
     pub(super) peak_bytes: u64,
     /// The keys and values of the derived tables.
@@ -68,6 +70,16 @@ impl Size {
     pub fn needed_bytes(&self) -> u64 {
         let stored_bytes = self.totals.bytes.saturating_sub(self.compressed_away_bytes);
         stored_bytes + self.totals.rows * Self::ROW_BYTES + self.derived_bytes
+    }
+
+    /// The number of durable rows that were put since this file was opened.
+    pub fn put_rows(&self) -> u64 {
+        self.put.rows
+    }
+
+    /// The keys and values of those rows.
+    pub fn put_bytes(&self) -> u64 {
+        self.put.bytes
     }
 
     /// Whether many rows were written in an earlier format than the file now has.

@@ -13,18 +13,32 @@ use instar_config::limits;
 use rustix::fs::{FallocateFlags, fallocate};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::chunk::{Chunk, ROW_HEAD_BYTES, fields, row_head};
+use super::chunk::{COMPRESSED, Chunk, ROW_HEAD_BYTES, encode_row, fields};
+use super::value::Value;
 use super::view::View;
 use crate::file::sync_directory;
 use crate::private::create_private;
 use crate::tables::{TableId, TableSpec, Tables};
-use crate::{AppliedState, StorageError};
+use crate::{AppliedState, StateFormat, StorageError};
 
 const MAGIC: &[u8; 8] = b"INSTARSN";
-const VERSION: u32 = 2;
 /// The table ID that marks the end of the rows.
 const END: u32 = u32::MAX;
 const END_BYTES: usize = size_of::<TableId>();
+
+/// What a snapshot's values can be.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Version {
+    Plain = 2,
+    /// Plain or compressed, as in the state file. Whatever reads state format 3 reads this too.
+    Stored = 3,
+}
+
+impl Version {
+    fn newest_for(applied_state: &AppliedState) -> Self {
+        if applied_state.format >= StateFormat::V3 { Self::Stored } else { Self::Plain }
+    }
+}
 
 /// The extension of a file that is read only once. Its disk space is released as it is read, so
 /// that it and the state that is built from it need little more room than one of them.
@@ -45,45 +59,59 @@ pub fn write(view: &View, path: &Path) -> Result<(), StorageError> {
 
 /// Writes a view to `sink` in small writes, and flushes it.
 pub fn write_to(view: &View, sink: &mut impl Write) -> Result<(), WriteError> {
-    write_replacing(view, None, sink)
+    write_version(view, Version::newest_for(view.applied_state()), None, sink)
 }
 
 /// A table, a key in it, and the value to write in place of that row's.
 pub type Replacement<'a> = (TableId, &'a [u8], &'a [u8]);
 
-/// Like `write_to`, with another value in one row.
+/// Like `write_to`, with another value in one row. All values are plain, for a sink that compresses
+/// them together.
 pub fn write_replacing(
     view: &View,
     replacement: Option<Replacement<'_>>,
     sink: &mut impl Write,
 ) -> Result<(), WriteError> {
+    write_version(view, Version::Plain, replacement, sink)
+}
+
+fn write_version(
+    view: &View,
+    version: Version,
+    replacement: Option<Replacement<'_>>,
+    sink: &mut impl Write,
+) -> Result<(), WriteError> {
     let tables = view.durable_tables();
-    let head = head(view.applied_state(), &tables);
+    let head = head(version, view.applied_state(), &tables);
     sink.write_all(&head)?;
     let mut writer = HashingWriter { inner: sink, sum: Xxh3::new() };
     let mut count = 0u64;
     for table in &tables {
-        count += write_table(view, table.id, replacement, &mut writer)?;
+        count += write_table(view, version, table.id, replacement, &mut writer)?;
     }
     let HashingWriter { inner: sink, sum } = writer;
     sink.write_all(&end(sum, &head, count))?;
     Ok(sink.flush()?)
 }
 
-/// The exact length of a view's snapshot.
+/// The exact length of what `write_to` writes.
 pub fn size(view: &View) -> Result<u64, StorageError> {
-    let head = head(view.applied_state(), &view.durable_tables());
+    let head = head(Version::Plain, view.applied_state(), &view.durable_tables());
     let framing_bytes = (head.len() + end(Xxh3::new(), &head, 0).len()) as u64;
-    let totals = view.totals()?;
+    let totals = view.stored_totals()?;
     Ok(framing_bytes + totals.rows * ROW_HEAD_BYTES as u64 + totals.bytes)
 }
 
 /// Encodes the header. Its length depends only on the membership and the tables.
-pub(crate) fn head(applied_state: &AppliedState, tables: &[TableSpec]) -> Vec<u8> {
+pub(crate) fn head(
+    version: Version,
+    applied_state: &AppliedState,
+    tables: &[TableSpec],
+) -> Vec<u8> {
     let applied_state = applied_state.encode();
     let mut head = Vec::with_capacity(64 + applied_state.len());
     head.extend_from_slice(MAGIC);
-    head.extend_from_slice(&VERSION.to_le_bytes());
+    head.extend_from_slice(&(version as u32).to_le_bytes());
     head.extend_from_slice(&(applied_state.len() as u32).to_le_bytes());
     head.extend_from_slice(&applied_state);
     head.extend_from_slice(&(tables.len() as u32).to_le_bytes());
@@ -117,28 +145,31 @@ pub enum WriteError {
 
 fn write_table(
     view: &View,
+    version: Version,
     table: TableId,
     replacement: Option<Replacement<'_>>,
     writer: &mut impl Write,
 ) -> Result<u64, WriteError> {
     let mut count = 0;
     let mut failure = None;
-    view.scan(table, &[], &[], false, &mut |key, value| {
+    let mut write = |key: &[u8], value: Value<'_>| {
         count += 1;
         let replaced = replacement.filter(|row| (row.0, row.1) == (table, key));
-        let value = replaced.map_or(value, |row| row.2);
-        let written = writer
-            .write_all(&row_head(table, key, value))
-            .and_then(|()| writer.write_all(key))
-            .and_then(|()| writer.write_all(value));
-        match written {
+        let value = replaced.map_or(value, |row| Value::plain(row.2));
+        match encode_row(table, key, value, |part| writer.write_all(part)) {
             Ok(()) => ControlFlow::Continue(()),
             Err(error) => {
                 failure = Some(error);
                 ControlFlow::Break(())
             }
         }
-    })?;
+    };
+    match version {
+        Version::Stored => view.scan_stored(table, &[], &mut write)?,
+        Version::Plain => {
+            view.scan(table, &[], &[], false, &mut |key, value| write(key, Value::plain(value)))?;
+        }
+    }
     failure.map_or(Ok(count), |error| Err(WriteError::Sink(error)))
 }
 
@@ -215,6 +246,7 @@ pub struct SnapshotReader<R = BufReader<SnapshotFile>> {
     offset: u64,
     size: u64,
     rows: u64,
+    version: Version,
     applied_state: AppliedState,
     tables: Vec<(TableId, String)>,
     /// The table and key of the previous row, to check that rows ascend.
@@ -245,6 +277,7 @@ impl<R: Read> SnapshotReader<R> {
             offset: 0,
             size,
             rows: 0,
+            version: Version::Plain,
             applied_state: AppliedState::default(),
             tables: Vec::new(),
             last: None,
@@ -258,14 +291,18 @@ impl<R: Read> SnapshotReader<R> {
         if &self.array::<8>()? != MAGIC {
             return Err(self.bad("it has the wrong magic number"));
         }
-        let version = self.number()?;
-        if version != VERSION {
-            return Err(self.bad(&format!("its version is {version}, expected {VERSION}")));
-        }
+        self.version = match self.number()? {
+            2 => Version::Plain,
+            3 => Version::Stored,
+            other => return Err(self.bad(&format!("its version is {other}, expected 2 or 3"))),
+        };
         let length = self.number()?;
         let applied_state = self.bytes(length, limits::SNAPSHOT_APPLIED_STATE_BYTES)?;
         self.applied_state = AppliedState::decode(&applied_state)
             .ok_or_else(|| self.bad("its applied state has an unsupported version"))?;
+        if self.version == Version::Stored && self.applied_state.format < StateFormat::V3 {
+            return Err(self.bad("its version is too new for its state format"));
+        }
         let count = self.number()?;
         if count as usize > limits::STATE_TABLES {
             return Err(self.bad(&format!("{count} tables exceed the limit for a state")));
@@ -321,10 +358,17 @@ impl<R: Read> SnapshotReader<R> {
     ) -> Result<(), StorageError> {
         let [table, key_bytes, value_bytes] = fields(&head);
         let key_bytes = self.check_length(key_bytes, limits::SNAPSHOT_FIELD_BYTES)?;
+        let is_compressed = self.version == Version::Stored && value_bytes & COMPRESSED != 0;
+        let value_bytes = if is_compressed { value_bytes & !COMPRESSED } else { value_bytes };
         let value_bytes = self.check_length(value_bytes, limits::SNAPSHOT_FIELD_BYTES)?;
         let content = chunk.push_row(head, key_bytes + value_bytes);
         self.read(content)?;
-        self.check_order(table, &content[..key_bytes])?;
+        let (key, value) = content.split_at(key_bytes);
+        let is_too_long = |value: Value<'_>| value.plain_bytes() > limits::SNAPSHOT_FIELD_BYTES;
+        if is_compressed && Value::decode_compressed(value).is_none_or(is_too_long) {
+            return Err(self.bad("a compressed value has an invalid length"));
+        }
+        self.check_order(table, key)?;
         self.rows += 1;
         Ok(())
     }
@@ -419,7 +463,7 @@ mod tests {
     use std::os::unix::fs::MetadataExt;
 
     use super::*;
-    use crate::{State, StateFormat, TableKind, in_memory};
+    use crate::{State, TableKind, in_memory};
 
     /// Small batches stay in the write buffer, where they hide rows of the file.
     #[test]
@@ -444,6 +488,65 @@ mod tests {
                 assert_eq!(size(&view), Ok(bytes.len() as u64));
             }
         }
+    }
+
+    /// Returns a state of format 3 with a plain row, a compressed one and a buffered one.
+    fn compressible(directory: &Path) -> State {
+        let table = TableSpec { id: 1, name: "rows".into(), kind: TableKind::Durable };
+        let mut state = State::open(directory, &in_memory(), &[table]).unwrap();
+        for batch in [vec![(1, 20), (2, 1 << 20)], vec![(3, 600)]] {
+            let mut overlay = state.overlay();
+            for (key, length) in batch {
+                overlay.put(1, &[key], &vec![key; length]).unwrap();
+            }
+            let applied_state = AppliedState { format: StateFormat::V3, ..AppliedState::default() };
+            state.commit(overlay.into_writes(), applied_state).unwrap();
+        }
+        state
+    }
+
+    fn plain_snapshot(view: &View) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        write_replacing(view, None, &mut bytes).unwrap();
+        bytes
+    }
+
+    #[test]
+    fn compressed_values_are_sent_and_installed_as_they_are() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("snapshot");
+        let sent = compressible(directory.path()).view();
+        write(&sent, &path).unwrap();
+        assert!(path.metadata().unwrap().len() < 10_000);
+
+        State::replace(directory.path(), &path).unwrap();
+        let tables = sent.durable_tables();
+        let received = State::open(directory.path(), &crate::unsynced_files(), &tables).unwrap();
+        let received = received.view();
+        assert!(plain_snapshot(&received) == plain_snapshot(&sent), "the rows differ");
+        assert_eq!(received.size().in_use_bytes(), sent.size().in_use_bytes());
+        write(&received, &directory.path().join("again")).unwrap();
+        assert_eq!(size(&received), Ok(directory.path().join("again").metadata().unwrap().len()));
+    }
+
+    #[test]
+    fn compressed_value_needs_valid_lengths_and_the_formats_that_have_them() {
+        let tables = [TableSpec { id: 1, name: "rows".into(), kind: TableKind::Durable }];
+        let verified = |version, format, plain_length: u32, bytes: &[u8]| {
+            let head = head(version, &AppliedState { format, ..AppliedState::default() }, &tables);
+            let (mut rows, mut sum) = (Chunk::default(), Xxh3::new());
+            rows.push_stored(1, b"key", Value { bytes, plain_length: Some(plain_length) });
+            sum.update(rows.bytes());
+            let file = [&head, rows.bytes(), &end(sum, &head, 1)].concat();
+            verify_stream(&file[..], file.len() as u64, Path::new("snapshot")).is_ok()
+        };
+        let longest = limits::SNAPSHOT_FIELD_BYTES as u32;
+        assert!(verified(Version::Stored, StateFormat::V3, longest, b"block"));
+        assert!(!verified(Version::Stored, StateFormat::V3, longest + 1, b"block"));
+        assert!(!verified(Version::Stored, StateFormat::V3, 9, b"block"));
+        assert!(!verified(Version::Stored, StateFormat::V3, 600, b""));
+        assert!(!verified(Version::Stored, StateFormat::V2, 600, b"block"));
+        assert!(!verified(Version::Plain, StateFormat::V3, 600, b"block"));
     }
 
     #[test]

@@ -16,6 +16,7 @@ use super::layers;
 use super::pages::VerifiedFile;
 use super::row_writer::Contents;
 use super::size::{Size, Totals};
+use super::value::Value;
 use super::write_buffer::{BufferedRows, WriteBuffer};
 use crate::tables::{
     PastCount, TableId, TableKind, TableSpec, Tables, Visit, VisitValue, bounds, get_each,
@@ -33,6 +34,7 @@ pub(super) struct Stored {
     tables: Vec<(TableId, OnceLock<Rows>)>,
     /// `None` in a file of format 1.
     blocks: Option<(Marker, Blocks)>,
+    /// Those of the values as they are stored, whether plain or compressed.
     totals: Totals,
     file: VerifiedFile,
     /// Keeps the file open after it is replaced.
@@ -50,7 +52,7 @@ impl Stored {
         let durable = specs.iter().filter(|spec| spec.kind == TableKind::Durable);
         let tables = durable.map(|spec| (spec.id, OnceLock::new())).collect();
         let marker = contents.marker();
-        let totals = contents.totals;
+        let totals = contents.stored_totals();
         let blocks = marker.map(|marker| Ok((marker, open_blocks(&transaction)?))).transpose()?;
         Ok(Self { transaction, tables, blocks, totals, file, _in_use: in_use })
     }
@@ -155,9 +157,9 @@ impl View {
         tables
     }
 
-    /// The exact totals of the durable tables. `Size` counts a row twice while a buffered write
+    /// The exact totals of what `scan_stored` visits. `Size` counts a row twice while a buffered write
     /// hides it, so this looks up each buffered key in the file.
-    pub(super) fn totals(&self) -> Result<Totals, StorageError> {
+    pub(super) fn stored_totals(&self) -> Result<Totals, StorageError> {
         let mut totals = self.stored.totals;
         let values = self.stored.values();
         for (table, view) in &self.tables {
@@ -166,7 +168,7 @@ impl View {
             for (key, written) in buffer.rows() {
                 self.stored.read(|| {
                     if let Some(hidden) = rows.get(key).map_err(failed)? {
-                        totals.remove(key.len() + values.length(hidden.value()));
+                        totals.remove(key.len() + values.encoded_bytes(hidden.value()));
                     }
                     Ok(())
                 })?;
@@ -174,6 +176,56 @@ impl View {
             }
         }
         Ok(totals)
+    }
+
+    /// The length of a row's value, which costs far less than reading a large one.
+    pub(super) fn value_bytes(
+        &self,
+        table: TableId,
+        key: &[u8],
+    ) -> Result<Option<usize>, StorageError> {
+        match self.table(table)? {
+            Open::Derived(derived) => Ok(derived.rows.get(key).map(<[u8]>::len)),
+            Open::Durable(rows, buffer) => match buffer.get(key) {
+                Some(written) => Ok(written.map(<[u8]>::len)),
+                None => self.stored.read(|| {
+                    let stored = rows.get(key).map_err(failed)?;
+                    Ok(stored.map(|stored| self.stored.values().value_bytes(stored.value())))
+                }),
+            },
+        }
+    }
+
+    /// Scans a durable table from `start` on, and leaves compressed values as they are.
+    pub(super) fn scan_stored(
+        &self,
+        table: TableId,
+        start: &[u8],
+        visit: &mut dyn FnMut(&[u8], Value<'_>) -> ControlFlow<()>,
+    ) -> Result<(), StorageError> {
+        let Open::Durable(rows, buffer) = self.table(table)? else {
+            return Err(StorageError::NoTable(table));
+        };
+        let bounds = (Bound::Included(start), Bound::Unbounded);
+        let unresolved = BlockReader::new(None, &self.stored.file);
+        let below = |visit: Visit<'_>| scan_file(rows, unresolved, bounds, false, visit);
+        let mut values = self.stored.values();
+        self.stored.read(|| {
+            let mut result = Ok(());
+            layers::scan(buffer.range(bounds), false, below, &mut |key, bytes| {
+                if buffer.get(key).is_some() {
+                    return visit(key, Value::plain(bytes));
+                }
+                match values.stored_value(bytes) {
+                    Ok(value) => visit(key, value),
+                    Err(error) => {
+                        result = Err(error);
+                        ControlFlow::Break(())
+                    }
+                }
+            })?;
+            result
+        })
     }
 
     /// The file that this view reads.
@@ -258,7 +310,7 @@ impl Tables for View {
             Open::Durable(rows, buffer) => {
                 let below = |visit: Visit<'_>| {
                     let values = self.stored.values();
-                    self.stored.read(|| scan_stored(rows, values, bounds, reverse, visit))
+                    self.stored.read(|| scan_file(rows, values, bounds, reverse, visit))
                 };
                 if buffer.is_empty() {
                     below(visit)
@@ -327,7 +379,7 @@ impl Tables for View {
     }
 }
 
-fn scan_stored(
+fn scan_file(
     rows: &Rows,
     mut values: BlockReader<'_>,
     bounds: (Bound<&[u8]>, Bound<&[u8]>),

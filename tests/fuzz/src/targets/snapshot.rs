@@ -20,6 +20,8 @@ use crate::input::{join, parts, take};
 
 pub const TARGET: Target = Target { name: "snapshot", max_bytes: 1024, seeds, check };
 
+/// The offset of the lowest byte of the format's version.
+const VERSION_AT: usize = 8;
 /// The first part is the header, and each other one a row. With this kind of header, the snapshot
 /// is also installed, which is slow.
 const INSTALLED: u8 = 1;
@@ -105,18 +107,23 @@ fn check_accepted(file: &[u8], applied: &AppliedState, rows: &[u8], is_installed
     assert_eq!(installed.is_ok(), names.len() == tables.len(), "{installed:?}");
     if installed.is_ok() {
         let state = State::open(directory.path(), &unsynced_files(), &tables).expect("the state");
-        let path = directory.path().join("written");
-        snapshot::write(&state.view(), &path).expect("write a snapshot");
-        assert_eq!(check_content(&path, applied, rows), tables);
+        let mut plain = Vec::new();
+        let written = snapshot::write_replacing(&state.view(), None, &mut plain);
+        // Version 3 can have compressed values, which are checked only as they are read.
+        if file[VERSION_AT] == 2 {
+            written.expect("write a snapshot");
+            fs::write(&path, plain).expect("write the file");
+            assert_eq!(check_content(&path, applied, rows), tables);
+        }
     }
 }
 
 /// Reads a file one row at a time. Returns its tables.
 fn check_content(path: &Path, applied: &AppliedState, rows: &[u8]) -> Vec<TableSpec> {
     let mut reader = SnapshotReader::open(path).expect("a valid header");
-    let (mut chunk, mut read) = (Default::default(), Vec::new());
+    let (mut chunk, mut read) = (Default::default(), Vec::<u8>::new());
     while reader.next_rows(&mut chunk, 1).expect("valid rows") {
-        chunk.rows().for_each(|(table, key, value)| read.extend(row(table, key, value)));
+        read.extend_from_slice(chunk.bytes());
     }
     assert!(read == rows, "the rows differ");
     assert_eq!(reader.applied_state(), applied);
