@@ -490,11 +490,13 @@ mod tests {
         }
     }
 
-    /// Returns a state of format 3 with a plain row, a compressed one and a buffered one.
+    /// Returns a state of format 3 with plain rows, a compressed one and a buffered one.
     fn compressible(directory: &Path) -> State {
         let table = TableSpec { id: 1, name: "rows".into(), kind: TableKind::Durable };
         let mut state = State::open(directory, &in_memory(), &[table]).unwrap();
-        for batch in [vec![(1, 20), (2, 1 << 20)], vec![(3, 600)]] {
+        // Too many rows for the write buffer, which would hold the long value plain.
+        let short = (10..10 + limits::SMALL_BATCH_ROWS as u8).map(|key| (key, 20));
+        for batch in [short.chain([(2, 1 << 20)]).collect(), vec![(3, 600)]] {
             let mut overlay = state.overlay();
             for (key, length) in batch {
                 overlay.put(1, &[key], &vec![key; length]).unwrap();
@@ -515,9 +517,12 @@ mod tests {
     fn compressed_values_are_sent_and_installed_as_they_are() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("snapshot");
-        let sent = compressible(directory.path()).view();
+        let sender = compressible(directory.path());
+        let sent = sender.view();
         write(&sent, &path).unwrap();
-        assert!(path.metadata().unwrap().len() < 10_000);
+        let length = path.metadata().unwrap().len();
+        assert!(length < 10_000, "{length} bytes");
+        assert_eq!(size(&sent), Ok(length));
 
         State::replace(directory.path(), &path).unwrap();
         let tables = sent.durable_tables();
