@@ -13,6 +13,8 @@ pub struct Settings {
     pub member_id: u64,
     /// The maximum size of the log entry for a client request.
     pub max_request_bytes: u32,
+    /// The budget for messages larger than a call's window that are being received or processed.
+    pub large_messages_bytes: usize,
     /// The flag's value; 0 means etcd's default.
     pub quota_backend_bytes: i64,
     /// The interval at which a stream that requires a leader checks for one.

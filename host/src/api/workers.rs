@@ -89,7 +89,7 @@ pub fn serve<C: Backend>(
     let (stopping, is_stopping) = watch::channel(false);
     let (grace, grace_given) = watch::channel(None);
     let settings = Arc::new(settings);
-    let large_messages = Arc::new(Semaphore::new(limits::LARGE_MESSAGES_KIB));
+    let large_messages = Arc::new(Semaphore::new(settings.large_messages_bytes >> 10));
     let wide_connections = Arc::new(Semaphore::new(limits::WIDE_CONNECTIONS));
     let threads = backends.len();
     let calls =

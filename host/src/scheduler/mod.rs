@@ -59,7 +59,8 @@ use crate::raft::MemberStatus;
 
 /// The scheduler of one member.
 pub struct Scheduler {
-    cores: usize,
+    /// Those of large reads. Huge reads have the same again.
+    large_read_limits: Limits,
     request_timeout: Duration,
     status: Arc<MemberStatus>,
     users: Users,
@@ -76,9 +77,11 @@ pub struct Scheduler {
 }
 
 impl Scheduler {
-    /// `request_timeout` limits how long a write waits.
+    /// `responses_bytes` is the budget for the responses of large reads. `request_timeout` limits
+    /// how long a write waits.
     pub fn new(
         cores: usize,
+        responses_bytes: usize,
         request_timeout: Duration,
         limits: &[ClientLimit],
         status: Arc<MemberStatus>,
@@ -96,8 +99,9 @@ impl Scheduler {
         let small_reads = Limits::new(reads, 2 * reads, waiting);
         // One client leaves room for another, if there is room for two.
         let all_but_one = |all: usize| Limits::new((all - 1).max(1), all, waiting);
+        let large_read_limits = large_read_limits(cores, responses_bytes);
         Arc::new(Scheduler {
-            cores,
+            large_read_limits,
             request_timeout,
             status,
             users: Users::new(limits),
@@ -105,8 +109,8 @@ impl Scheduler {
             large_writes: Gate::for_writes(large_writes, 0, queue("large", "writes")),
             small_reads: Gate::new(small_reads, reads / 2, queue("small", "reads")),
             reads: ReadGates {
-                large: gate("reads", large_read_limits(cores)),
-                huge: gate("huge_reads", large_read_limits(cores)),
+                large: gate("reads", large_read_limits),
+                huge: gate("huge_reads", large_read_limits),
                 // Its queue is bounded by the number of threads.
                 slices: gate("slices", Limits::new(cores, cores, usize::MAX)),
             },
@@ -121,7 +125,7 @@ impl Scheduler {
 
     /// The threads that range reads need: one for each large or huge read, and some for the others.
     pub fn read_threads(&self) -> usize {
-        let large = large_read_limits(self.cores);
+        let large = self.large_read_limits;
         2 * large.capacity + large.share
     }
 
@@ -297,12 +301,12 @@ impl SmallRequests {
     }
 }
 
-/// The limits of large reads. Huge reads have the same again.
-fn large_read_limits(cores: usize) -> Limits {
-    let share = cores.min(limits::LARGE_READS_SHARE);
+fn large_read_limits(cores: usize, memory_bytes: usize) -> Limits {
+    let fitting = memory_bytes / limits::LARGE_READ_MEMORY_BYTES;
+    let share = cores.min(limits::LARGE_READS_SHARE).min(fitting);
     Limits {
-        memory_bytes: limits::RESPONSES_BYTES,
-        memory_share_bytes: tunable!(limits::RESPONSES_SHARE_BYTES),
+        memory_bytes,
+        memory_share_bytes: tunable!(limits::RESPONSES_SHARE_BYTES).min(memory_bytes / 2),
         ..Limits::new(share, share + share.div_ceil(2), tunable!(limits::WAITING_REQUESTS))
     }
 }

@@ -13,7 +13,7 @@ const LARGE_PUT: Work = Work::Write { bytes: 1 << 20 };
 const SMALL_PUT: Work = Work::Write { bytes: 100 };
 
 fn scheduler(cores: usize) -> Arc<Scheduler> {
-    Scheduler::new(cores, TIMEOUT, &[], Arc::new(MemberStatus::new(0)))
+    Scheduler::new(cores, limits::IN_FLIGHT_BYTES, TIMEOUT, &[], Arc::new(MemberStatus::new(0)))
 }
 
 fn user(name: &str) -> Client {
@@ -101,7 +101,13 @@ async fn slot_of_a_request_that_is_dropped_before_it_wakes_goes_to_the_next() {
 async fn rate_limit_allows_a_burst_and_then_delays() {
     let limit =
         ClientLimit { subject: Subject::User("slow".into()), setting: ClientSetting::Rate(10) };
-    let scheduler = Scheduler::new(1, TIMEOUT, &[limit], Arc::new(MemberStatus::new(0)));
+    let scheduler = Scheduler::new(
+        1,
+        limits::IN_FLIGHT_BYTES,
+        TIMEOUT,
+        &[limit],
+        Arc::new(MemberStatus::new(0)),
+    );
     let admit = |name: &str, work| {
         let client = scheduler.user(name.into(), 1, |_| Err("no limit names a role"));
         scheduler.admit(client.unwrap(), work)
@@ -172,7 +178,7 @@ fn list(scheduler: &Scheduler, client: &Client, bytes: usize) -> Result<Unsent, 
 }
 
 const PAGE_BYTES: usize = limits::LARGE_READ_WORK;
-const LIST_BYTES: usize = 2 * limits::RESPONSES_BYTES;
+const LIST_BYTES: usize = 2 * limits::IN_FLIGHT_BYTES;
 
 #[tokio::test]
 async fn slow_connection_holds_up_only_its_own_reads_of_that_size() {
@@ -263,4 +269,13 @@ async fn more_writes_are_in_flight_only_while_the_cluster_is_idle() {
     // 2 MiB take 0.1 s here, and a small write waits behind what is in flight.
     let (timed_out, longest) = burst(500, 250_000, 1, 20e6).await;
     assert!(timed_out == 0 && longest < Duration::from_millis(400), "{timed_out}, {longest:?}");
+}
+
+#[test]
+fn small_budget_limits_large_reads_on_many_cores_and_leaves_room_beside_a_slow_connection() {
+    let least = super::large_read_limits(64, limits::MIN_IN_FLIGHT_BYTES);
+    assert_eq!((least.share, least.capacity), (3, 5));
+    assert!(least.memory_share_bytes > limits::CONNECTION_RESPONSES_BYTES);
+    let most = super::large_read_limits(64, limits::IN_FLIGHT_BYTES);
+    assert_eq!(most.share, limits::LARGE_READS_SHARE);
 }

@@ -314,5 +314,6 @@ fn start_shutdown_watchdog() -> std::io::Result<Arc<()>> {
 }
 
 fn new_scheduler(config: &Config, node: &Node, request_timeout: Duration) -> Arc<Scheduler> {
-    Scheduler::new(thread::cores(), request_timeout, &config.client_limits, node.status.clone())
+    let (cores, budget) = (thread::cores(), config.caches.in_flight_bytes());
+    Scheduler::new(cores, budget, request_timeout, &config.client_limits, node.status.clone())
 }

@@ -77,6 +77,11 @@ impl Setup<'_> {
         if self.config.is_host_busy {
             spec = spec.flag("election-timeout", BUSY_ELECTION_TIMEOUT_MS);
         }
+        let memory_limit_bytes =
+            self.config.memory_limit_bytes.filter(|_| self.subject.is_instar());
+        if let Some(bytes) = memory_limit_bytes {
+            spec = spec.flag("memory-limit-bytes", bytes);
+        }
         if let Some(tls) = self.tls {
             spec = spec.with_mutual_tls(&tls.authority, &tls.identity)?;
         }
@@ -95,7 +100,16 @@ impl Setup<'_> {
         }
         let (program, is_host_busy) = (self.subject.program, self.config.is_host_busy);
         let (started_in, tls) = (Duration::ZERO, self.tls);
-        Ok(Cluster { harness, leader: 0, program, tls, is_host_busy, started_in, directory })
+        Ok(Cluster {
+            harness,
+            leader: 0,
+            program,
+            tls,
+            is_host_busy,
+            memory_limit_bytes,
+            started_in,
+            directory,
+        })
     }
 
     /// Runs `work` on a fresh cluster.
@@ -113,6 +127,7 @@ pub struct Cluster {
     tls: Option<&'static Certificates>,
     /// Whether the load must adapt to a host that has other work.
     pub is_host_busy: bool,
+    memory_limit_bytes: Option<u64>,
     /// The time from spawning the processes until all responded.
     pub started_in: Duration,
     directory: TempDir,
@@ -138,6 +153,7 @@ impl Cluster {
             self.wait_until_ready().await?;
             self.started_in = started_at.elapsed();
             let result = work(&mut self).await?;
+            self.check_memory_limit()?;
             for member in &mut self.harness.members {
                 kill(member).await?;
             }
@@ -147,6 +163,18 @@ impl Cluster {
             let logs: Vec<String> = self.harness.members.iter().map(log_tail).collect();
             anyhow!("{error:#}\nThe members' logs end with:\n{}", logs.join("\n--\n"))
         })
+    }
+
+    fn check_memory_limit(&self) -> Result<()> {
+        let Some(limit) = self.memory_limit_bytes else { return Ok(()) };
+        let mut peak = 0;
+        for member in &self.harness.members {
+            peak = peak.max(member.peak_resident_bytes()?);
+        }
+        let found = format!("a member's resident memory reached {} MiB", peak >> 20);
+        ensure!(peak <= limit, "{found}, above the limit of {} MiB", limit >> 20);
+        eprintln!("{found}");
+        Ok(())
     }
 
     /// Waits until every member serves a linearizable read and one is the leader.

@@ -79,6 +79,9 @@ pub struct Options {
     /// Run `kubernetes`, `pods` and `steady` without mutual TLS
     #[arg(long)]
     pub plaintext: bool,
+    /// Tell Instar this memory limit, and fail if a member's resident memory ever exceeds it
+    #[arg(long, value_name = "MIB", value_parser = up_to::<u64>(1 << 20))]
+    memory_limit: Option<u64>,
     /// Threads of the load generator
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = up_to::<usize>(64))]
     pub threads: usize,
@@ -131,6 +134,7 @@ pub struct Config {
     pub switches: u64,
     /// The number of values that `module-search` filters.
     pub values: u64,
+    pub memory_limit_bytes: Option<u64>,
     pub is_quick: bool,
     pub is_host_busy: bool,
     pub instarctl: PathBuf,
@@ -179,6 +183,7 @@ impl Options {
             leases: size(self.leases, 2_000, 100_000),
             switches: size(self.switches, 10, 100),
             values: size(None, 10_000, 100_000),
+            memory_limit_bytes: self.memory_limit.map(|mebibytes| mebibytes << 20),
             is_quick: self.quick,
             is_host_busy: self.busy_host,
             instarctl: self.instarctl.clone().unwrap_or_else(|| {

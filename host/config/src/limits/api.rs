@@ -79,9 +79,6 @@ pub const SMALL_FRAMES_BYTES: usize = 256 * CONCURRENT_CALLS as usize;
 /// Small writes, such as a frame header, that a connection holds back to coalesce with the next
 /// write.
 pub const COALESCED_WRITE_BYTES: usize = 1 << 10;
-/// The total size of messages larger than a call's window that are being received or processed.
-/// Further ones wait.
-pub const LARGE_MESSAGES_KIB: usize = 512 << 10;
 /// How long a client may make no progress while it sends a message.
 pub const RECEIVE_STALL: Duration = Duration::from_secs(60);
 /// How long a client may make no progress while it receives a message.

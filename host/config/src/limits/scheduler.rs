@@ -9,7 +9,7 @@ use std::time::Duration;
 /// refused.
 pub const WAITING_REQUESTS: usize = 65_536;
 /// The size of the writes that wait in one queue. Above it, those of the client with the most are
-/// refused. It matches `LARGE_MESSAGES_KIB`, so that large writes are delayed by flow control first.
+/// refused. It matches `IN_FLIGHT_BYTES`, so that large writes are delayed by flow control first.
 pub const WAITING_WRITES_BYTES: usize = 512 << 20;
 /// Clients without requests whose past cost one queue remembers.
 pub const IDLE_CLIENTS: usize = 1_024;
@@ -51,11 +51,10 @@ pub const SMALL_READS_SHARE: usize = 16;
 /// together get half as much again, and each such read has a thread and one of the
 /// `MACHINE_INSTANCES`.
 pub const LARGE_READS_SHARE: usize = 12;
-/// The responses of large reads that are being built or sent. Above this size, no large read starts.
-/// Huge reads have the same budget again.
-pub const RESPONSES_BYTES: usize = 512 << 20;
-/// One client's part of that. Above it, none of its reads of that size starts, and the excess does
-/// not count against other clients.
+/// Under a memory limit, that share is also at most one for this much of `IN_FLIGHT_BYTES`.
+pub const LARGE_READ_MEMORY_BYTES: usize = 40 << 20;
+/// One client's part of the budget for responses, or half of the budget if that is less. Above it,
+/// none of its reads of that size starts, and the excess does not count against other clients.
 pub const RESPONSES_SHARE_BYTES: usize = 128 << 20;
 /// The most that one connection's responses count as, divided equally among the reads it may have.
 pub const CONNECTION_RESPONSES_BYTES: usize = 32 << 20;

@@ -40,6 +40,17 @@ pub const CACHE_BYTES: usize = 48 << 20;
 pub const CACHE_MEMORY_DIVISOR: u64 = 8;
 /// The minimum of `--cache-bytes`. A smaller number was most likely meant in another unit.
 pub const MIN_CACHE_BYTES: usize = 8 << 20;
+/// The minimum of `--memory-limit-bytes`, for the same reason.
+pub const MIN_MEMORY_LIMIT_BYTES: u64 = 64 << 20;
+/// The budget for messages larger than a call's window that are being received or processed. The
+/// responses of large reads that are being built or sent have the same again, and so do those of
+/// huge reads. Above a budget, further work waits.
+pub const IN_FLIGHT_BYTES: usize = 512 << 20;
+/// That budget is at most the memory limit divided by this.
+pub const IN_FLIGHT_MEMORY_DIVISOR: u64 = 4;
+/// The least budget. It holds the largest request, and one slow connection cannot use up its
+/// client's share of it.
+pub const MIN_IN_FLIGHT_BYTES: usize = 128 << 20;
 
 /// Log lines queued for output. Further ones are dropped and counted.
 pub const QUEUED_LOG_LINES: usize = 8_192;

@@ -1,7 +1,7 @@
-//! Divides `--cache-bytes` among the caches, and derives its default from the memory limit of the
-//! process's control group.
+//! Divides `--cache-bytes` among the caches. The memory limit, by default that of the process's
+//! control group, lowers their default and the budgets for data in flight.
 //!
-//! Cache sizes affect only speed, never the result of an entry, so members may differ in them.
+//! These sizes affect only speed, never the result of an entry, so members may differ in them.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use crate::limits;
 pub struct Caches {
     /// The bound on all of them together.
     pub total_bytes: usize,
-    /// The memory limit of the control group, if it has one.
+    /// `--memory-limit-bytes`, or else the limit of the control group, if it has one.
     pub memory_limit_bytes: Option<u64>,
 }
 
@@ -53,12 +53,24 @@ impl Caches {
     pub fn watch_bytes(&self) -> usize {
         self.total_bytes / 8
     }
+
+    /// The budget for large requests in flight, and that for large responses.
+    pub fn in_flight_bytes(&self) -> usize {
+        let part = self.memory_limit_bytes.unwrap_or(u64::MAX) / limits::IN_FLIGHT_MEMORY_DIVISOR;
+        let part = usize::try_from(part).unwrap_or(usize::MAX);
+        part.clamp(limits::MIN_IN_FLIGHT_BYTES, limits::IN_FLIGHT_BYTES)
+    }
 }
 
-/// The lowest memory limit of this process's control group and its ancestors. `None` if there is
-/// none, or if the system does not show it.
-pub(super) fn memory_limit() -> Option<u64> {
-    memory_limit_in(|path| std::fs::read_to_string(path).ok())
+/// `given` is the flag's value. 0 selects the lowest limit of this process's control group and its
+/// ancestors, if there is one and the system shows it.
+pub(super) fn memory_limit(given: u64) -> Result<Option<u64>, ConfigError> {
+    let least = limits::MIN_MEMORY_LIMIT_BYTES;
+    match given {
+        0 => Ok(memory_limit_in(|path| std::fs::read_to_string(path).ok())),
+        bytes if bytes < least => Err(ConfigError::MemoryLimitTooSmall { bytes, least }),
+        bytes => Ok(Some(bytes)),
+    }
 }
 
 fn memory_limit_in(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {

@@ -86,8 +86,13 @@ pub enum ConfigError {
     #[error("--cache-bytes[{bytes}] is too small; write at least {least}, or 0 for the default")]
     CacheTooSmall { bytes: u64, least: u64 },
     #[error(
-        "--cache-bytes[{bytes}] must be below the cgroup's memory limit of {limit} bytes; lower \
-         it, or raise the limit"
+        "--memory-limit-bytes[{bytes}] is too small; write at least {least}, or 0 for the \
+         container's limit"
+    )]
+    MemoryLimitTooSmall { bytes: u64, least: u64 },
+    #[error(
+        "--cache-bytes[{bytes}] must be below the memory limit of {limit} bytes; lower it, or \
+         raise the limit"
     )]
     CacheTooLarge { bytes: u64, limit: u64 },
     #[error(

@@ -213,8 +213,15 @@ pub(super) static FLAGS: &[Flag] = &[
         Unsigned64,
         "0",
         "Total size (in bytes) of the caches for the database, the Raft log and watch events. At \
-         least 8 MiB. 0 means 48 MiB, or an eighth of the container's (cgroup's) memory limit if \
-         that is less.",
+         least 8 MiB. 0 means 48 MiB, or an eighth of the memory limit if that is less.",
+    ),
+    flag(
+        "memory-limit-bytes",
+        Member,
+        Unsigned64,
+        "0",
+        "The memory (in bytes) for which the server sizes its caches and the requests and \
+         responses in flight. It does not enforce it. 0 means the container's (cgroup's) limit.",
     ),
     flag(
         "client-limits",

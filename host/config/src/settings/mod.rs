@@ -378,7 +378,10 @@ impl Config {
             snapshot_count: snapshot_count(given),
             maintenance: maintenance_config(given),
             archive: ArchiveConfig::read(given)?,
-            caches: Caches::new(unsigned(given, "cache-bytes"), caches::memory_limit())?,
+            caches: Caches::new(
+                unsigned(given, "cache-bytes"),
+                caches::memory_limit(unsigned(given, "memory-limit-bytes"))?,
+            )?,
             reuse_port: boolean(given, "socket-reuse-port"),
             mlock: boolean(given, "memory-mlock"),
             heartbeat_interval_ms,

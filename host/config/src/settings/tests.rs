@@ -72,6 +72,17 @@ fn cache_size_is_validated() {
 }
 
 #[test]
+fn memory_limit_sizes_the_caches_and_what_is_in_flight() {
+    let mebibytes = |limit: u64| {
+        let caches = config(&[&format!("--memory-limit-bytes={}", limit << 20)]).caches;
+        [caches.total_bytes >> 20, caches.in_flight_bytes() >> 20]
+    };
+    assert_eq!([256, 1_024, 8_192].map(mebibytes), [[32, 128], [48, 256], [48, 512]]);
+    let (message, status) = rejection(&["--memory-limit-bytes=512"]);
+    assert!(message.contains("write at least 67108864") && status == 1, "{message}");
+}
+
+#[test]
 fn explicit_catch_up_entries_are_kept_whatever_their_size() {
     assert_eq!(config(&[]).maintenance.kept_bytes, limits::LOG_KEPT_BYTES);
     assert_eq!(config(&["--snapshot-catchup-entries=5000"]).maintenance.kept_bytes, u64::MAX);

@@ -76,7 +76,9 @@ pub(super) struct FakeScheduler(Arc<Scheduler>);
 impl Default for FakeScheduler {
     fn default() -> FakeScheduler {
         let status = Arc::new(crate::raft::MemberStatus::new(0));
-        FakeScheduler(Scheduler::new(2, std::time::Duration::from_secs(60), &[], status))
+        let (budget, timeout) =
+            (instar_config::limits::IN_FLIGHT_BYTES, std::time::Duration::from_secs(60));
+        FakeScheduler(Scheduler::new(2, budget, timeout, &[], status))
     }
 }
 
