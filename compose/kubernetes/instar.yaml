@@ -45,6 +45,9 @@ kind: StatefulSet
 metadata:
   name: instar
   labels: {app: "instar"}
+  # What `auto` means in the next upgrade.
+  annotations:
+    instar/production-defaults: "true"
 spec:
   serviceName: instar
   replicas: 3
@@ -81,6 +84,52 @@ spec:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
                   matchLabels: {app: "instar"}
+      initContainers:
+        - name: prepare
+          image: instar
+          imagePullPolicy: IfNotPresent
+          resources:
+            requests:
+              cpu: 250m
+              memory: 512Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+          command: [/bin/sh, -euo, pipefail, -c]
+          args:
+            - |
+              # Runs once in each new pod, before its member starts.
+              data=/var/lib/instar/data
+              if [ -f $data/member/identity ] && [ "$AUTO_JOIN" != true ]; then exit 0; fi
+              if [ ! -f $data/member/identity ] && [ "$REGISTER" != true ]; then exit 0; fi
+              if ! members=$(instarctl member list); then
+                # A member with data must be able to start without a quorum. A new replica cannot.
+                test -f $data/member/identity
+                exit
+              fi
+              case $members in *", $POD, "* | *" $PEER_URL,"*) exit 0 ;; esac
+              if [ -f $data/member/identity ]; then
+                echo "$POD was removed from the cluster: moving its files to member.set-aside"
+                rm -rf $data/member.set-aside
+                mv $data/member $data/member.set-aside
+              fi
+              if [ "$REGISTER" = true ]; then
+                instarctl member add "$POD" --replica --peer-urls="$PEER_URL"
+              fi
+          env:
+            - name: POD
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - {name: PEER_URL, value: "http://$(POD).instar:2380"}
+            - {name: AUTO_JOIN, value: "true"}
+            - {name: REGISTER, value: "false"}
+            - name: ETCDCTL_ENDPOINTS
+              value: http://instar-client:2379
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/instar}
       containers:
         - name: instar
           image: instar
@@ -103,6 +152,9 @@ spec:
             - --initial-cluster=instar-0=http://instar-0.instar:2380,instar-1=http://instar-1.instar:2380,instar-2=http://instar-2.instar:2380
             - --initial-cluster-token=instar
             - --initial-cluster-state=new
+            - --auto-join
+            - --auto-compaction-mode=periodic
+            - --auto-compaction-retention=1h
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
@@ -117,6 +169,10 @@ spec:
           readinessProbe:
             httpGet: {path: /readyz, port: client}
             periodSeconds: 5
+          resources:
+            requests:
+              cpu: 250m
+              memory: 512Mi
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:

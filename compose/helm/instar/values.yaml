@@ -1,3 +1,5 @@
+# `auto` turns a feature on in a new installation, and leaves it off in one that an earlier chart made.
+
 # The name of the StatefulSet and its headless Service. Clients connect to NAME-client. The default
 # is the name of the release.
 fullnameOverride: ""
@@ -10,9 +12,11 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Changing this does not change the membership: run `instarctl member add` or `member remove` first.
+# The number of voters. With autoJoin, `helm upgrade` adds and removes members to match it.
 replicas: 3
-# Set this to `existing` before you add or replace a member. Members that have data ignore it.
+# Members add and replace themselves, so a lost volume needs no operator: auto, true or false.
+autoJoin: auto
+# Without autoJoin, set this to `existing` before you add or replace a member with `instarctl`.
 initialClusterState: new
 # Members are named NAME-0.NAME.NAMESPACE.svc.DOMAIN. If this is empty, they are named NAME-0.NAME,
 # which resolves only in their namespace. Do not change it after the installation.
@@ -22,19 +26,31 @@ clusterDomain: cluster.local
 leaderPriority: ""
 
 # Members that serve clients but never vote, in the StatefulSet NAME-replica. Their clients connect
-# to NAME-replica-client. Before you lower the count, run `instarctl member remove` for the last pods.
+# to NAME-replica-client.
 readReplicas:
   count: 0
   # Each pod adds itself to the cluster before it starts. That needs a quorum.
   register: true
-  # Variables for that command, such as ETCDCTL_USER if authentication is on.
+  # Without auth.rootPassword: variables such as ETCDCTL_USER, wherever the chart runs instarctl.
   registerEnv: []
   nodeSelector: {}
   tolerations: []
   topologySpreadConstraints: []
   affinity: {}
 
-# Every member has a volume: one that loses its data cannot restart until it is added again.
+# How much history to keep: a duration, or a number of revisions with the mode `revision`. 0 keeps
+# everything. `auto` is 1h, unless extraArgs or extraEnv configure compaction.
+compaction:
+  mode: periodic
+  retention: auto
+
+# With a Secret here, a Job creates the user root and enables authentication.
+auth:
+  rootPassword:
+    secretName: ""
+    key: password
+
+# Every member has a volume.
 persistence:
   size: 8Gi
   # Empty selects the cluster's default class.
@@ -52,6 +68,9 @@ tls:
     # Peers always verify each other. Do not turn this on or off after the installation: the peer
     # URLs are part of the membership.
     secretName: ""
+    # Without a secretName, the chart makes the Secret NAME-peer-tls: auto, true or false. `auto` does
+    # not in `helm template`, which would make another key each time.
+    generate: auto
 
 # The continuous archive. An empty URL turns it off.
 archive:
@@ -67,7 +86,21 @@ archive:
   # Lets members get credentials from the cloud's metadata service instead.
   instanceCredentials: false
 
-# More flags, such as --auto-compaction-retention=1h, and more environment variables.
+# With fromArchive, `helm install` first restores the archive at archive.url.
+restore:
+  fromArchive: false
+  # A Secret whose values are private keys from `instarctl archive keygen`.
+  identitySecretName: ""
+  # Flags of `instarctl archive export`, such as --cluster and --to-time.
+  exportArgs: []
+
+# Objects for the Prometheus Operator, and the labels by which it selects them.
+monitoring:
+  serviceMonitor: false
+  alerts: false
+  labels: {}
+
+# More flags, such as --quota-backend-bytes=4294967296, and more environment variables.
 extraArgs: []
 extraEnv: []
 
@@ -90,6 +123,7 @@ livenessProbe:
 readinessProbe:
   periodSeconds: 5
 
+# In a new installation, empty means requests of 250m CPU and 512Mi of memory.
 resources: {}
 podLabels: {}
 podAnnotations: {}

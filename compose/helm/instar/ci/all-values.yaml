@@ -18,8 +18,12 @@ archive:
   recipients: [age1first, age1second]
   secretName: store-s3
   instanceCredentials: true
+compaction: {mode: revision, retention: 1000000}
+auth:
+  rootPassword: {secretName: store-root}
+monitoring: {serviceMonitor: true, alerts: true, labels: {release: prometheus}}
 extraArgs:
-  - --auto-compaction-retention=1h
+  - --quota-backend-bytes=4294967296
 extraEnv: [{name: ETCD_LOG_LEVEL, value: warn}]
 service: {type: LoadBalancer, annotations: {example.com/internal: "true"}}
 podDisruptionBudget: {maxUnavailable: 2}

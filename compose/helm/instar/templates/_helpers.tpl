@@ -15,7 +15,7 @@
 
 {{- define "instar.initialCluster" -}}
 {{- $name := include "instar.name" . }}
-{{- $scheme := include "instar.scheme" .Values.tls.peer }}
+{{- $scheme := include "instar.scheme" (include "instar.resolved" . | fromYaml).peer }}
 {{- range $number := until (int .Values.replicas) }}
 {{- $pod := printf "%s-%d" $name $number }}
 {{- if $number }},{{ end }}{{ $pod }}={{ $scheme }}://{{ $pod }}.{{ $name }}{{ include "instar.zone" $ }}:2380
@@ -32,15 +32,68 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}
 
 {{- define "instar.limits" -}}
-{{- with .Values.resources -}}
+{{- with (include "instar.resolved" . | fromYaml).resources -}}
 resources: {{- toYaml . | nindent 2 }}
 {{ end -}}
 securityContext: {{- toYaml (.Values.securityContext | default dict) | nindent 2 }}
 {{- end }}
 
-{{/* The variables with which instarctl presents the certificate of `tls.client`. */}}
-{{- define "instar.clientCertificate" -}}
+{{/* The variables with which instarctl presents the client certificate and root's password. */}}
+{{- define "instar.credentials" -}}
+{{- if .Values.tls.client.secretName }}
 - {name: ETCDCTL_CACERT, value: /etc/instar/client/ca.crt}
 - {name: ETCDCTL_CERT, value: /etc/instar/client/tls.crt}
 - {name: ETCDCTL_KEY, value: /etc/instar/client/tls.key}
+{{- end }}
+{{- with dig "auth" "rootPassword" "secretName" "" .Values.AsMap }}
+- {name: ETCDCTL_USER, value: root}
+- name: ETCDCTL_PASSWORD
+  valueFrom:
+    secretKeyRef: {name: {{ quote . }}, key: {{ $.Values.auth.rootPassword.key | default "password" | quote }}}
+{{- end }}
+{{- end }}
+
+{{/* The variables with which instarctl reaches the voters that are ready. */}}
+{{- define "instar.client" -}}
+- name: ETCDCTL_ENDPOINTS
+  value: {{ include "instar.scheme" .Values.tls.client }}://{{ include "instar.name" . }}-client{{ include "instar.zone" . }}:2379
+{{- include "instar.credentials" . }}
+{{- if not (dig "auth" "rootPassword" "secretName" "" .Values.AsMap) }}
+{{- with dig "readReplicas" "registerEnv" list .Values.AsMap }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The fields of a container that runs a script of files/. It ends in the list of arguments. */}}
+{{- define "instar.script" -}}
+{{ include "instar.image" .root }}
+{{ include "instar.limits" .root }}
+command: [/bin/sh, -euo, pipefail, -c]
+args:
+  - | {{- .root.Files.Get (printf "files/%s.sh" .file) | trim | nindent 4 }}
+{{- end }}
+
+{{/* The fields that the pods of all Jobs have. */}}
+{{- define "instar.jobPod" -}}
+restartPolicy: Never
+enableServiceLinks: false
+{{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" }}
+{{- with get $.Values $field }}
+{{ $field }}: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+{{- with .Values.podSecurityContext }}
+securityContext: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{- define "instar.claim" -}}
+accessModes: [ReadWriteOnce]
+{{- with .Values.persistence.storageClassName }}
+storageClassName: {{ quote . }}
+{{- end }}
+resources:
+  requests:
+    storage: {{ .Values.persistence.size }}
 {{- end }}

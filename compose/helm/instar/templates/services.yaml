@@ -17,6 +17,9 @@ spec:
   ports:
     - {name: client, port: 2379}
     - {name: peer, port: 2380}
+    {{- if dig "monitoring" "serviceMonitor" false $.Values.AsMap }}
+    - {name: metrics, port: 2381, targetPort: {{ ternary 2379 2381 (empty $.Values.tls.client.secretName) }}}
+    {{- end }}
 ---
 apiVersion: v1
 kind: Service

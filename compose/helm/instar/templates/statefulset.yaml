@@ -13,9 +13,12 @@
 {{- /* The values that the replicas have apart from the voters. */}}
 {{- $own := ternary .Values.readReplicas .Values $isReplica }}
 {{- $host := printf "$(ETCD_NAME).%s%s" $name (include "instar.zone" .) }}
-{{- $peerURL := printf "%s://%s:2380" (include "instar.scheme" .Values.tls.peer) $host }}
+{{- $resolved := include "instar.resolved" . | fromYaml }}
 {{- $client := .Values.tls.client }}
-{{- $peer := .Values.tls.peer }}
+{{- $peer := $resolved.peer }}
+{{- $sides := dict "client" $client "peer" $peer }}
+{{- $peerURL := printf "%s://%s:2380" (include "instar.scheme" $peer) $host }}
+{{- $registers := and $isReplica $own.register | default false }}
 {{- $archive := .Values.archive | default dict }}
 {{- if and $archive.url (eq (empty $archive.recipients) (not $archive.unencrypted)) }}
 {{- fail "archive.url needs either archive.recipients or archive.unencrypted" }}
@@ -29,6 +32,16 @@ kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {app: {{ quote $name }}}
+  {{- if or $resolved.isProduction $resolved.generatesPeerCertificate }}
+  # What `auto` means in the next upgrade.
+  annotations:
+    {{- if $resolved.isProduction }}
+    instar/production-defaults: "true"
+    {{- end }}
+    {{- if $resolved.generatesPeerCertificate }}
+    instar/generated-peer-certificate: "true"
+    {{- end }}
+  {{- end }}
 spec:
   serviceName: {{ $name }}
   replicas: {{ ternary $own.count .Values.replicas $isReplica }}
@@ -84,32 +97,20 @@ spec:
                 labelSelector:
                   matchLabels: {app: {{ quote $name }}}
         {{- end }}
-      {{- if and $isReplica $own.register }}
+      {{- if or $resolved.autoJoin $registers }}
       initContainers:
-        - name: register
-          {{- include "instar.image" . | nindent 10 }}
+        - name: {{ ternary "register" "prepare" $registers }}
+          {{- include "instar.script" (dict "root" . "file" "prepare") | nindent 10 }}
           env:
             - name: POD
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
-            - name: ETCDCTL_ENDPOINTS
-              value: {{ include "instar.scheme" $client }}://{{ $cluster }}-client{{ include "instar.zone" . }}:2379
-            {{- if $client.secretName }}
-            {{- include "instar.clientCertificate" . | nindent 12 }}
-            {{- end }}
-            {{- with $own.registerEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
-          # A pod with data is a member already. It must start without a quorum, and as a voter.
-          command: [/bin/sh, -c]
-          args:
-            - >-
-              test -f /var/lib/instar/data/member/identity ||
-              /usr/local/bin/instarctl member add $(POD) --replica
-              --peer-urls={{ $peerURL | replace "ETCD_NAME" "POD" }}
-          {{- include "instar.limits" . | nindent 10 }}
+            - {name: PEER_URL, value: {{ $peerURL | replace "ETCD_NAME" "POD" | quote }}}
+            - {name: AUTO_JOIN, value: {{ quote $resolved.autoJoin }}}
+            - {name: REGISTER, value: {{ quote $registers }}}
+            {{- include "instar.client" . | nindent 12 }}
           volumeMounts:
-            - {name: data, mountPath: /var/lib/instar, readOnly: true}
+            - {name: data, mountPath: /var/lib/instar}
           {{- if $client.secretName }}
             - {name: client-tls, mountPath: /etc/instar/client, readOnly: true}
           {{- end }}
@@ -128,7 +129,9 @@ spec:
             {{- if $client.secretName }}
             # For `kubectl exec POD instarctl`.
             - {name: ETCDCTL_ENDPOINTS, value: "https://{{ $host }}:2379"}
-            {{- include "instar.clientCertificate" . | nindent 12 }}
+            {{- end }}
+            {{- with include "instar.credentials" . | trim }}
+            {{- . | nindent 12 }}
             {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
@@ -147,6 +150,13 @@ spec:
             - --initial-cluster={{ include "instar.initialCluster" . }}{{ if $isReplica }},$(ETCD_NAME)={{ $peerURL }}{{ end }}
             - --initial-cluster-token={{ $cluster }}
             - --initial-cluster-state={{ ternary "existing" .Values.initialClusterState $isReplica }}
+            {{- if $resolved.autoJoin }}
+            - --auto-join
+            {{- end }}
+            {{- if ne $resolved.retention "0" }}
+            - --auto-compaction-mode={{ dig "compaction" "mode" "periodic" .Values.AsMap }}
+            - --auto-compaction-retention={{ $resolved.retention }}
+            {{- end }}
             {{- with .Values.leaderPriority }}
             - --leader-priority={{ . }}
             {{- end }}
@@ -164,6 +174,10 @@ spec:
             - --peer-key-file=/etc/instar/peer/tls.key
             - --peer-trusted-ca-file=/etc/instar/peer/ca.crt
             - --peer-client-cert-auth
+            {{- end }}
+            {{- if $resolved.generatesPeerCertificate }}
+            # Only members have this CA's certificate, and a new pod's address is not in DNS at once.
+            - --peer-skip-client-san-verification
             {{- end }}
             {{- if $archive.url }}
             - --archive-url={{ $archive.url }}
@@ -196,14 +210,14 @@ spec:
           {{- include "instar.limits" . | nindent 10 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/instar}
-            {{- range $side, $tls := .Values.tls }}
+            {{- range $side, $tls := $sides }}
             {{- if $tls.secretName }}
             - {name: {{ $side }}-tls, mountPath: /etc/instar/{{ $side }}, readOnly: true}
             {{- end }}
             {{- end }}
       {{- if or $client.secretName $peer.secretName }}
       volumes:
-        {{- range $side, $tls := .Values.tls }}
+        {{- range $side, $tls := $sides }}
         {{- if $tls.secretName }}
         - name: {{ $side }}-tls
           secret: {secretName: {{ quote $tls.secretName }}}
@@ -213,13 +227,6 @@ spec:
   volumeClaimTemplates:
     - metadata:
         name: data
-      spec:
-        accessModes: [ReadWriteOnce]
-        {{- with .Values.persistence.storageClassName }}
-        storageClassName: {{ quote . }}
-        {{- end }}
-        resources:
-          requests:
-            storage: {{ .Values.persistence.size }}
+      spec: {{- include "instar.claim" . | nindent 8 }}
 {{- end }}
 {{- end }}

@@ -1,0 +1,148 @@
+# Alerting rules for Prometheus. docs/troubleshooting.md lists them, and alerts.test.yaml tests them.
+groups:
+  - name: instar-outages
+    rules:
+      - alert: InstarNoLeader
+        expr: etcd_server_has_leader == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has no leader. `instarctl doctor` says why."
+
+      # Change the pattern if your job has another name.
+      - alert: InstarMemberDown
+        expr: up{job=~".*(etcd|instar).*"} == 0
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} does not respond to Prometheus."
+
+      # It also finds a member that is cut off, or that service discovery no longer lists.
+      - alert: InstarMemberUnreachable
+        expr: sum by (job, To) (rate(etcd_network_peer_sent_failures_total[2m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Other members cannot reach member {{ $labels.To }}.
+
+      - alert: InstarQuotaNearlyFull
+        expr: etcd_mvcc_db_total_size_in_use_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota.
+            `instarctl top --by size` shows what takes the space.
+
+      # Every member reports all alarms.
+      - alert: InstarAlarm
+        expr: max by (job, alarm) (instar_alarms) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: The alarm {{ $labels.alarm }} is raised. `instarctl alarm list` names the member.
+
+      - alert: InstarDiskStalled
+        expr: instar_disk_stalled == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: A write to the disk of {{ $labels.instance }} hangs.
+
+      - alert: InstarDiskNearlyFull
+        expr: (instar_disk_free_bytes >= 0) < instar_state_file_bytes + 512 * 1024 * 1024
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The disk of {{ $labels.instance }} lacks the space to defragment or repair its state.
+
+      - alert: InstarStateDamaged
+        expr: instar_state_damaged == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: The state of {{ $labels.instance }} is damaged, and no peer has repaired it yet.
+
+      # Damage that is found at the start is counted before the first scrape, so it shows no increase.
+      - alert: InstarDamageDetected
+        expr: |
+          increase(instar_state_damage_detected_total[1h]) > 0
+          or
+          instar_state_damage_detected_total + instar_log_bits_corrected_total > 0
+            and time() - process_start_time_seconds < 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged data. Check its disk and memory."
+
+      # Lower the threshold if your certificates are valid for less than a month.
+      - alert: InstarCertificateExpires
+        expr: instar_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            On {{ $labels.instance }}, {{ $labels.file }} expires within 14 days, or is unreadable.
+
+  - name: instar-overload
+    rules:
+      - alert: InstarRefusesRequests
+        expr: sum by (instance, class, queue) (increase(instar_scheduler_refused_total[5m])) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            {{ $labels.instance }} refuses requests, because its queue for
+            {{ $labels.class }} {{ $labels.queue }} is full.
+
+      # The rate of the sum is the average number of requests that wait.
+      - alert: InstarRequestsWait
+        expr: |
+          rate(instar_scheduler_queue_seconds_sum{queue=~"reads|huge_reads|writes|apply"}[5m]) > 1
+          and
+          rate(instar_scheduler_queue_seconds_sum[5m])
+            / rate(instar_scheduler_queue_seconds_count[5m]) > 0.5
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            On {{ $labels.instance }}, {{ $labels.class }} {{ $labels.queue }} wait more than
+            half a second for their turn.
+
+  - name: instar-archive
+    rules:
+      - alert: InstarArchiveLags
+        expr: instar_archive_lag_seconds > 60
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            The writes that {{ $labels.instance }} has applied in the last {{ $value }} s cannot be
+            restored from the archive.
+
+      # The log may be archived while its bases fail. Restores then get ever slower, and nothing expires.
+      - alert: InstarArchiveFails
+        expr: instar_archive_failing == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $labels.instance }} cannot upload to the archive, or delete from it.
+            `instarctl doctor` shows the error.
+
+      - alert: InstarArchiveHasGap
+        expr: increase(instar_archive_gaps_total[1h]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: The archive has a gap, and {{ $labels.instance }} has started from a new base.

@@ -1,0 +1,18 @@
+# Runs once in each new pod, before its member starts.
+data=/var/lib/instar/data
+if [ -f $data/member/identity ] && [ "$AUTO_JOIN" != true ]; then exit 0; fi
+if [ ! -f $data/member/identity ] && [ "$REGISTER" != true ]; then exit 0; fi
+if ! members=$(instarctl member list); then
+  # A member with data must be able to start without a quorum. A new replica cannot.
+  test -f $data/member/identity
+  exit
+fi
+case $members in *", $POD, "* | *" $PEER_URL,"*) exit 0 ;; esac
+if [ -f $data/member/identity ]; then
+  echo "$POD was removed from the cluster: moving its files to member.set-aside"
+  rm -rf $data/member.set-aside
+  mv $data/member $data/member.set-aside
+fi
+if [ "$REGISTER" = true ]; then
+  instarctl member add "$POD" --replica --peer-urls="$PEER_URL"
+fi

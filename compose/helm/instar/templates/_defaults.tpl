@@ -1,0 +1,51 @@
+{{/*
+Resolves the values that can be `auto`, and returns them as YAML.
+
+`auto` turns a feature on in a new installation. In one that predates this chart it stays off, so
+that an upgrade changes no behaviour. An annotation on the StatefulSet tells them apart. Without a
+cluster, as in `helm template`, every lookup is empty, and the installation counts as new.
+*/}}
+{{- define "instar.resolved" -}}
+{{- $name := include "instar.name" . }}
+{{- $values := .Values.AsMap }}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $annotations := dig "metadata" "annotations" dict $running }}
+{{- $isProduction := or (empty $running) (hasKey $annotations "instar/production-defaults") }}
+
+{{- $autoJoin := dig "autoJoin" false $values }}
+{{- if eq (toString $autoJoin) "auto" }}{{ $autoJoin = $isProduction }}{{ end }}
+
+{{- $retention := dig "compaction" "retention" "0" $values }}
+{{- /* A file of values gives a float, which would print as 1e+06. */}}
+{{- if not (kindIs "string" $retention) }}{{ $retention = int64 $retention | toString }}{{ end }}
+{{- if eq $retention "auto" }}
+{{- $extra := list .Values.extraArgs .Values.extraEnv | toJson | lower | replace "_" "-" }}
+{{- $retention = and $isProduction (not (contains "auto-compaction" $extra)) | ternary "1h" "0" }}
+{{- end }}
+
+{{- /* Peer URLs are part of the membership, so members with data keep their scheme. */}}
+{{- $generate := dig "tls" "peer" "generate" false $values }}
+{{- if .Values.tls.peer.secretName }}
+{{- $generate = false }}
+{{- else if and (eq (toString $generate) "auto") $running }}
+{{- $generate = hasKey $annotations "instar/generated-peer-certificate" }}
+{{- else if eq (toString $generate) "auto" }}
+{{- $secret := lookup "v1" "Secret" .Release.Namespace (printf "%s-peer-tls" $name) }}
+{{- $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name) }}
+{{- $generate = and (not (empty (include "instar.seesCluster" .))) (or (not (empty $secret)) (empty $claim)) }}
+{{- end }}
+
+{{- $requests := dict "requests" (dict "cpu" "250m" "memory" "512Mi") }}
+isProduction: {{ $isProduction }}
+autoJoin: {{ $autoJoin }}
+retention: {{ quote $retention }}
+generatesPeerCertificate: {{ $generate }}
+peer:
+  secretName: {{ ternary (printf "%s-peer-tls" $name) .Values.tls.peer.secretName $generate | quote }}
+resources: {{ .Values.resources | default (ternary $requests dict $isProduction) | toJson }}
+{{- end }}
+
+{{/* Not empty if lookups work: a cluster answers with a list, even if that has no items. */}}
+{{- define "instar.seesCluster" -}}
+{{ if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}true{{ end }}
+{{- end }}
