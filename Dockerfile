@@ -18,16 +18,18 @@ ARG INSTAR_GIT_SHA
 RUN target=$(uname -m)-unknown-linux-musl \
  && rustup target add wasm32-unknown-unknown "$target" \
  && cargo build --profile shipped --locked --target "$target" --package host --package ctl \
- && mkdir /programs \
- && cp "target/$target/shipped/instar" "target/$target/shipped/instarctl" /programs \
- && strip /programs/instar /programs/instarctl \
- && /programs/instar --precompile \
- && ln -s instar /programs/etcd \
- && ln -s instarctl /programs/etcdctl \
- && ln -s instarctl /programs/etcdutl
+ && mkdir -p /out/bin \
+ && cp "target/$target/shipped/instar" "target/$target/shipped/instarctl" /out/bin \
+ && strip /out/bin/instar /out/bin/instarctl \
+ && /out/bin/instar --precompile \
+ && ln -s instar /out/bin/etcd \
+ && ln -s instarctl /out/bin/etcdctl \
+ && ln -s instarctl /out/bin/etcdutl \
+ && cargo xtask licenses /out/licenses
 
 FROM docker.io/library/busybox:1.37-musl AS files
-COPY --from=build /programs/ /programs/usr/local/bin/
+COPY --from=build /out/bin/ /programs/usr/local/bin/
+COPY --from=build /out/licenses/ /programs/usr/share/licenses/instar/
 # The CAs for an archive in S3.
 COPY --from=docker.io/library/alpine:3.22 /etc/ssl/certs/ca-certificates.crt /programs/etc/ssl/certs/
 RUN mkdir -p /programs/bin \
@@ -43,7 +45,9 @@ RUN mkdir -p /writable/tmp /writable/var/lib/instar /writable/var/lib/etcd /writ
 FROM scratch
 COPY --from=files /programs/ /
 COPY --chown=10001:10001 --from=files /writable/ /
-USER 10001:10001
+# kubeadm runs etcd as the image's user, with keys that only root can read: pass USER=0:0 for it.
+ARG USER=10001:10001
+USER $USER
 ENV PATH=/usr/local/bin:/bin
 # As in etcd's image. The default data directory, {name}.etcd, is created here.
 WORKDIR /var/lib/etcd

@@ -30,26 +30,37 @@ const CERTIFICATES: &str = "/etc/ssl/certs/ca-certificates.crt";
 pub fn run(options: &[String]) -> Result<(), String> {
     let engine = engine()?;
     let context = setup::workspace().join("target").join("dist").join("image");
-    fs::remove_dir_all(&context).ok();
-    let to = context.join("programs");
-    match options {
-        [] => {
-            let programs = dist::build()?;
-            if !programs.is_static {
-                return Err("an image without a base needs static binaries".to_owned());
-            }
-            dist::install(&programs, &to.join("usr/local/bin"))?;
-        }
+    let programs = match options {
+        [] => dist::build()?,
+        // The test build's binaries would exceed the size limit.
         [option] if option == "--quick" => {
-            // The test build's binaries would exceed the size limit.
             let directory = setup::build_release(&["instar", "instarctl"])?;
-            let programs = dist::Programs { directory, is_static: false };
-            dist::install(&programs, &to.join("usr/local/bin"))?;
-            install_libraries(&programs.directory.join("instar"), &to)?;
+            dist::Programs { directory, is_static: false }
         }
         other => return Err(format!("the only option is --quick, not {other:?}")),
+    };
+    if options.is_empty() && !programs.is_static {
+        return Err("an image without a base needs static binaries".to_owned());
+    }
+    lay_out(&programs, &context)?;
+    build(engine, &context)?;
+    check_size(engine)?;
+    let mut test = e2e::on_test_build()?;
+    // The user asked for this test, so skipping it is a failure.
+    test.env("CI", "true");
+    setup::run(test.env("INSTAR_IMAGE", IMAGE).env("INSTAR_ENGINE", engine))
+}
+
+/// Fills a new directory with the last stage of the Dockerfile, and the files that it copies.
+pub fn lay_out(programs: &dist::Programs, context: &Path) -> Result<(), String> {
+    fs::remove_dir_all(context).ok();
+    let to = context.join("programs");
+    dist::install(programs, &to.join("usr/local/bin"))?;
+    if !programs.is_static {
+        install_libraries(&programs.directory.join("instar"), &to)?;
     }
     install_shell(&to.join("bin"))?;
+    crate::licenses::collect(&to.join("usr/share/licenses/instar"))?;
     let certificates = to.join(CERTIFICATES.trim_start_matches('/'));
     dist::create_dir(certificates.parent().unwrap_or(&to))?;
     fs::copy(CERTIFICATES, certificates).map_err(setup::at(CERTIFICATES.as_ref()))?;
@@ -58,13 +69,7 @@ pub fn run(options: &[String]) -> Result<(), String> {
         dist::create_dir(&context.join(word.trim_start_matches('/')))?;
     }
     let last_stage = dist::stages_from(&dockerfile, LAST_STAGE, FILES)?;
-    dist::write(&context.join("Dockerfile"), &last_stage)?;
-    build(engine, &context)?;
-    check_size(engine)?;
-    let mut test = e2e::on_test_build()?;
-    // The user asked for this test, so skipping it is a failure.
-    test.env("CI", "true");
-    setup::run(test.env("INSTAR_IMAGE", IMAGE).env("INSTAR_ENGINE", engine))
+    dist::write(&context.join("Dockerfile"), &last_stage)
 }
 
 fn check_size(engine: &str) -> Result<(), String> {

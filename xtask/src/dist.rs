@@ -21,7 +21,7 @@ const README: &str = include_str!("archive.md");
 /// The first stage of the Dockerfile that needs no sources, and the old and new prefix of its
 /// binaries.
 const IMAGE_STAGE: &str = "FROM docker.io/library/busybox:";
-const IMAGE_PROGRAMS: (&str, &str) = ("--from=build /programs/", "bin/");
+const IMAGE_PROGRAMS: (&str, &str) = ("--from=build /out/", "");
 
 /// Binaries built for distribution.
 pub struct Programs {
@@ -105,6 +105,7 @@ pub fn run() -> Result<(), String> {
         setup::run(Command::new("cp").arg("-r").arg(from).arg(&root))?;
     }
     write(&root.join("README.md"), README)?;
+    crate::licenses::collect(&root.join("licenses"))?;
     if programs.is_static {
         let image = stages_from(&dockerfile()?, IMAGE_STAGE, IMAGE_PROGRAMS)?;
         write(&root.join("Dockerfile"), &image)?;
@@ -206,7 +207,7 @@ mod tests {
     #[test]
     fn archive_dockerfile_uses_prebuilt_binaries() {
         let image = stages_from(&dockerfile().unwrap(), IMAGE_STAGE, IMAGE_PROGRAMS).unwrap();
-        assert!(image.contains("\nCOPY bin/ "), "{image}");
+        assert!(image.contains("\nCOPY bin/ ") && image.contains("\nCOPY licenses/ "), "{image}");
         assert!(!image.contains("cargo") && !image.contains("--from=build"), "{image}");
     }
 }

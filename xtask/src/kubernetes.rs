@@ -15,6 +15,10 @@ const API_SERVER: &str = "kube-apiserver";
 const CLIENTS: [&str; 3] = ["kube-controller-manager", "kube-scheduler", "kubectl"];
 /// The Go module that pins the version of `--newest`.
 const MODULE: &str = "tests/kubernetes";
+/// It plays the kubelets of nodes that do not exist.
+const KWOK: &str = "sigs.k8s.io/kwok/cmd/kwok@v0.7.0";
+const SOAK_MINUTES: u32 = 30;
+const SHORTEST_SOAK_MINUTES: u32 = 6;
 const SUITES: [&str; 4] = [
     "k8s.io/apiserver/pkg/storage/etcd3",
     "k8s.io/apiserver/pkg/storage/cacher",
@@ -62,6 +66,28 @@ pub fn suites() -> Result<(), String> {
     test.env("KUBEBUILDER_ASSETS", programs);
     // One package at a time, because the tests have timeouts.
     setup::run(test.args(["test", "-vet=off", "-count=1", "-p=1", "-timeout=30m"]).args(SUITES))
+}
+
+/// `[MINUTES]`. Runs the soak on the release build, and then on etcd.
+pub fn soak(options: &[String]) -> Result<(), String> {
+    let minutes = match options {
+        [] => Some(SOAK_MINUTES),
+        [minutes] => minutes.parse().ok().filter(|&minutes| minutes >= SHORTEST_SOAK_MINUTES),
+        _ => None,
+    };
+    let minutes = minutes.ok_or_else(|| {
+        format!("usage: cargo xtask soak [MINUTES], with at least {SHORTEST_SOAK_MINUTES}")
+    })?;
+    let (programs, directory) = (install()?, setup::target_directory().join("kwok"));
+    setup::run(Command::new("go").args(["install", KWOK]).env("GOBIN", &directory))?;
+    for subject in ["instar", "etcd"] {
+        let mut test = e2e::on_release_build()?;
+        test.env("INSTAR_KUBERNETES", &programs).env("INSTAR_KWOK", directory.join("kwok"));
+        setup::run(
+            test.env("INSTAR_TEST_SUBJECT", subject).env("INSTAR_CAMPAIGN", minutes.to_string()),
+        )?;
+    }
+    Ok(())
 }
 
 fn test(programs: &Path) -> Result<(), String> {

@@ -12,10 +12,13 @@ mod e2e;
 mod fuzz;
 mod go;
 mod install;
+mod kubeadm;
 mod kubernetes;
 mod library;
+mod licenses;
 mod manifests;
 mod python;
+mod release;
 mod released;
 mod setup;
 mod shipped;
@@ -49,6 +52,14 @@ usage: cargo xtask COMMAND [ARGUMENTS]
                     Podman); --quick uses the release build instead of static binaries
   kubernetes        run the Kubernetes 1.34 control plane on three members; installs it if needed;
                     --newest builds the API server of Kubernetes 1.37 and uses it instead
+  kubeadm [NAMES]   run Instar as kubeadm's etcd, and the Helm chart, on a real node in namespaces of
+                    its own; needs root; NAMES select scenarios
+  soak [MINUTES]    run a control plane with 200 simulated nodes on Instar, then on etcd, for 30
+                    minutes each
+  licenses DIRECTORY
+                    write the licences of Instar and of the code that it contains
+  release [--list | STEP…]
+                    run everything that a release must pass; continues where it was stopped
   fuzz [SECONDS] [TARGET]
                     fuzz the parsers of untrusted bytes (default: all, for 60 seconds in total)
   manifests         validate the Helm chart and the Kubernetes, Compose and systemd files in
@@ -71,8 +82,12 @@ fn main() -> ExitCode {
         Some("machines") => machines(),
         Some("container") => container::run(&rest),
         Some("kubernetes") => kubernetes::run(&rest),
+        Some("kubeadm") => kubeadm::run(&rest),
         Some("fuzz") => fuzz::run(&rest),
         Some("sim") => sim::run(&rest),
+        Some("licenses") => licenses::run(&rest),
+        Some("release") => release::run(&rest),
+        Some("soak") => kubernetes::soak(&rest),
         Some("manifests") => manifests::run(),
         Some("dist") => dist::run(),
         Some("help" | "--help" | "-h") => {

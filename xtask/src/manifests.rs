@@ -24,7 +24,13 @@ const CHART: &str = "compose/helm/instar";
 /// The chart is checked with each of these files of values.
 const VALUES: [&str; 2] = ["values.yaml", "ci/all-values.yaml"];
 /// The chart's schema must reject each of these.
-const INVALID_VALUES: [&str; 3] = ["replicas=0", "tls.peer.secretNam=x", "persistence.size=8GB"];
+const INVALID_VALUES: [&str; 5] = [
+    "replicas=0",
+    "tls.peer.secretNam=x",
+    "persistence.size=8GB",
+    "autoJoin=yes",
+    "compaction.mode=revision",
+];
 const COMPOSE: &str = "compose/compose.yaml";
 const UNIT: &str = "compose/systemd/instar.service";
 /// The unit's binary need not be installed, so the check substitutes one that is.
@@ -34,7 +40,7 @@ const PROGRAMS: (&str, &str) = ("/usr/local/bin/instar", "/bin/true");
 pub fn run() -> Result<(), String> {
     let directory = setup::target_directory().join("validators");
     let mut manifests = vec![PathBuf::from(KUBERNETES)];
-    match setup::conda_program("helm", "helm", &HELM)? {
+    match helm()? {
         Some(helm) => manifests.extend(chart(&helm)?),
         None => println!("skipped: {CHART}, as there is neither helm nor micromamba"),
     }
@@ -49,6 +55,11 @@ pub fn run() -> Result<(), String> {
         println!("skipped: {UNIT}, as there is no systemd-analyze");
     }
     Ok(())
+}
+
+/// See `setup::conda_program`.
+pub fn helm() -> Result<Option<PathBuf>, String> {
+    setup::conda_program("helm", "helm", &HELM)
 }
 
 /// Checks the chart and the manifest that is generated from it. Returns files with its output.

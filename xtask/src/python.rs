@@ -5,7 +5,7 @@ use std::process::Command;
 use crate::setup;
 
 const TOOLS: [&str; 2] = ["ruff==0.17.8", "mypy==2.5.0"];
-const DIRECTORY: &str = "examples/workers";
+const DIRECTORIES: [&str; 2] = ["examples/workers", "tests/kubeadm"];
 
 pub fn run() -> Result<(), String> {
     if !setup::has("python3") {
@@ -18,8 +18,11 @@ pub fn run() -> Result<(), String> {
         ("ruff", &["check", "--no-cache"]),
         ("mypy", &["--cache-dir=/dev/null", "."]),
     ];
-    checks.into_iter().try_for_each(|(program, arguments)| {
-        let mut check = Command::new(programs.join(program));
-        setup::run(check.args(arguments).current_dir(setup::workspace().join(DIRECTORY)))
-    })
+    for directory in DIRECTORIES {
+        for (program, arguments) in checks {
+            let mut check = Command::new(programs.join(program));
+            setup::run(check.args(arguments).current_dir(setup::workspace().join(directory)))?;
+        }
+    }
+    Ok(())
 }

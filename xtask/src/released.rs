@@ -34,7 +34,7 @@ const RENAMED: [(&str, &str); 2] =
     [("kv-1.1.wasm", "kv-1.1.0.wasm"), ("hostile-module-v1.wasm", "hostile.wasm")];
 
 /// The release whose commit starts with `wanted`, or the newest one.
-fn find(wanted: Option<&str>) -> Result<&'static str, String> {
+pub fn find(wanted: Option<&str>) -> Result<&'static str, String> {
     let lines = RELEASES.lines().filter(|line| !line.starts_with('#'));
     let mut commits = lines.filter_map(|line| line.split_whitespace().next());
     let wanted = wanted.unwrap_or_default();

@@ -94,6 +94,11 @@ pub fn conda_program(
     run(install.arg(prefix).args(packages)).map(|()| Some(installed))
 }
 
+/// An S3 server: see `conda_program`.
+pub fn seaweedfs() -> Result<Option<PathBuf>, String> {
+    conda_program("weed", "seaweedfs", &["seaweedfs=4.18"])
+}
+
 /// Whether a program is installed.
 pub fn has(program: &str) -> bool {
     let mut command = Command::new(program);

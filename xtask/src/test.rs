@@ -29,6 +29,11 @@ pub fn run(arguments: &[String]) -> Result<(), String> {
     report.finish(started.elapsed())
 }
 
+/// The names of the steps of both tiers.
+pub fn names() -> impl Iterator<Item = &'static str> {
+    STEPS.iter().map(|step| step.name)
+}
+
 /// The steps that the arguments ask for, in the order of `STEPS`.
 fn select(arguments: &[String]) -> Result<Vec<&'static Step>, String> {
     let is_full = arguments.iter().any(|word| word == "--full");

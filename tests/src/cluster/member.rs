@@ -320,6 +320,11 @@ impl Member {
         self.memory_bytes("VmRSS:")
     }
 
+    /// The part of that which is not backed by a file.
+    pub fn anonymous_bytes(&self) -> Result<u64> {
+        self.memory_bytes("RssAnon:")
+    }
+
     /// The peak resident memory of the process, in bytes.
     pub fn peak_resident_bytes(&self) -> Result<u64> {
         self.memory_bytes("VmHWM:")

@@ -8,8 +8,8 @@ use std::process::Command;
 use self::Phase::{Background, Compile, Test};
 use self::Tier::{Default, Full};
 use crate::{
-    alerts, compat, console, e2e, fuzz, go, kubernetes, library, manifests, python, setup, sim,
-    typescript,
+    alerts, compat, console, e2e, fuzz, go, kubeadm, kubernetes, library, licenses, manifests,
+    python, setup, sim, typescript,
 };
 
 pub struct Step {
@@ -83,6 +83,9 @@ pub const STEPS: &[Step] = &[
     }),
     step("kubernetes", (Full, Test), "a Kubernetes control plane", || kubernetes::run(&[])),
     step("k8s-suites", (Full, Test), "Kubernetes' storage tests, and envtest", kubernetes::suites),
+    step("kubeadm", (Full, Test), "kubeadm and the chart, on a real node", || kubeadm::run(&[])),
+    step("memory", (Full, Test), "Kubernetes' traffic and heavy clients in 512 MiB", memory),
+    step("deny", (Full, Background), "licences, sources and advisories", licenses::check),
     step("s3", (Full, Test), "the archive on a real S3 server", s3),
     step("native", (Full, Test), "clippy for the features of `host`", native_lints),
     step(
@@ -131,8 +134,14 @@ fn unit() -> Result<(), String> {
     cargo(&["test", "--quiet", "--doc", "--package", "bolt"])
 }
 
+fn memory() -> Result<(), String> {
+    let mut bench = Command::new(setup::test_directory().join("bench"));
+    bench.args(["--program=instar", "--busy-host", "--memory-limit=512", "--workloads"]);
+    setup::run(bench.arg("kubernetes-500,neighbours-lists,neighbours-burst,neighbours-watchers"))
+}
+
 fn s3() -> Result<(), String> {
-    let Some(server) = setup::conda_program("weed", "seaweedfs", &["seaweedfs=4.18"])? else {
+    let Some(server) = setup::seaweedfs()? else {
         return setup::skip("SeaweedFS not found; install it, or micromamba to have it downloaded");
     };
     // The variable also selects the cases.
