@@ -5,6 +5,7 @@
 //! only API objects, so pods are created, watched and scheduled, but never run.
 
 mod recipes;
+pub mod soak;
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -111,8 +112,13 @@ impl ControlPlane {
     }
 
     fn spawn(&mut self, program: &str, flags: &[String]) -> Result<()> {
-        let log = std::fs::File::create(self.directory.join(program).with_extension("log"))?;
-        let mut command = Command::new(self.programs.join(program));
+        self.spawn_at(&self.programs.join(program), flags)
+    }
+
+    fn spawn_at(&mut self, path: &Path, flags: &[String]) -> Result<()> {
+        let program = path.file_name().context("not a program")?.display();
+        let log = std::fs::File::create(self.file(&format!("{program}.log")))?;
+        let mut command = Command::new(path);
         command.args(flags).stdout(log.try_clone()?).stderr(log).kill_on_drop(true);
         self.running.push(command.spawn().with_context(|| format!("start {program}"))?);
         Ok(())
@@ -140,6 +146,10 @@ impl ControlPlane {
 
     /// Creates nodes whose status is Ready.
     pub(crate) async fn add_nodes(&self) -> Result<()> {
+        self.create_nodes(NODES).await
+    }
+
+    async fn create_nodes(&self, count: usize) -> Result<()> {
         let resources = "{cpu: '64', memory: 256Gi, pods: '500'}";
         let node = |number| {
             format!(
@@ -147,7 +157,7 @@ impl ControlPlane {
                  allocatable: {resources}, conditions: [{{type: Ready, status: 'True', reason: Test}}]}}}}\n"
             )
         };
-        std::fs::write(self.file("nodes.yaml"), (0..NODES).map(node).collect::<String>())?;
+        std::fs::write(self.file("nodes.yaml"), (0..count).map(node).collect::<String>())?;
         self.kubectl(&format!("create -f {}", self.file("nodes.yaml"))).await.map(drop)
     }
 

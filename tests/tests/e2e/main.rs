@@ -341,6 +341,7 @@ fn main() -> ExitCode {
     .concat();
     tests::case::run(match () {
         () if is_set(containers::IMAGE) => CONTAINER_CASES,
+        () if is_set(kubernetes::soak::KWOK) => kubernetes::soak::CASES,
         () if is_set(kubernetes::PROGRAMS) => KUBERNETES_CASES,
         () if is_set(recovery::S3_SERVER) => recovery::S3_CASES,
         () if is_set(takeover::PAUSE) => takeover::PAUSE_CASES,
