@@ -6,8 +6,8 @@ use serde_json::json;
 
 use crate::rows::{Rows, queues};
 
-/// Queues in one page of `list`.
-const PAGE_QUEUES: u32 = 1_000;
+/// Queues in one page of `list`. It reads one more, and a scan returns at most 1,000 rows.
+const PAGE_QUEUES: u32 = 500;
 /// Each has two of the 100 gauges that the host accepts.
 const GAUGED_QUEUES: u32 = 50;
 

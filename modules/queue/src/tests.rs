@@ -275,7 +275,7 @@ fn queues_are_listed_in_pages_and_as_gauges() {
     assert_eq!(query(host, "instar.gauges")[0]["instar.gauges"][1], age);
     assert!(host.query::<Queue>("list/q", "").is_err());
 
-    for number in 0..999 {
+    for number in 0..499 {
         call(host, "push", json!({"queue": format!("a{number}"), "body": 1})).unwrap();
     }
     assert_eq!(query(host, "list")[1..], [json!({"queues": [queues[1]]})]);
