@@ -27,7 +27,7 @@ pub(super) fn is_any_active(entry: &EntryContext<'_, '_>) -> Result<bool, Stop> 
     Ok(tables.count(alarms, b"", b"")? > 0)
 }
 
-/// `freed_bytes` is the size of the timer that has fired, if any.
+/// `freed_bytes` is the size of a timer that has fired and does not repeat.
 pub(super) fn check(
     entry: &mut EntryContext<'_, '_>,
     module: &ActiveModule,

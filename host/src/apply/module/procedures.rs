@@ -101,12 +101,14 @@ pub(super) fn fire_timer(entry: &mut EntryContext<'_, '_>, name: &str) -> Result
         entry.draft.host_step(Ok(Bytes::new()))?;
         return Ok(Bytes::new());
     }
+    let repeats = timers::read(&**entry.draft.tables()?, name, &timer)?.is_some();
+    let freed_bytes = if repeats { 0 } else { timer.len() + payload.len() };
     let fired = entry.draft.checkpoint()?;
     // Only this text may be stored: those of faults can change between releases.
     let mut own_reason = String::new();
     let applied = match entry.run(module, Hook::Timer { name: &timer, payload: &payload }) {
         Ok(finished) => match finished.reply {
-            Ok(_) => apply_writes(entry, module, finished.written, timer.len() + payload.len()),
+            Ok(_) => apply_writes(entry, module, finished.written, freed_bytes),
             Err(rejection) => {
                 own_reason.clone_from(&rejection.message);
                 Err(rejection.into())

@@ -107,7 +107,10 @@ fn timer_waits_while_its_module_is_disabled() {
 fn timer_that_writes_waits_for_the_end_of_an_alarm() {
     let mut fixture = Fixture::new();
     let row = json!([{"op": "row_put", "key": "r", "value": "1"}]);
-    fixture.step(json!({"op": "timer_set", "name": "row", "after_ms": 20, "payload": row}));
+    // A timer that repeats frees no space.
+    fixture.step(json!({
+        "op": "timer_set", "name": "row", "after_ms": 20, "every_ms": 1_000, "payload": row,
+    }));
     set(&mut fixture, "key", 10, 0);
     for due in [vec![10, 20], vec![20]] {
         fixture.accept(|log| log.alarm(AlarmAction::Activate, AlarmType::Nospace));
@@ -117,6 +120,16 @@ fn timer_that_writes_waits_for_the_end_of_an_alarm() {
         assert!(fire(&mut fixture, 100));
     }
     assert_eq!((fixture.value("/p/key"), fixture.row("r")), (json!(1), json!(1)));
+}
+
+#[test]
+fn timer_that_frees_more_than_it_writes_fires_under_nospace() {
+    let mut fixture = Fixture::new();
+    let row = json!([{"op": "row_put", "key": "r", "value": "1"}]);
+    fixture.step(json!({"op": "timer_set", "name": "row", "after_ms": 20, "payload": row}));
+    fixture.accept(|log| log.alarm(AlarmAction::Activate, AlarmType::Nospace));
+    assert!(fire(&mut fixture, 100));
+    assert_eq!(fixture.row("r"), json!(1));
 }
 
 #[test]
