@@ -29,12 +29,13 @@ const LONG_FUNCTIONS: [(&str, &str); 1] = [(
 /// ARCHITECTURE.md is a map, and must stay quick to read.
 const ARCHITECTURE_LINES_MAX: usize = 200;
 /// The files that may use `unsafe`.
-const UNSAFE_FILES: [(&str, &str); 10] = [
+const UNSAFE_FILES: [(&str, &str); 11] = [
     ("guest-kv/src/arena.rs", "an allocator"),
     (
         "host/src/runtime/engine/cache.rs",
         "wasmtime cannot check a compiled artefact; its digest is checked",
     ),
+    ("host/src/runtime/engine/mod.rs", "added code accesses the fuel counter in the host"),
     ("host/src/runtime/module/v2/memory.rs", "it protects the pages beyond `memory.size`"),
     ("modules/common/src/heap.rs", "an allocator"),
     ("sdk/src/component/getrandom.rs", "the getrandom crate passes its backend a raw pointer"),

@@ -132,7 +132,7 @@ impl Runtime {
         let Engines { module, module_linker, instrumented, .. } = &self.engines[ruleset as usize];
         let Some(core) = v2::core_module(component) else {
             check_preamble(component)?;
-            let compile = || compile_component(module, ruleset, component);
+            let compile = || compile_component(module, GuestKind::Module, ruleset, component);
             let compiled = self.cached(module, digest, ruleset, 0, compile)?;
             return Ok(Program::V1(Arc::new(v1::Program::new(module, module_linker, &compiled)?)));
         };
@@ -196,7 +196,7 @@ impl Runtime {
         // The cache gets a copy of the built-in machine's code too: the cluster keeps running this
         // machine after the binary is replaced.
         let compiled = self.cached(engine, digest, ruleset, 0, || match uploaded {
-            Some(component) => compile_component(engine, ruleset, component),
+            Some(component) => compile_component(engine, GuestKind::Machine, ruleset, component),
             None => {
                 let engines = self.engines.each_ref().map(|it| &it.machine);
                 self.built_in.load(engines, ruleset, digest, BUILT_IN)

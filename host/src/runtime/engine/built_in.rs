@@ -24,7 +24,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::cache::{self, Access, Artefact, CacheFile};
 use super::ruleset::Ruleset;
-use super::{ENGINE_VERSION, GuestKind, compile_component, ownership};
+use super::{ENGINE_VERSION, GuestKind, REWRITE_VERSION, compile_component, ownership};
 
 const SHIPPED_FILE: &str = "instar.cwasm";
 /// The server may run as any user.
@@ -74,7 +74,7 @@ impl BuiltInCode {
         if !matches!(read_shipped(&file, engines, Ruleset::Bounded), Ok(Some(_))) {
             let mut code = Vec::new();
             for (engine, ruleset) in engines.into_iter().zip(Ruleset::ALL) {
-                let part = compile_component(engine, ruleset, component);
+                let part = compile_component(engine, GuestKind::Machine, ruleset, component);
                 let part = part.and_then(|it| it.to_bytes()).map_err(PrecompileError::Compile)?;
                 code.extend((part.len() as u64).to_le_bytes());
                 code.extend(part);
@@ -109,7 +109,7 @@ impl BuiltInCode {
         }
         let compile = || {
             tracing::info!("compiling the built-in state machine");
-            compile_component(engine, ruleset, component)
+            compile_component(engine, GuestKind::Machine, ruleset, component)
         };
         let Some(directory) = &self.user_cache else { return compile() };
         let file = checked_file(engines, cache::path(directory, digest, ruleset), digest);
@@ -155,7 +155,8 @@ fn user_cache(xdg_cache_home: Option<OsString>, home: Option<OsString>) -> Optio
 /// code depends on.
 fn checked_file(engines: Engines<'_>, path: PathBuf, digest: &[u8; 32]) -> CacheFile {
     let mut variant = Xxh3::new();
-    (digest, ENGINE_VERSION, engines.map(Engine::precompile_compatibility_hash)).hash(&mut variant);
+    let settings = engines.map(Engine::precompile_compatibility_hash);
+    (digest, ENGINE_VERSION, REWRITE_VERSION, settings).hash(&mut variant);
     CacheFile { path, variant: variant.digest(), access: Access::Checked }
 }
 
@@ -286,7 +287,7 @@ mod tests {
         let start = || {
             let compile = || {
                 compiled.fetch_add(1, Ordering::Relaxed);
-                compile_component(engine, RULESET, component)
+                compile_component(engine, GuestKind::Machine, RULESET, component)
             };
             let path = cache::path(root.path(), digest, RULESET);
             let file = checked_file(engines.each_ref(), path, digest);

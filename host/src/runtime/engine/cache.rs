@@ -1,9 +1,9 @@
 //! On-disk cache of compiled components. A file that is missing, corrupt or from another engine
 //! version is recompiled.
 //!
-//! A file is named after the component's hash, the exact engine version and the ruleset. It holds
-//! the XXH3-128 of the artefact, followed by the artefact. Wasmtime embeds and checks its own
-//! settings and the CPU features.
+//! A file is named after the component's hash, the versions of the engine and the rewrites, and the
+//! ruleset. It holds the XXH3-128 of the artefact, followed by the artefact. Wasmtime embeds and
+//! checks its own settings and the CPU features.
 //!
 //! Invariant: a file is native code, so it is loaded only from a directory that the operator has
 //! named, or that no other user can write to (`ownership`).
@@ -21,7 +21,7 @@ use wasmtime::{Engine, Module};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::ruleset::Ruleset;
-use super::{ENGINE_VERSION, ownership};
+use super::{ENGINE_VERSION, REWRITE_VERSION, ownership};
 
 /// How often a process checks whether another one has finished compiling.
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -249,5 +249,5 @@ pub(crate) fn path(folder: &Path, digest: &[u8; 32], ruleset: Ruleset) -> PathBu
         Ruleset::Original => "",
         Ruleset::Bounded => "-bounded",
     };
-    folder.join(format!("{hash}-wasmtime-{ENGINE_VERSION}{suffix}.cwasm"))
+    folder.join(format!("{hash}-wasmtime-{ENGINE_VERSION}-{REWRITE_VERSION}{suffix}.cwasm"))
 }

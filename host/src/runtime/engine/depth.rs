@@ -10,21 +10,18 @@
 //!
 //! The added instructions cost fuel, so a change here needs a new `Environment`.
 
-use std::collections::BTreeMap;
-
-use wasm_encoder::reencode::{self, Reencode, RoundtripReencoder};
 use wasm_encoder::{
     BlockType, CodeSection, ComponentSectionId, ConstExpr, GlobalSection, GlobalType, HeapType,
-    InstructionSink, SectionId, TypeSection,
+    InstructionSink,
 };
 use wasmtime::Trap;
 use wasmtime::wasmparser::{
-    BinaryReaderError, FuncValidator, FunctionBody, ModuleArity, Operator, OperatorsReader, Parser,
-    Payload, ValType, ValidPayload, Validator, ValidatorResources,
+    BinaryReaderError, FuncValidator, FunctionBody, Operator, OperatorsReader, Parser, Payload,
+    ValType, ValidPayload, Validator, ValidatorResources,
 };
 
 use super::features::guest_features;
-use super::sections::Sections;
+use super::rewrite::{AddedTypes, NESTING, RewriteError, Sections};
 
 /// How the added code reports an overflow. No instruction that a guest may use raises this trap.
 pub(crate) const OVERFLOW_TRAP: Trap = Trap::NullReference;
@@ -36,24 +33,6 @@ const WORD_BYTES: u64 = 8;
 const VECTOR_BYTES: u64 = 16;
 /// For the host frames between an import and the `cabi_realloc` that it calls. These never nest.
 const HOST_FRAME_BYTES: usize = 1 << 20;
-/// Components inside components.
-const NESTING: usize = 16;
-
-/// Why a guest cannot be instrumented.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum DepthError {
-    #[error(transparent)]
-    Invalid(#[from] BinaryReaderError),
-    #[error(transparent)]
-    Unsupported(#[from] reencode::Error),
-    #[error(
-        "function {function} may need {bytes} bytes of stack, and the limit for one function is \
-         {limit}: split it"
-    )]
-    FrameTooLarge { function: u32, bytes: u64, limit: u32 },
-    #[error("it nests components more than {NESTING} deep: build it from a single core module")]
-    TooDeeplyNested,
-}
 
 /// The stack of a kind of guest, in counted bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,12 +58,12 @@ impl DepthLimit {
 }
 
 /// Instruments every core module of a component.
-pub(crate) fn instrument_component(component: &[u8]) -> Result<Vec<u8>, DepthError> {
+pub(crate) fn instrument_component(component: &[u8]) -> Result<Vec<u8>, RewriteError> {
     instrument_nested(component, NESTING)
 }
 
-fn instrument_nested(component: &[u8], levels: usize) -> Result<Vec<u8>, DepthError> {
-    let levels = levels.checked_sub(1).ok_or(DepthError::TooDeeplyNested)?;
+fn instrument_nested(component: &[u8], levels: usize) -> Result<Vec<u8>, RewriteError> {
+    let levels = levels.checked_sub(1).ok_or(RewriteError::TooDeeplyNested)?;
     let mut sections = Sections::parse(component)?;
     for (id, content) in &mut sections.list {
         if *id == ComponentSectionId::CoreModule as u8 {
@@ -98,7 +77,7 @@ fn instrument_nested(component: &[u8], levels: usize) -> Result<Vec<u8>, DepthEr
 
 /// Validates and instruments a core module. The count is its last global. A valid module cannot
 /// refer to that, nor use the features that are enabled only for added code.
-pub(crate) fn instrument(core: &[u8], limit: DepthLimit) -> Result<Vec<u8>, DepthError> {
+pub(crate) fn instrument(core: &[u8], limit: DepthLimit) -> Result<Vec<u8>, RewriteError> {
     let features = guest_features().difference(wasmtime::WasmFeatures::COMPONENT_MODEL);
     let mut validator = Validator::new_with_features(features);
     let mut parser = Parser::new(0);
@@ -113,7 +92,7 @@ pub(crate) fn instrument(core: &[u8], limit: DepthLimit) -> Result<Vec<u8>, Dept
             let frame = measure(&mut function, &body)?;
             if frame.bytes > limit.frame_bytes.into() {
                 let (function, bytes) = (function.index(), frame.bytes);
-                return Err(DepthError::FrameTooLarge {
+                return Err(RewriteError::FrameTooLarge {
                     function,
                     bytes,
                     limit: limit.frame_bytes,
@@ -128,16 +107,15 @@ pub(crate) fn instrument(core: &[u8], limit: DepthLimit) -> Result<Vec<u8>, Dept
         } else if let (Payload::CodeSectionStart { .. }, Some(own)) = (payload, validator.types(0))
         {
             rewriter.counter = own.global_count();
-            rewriter.own_types = own.core_type_count_in_module();
+            rewriter.types = AddedTypes::after(own.core_type_count_in_module());
         }
     }
     let mut sections = Sections::parse(core)?;
     let counter = GlobalType { val_type: wasm_encoder::ValType::I32, mutable: true, shared: false };
     let full = ConstExpr::i32_const(limit.bytes as i32);
     sections.append(GlobalSection::new().global(counter, &full))?;
-    sections.append(&rewriter.types)?;
-    sections.clear(SectionId::Code);
-    sections.append(&code)?;
+    sections.append(rewriter.types.section())?;
+    sections.replace(&code)?;
     Ok(sections.finish())
 }
 
@@ -216,11 +194,7 @@ fn hidden_bytes(opcode: u8) -> u64 {
 struct Rewriter {
     /// The index of the added global.
     counter: u32,
-    own_types: u32,
-    /// Added types, for blocks with several results.
-    types: TypeSection,
-    /// The added type for each function type.
-    block_types: BTreeMap<u32, u32>,
+    types: AddedTypes,
 }
 
 impl Rewriter {
@@ -231,7 +205,7 @@ impl Rewriter {
         function: &FuncValidator<ValidatorResources>,
         body: &FunctionBody<'_>,
         frame: &Frame,
-    ) -> Result<Vec<u8>, DepthError> {
+    ) -> Result<Vec<u8>, RewriteError> {
         let (counter, bytes) = (self.counter, frame.bytes as i32);
         let leave = |code: &mut Vec<u8>| {
             let mut sink = InstructionSink::new(code);
@@ -242,7 +216,7 @@ impl Rewriter {
         sink.global_get(counter).i32_const(bytes).i32_sub().global_set(counter);
         sink.global_get(counter).i32_const(0).i32_lt_s().if_(BlockType::Empty);
         sink.ref_null(HeapType::FUNC).ref_as_non_null().unreachable().end();
-        sink.block(self.block_type(function)?);
+        sink.block(self.types.results_of(function)?);
         let mut copied = frame.start;
         for exit in frame.exits.iter().copied().chain([body.range().end]) {
             code.extend_from_slice(&core[copied..exit]);
@@ -251,26 +225,5 @@ impl Rewriter {
         }
         InstructionSink::new(&mut code).end();
         Ok(code)
-    }
-
-    fn block_type(
-        &mut self,
-        function: &FuncValidator<ValidatorResources>,
-    ) -> Result<BlockType, DepthError> {
-        let own = function.type_index_of_function(function.index());
-        let own = own.and_then(|index| Some((index, function.sub_type_at(index)?)));
-        let (index, own) = own.expect("a valid function has a type");
-        let results = own.unwrap_func().results().iter();
-        let results = results.map(|kind| RoundtripReencoder.val_type(*kind));
-        Ok(match results.collect::<Result<Vec<_>, _>>()?[..] {
-            [] => BlockType::Empty,
-            [single] => BlockType::Result(single),
-            ref several => {
-                BlockType::FunctionType(*self.block_types.entry(index).or_insert_with(|| {
-                    self.types.ty().function([], several.iter().copied());
-                    self.own_types + self.types.len() - 1
-                }))
-            }
-        })
     }
 }

@@ -1,14 +1,12 @@
 //! Fuel costs and budgets. They are pinned, because every replica must run out of fuel on the same
 //! entries.
 //!
-//! Fuel is a circuit breaker for guests that do not terminate. It appears in no response and no
-//! digest. Nothing here may change without a new [`instar_config::Environment`].
+//! Fuel stops guests that do not terminate, and a module can read what it has left. Nothing here may
+//! change without a new [`instar_config::Environment`].
 //!
 //! One unit is about one WebAssembly instruction; the engine executes 5 to 30 billion per second.
 //! Host work is charged at its equivalent cost, so that a short guest loop cannot consume hours of
 //! host CPU time. Charges depend on the data that a call returns, never on how it is stored.
-
-use wasmtime::{OperatorCost, VariableOperatorCost};
 
 /// Charged per call of an import.
 pub(crate) const PER_IMPORT: u64 = 500;
@@ -95,59 +93,6 @@ impl Budgets {
         query: Budget { fuel: 200_000_000_000, memory_bytes: 512 * MIB },
         brief: Budget { fuel: 4_000_000_000, memory_bytes: 256 * MIB },
     };
-}
-
-/// Instruction costs for state machines, up to environment 6 (later: `prices.rs`). The default is one
-/// unit, or zero for instructions that generate no code; exceptions are listed here. A test pins the
-/// whole table, so that a wasmtime update cannot change it unnoticed.
-pub(crate) fn operator_cost() -> OperatorCost {
-    let mut cost = OperatorCost::new();
-    cost.Call = 2;
-    cost.CallIndirect = 4;
-    cost.ReturnCall = 2;
-    cost.ReturnCallIndirect = 4;
-    cost.I32DivS = 4;
-    cost.I32DivU = 4;
-    cost.I32RemS = 4;
-    cost.I32RemU = 4;
-    cost.I64DivS = 8;
-    cost.I64DivU = 8;
-    cost.I64RemS = 8;
-    cost.I64RemU = 8;
-    cost.MemoryGrow = 200;
-    cost.variable =
-        VariableOperatorCost { memory_grow_per_page: 200, ..VariableOperatorCost::new() };
-    cost
-}
-
-/// Instruction costs for modules, up to environment 6. Like those in `prices.rs`, they are about
-/// nanoseconds: 100 for a load that misses the cache, and the full latency for a division or square
-/// root. Most instructions on floats and vectors are too cheap.
-pub(crate) fn module_operator_cost() -> OperatorCost {
-    let mut cost = operator_cost();
-    macro_rules! costs {
-        ($units:literal: $($operator:ident),*) => {
-            $(cost.$operator = $units;)*
-        };
-    }
-    costs!(100:
-        I32Load, I64Load, F32Load, F64Load, I32Load8S, I32Load8U, I32Load16S, I32Load16U, I64Load8S,
-        I64Load8U, I64Load16S, I64Load16U, I64Load32S, I64Load32U, V128Load, V128Load8x8S, V128Load8x8U,
-        V128Load16x4S, V128Load16x4U, V128Load32x2S, V128Load32x2U, V128Load8Splat, V128Load16Splat,
-        V128Load32Splat, V128Load64Splat, V128Load32Zero, V128Load64Zero, V128Load8Lane, V128Load16Lane,
-        V128Load32Lane, V128Load64Lane
-    );
-    costs!(8:
-        I32Store, I64Store, F32Store, F64Store, I32Store8, I32Store16, I64Store8, I64Store16,
-        I64Store32, V128Store, V128Store8Lane, V128Store16Lane, V128Store32Lane, V128Store64Lane, BrTable
-    );
-    costs!(12:
-        I32DivS, I32DivU, I32RemS, I32RemU, I64DivS, I64DivU, I64RemS, I64RemU
-    );
-    costs!(16:
-        F32Sqrt, F64Sqrt, F32Div, F64Div, F32x4Sqrt, F64x2Sqrt, F32x4Div, F64x2Div
-    );
-    cost
 }
 
 #[cfg(test)]

@@ -7,10 +7,11 @@ pub(crate) mod compiler;
 pub(crate) mod depth;
 pub(crate) mod features;
 pub(crate) mod fuel;
+pub(crate) mod meter;
 mod ownership;
 pub(crate) mod prices;
+pub(crate) mod rewrite;
 pub(crate) mod ruleset;
-pub(crate) mod sections;
 pub(crate) mod stack;
 pub(crate) mod validate;
 
@@ -19,18 +20,26 @@ use instar_config::limits::{
 };
 use wasmtime::component::Component;
 use wasmtime::{
-    Config, Enabled, Engine, InstanceAllocationStrategy, OptLevel, PoolingAllocationConfig,
-    RegallocAlgorithm, Strategy, WasmFeatures,
+    CodeBuilder, Config, Enabled, Engine, InstanceAllocationStrategy, OptLevel,
+    PoolingAllocationConfig, RegallocAlgorithm, Strategy, WasmFeatures,
 };
 
 use depth::DepthLimit;
 use features::features;
 use fuel::Budgets;
+use prices::Prices;
+use rewrite::RewriteError;
 use ruleset::Ruleset;
 
 /// The exact wasmtime version, which is part of the cache key. Wasmtime accepts compiled code from
 /// any release with the same major version, although a patch release may generate different code.
 pub(crate) const ENGINE_VERSION: &str = "48.0.12";
+/// The version of the code that [`rewrite_component`] adds, which is part of the cache key too.
+pub(crate) const REWRITE_VERSION: u32 = 2;
+
+/// Whether guests run in wasmtime's interpreter, Pulley. Such a build only serves to show that
+/// results do not depend on the engine.
+pub(crate) const IS_INTERPRETED: bool = cfg!(feature = "pulley");
 
 /// Stack size for guest code under [`Ruleset::Original`], in bytes. The recursion depth that fits
 /// depends on the generated code, and so on the engine version and the CPU architecture
@@ -63,30 +72,24 @@ pub(crate) enum GuestKind {
 }
 
 pub(crate) fn engine(kind: GuestKind, ruleset: Ruleset) -> wasmtime::Result<Engine> {
-    let (prices, stack_bytes) = match (ruleset, kind) {
-        (Ruleset::Original, GuestKind::Machine) => (fuel::operator_cost(), GUEST_STACK_BYTES),
-        (Ruleset::Original, _) => (fuel::module_operator_cost(), GUEST_STACK_BYTES),
-        (Ruleset::Bounded, GuestKind::Machine) => {
-            (prices::for_machines(), DepthLimit::COMPONENT.native_bytes())
-        }
-        (Ruleset::Bounded, GuestKind::Module) => {
-            (prices::for_modules(), DepthLimit::COMPONENT.native_bytes())
-        }
-        (Ruleset::Bounded, GuestKind::InstrumentedModule) => {
-            (prices::for_modules(), DepthLimit::CORE_MODULE.native_bytes())
-        }
+    Engine::new(&config(kind, ruleset)?)
+}
+
+fn config(kind: GuestKind, ruleset: Ruleset) -> wasmtime::Result<Config> {
+    let stack_bytes = match (ruleset, kind) {
+        (Ruleset::Original, _) => GUEST_STACK_BYTES,
+        (Ruleset::Bounded, GuestKind::InstrumentedModule) => DepthLimit::CORE_MODULE.native_bytes(),
+        (Ruleset::Bounded, _) => DepthLimit::COMPONENT.native_bytes(),
     };
     let mut config = Config::new();
     config
         // An explicit target disables detection of CPU features, so all members of one architecture
         // run the same instructions with the same frame sizes.
-        .target(env!("INSTAR_TARGET"))?
+        .target(if IS_INTERPRETED { "pulley64" } else { env!("INSTAR_TARGET") })?
         .strategy(Strategy::Cranelift)
         .cranelift_opt_level(OptLevel::Speed)
         .cranelift_regalloc_algorithm(RegallocAlgorithm::Backtracking)
         .cranelift_nan_canonicalization(true)
-        .consume_fuel(true)
-        .operator_cost(prices)
         .max_wasm_stack(stack_bytes)
         .async_stack_size(stack_bytes + stack::IMPORT_BYTES)
         .concurrency_support(false)
@@ -94,6 +97,7 @@ pub(crate) fn engine(kind: GuestKind, ruleset: Ruleset) -> wasmtime::Result<Engi
         // Backtraces slow down every trap, and are useless once names are stripped.
         .wasm_backtrace_max_frames(None)
         .generate_address_map(false);
+    keep_work_in_loops(&mut config);
     for (feature, enabled) in features() {
         config.wasm_features(feature, enabled);
     }
@@ -109,21 +113,58 @@ pub(crate) fn engine(kind: GuestKind, ruleset: Ruleset) -> wasmtime::Result<Engi
         }
         GuestKind::InstrumentedModule => config.wasm_features(WasmFeatures::MULTI_MEMORY, true),
     };
-    Engine::new(&config)
+    Ok(config)
 }
 
-/// Compiles a state machine or a version 1 module. `engine` must be one for `ruleset`.
+/// The optimiser would move work out of a branch in a loop to before the loop, where it runs even
+/// if that branch is never taken and its fuel never charged.
+#[expect(unsafe_code, reason = "Wasmtime has no safe setting for this.")]
+fn keep_work_in_loops(config: &mut Config) {
+    // SAFETY: this only turns an optimisation off, as wasmtime does for its own fuel.
+    unsafe { config.cranelift_flag_set("enable_licm", "false") };
+}
+
+impl GuestKind {
+    fn prices(self, ruleset: Ruleset) -> Prices {
+        match self {
+            GuestKind::Machine => Prices::of_machines(ruleset),
+            GuestKind::Module | GuestKind::InstrumentedModule => Prices::of_modules(ruleset),
+        }
+    }
+}
+
+/// Adds the code that counts a component's stack and fuel.
+pub(crate) fn rewrite_component(
+    kind: GuestKind,
+    ruleset: Ruleset,
+    component: &[u8],
+) -> Result<Vec<u8>, RewriteError> {
+    let counted = match ruleset {
+        Ruleset::Original => component,
+        Ruleset::Bounded => &depth::instrument_component(component)?,
+    };
+    meter::meter_component(component, counted, &kind.prices(ruleset))
+}
+
+/// Compiles a state machine or a version 1 module. `engine` must be the one for `kind` and
+/// `ruleset`. Only `sandbox::Instance` may instantiate the result.
+#[expect(
+    unsafe_code,
+    reason = "The functions that access the fuel counter take native addresses. Host functions \
+     would be safe, but a guest calls them around each of its own calls."
+)]
 pub(crate) fn compile_component(
     engine: &Engine,
+    kind: GuestKind,
     ruleset: Ruleset,
     component: &[u8],
 ) -> wasmtime::Result<Component> {
-    match ruleset {
-        Ruleset::Original => Component::from_binary(engine, component),
-        Ruleset::Bounded => {
-            Component::from_binary(engine, &depth::instrument_component(component)?)
-        }
-    }
+    let mut builder = CodeBuilder::new(engine);
+    builder.wasm_binary(rewrite_component(kind, ruleset, component)?, None)?;
+    // SAFETY: only added code can call them (`meter/component.rs`). It accesses the first eight
+    // bytes of the store's data, and `sandbox::Instance` checks that the counter is there.
+    unsafe { builder.expose_unsafe_intrinsics(meter::HOST_IMPORT) };
+    builder.compile_component()
 }
 
 /// Preallocated instance slots. Taking one costs a few microseconds.
@@ -160,7 +201,6 @@ const _: () = {
 
 #[cfg(test)]
 mod tests {
-    use wasmtime::OperatorCost;
     use xxhash_rust::xxh3::xxh3_64;
 
     use super::*;
@@ -173,13 +213,17 @@ mod tests {
         };
     }
 
+    fn digest(prices: Prices) -> String {
+        format!("{:016x}", xxh3_64(format!("{:?}", prices.for_wasmtime()).as_bytes()))
+    }
+
     #[test]
     fn engine_version_matches_cargo_lock() {
         let locked = format!("name = \"wasmtime\"\nversion = \"{ENGINE_VERSION}\"\n");
         assert!(include_str!("../../../../Cargo.lock").contains(&locked), "update ENGINE_VERSION");
     }
 
-    /// Pins all values that replicated results depend on. Results also depend on code: wasmtime's,
+    /// Pins all values that replicated results depend on. Results also depend on code: the meter's,
     /// and that of the host's commands (`apply/host_commands.rs` and its callees). Changing any of
     /// these needs a value in the environment's `Rules`: released ones must keep the old behaviour.
     #[test]
@@ -187,8 +231,6 @@ mod tests {
         let enabled = features().into_iter().filter(|(_, is_enabled)| *is_enabled);
         let features: WasmFeatures = enabled.map(|(feature, _)| feature).collect();
         let budget = |fuel, mebibytes: usize| Budget { fuel, memory_bytes: mebibytes << 20 };
-        let digest =
-            |cost: OperatorCost| format!("{:016x}", xxh3_64(format!("{cost:?}").as_bytes()));
         pinned! {
             features => WasmFeatures::BULK_MEMORY | WasmFeatures::EXTENDED_CONST | WasmFeatures::MULTI_VALUE
                 | WasmFeatures::SIGN_EXTENSION | WasmFeatures::SATURATING_FLOAT_TO_INT
@@ -196,8 +238,8 @@ mod tests {
             GUEST_STACK_BYTES => 512 << 10,
             TABLE_ELEMENTS => 20_000,
 
-            digest(fuel::operator_cost()) => "c8a8ae857ce0a79d",
-            digest(fuel::module_operator_cost()) => "a1035608295a92b4",
+            digest(Prices::of_machines(Ruleset::Original)) => "c8a8ae857ce0a79d",
+            digest(Prices::of_modules(Ruleset::Original)) => "a1035608295a92b4",
             fuel::PER_IMPORT => 500,
             fuel::PER_ROW_READ => 1_000,
             fuel::PER_ROW_WRITTEN => 5_000,
@@ -255,14 +297,12 @@ mod tests {
     /// Like the test above, for bounded guests.
     #[test]
     fn values_that_affect_bounded_guests_are_pinned() {
-        let digest =
-            |cost: OperatorCost| format!("{:016x}", xxh3_64(format!("{cost:?}").as_bytes()));
         let original = engine(GuestKind::Module, Ruleset::Original).expect("an engine");
         let limit = |it: DepthLimit| (it.bytes >> 20, it.frame_bytes >> 20);
         pinned! {
             features::guest_features() => original.get_wasm_features(),
-            digest(prices::for_machines()) => "3dc051e8f29450c8",
-            digest(prices::for_modules()) => "ad1dbc5eb2d73e7a",
+            digest(Prices::of_machines(Ruleset::Bounded)) => "3dc051e8f29450c8",
+            digest(Prices::of_modules(Ruleset::Bounded)) => "ad1dbc5eb2d73e7a",
             fuel::PER_GROWTH => 10_000,
             limit(DepthLimit::COMPONENT) => (8, 8),
             limit(DepthLimit::CORE_MODULE) => (128, 32),

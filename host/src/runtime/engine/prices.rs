@@ -1,9 +1,10 @@
-//! The fuel that each instruction costs a bounded guest. Nothing here may change without a new
+//! The fuel that each instruction costs. Nothing here may change without a new
 //! [`instar_config::Environment`].
 //!
-//! The prices come from the benchmark in `module/v2/tests/operators/`, and a test there fails if
-//! an instruction that guests may use is missing. With its worst operands, an instruction takes at
-//! most about two nanoseconds per unit, and a load from anywhere in the largest memory up to four.
+//! The prices of bounded guests come from the benchmark in `module/v2/tests/operators/`, and a test
+//! there fails if an instruction that guests may use is missing. With its worst operands, an
+//! instruction takes at most about two nanoseconds per unit, and a load from anywhere in the largest
+//! memory up to four.
 //! Loads are most of what ordinary code pays for, so a higher price would only call for higher
 //! budgets.
 //!
@@ -11,19 +12,142 @@
 //! into the host. Multiplying, dividing and taking the root of floats cost more than was measured,
 //! because some CPUs handle denormal numbers in microcode.
 
-use wasmtime::{OperatorCost, VariableOperatorCost};
+use wasmtime::wasmparser::{Operator, for_each_operator};
 
-use super::fuel;
+use super::ruleset::Ruleset;
+
+/// Charged on entering a function.
+pub(super) const PER_FUNCTION: u64 = 1;
+/// A bulk instruction does not check the fuel if its length is a constant that costs at most this.
+pub(super) const UNCHECKED_BULK_FUEL: u64 = 128;
+const PER_BYTE: u64 = 1;
+const PER_PAGE: u64 = 200;
+
+macro_rules! opcodes {
+    ($(@$proposal:ident $name:ident $({ $($fields:tt)* })? => $visit:ident $arity:tt)*) => {
+        /// An instruction without its immediates.
+        #[derive(Clone, Copy)]
+        enum Opcode {
+            $($name,)*
+        }
+
+        const OPCODES: usize = [$(Opcode::$name,)*].len();
+
+        fn opcode(operator: &Operator<'_>) -> Option<Opcode> {
+            match operator {
+                $(Operator::$name { .. } => Some(Opcode::$name),)*
+                _ => None,
+            }
+        }
+
+        #[cfg(test)]
+        impl Prices {
+            /// The same prices for wasmtime's own fuel, with which the releases counted.
+            pub fn for_wasmtime(&self) -> wasmtime::OperatorCost {
+                let variable = wasmtime::VariableOperatorCost {
+                    memory_grow_per_page: PER_PAGE as u8,
+                    table_copy_per_element: self.per_element_copied as u8,
+                    table_init_per_element: self.per_element_copied as u8,
+                    table_fill_per_element: self.per_element_filled as u8,
+                    table_grow_per_element: self.per_element_filled as u8,
+                    ..wasmtime::VariableOperatorCost::new()
+                };
+                wasmtime::OperatorCost { $($name: self.units[Opcode::$name as usize],)* variable }
+            }
+        }
+    };
+}
+for_each_operator!(opcodes);
+
+/// The prices for one kind of guest under one ruleset.
+pub(crate) struct Prices {
+    units: [u8; OPCODES],
+    /// For `table.copy` and `table.init`.
+    pub(super) per_element_copied: u64,
+    /// For `table.fill` and `table.grow`.
+    per_element_filled: u64,
+}
+
+impl Prices {
+    pub fn of_machines(ruleset: Ruleset) -> Self {
+        match ruleset {
+            Ruleset::Original => original_for_machines(),
+            Ruleset::Bounded => bounded_for_machines(),
+        }
+    }
+
+    pub fn of_modules(ruleset: Ruleset) -> Self {
+        match ruleset {
+            Ruleset::Original => original_for_modules(),
+            Ruleset::Bounded => bounded_for_modules(),
+        }
+    }
+
+    pub(super) fn of(&self, operator: &Operator<'_>) -> u64 {
+        opcode(operator).map_or(1, |opcode| self.units[opcode as usize].into())
+    }
+
+    /// For a bulk instruction, the further price of each byte, page or element. Their number is its
+    /// last operand.
+    pub(super) fn per_unit_of_length(&self, operator: &Operator<'_>) -> Option<u64> {
+        use Operator as Op;
+        Some(match operator {
+            Op::MemoryCopy { .. } | Op::MemoryFill { .. } | Op::MemoryInit { .. } => PER_BYTE,
+            Op::MemoryGrow { .. } => PER_PAGE,
+            Op::TableCopy { .. } | Op::TableInit { .. } => self.per_element_copied,
+            Op::TableFill { .. } | Op::TableGrow { .. } => self.per_element_filled,
+            _ => return None,
+        })
+    }
+}
+
+macro_rules! set {
+    ($prices:ident; $($units:literal: $($operator:ident)*;)*) => {
+        $($($prices.units[Opcode::$operator as usize] = $units;)*)*
+    };
+}
+
+/// One unit for most instructions, and none for those that generate no code.
+fn original_for_machines() -> Prices {
+    let mut prices = Prices { units: [1; OPCODES], per_element_copied: 1, per_element_filled: 1 };
+    set! { prices;
+        0: Unreachable Nop Block Loop Else End Return Drop;
+        2: Call ReturnCall;
+        4: CallIndirect ReturnCallIndirect I32DivS I32DivU I32RemS I32RemU;
+        8: I64DivS I64DivU I64RemS I64RemU;
+        200: MemoryGrow;
+    }
+    prices
+}
+
+/// About nanoseconds: 100 for a load that misses the cache, and the full latency for a division or
+/// square root. Most instructions on floats and vectors are too cheap.
+fn original_for_modules() -> Prices {
+    let mut prices = original_for_machines();
+    set! { prices;
+        8: I32Store I64Store F32Store F64Store I32Store8 I32Store16 I64Store8 I64Store16 I64Store32
+            V128Store V128Store8Lane V128Store16Lane V128Store32Lane V128Store64Lane BrTable;
+        12: I32DivS I32DivU I32RemS I32RemU I64DivS I64DivU I64RemS I64RemU;
+        16: F32Sqrt F64Sqrt F32Div F64Div F32x4Sqrt F64x2Sqrt F32x4Div F64x2Div;
+        100: I32Load I64Load F32Load F64Load I32Load8S I32Load8U I32Load16S I32Load16U I64Load8S
+            I64Load8U I64Load16S I64Load16U I64Load32S I64Load32U V128Load V128Load8x8S V128Load8x8U
+            V128Load16x4S V128Load16x4U V128Load32x2S V128Load32x2U V128Load8Splat V128Load16Splat
+            V128Load32Splat V128Load64Splat V128Load32Zero V128Load64Zero V128Load8Lane
+            V128Load16Lane V128Load32Lane V128Load64Lane;
+    }
+    prices
+}
 
 macro_rules! prices {
     ($($units:literal: $($operator:ident)*;)*) => {
         #[cfg(test)]
         pub(crate) const PRICES: &[(&str, u8)] = &[$($((stringify!($operator), $units),)*)*];
 
-        fn listed() -> OperatorCost {
-            let mut cost = OperatorCost::new();
-            $($(cost.$operator = $units;)*)*
-            cost
+        fn listed() -> Prices {
+            let mut prices =
+                Prices { units: [1; OPCODES], per_element_copied: 8, per_element_filled: 2 };
+            set! { prices; $($units: $($operator)*;)* }
+            prices
         }
     };
 }
@@ -95,27 +219,23 @@ prices! {
 }
 
 /// The prices of modules, which assume that every access to memory misses the cache.
-pub(super) fn for_modules() -> OperatorCost {
-    let variable = VariableOperatorCost {
-        memory_grow_per_page: 200,
-        table_copy_per_element: 8,
-        table_fill_per_element: 2,
-        table_init_per_element: 8,
-        table_grow_per_element: 2,
-        ..VariableOperatorCost::new()
-    };
+fn bounded_for_modules() -> Prices {
+    let mut prices = listed();
     // Only added code has `call_ref`, for `memory.grow`.
-    OperatorCost { variable, CallRef: listed().MemoryGrow, ..listed() }
+    prices.units[Opcode::CallRef as usize] = prices.units[Opcode::MemoryGrow as usize];
+    prices
 }
 
 /// The prices of state machines. Their scalar loads and stores, copies, branches and divisions keep
 /// the prices of earlier environments: ordinary work consists of these, so the budgets would have
 /// to rise with them, and would then stop a loop no sooner.
-pub(super) fn for_machines() -> OperatorCost {
-    let mut cost = for_modules();
-    let earlier = fuel::operator_cost();
+fn bounded_for_machines() -> Prices {
+    let mut prices = bounded_for_modules();
+    let earlier = original_for_machines().units;
     macro_rules! as_earlier {
-        ($($operator:ident)*) => { $(cost.$operator = earlier.$operator;)* };
+        ($($operator:ident)*) => {
+            $(prices.units[Opcode::$operator as usize] = earlier[Opcode::$operator as usize];)*
+        };
     }
     as_earlier! {
         I32Load I64Load F32Load F64Load I32Load8S I32Load8U I32Load16S I32Load16U I64Load8S
@@ -123,5 +243,5 @@ pub(super) fn for_machines() -> OperatorCost {
         I32Store8 I32Store16 I64Store8 I64Store16 I64Store32 V128Load V128Store MemoryCopy
         MemoryFill BrTable I32DivS I32DivU I32RemS I32RemU I64DivS I64DivU I64RemS I64RemU
     }
-    cost
+    prices
 }

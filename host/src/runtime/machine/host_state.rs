@@ -72,9 +72,10 @@ impl Writable {
     }
 }
 
+#[repr(C)]
 pub(crate) struct HostState {
-    pub source: Source,
     pub call: CallState,
+    pub source: Source,
     /// The body of a query response. `None` if the call may not build one.
     pub answer: Option<Vec<u8>>,
     /// The limit on its size.
@@ -99,8 +100,8 @@ pub(crate) struct HostState {
 impl HostState {
     pub fn new(description: Option<Arc<Description>>, source: Source, budget: Budget) -> Self {
         HostState {
-            source,
             call: CallState::new(budget),
+            source,
             answer: None,
             answer_bytes: 0,
             has_past_counts: false,

@@ -79,8 +79,8 @@ fn add(
 }
 
 /// The fuel that an import may use before it must stop.
-fn allowance(cx: &Cx) -> wasmtime::Result<u64> {
-    if cx.data().rules().imports_stop_at_limits { cx.get_fuel() } else { Ok(u64::MAX) }
+fn allowance(cx: &Cx) -> u64 {
+    if cx.data().rules().imports_stop_at_limits { cx.data().call.fuel_left() } else { u64::MAX }
 }
 
 /// Charges for searching a table by keys of this size, whether or not a row is found.
@@ -167,7 +167,7 @@ fn count_at(host: &HostState, table: u32, asked: &CountAt<'_>) -> Result<(abi::P
 
 fn count(mut cx: Cx, (table, start, end): (u32, List, List)) -> wasmtime::Result<(u64,)> {
     charge_search(&mut cx, start.len() + end.len())?;
-    let affordable = allowance(&cx)? / PER_ROW_READ;
+    let affordable = allowance(&cx) / PER_ROW_READ;
     let rows = (|| {
         let host = cx.data();
         host.kind(table)?;
@@ -233,7 +233,7 @@ async fn wait_for_entries<T>(
     loop {
         let entries = begin(cx.data_mut()).map_err(Abort::from);
         let entries = or_abort(cx, entries)?;
-        renew_budget(cx)?;
+        renew_budget(cx);
         match entries {
             Some(entries) => return Ok(entries),
             None => next_batch(cx.data_mut()).await,
@@ -272,12 +272,10 @@ fn end(mut cx: Cx, (outcomes,): (List,)) -> wasmtime::Result<()> {
 }
 
 /// Resets the fuel to a full budget for the entries that begin.
-fn renew_budget(cx: &mut Cx) -> wasmtime::Result<()> {
-    let left = cx.get_fuel()?;
+fn renew_budget(cx: &mut Cx) {
     let call = &mut cx.data_mut().call;
-    call.record_fuel(left);
-    let fuel = call.budget().fuel;
-    cx.set_fuel(fuel)
+    call.record_fuel();
+    call.renew_fuel();
 }
 
 /// Runs `write` with the tables taken out of the store, so that it can borrow guest memory at the
@@ -286,7 +284,7 @@ fn with_writer<R>(
     cx: &mut Cx,
     write: impl FnOnce(&Cx, &mut TableWriter<'_>) -> Result<R, Abort>,
 ) -> wasmtime::Result<R> {
-    let fuel = allowance(cx)?;
+    let fuel = allowance(cx);
     let taken = cx.data_mut().take_writable().map_err(Abort::from);
     let mut tables = or_abort(cx, taken)?;
     let host = cx.data();
@@ -298,9 +296,7 @@ fn with_writer<R>(
     host.source = Source::Writable(tables);
     host.written = written;
     if earned_fuel > 0 {
-        let left = cx.get_fuel()?;
-        let refilled = cx.data_mut().call.refill(left, earned_fuel);
-        cx.set_fuel(refilled)?;
+        host.call.refill(earned_fuel);
     }
     or_abort(cx, result)
 }
@@ -389,7 +385,7 @@ impl TableWriter<'_> {
 }
 
 fn append(mut cx: Cx, (bytes,): (List,)) -> wasmtime::Result<()> {
-    let fuel = allowance(&cx)?;
+    let fuel = allowance(&cx);
     let appended = extend_answer(&mut cx, |cx, answer| {
         let bytes = bytes.as_le_slice(cx);
         if answer.len() + bytes.len() > cx.data().answer_bytes {
@@ -410,7 +406,7 @@ fn append_rows(
     (table, keys, key_length, field): (u32, List, u32, u32),
 ) -> wasmtime::Result<()> {
     charge_search(&mut cx, keys.len())?;
-    let fuel = allowance(&cx)?;
+    let fuel = allowance(&cx);
     let appended = extend_answer(&mut cx, |cx, answer| {
         let before = answer.len();
         let (host, keys) = (cx.data(), keys.as_le_slice(cx));

@@ -4,10 +4,12 @@ use instar_config::limits::LOG_LINES_PER_CALL;
 use instar_storage::StorageError;
 use wasmtime::ResourceLimiter;
 
+use crate::runtime::engine::meter::{counter_of, fuel_of};
 use crate::runtime::error::FaultKind;
 use crate::runtime::{Budget, CallError, Fault, LocalFailure};
 
-/// The data of a store: a [`CallState`], plus whatever the guest's imports need.
+/// The data of a component's store: a [`CallState`], plus whatever the guest's imports need. The
+/// [`CallState`] must be the first field of a `repr(C)` struct.
 pub(crate) trait StoreData: Send + 'static {
     fn call_state(&mut self) -> &mut CallState;
 
@@ -45,7 +47,10 @@ impl From<CallError> for Abort {
 }
 
 /// The part of a store's data that state machines and modules have in common.
+#[repr(C)]
 pub(crate) struct CallState {
+    /// The guest's code reads and writes this at the address of the store's data.
+    counter: i64,
     /// Renewed whenever entries begin. Entries that begin together share it.
     budget: Budget,
     /// Fuel used up to the last renewal of the budget or the end of the last call.
@@ -60,6 +65,7 @@ pub(crate) struct CallState {
 impl CallState {
     pub fn new(budget: Budget) -> Self {
         CallState {
+            counter: counter_of(budget.fuel),
             budget,
             fuel_used: 0,
             has_grown: false,
@@ -82,16 +88,30 @@ impl CallState {
         self.fuel_used
     }
 
-    /// Adds the spent part of the budget to the fuel used. `left` is the store's remaining fuel.
-    pub fn record_fuel(&mut self, left: u64) {
-        self.fuel_used += self.budget.fuel.saturating_sub(left);
+    pub fn fuel_left(&self) -> u64 {
+        fuel_of(self.counter)
     }
 
-    /// Adds `fuel` to the store's remaining fuel, up to the budget, and returns the sum.
-    pub fn refill(&mut self, left: u64, fuel: u64) -> u64 {
+    pub(super) fn counter(&mut self) -> &mut i64 {
+        &mut self.counter
+    }
+
+    /// Adds the spent part of the budget to the fuel used.
+    pub fn record_fuel(&mut self) {
+        self.fuel_used += self.budget.fuel.saturating_sub(self.fuel_left());
+    }
+
+    /// Gives the guest its whole budget.
+    pub fn renew_fuel(&mut self) {
+        self.counter = counter_of(self.budget.fuel);
+    }
+
+    /// Adds `fuel` to what is left, up to the budget.
+    pub fn refill(&mut self, fuel: u64) {
+        let left = self.fuel_left();
         let added = fuel.min(self.budget.fuel.saturating_sub(left));
         self.fuel_used += added;
-        left + added
+        self.counter = counter_of(left + added);
     }
 
     /// Whether the instance has grown its memory.

@@ -4,6 +4,7 @@ use wasmtime::StoreContextMut;
 
 use super::call_state::{Abort, StoreData};
 use crate::runtime::engine::fuel::PER_IMPORT;
+use crate::runtime::engine::meter::counter_of;
 
 /// On an error, records the reason and aborts the call.
 pub(crate) fn or_abort<R, S: StoreData>(
@@ -16,15 +17,38 @@ pub(crate) fn or_abort<R, S: StoreData>(
     })
 }
 
+/// The data of a store whose guest counts fuel.
+pub(crate) trait Metered: Sized + 'static {
+    fn fuel(cx: &mut StoreContextMut<'_, Self>) -> wasmtime::Result<u64>;
+    fn set_fuel(cx: &mut StoreContextMut<'_, Self>, fuel: u64) -> wasmtime::Result<()>;
+}
+
+impl<S: StoreData> Metered for S {
+    fn fuel(cx: &mut StoreContextMut<'_, S>) -> wasmtime::Result<u64> {
+        Ok(cx.data_mut().call_state().fuel_left())
+    }
+
+    fn set_fuel(cx: &mut StoreContextMut<'_, S>, fuel: u64) -> wasmtime::Result<()> {
+        *cx.data_mut().call_state().counter() = counter_of(fuel);
+        Ok(())
+    }
+}
+
 /// Charges the per-call cost of an import plus `units` of fuel.
-pub(crate) fn charge<S>(cx: &mut StoreContextMut<'_, S>, units: u64) -> wasmtime::Result<()> {
+pub(crate) fn charge(
+    cx: &mut StoreContextMut<'_, impl Metered>,
+    units: u64,
+) -> wasmtime::Result<()> {
     spend(cx, PER_IMPORT.saturating_add(units))
 }
 
 /// Charges exactly `units` of fuel.
-pub(crate) fn spend<S>(cx: &mut StoreContextMut<'_, S>, units: u64) -> wasmtime::Result<()> {
-    match cx.get_fuel()?.checked_sub(units) {
-        Some(left) => cx.set_fuel(left),
+pub(crate) fn spend<S: Metered>(
+    cx: &mut StoreContextMut<'_, S>,
+    units: u64,
+) -> wasmtime::Result<()> {
+    match S::fuel(cx)?.checked_sub(units) {
+        Some(left) => S::set_fuel(cx, left),
         None => Err(wasmtime::Trap::OutOfFuel.into()),
     }
 }

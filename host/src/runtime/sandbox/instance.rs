@@ -6,8 +6,9 @@ use wasmtime::component::{
 };
 use wasmtime::{Store, Trap};
 
-use super::call_state::{Abort, StoreData};
+use super::call_state::{Abort, CallState, StoreData};
 use crate::runtime::engine::depth::OVERFLOW_TRAP;
+use crate::runtime::engine::meter::EXHAUSTED;
 use crate::runtime::engine::stack::GuestStack;
 use crate::runtime::error::FaultKind;
 use crate::runtime::{CallError, Fault, LocalFailure};
@@ -38,10 +39,9 @@ impl<S: StoreData> Instance<S> {
         match instance {
             Ok(instance) => Ok(Instance { store, instance }),
             Err(error) => {
-                let abort = store.data_mut().call_state().take_abort();
                 // An unclassified instantiation error is the host's failure, not the guest's.
                 let resources = || LocalFailure::Resources(format!("{error:#}")).into();
-                Err(classify(abort, &error).unwrap_or_else(resources))
+                Err(classify(store.data_mut().call_state(), &error).unwrap_or_else(resources))
             }
         }
     }
@@ -97,17 +97,13 @@ impl<S: StoreData> Instance<S> {
     fn begin_call(&mut self) {
         let state = self.store.data_mut();
         state.begin_call();
-        let fuel = state.call_state().budget().fuel;
-        set_fuel(&mut self.store, fuel);
+        state.call_state().renew_fuel();
     }
 
     fn end_call<R>(&mut self, result: wasmtime::Result<R>) -> Result<R, CallError> {
-        let left = self.store.get_fuel().unwrap_or(u64::MAX);
-        self.store.data_mut().call_state().record_fuel(left);
-        result.map_err(|error| {
-            let abort = self.store.data_mut().call_state().take_abort();
-            classify(abort, &error).unwrap_or_else(|| malformed().into())
-        })
+        let call = self.store.data_mut().call_state();
+        call.record_fuel();
+        result.map_err(|error| classify(call, &error).unwrap_or_else(|| malformed().into()))
     }
 
     pub fn state(&mut self) -> &mut S {
@@ -125,17 +121,15 @@ impl<S: StoreData> Instance<S> {
     }
 }
 
-fn store<S: StoreData>(pre: &InstancePre<S>, mut state: S) -> Store<S> {
-    let fuel = state.call_state().budget().fuel;
+fn store<S: StoreData>(pre: &InstancePre<S>, state: S) -> Store<S> {
     let mut store = Store::new(pre.engine(), state);
     store.limiter(|state| state.call_state());
     store.set_hostcall_fuel(MACHINE_CALL_BYTES);
-    set_fuel(&mut store, fuel);
+    let state = store.data_mut();
+    state.call_state().renew_fuel();
+    let counter = std::ptr::from_mut(state.call_state().counter());
+    assert!(std::ptr::addr_eq(counter, state), "the guest writes its fuel to the first field");
     store
-}
-
-fn set_fuel<S>(store: &mut Store<S>, fuel: u64) {
-    store.set_fuel(fuel).expect("fuel is enabled");
 }
 
 /// An error that is neither a trap nor an abort by the host means that the result violates the
@@ -145,25 +139,35 @@ fn malformed() -> Fault {
 }
 
 /// Classifies an error as a guest fault or a local failure. `None` if the error does not say which.
-fn classify(abort: Option<Abort>, error: &wasmtime::Error) -> Option<CallError> {
-    match abort {
+fn classify(call: &mut CallState, error: &wasmtime::Error) -> Option<CallError> {
+    match call.take_abort() {
         Some(Abort::Fault(fault)) => return Some(fault.into()),
         Some(Abort::Local(failure)) => return Some(failure.into()),
         None => {}
     }
-    classify_trap(error)
+    classify_trap(error, *call.counter())
 }
 
-/// Like [`classify`], for a call that the host did not abort.
-pub(crate) fn classify_trap(error: &wasmtime::Error) -> Option<CallError> {
+/// Like [`classify`], for a call that the host did not abort. `counter` is that of the fuel.
+pub(crate) fn classify_trap(error: &wasmtime::Error, counter: i64) -> Option<CallError> {
     if error.is::<wasmtime::OutOfMemory>() || error.is::<wasmtime::PoolConcurrencyLimitError>() {
         return Some(LocalFailure::Resources(format!("{error:#}")).into());
     }
+    // The oldest environment stores these texts, so they must not follow the engine's.
+    let trap = |text| Fault::trap(format!("wasm trap: {text}"));
     let fault = match *error.downcast_ref::<Trap>()? {
         Trap::OutOfFuel => Fault::out_of_fuel(),
-        Trap::StackOverflow | OVERFLOW_TRAP => FaultKind::StackOverflow.into(),
+        Trap::UnreachableCodeReached if counter == EXHAUSTED => Fault::out_of_fuel(),
         Trap::UnreachableCodeReached => FaultKind::Panic.into(),
-        trap => Fault::trap(trap.to_string()),
+        Trap::StackOverflow | OVERFLOW_TRAP => FaultKind::StackOverflow.into(),
+        Trap::MemoryOutOfBounds => trap("out of bounds memory access"),
+        Trap::TableOutOfBounds => trap("undefined element: out of bounds table access"),
+        Trap::IndirectCallToNull => trap("uninitialized element"),
+        Trap::BadSignature => trap("indirect call type mismatch"),
+        Trap::IntegerOverflow => trap("integer overflow"),
+        Trap::IntegerDivisionByZero => trap("integer divide by zero"),
+        Trap::BadConversionToInteger => trap("invalid conversion to integer"),
+        of_canonical_abi => Fault::trap(of_canonical_abi.to_string()),
     };
     Some(fault.into())
 }

@@ -6,5 +6,5 @@ mod imports;
 mod instance;
 
 pub(crate) use call_state::{Abort, CallState, StoreData};
-pub(crate) use imports::{charge, or_abort, spend};
+pub(crate) use imports::{Metered, charge, or_abort, spend};
 pub(crate) use instance::{Instance, classify_trap};

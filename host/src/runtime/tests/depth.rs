@@ -7,9 +7,12 @@ use std::task::{Context, Poll, Waker};
 use wasmtime::component::{ComponentExportIndex, InstancePre, Linker};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::runtime::engine::depth::{DepthError, DepthLimit, instrument, instrument_component};
+use crate::runtime::engine::depth::{DepthLimit, instrument, instrument_component};
+use crate::runtime::engine::rewrite::RewriteError;
 use crate::runtime::engine::ruleset::Ruleset;
-use crate::runtime::engine::{GuestKind, compile_component, engine};
+use crate::runtime::engine::{
+    GuestKind, REWRITE_VERSION, compile_component, engine, rewrite_component,
+};
 use crate::runtime::sandbox::{CallState, Instance, StoreData};
 use crate::runtime::{Budgets, CallError};
 
@@ -49,6 +52,7 @@ const COMPONENT: &str = r#"(component
         (canon lift (core func $main "run"))))"#;
 const WAYS: [u32; 3] = [0, 1, 2];
 
+#[repr(C)]
 struct State(CallState);
 
 impl StoreData for State {
@@ -62,7 +66,7 @@ struct Guest(InstancePre<State>, ComponentExportIndex);
 impl Guest {
     fn new(kind: GuestKind, ruleset: Ruleset) -> wasmtime::Result<Self> {
         let engine = engine(kind, ruleset)?;
-        let component = compile_component(&engine, ruleset, &wat::parse_str(COMPONENT)?)?;
+        let component = compile_component(&engine, kind, ruleset, &wat::parse_str(COMPONENT)?)?;
         let mut linker = Linker::new(&engine);
         linker.root().func_wrap("flat", |_, ()| Ok(("text",)))?;
         linker.root().func_wrap("nested", |_, ()| Ok((vec![vec![vec!["text"]]],)))?;
@@ -122,11 +126,22 @@ fn host_frames_affect_the_depth_in_earlier_environments() {
     assert!(depths[0] > depths[1], "{depths:?}");
 }
 
-/// Cached code of components is found by their hash alone.
 #[test]
 fn instrumentation_is_pinned() {
     let instrumented = instrument_component(&wat::parse_str(COMPONENT).unwrap()).unwrap();
     assert_eq!(xxh3_64(&instrumented), 0x869ccfe7171b5e6d, "a change needs a new Environment");
+}
+
+/// Cached code of components is found by their hash and this version.
+#[test]
+fn rewrite_version_covers_the_added_code() {
+    let component = wat::parse_str(COMPONENT).unwrap();
+    let rewritten = rewrite_component(GuestKind::Machine, Ruleset::Bounded, &component).unwrap();
+    assert_eq!(
+        (REWRITE_VERSION, xxh3_64(&rewritten)),
+        (2, 0x9362514c00218fc9),
+        "raise the version"
+    );
 }
 
 #[test]
@@ -134,7 +149,7 @@ fn guest_can_neither_reach_the_count_nor_imitate_an_overflow() {
     for body in ["(global.set 0 (i32.const 1))", "(drop (ref.as_non_null (ref.null func)))"] {
         let wasm = wat::parse_str(format!("(module (func {body}))")).unwrap();
         let result = instrument(&wasm, DepthLimit::COMPONENT);
-        assert!(matches!(result, Err(DepthError::Invalid(_))), "{body}");
+        assert!(matches!(result, Err(RewriteError::Invalid(_))), "{body}");
     }
 }
 
@@ -143,8 +158,8 @@ fn huge_frames_and_deep_nesting_are_rejected() {
     let values = "(drop (i8x16.splat (i32.const 0)))".repeat(110_000);
     let huge = format!("(component (component (core module (func {values}))))");
     let result = instrument_component(&wat::parse_str(huge).unwrap());
-    assert!(matches!(result, Err(DepthError::FrameTooLarge { function: 0, .. })));
+    assert!(matches!(result, Err(RewriteError::FrameTooLarge { function: 0, .. })));
     let nested = "(component ".repeat(17) + &")".repeat(17);
     let result = instrument_component(&wat::parse_str(nested).unwrap());
-    assert!(matches!(result, Err(DepthError::TooDeeplyNested)));
+    assert!(matches!(result, Err(RewriteError::TooDeeplyNested)));
 }

@@ -19,6 +19,7 @@ pub(super) fn interface(name: &str) -> String {
 }
 
 /// The data of an instance's store.
+#[repr(C)]
 pub(in crate::runtime) struct ModuleState {
     call: CallState,
     pub(super) session: Session,
@@ -69,7 +70,7 @@ fn or_abort<T>(cx: &mut Cx, result: Result<T, QueryError>) -> wasmtime::Result<T
 /// Charges up front for an import call with `bytes` of arguments, and returns the remaining fuel.
 fn begin(cx: &mut Cx, bytes: usize) -> wasmtime::Result<u64> {
     charge(cx, bytes as u64)?;
-    cx.get_fuel()
+    Ok(cx.data().call.fuel_left())
 }
 
 fn get(mut cx: Cx, (key,): (Vec<u8>,)) -> KeyResult<Option<KeyRecord>> {

@@ -10,7 +10,7 @@ use wasmtime::{Error, Result, StoreContextMut};
 use super::instrument::BLOCK_BYTES;
 use super::state::{Call, Handles, State};
 use crate::runtime::module::types::KeyValue;
-use crate::runtime::sandbox::{charge, spend};
+use crate::runtime::sandbox::{Metered, charge, spend};
 use crate::runtime::{Fault, LocalFailure, QueryError};
 
 /// The size of a `key-value` record.
@@ -102,8 +102,8 @@ impl<'a> Guest<'a> {
         spend(&mut self.cx, units)
     }
 
-    pub fn fuel(&self) -> Result<u64> {
-        self.cx.get_fuel()
+    pub fn fuel(&mut self) -> Result<u64> {
+        State::fuel(&mut self.cx)
     }
 
     pub fn bytes(&self, Span(address, length): Span) -> Result<&[u8]> {

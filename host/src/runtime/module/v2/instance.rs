@@ -13,10 +13,12 @@ use super::instrument::{BLOCK_BYTES, DIRTY_MAP, GLOBAL_PREFIX, OVERHANG_BYTES};
 use super::state::{Call, Handles, State};
 use super::validate::WASM_PAGE_BYTES;
 use super::{memory, wasi};
+use crate::runtime::engine::IS_INTERPRETED;
 use crate::runtime::engine::fuel::PER_DIRTY_BLOCK;
+use crate::runtime::engine::meter::{COUNTER_EXPORT, fuel_of};
 use crate::runtime::engine::ruleset::Ruleset;
 use crate::runtime::engine::stack::GuestStack;
-use crate::runtime::sandbox::classify_trap;
+use crate::runtime::sandbox::{Metered, classify_trap};
 use crate::runtime::{Fault, LocalFailure, QueryError, RuntimeError};
 
 /// Most of the dirty map is zero, and is compared this many bytes at a time.
@@ -62,12 +64,11 @@ impl Instance {
         memory_bytes: usize,
     ) -> Result<Self, RuntimeError> {
         let mut store = Store::new(pre.module().engine(), State::default());
-        // Instantiation evaluates constant expressions, which are bounded by the module's size.
-        store.set_fuel(u64::MAX).map_err(|_| LocalFailure::Broken)?;
         let instance = pre.instantiate(&mut store).map_err(|error| {
             // A segment that is out of bounds traps.
-            classify_trap(&error).unwrap_or_else(|| lacks_resources(&error).into())
+            classify_trap(&error, 0).unwrap_or_else(|| lacks_resources(&error).into())
         })?;
+        store.data_mut().counter = instance.get_global(&mut store, COUNTER_EXPORT);
         let dirty_map = instance.get_memory(&mut store, DIRTY_MAP).ok_or(LocalFailure::Broken)?;
         let realloc = find(&instance, &mut store, "cabi_realloc")?;
         let exports = Exports::find(&instance, &mut store)?;
@@ -94,18 +95,20 @@ impl Instance {
         fuel: &mut u64,
         work: impl FnOnce(&Exports, &mut Guest<'_>) -> wasmtime::Result<T>,
     ) -> Result<T, QueryError> {
-        self.store.set_fuel(*fuel).map_err(|_| LocalFailure::Broken)?;
+        State::set_fuel(&mut self.store.as_context_mut(), *fuel)
+            .map_err(|_| LocalFailure::Broken)?;
         std::mem::swap(&mut self.store.data_mut().call, call);
         let stack = GuestStack::of(self.store.engine());
         let guest = Guest::new(self.store.as_context_mut());
         let result = stack.run(|| guest.and_then(|mut guest| work(&self.exports, &mut guest)));
         std::mem::swap(&mut self.store.data_mut().call, call);
         wasi::flush(call);
-        *fuel = self.store.get_fuel().map_err(|_| LocalFailure::Broken)?;
-        result?.map_err(|error| self.classify(error))
+        let counter = State::read_counter(&mut self.store)?;
+        *fuel = fuel_of(counter);
+        result?.map_err(|error| self.classify(error, counter))
     }
 
-    fn classify(&mut self, error: wasmtime::Error) -> QueryError {
+    fn classify(&mut self, error: wasmtime::Error, counter: i64) -> QueryError {
         let pages = self.pages.get(&mut self.store).i64().unwrap_or_default() as u64;
         if pages > self.limit_pages && error.is::<Trap>() {
             let [wanted, limit] = [pages, self.limit_pages].map(|it| it * WASM_PAGE_BYTES as u64);
@@ -114,9 +117,9 @@ impl Instance {
         match error.downcast::<QueryError>() {
             Ok(reason) => reason,
             // Whatever is neither an abort nor a trap is the engine's own failure.
-            Err(error) => {
-                classify_trap(&error).unwrap_or_else(|| lacks_resources(&error).into()).into()
-            }
+            Err(error) => classify_trap(&error, counter)
+                .unwrap_or_else(|| lacks_resources(&error).into())
+                .into(),
         }
     }
 
@@ -148,7 +151,9 @@ impl Instance {
     ) -> Result<Option<Box<Self>>, LocalFailure> {
         let blocks = self.take_dirty_blocks();
         *fuel = fuel.saturating_sub(blocks.len() as u64 * PER_DIRTY_BLOCK);
-        if blocks.len() * BLOCK_BYTES > limit_bytes {
+        let cannot_shrink =
+            IS_INTERPRETED && self.store.data().memory_bytes > snapshot.memory_bytes;
+        if blocks.len() * BLOCK_BYTES > limit_bytes || cannot_shrink {
             return Ok(None);
         }
         self.restore(snapshot, &blocks)?;
@@ -178,7 +183,7 @@ impl Instance {
     /// Clears the dirty map, and returns the blocks that it had, in order. Marks beyond the memory
     /// belong to writes that trapped, and are never looked at.
     fn take_dirty_blocks(&mut self) -> Vec<usize> {
-        let count = self.handles.memory.data_size(&self.store) / BLOCK_BYTES;
+        let count = self.store.data().limit_bytes / BLOCK_BYTES;
         let map = self.handles.dirty_map.data_mut(&mut self.store);
         let (groups, _) = map[..count.next_multiple_of(SCAN_BYTES)].as_chunks_mut::<SCAN_BYTES>();
         let mut blocks = Vec::with_capacity(SCAN_BYTES);

@@ -4,6 +4,8 @@
 //! memory that it may use from the start, and the module sees the size in a global. With
 //! [`Ruleset::Bounded`], the pages beyond that size are inaccessible, so that a load or store there
 //! traps without any added instruction. Bulk instructions run in the host, and are checked first.
+//! The interpreter cannot catch such a fault. There the memory really grows, and the instance is
+//! dropped after a call that has grown it.
 //!
 //! Invariant: the host accesses only the first `State::memory_bytes` of the memory. Anything else
 //! would be a segmentation fault. The rest is zero.
@@ -15,6 +17,7 @@ use super::canonical::abort;
 use super::instrument::{GROW, MEMORY, PAGE_LIMIT, PAGES};
 use super::state::State;
 use super::validate::WASM_PAGE_BYTES;
+use crate::runtime::engine::IS_INTERPRETED;
 use crate::runtime::engine::fuel::PER_GROWTH;
 use crate::runtime::engine::ruleset::Ruleset;
 use crate::runtime::sandbox::spend;
@@ -33,8 +36,10 @@ pub(super) fn set_up(
     let Some(missing) = (limit_pages as u64).checked_sub(memory.size(&*store)) else {
         return Err(Fault::out_of_memory(initial_bytes as u64, limit_bytes as u64).into());
     };
-    let grown = memory.grow(&mut *store, missing);
-    grown.map_err(|error| LocalFailure::Resources(format!("{error:#}")))?;
+    if !IS_INTERPRETED || ruleset == Ruleset::Original {
+        add_pages(&mut *store, memory, missing)?;
+    }
+    store.data_mut().limit_bytes = limit_pages * WASM_PAGE_BYTES;
     store.data_mut().memory_bytes = memory.data_size(&*store);
     let (name, value) = match ruleset {
         Ruleset::Original => (PAGE_LIMIT, Val::I64(limit_pages as i64)),
@@ -51,6 +56,11 @@ pub(super) fn set_up(
     Ok((memory, pages))
 }
 
+fn add_pages(store: impl AsContextMut, memory: Memory, pages: u64) -> Result<(), LocalFailure> {
+    let grown = memory.grow(store, pages);
+    grown.map(drop).map_err(|error| LocalFailure::Resources(format!("{error:#}")))
+}
+
 /// `memory.grow`. Beyond the module's own `maximum` it fails as WebAssembly specifies. Beyond the
 /// operator's limit it ends the call, with a message that names the limit.
 fn grow(
@@ -64,7 +74,7 @@ fn grow(
     let Some(after) = before.checked_add(delta).filter(|after| *after <= maximum) else {
         return Ok(u32::MAX);
     };
-    let (wanted, limit) = (after as usize * WASM_PAGE_BYTES, memory.data_size(&caller));
+    let (wanted, limit) = (after as usize * WASM_PAGE_BYTES, caller.data().limit_bytes);
     if wanted > limit {
         return Err(abort(Fault::out_of_memory(wanted as u64, limit as u64)));
     }
@@ -90,6 +100,12 @@ pub(super) fn resize(
     let mut store = store.as_context_mut();
     let before = store.data().memory_bytes;
     if bytes == before {
+        return Ok(());
+    }
+    if IS_INTERPRETED {
+        let missing = bytes.checked_sub(before).ok_or(LocalFailure::Broken)?;
+        add_pages(&mut store, memory, (missing / WASM_PAGE_BYTES) as u64)?;
+        store.data_mut().memory_bytes = bytes;
         return Ok(());
     }
     if bytes.max(before) > memory.data_size(&store) || !bytes.is_multiple_of(WASM_PAGE_BYTES) {

@@ -2,7 +2,7 @@
 //! start from the memory that `init` left.
 //!
 //! ```text
-//! validate -> instrument -> compile = Program -> init(config) = Image -> call, reset, call, ...
+//! validate -> instrument -> meter -> compile = Program -> init(config) = Image -> call, reset, ...
 //! ```
 //!
 //! An [`Image`] is a cache. It depends only on the module, its configuration and its memory limit,
@@ -38,6 +38,8 @@ use super::log::Lines;
 use super::session::{Session, WriteLimits};
 use super::types::{Access, Finished, Hook, ModuleDescription, Moment};
 use crate::runtime::engine::depth::{self, DepthLimit};
+use crate::runtime::engine::meter::meter_module;
+use crate::runtime::engine::prices::Prices;
 use crate::runtime::engine::ruleset::Ruleset;
 use crate::runtime::{CallError, Fault, LocalFailure, QueryError, Rejection, RuntimeError};
 
@@ -48,6 +50,15 @@ const CACHED_IMAGES: usize = 2;
 
 /// Validates a core module with `validator`, an engine with a single memory, and instruments it.
 pub(in crate::runtime) fn prepare(
+    validator: &Engine,
+    core: &[u8],
+    ruleset: Ruleset,
+) -> Result<Vec<u8>, RuntimeError> {
+    let unmetered = prepare_unmetered(validator, core, ruleset)?;
+    meter_module(&unmetered, &Prices::of_modules(ruleset)).map_err(validate::invalid)
+}
+
+fn prepare_unmetered(
     validator: &Engine,
     core: &[u8],
     ruleset: Ruleset,

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use wasmtime::{Memory, TypedFunc};
+use wasmtime::{AsContextMut, Global, Memory, StoreContextMut, TypedFunc, Val};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use crate::runtime::QueryError;
+use crate::runtime::engine::meter::{counter_of, fuel_of};
 use crate::runtime::module::log::Lines;
 use crate::runtime::module::session::Session;
+use crate::runtime::sandbox::Metered;
+use crate::runtime::{LocalFailure, QueryError};
 
 #[derive(Default)]
 pub(in crate::runtime) struct State {
@@ -15,7 +17,31 @@ pub(in crate::runtime) struct State {
     pub(super) handles: Option<Arc<Handles>>,
     /// The accessible part of the memory: see `memory.rs`.
     pub(super) memory_bytes: usize,
+    /// The most that it may grow to.
+    pub(super) limit_bytes: usize,
+    /// The counter of the fuel. Set when `handles` is.
+    pub(super) counter: Option<Global>,
     pub(super) call: Call,
+}
+
+impl State {
+    pub(super) fn read_counter(
+        mut cx: impl AsContextMut<Data = Self>,
+    ) -> Result<i64, LocalFailure> {
+        let counter = cx.as_context_mut().data().counter;
+        counter.and_then(|it| it.get(cx).i64()).ok_or(LocalFailure::Broken)
+    }
+}
+
+impl Metered for State {
+    fn fuel(cx: &mut StoreContextMut<'_, Self>) -> wasmtime::Result<u64> {
+        Ok(fuel_of(Self::read_counter(cx)?))
+    }
+
+    fn set_fuel(cx: &mut StoreContextMut<'_, Self>, fuel: u64) -> wasmtime::Result<()> {
+        let counter = cx.data().counter.ok_or(LocalFailure::Broken)?;
+        counter.set(cx, Val::I64(counter_of(fuel)))
+    }
 }
 
 pub(super) struct Handles {

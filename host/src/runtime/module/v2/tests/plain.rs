@@ -9,13 +9,15 @@ use super::super::state::State;
 use super::super::{memory, prepare};
 use super::{instrumented_engine, validator};
 use crate::runtime::engine::depth::{self, DepthLimit};
+use crate::runtime::engine::meter::{COUNTER_EXPORT, meter_module};
+use crate::runtime::engine::prices::Prices;
 use crate::runtime::engine::ruleset::Ruleset;
 use crate::runtime::engine::stack::GuestStack;
 
 pub struct Plain {
     pub store: Store<State>,
     pub instance: Instance,
-    /// If not, the code is that of a state machine: it only counts its stack.
+    /// If not, the code is that of a state machine: it only counts its stack and its fuel.
     pub is_version_2: bool,
 }
 
@@ -25,11 +27,17 @@ impl Plain {
         let engine = instrumented_engine(Ruleset::Bounded);
         let prepared = prepare(validator(), wasm, Ruleset::Bounded).ok();
         let is_version_2 = prepared.is_some();
-        let code = prepared.map_or_else(|| depth::instrument(wasm, DepthLimit::COMPONENT), Ok)?;
+        let code = match prepared {
+            Some(code) => code,
+            None => {
+                let counted = depth::instrument(wasm, DepthLimit::COMPONENT)?;
+                meter_module(&counted, &Prices::of_modules(Ruleset::Bounded))?
+            }
+        };
         let module = Module::new(engine, code)?;
         let mut store = Store::new(engine, State::default());
-        store.set_fuel(u64::MAX)?;
         let instance = GuestStack::of(engine).run(|| Instance::new(&mut store, &module, &[]))??;
+        store.data_mut().counter = instance.get_global(&mut store, COUNTER_EXPORT);
         if is_version_2 {
             memory::set_up(&instance, &mut store, MODULE_MAX_MEMORY_BYTES, Ruleset::Bounded)?;
         }

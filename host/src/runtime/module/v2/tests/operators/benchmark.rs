@@ -9,6 +9,7 @@ use wasmtime::Val;
 
 use super::super::plain::Plain;
 use super::{STEPS, loops, module};
+use crate::runtime::module::v2::state::State;
 
 const RUNS: usize = 5;
 /// The fuel of one run, roughly.
@@ -21,11 +22,11 @@ fn measure(plain: &mut Plain, number: usize, [a, b]: [u64; 2]) -> Option<(f64, f
     let mut run = |rounds: u64| {
         let arguments =
             [Val::I32(rounds as i32), Val::I64(a as i64), Val::I64(b as i64), Val::I64(0)];
-        plain.store.set_fuel(u32::MAX.into()).expect("fuel is enabled");
+        let before = State::read_counter(&mut plain.store).expect("a counter");
         let started = Instant::now();
         plain.call(&number.to_string(), &arguments).ok()?;
         let nanos = started.elapsed().as_nanos() as f64;
-        Some((nanos, u64::from(u32::MAX) - plain.store.get_fuel().expect("fuel is enabled")))
+        Some((nanos, before.abs_diff(State::read_counter(&mut plain.store).expect("a counter"))))
     };
     let rounds = RUN_FUEL / run(1)?.1 + 1;
     let runs = (0..RUNS).map(|_| run(rounds)).collect::<Option<Vec<_>>>()?;
