@@ -35,7 +35,7 @@ pub fn run(options: &[String]) -> Result<(), String> {
         // The test build's binaries would exceed the size limit.
         [option] if option == "--quick" => {
             let directory = setup::build_release(&["instar", "instarctl"])?;
-            dist::Programs { directory, is_static: false }
+            dist::Programs { directory, is_static: false, emulator: None }
         }
         other => return Err(format!("the only option is --quick, not {other:?}")),
     };

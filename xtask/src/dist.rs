@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::{setup, shipped};
+use crate::{aarch64, setup, shipped};
 
 const PROGRAMS: [&str; 2] = ["instar", "instarctl"];
 /// etcd's names for the binaries, which existing scripts use.
@@ -28,6 +28,18 @@ pub struct Programs {
     pub directory: PathBuf,
     /// Whether they are statically linked.
     pub is_static: bool,
+    /// What runs them here, if they are cross-compiled for Arm.
+    pub emulator: Option<PathBuf>,
+}
+
+impl Programs {
+    /// The command that runs a copy of one of them.
+    fn command(&self, copy: &Path) -> Command {
+        match &self.emulator {
+            Some(emulator) => aarch64::emulated(emulator, copy),
+            None => Command::new(copy),
+        }
+    }
 }
 
 /// Builds static binaries if the toolchain allows it, and otherwise warns and builds dynamic ones.
@@ -44,7 +56,13 @@ pub fn build() -> Result<Programs, String> {
     for program in PROGRAMS.iter().filter(|_| is_static) {
         check_static(&directory.join(program))?;
     }
-    Ok(Programs { directory, is_static })
+    Ok(Programs { directory, is_static, emulator: None })
+}
+
+fn build_for_aarch64() -> Result<Programs, String> {
+    let emulator = Some(aarch64::prepare()?);
+    shipped::for_aarch64()?;
+    Ok(Programs { directory: shipped::directory(aarch64::TARGET), is_static: false, emulator })
 }
 
 /// Checks that a binary names no dynamic loader.
@@ -65,20 +83,25 @@ pub fn install(programs: &Programs, to: &Path) -> Result<(), String> {
     for program in PROGRAMS {
         let stripped = to.join(program);
         copy(&programs.directory.join(program), &stripped)?;
-        setup::run(Command::new("strip").arg(&stripped))?;
+        let strip = if programs.emulator.is_some() { aarch64::STRIP } else { "strip" };
+        setup::run(Command::new(strip).arg(&stripped))?;
     }
     for (program, link) in LINKS {
         let link = to.join(link);
         symlink(program, &link).map_err(|error| path_error(&link, &error))?;
     }
-    setup::run(Command::new(to.join("instar")).arg("--precompile"))
+    setup::run(programs.command(&to.join("instar")).arg("--precompile"))
 }
 
 /// Builds the archive in `target/dist`.
-pub fn run() -> Result<(), String> {
-    let programs = build()?;
+pub fn run(options: &[String]) -> Result<(), String> {
+    let (programs, machine) = match options {
+        [] => (build()?, std::env::consts::ARCH),
+        [option] if option == "--aarch64" => (build_for_aarch64()?, "aarch64"),
+        _ => return Err(format!("the only option is --aarch64, not {options:?}")),
+    };
     let version = env!("CARGO_PKG_VERSION");
-    let (system, machine) = (std::env::consts::OS, std::env::consts::ARCH);
+    let system = std::env::consts::OS;
     let kind = if programs.is_static { "static" } else { "dynamic" };
     let name = format!("instar-{version}-{system}-{machine}-{kind}");
     let dist = setup::workspace().join("target").join("dist");
@@ -88,17 +111,21 @@ pub fn run() -> Result<(), String> {
         create_dir(&root.join(part))?;
     }
     install(&programs, &root.join("bin"))?;
+    let output = |program: &str, words: &[&str]| {
+        let text = setup::output(programs.command(&root.join("bin").join(program)).args(words));
+        text.map(|trimmed| trimmed + "\n")
+    };
     for shell in SHELLS {
         for program in CLIENTS {
-            let script = output(&root.join("bin").join(program), &["completion", shell])?;
+            let script = output(program, &["completion", shell])?;
             write(&root.join("completions").join(format!("{program}.{shell}")), &script)?;
         }
     }
     for program in CLIENTS {
-        let page = output(&root.join("bin").join(program), &["help", "--man"])?;
+        let page = output(program, &["help", "--man"])?;
         write(&root.join("man").join(format!("{program}.1")), &page)?;
     }
-    let help = output(&root.join("bin").join("instar"), &["--help"])?;
+    let help = output("instar", &["--help"])?;
     write(&root.join("man").join("instar.8"), &man_page(version, &help))?;
     for document in DOCUMENTS {
         let from = setup::workspace().join(document);
@@ -171,16 +198,6 @@ fn man_page(version: &str, help: &str) -> String {
         };
     }
     page
-}
-
-fn output(program: &PathBuf, words: &[&str]) -> Result<String, String> {
-    let output = Command::new(program).args(words).output();
-    let output = output.map_err(|error| path_error(program, &error))?;
-    if output.status.success() {
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-    } else {
-        Err(format!("{} {words:?} exited with {}", program.display(), output.status))
-    }
 }
 
 pub fn create_dir(path: &Path) -> Result<(), String> {

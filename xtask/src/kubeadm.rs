@@ -56,7 +56,10 @@ fn gather(work: &Path) -> Result<(), String> {
     setup::build_for_tests(&["--bins"])?;
     let builds = [("current", setup::test_directory()), ("released", released::programs(None)?)];
     for (name, directory) in builds {
-        container::lay_out(&dist::Programs { directory, is_static: false }, &work.join(name))?;
+        container::lay_out(
+            &dist::Programs { directory, is_static: false, emulator: None },
+            &work.join(name),
+        )?;
     }
     let mut chart = Command::new("git");
     chart.current_dir(setup::workspace()).args(["archive", "--format=tar.gz", "--prefix=instar/"]);

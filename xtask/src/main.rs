@@ -2,6 +2,7 @@
 //!
 //! They install what they need, so a host needs nothing but Rust.
 
+mod aarch64;
 mod alerts;
 mod cluster;
 mod compat;
@@ -17,6 +18,7 @@ mod kubernetes;
 mod library;
 mod licenses;
 mod manifests;
+mod pulley;
 mod python;
 mod release;
 mod released;
@@ -64,7 +66,7 @@ usage: cargo xtask COMMAND [ARGUMENTS]
                     fuzz the parsers of untrusted bytes (default: all, for 60 seconds in total)
   manifests         validate the Helm chart and the Kubernetes, Compose and systemd files in
                     compose/
-  dist              build the release archive
+  dist              build the release archive; --aarch64 cross-compiles the one for Arm
 ";
 
 fn main() -> ExitCode {
@@ -89,7 +91,7 @@ fn main() -> ExitCode {
         Some("release") => release::run(&rest),
         Some("soak") => kubernetes::soak(&rest),
         Some("manifests") => manifests::run(),
-        Some("dist") => dist::run(),
+        Some("dist") => dist::run(&rest),
         Some("help" | "--help" | "-h") => {
             print!("{USAGE}");
             Ok(())

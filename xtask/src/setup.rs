@@ -199,7 +199,7 @@ fn rustc_print(arguments: &[&str]) -> Result<String, String> {
     }
 }
 
-fn add_target(target: &str, why: &str) -> Result<(), String> {
+pub fn add_target(target: &str, why: &str) -> Result<(), String> {
     if PathBuf::from(rustc_print(&["target-libdir", "--target", target])?).is_dir() {
         return Ok(());
     }

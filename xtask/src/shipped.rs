@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::dist::{copy, create_dir, path_error};
-use crate::setup;
+use crate::{aarch64, setup};
 
 /// Benchmark options for the profiling runs. They cover every workload, because code that never
 /// runs is optimised for size. Single-client workloads run longer, or those with 1,000 clients
@@ -53,6 +53,14 @@ pub fn server(target: &str) -> Result<PathBuf, String> {
 /// Builds `instarctl` in the same directory as the server.
 pub fn client(target: &str) -> Result<(), String> {
     setup::run(&mut build("ctl", "instarctl", target))
+}
+
+/// Cross-compiles both for Arm. The profiling runs would have to be emulated, so there is no PGO.
+pub fn for_aarch64() -> Result<(), String> {
+    for (package, program) in [("host", "instar"), ("ctl", "instarctl")] {
+        setup::run(aarch64::cross_compiling(&mut build(package, program, aarch64::TARGET)))?;
+    }
+    Ok(())
 }
 
 /// The output directory.

@@ -1,6 +1,6 @@
 //! Execution environments: the versions of everything that decides the result of applying an entry.
 //!
-//! An environment covers the engine and its settings, fuel costs, limits, the host's own commands,
+//! An environment covers how guests run (`docs/execution.md`), limits, the host's own commands,
 //! the inputs of the digest, and the formats that members write. The replicated state names the
 //! cluster's environment (`apply/machine/environment.rs` in the server).
 //!
@@ -20,7 +20,7 @@ use crate::limits::{
 };
 
 /// The CPU architecture of this binary. It determines the size of stack frames, and therefore the
-/// depth at which a guest overflows its stack.
+/// depth at which a guest overflows its stack under [`Ruleset::Original`].
 pub const ARCHITECTURE: &str = std::env::consts::ARCH;
 
 /// An execution environment that this binary supports. Later ones compare greater.
@@ -317,6 +317,7 @@ const V8: Rules = Rules {
 /// Not released yet.
 const V9: Rules = Rules {
     name: "instar/9",
+    pins_architecture: false,
     records_history: true,
     state_format: StateFormat::V3,
     modules: ModuleRules {
@@ -397,7 +398,6 @@ mod tests {
             Environment::V4,
             &[
                 |it| it.has_stable_codes,
-                |it| it.pins_architecture,
                 |it| it.shares_upload_denial,
                 |it| it.modules.has_failure_policies,
             ],
@@ -435,6 +435,8 @@ mod tests {
                 |it| it.modules.has_activation_hooks,
             ],
         );
+        let pinning = Environment::ALL.into_iter().filter(|it| it.rules().pins_architecture);
+        assert!(pinning.eq(Environment::ALL[1..6].iter().copied()), "environments 4 to 8");
         since(Environment::V8, &[|it| it.has_placement]);
         since(Environment::V9, &[|it| it.records_history]);
         since(

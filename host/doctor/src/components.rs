@@ -5,6 +5,7 @@ use std::fmt::Display;
 
 use instar_config::limits::{MODULE_FAILURES, MODULE_REQUEST_TABLE_BYTES};
 use instar_config::logging::one_line;
+use instar_config::{Environment, Ruleset};
 use proto::instar::v1 as pb;
 use proto::{member_label, upload_disagreement};
 
@@ -84,7 +85,9 @@ fn upgrade(status: &pb::UpgradeStatus) -> Vec<Finding> {
         }
     }];
     let mut architectures = members.iter().map(|it| &it.architecture).filter(|it| !it.is_empty());
-    if let Some(first) = architectures.next()
+    let is_portable = Environment::parse(environment).map(Ruleset::of) == Some(Ruleset::Bounded);
+    if !is_portable
+        && let Some(first) = architectures.next()
         && let Some(other) = architectures.find(|other| *other != first)
     {
         found.push(Finding::Problem(
@@ -238,6 +241,8 @@ mod tests {
         assert_eq!(problems(upgrade(&status)), "");
         status.members[1].architecture = "aarch64".to_owned();
         assert!(problems(upgrade(&status)).contains("both x86_64 and aarch64"));
+        status.environment = Environment::V9.to_string();
+        assert_eq!(problems(upgrade(&status)), "");
     }
 
     #[test]

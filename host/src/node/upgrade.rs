@@ -236,9 +236,6 @@ fn surveyed(id: u64, record: &MemberAttributes, reply: Reply) -> UpgradeMember {
         "does not respond: start it, or remove it from the cluster".to_owned()
     } else if !has_newest(&member) {
         format!("runs a binary without {}: upgrade it", Environment::NEWEST)
-    } else if member.architecture != ARCHITECTURE {
-        let other = &member.architecture;
-        format!("runs on {other}, not on {ARCHITECTURE}: all members need one CPU architecture")
     } else if member.environments != record.environments {
         "has not published its new version yet: try again".to_owned()
     } else {
@@ -266,11 +263,10 @@ mod tests {
     fn survey_uses_the_running_binary_not_the_record() {
         let upgraded = record(Environment::supported_names());
         let stale = record(vec![Environment::V3.to_string()]);
-        assert_eq!(surveyed(1, &upgraded, described(ARCHITECTURE)).obstacle, "");
+        assert_eq!(surveyed(1, &upgraded, described("vax")).obstacle, "");
         for (record, reply, obstacle) in [
             (&upgraded, Reply::OlderBinary, "runs a binary without instar/9"),
             (&upgraded, Reply::None, "does not respond"),
-            (&upgraded, described("vax"), "runs on vax"),
             (&stale, described(ARCHITECTURE), "has not published"),
         ] {
             let member = surveyed(1, record, reply);

@@ -63,9 +63,10 @@ impl Replay {
         staged: &Staged,
         environment: Environment,
     ) -> Result<(), TakeoverError> {
+        let architecture = if environment.rules().pins_architecture { ARCHITECTURE } else { "" };
         let slots = pb::Slots {
             environment: environment.to_string(),
-            architecture: ARCHITECTURE.to_owned(),
+            architecture: architecture.to_owned(),
             ..pb::Slots::default()
         };
         let start = (self.applied_state(), with_host_tables(&instar_etcd::backup::tables()));

@@ -1,6 +1,7 @@
 //! End-to-end tests. Each case starts real server processes and checks them from the outside.
 
 mod api_compat;
+mod architectures;
 mod authentication;
 mod backups;
 mod bad_clients;
@@ -340,6 +341,7 @@ fn main() -> ExitCode {
     ]
     .concat();
     tests::case::run(match () {
+        () if is_set(architectures::OTHER) => architectures::CASES,
         () if is_set(containers::IMAGE) => CONTAINER_CASES,
         () if is_set(kubernetes::soak::KWOK) => kubernetes::soak::CASES,
         () if is_set(kubernetes::PROGRAMS) => KUBERNETES_CASES,

@@ -8,8 +8,8 @@ use std::process::Command;
 use self::Phase::{Background, Compile, Test};
 use self::Tier::{Default, Full};
 use crate::{
-    alerts, compat, console, e2e, fuzz, go, kubeadm, kubernetes, library, licenses, manifests,
-    python, setup, sim, typescript,
+    aarch64, alerts, compat, console, e2e, fuzz, go, kubeadm, kubernetes, library, licenses,
+    manifests, pulley, python, setup, sim, typescript,
 };
 
 pub struct Step {
@@ -78,6 +78,13 @@ pub const STEPS: &[Step] = &[
         sim::run(&["--from", "1000", "--seconds", "300"])
     }),
     step("fuzz", (Full, Test), "a few seconds of each fuzz target", || fuzz::run(&[])),
+    step("fuel", (Full, Test), "Instar's count of fuel against wasmtime 48's own", || {
+        let mut test = setup::cargo();
+        test.args(["test", "--quiet", "--workspace", "--lib", "fuel_of_wasmtime_48"]);
+        setup::run(test.env("INSTAR_SEEDS", "3000"))
+    }),
+    step("pulley", (Full, Test), "old releases and simulated clusters, interpreted", pulley::test),
+    step("aarch64", (Full, Test), "a cluster with a member on Arm, under QEMU", aarch64::test),
     step("compat", (Full, Test), "a mixed cluster with the newest release", || {
         compat::run(&["--short".to_owned()])
     }),

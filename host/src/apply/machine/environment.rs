@@ -2,12 +2,12 @@
 //!
 //! - Only a `Settle` entry changes it. That entry is applied in the old environment, and all later
 //!   ones in the new one.
-//! - A member that lacks the environment, or has another CPU architecture, stalls at that entry. It
-//!   never guesses.
+//! - A member that lacks the environment, or has another CPU architecture where that decides
+//!   results, stalls at that entry. It never guesses.
 //! - Every supported binary accepts and rejects a `Settle` alike, from the log alone. Checks that
 //!   need more, such as whether members respond, are made before it is proposed (`upgrade`).
 
-use instar_config::{ARCHITECTURE, Environment, check_support};
+use instar_config::{ARCHITECTURE, Environment, Ruleset, check_support};
 use instar_storage::Overlay;
 use proto::instar::log as pb;
 
@@ -28,7 +28,9 @@ pub fn of(slots: &pb::Slots) -> Environment {
 
 /// Checks that this member supports the state's environment and architecture.
 pub fn check(slots: &pb::Slots) -> Result<(), ApplyFailure> {
-    check_support(&slots.environment, &slots.architecture)
+    // A member that joins once the architecture is free may still have to replay such entries.
+    let is_portable = Ruleset::of(of(slots)) == Ruleset::Bounded;
+    check_support(&slots.environment, if is_portable { "" } else { &slots.architecture })
         .map_err(|why| ApplyFailure::CannotRun(why.to_string()))
 }
 
@@ -102,7 +104,9 @@ pub fn settle(
         return Err(reject(FAILED_PRECONDITION, message).into());
     }
     slots.environment = settle.environment.clone();
-    if slots.architecture.is_empty() && target.is_some_and(|it| it.rules().pins_architecture) {
+    if target.is_some_and(|it| !it.rules().pins_architecture) {
+        slots.architecture.clear();
+    } else if slots.architecture.is_empty() && target.is_some() {
         slots.architecture = settle.architecture.clone();
     }
     Ok(write_slots(overlay, &slots)?)

@@ -1,7 +1,7 @@
 //! The switch from one execution environment to the next, and the digests that each one is pinned
 //! to.
 
-use instar_config::Environment::{V3, V4};
+use instar_config::Environment::{V3, V4, V8, V9};
 use instar_config::limits::MODULE_FAILURES;
 use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, LeaseGrantRequest};
 use proto::instar::v1::FailurePolicy;
@@ -120,6 +120,21 @@ fn members_switch_at_the_same_entry_and_never_back() {
 }
 
 #[test]
+fn member_with_another_architecture_catches_up_once_any_will_do() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut log = Log::new();
+    log.settle_elsewhere(V8);
+    log.put("/key", "value");
+    replica.apply_to(&log, log.last_index());
+    assert_eq!(slots(&*replica.view()).expect("slots").architecture, "vax");
+    log.settle(Some(V8), V9);
+    replica.apply_to(&log, log.last_index());
+    assert_eq!(replica.applied_index(), log.last_index());
+    assert_eq!(slots(&*replica.view()).expect("slots").architecture, "");
+}
+
+#[test]
 fn member_with_another_architecture_stalls() {
     let cache = tempfile::tempdir().expect("a directory");
     let mut replica = Replica::new(1, machines(cache.path()));
@@ -130,4 +145,23 @@ fn member_with_another_architecture_stalls() {
     assert_eq!(replica.applied_index(), switch - 1);
     let why = replica.applier().status().service.out_of_service();
     assert!(matches!(&why, Some(OutOfService::Stalled(why)) if why.contains("on vax")), "{why:?}");
+}
+
+/// The releases ran such a module, so a log can have one. Any result here could differ from theirs.
+#[test]
+fn member_stalls_at_a_module_whose_fuel_it_cannot_count() {
+    let composed = r#"(component
+        (core module $m (func (export "f"))) (core instance $m (instantiate $m))
+        (func $f (canon lift (core func $m "f"))) (core func (canon lower (func $f))))"#;
+    let cache = tempfile::tempdir().expect("a directory");
+    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut log = Log::new();
+    let digest = log.put_module(&wat::parse_str(composed).expect("valid text"), "composed");
+    log.activate_module("composed", digest, "/config/");
+    let put = log.put("/config/key", "value");
+    replica.apply_to(&log, put);
+    assert!(replica.applied_index() < put);
+    let why = replica.applier().status().service.out_of_service();
+    let is_explained = |why: &str| why.contains("where Instar cannot count fuel");
+    assert!(matches!(&why, Some(OutOfService::Stalled(why)) if is_explained(why)), "{why:?}");
 }

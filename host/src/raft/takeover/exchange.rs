@@ -261,7 +261,7 @@ impl Exchange {
                 if seen.foreign.insert(id) {
                     tracing::error!(
                         "member {id:x} runs on {:?} and this one on {:?}, so they cannot take over \
-                         together; use one version of Instar and one CPU architecture",
+                         together; use the newest version of Instar on both",
                         status.platform,
                         own.platform
                     );
@@ -282,7 +282,11 @@ impl Exchange {
 }
 
 fn platform(environment: Environment) -> String {
-    format!("{environment} {ARCHITECTURE}")
+    if environment.rules().pins_architecture {
+        format!("{environment} {ARCHITECTURE}")
+    } else {
+        environment.to_string()
+    }
 }
 
 /// `None` if this binary cannot build a state for that platform.

@@ -23,7 +23,7 @@ pub async fn new_cluster_starts_finalised(ctx: TestContext) -> Result<Verdict> {
     let ctl = Ctl::instarctl()?.of(&cluster.members[0]);
     let status = ctl.json("upgrade status -w json").await?;
     ensure!(status["environment"] == "instar/9" && status["finalised"] == true, "{status}");
-    ensure!(status["architecture"] == std::env::consts::ARCH, "{status}");
+    ensure!(status["architecture"] == "", "{status}");
     let mut members = status["members"].as_array().into_iter().flatten();
     ensure!(members.any(|it| it["name"] == "m2" && it["reachable"] == false), "{status}");
 
