@@ -233,7 +233,7 @@ pub async fn control_plane_survives_failover_and_upgrade(ctx: TestContext) -> Re
     Ok(Verdict::Passed)
 }
 
-/// Follows "Kubernetes" in docs/backup.md, while the control plane keeps running.
+/// Follows "Kubernetes" in docs/undo.md, while the control plane keeps running.
 pub async fn deleted_namespace_is_undone(ctx: TestContext) -> Result<Verdict> {
     let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let (plane, ctl) = (ControlPlane::start(&ctx.directory, &cluster).await?, Ctl::instarctl()?);

@@ -28,17 +28,18 @@ macro_rules! page {
     };
 }
 
-const PAGES: [(&str, &str); 10] = [
+const PAGES: [(&str, &str); 11] = [
     page!("README.md"),
     page!("CONTRIBUTING.md"),
     page!("docs/archive.md"),
     page!("docs/backup.md"),
     page!("docs/deployment.md"),
     page!("docs/operations.md"),
+    page!("docs/overload.md"),
     page!("docs/security.md"),
     page!("docs/sites.md"),
     page!("docs/tls.md"),
-    page!("docs/troubleshooting.md"),
+    page!("docs/undo.md"),
 ];
 const MIGRATION_PAGES: [(&str, &str); 2] = [page!("docs/takeover.md"), page!("docs/migration.md")];
 /// What the README's skipped build commands would produce.
