@@ -1,5 +1,5 @@
 //! The extra buckets of a backup, which hold the replicated state that does not fit etcd's buckets.
-//! The server writes them and `instarctl` reads them. `docs/backup.md` describes the format.
+//! The server writes them and `instarctl` reads them. `docs/on-disk-format.md` describes the format.
 //!
 //! Invariants:
 //! - The buckets are flat, so etcd restores, defragments and saves the file without knowing them.
