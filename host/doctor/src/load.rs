@@ -141,10 +141,16 @@ pub fn space(sizes: &pb::SizesResponse, modules: &[pb::ModuleStatus]) -> Finding
     {
         let bytes = module_bytes(module) as f64;
         let percent = 100.0 * bytes / (in_keys + in_modules) as f64;
+        let contents = module.usage.as_ref().and_then(|usage| usage.contents.as_ref());
         return Finding::Problem(
             format!("{percent:.0} % of the data is in the module {}: {}", module.name, size(bytes)),
-            "a compaction does not free it: use the module's own procedures, such as `purge` of \
-             `queue`, or raise --quota-backend-bytes; `top --by size` has the details",
+            if contents.is_some_and(|it| it.request_id_bytes > it.private_bytes) {
+                "most of it is the results of calls with a request ID, which expire after ten \
+                 minutes: wait for that, and omit the ID from calls with large results"
+            } else {
+                "a compaction does not free it: use the module's own procedures, such as `purge` of \
+                 `queue`, or raise --quota-backend-bytes; `top --by size` has the details"
+            },
         );
     }
     let (Some(largest), Some(total)) = (sizes.prefixes.first(), &sizes.total) else {
@@ -224,6 +230,19 @@ mod tests {
             _ => None,
         };
         found.into_iter().filter_map(summary).collect()
+    }
+
+    #[test]
+    fn remedy_for_a_large_module_depends_on_what_it_holds() {
+        let remedy = |private_bytes, request_id_bytes| {
+            let contents =
+                pb::ModuleContents { private_bytes, request_id_bytes, ..Default::default() };
+            let usage = pb::ModuleUsage { contents: Some(contents), ..Default::default() };
+            let module = pb::ModuleStatus { usage: Some(usage), ..Default::default() };
+            format!("{:?}", space(&pb::SizesResponse::default(), &[module]))
+        };
+        assert!(remedy(3_000_000, 2_000).contains("`purge`"));
+        assert!(remedy(2_000, 3_000_000).contains("expire"));
     }
 
     #[test]

@@ -60,18 +60,27 @@ pub(super) async fn print_logs(
 pub async fn top(mut invocation: Invocation) -> Result<(), Failure> {
     no_arguments(&invocation)?;
     let interval = invocation.duration("interval").max(Duration::from_millis(100));
-    let mut rounds = invocation.integer("count");
+    let rounds = invocation.integer("count");
     let (client, output) = connect_without_deadline(&mut invocation).await?;
-    let mut before = statistics(&client).await?;
-    let clears = output.format != Format::Json && std::io::stdout().is_terminal();
+    tokio::select! {
+        result = print_rates(&client, output.format, interval, rounds) => result,
+        result = interrupted() => result,
+    }
+}
+
+async fn print_rates(
+    client: &Client,
+    format: Format,
+    interval: Duration,
+    mut rounds: i64,
+) -> Result<(), Failure> {
+    let mut before = statistics(client).await?;
+    let clears = format != Format::Json && std::io::stdout().is_terminal();
     loop {
-        tokio::select! {
-            () = tokio::time::sleep(interval) => {}
-            result = interrupted() => return result,
-        }
-        let after = statistics(&client).await?;
+        tokio::time::sleep(interval).await;
+        let after = statistics(client).await?;
         let rates = rates(&before, &after, interval);
-        match output.format {
+        match format {
             Format::Json => line(json(&rates))?,
             _ => line(format!("{}{}", if clears { CLEAR_SCREEN } else { "" }, text(&rates)))?,
         }

@@ -77,10 +77,21 @@ pub struct Metadata {
     creation_timestamp: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deletion_timestamp: Option<String>,
+    #[serde(deserialize_with = "null_as_empty")]
     pub labels: BTreeMap<String, String>,
+    #[serde(deserialize_with = "null_as_empty")]
     annotations: BTreeMap<String, String>,
+    #[serde(deserialize_with = "null_as_empty")]
     owner_references: Vec<Owner>,
+    #[serde(deserialize_with = "null_as_empty")]
     finalizers: Vec<String>,
+}
+
+/// Go writes an unset map or list as `null`.
+fn null_as_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    parser: D,
+) -> Result<T, D::Error> {
+    Ok(Option::deserialize(parser)?.unwrap_or_default())
 }
 
 #[derive(Default, Deserialize, Serialize)]

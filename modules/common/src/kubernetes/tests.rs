@@ -90,3 +90,15 @@ fn damaged_objects_cause_no_panic() {
         }
     }
 }
+
+#[test]
+fn null_is_an_empty_map_or_list() {
+    let with = |metadata: Value| {
+        read(
+            json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata}).to_string().as_bytes(),
+        )
+    };
+    let nulls =
+        json!({"labels": null, "annotations": null, "ownerReferences": null, "finalizers": null});
+    assert_eq!(with(nulls), with(json!({})));
+}
