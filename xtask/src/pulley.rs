@@ -10,7 +10,7 @@ use crate::{e2e, setup};
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=12;
 /// The test build does not optimise the interpreter, because nothing else runs it.
 const OPTIONS: [&str; 4] =
-    ["--features", "host/pulley", "--config", "profile.dev.package.pulley-interpreter.opt-level=2"];
+    ["--features", "sim/pulley", "--config", "profile.dev.package.pulley-interpreter.opt-level=2"];
 
 pub fn test() -> Result<(), String> {
     let (native, interpreted) = (setup::test_directory(), setup::target_directory().join("pulley"));

@@ -20,7 +20,8 @@ use super::threads::Threads;
 use super::{CLIENT_PORT, HOST_NAMES, HOSTS, PEER_PORT, Until, bucket, heap, libc_calls, world};
 
 /// The limit of a member's heap: its caches take 8 MiB, and uploads and snapshots are in transit.
-const HEAP_BYTES: usize = 64 << 20;
+/// The interpreter also keeps the stack of each guest there.
+const HEAP_BYTES: usize = if cfg!(feature = "pulley") { 4 << 30 } else { 64 << 20 };
 /// How long the supervisor waits before it restarts a process that has ended.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
 /// The same for a member that will only exit again. Each start uses up memory mappings.
