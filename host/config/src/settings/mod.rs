@@ -378,10 +378,7 @@ impl Config {
             snapshot_count: snapshot_count(given),
             maintenance: maintenance_config(given),
             archive: ArchiveConfig::read(given)?,
-            caches: Caches::new(
-                unsigned(given, "cache-bytes"),
-                caches::memory_limit(unsigned(given, "memory-limit-bytes"))?,
-            )?,
+            caches: caches(given)?,
             reuse_port: boolean(given, "socket-reuse-port"),
             mlock: boolean(given, "memory-mlock"),
             heartbeat_interval_ms,
@@ -517,6 +514,11 @@ fn maintenance_config(given: &FlagValues) -> MaintenanceConfig {
 fn request_bytes(given: &FlagValues) -> Result<u32, ConfigError> {
     let (bytes, most) = (unsigned32(given, "max-request-bytes"), limits::REQUEST_BYTES);
     if bytes > most { Err(ConfigError::RequestBytes { bytes, most }) } else { Ok(bytes) }
+}
+
+fn caches(given: &FlagValues) -> Result<Caches, ConfigError> {
+    let memory_limit_bytes = caches::memory_limit(unsigned(given, "memory-limit-bytes"))?;
+    Caches::new(unsigned(given, "cache-bytes"), memory_limit_bytes)
 }
 
 fn intervals(given: &FlagValues) -> Result<(u32, u32), ConfigError> {
