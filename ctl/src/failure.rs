@@ -213,10 +213,11 @@ fn module_hint(message: &str) -> &'static str {
     known.iter().find(|(part, _)| message.ends_with(part)).map_or("", |(_, hint)| hint)
 }
 
-/// Whether this is the SDK's error for an unknown procedure. The server does support the request.
+/// Whether this is a module's error for an unknown procedure. The server does support the request.
 fn is_unknown_procedure(message: &str) -> bool {
-    message.contains("there is no procedure ")
-        || message.contains("there is no query ")
+    message.starts_with("there is no procedure ")
+        || message.starts_with("there is no such procedure ")
+        || message.starts_with("there is no query ")
         || message.contains("version 1 of the module interface")
 }
 
@@ -282,7 +283,7 @@ mod tests {
     fn module_errors_get_module_hints() {
         for (code, message, expected) in [
             (Code::Unimplemented, "there is no procedure \"ad\"", ""),
-            (Code::Unimplemented, "queue: there is no query \"list/mail\"", ""),
+            (Code::Unimplemented, "there is no such procedure \"list/mail\": call `push`", ""),
             (
                 Code::Unimplemented,
                 "unknown service a.B",
