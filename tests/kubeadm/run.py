@@ -31,7 +31,7 @@ SCENARIOS: dict[str, Callable[[Path], None]] = {"takeover": as_etcd.take_over, "
 
 
 def run_scenario(name: str, work: Path) -> None:
-    sandbox.furnish()
+    sandbox.prepare()
     # The host's settings must not reach the node, and its tools must not write to the host.
     for variable in list(os.environ):
         if variable.upper().startswith(("AWS_", "ETCD", "KUBE", "HELM_", "XDG_", "HTTP")):

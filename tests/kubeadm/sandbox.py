@@ -21,7 +21,18 @@ NODE_IP = "10.0.0.1"
 CNI_PLUGINS = Path("/usr/lib/cni")
 CGROUPS = Path("/sys/fs/cgroup")
 NAMESPACES = ["--net", "--mount", "--pid", "--uts", "--ipc", "--cgroup"]
-PROGRAMS = ["containerd", "ctr", "runc", "nft", "iptables", "ip", "busybox", "openssl", "unshare"]
+PROGRAMS = [
+    "containerd",
+    "ctr",
+    "runc",
+    "nft",
+    "iptables",
+    "ip",
+    "busybox",
+    "openssl",
+    "curl",
+    "unshare",
+]
 PACKAGES = "containerd runc containernetworking-plugins nftables iptables iproute2 busybox-static"
 # What the kubelet would set. It gets files with these values instead.
 KERNEL_SETTINGS = {
@@ -39,7 +50,7 @@ def obstacle() -> str | None:
     if os.geteuid() != 0:
         return "the kubeadm test needs root"
     if not CNI_PLUGINS.is_dir() or not all(map(shutil.which, PROGRAMS)):
-        return f"the kubeadm test needs openssl and these packages of Debian: {PACKAGES}"
+        return f"the kubeadm test needs openssl, curl and these packages of Debian: {PACKAGES}"
     if not (CGROUPS / "memory").is_dir():
         return "the kubeadm test needs version 1 of cgroups"
     tried = subprocess.run(
@@ -59,7 +70,7 @@ def mount_point(controllers: str) -> Path:
 
 
 def run_inside(command: list[str]) -> int:
-    """Runs a command, which must call `furnish`, as the first process of new namespaces."""
+    """Runs a command, which must call `prepare`, as the first process of new namespaces."""
     groups = [
         mount_point(controllers) / path.lstrip("/") / f"instar-kubeadm-{os.getpid()}"
         for controllers, path in own_cgroups().items()
@@ -97,7 +108,7 @@ def is_empty(file: Path) -> bool:
     return not file.read_text()
 
 
-def furnish() -> None:
+def prepare() -> None:
     """Prepares the namespaces for a node."""
     assert os.getpid() == 1, "not in a PID namespace of its own"
     for directory in ["/run", "/var/lib", "/var/log", "/opt", "/usr/libexec"]:
