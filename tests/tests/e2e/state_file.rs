@@ -4,6 +4,9 @@ use std::os::unix::fs::MetadataExt;
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
+use rand::SeedableRng;
+use rand::distr::{Alphanumeric, SampleString};
+use rand::rngs::StdRng;
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, prefix};
 use tests::cluster::{ClusterSpec, Member, POLL_INTERVAL};
@@ -16,19 +19,28 @@ pub fn file_bytes(member: &Member) -> Result<u64> {
     Ok(member.data_directory.join("member/state.redb").metadata()?.blocks() * 512)
 }
 
-fn value(number: usize) -> String {
+/// Makes the large value of a key from its number.
+pub type Values = fn(usize) -> String;
+
+/// The data of the releases has these.
+pub fn repeated(number: usize) -> String {
     format!("{number:010}").repeat(VALUE_BYTES / 10)
 }
 
+/// Compression saves little of these, so they show in the size of the file.
+pub fn random(number: usize) -> String {
+    Alphanumeric.sample_string(&mut StdRng::seed_from_u64(number as u64), VALUE_BYTES)
+}
+
 /// Puts large values under a prefix, and returns their total size.
-pub async fn put_large(client: &Client, under: &str, count: usize) -> Result<u64> {
+pub async fn put_large(client: &Client, under: &str, count: usize, value: Values) -> Result<u64> {
     for number in 0..count {
         client.put(&format!("{under}{number:04}"), &value(number)).await?;
     }
     Ok((count * VALUE_BYTES) as u64)
 }
 
-pub async fn must_hold_large(client: &Client, under: &str, count: usize) -> Result<()> {
+pub async fn must_hold(client: &Client, under: &str, count: usize, value: Values) -> Result<()> {
     for number in 0..count {
         let found = client.get(&format!("{under}{number:04}")).await?.kvs;
         ensure!(found.first().is_some_and(|kv| kv.value == value(number)), "{number} is wrong");
@@ -54,13 +66,13 @@ pub async fn write_until_shrunk(member: &Member, most_bytes: u64) -> Result<()> 
 pub async fn space_is_returned_without_a_defragment_request(ctx: TestContext) -> Result<Verdict> {
     let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let (member, client) = (&cluster.members[0], cluster.client(0));
-    let kept_bytes = put_large(&client, "kept/", 100).await?;
-    put_large(&client, "deleted/", 1_000).await?;
+    let kept_bytes = put_large(&client, "kept/", 100, random).await?;
+    put_large(&client, "deleted/", 1_000, random).await?;
     ensure!(file_bytes(member)? > 4 * kept_bytes, "the values are not in the file");
     let deleted = client.delete_range(prefix("deleted/")).await?;
     client.compact(deleted.header.context("no header")?.revision).await?;
     write_until_shrunk(member, 2 * kept_bytes).await?;
-    must_hold_large(&client, "kept/", 100).await?;
+    must_hold(&client, "kept/", 100, random).await?;
     Ok(Verdict::Passed)
 }
 

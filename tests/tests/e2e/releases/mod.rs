@@ -131,7 +131,8 @@ async fn values_are_packed_after_finalising(ctx: TestContext) -> Result<Verdict>
     fixture::log_in(&mut cluster).await?;
     let member = &mut cluster.members[0];
     let old_bytes = state_file::file_bytes(member)?;
-    let payload_bytes = state_file::put_large(&member.client(), "more/", 700).await?;
+    let payload_bytes =
+        state_file::put_large(&member.client(), "more/", 700, state_file::random).await?;
     member.terminate().await?;
     member.start().await?;
     let before = state_file::file_bytes(member)?;
@@ -140,8 +141,8 @@ async fn values_are_packed_after_finalising(ctx: TestContext) -> Result<Verdict>
     state_file::write_until_shrunk(member, old_bytes + payload_bytes * 115 / 100).await?;
     member.kill();
     member.start().await?;
-    state_file::must_hold_large(&member.client(), "more/", 700).await?;
-    state_file::must_hold_large(&member.client(), LARGE, LARGE_VALUES).await?;
+    state_file::must_hold(&member.client(), "more/", 700, state_file::random).await?;
+    state_file::must_hold(&member.client(), LARGE, LARGE_VALUES, state_file::repeated).await?;
     Ok(Verdict::Passed)
 }
 
@@ -156,7 +157,7 @@ async fn must_have(member: &Member, expected: &Value, has_components: bool) -> R
     let client = member.client();
     let keys = contents::keys(&client).await?;
     ensure!(keys == expected["keys"], "the keys are {keys}");
-    state_file::must_hold_large(&client, LARGE, LARGE_VALUES).await?;
+    state_file::must_hold(&client, LARGE, LARGE_VALUES, state_file::repeated).await?;
     if has_components {
         let components = contents::components(&client).await?;
         ensure!(components == expected["components"], "the components are {components}");

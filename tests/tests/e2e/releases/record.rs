@@ -16,7 +16,7 @@ use crate::upgrades::version::{applied_state_on_disk, plan, release, start_relea
 
 pub async fn release_writes_its_data(ctx: TestContext) -> Result<Verdict> {
     let (mut cluster, populated) = start_released(&plan(&ctx, 1, "cluster")).await?;
-    state_file::put_large(&cluster.client(0), LARGE, LARGE_VALUES).await?;
+    state_file::put_large(&cluster.client(0), LARGE, LARGE_VALUES, state_file::repeated).await?;
     // This copy of the state file replaces the later one, as if the power had failed before the
     // member persisted its state again. The load's entries are then only in the log.
     let state = cluster.members[0].data_directory.join("member/state.redb");
