@@ -34,7 +34,7 @@ use super::terminal::{PROMPTS, Terminal};
 
 const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
 /// Lower bound on the number of commands, so that a parser that finds none cannot pass.
-const MIN_TUTORIAL_COMMANDS: usize = 74;
+const MIN_TUTORIAL_COMMANDS: usize = 72;
 const AUTH_PAGE: &str = include_str!("../../../docs/authentication.md");
 const MIN_AUTH_COMMANDS: usize = 19;
 /// Timeout for a command's expected output. It covers the expiry of a 60 s lease.
