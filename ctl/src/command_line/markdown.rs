@@ -1,7 +1,7 @@
 //! Generates the Markdown reference of a program: an index, the global flags, and each command.
 
 use super::help::kind;
-use super::{Command, Flag, Kind};
+use super::{Command, Flag};
 
 /// Renders everything below the page's introduction.
 pub fn reference(root: &'static Command) -> String {
@@ -13,7 +13,7 @@ pub fn reference(root: &'static Command) -> String {
         page += &format!("| {title} | {} |\n", links.join(", "));
     }
     page += "\n## Global flags\n\n";
-    page += &flag_table(root.shared.iter().collect());
+    page += &flag_list(root.shared.iter().collect());
     for (title, commands) in groups {
         page += &format!("## {title}\n\n");
         for command in commands {
@@ -45,10 +45,13 @@ fn section(root: &Command, path: &[&'static Command]) -> String {
     let level = "#".repeat(path.len() + 2);
     let mut text = format!("{level} {name}\n\n{}.\n\n", escape(command.about));
     if command.run.is_some() {
-        let usage = format!("{} {name} {}", root.name, command.arguments);
-        text += &format!("```text\n{}\n```\n\n", usage.trim_end());
+        // Without arguments, the heading is the whole usage.
+        let arguments = command.arguments.replace("[options]", "");
+        if !arguments.trim().is_empty() {
+            text += &format!("`{} {name} {}`\n\n", root.name, arguments.trim());
+        }
         let inherited = path.iter().flat_map(|command| command.shared);
-        text += &flag_table(command.flags.iter().chain(inherited).collect());
+        text += &flag_list(command.flags.iter().chain(inherited).collect());
         text += &examples(command);
     }
     for child in command.children {
@@ -65,30 +68,24 @@ fn examples(command: &Command) -> String {
     format!("Examples:\n\n```text\n{}```\n\n", lines.collect::<String>())
 }
 
-fn flag_table(mut flags: Vec<&Flag>) -> String {
+fn flag_list(mut flags: Vec<&Flag>) -> String {
     if flags.is_empty() {
         return String::new();
     }
     flags.sort_by_key(|flag| flag.name);
-    let rows: String = flags.into_iter().map(flag_row).collect();
-    format!("| Flag | Default | Description |\n|---|---|---|\n{rows}\n")
+    flags.into_iter().map(flag_item).collect::<String>() + "\n"
 }
 
-fn flag_row(flag: &Flag) -> String {
+fn flag_item(flag: &Flag) -> String {
     let short = flag.short.map(|short| format!("`-{short}`, ")).unwrap_or_default();
-    let default = match (flag.kind, flag.default) {
-        (Kind::Text | Kind::List | Kind::Repeated, "") | (Kind::Bool, "" | "false") => {
-            String::new()
-        }
-        (_, "") => "`0`".to_owned(),
-        (_, default) => format!("`{default}`"),
+    let default = match flag.default {
+        "" | "false" | "0" | "0s" => String::new(),
+        default => format!(" (default `{default}`)"),
     };
-    let name = flag.name;
-    let value = kind(flag.kind);
-    format!("| {short}`--{name}{value}` | {default} | {} |\n", escape(flag.about))
+    format!("- {short}`--{}{}`: {}{default}\n", flag.name, kind(flag.kind), escape(flag.about))
 }
 
-/// Escapes the characters that Markdown would read as HTML or as a table's column separator.
+/// Escapes the characters that Markdown would read as HTML.
 fn escape(text: &str) -> String {
-    text.replace('<', "\\<").replace('|', "\\|")
+    text.replace('<', "\\<")
 }

@@ -13,14 +13,14 @@ const INTRODUCTION: &str = "\
 Invoked through a link named `etcdctl` or `etcdutl`, it behaves as that program.
 
 - Flags can appear anywhere on the command line. Turn off a boolean flag with `--flag=false`.
+- Unless a default is given, it is empty, 0 or false.
 - A command name can be shortened to a unique prefix.
 - Each global flag has an environment variable: `--dial-timeout` is `ETCDCTL_DIAL_TIMEOUT`. Setting
   both is an error.
 - `instarctl help <command>` prints the same information, and `instarctl help --man` a man page.
 - `instarctl --version` is the same as `instarctl version`.
 
-This page is generated from the command table in `ctl/src/programs`. To update it, run
-`INSTAR_WRITE_DOCS=1 cargo test -p ctl reference_page`.
+This page is generated from the command table in `ctl/src/programs`.
 
 ";
 

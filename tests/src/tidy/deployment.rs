@@ -10,7 +10,9 @@ fn words<'t>(text: &'t str, prefix: &'t str) -> impl Iterator<Item = &'t str> {
 /// The server variables and flags in `text` that are missing from the flag reference `flags`.
 pub fn unknown_flags(text: &str, flags: &str) -> Vec<String> {
     let is_known = |word: &&str| flags.contains(&format!("`{word}`"));
-    let variables = words(text, "ETCD_").filter(|word| !is_known(word));
+    let flag_of = |variable: &str| variable.replacen("ETCD_", "--", 1).replace('_', "-");
+    let variables =
+        words(text, "ETCD_").filter(|word| !is_known(&flag_of(word).to_lowercase().as_str()));
     // Check only lines that pass flags to the server. Other lines may invoke other programs.
     let own = text.lines().filter(|line| line.contains("ETCD_NAME)") || line.contains("- --"));
     let given = own.flat_map(|line| words(line, "--")).filter(|word| !is_known(word));

@@ -81,8 +81,9 @@ pub(super) fn document() -> String {
         "# Flags\n\nGenerated from the table in `host/config/src/settings/flags.rs`; a test \
          keeps this page up to date.\n\n- Names, defaults and syntax match etcd: `--flag value` \
          or `--flag=value`, with one dash or two. If a flag is repeated, the last value wins.\n- \
-         The environment variable in the second column is equivalent to the flag. Setting both \
-         is an error. An unknown `ETCD_` variable causes a warning.\n- In a `--config-file`, the \
+         Each flag has an environment variable, unless it runs something other than a server: \
+         `--data-dir` is `ETCD_DATA_DIR`. Setting both is an error. An unknown `ETCD_` variable \
+         causes a warning.\n- In a `--config-file`, the \
          flag names are keys, and numbers and booleans may be quoted. A duration is a string \
          such as `5s`, or an integer of nanoseconds. An unknown key and an empty file cause a \
          warning (etcd ignores them silently).\n- The [flags of etcd 3.4 to \
@@ -90,23 +91,14 @@ pub(super) fn document() -> String {
          warning. If the current name is set too, it wins.\n",
     );
     for section in Section::ALL {
-        let _ = write!(
-            text,
-            "\n## {}\n\n| Flag | Variable | Default | Meaning |\n|---|---|---|---|\n",
-            section.title()
-        );
+        let title = section.title();
+        let _ = write!(text, "\n## {title}\n\n| Flag | Default | Meaning |\n|---|---|---|\n");
         for flag in flags_of(section) {
-            let variable = match section {
-                Section::Program if flag.name != "config-file" => String::new(),
-                _ => format!("`{}`", flag.environment_variable()),
+            let default = match flag.documented_default() {
+                "" => String::new(),
+                default => format!("`{default}`"),
             };
-            let _ = writeln!(
-                text,
-                "| `--{}` | {variable} | `{}` | {} |",
-                flag.name,
-                flag.documented_default(),
-                flag.documentation()
-            );
+            let _ = writeln!(text, "| `--{}` | {default} | {} |", flag.name, flag.documentation());
         }
     }
     text
