@@ -56,12 +56,13 @@ impl History {
         for (chain, objects) in &self.chains {
             // An object that follows a retained one is retained, whatever its uploader's clock said.
             let retained = objects.iter().filter(|it| it.end.time_ms >= cutoff_ms);
-            let first_retained = retained.map(|it| it.end.index).min().unwrap_or(u64::MAX);
-            let old = Vec::from_iter(objects.iter().filter(|it| it.end.index < first_retained));
+            let first_retained = retained.map(position).min();
+            let is_old = |it: &&Object| first_retained.is_none_or(|first| position(it) < first);
+            let old = Vec::from_iter(objects.iter().filter(is_old));
             if chain < current && can_restore && old.len() == objects.len() {
                 expired.extend(old);
             } else if let Some(base) = old.iter().rfind(|it| it.kind == Kind::Base) {
-                expired.extend(old.iter().filter(|it| it.end.index < base.end.index));
+                expired.extend(old.iter().filter(|it| supersedes(base, it)));
             }
         }
         expired.sort_by_key(|object| object.kind != Kind::Base);
@@ -72,14 +73,28 @@ impl History {
     /// A deletion cannot be undone, so the choice is checked in every build.
     fn assert_not_needed(&self, expired: &[&Object], current: &Chain, cutoff_ms: u64) {
         let of_current = self.chains.get(current).into_iter().flatten();
-        let last_base = of_current.filter(|it| it.kind == Kind::Base).map(|it| it.end.index).max();
+        let last_base = of_current.filter(|it| it.kind == Kind::Base).max_by_key(|it| position(it));
         for object in expired {
             assert_eq!(object.chain.cluster, current.cluster, "{object} is another cluster's");
             assert!(object.end.time_ms < cutoff_ms, "{object} is within the retention period");
             if object.chain == *current {
-                let is_superseded = last_base.is_some_and(|base| object.end.index < base);
+                let is_superseded = last_base.is_some_and(|base| supersedes(base, object));
                 assert!(is_superseded, "the latest point needs {object}");
             }
         }
+    }
+}
+
+/// Orders the objects of a chain. An idle cluster gets several bases at one index from
+/// `archive base`, and they follow the segment that ends there.
+fn position(object: &Object) -> (u64, bool, u64) {
+    (object.end.index, object.kind == Kind::Base, object.end.time_ms)
+}
+
+/// The segment that ends at a base stays, because the next upload continues from it.
+fn supersedes(base: &Object, other: &Object) -> bool {
+    match other.kind {
+        Kind::Base => position(other) < position(base),
+        Kind::Segment { .. } => other.end.index < base.end.index,
     }
 }

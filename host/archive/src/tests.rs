@@ -381,6 +381,21 @@ fn random_chains(random: &mut StdRng) -> Vec<Object> {
 }
 
 #[test]
+fn bases_of_an_idle_cluster_expire() {
+    let again = |second: u64| {
+        let base = base(1, 9);
+        Object { end: Point { time_ms: 1_000 * second, ..base.end }, ..base }
+    };
+    let mut objects = vec![base(1, 5), segment(1, 1, 5), segment(1, 6, 9)];
+    objects.extend([10, 20, 30, 40].map(again));
+    let history = History::new(objects);
+    let expired = |second: u64| history.expired(&base(1, 5).chain, 1_000 * second);
+    assert_eq!(expired(10), []);
+    assert_eq!(expired(11), [base(1, 5), segment(1, 1, 5)]);
+    assert_eq!(expired(31), [base(1, 5), again(10), again(20), segment(1, 1, 5)]);
+}
+
+#[test]
 fn retention_keeps_every_retained_point_and_little_else() {
     let seed =
         std::env::var("INSTAR_SEED").map_or_else(|_| rand::random(), |it| it.parse().unwrap());
