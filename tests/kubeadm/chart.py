@@ -1,22 +1,21 @@
 """The Helm chart on the node, under load."""
 
-import json
 import os
 import re
 from pathlib import Path
 
 import images
 import node
-from commands import Failure, apply, check, get, kubectl, run, start, wait
+import recovery
+from commands import apply, check, kubectl, run, start, wait
+from release import TLS, Release
 from sandbox import NODE, NODE_IP
 from writer import Writer
 
-CHART = Path(__file__).parents[2] / "compose/helm/instar"
 IMAGE = f"{node.REGISTRY}/instar"
 # A claim never gets a volume that another has used.
-VOLUMES = 24
+VOLUMES = 40
 PASSWORD = "root's $password"
-TLS = Path("/run/tls")
 S3 = {
     "AWS_ACCESS_KEY_ID": "test",
     "AWS_SECRET_ACCESS_KEY": "test-secret",
@@ -26,59 +25,6 @@ S3 = {
 }
 # Seven pods must fit beside the control plane on two cores.
 SMALL = {"resources": {"requests": {"cpu": "10m"}}}
-
-
-class Release:
-    def __init__(self, work: Path, name: str, is_secure: bool) -> None:
-        self.name = name
-        self.program = work / "current/programs/usr/local/bin/instarctl"
-        self.scheme = "https" if is_secure else "http"
-        files = [f"--cacert={TLS}/ca.crt", f"--cert={TLS}/tls.crt", f"--key={TLS}/tls.key"]
-        self.flags = files if is_secure else []
-
-    def ctl(self, *words: str, service: str = "client") -> str:
-        endpoint = f"{self.scheme}://{self.name}-{service}.default.svc.cluster.local:2379"
-        return run(self.program, f"--endpoints={endpoint}", *self.flags, *words)
-
-    def helm(self, command: str, values: object, *flags: str, chart: Path = CHART) -> None:
-        options = ["--values=-", "--timeout=14m", *flags]
-        run("helm", command, self.name, chart, *options, stdin=json.dumps(values))
-
-    def change(self, values: object) -> None:
-        self.helm("upgrade", values, "--reset-then-reuse-values")
-
-    def members(self) -> dict[str, list[str]]:
-        """The fields of `member list`, by the member's name."""
-        rows = [line.split(", ") for line in self.ctl("member", "list").splitlines()]
-        return {row[2]: row for row in rows}
-
-    def settle(self, voters: int, replicas: int = 0) -> None:
-        """Waits until exactly these members exist, and their pods are up to date and ready."""
-        expected = {f"{self.name}-{number}": "false" for number in range(voters)}
-        expected |= {f"{self.name}-replica-{number}": "true" for number in range(replicas)}
-        for name in [self.name, *([f"{self.name}-replica"] if replicas else [])]:
-            kubectl("rollout", "status", "statefulset", name, "--timeout=14m")
-
-        def are_as_expected() -> bool:
-            learners = {name: row[5] for name, row in self.members().items()}
-            check(learners == expected, f"the members are {learners}")
-            return True
-
-        wait(f"the members are {expected}", are_as_expected)
-
-    def arguments(self) -> str:
-        pod = get("statefulset", self.name)["spec"]["template"]["spec"]
-        return " ".join(pod["containers"][0]["args"])
-
-    def lose_volume(self, pod: str) -> None:
-        before = self.members()[pod]
-        kubectl("delete", "pvc", f"data-{pod}", "--wait=false")
-        kubectl("delete", "pod", pod)
-        wait(f"{pod} has a new ID", lambda: self.members().get(pod, before)[0] != before[0])
-
-    def remove(self) -> None:
-        run("helm", "uninstall", self.name, "--wait")
-        kubectl("delete", "pvc", f"--selector=app in ({self.name}, {self.name}-replica)")
 
 
 def prepare(work: Path) -> None:
@@ -164,7 +110,7 @@ def upgrade_from_release(work: Path) -> None:
 
 
 def production(work: Path) -> None:
-    """With TLS, a password and an archive, only the restore needs an operator."""
+    """With TLS, a password and an archive, only the loss of a majority needs an operator."""
     release = Release(work, "store", is_secure=True)
     start_s3()
     make_client_certificate(release.name)
@@ -184,7 +130,10 @@ def production(work: Path) -> None:
     writer.verify("the installation")
     change_members(release, writer)
     writer.stop()
-    restore(release, writer, values)
+    recovery.from_survivor(release, writer)
+    recovery.from_archive(release, writer, values)
+    check_is_secure(release)
+    recovery.copies(work, release, writer, values)
 
 
 def check_is_secure(release: Release) -> None:
@@ -192,12 +141,12 @@ def check_is_secure(release: Release) -> None:
     check(all(url.startswith("https://") for url in peers), f"peers without TLS: {peers}")
     status = release.ctl(f"--user=root:{PASSWORD}", "auth", "status")
     check("Status: true" in status, f"authentication is off: {status}")
-    # The command that the chart's notes show.
     notes = run("helm", "get", "notes", release.name)
-    put = re.search(r"kubectl (.* put .*)", notes)
-    if put is None:
-        raise Failure(f"the notes show no put: {notes}")
-    kubectl(*put[1].split())
+    doctor, put = re.findall(r"kubectl (.* exec .*)", notes)
+    # Its exit status depends on the load of the host.
+    report = run("sh", "-c", f"kubectl {doctor} || true")
+    check("disk: " in report and "cannot write" not in report, report)
+    kubectl(*put.split())
 
 
 def change_members(release: Release, writer: Writer) -> None:
@@ -212,26 +161,13 @@ def change_members(release: Release, writer: Writer) -> None:
         release.change({"replicas": voters})
         release.settle(voters)
         writer.verify(f"replicas={voters}")
-    release.change({"replicas": 3, "readReplicas": {"count": 1}})
+    run("helm", "rollback", release.name, "--timeout=14m")
+    release.settle(3)
+    writer.verify("a rollback to replicas=3")
+    release.change({"readReplicas": {"count": 1}})
     release.settle(3, replicas=1)
     release.lose_volume("store-replica-0")
     release.settle(3, replicas=1)
     key = writer.acknowledged[-1]
     wait("the replica serves", lambda: key in release.ctl("get", key, service="replica-client"))
     writer.verify("a read replica, and the loss of its volume")
-
-
-def restore(release: Release, writer: Writer, values: dict[str, object]) -> None:
-    def revision() -> int:
-        return int(json.loads(release.ctl("get", "any", "--write-out=json"))["header"]["revision"])
-
-    before = revision()
-    # It returns once the last write is archived. Later ones would be lost with the volumes.
-    release.ctl("archive", "check", "--identity=/run/archive.key", "--command-timeout=5m")
-    release.remove()
-    restoring = {"restore": {"fromArchive": True, "identitySecretName": "identity"}}
-    release.helm("install", values | restoring)
-    release.settle(3)
-    check_is_secure(release)
-    check(revision() > before + 1, "the restore has not raised the revision")
-    writer.verify("the loss of all volumes, and a restore")

@@ -44,7 +44,8 @@ compaction:
   mode: periodic
   retention: auto
 
-# With a Secret here, a Job creates the user root and enables authentication.
+# With a Secret here, a Job creates the user root and enables authentication. A newline at the end
+# of the value is part of the password.
 auth:
   rootPassword:
     secretName: ""
@@ -86,13 +87,21 @@ archive:
   # Lets members get credentials from the cloud's metadata service instead.
   instanceCredentials: false
 
-# With fromArchive, `helm install` first restores the archive at archive.url.
+# `helm install` first restores an archive or a backup file.
 restore:
   fromArchive: false
+  # Empty means archive.url. For a copy, name the original's archive here, and another one there.
+  archiveURL: ""
   # A Secret whose values are private keys from `instarctl archive keygen`.
   identitySecretName: ""
-  # Flags of `instarctl archive export`, such as --cluster and --to-time.
+  # Flags of `instarctl archive export`, such as [--cluster=ID, "--to-time=2030-01-31 14:05"].
   exportArgs: []
+  # An existing volume claim, and the path of a file from `instarctl snapshot save` in it.
+  backup:
+    claimName: ""
+    path: ""
+    # More than the log entries since the save, so that no revision is used twice.
+    bumpRevision: 1000000000
 
 # Objects for the Prometheus Operator, and the labels by which it selects them.
 monitoring:
@@ -128,6 +137,8 @@ resources: {}
 podLabels: {}
 podAnnotations: {}
 priorityClassName: ""
+# An existing service account, such as one that may write to the archive's bucket.
+serviceAccountName: ""
 nodeSelector: {}
 tolerations: []
 # By default, the scheduler prefers to spread the members evenly over the zones.

@@ -30,6 +30,7 @@ podDisruptionBudget: {maxUnavailable: 2}
 resources: {requests: {cpu: 500m, memory: 1Gi}}
 podLabels: {team: platform}
 podAnnotations: {example.com/owner: platform}
+serviceAccountName: store
 priorityClassName: system-cluster-critical
 nodeSelector: {disk: ssd}
 tolerations: [{key: dedicated, operator: Exists}]

@@ -1,7 +1,16 @@
 # Runs once in each new pod, before its member starts.
 data=/var/lib/instar/data
 if [ -f $data/member/identity ] && [ "$AUTO_JOIN" != true ]; then exit 0; fi
-if [ ! -f $data/member/identity ] && [ "$REGISTER" != true ]; then exit 0; fi
+if [ ! -f $data/member/identity ] && [ "$REGISTER" != true ]; then
+  # If all members started without data, they would found an empty cluster.
+  while [ "${FOUNDED:-}" = true ] && ! answer=$(instarctl member list 2>&1); do
+    case $answer in *"authentication failed"*) break ;; esac
+    echo "$POD has no data, and waits for a quorum. If a majority of the volumes is lost, recover"
+    echo "from a survivor, or uninstall and restore: see docs/kubernetes.md."
+    sleep 5
+  done
+  exit 0
+fi
 if ! members=$(instarctl member list); then
   # A member with data must be able to start without a quorum. A new replica cannot.
   test -f $data/member/identity

@@ -1,13 +1,23 @@
-# Restores the archive as a cluster of the first pod. The others then join it. The arguments are
-# flags of `archive export`.
+# Restores the archive, or else the file BACKUP, as a cluster of the first pod. The others then join
+# it. The arguments are flags of `archive export`.
 cd /var/lib/instar
-if [ -d /etc/instar/identities ]; then
-  for key in /etc/instar/identities/*; do set -- "$@" --identity="$key"; done
+if [ -e data/member ]; then
+  echo "$KEEP_OR_DELETE"
+  exit 1
 fi
-exported=$(instarctl archive export "$ARCHIVE_URL" export.db --write-out=json "$@")
-echo "$exported"
-bump=$(echo "$exported" | sed -n 's/.*"bump_revision": *\([0-9]*\).*/\1/p')
-instarctl snapshot restore export.db --data-dir=data --name="$POD" \
+if [ -z "$BACKUP" ]; then
+  if [ -d /etc/instar/identities ]; then
+    for key in /etc/instar/identities/*; do set -- "$@" --identity="$key"; done
+  fi
+  BACKUP=export.db
+  if ! exported=$(instarctl archive export "$ARCHIVE_URL" $BACKUP --write-out=json "$@"); then
+    echo "Keys go in restore.identitySecretName, and other flags in restore.exportArgs."
+    exit 1
+  fi
+  echo "$exported"
+  BUMP=$(echo "$exported" | sed -n 's/.*"bump_revision": *\([0-9]*\).*/\1/p')
+fi
+instarctl snapshot restore "$BACKUP" --data-dir=data --name="$POD" \
   --initial-cluster="$POD=$PEER_URL" --initial-advertise-peer-urls="$PEER_URL" \
-  --initial-cluster-token="$TOKEN" --bump-revision="$bump" --mark-compacted
-rm export.db
+  --initial-cluster-token="$TOKEN" --bump-revision="$BUMP" --mark-compacted
+rm -f export.db

@@ -35,9 +35,13 @@ cluster, as in `helm template`, every lookup is empty, and the installation coun
 {{- $generate = and (not (empty (include "instar.seesCluster" .))) (or (not (empty $secret)) (empty $claim)) }}
 {{- end }}
 
+{{- /* An empty cluster in place of a lost one would have no password, and hide the archive's data. */}}
+{{- $isProtected := or (dig "archive" "url" "" $values) (dig "auth" "rootPassword" "secretName" "" $values) }}
+
 {{- $requests := dict "requests" (dict "cpu" "250m" "memory" "512Mi") }}
 isProduction: {{ $isProduction }}
 autoJoin: {{ $autoJoin }}
+foundsOnce: {{ and $autoJoin $isProtected (include "instar.seesCluster" .) | empty | not }}
 retention: {{ quote $retention }}
 generatesPeerCertificate: {{ $generate }}
 peer:

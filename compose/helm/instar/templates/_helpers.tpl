@@ -78,6 +78,9 @@ args:
 {{- define "instar.jobPod" -}}
 restartPolicy: Never
 enableServiceLinks: false
+{{- with .Values.serviceAccountName }}
+serviceAccountName: {{ quote . }}
+{{- end }}
 {{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" }}
 {{- with get $.Values $field }}
 {{ $field }}: {{- toYaml . | nindent 2 }}
@@ -96,4 +99,9 @@ storageClassName: {{ quote . }}
 resources:
   requests:
     storage: {{ .Values.persistence.size }}
+{{- end }}
+
+{{/* Not empty if the values ask for a restore. */}}
+{{- define "instar.restores" -}}
+{{ if or (dig "restore" "fromArchive" false .Values.AsMap) (dig "restore" "backup" "claimName" "" .Values.AsMap) }}true{{ end }}
 {{- end }}

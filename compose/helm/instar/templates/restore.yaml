@@ -1,36 +1,49 @@
-{{- $restore := .Values.restore | default dict }}
-{{- if and $restore.fromArchive .Release.IsInstall }}
+{{- if include "instar.restores" . }}
+{{- $restore := .Values.restore }}
+{{- $backup := $restore.backup | default dict }}
+{{- $url := $restore.archiveURL | default .Values.archive.url }}
 {{- $name := include "instar.name" . }}
 {{- $resolved := include "instar.resolved" . | fromYaml }}
 {{- $claim := printf "data-%s-0" $name }}
-{{- if not (and .Values.archive.url $resolved.autoJoin) }}
-{{- fail "restore.fromArchive needs archive.url and autoJoin" }}
-{{- end }}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $keepOrDelete := printf "the volumes of an earlier installation exist. To keep their data, unset the values in `restore`. To lose it, run `kubectl delete job,pvc --selector 'app in (%s, %s)'`" $name (include "instar.replicaName" .) }}
+{{- if and $restore.fromArchive (or $backup.claimName (not $url)) }}
+{{- fail "restore.fromArchive needs restore.archiveURL or archive.url, and excludes restore.backup" }}
+{{- else if not $resolved.autoJoin }}
+{{- fail "a restore needs autoJoin" }}
+{{- else if not (include "instar.seesCluster" .) }}
 {{- /* Before a hook is created, Helm deletes any object of its name. */}}
-{{- if not (include "instar.seesCluster" .) }}
-{{- fail "restore.fromArchive works only with `helm install`, which can check that no volume is overwritten" }}
+{{- fail "a restore needs `helm install`, which can check that no volume is overwritten" }}
+{{- else if and $running (not (dig "metadata" "annotations" "instar/restored" "" $running)) }}
+{{- fail "an upgrade restores nothing: run `helm uninstall`, delete the volume claims, and install with these values" }}
 {{- end }}
-{{- range $number := until (int .Values.replicas) }}
-{{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name $number) }}
-{{- fail (printf "the volume claim data-%s-%d exists. To replace its data with the archive's, first run `kubectl delete pvc --selector app=%s`" $name $number $name) }}
+{{- /* After a failed restore there is no StatefulSet, and an upgrade tries again. */}}
+{{- if not $running }}
+{{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
+{{- if regexMatch (printf "^data-%s-[1-9][0-9]*$" $name) .metadata.name }}
+{{- fail $keepOrDelete }}
 {{- end }}
 {{- end }}
+{{- /* The Job checks that an existing volume is empty. */}}
+{{- if not (lookup "v1" "PersistentVolumeClaim" .Release.Namespace $claim) }}
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: {{ $claim }}
   labels: {app: {{ quote $name }}}
-  annotations: {helm.sh/hook: pre-install, helm.sh/hook-weight: "-1"}
+  annotations: {helm.sh/hook: "pre-install,pre-upgrade", helm.sh/hook-weight: "-1"}
 spec: {{- include "instar.claim" . | nindent 2 }}
 ---
+{{- end }}
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name }}-restore
+  labels: {app: {{ quote $name }}}
   annotations:
-    helm.sh/hook: pre-install
+    helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-output-log-policy: hook-failed
+    helm.sh/hook-output-log-policy: hook-failed,hook-succeeded
 spec:
   backoffLimit: 0
   template:
@@ -47,7 +60,10 @@ spec:
             - {{ quote . }}
             {{- end }}
           env:
-            - {name: ARCHIVE_URL, value: {{ quote .Values.archive.url }}}
+            - {name: ARCHIVE_URL, value: {{ quote $url }}}
+            - {name: BACKUP, value: "{{ if $backup.claimName }}/backups/{{ required "restore.backup needs a path" $backup.path }}{{ end }}"}
+            - {name: BUMP, value: {{ int64 $backup.bumpRevision | quote }}}
+            - {name: KEEP_OR_DELETE, value: {{ quote $keepOrDelete }}}
             - {name: POD, value: {{ $name }}-0}
             - {name: PEER_URL, value: "{{ include "instar.scheme" $resolved.peer }}://{{ $name }}-0.{{ $name }}{{ include "instar.zone" . }}:2380"}
             - {name: TOKEN, value: {{ quote $name }}}
@@ -61,14 +77,22 @@ spec:
           {{- end }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/instar}
+            {{- if $backup.claimName }}
+            - {name: backups, mountPath: /backups, readOnly: true}
+            {{- end }}
             {{- if $restore.identitySecretName }}
             - {name: identities, mountPath: /etc/instar/identities, readOnly: true}
             {{- end }}
       volumes:
         - name: data
           persistentVolumeClaim: {claimName: {{ $claim }}}
+        {{- with $backup.claimName }}
+        - name: backups
+          persistentVolumeClaim: {claimName: {{ quote . }}}
+        {{- end }}
         {{- with $restore.identitySecretName }}
         - name: identities
           secret: {secretName: {{ quote . }}}
         {{- end }}
+{{- end }}
 {{- end }}

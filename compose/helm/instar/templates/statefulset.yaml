@@ -23,6 +23,11 @@
 {{- if and $archive.url (eq (empty $archive.recipients) (not $archive.unencrypted)) }}
 {{- fail "archive.url needs either archive.recipients or archive.unencrypted" }}
 {{- end }}
+{{- $extra := list .Values.extraArgs .Values.extraEnv | toJson | lower | replace "_" "-" }}
+{{- if and $resolved.autoJoin (gt (int .Values.replicas) 1) (contains "force-new-cluster" $extra) }}
+{{- fail "with --force-new-cluster, each pod would become a cluster of its own. Instead, run `kubectl exec SURVIVOR -c instar -- touch force-new-cluster`, and delete that pod" }}
+{{- end }}
+{{- $restores := include "instar.restores" . }}
 {{- /* The kubelet cannot present a certificate, so with TLS it probes a separate port. */}}
 {{- $probePort := ternary "client" "metrics" (empty $client.secretName) }}
 {{- $scrapePort := ternary "2379" "2381" (empty $client.secretName) }}
@@ -32,9 +37,12 @@ kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {app: {{ quote $name }}}
-  {{- if or $resolved.isProduction $resolved.generatesPeerCertificate }}
-  # What `auto` means in the next upgrade.
+  {{- if or $resolved.isProduction $resolved.generatesPeerCertificate $restores }}
+  # What the next upgrade must know about the installation.
   annotations:
+    {{- if $restores }}
+    instar/restored: "true"
+    {{- end }}
     {{- if $resolved.isProduction }}
     instar/production-defaults: "true"
     {{- end }}
@@ -61,6 +69,9 @@ spec:
       terminationGracePeriodSeconds: 30
       # A Service whose name starts with "etcd" would add variables that look like settings.
       enableServiceLinks: false
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -108,6 +119,11 @@ spec:
             - {name: PEER_URL, value: {{ $peerURL | replace "ETCD_NAME" "POD" | quote }}}
             - {name: AUTO_JOIN, value: {{ quote $resolved.autoJoin }}}
             - {name: REGISTER, value: {{ quote $registers }}}
+            {{- if $resolved.foundsOnce }}
+            - name: FOUNDED
+              valueFrom:
+                configMapKeyRef: {name: {{ $cluster }}-founded, key: founded, optional: true}
+            {{- end }}
             {{- include "instar.client" . | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/instar}
@@ -140,7 +156,17 @@ spec:
           envFrom:
             - secretRef: {name: {{ quote $archive.secretName }}}
           {{- end }}
+          # `instarctl doctor` checks the disk of its working directory.
+          workingDir: /var/lib/instar
+          {{- if $resolved.autoJoin }}
+          command:
+            - /bin/sh
+            - -c
+            - | {{- .Files.Get "files/start.sh" | trim | nindent 14 }}
+            - instar
+          {{- else }}
           command: [/usr/local/bin/instar]
+          {{- end }}
           args:
             - --data-dir=/var/lib/instar/data
             - --listen-client-urls={{ include "instar.scheme" $client }}://0.0.0.0:2379
