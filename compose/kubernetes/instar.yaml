@@ -45,7 +45,7 @@ kind: StatefulSet
 metadata:
   name: instar
   labels: {app: "instar"}
-  # What `auto` means in the next upgrade.
+  # What the next upgrade must know about the installation.
   annotations:
     instar/production-defaults: "true"
 spec:
@@ -104,7 +104,16 @@ spec:
               # Runs once in each new pod, before its member starts.
               data=/var/lib/instar/data
               if [ -f $data/member/identity ] && [ "$AUTO_JOIN" != true ]; then exit 0; fi
-              if [ ! -f $data/member/identity ] && [ "$REGISTER" != true ]; then exit 0; fi
+              if [ ! -f $data/member/identity ] && [ "$REGISTER" != true ]; then
+                # If all members started without data, they would found an empty cluster.
+                while [ "${FOUNDED:-}" = true ] && ! answer=$(instarctl member list 2>&1); do
+                  case $answer in *"authentication failed"*) break ;; esac
+                  echo "$POD has no data, and waits for a quorum. If a majority of the volumes is lost, recover"
+                  echo "from a survivor, or uninstall and restore: see docs/kubernetes.md."
+                  sleep 5
+                done
+                exit 0
+              fi
               if ! members=$(instarctl member list); then
                 # A member with data must be able to start without a quorum. A new replica cannot.
                 test -f $data/member/identity
@@ -142,7 +151,16 @@ spec:
             - name: ETCD_ZONE
               valueFrom:
                 fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
-          command: [/usr/local/bin/instar]
+          # `instarctl doctor` checks the disk of its working directory.
+          workingDir: /var/lib/instar
+          command:
+            - /bin/sh
+            - -c
+            - |
+              # Starts the server. The file is how one pod gets --force-new-cluster, and only once.
+              if rm force-new-cluster 2>/dev/null; then set -- "$@" --force-new-cluster; fi
+              exec /usr/local/bin/instar "$@"
+            - instar
           args:
             - --data-dir=/var/lib/instar/data
             - --listen-client-urls=http://0.0.0.0:2379
