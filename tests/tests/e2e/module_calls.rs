@@ -25,7 +25,7 @@ pub const CASES: &[Case] = &tests::cases![
     module_calls::waiting_calls_cost_no_entries_and_are_woken,
     module_calls::usage_is_shown_in_every_tool,
     module_calls::activation_hook_runs_once_for_each_version,
-    module_calls::workers_do_each_job_once: compiling,
+    module_calls::workers_do_each_job_once: compiling slow,
 ];
 
 /// Starts a cluster with `queue` at /rpc/queue/.

@@ -62,17 +62,27 @@ pub const STEPS: &[Step] = &[
     step("e2e", (Default, Test), "end-to-end tests, and the data of old releases", || {
         setup::run(&mut e2e::on_test_build()?)
     }),
-    step("console", (Default, Test), "the web console in Chromium", || console::run(&[])),
+    step("console", (Default, Test), "the web console in Chromium", || {
+        console::run(&["open:", "authenticated:user", "authenticated:cert"].map(String::from))
+    }),
     // The seeds are fixed, so that a commit always has the same result.
     step("sim", (Default, Test), "simulated clusters, and the seeds that once failed", || {
-        sim::run(&["--check", "--from", "1", "--seconds", "60"])
+        sim::run(&["--check", "--from", "1", "--seconds", "20"])
     }),
     step("e2e-slow", (Full, Test), "the slow end-to-end tests", || {
         setup::run(e2e::on_test_build()?.arg("--ignored"))
     }),
+    step("console-auth", (Full, Test), "all flows of the console, signed in on a phone", || {
+        console::run(&["authenticated:".to_owned()])
+    }),
     step("differential", (Full, Test), "four times as many random comparisons with etcd", || {
         let cases = ["differential::", "watch::random_streams"];
         setup::run(e2e::on_test_build()?.args(cases).env("INSTAR_CAMPAIGN", "4"))
+    }),
+    step("crashes", (Full, Test), "four times as many crashes while entries are applied", || {
+        let mut test = setup::cargo();
+        test.args(["test", "--quiet", "--workspace", "--lib", "crashes_at_every_step"]);
+        setup::run(test.env("INSTAR_CAMPAIGN", "4"))
     }),
     step("sim-long", (Full, Test), "five minutes of further seeds", || {
         sim::run(&["--from", "1000", "--seconds", "300"])

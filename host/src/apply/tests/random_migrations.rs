@@ -16,7 +16,7 @@ use crate::apply::host_table::{self, MachineDigest};
 use crate::apply::machine::schema;
 use crate::runtime::{BUILT_IN, ComponentRegistry};
 
-const RUNS: u64 = 60;
+const RUNS: u64 = 30;
 const STEPS: usize = 60;
 /// The number of initial keys, enough for several migration steps, and how many of them one entry
 /// writes.

@@ -23,7 +23,7 @@ use crate::apply::host_table::MachineDigest;
 use crate::apply::module::commands::module_slots;
 use crate::runtime::{BUILT_IN, ComponentRegistry};
 
-const RUNS: u64 = 100;
+const RUNS: u64 = 40;
 const STEPS: usize = 120;
 /// The number of chunks per upload.
 const CHUNKS: usize = 2;

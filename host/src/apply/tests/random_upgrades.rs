@@ -15,7 +15,7 @@ use super::{expect_equal, twin};
 use crate::apply::host_table::MachineDigest;
 use crate::runtime::{BUILT_IN, ComponentRegistry};
 
-const RUNS: u64 = 200;
+const RUNS: u64 = 80;
 /// The number of chunks per upload.
 const CHUNKS: usize = 4;
 

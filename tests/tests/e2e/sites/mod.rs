@@ -16,9 +16,9 @@ pub const CASES: &[Case] = &tests::cases![
     replicas::cut_off_replica_says_so_and_holds_nothing_back,
     replicas::replica_takes_over_after_the_loss_of_all_voters,
     replicas::full_or_diverged_replica_stops_only_itself,
-    priorities::leader_stays_while_the_preferred_one_misses_a_voter,
+    priorities::leader_stays_while_the_preferred_one_misses_a_voter: slow,
     priorities::leader_goes_home_unless_an_operator_has_moved_it: early,
-    zones::cluster_survives_the_loss_and_return_of_a_zone: early,
+    zones::cluster_survives_the_loss_and_return_of_a_zone: early slow,
 ];
 
 /// A cluster with links, a short log, and one voter for each of these zones. `a` has the highest

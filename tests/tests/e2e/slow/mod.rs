@@ -27,7 +27,7 @@ pub const CASES: &[Case] = &tests::cases![
     disks::hung_follower_does_not_block_log_purge,
     disks::force_new_cluster_accepts_state_ahead_of_log,
     disks::stale_data_directory_is_rejected,
-    snapshots::one_snapshot_suffices_on_slow_link: early,
+    snapshots::one_snapshot_suffices_on_slow_link: early slow,
     snapshots::slow_source_is_replaced,
     outages::leases_outlive_a_lost_quorum,
     outages::lease_expires_across_leader_changes,
