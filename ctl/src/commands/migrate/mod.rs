@@ -291,11 +291,13 @@ impl Migration<'_> {
 
     /// Whether writes to the old cluster have stopped and the new cluster has all of them.
     async fn is_final(&self) -> Result<bool, Failure> {
-        let synced = self.catch_up().await?;
+        // This comes first, because the replay may never catch up with clients that still write.
+        let last = revision(self.old).await?;
         tokio::time::sleep(QUIET_PERIOD).await;
-        if revision(self.old).await? != synced {
+        if revision(self.old).await? != last {
             return Ok(false);
         }
+        self.catch_up().await?;
         self.leases.sync(&|| self.replayer.revision()).await?;
         let agreed = self.sync_and_verify().await?;
         Ok(revision(self.old).await? == agreed)
