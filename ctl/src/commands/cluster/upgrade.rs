@@ -9,11 +9,13 @@ use crate::commands::{connect, no_arguments, rpc};
 use crate::failure::Failure;
 use crate::output::{Format, Object, array, joined, line};
 
+type Renderer = fn(&pb::UpgradeStatus) -> String;
+
 pub async fn status(mut invocation: Invocation) -> Result<(), Failure> {
     no_arguments(&invocation)?;
     let (client, output) = connect(&mut invocation).await?;
     let render = renderer(output.format)?;
-    line(render(&rpc!(client, Read, upgrade.status(pb::UpgradeStatusRequest {}))?))
+    print(&rpc!(client, Read, upgrade.status(pb::UpgradeStatusRequest {}))?, render)
 }
 
 pub async fn finalise(mut invocation: Invocation) -> Result<(), Failure> {
@@ -21,10 +23,31 @@ pub async fn finalise(mut invocation: Invocation) -> Result<(), Failure> {
     let (client, output) = connect(&mut invocation).await?;
     // Validate the format first, because the request cannot be undone.
     let render = renderer(output.format)?;
-    line(render(&rpc!(client, Never, upgrade.finalise(pb::FinaliseUpgradeRequest {}))?))
+    print(&rpc!(client, Never, upgrade.finalise(pb::FinaliseUpgradeRequest {}))?, render)
 }
 
-fn renderer(format: Format) -> Result<fn(&pb::UpgradeStatus) -> String, Failure> {
+fn print(status: &pb::UpgradeStatus, render: Renderer) -> Result<(), Failure> {
+    line(render(status))?;
+    if let Some(warning) = warning(status) {
+        eprintln!("{warning}");
+    }
+    Ok(())
+}
+
+/// A member of an old release reports the cluster as finalised, in the newest environment it knows.
+fn warning(status: &pb::UpgradeStatus) -> Option<String> {
+    // A member lists its environments from the oldest to the newest.
+    let is_newer = |member: &&pb::UpgradeMember| {
+        member.environments.iter().rev().skip(1).any(|name| *name == status.newest)
+    };
+    let newer = member_label(status.members.iter().find(is_newer)?);
+    Some(format!(
+        "Warning: {newer} runs a newer release than the member that answered. Upgrade all members, \
+         and then finalise."
+    ))
+}
+
+fn renderer(format: Format) -> Result<Renderer, Failure> {
     match format {
         Format::Simple => Ok(text),
         Format::Json => Ok(json),
@@ -85,4 +108,22 @@ fn json(status: &pb::UpgradeStatus) -> String {
         .quoted("architecture", &status.architecture)
         .raw("members", array(status.members.iter().map(member).collect()))
         .end()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answer_of_an_older_member_comes_with_a_warning() {
+        let member = |name: &str, environments: &[&str]| pb::UpgradeMember {
+            name: name.into(),
+            environments: environments.iter().map(ToString::to_string).collect(),
+            ..Default::default()
+        };
+        let members = vec![member("old", &["7", "8"]), member("upgraded", &["7", "8", "9"])];
+        let from_old = pb::UpgradeStatus { newest: "8".into(), members, ..Default::default() };
+        assert!(warning(&from_old).is_some_and(|text| text.contains("upgraded")));
+        assert_eq!(warning(&pb::UpgradeStatus { newest: "9".into(), ..from_old }), None);
+    }
 }
