@@ -352,8 +352,8 @@ pub enum Unsupported {
     )]
     Environment(String),
     #[error(
-        "the cluster runs on {0} CPUs and this member on {ARCHITECTURE}, where a machine or module could overflow its \
-         stack at another depth: run this member on {0}, or restore a backup to move the whole cluster"
+        "the cluster runs on {0} CPUs and this member on {ARCHITECTURE}, which its execution environment does not \
+         allow: run this member on {0}, or remove it, run `instarctl upgrade finalise`, and add it again"
     )]
     Architecture(String),
 }

@@ -95,7 +95,8 @@ impl Admission {
             );
         }
         if !cluster.architecture.is_empty() && cluster.architecture != request.architecture {
-            return Err(format!("the cluster runs on {} CPUs", cluster.architecture).into());
+            let remedy = "until you run `instarctl upgrade finalise`";
+            return Err(format!("the cluster needs {} CPUs {remedy}", cluster.architecture).into());
         }
         let member_id = self.give_place(joiner, request.only_replaces).await?;
         let first_machine = cluster.first_machine;

@@ -14,7 +14,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use instar_config::{limits, logging};
+use instar_config::{ARCHITECTURE, limits, logging};
 use instar_storage::{create_private, create_private_directory};
 use wasmtime::component::Component;
 use wasmtime::{Engine, Module};
@@ -249,5 +249,6 @@ pub(crate) fn path(folder: &Path, digest: &[u8; 32], ruleset: Ruleset) -> PathBu
         Ruleset::Original => "",
         Ruleset::Bounded => "-bounded",
     };
-    folder.join(format!("{hash}-wasmtime-{ENGINE_VERSION}-{REWRITE_VERSION}{suffix}.cwasm"))
+    let version = format!("{ENGINE_VERSION}-{REWRITE_VERSION}-{ARCHITECTURE}");
+    folder.join(format!("{hash}-wasmtime-{version}{suffix}.cwasm"))
 }

@@ -39,6 +39,8 @@ pub(crate) enum RewriteError {
     Composed,
     #[error("it imports from `{0}`, a name that Instar reserves: rename that import")]
     ReservedImport(&'static str),
+    #[error("it exports `{0}`, a name that Instar reserves: rename that export")]
+    ReservedExport(&'static str),
 }
 
 /// The function types that a rewrite appends to a core module's own.

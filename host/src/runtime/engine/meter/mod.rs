@@ -50,6 +50,14 @@ pub(crate) fn counter_of(fuel: u64) -> i64 {
 /// Meters a core module that runs on its own. Its counter is an exported global, and starts full.
 pub(crate) fn meter_module(core: &[u8], prices: &Prices) -> Result<Vec<u8>, RewriteError> {
     let (outline, functions) = Outline::parse(core)?;
+    for payload in &outline.sections {
+        let Payload::ExportSection(exports) = payload else { continue };
+        for export in exports.clone() {
+            if export?.name == COUNTER_EXPORT {
+                return Err(RewriteError::ReservedExport(COUNTER_EXPORT));
+            }
+        }
+    }
     let mut sections = Sections::parse(core)?;
     let mut types = AddedTypes::after(outline.types);
     let counter = outline.globals + function::SPARE_GLOBALS;

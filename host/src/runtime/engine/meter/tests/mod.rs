@@ -6,7 +6,7 @@ mod programs;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use super::{HOST_IMPORT, meter_part};
+use super::{COUNTER_EXPORT, HOST_IMPORT, meter_module, meter_part};
 use crate::runtime::engine::rewrite::RewriteError;
 use crate::runtime::engine::ruleset::Ruleset;
 use crate::runtime::engine::{GuestKind, rewrite_component};
@@ -74,6 +74,13 @@ fn guest_cannot_reach_the_counter() {
         let error = wasmtime::wasmparser::validate(&rewrite(&text).unwrap()).err().expect(&text);
         assert!(error.message().contains("conflicts with previous name"), "{error}");
     }
+}
+
+#[test]
+fn export_with_the_counters_name_is_rejected() {
+    let core = wat::parse_str(format!(r#"(module (func (export "{COUNTER_EXPORT}")))"#)).unwrap();
+    let metered = meter_module(&core, &GuestKind::Machine.prices(Ruleset::Bounded));
+    assert!(matches!(metered, Err(RewriteError::ReservedExport(_))));
 }
 
 #[test]
