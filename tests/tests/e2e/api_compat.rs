@@ -286,12 +286,26 @@ async fn compare_health(state: &str, members: [&Member; 2]) -> Result<()> {
     for path in HEALTH_PATHS {
         let [etcd, subject] = members.map(|member| raw::http(&member.address, "GET", path));
         let (mut etcd, mut subject) = tokio::try_join!(etcd, subject)?;
+        subject.body = with_reason_of_etcd(&subject.body);
         // etcd runs its checks in a random order.
         etcd.sort_lines();
         subject.sort_lines();
         ensure!(etcd == subject, "{state}, {path}\n  etcd: {etcd:?}\n  here: {subject:?}");
     }
     Ok(())
+}
+
+/// A few election timeouts after it has lost its quorum, Instar names the members that it waits
+/// for. Until then its read times out, as etcd's does.
+fn with_reason_of_etcd(body: &str) -> String {
+    let lines = body.split_inclusive('\n').map(|line| {
+        if line.starts_with("[-]linearizable_read failed: no quorum: waiting for ") {
+            "[-]linearizable_read failed: etcdserver: request timed out\n"
+        } else {
+            line
+        }
+    });
+    lines.collect()
 }
 
 /// Raises or disarms an alarm for the first member.
@@ -327,6 +341,9 @@ pub async fn health_checks_match_etcd(ctx: TestContext) -> Result<Verdict> {
         };
         cluster.members[0].retry_until_ok(has_no_leader).await?;
     }
-    compare_health("no leader", [&etcd.members[0], &subject.members[0]]).await?;
+    let survivors = [&etcd.members[0], &subject.members[0]];
+    compare_health("no leader", survivors).await?;
+    // The first pass has waited for a read to time out.
+    compare_health("no leader for a while", survivors).await?;
     Ok(Verdict::Passed)
 }
