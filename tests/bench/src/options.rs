@@ -27,7 +27,8 @@ pub struct Options {
     /// member, and timeouts are longer. The results are not comparable
     #[arg(long, conflicts_with = "check")]
     busy_host: bool,
-    /// Run every workload except `scale`, `tools` and `neighbours`
+    /// Run every workload except `scale`, `tools`, `neighbours`, `faults` and the bulk operations
+    /// of `history`
     #[arg(long, conflicts_with = "workloads")]
     all: bool,
     /// Run only these: names (put-1000) or kinds (put); see --list [default: kubernetes-500,

@@ -68,6 +68,21 @@ pub async fn neighbours_run_to_completion(ctx: TestContext) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
+pub async fn faults_run_to_completion(ctx: TestContext) -> Result<Verdict> {
+    // Each workload, with its figure and the least that the delays of its links allow.
+    let expected = [
+        ("faults-crash", "first put through a follower, ms", 0.0),
+        ("faults-freeze", "first put through a follower, ms", 0.0),
+        ("faults-slow-links", "put p50, ms", 200.0),
+        ("faults-far-client", "put of 1 MB p50, ms", 70.0),
+    ];
+    let runs = run(&ctx, &expected.map(|(name, ..)| name), &[]).await?;
+    for (run, (name, figure, least)) in runs.iter().zip(expected) {
+        ensure!(run[figure].as_f64().is_some_and(|value| value > least), "{name}: {run}");
+    }
+    Ok(Verdict::Passed)
+}
+
 /// Runs each workload once, and returns the results of those runs.
 async fn run(ctx: &TestContext, workloads: &[&str], options: &[&str]) -> Result<Vec<Value>> {
     // This test runs from `PROFILE/deps`, and the harness builds the binaries in `PROFILE`.

@@ -298,6 +298,7 @@ const CASES: &[Case] = &tests::cases![
     watch::ten_thousand_streams_use_bounded_memory: alone,
     watch::watchers_per_stream_are_limited: alone slow,
     watch::key_bytes_per_stream_are_limited: alone,
+    bench::faults_run_to_completion: alone slow,
     bench::neighbours_run_to_completion: alone slow,
     bench::scenarios_run_to_completion: alone slow,
     bench::workloads_run_to_completion: alone slow,

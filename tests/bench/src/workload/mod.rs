@@ -6,6 +6,7 @@
 mod browse;
 pub mod calls;
 mod delay;
+mod faults;
 mod history;
 mod kubernetes;
 mod leases;
@@ -21,6 +22,7 @@ mod steady;
 mod tools;
 mod watches;
 
+use ::tests::cluster::Fault;
 use anyhow::Result;
 
 use crate::api_server::objects::Content;
@@ -52,6 +54,9 @@ pub enum Shape {
     /// The zones of the voters, and those of the replicas.
     Sites(&'static [&'static str], &'static [&'static str]),
     ReplicaWatchers,
+    Failover(Fault),
+    SlowLinks,
+    FarClient,
     Sizes,
     Start,
     Delay,
@@ -135,6 +140,10 @@ pub static WORKLOADS: &[Workload] = {
         on(&[3], "sites-1+1+1", Sites(&["a", "b", "c"], &[])),
         on(&[5], "sites-2+2+1", Sites(&["a", "a", "b", "b", "c"], &[])),
         on(&[3], "sites-watchers", ReplicaWatchers),
+        on(&[3], "faults-crash", Failover(Fault::Kill)),
+        on(&[3], "faults-freeze", Failover(Fault::Pause)),
+        on(&[3], "faults-slow-links", SlowLinks),
+        on(&[3], "faults-far-client", FarClient),
         on(&[3], "neighbours-lists", Neighbours(Aggressor::Lists, User::Other)),
         on(&[3], "neighbours-lists-same-user", Neighbours(Aggressor::Lists, User::Same)),
         on(&[3], "neighbours-burst", Neighbours(Aggressor::Burst, User::Other)),
@@ -201,6 +210,7 @@ impl Workload {
     pub fn fits(&self, members: usize) -> bool {
         match self.shape {
             Shape::Sites(voters, _) => members == voters.len(),
+            Shape::Failover(_) | Shape::SlowLinks => members >= 3,
             shape => members > 1 || !matches!(shape, Shape::Calls(_, _, Target::Follower)),
         }
     }
@@ -225,8 +235,13 @@ impl Workload {
         use Shape::*;
         matches!(self.shape, Sizes | Start | Delay | Scale | Browse | Tools)
             || matches!(self.shape, Sites(..) | ReplicaWatchers | Cycles(_) | FullRate | Removal(_))
+            || self.has_fault()
             || self.has_tls()
             || self.has_victim()
+    }
+
+    fn has_fault(&self) -> bool {
+        matches!(self.shape, Shape::Failover(_) | Shape::SlowLinks | Shape::FarClient)
     }
 
     /// Whether it stands for Kubernetes, which uses mutual TLS.
@@ -240,10 +255,8 @@ impl Workload {
 
     /// Whether `--all` leaves it out: it takes very long, or measures more than the server.
     pub fn runs_only_by_name(&self) -> bool {
-        matches!(
-            self.shape,
-            Shape::Scale | Shape::Tools | Shape::Neighbours(..) | Shape::Removal(_)
-        )
+        use Shape::*;
+        matches!(self.shape, Scale | Tools | Neighbours(..) | Removal(_)) || self.has_fault()
     }
 
     pub fn reason_to_skip(&self) -> Option<String> {
@@ -260,6 +273,7 @@ impl Workload {
             Shape::Sizes => return sizes::run(setup).await,
             Shape::Start => return first_start(setup).await,
             Shape::Sites(voters, replicas) => return sites::layout(setup, voters, replicas).await,
+            Shape::SlowLinks => return faults::slow_links(setup).await,
             Shape::Tools => return tools::run(setup).await,
             Shape::Scale => setup.prepare()?.with_flag("quota-backend-bytes", scale::QUOTA_BYTES),
             // Compiling a module takes longer than a run, so the runs share the compiled code.
@@ -290,6 +304,8 @@ impl Workload {
             FullRate => history::full_rate(cluster, config).await,
             Removal(bulk) => history::bulk(cluster, config, bulk).await,
             ReplicaWatchers => sites::watchers(cluster, config).await,
+            Failover(fault) => faults::failover(cluster, fault).await,
+            FarClient => faults::far_client(cluster).await,
             Delay => delay::run(cluster, config).await,
             Scale => scale::run(cluster, config).await,
             Browse => browse::run(cluster, config).await,
@@ -307,7 +323,9 @@ impl Workload {
             Prepare => machines::prepare(cluster, config.keys).await,
             WithModules(count) => modules::version_1(cluster, config, count).await,
             Module(load) => modules::run(cluster, config, load, has_modules).await,
-            Sizes | Start | Tools | Sites(..) => unreachable!("they start their own clusters"),
+            Sizes | Start | Tools | Sites(..) | SlowLinks => {
+                unreachable!("they start their own clusters")
+            }
         }
     }
 }
