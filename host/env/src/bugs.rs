@@ -31,8 +31,6 @@ listed_enum! {
         ReplicaReturnsAsVoter,
         /// A replica serves a linearizable read without asking the leader.
         ReplicaReadsLocally,
-        /// A new leader does not finish the membership change of its predecessor.
-        JointConfigurationKept,
         /// A forwarded proposal is sent again although the leader may have accepted it.
         UnknownProposalRetried,
         /// A leader serves a linearizable read without a quorum round.

@@ -18,7 +18,6 @@ listed_enum! {
         LeaderDiskStalled,
         LeaderCrashDetected,
         LeaderHandedOver,
-        JointConfigurationResumed,
         RemovalLearnedFromPeer,
         MemberReplaced,
         DataSetAside,

@@ -20,9 +20,9 @@ fn members_learn_each_others_names_and_client_urls() {
     }
 }
 
-/// A leader that crashes between the two steps of a change leaves a joint configuration, which
-/// needs two quorums for everything. The next leader completes the change, and the removed member
-/// learns of it.
+/// A leader of an earlier release that crashes between the two steps of a change leaves a joint
+/// configuration, which needs two quorums for everything. The next leader completes the change, and
+/// the removed member learns of it.
 #[test]
 fn next_leader_finishes_an_incomplete_change() {
     let mut cluster = TestCluster::new(3);

@@ -1,7 +1,8 @@
 //! Executes membership changes on the leader, one at a time, and transfers leadership.
 //!
-//! Changes use openraft's joint consensus. If a leader dies midway, the next one finishes: it
-//! leaves the joint configuration and promotes pending voters.
+//! A change adds or removes at most one voter, so openraft makes it in one log entry. That is safe
+//! because openraft first commits an entry of the leader's term. The leader promotes pending voters,
+//! and leaves a joint configuration, which only a leader of an earlier release can have begun.
 //!
 //! A new voter is a Raft learner until it has caught up and published its data incarnation, so that
 //! adding it costs neither availability nor safety.
@@ -11,7 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use instar_config::{limits, logging};
-use instar_env::{Bug, RarePath};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Instant, Precondition, RaftMetrics, ServerState};
@@ -174,8 +174,7 @@ impl MembershipChanger {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let membership = metrics.membership_config.clone();
         if membership.membership().get_joint_config().len() > 1 {
-            if is_committed(&metrics) && !Bug::JointConfigurationKept.is_planted() {
-                RarePath::JointConfigurationResumed.reached();
+            if is_committed(&metrics) {
                 tracing::info!("finishing a membership change that another leader began");
                 let no_change = ChangeMembers::AddVoterIds(BTreeSet::new());
                 self.propose(no_change, &membership).await;
@@ -212,8 +211,7 @@ impl MembershipChanger {
         let is_uniform = membership.membership().get_joint_config().len() == 1;
         let applied = self.status.indices.applied();
         let is_applied = membership.log_id().is_some_and(|log_id| log_id.index <= applied);
-        // A new leader rejects changes until a quorum has responded, and a rejected removal cannot
-        // be told apart from an incomplete one.
+        // A new leader rejects changes until a quorum has responded.
         let is_accepted =
             metrics.last_quorum_acked.is_some() || membership.voter_ids().count() == 1;
         let leads = self.raft.is_leader() && is_accepted;
@@ -358,8 +356,6 @@ impl MembershipChanger {
     /// against.
     async fn propose(&self, changes: Changes, on: &StoredMembership) -> Attempt {
         debug_assert!(self.change_lock.try_lock().is_err(), "changes are made one at a time");
-        let takes_two_steps =
-            matches!(changes, ChangeMembers::RemoveVoters(_) | ChangeMembers::Batch(_));
         let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *on.log_id() };
         match self.raft.change_membership_if(changes, false, [unchanged]).await {
             Ok(written) => {
@@ -370,15 +366,11 @@ impl MembershipChanger {
             Err(error) => {
                 logging::debug!(error = %error, "membership change failed");
                 match error {
-                    RaftError::APIError(ClientWriteError::ChangeMembershipError(_)) => {
-                        Attempt::NotNow
-                    }
-                    RaftError::APIError(ClientWriteError::ForwardToLeader(_))
-                        if !takes_two_steps =>
-                    {
-                        Attempt::NotNow
-                    }
-                    // A joint configuration may remain, which `run` finishes.
+                    RaftError::APIError(
+                        ClientWriteError::ChangeMembershipError(_)
+                        | ClientWriteError::ForwardToLeader(_),
+                    ) => Attempt::NotNow,
+                    // Another leader may commit the entry.
                     _ => Attempt::Unknown,
                 }
             }

@@ -52,7 +52,8 @@ pub async fn wait_for_reads(actor: &mut Actor, hosts: &[usize]) -> Result<()> {
     Ok(())
 }
 
-/// Waits until no membership change is in progress. A joint configuration tolerates fewer losses.
+/// Waits until no membership change is in progress. It can change how many losses a quorum
+/// tolerates.
 pub async fn wait_for_settled_membership(actor: &mut Actor, via: &[usize]) -> Result<()> {
     let update = async |client: Client| {
         let first = client.members().await?.into_iter().next().unwrap_or_default();

@@ -81,7 +81,6 @@ fn needed_work(bug: Bug) -> Option<Work> {
     use Bug::*;
     match bug {
         DefragmentationLosesWrites => Some(Work::Maintenance),
-        JointConfigurationKept => Some(Work::Membership),
         SnapshotKeepsModules | TimerFiresEarly | RequestIdIgnored | WaitingCallNotWoken => {
             Some(Work::Modules)
         }

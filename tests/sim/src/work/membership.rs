@@ -12,7 +12,7 @@ use rand::seq::{IndexedRandom, IteratorRandom};
 use tests::client::Client;
 
 use super::{Actor, operate};
-use crate::plan::MAX_MEMBERS;
+use crate::plan::{Fault, MAX_MEMBERS};
 use crate::world::{HOST_NAMES, MEMBER_HOSTS, world};
 
 /// The `--initial-cluster` of the members on these hosts.
@@ -79,7 +79,7 @@ pub async fn add_replicas(actor: &mut Actor) -> Result<Deployment> {
 pub async fn run(mut actor: Actor, mut deployment: Deployment) -> Result<Deployment> {
     while actor.continues_after(Duration::from_secs(2)).await {
         let members = deployment.reconcile(&mut actor).await?;
-        let (client, random) = (actor.any_client(), &mut actor.random);
+        let (mut client, random) = (actor.any_client(), &mut actor.random);
         let (host, member) = members.choose(random).context("the member list is empty")?;
         let name = HOST_NAMES[*host];
         if member.is_learner && random.random() {
@@ -89,6 +89,13 @@ pub async fn run(mut actor: Actor, mut deployment: Deployment) -> Result<Deploym
             );
         } else if random.random_range(1..MAX_MEMBERS) < members.len() {
             world().members[*host].may_be_removed.set(true);
+            if world().plan.faults.contains(&Fault::OneWayPartition)
+                && random.random()
+                && let Some(leader) = actor.leader().await
+            {
+                cut_off(&mut actor, leader);
+                client = actor.client(leader);
+            }
             drop(
                 operate(&format!("remove a member ({name})"), client.member_remove(member.id))
                     .await,
@@ -110,4 +117,23 @@ pub async fn run(mut actor: Actor, mut deployment: Deployment) -> Result<Deploym
         deployment.reconcile(&mut actor).await?;
     }
     Ok(deployment)
+}
+
+/// Leaves the leader's next change uncommitted, for its successor to commit or to replace. A change
+/// often takes less than a tick, so other faults seldom interrupt one.
+fn cut_off(actor: &mut Actor, leader: usize) {
+    if actor.is_healed() {
+        return;
+    }
+    let (name, duration) = (HOST_NAMES[leader], 3 * world().plan.election_timeout);
+    let can_send = actor.random.random();
+    let fault = if can_send { Fault::OneWayPartition } else { Fault::Isolation };
+    world().trace.note(format_args!("FAULT {fault:?} at {name}, the leader, for {duration:.1?}"));
+    world().count(&format!("fault: {fault:?}"), 1);
+    for other in (0..MEMBER_HOSTS).filter(|other| *other != leader) {
+        world().network.link(other, leader).cut.set((), duration);
+        if !can_send {
+            world().network.link(leader, other).cut.set((), duration);
+        }
+    }
 }
