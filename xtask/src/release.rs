@@ -63,7 +63,8 @@ fn steps(commit: &str) -> Result<Vec<Step>, String> {
         |name: &str, line: &str| (name.to_owned(), line.split(' ').map(Into::into).collect());
     let mut steps: Vec<Step> =
         test::names().map(|name| step(name, &format!("test {name}"))).collect();
-    steps.push(step("sim-bugs", "sim --release --bugs --from 1"));
+    // Further finds would only measure how hard each bug is to find.
+    steps.push(step("sim-bugs", "sim --release --bugs 1 --from 1"));
     // Each commit has its own seeds, and a run that is resumed has the same ones.
     let number = u64::from_str_radix(&commit[..8], 16).map_err(|error| error.to_string())?;
     for group in 0..SEED_GROUPS {
