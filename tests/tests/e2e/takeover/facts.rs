@@ -36,7 +36,8 @@ pub async fn populate(client: &Client) -> Result<()> {
         client.put_leased(key, id).await?;
     }
     client.revoke(LEASE + 1).await?;
-    client.grant(i64::MAX, LEASE_TTL_S + 1).await?;
+    // etcd 3.5.0 forgets the lease with the highest ID of all when it restarts.
+    client.grant(i64::MAX - 1, LEASE_TTL_S + 1).await?;
     client.add_user(ALICE.0, ALICE.1).await?;
     let pb::RangeRequest { key, range_end, .. } = prefix("alice/");
     let perm = Some(Permission { perm_type: permission::Type::Readwrite.into(), key, range_end });
