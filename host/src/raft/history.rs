@@ -56,6 +56,12 @@ pub fn are_foreign(one: &History, other: &History) -> bool {
     History { id: 0, ..*one } != History { id: 0, ..*other }
 }
 
+/// Whether a history began by leaving `ancestor`. One without an ID has no descendants, although a
+/// first history has 0 as its `ancestor_id`.
+pub fn descends_from(history: &History, ancestor: &History) -> bool {
+    ancestor.id != 0 && history.ancestor_id == ancestor.id
+}
+
 /// Names a history in a message.
 pub fn describe(history: &History) -> String {
     let History { id, ancestor_id, revision, .. } = history;
@@ -101,6 +107,13 @@ mod tests {
         assert!(!are_foreign(&waiting, &once) && !are_foreign(&waiting, &waiting));
         assert!(are_foreign(&waiting, &ancestor) && are_foreign(&waiting, &restored(1, 40)));
         assert!(are_foreign(&once, &twice));
+    }
+
+    #[test]
+    fn first_history_does_not_descend_from_one_without_an_id() {
+        let first = begun(None, begin(1, false), 1);
+        assert!(descends_from(&restored(1, 50), &first));
+        assert!(!descends_from(&first, &restored(1, 50)));
     }
 
     #[test]

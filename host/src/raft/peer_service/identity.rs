@@ -103,7 +103,8 @@ impl IdentityCheck {
             history::describe(&own)
         );
         let applied = self.peers.status().members.applied();
-        if own.ancestor_id == theirs.id && applied.removed.contains(&identity.from_member_id) {
+        let is_removed = applied.removed.contains(&identity.from_member_id);
+        if is_removed && history::descends_from(&own, &theirs) {
             reason.push_str(REMOVED_BY_FORCE);
         }
         let mut logged = self.foreign_history.lock().unwrap_or_else(PoisonError::into_inner);

@@ -78,6 +78,31 @@ pub async fn replica_of_a_restored_cluster_stops(ctx: TestContext) -> Result<Ver
     Ok(Verdict::Passed)
 }
 
+/// A restore gives the members their first IDs, one of which the overlooked member has seen removed.
+pub async fn removal_in_the_old_history_does_not_end_a_restored_member(
+    ctx: TestContext,
+) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let mut cluster = spec(&ctx, 3).start().await?;
+    cluster.members[2].wait_logged(HAS_HISTORY).await?;
+    put_when_possible(&cluster.members[2], "restored", "yes").await?;
+    let (ctl, backup) = (Ctl::instarctl()?, ctx.directory.join("backup.db"));
+    ctl.of(&cluster.members[2]).save(&backup).await?;
+    cluster.remove(2, cluster.id(2, 0).await?).await?;
+    let mut overlooked = cluster.members.remove(2);
+    overlooked.wait_logged("removed member").await?;
+
+    cluster.members.iter_mut().try_for_each(wipe)?;
+    ctl.restore(&cluster, &backup, &[]).await?;
+    cluster.members[0].spawn()?;
+    wait_unready(&cluster.members[0], &["no quorum: waiting for", "(restored from history "])
+        .await?;
+    cluster.members[1].start().await?;
+    cluster.members[0].wait_ready().await?;
+    ensure!(cluster.client(0).get("restored").await?.count == 1, "the restored key is lost");
+    Ok(Verdict::Passed)
+}
+
 /// The forced member has the ID, the URL and the data incarnation that the others know.
 pub async fn forced_cluster_and_its_ancestor_stay_apart(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);

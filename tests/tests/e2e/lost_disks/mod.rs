@@ -23,6 +23,7 @@ pub const CASES: &[Case] = &tests::cases![
     auto_disarm::nospace_clears_once_there_is_room,
     histories::empty_member_does_not_vote,
     histories::replica_of_a_restored_cluster_stops,
+    histories::removal_in_the_old_history_does_not_end_a_restored_member,
     histories::forced_cluster_and_its_ancestor_stay_apart,
     histories::placeholder_of_etcds_database_is_no_backup,
 ];
