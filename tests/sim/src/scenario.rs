@@ -66,6 +66,9 @@ pub async fn run() -> Result<Duration> {
 
     let operations = recorder.stop().await?;
     finished(others).await?;
+    if plan.has(Work::Machines) {
+        machines::check_migration(actor).await?;
+    }
     actor.shared.operators_finished.set(true);
     let held = [finished(lease_holders).await?.concat(), heavy_clients.await?].concat();
     leases::check(held, &actor.shared, recovered)?;

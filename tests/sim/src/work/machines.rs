@@ -9,7 +9,7 @@ use bytes::Bytes;
 use proto::instar::v1 as pb;
 use proto::instar::v1::machine_client::MachineClient;
 use rand::Rng;
-use tests::client::Service;
+use tests::client::{Client, Service};
 use tonic::{Code, Status};
 
 use super::{Actor, operate};
@@ -46,6 +46,21 @@ pub async fn run(actor: Actor) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Checks that no migration is left unfinished, whichever member led when it began.
+pub async fn check_migration(actor: &mut Actor) -> Result<()> {
+    let has_ended = async |client: Client| match client
+        .machine()
+        .list(pb::ListRequest {})
+        .await?
+        .into_inner()
+        .migration
+    {
+        Some(migration) => Err(Status::unavailable(format!("it is at {migration:?}"))),
+        None => Ok(()),
+    };
+    actor.retry("see the migration end", has_ended).await
 }
 
 impl Operator {
