@@ -45,7 +45,7 @@ listed_enum! {
         SnapshotKeepsModules,
         /// The previous state machine applies one more batch after a switch.
         LateMachineSwitch,
-        /// A new leader does not continue a compaction or another task of its predecessor.
+        /// No leader after the first takes the steps of a compaction or another task.
         LeaderTasksNotResumed,
         /// A proposal fires a module's timer even if it is not due.
         TimerFiresEarly,

@@ -57,6 +57,9 @@ impl LeaderTasks {
         let mut pending = self.status.subscribe_task_pending();
         loop {
             let next = || {
+                if Bug::LeaderTasksNotResumed.is_planted() && self.status.leader.term() > 1 {
+                    return None;
+                }
                 if self.status.leader.leads() { next_step(&self.views.latest()) } else { None }
             };
             let submit = |step| self.submit(step);
@@ -76,7 +79,7 @@ impl LeaderTasks {
             }
             tokio::select! {
                 changed = pending.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(IDLE_INTERVAL), if !Bug::LeaderTasksNotResumed.is_planted() => {}
+                () = tokio::time::sleep(IDLE_INTERVAL) => {}
             }
         }
     }
