@@ -53,9 +53,11 @@ struct Level {
 }
 
 impl Level {
-    /// Whether to hold a new name. `random` is uniformly distributed.
-    fn admits(&mut self, weight: u64, random: u64) -> bool {
+    /// Whether to hold a new name.
+    fn admits(&mut self, weight: u64) -> bool {
         self.weight = self.weight.saturating_add(weight);
+        // A fast hash of the weight would not do: for some names it is never small.
+        let random: u64 = rand::random();
         let drawn = (u128::from(random) * u128::from(self.weight)) >> u64::BITS;
         let is_drawn = self.names < SKETCH_NAMES && drawn < ADMISSIONS * u128::from(weight);
         let admits = self.names < SKETCH_NAMES / 2 || is_drawn;
@@ -104,7 +106,7 @@ impl<V> Sketch<V> {
             if let Some(place) = self.places.get(&name) {
                 return Some(&mut self.entries[*place].value);
             }
-            if level.admits(weight, self.hasher.hash_one((name, level.weight))) {
+            if level.admits(weight) {
                 self.places.insert(name, self.entries.len());
                 let path = Bytes::copy_from_slice(path);
                 let is_key = number == KEY_LEVEL;
