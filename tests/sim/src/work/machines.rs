@@ -50,15 +50,12 @@ pub async fn run(actor: Actor) -> Result<()> {
 
 /// Checks that no migration is left unfinished, whichever member led when it began.
 pub async fn check_migration(actor: &mut Actor) -> Result<()> {
-    let has_ended = async |client: Client| match client
-        .machine()
-        .list(pb::ListRequest {})
-        .await?
-        .into_inner()
-        .migration
-    {
-        Some(migration) => Err(Status::unavailable(format!("it is at {migration:?}"))),
-        None => Ok(()),
+    let has_ended = async |client: Client| {
+        let list = client.machine().list(pb::ListRequest {}).await?.into_inner();
+        match list.migration {
+            Some(migration) => Err(Status::unavailable(format!("it is at {migration:?}"))),
+            None => Ok(()),
+        }
     };
     actor.retry("see the migration end", has_ended).await
 }
