@@ -3,6 +3,12 @@
 use super::help::kind;
 use super::{Command, Flag};
 
+/// A command that has this many flags of an earlier one refers to it for their descriptions.
+const MIN_COMMON_FLAGS: usize = 3;
+
+/// The commands so far, each with the list items of the flags that it describes.
+type Described = Vec<(String, Vec<String>)>;
+
 /// Renders everything below the page's introduction.
 pub fn reference(root: &'static Command) -> String {
     let groups = groups(root);
@@ -13,11 +19,12 @@ pub fn reference(root: &'static Command) -> String {
         page += &format!("| {title} | {} |\n", links.join(", "));
     }
     page += "\n## Global flags\n\n";
-    page += &flag_list(root.shared.iter().collect());
+    let mut described = Described::new();
+    page += &flag_list("Global flags", root.shared.iter().collect(), &mut described);
     for (title, commands) in groups {
         page += &format!("## {title}\n\n");
         for command in commands {
-            page += &section(root, &[command]);
+            page += &section(root, &[command], &mut described);
         }
     }
     page.trim_end().to_owned() + "\n"
@@ -39,7 +46,7 @@ fn groups(root: &'static Command) -> Vec<(&'static str, Vec<&'static Command>)> 
 }
 
 /// Renders the last command of `path`, which omits the program, followed by its subcommands.
-fn section(root: &Command, path: &[&'static Command]) -> String {
+fn section(root: &Command, path: &[&'static Command], described: &mut Described) -> String {
     let Some(command) = path.last() else { return String::new() };
     let name = path.iter().map(|command| command.name).collect::<Vec<_>>().join(" ");
     let level = "#".repeat(path.len() + 2);
@@ -51,11 +58,11 @@ fn section(root: &Command, path: &[&'static Command]) -> String {
             text += &format!("`{} {name} {}`\n\n", root.name, arguments.trim());
         }
         let inherited = path.iter().flat_map(|command| command.shared);
-        text += &flag_list(command.flags.iter().chain(inherited).collect());
+        text += &flag_list(&name, command.flags.iter().chain(inherited).collect(), described);
         text += &examples(command);
     }
     for child in command.children {
-        text += &section(root, &[path, &[child]].concat());
+        text += &section(root, &[path, &[child]].concat(), described);
     }
     text
 }
@@ -68,12 +75,29 @@ fn examples(command: &Command) -> String {
     format!("Examples:\n\n```text\n{}```\n\n", lines.collect::<String>())
 }
 
-fn flag_list(mut flags: Vec<&Flag>) -> String {
+fn flag_list(heading: &str, mut flags: Vec<&Flag>, described: &mut Described) -> String {
     if flags.is_empty() {
         return String::new();
     }
     flags.sort_by_key(|flag| flag.name);
-    flags.into_iter().map(flag_item).collect::<String>() + "\n"
+    let common = |items: &[String]| -> Vec<String> {
+        let same = flags.iter().filter(|flag| items.contains(&flag_item(flag)));
+        same.map(|flag| format!("`--{}`", flag.name)).collect()
+    };
+    let mut last_item = String::new();
+    // Of equally close commands, this selects the first.
+    let closest = described.iter().rev().max_by_key(|(_, items)| common(items).len());
+    if let Some((other, items)) = closest
+        && common(items).len() >= MIN_COMMON_FLAGS
+    {
+        let (names, anchor) = (common(items).join(", "), other.replace(' ', "-"));
+        last_item = format!("- {names}: as for [`{other}`](#{anchor})\n");
+        flags.retain(|flag| !items.contains(&flag_item(flag)));
+    }
+    let items: Vec<String> = flags.into_iter().map(flag_item).collect();
+    let list = items.concat() + &last_item + "\n";
+    described.push((heading.to_owned(), items));
+    list
 }
 
 fn flag_item(flag: &Flag) -> String {
