@@ -54,6 +54,17 @@ impl Histogram {
     }
 }
 
+/// The median latency of `count` requests, sent one after another.
+pub async fn median_ms<T>(count: u64, request: impl AsyncFn() -> Result<T>) -> Result<f64> {
+    let mut latencies = Histogram::default();
+    for _ in 0..count {
+        let started_ns = now_ns();
+        request().await?;
+        latencies.record_since(started_ns);
+    }
+    Ok(latencies.quantile_ms(0.5))
+}
+
 /// Error responses, after which the requests were retried.
 #[derive(Clone, Default, Debug)]
 pub struct Failures {

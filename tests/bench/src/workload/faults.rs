@@ -9,7 +9,7 @@ use tests::cluster::{ClusterSpec, Fault, Proxy, Shape};
 use crate::cluster::{Cluster, Setup};
 use crate::grpc::{self, Api, Endpoint};
 use crate::message::{VALUE, get, key, put};
-use crate::meter::{Histogram, Sample, ms, now_ns};
+use crate::meter::{Sample, median_ms, ms};
 
 /// A put that a follower has forwarded to the lost leader may never get a response.
 const ATTEMPT_TIME: Duration = Duration::from_millis(50);
@@ -51,9 +51,9 @@ pub async fn slow_links(setup: &Setup<'_>) -> Result<Sample> {
         cluster.harness.shape_all(Shape::round_trip(PEER_ROUND_TRIP))?;
         let (write, read) = (put(key(0), &VALUE[..]), get(key(0)));
         let mut sample = Sample { requests: 2 * REQUESTS, ..Sample::default() };
-        let put_ms = median_ms(async || api.call::<pb::PutResponse>(grpc::PUT, &write).await);
-        sample.add("put p50, ms", put_ms.await?);
-        sample.add("get p50, ms", median_ms(async || api.range(&read).await).await?);
+        let send = async || api.call::<pb::PutResponse>(grpc::PUT, &write).await;
+        sample.add("put p50, ms", median_ms(REQUESTS, send).await?);
+        sample.add("get p50, ms", median_ms(REQUESTS, async || api.range(&read).await).await?);
         Ok(sample)
     };
     setup.prepare_with(ClusterSpec::with_links)?.run(measure).await
@@ -65,18 +65,8 @@ pub async fn far_client(cluster: &mut Cluster) -> Result<Sample> {
     let proxy = Proxy::start(&leader.socket.to_string(), Shape::round_trip(CLIENT_ROUND_TRIP))?;
     let api = Api::connect(Endpoint { socket: proxy.address.parse()?, ..leader }).await?;
     let write = put(key(0), vec![0; LARGE_VALUE_BYTES]);
-    let put_ms = median_ms(async || api.call::<pb::PutResponse>(grpc::PUT, &write).await).await?;
+    let send = async || api.call::<pb::PutResponse>(grpc::PUT, &write).await;
     let mut sample = Sample { requests: REQUESTS, ..Sample::default() };
-    sample.add("put of 1 MB p50, ms", put_ms);
+    sample.add("put of 1 MB p50, ms", median_ms(REQUESTS, send).await?);
     Ok(sample)
-}
-
-async fn median_ms<T>(request: impl AsyncFn() -> Result<T>) -> Result<f64> {
-    let mut latencies = Histogram::default();
-    for _ in 0..REQUESTS {
-        let started_ns = now_ns();
-        request().await?;
-        latencies.record_since(started_ns);
-    }
-    Ok(latencies.quantile_ms(0.5))
 }

@@ -15,7 +15,7 @@ use crate::figure;
 use crate::generator::{Tasks, open_loop, supervise};
 use crate::grpc::{self, Api, Endpoint, framed};
 use crate::message::{VALUE, get, key, open_watch, put};
-use crate::meter::{Histogram, Meter, Sample, now_ns};
+use crate::meter::{Meter, Sample, median_ms};
 use crate::options::Config;
 
 const ROUND_TRIP: Duration = Duration::from_millis(30);
@@ -58,20 +58,13 @@ pub async fn layout(setup: &Setup<'_>, voters: &[&str], replicas: &[&str]) -> Re
 
 /// The median latencies of a put, a linearizable get and a serializable one.
 async fn medians_ms(member: Endpoint) -> Result<[f64; 3]> {
-    let (api, mut latencies) = (Api::connect(member).await?, <[Histogram; 3]>::default());
-    for (kind, latencies) in latencies.iter_mut().enumerate() {
-        for _ in 0..REQUESTS {
-            let started_ns = now_ns();
-            match kind {
-                0 => drop(api.call::<pb::PutResponse>(grpc::PUT, &put(key(0), &VALUE[..])).await?),
-                _ => drop(
-                    api.range(&pb::RangeRequest { serializable: kind == 2, ..get(key(0)) }).await?,
-                ),
-            }
-            latencies.record_since(started_ns);
-        }
-    }
-    Ok(latencies.map(|latencies| latencies.quantile_ms(0.5)))
+    let (api, write, read) = (Api::connect(member).await?, put(key(0), &VALUE[..]), get(key(0)));
+    let local_read = pb::RangeRequest { serializable: true, ..get(key(0)) };
+    Ok([
+        median_ms(REQUESTS, async || api.call::<pb::PutResponse>(grpc::PUT, &write).await).await?,
+        median_ms(REQUESTS, async || api.range(&read).await).await?,
+        median_ms(REQUESTS, async || api.range(&local_read).await).await?,
+    ])
 }
 
 pub async fn watchers(cluster: &mut Cluster, config: &Config) -> Result<Sample> {
