@@ -1,4 +1,4 @@
-//! Generates the help, the version text and docs/flags.md from the flag table.
+//! Generates the help and the version text from the flag table.
 
 use std::fmt::Write;
 
@@ -50,7 +50,7 @@ pub(super) fn help() -> String {
     text
 }
 
-fn flags_of(section: Section) -> impl Iterator<Item = &'static Flag> {
+pub(super) fn flags_of(section: Section) -> impl Iterator<Item = &'static Flag> {
     flags::all().filter(move |flag| flag.section == section)
 }
 
@@ -72,34 +72,4 @@ pub fn version_text(commit: &str) -> String {
          Go OS/Arch: {system}/{architecture}\n\
          Instar Version: {PRODUCT_VERSION}\n"
     )
-}
-
-/// The content of docs/flags.md.
-#[cfg(test)]
-pub(super) fn document() -> String {
-    let mut text = String::from(
-        "# Flags\n\nGenerated from the table in `host/config/src/settings/flags.rs`; a test \
-         keeps this page up to date.\n\n- Names, defaults and syntax match etcd: `--flag value` \
-         or `--flag=value`, with one dash or two. If a flag is repeated, the last value wins.\n- \
-         Each flag has an environment variable, unless it runs something other than a server: \
-         `--data-dir` is `ETCD_DATA_DIR`. Setting both is an error. An unknown `ETCD_` variable \
-         causes a warning.\n- In a `--config-file`, the \
-         flag names are keys, and numbers and booleans may be quoted. A duration is a string \
-         such as `5s`, or an integer of nanoseconds. An unknown key and an empty file cause a \
-         warning (etcd ignores them silently).\n- The [flags of etcd 3.4 to \
-         3.6](#deprecated-flags-of-etcd-34-to-36) work as flags, variables and keys, with a \
-         warning. If the current name is set too, it wins.\n",
-    );
-    for section in Section::ALL {
-        let title = section.title();
-        let _ = write!(text, "\n## {title}\n\n| Flag | Default | Meaning |\n|---|---|---|\n");
-        for flag in flags_of(section) {
-            let default = match flag.documented_default() {
-                "" => String::new(),
-                default => format!("`{default}`"),
-            };
-            let _ = writeln!(text, "| `--{}` | {default} | {} |", flag.name, flag.documentation());
-        }
-    }
-    text
 }

@@ -2,6 +2,7 @@
 
 mod client_certificate;
 mod config_file;
+mod flags_page;
 mod older_etcd;
 
 use super::*;
@@ -752,19 +753,4 @@ fn version_and_help_are_printed() {
     for flag in flags::all() {
         assert!(help.contains(&format!("\n  --{}", flag.name)), "{}", flag.name);
     }
-}
-
-/// Run with `INSTAR_WRITE_DOCS=1` to regenerate the page.
-#[test]
-fn flags_page_is_up_to_date() {
-    let page = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/flags.md");
-    if std::env::var_os("INSTAR_WRITE_DOCS").is_some() {
-        std::fs::write(&page, help::document()).expect("docs/flags.md can be written");
-    }
-    let written = std::fs::read_to_string(&page).expect("docs/flags.md is there");
-    assert!(
-        written == help::document(),
-        "docs/flags.md is out of date; run INSTAR_WRITE_DOCS=1 cargo test -p instar-config \
-         flags_page"
-    );
 }
