@@ -1,7 +1,7 @@
-//! Tests of the metrics, and the generator of docs/metrics.md.
+//! Tests of the metrics.
 
-use std::fmt::Write;
-use std::path::PathBuf;
+mod page;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -112,55 +112,4 @@ fn machine_gauge_is_exported_unless_its_name_is_taken() {
     };
     assert_eq!(lines, [gauge("aardvarks", 7), gauge("zebras", -1)].concat());
     assert!(!text.contains("etcd_server_id 8"), "{text}");
-}
-
-fn document() -> String {
-    let mut text = String::from(
-        "# Metrics\n\nThis page is generated from the metrics that the server registers, and a \
-         test keeps it up to date.\n\nMetrics are served at `/metrics` on the client ports and \
-         on `--listen-metrics-urls`. The names, types, labels and\nhelp texts of `etcd_`, \
-         `grpc_` and `os_` metrics match etcd 3.7.5. `grpc_server_handling_seconds` has values \
-         only with\n`--metrics=extensive`.\n\nThe active state machine adds its own gauges \
-         (`figures` in `wit/machine.wit`). The built-in one \
-         exports\n`etcd_debugging_mvcc_keys_total` and \
-         `etcd_debugging_mvcc_compact_revision`.\n\n## Finding a bottleneck\n\n| Stage or queue \
-         | Metric |\n|---|---|\n| Syncing a batch of writes to the log | \
-         `etcd_disk_wal_fsync_duration_seconds` |\n| Applying the batch | \
-         `instar_guest_apply_duration_seconds` |\n| Making it visible to readers | \
-         `instar_state_commit_duration_seconds` |\n| Persisting the state, later and for many \
-         batches at once | `etcd_disk_backend_commit_duration_seconds` |\n| Proposals waiting \
-         for a result | `etcd_server_proposals_pending` |\n| Entries waiting to be applied | \
-         `instar_apply_queue_entries` |\n| Requests waiting for their turn: see \
-         [Overload](overload.md) | `instar_scheduler_queue_seconds` |\n| Range reads waiting for \
-         their turn or for a thread | \
-         `instar_query_queue_requests` |\n| Watch events waiting for clients | \
-         `etcd_debugging_mvcc_pending_events_total` |\n\n## All metrics\n\n| Metric | Type | \
-         Labels | Meaning |\n|---|---|---|---|\n",
-    );
-    for note in &metrics().notes {
-        let labels = note.labels.join(", ");
-        // Writing to a String cannot fail.
-        let _ = writeln!(text, "| `{}` | {} | {labels} | {} |", note.name, note.kind, note.help);
-    }
-    text += "\n## etcd metrics that Instar does not export\n\n| Metric | Reason |\n|---|---|\n";
-    for (name, reason) in MISSING {
-        let more = if name.ends_with('_') { "…" } else { "" };
-        let _ = writeln!(text, "| `{name}{more}` | {reason} |");
-    }
-    text
-}
-
-/// Run with `INSTAR_WRITE_DOCS=1` to regenerate the page.
-#[test]
-fn metrics_page_is_up_to_date() {
-    let page = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/metrics.md");
-    if std::env::var_os("INSTAR_WRITE_DOCS").is_some() {
-        std::fs::write(&page, document()).expect("docs/metrics.md can be written");
-    }
-    let written = std::fs::read_to_string(&page).expect("docs/metrics.md is there");
-    assert!(
-        written == document(),
-        "docs/metrics.md is out of date; regenerate it with INSTAR_WRITE_DOCS=1 cargo test -p \
-         host metrics"
-    );
 }
