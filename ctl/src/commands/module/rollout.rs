@@ -63,16 +63,16 @@ impl Activation {
     ) -> Result<(String, pb::Modules), Failure> {
         self.check_supported(client).await?;
         let renamed = name.map(|name| instance::renamed(component, name));
-        let compiled =
-            upload_and_compile(client, output, renamed.as_ref().unwrap_or(component)).await?;
+        let compiled = upload_and_compile(client, output, renamed.as_ref().unwrap_or(component));
+        let compiled = compiled.await.map_err(advise_repeating)?;
         // An older server ignores the name, and would replace the first instance.
         if name.is_some_and(|name| name != compiled.name) {
             return Err(
                 Failure::error("this cluster is too old for --as").with_hint(settings::UPGRADE)
             );
         }
-        let modules = self.activate(client, output, &compiled.name, compiled.digest).await?;
-        Ok((compiled.name, modules))
+        let modules = self.activate(client, output, &compiled.name, compiled.digest).await;
+        Ok((compiled.name, modules.map_err(advise_repeating)?))
     }
 
     /// Activates a component, however long the voters take to compile it. An empty digest means the
@@ -96,7 +96,7 @@ impl Activation {
                 match rpc!(client, Never, module.activate(request.clone())) {
                     Err(failure) if is_still_compiling(&failure) => eprintln!(
                         "still waiting for every voter to compile {name}; check that all members \
-                         are running, or press Ctrl-C and activate it later"
+                         are running, or press Ctrl-C and repeat this command later"
                     ),
                     result => return result,
                 }
@@ -107,6 +107,15 @@ impl Activation {
             settings::check_applied(&modules, name, changes)?;
         }
         Ok(modules)
+    }
+}
+
+/// After a timeout the component may be uploaded, but the cluster knows none of the settings.
+fn advise_repeating(failure: Failure) -> Failure {
+    if failure == Failure::deadline() || failure.has_code(Code::DeadlineExceeded) {
+        failure.with_hint("repeat this command: `module activate` would not use its flags")
+    } else {
+        failure
     }
 }
 
