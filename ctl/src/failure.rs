@@ -177,8 +177,8 @@ fn hint(status: &Status) -> String {
         ),
         (
             "database space exceeded",
-            "compact, defragment, then run `alarm disarm`; `alarm list` shows the affected \
-             members",
+            "delete what you do not need (see `top --by size`), compact, and run `alarm disarm`; \
+             on etcd, defragment before that",
         ),
     ];
     let found = known.iter().find(|(part, _)| message.ends_with(part));
