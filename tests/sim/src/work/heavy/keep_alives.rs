@@ -27,8 +27,9 @@ const RENEWALS: usize = 4;
 pub async fn run(mut actor: Actor) -> Result<Vec<LeaseHistory>> {
     let mut all = Vec::new();
     repeat(&mut actor, "keep-alives on one stream", async |actor| {
-        let (client, first) = (actor.any_client(), all.len());
-        for _ in 0..LEASES / GRANTS_AT_ONCE {
+        let (client, first, began) = (actor.any_client(), all.len(), actor.now());
+        // Where each grant takes an fsync of its own, all of them can take longer than the TTL.
+        while all.len() < first + LEASES && actor.now() < began + TTL / 2 {
             all.extend(try_join_all((0..GRANTS_AT_ONCE).map(|_| grant(actor, &client))).await?);
         }
         renew(actor, client, &mut all[first..]).await
