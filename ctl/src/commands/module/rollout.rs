@@ -110,7 +110,7 @@ impl Activation {
     }
 }
 
-/// After a timeout the component may be uploaded, but the cluster knows none of the settings.
+/// After a timeout the component may be uploaded, but only an activation stores the settings.
 fn advise_repeating(failure: Failure) -> Failure {
     if failure == Failure::deadline() || failure.has_code(Code::DeadlineExceeded) {
         failure.with_hint("repeat this command: `module activate` would not use its flags")

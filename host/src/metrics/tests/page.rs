@@ -34,10 +34,10 @@ state machine adds its own gauges (`figures` in `wit/machine.wit`). The built-in
 ";
 
 const AS_IN_ETCD: &str = "
-## Metrics that etcd has too
+## Standard metrics
 
-These match etcd 3.7.5, and `/metrics` has their help texts. `grpc_server_handling_seconds` has
-values only with `--metrics=extensive`.
+The `etcd_`, `grpc_` and `os_` metrics match etcd 3.7.5, and `/metrics` has all help texts.
+`grpc_server_handling_seconds` has values only with `--metrics=extensive`.
 
 | Metric | Type | Labels |
 |---|---|---|
