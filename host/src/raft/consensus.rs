@@ -313,6 +313,7 @@ impl Consensus {
             reason = self.status.exit.wait_failure() => ExitReason::Failed(reason),
             reason = self.status.exit.wait_evicted() => match reason {
                 EvictionReason::Removed => ExitReason::Removed,
+                EvictionReason::RemovedByForce => ExitReason::RemovedByForce,
                 EvictionReason::LostData => ExitReason::LostData(LOST_DATA.to_owned()),
                 EvictionReason::LostEntry(index) => ExitReason::LostData(format!(
                     "its raft log lacks entry {index}, which it has acknowledged to the leader: the \

@@ -71,6 +71,8 @@ pub enum ExitReason {
     LostData(String),
     /// An operator removed it from the cluster.
     Removed,
+    /// A peer has gone on without it by `--force-new-cluster`.
+    RemovedByForce,
 }
 
 /// Why a leadership transfer failed.

@@ -63,7 +63,7 @@ pub async fn watch_quorum(peers: Arc<Peers>) {
                 misses += 1;
                 if misses >= SURVEYS_BEFORE_REPORT {
                     tracing::warn!("{reason}");
-                    return status.exit.set_evicted(EvictionReason::Removed);
+                    return status.exit.set_evicted(EvictionReason::RemovedByForce);
                 }
             }
             Verdict::Foreign(reason) => return status.exit.fail(reason),

@@ -71,6 +71,10 @@ impl Joining<'_> {
             Found::Unusable(error) => Some(error),
         };
         let past = match &unusable {
+            Some(error @ ServerError::RemovedByForce) => {
+                tracing::warn!(%error, "asking the forced cluster to replace this member");
+                Past::RemovedByForce
+            }
             Some(error) => {
                 tracing::warn!(%error, "the data directory is unusable; asking to be replaced");
                 Past::Member
@@ -87,7 +91,7 @@ impl Joining<'_> {
                 DataDir::begin(&config.data_dir, fresh, BUILT_IN)?
             }
             Some(Decision::Joined(joined)) => {
-                if past == Past::Member {
+                if past.has_files() {
                     RarePath::DataSetAside.reached();
                     let path = instar_storage::set_aside(&config.data_dir)?;
                     tracing::warn!(path = %path.display(), "set the old files aside; you may delete them");

@@ -53,6 +53,8 @@ pub enum ServerError {
     LostData(String),
     #[error("it stopped before it had received anything from the cluster")]
     NeverJoined,
+    #[error("the member has been removed from the cluster by --force-new-cluster")]
+    RemovedByForce,
     #[error(transparent)]
     Refused(#[from] Refused),
 }
@@ -60,7 +62,7 @@ pub enum ServerError {
 impl ServerError {
     /// Whether the member could go on under a new ID.
     pub(super) fn needs_new_id(&self) -> bool {
-        matches!(self, Self::LostData(_) | Self::Raft(StartError::Removed))
+        matches!(self, Self::LostData(_) | Self::RemovedByForce | Self::Raft(StartError::Removed))
     }
 }
 

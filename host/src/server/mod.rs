@@ -173,7 +173,7 @@ fn serve(
         Exit::Failed(reason) => Err(ServerError::Failed(reason)),
         Exit::LostData(reason) => Err(ServerError::LostData(reason)),
         Exit::Removed => Ok(()),
-        Exit::RemovedEarlier => Err(StartError::Removed.into()),
+        Exit::RemovedEarlier(error) => Err(error),
     }
 }
 
@@ -233,7 +233,7 @@ enum Exit {
     Signal,
     Removed,
     /// With `--auto-join`: its ID was removed before this start, perhaps by a replacement.
-    RemovedEarlier,
+    RemovedEarlier(ServerError),
     LostData(String),
     Failed(String),
 }
@@ -286,8 +286,9 @@ fn wait_for_exit(
             ended = node.raft.wait_exit() => match ended {
                 ExitReason::Failed(reason) => Exit::Failed(reason),
                 ExitReason::LostData(reason) => Exit::LostData(reason),
-                ExitReason::Removed if config.auto_join.is_some() && !was_ready.get() => Exit::RemovedEarlier,
-                ExitReason::Removed => Exit::Removed,
+                _ if config.auto_join.is_none() || was_ready.get() => Exit::Removed,
+                ExitReason::Removed => Exit::RemovedEarlier(StartError::Removed.into()),
+                ExitReason::RemovedByForce => Exit::RemovedEarlier(ServerError::RemovedByForce),
             },
             () = ready => Exit::Signal,
         };

@@ -42,6 +42,16 @@ pub enum Past {
     SetAside,
     /// It has a member's unusable files. An operator may have removed that member.
     Member,
+    /// It has the intact files of a member that `--force-new-cluster` has left out. The old cluster
+    /// may need its vote, so it waits only while it can reach a leader.
+    RemovedByForce,
+}
+
+impl Past {
+    /// Whether the directory has a member's files.
+    pub fn has_files(self) -> bool {
+        matches!(self, Self::Member | Self::RemovedByForce)
+    }
 }
 
 pub struct Applicant<'a> {
@@ -77,6 +87,11 @@ pub enum Refused {
         "member {0:x} has this member's name and still answers; stop one of them, or change --name"
     )]
     StillAnswers(u64),
+    #[error(
+        "a cluster that --force-new-cluster began has removed this member, but no longer answers \
+         with a leader. This member's data is unchanged: start it again"
+    )]
+    ForcedClusterIsDown,
 }
 
 /// The latest response of each other initial member, or why it gave none.
@@ -112,7 +127,7 @@ impl Applicant<'_> {
                 return std::future::pending().await;
             };
             responses.insert(name, response);
-            if self.past != Past::Member && name_is_unknown(&responses) {
+            if !self.past.has_files() && name_is_unknown(&responses) {
                 is_new.store(true, Ordering::Relaxed);
             }
         }
@@ -232,13 +247,13 @@ fn decide(responses: &Responses<'_>, past: Past, cluster_id: u64) -> Result<Deci
                 let pb::JoinResponse { cluster_id, first_machine, .. } = response.clone();
                 return Ok(Decision::Joined(Joined { cluster_id, member_id, first_machine }));
             }
-            Outcome::NotAMember if past == Past::Member => {
+            Outcome::NotAMember if past.has_files() => {
                 return Ok(Decision::Refused(Refused::NotAMember));
             }
             Outcome::NotAMember => {
                 from_leader.get_or_insert_with(|| "the leader has yet to add this name".to_owned());
             }
-            Outcome::StillAnswers if past == Past::Member => {
+            Outcome::StillAnswers if past.has_files() => {
                 return Ok(Decision::Refused(Refused::StillAnswers(member_id)));
             }
             // Its predecessor may be about to stop.
@@ -259,6 +274,10 @@ fn decide(responses: &Responses<'_>, past: Past, cluster_id: u64) -> Result<Deci
     }
     if let Some(reason) = from_leader {
         return Err(format!("waiting to join: {reason}"));
+    }
+    let is_pending = responses.values().any(|it| matches!(it, Err(error) if error == UNASKED));
+    if past == Past::RemovedByForce && !is_pending {
+        return Ok(Decision::Refused(Refused::ForcedClusterIsDown));
     }
     match (has_data, awaited.join(", ")) {
         (false, awaited) if awaited.is_empty() => Ok(Decision::Found),
@@ -331,6 +350,16 @@ mod tests {
             |other| name_is_unknown(&[("b", Ok(of(Outcome::NotAMember))), ("c", other)].into());
         assert!(beside(Err("refused".to_owned())) && beside(Ok(of(Outcome::NoLeader))));
         assert!(!beside(Err(UNASKED.to_owned())) && !beside(Ok(of(Outcome::NotNow))));
+    }
+
+    #[test]
+    fn member_with_intact_data_waits_only_for_a_leader() {
+        let decided = |outcomes| decided(Past::RemovedByForce, outcomes);
+        let gives_up = Ok(Decision::Refused(Refused::ForcedClusterIsDown));
+        assert_eq!(decided([None, Some(Outcome::NoLeader)]), gives_up);
+        assert_eq!(decided([Some(Outcome::NoData); 2]), gives_up);
+        assert!(decided([None, Some(Outcome::NotNow)]).is_err());
+        assert!(decide(&[("b", Err(UNASKED.to_owned()))].into(), Past::RemovedByForce, 0).is_err());
     }
 
     #[test]

@@ -8,6 +8,8 @@ use tokio::sync::watch;
 pub enum EvictionReason {
     /// An operator removed it.
     Removed,
+    /// A peer has gone on without it by `--force-new-cluster`. Its own history may still be wanted.
+    RemovedByForce,
     /// Its data directory is not the one that its peers have recorded.
     LostData,
     /// Its log lacks the entry with this index, which it has acknowledged.

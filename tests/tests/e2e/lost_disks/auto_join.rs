@@ -2,12 +2,12 @@
 
 use std::fs;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tests::case::{TestContext, Verdict};
 use tests::certificates::Authority;
-use tests::cluster::{Cluster, ClusterSpec};
+use tests::cluster::{Cluster, ClusterSpec, Member};
 use tests::ctl::Ctl;
 use tests::load::Ledger;
 use tests::needs_instar;
@@ -156,6 +156,39 @@ pub async fn lost_quorum_waits_for_the_operator(ctx: TestContext) -> Result<Verd
     survivor.spawn()?;
     cluster.wait_ready().await?;
     ensure!(cluster.client(2).get("key").await?.kvs[0].value == "kept");
+    must_be_whole(&cluster).await?;
+    Ok(Verdict::Passed)
+}
+
+/// The forced member admits no other, so the one that it has removed waits until it is stopped.
+pub async fn old_cluster_returns_after_a_mistaken_forced_cluster(
+    ctx: TestContext,
+) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let mut cluster = spec(&ctx).start().await?;
+    cluster.client(0).put("key", "kept").await?;
+    for member in &mut cluster.members {
+        member.wait_logged("the cluster has history ").await?;
+    }
+    cluster.wait_equal().await?;
+    // A kill could lose the new history, without which a forced cluster is not recognised.
+    for member in &mut cluster.members {
+        member.terminate().await?;
+    }
+    let [forced, removed, other] = &mut cluster.members[..] else { bail!("not three members") };
+    let usual_flags = forced.flags.clone();
+    forced.flags.retain(|flag| !flag.starts_with("--auto-join"));
+    forced.flags.push("--force-new-cluster".to_owned());
+    forced.start().await?;
+    removed.spawn()?;
+    wait_unready(removed, &["the leader runs without --auto-join"]).await?;
+
+    wipe(forced)?;
+    must_fail_with(removed, "data is unchanged: start it again").await?;
+    forced.flags = usual_flags;
+    [forced, removed, other].into_iter().try_for_each(Member::spawn)?;
+    cluster.wait_ready().await?;
+    ensure!(cluster.client(0).get("key").await?.kvs[0].value == "kept");
     must_be_whole(&cluster).await?;
     Ok(Verdict::Passed)
 }
