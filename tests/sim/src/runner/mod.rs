@@ -22,6 +22,11 @@ use crate::world::trace::Detail;
 const FAILED_SEEDS: &str = include_str!("../../failed-seeds.txt");
 /// How many seeds `--check` runs twice.
 const REPLAYED_SEEDS: u64 = 6;
+/// Names that `--bug` accepts for compatibility, and why each mistake no longer does harm.
+const HARMLESS_BUGS: [(&str, &str); 2] = [
+    ("JointConfigurationKept", "no membership change begins a joint configuration"),
+    ("LeaderRestored", "openraft never lets a restarted leader reuse a log ID"),
+];
 
 /// Simulates clusters under faults, on all cores. Without options, runs new seeds for a minute.
 #[derive(clap::Parser)]
@@ -50,7 +55,7 @@ pub struct Options {
     operator: bool,
     /// Plant this bug in the server
     #[arg(long, value_name = "NAME", value_parser = bug_named)]
-    bug: Option<Bug>,
+    bug: Option<NamedBug>,
     /// Find each planted bug (or that of --bug) N times, and print the median number of seeds
     #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "3",
           value_parser = clap::value_parser!(u64).range(1..), conflicts_with_all = ["seconds", "check"])]
@@ -68,9 +73,20 @@ pub struct Options {
     quiet: bool,
 }
 
-fn bug_named(name: &str) -> Result<Bug, String> {
-    let found = Bug::ALL.iter().find(|bug| format!("{bug:?}").eq_ignore_ascii_case(name));
-    found.copied().ok_or_else(|| format!("the bugs are {:?}", Bug::ALL))
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum NamedBug {
+    Planted(Bug),
+    Harmless(&'static str),
+}
+
+fn bug_named(name: &str) -> Result<NamedBug, String> {
+    if let Some((_, why)) = HARMLESS_BUGS.iter().find(|it| it.0.eq_ignore_ascii_case(name)) {
+        return Ok(NamedBug::Harmless(why));
+    }
+    match Bug::ALL.iter().find(|bug| format!("{bug:?}").eq_ignore_ascii_case(name)) {
+        Some(bug) => Ok(NamedBug::Planted(*bug)),
+        None => Err(format!("the bugs are {:?}", Bug::ALL)),
+    }
 }
 
 pub fn run(options: &Options) -> Result<()> {
@@ -80,7 +96,18 @@ pub fn run(options: &Options) -> Result<()> {
         (false, false) => Detail::Timeline,
         (false, true) => Detail::Verbose,
     };
-    let job = |seed| Job { seed, bug: options.bug, detail: Detail::Nothing, cache: cache.clone() };
+    let bug = match options.bug {
+        None => None,
+        Some(NamedBug::Planted(bug)) => Some(bug),
+        Some(NamedBug::Harmless(why)) => {
+            println!("this bug would have no effect, so it is not planted: {why}");
+            if options.bugs.is_some() {
+                return Ok(());
+            }
+            None
+        }
+    };
+    let job = |seed| Job { seed, bug, detail: Detail::Nothing, cache: cache.clone() };
     if let (Some(seed), Some(directory)) = (options.seed, &options.in_directory) {
         return single::run(Job { detail, ..job(seed) }, directory);
     }
