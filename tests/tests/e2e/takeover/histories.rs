@@ -224,6 +224,12 @@ impl History {
 
     async fn grow(&mut self, as_learner: bool) -> Result<()> {
         let at = self.cluster.grow(0, as_learner).await?;
+        // If this release learns from a snapshot that authentication is on, it rejects every token
+        // until it restarts (etcd issue 13134).
+        if self.release == Release::V3_5_0 && self.sessions.is_some() {
+            self.cluster.members[at].terminate().await?;
+            self.cluster.members[at].start().await?;
+        }
         if !as_learner {
             return Ok(());
         }
