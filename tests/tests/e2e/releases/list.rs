@@ -18,6 +18,10 @@ pub const BACKUP: &str = "backup.db";
 /// The same two files for a cluster with a replica, a mount and archives: see `services`.
 pub const SERVICES_ARCHIVE: &str = "services.tar.xz";
 pub const SERVICES_EXPECTED: &str = "services.json";
+/// And for a member with a history, compressed values, the times of its revisions and a state machine
+/// on probation: see `probation`.
+pub const PROBATION_ARCHIVE: &str = "probation.tar.xz";
+pub const PROBATION_EXPECTED: &str = "probation.json";
 /// A release's folder is named after this many digits of its commit.
 const FOLDER_DIGITS: usize = 8;
 
@@ -62,6 +66,11 @@ impl Release {
     /// Whether it has replicas, zones, mounts, request IDs, the archive and `top`.
     pub fn has_services(&self) -> bool {
         self.environment >= Environment::V8
+    }
+
+    /// Whether it records a history and the times of revisions, and compresses values.
+    pub fn has_history(&self) -> bool {
+        self.environment >= Environment::V9
     }
 
     /// What the release itself reported about its data.

@@ -2,6 +2,7 @@
 
 mod contents;
 pub mod list;
+mod probation;
 mod record;
 mod services;
 
@@ -26,12 +27,16 @@ pub const CASES: &[Case] = &tests::cases![
     releases::log_replays_to_the_recorded_digest: early,
     releases::backups_restore,
     services::replica_mounts_and_archives_of_a_release_work,
+    probation::probation_history_and_times_of_a_release_are_kept,
     releases::values_are_packed_after_finalising: slow,
 ];
 /// Selects `RECORD_CASES`.
 pub const RECORD: &str = "INSTAR_RECORD";
-pub const RECORD_CASES: &[Case] =
-    &tests::cases![record::release_writes_its_data, services::release_writes_its_services];
+pub const RECORD_CASES: &[Case] = &tests::cases![
+    record::release_writes_its_data,
+    services::release_writes_its_services,
+    probation::release_writes_its_probation,
+];
 
 /// The prefix and number of the values that each release stores outside redb's leaf pages.
 const LARGE: &str = "large/";
@@ -73,16 +78,7 @@ async fn log_replays_to_the_recorded_digest(ctx: TestContext) -> Result<Verdict>
 async fn replay(ctx: &TestContext, release: &Release, expected: &Value) -> Result<()> {
     let mut cluster = on_old_data(ctx, release).await?;
     let member = &mut cluster.members[0];
-    let digest = async |member: &Member| {
-        anyhow::Ok(format!("{:032x}", applied_state_on_disk(member).await?.digest))
-    };
-    ensure!(expected["digest"] != digest(member).await?, "there is nothing to replay");
-    // No client connects, so the member applies no command but those in the old log.
-    member.start().await?;
-    member.terminate().await?;
-    let replayed = digest(member).await?;
-    ensure!(expected["digest"] == replayed, "the replay ended with the digest {replayed}");
-
+    must_replay(member, expected).await?;
     member.start().await?;
     fixture::log_in(&mut cluster).await?;
     let member = &mut cluster.members[0];
@@ -95,6 +91,22 @@ async fn replay(ctx: &TestContext, release: &Release, expected: &Value) -> Resul
     member.start().await?;
     must_have(member, expected, true).await?;
     fixture::must_behave(member, populated(expected)?).await
+}
+
+/// The state digest of a stopped member.
+async fn digest(member: &Member) -> Result<String> {
+    Ok(format!("{:032x}", applied_state_on_disk(member).await?.digest))
+}
+
+/// Starts and stops a member, whose log must lead to the digest that the release had.
+async fn must_replay(member: &mut Member, expected: &Value) -> Result<()> {
+    ensure!(expected["digest"] != digest(member).await?, "there is nothing to replay");
+    // No client connects, so the member applies no command but those in the old log.
+    member.start().await?;
+    member.terminate().await?;
+    let replayed = digest(member).await?;
+    ensure!(expected["digest"] == replayed, "the replay ended with the digest {replayed}");
+    Ok(())
 }
 
 async fn backups_restore(ctx: TestContext) -> Result<Verdict> {

@@ -16,9 +16,9 @@ use tests::wait::{eventually, until};
 use tests::{needs_instar, needs_program};
 
 use super::list::{Release, SERVICES_ARCHIVE, SERVICES_EXPECTED};
-use super::{contents, files, finalise};
+use super::{contents, digest, files, finalise, must_replay};
 use crate::upgrades::version::Version::Released;
-use crate::upgrades::version::{applied_state_on_disk, plan, release};
+use crate::upgrades::version::{plan, release};
 
 /// The data directories in `SERVICES_ARCHIVE`, which also has `ARCHIVES` and `KEY`.
 const VOTER: &str = "voter";
@@ -127,10 +127,6 @@ pub async fn release_writes_its_services(ctx: TestContext) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-async fn digest(member: &Member) -> Result<String> {
-    Ok(format!("{:032x}", applied_state_on_disk(member).await?.digest))
-}
-
 pub async fn replica_mounts_and_archives_of_a_release_work(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
     needs_program!("xz");
@@ -149,6 +145,7 @@ pub async fn replica_mounts_and_archives_of_a_release_work(ctx: TestContext) -> 
         for archive in ARCHIVES {
             let name = format!("{}-{archive}", release.name());
             let restored = plan(&ctx, 1, &name).prepare()?;
+            must_name_history(release, &directory, archive).await.context(name.clone())?;
             must_restore(restored, &directory, archive, &expected).await.context(name)?;
         }
     }
@@ -160,10 +157,7 @@ async fn must_serve(cluster: &mut Cluster, expected: &Value) -> Result<()> {
     cluster.members[1].flags.extend([format!("--zone={REPLICA_ZONE}"), PRIORITY_FLAG.to_owned()]);
     let voter = &mut cluster.members[0];
     voter.flags.extend(VOTER_FLAGS.map(str::to_owned));
-    ensure!(expected["digest"] != digest(voter).await?, "there is nothing to replay");
-    voter.start().await?;
-    voter.terminate().await?;
-    ensure!(expected["digest"] == digest(voter).await?, "the replay ended with another digest");
+    must_replay(voter, expected).await?;
     voter.start().await?;
     let urls: Vec<String> = cluster.members.iter().map(Member::peer_url).collect();
     move_members(&cluster.client(0), &urls[0], &urls[1]).await?;
@@ -177,6 +171,14 @@ async fn must_serve(cluster: &mut Cluster, expected: &Value) -> Result<()> {
     ensure!(add_once(&replica, 5).await? == 6, "finalising made it forget a request ID");
     ensure!(add_once(&replica, 2 * CALLS).await? == 2 * CALLS + 1);
     cluster.wait_equal().await.map(drop)
+}
+
+/// In archive format 2, the names of objects have the cluster's history.
+async fn must_name_history(release: &Release, directory: &Path, archive: &str) -> Result<()> {
+    let status = ["archive", "status", &url(directory, archive), "-w", "json"];
+    let status = Ctl::instarctl()?.json(&status).await?;
+    ensure!(status["histories"][0]["history"].is_string() == release.has_history(), "{status}");
+    Ok(())
 }
 
 async fn must_restore(
