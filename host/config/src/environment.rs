@@ -8,7 +8,7 @@
 //! environment it is.
 //!
 //! - A released environment never changes. All changes until the next release go into the row of
-//!   [`Environment::NEWEST`]; the first change after a release adds a row.
+//!   [`Environment::NEWEST`]; recording a release adds the next row.
 //! - Every environment stays supported. A cluster keeps its environment until an operator finalises
 //!   an upgrade, so the state and log of any earlier build may name one.
 //! - A name is only an identifier. The order of environments is that of the variants.
@@ -33,12 +33,13 @@ pub enum Environment {
     V7,
     V8,
     V9,
+    V10,
 }
 
 impl Environment {
     /// Ordered from oldest to newest.
-    pub const ALL: [Self; 7] =
-        [Self::V3, Self::V4, Self::V5, Self::V6, Self::V7, Self::V8, Self::V9];
+    pub const ALL: [Self; 8] =
+        [Self::V3, Self::V4, Self::V5, Self::V6, Self::V7, Self::V8, Self::V9, Self::V10];
     /// Also the environment of a state that names none.
     pub const OLDEST: Self = Self::ALL[0];
     pub const NEWEST: Self = Self::ALL[Self::ALL.len() - 1];
@@ -52,6 +53,7 @@ impl Environment {
             Self::V7 => &V7,
             Self::V8 => &V8,
             Self::V9 => &V9,
+            Self::V10 => &V10,
         }
     }
 
@@ -221,7 +223,7 @@ impl StateFormat {
     }
 }
 
-/// Released in bc53c25.
+/// Released in 0.1.0.
 const V3: Rules = Rules {
     name: "wasmtime-48/3",
     state_format: StateFormat::V1,
@@ -264,7 +266,7 @@ const V3: Rules = Rules {
     },
 };
 
-/// Released in b683fc35.
+/// Released in 0.2.0.
 const V6: Rules = Rules {
     name: "wasmtime-48/6",
     state_format: StateFormat::V2,
@@ -284,7 +286,7 @@ const V6: Rules = Rules {
     ..V3
 };
 
-/// Released in 3edd068c.
+/// Released in 0.3.0.
 const V8: Rules = Rules {
     name: "wasmtime-48/8",
     has_placement: true,
@@ -314,7 +316,7 @@ const V8: Rules = Rules {
     ..V6
 };
 
-/// Not released yet.
+/// Released in 0.4.0.
 const V9: Rules = Rules {
     name: "instar/9",
     pins_architecture: false,
@@ -331,6 +333,9 @@ const V9: Rules = Rules {
     },
     ..V8
 };
+
+/// Not released yet.
+const V10: Rules = Rules { name: "instar/10", ..V9 };
 
 // Only builds between two releases created clusters in these. Each value is that of the release
 // before or after, so they need no code of their own.
@@ -378,7 +383,7 @@ mod tests {
     #[test]
     fn environments_keep_their_names_and_order() {
         let earlier = (3..=8).map(|number| format!("wasmtime-48/{number}"));
-        let names: Vec<_> = earlier.chain(["instar/9".to_owned()]).collect();
+        let names: Vec<_> = earlier.chain(["instar/9", "instar/10"].map(str::to_owned)).collect();
         assert_eq!(Environment::supported_names(), names);
         let parsed: Vec<_> = names.iter().filter_map(|name| Environment::parse(name)).collect();
         assert_eq!(parsed, Environment::ALL);

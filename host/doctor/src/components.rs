@@ -241,7 +241,7 @@ mod tests {
         assert_eq!(problems(upgrade(&status)), "");
         status.members[1].architecture = "aarch64".to_owned();
         assert!(problems(upgrade(&status)).contains("both x86_64 and aarch64"));
-        status.environment = Environment::V9.to_string();
+        status.environment = Environment::NEWEST.to_string();
         assert_eq!(problems(upgrade(&status)), "");
     }
 

@@ -35,7 +35,7 @@ fn append_history(log: &mut Log) {
     log.put("/config/wrong", r#"{"ports":1}"#);
 }
 
-/// The digest was recorded with the apply code of the release bc53c25. If it changes, upgraded
+/// The digest was recorded with the apply code of the release 0.1.0. If it changes, upgraded
 /// members raise CORRUPT.
 #[test]
 fn version_3_matches_the_released_digests() {
