@@ -53,7 +53,7 @@ use crate::raft::clock::ReplicatedClock;
 use crate::raft::error::ProposeError;
 use crate::raft::log::sync_scheduler::SyncScheduler;
 use crate::raft::membership::AppliedMembership;
-use crate::raft::status::{CATCHING_UP, MemberStatus, OutOfService};
+use crate::raft::status::{MemberStatus, OutOfService};
 use crate::raft::types::Entry;
 use crate::runtime::{self, Applied, ComponentRegistry, Cost, Machine, Outcome};
 
@@ -137,7 +137,7 @@ impl Applier {
     ) -> Self {
         let RecoveredState { state, machines: registry, running: active, stall } = recovered;
         let (stall, reason) = stall.unzip();
-        raft.status.set_stalled(reason);
+        raft.status.set_stalled(reason.map(OutOfService::Stalled));
         let view = state.view();
         let applied_state = view.applied_state();
         let outputs = ApplyOutputs {
@@ -676,13 +676,13 @@ impl Applier {
              requests: {reason}"
         );
         self.stall = Some(stall);
-        self.raft.status.set_stalled(Some(reason.into()));
+        self.raft.status.set_stalled(Some(OutOfService::Stalled(reason.into())));
     }
 
     /// Starts replaying the skipped entries. The member serves no requests until that is done.
     fn catch_up(&mut self) {
         self.stall = Some(Stall::replaying());
-        self.raft.status.set_stalled(Some(CATCHING_UP.into()));
+        self.raft.status.set_stalled(Some(OutOfService::CatchingUp));
     }
 
     fn end_stall(&mut self) {

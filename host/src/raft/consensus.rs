@@ -130,7 +130,7 @@ impl Consensus {
     /// What this member waits for before it can be ready, as a message for the operator.
     pub fn awaited(&self) -> Option<String> {
         match self.status.awaited.load().as_deref() {
-            Some(reason) if self.leader_id().is_none() => Some(reason.clone()),
+            Some(awaited) if self.leader_id().is_none() => Some(awaited.to_string()),
             _ if self.lacks_vote() => {
                 Some("this member is catching up, and has no vote yet".to_owned())
             }

@@ -16,6 +16,7 @@
 //! docs/openraft.md lists what Instar relies on in the pinned version.
 
 pub(crate) mod auto_join;
+pub(crate) mod awaited;
 pub(crate) mod background;
 pub(crate) mod builder;
 pub(crate) mod clock;

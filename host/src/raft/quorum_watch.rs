@@ -8,10 +8,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::awaited::{Absent, Awaited};
 use super::eviction::survey;
 use super::status::EvictionReason;
 use super::transport::client::{PeerError, Peers};
-use super::transport::peer_state::CLUSTER_MISMATCH;
+use super::transport::rejection::Rejection;
 use super::types::Membership;
 
 /// What to do about a lost quorum.
@@ -27,7 +28,7 @@ const SURVEYS_BEFORE_REPORT: u32 = 2;
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     HasQuorum,
-    Waits(String),
+    Waits(Awaited),
     RemovedByForce(String),
     Foreign(String),
 }
@@ -50,12 +51,12 @@ pub async fn watch_quorum(peers: Arc<Peers>) {
                 misses = 0;
                 status.awaited.store(None);
             }
-            Verdict::Waits(reason) => {
+            Verdict::Waits(awaited) => {
                 misses += 1;
                 if misses >= SURVEYS_BEFORE_REPORT {
-                    let before = status.awaited.swap(Some(Arc::new(reason.clone())));
-                    if before.is_none_or(|before| is_news(&before, &reason)) {
-                        tracing::warn!("{reason}");
+                    let before = status.awaited.swap(Some(Arc::new(awaited.clone())));
+                    if before.is_none_or(|before| awaited.is_news(&before)) {
+                        tracing::warn!("{awaited}");
                     }
                 }
             }
@@ -69,25 +70,6 @@ pub async fn watch_quorum(peers: Arc<Peers>) {
             Verdict::Foreign(reason) => return status.exit.fail(reason),
         }
     }
-}
-
-/// Whether a message about a wait differs from the last one in more than the errors in parentheses,
-/// which change from one attempt to the next.
-pub fn is_news(before: &str, now: &str) -> bool {
-    let without_errors = |text: &str| {
-        let mut depth = 0_usize;
-        let mut kept = String::new();
-        for character in text.chars() {
-            match character {
-                '(' => depth += 1,
-                ')' => depth = depth.saturating_sub(1),
-                _ if depth == 0 => kept.push(character),
-                _ => {}
-            }
-        }
-        kept
-    };
-    without_errors(before) != without_errors(now)
 }
 
 fn judge(membership: &Membership, results: &[(u64, Result<(), PeerError>)]) -> Verdict {
@@ -104,7 +86,8 @@ fn judge(membership: &Membership, results: &[(u64, Result<(), PeerError>)]) -> V
     if !prevent_quorum(&failed) {
         return Verdict::HasQuorum;
     }
-    if let Some((_, error)) = foreign.iter().find(|(_, it)| it.is_removal_by_force()) {
+    let rejecting = |rejection| failed.iter().find(|(_, it)| it.rejection() == Some(rejection));
+    if let Some((_, error)) = rejecting(Rejection::RemovedByForce) {
         return Verdict::RemovedByForce(format!("no quorum, and {error}. {FOREIGN_ADVICE}"));
     }
     if let Some((_, error)) = foreign.first()
@@ -114,17 +97,19 @@ fn judge(membership: &Membership, results: &[(u64, Result<(), PeerError>)]) -> V
             "the cluster has another history: {error}. {FOREIGN_ADVICE}"
         ));
     }
-    let describe = |(id, error): &(u64, &PeerError)| match membership
-        .get_node(id)
-        .map(|member| &member.attributes().name)
-    {
-        Some(name) if !name.is_empty() => format!("{name} ({error})"),
-        _ => format!("{id:x} ({error})"),
+    let describe = |(id, error): &(u64, &PeerError)| {
+        let who = match membership.get_node(id).map(|member| &member.attributes().name) {
+            Some(name) if !name.is_empty() => name.clone(),
+            _ => format!("{id:x}"),
+        };
+        Absent { who, why: Some(error.to_string()) }
     };
-    let awaited = failed.iter().map(describe).collect::<Vec<_>>().join(", ");
-    let meets_another_cluster = !foreign.is_empty() || awaited.contains(CLUSTER_MISMATCH);
-    let advice = if meets_another_cluster { FOREIGN_ADVICE } else { QUORUM_ADVICE };
-    Verdict::Waits(format!("no quorum: waiting for {awaited}. {advice}"))
+    let meets_another_cluster = !foreign.is_empty() || rejecting(Rejection::OtherCluster).is_some();
+    Verdict::Waits(Awaited {
+        summary: "no quorum: waiting for".to_owned(),
+        absent: failed.iter().map(describe).collect(),
+        advice: if meets_another_cluster { FOREIGN_ADVICE } else { QUORUM_ADVICE },
+    })
 }
 
 #[cfg(test)]
@@ -143,21 +128,15 @@ mod tests {
     }
 
     #[test]
-    fn another_error_is_no_news() {
-        assert!(!is_news("for a (refused (111)), b (reset)", "for a (timed out), b (reset)"));
-        assert!(is_news("for a (refused), b (reset)", "for a (refused)"));
-    }
-
-    #[test]
     fn only_a_foreign_majority_stops_a_member() {
         let down = Some(tonic::Code::Unavailable);
         let foreign = Some(tonic::Code::Aborted);
         assert_eq!(verdict(None, down), Verdict::HasQuorum);
         assert_eq!(verdict(None, foreign), Verdict::HasQuorum);
         let waits = format!("no quorum: waiting for 2 (why), 3 (why). {QUORUM_ADVICE}");
-        assert_eq!(verdict(down, down), Verdict::Waits(waits));
+        assert!(matches!(verdict(down, down), Verdict::Waits(it) if it.to_string() == waits));
         assert!(
-            matches!(verdict(down, foreign), Verdict::Waits(it) if it.ends_with(FOREIGN_ADVICE))
+            matches!(verdict(down, foreign), Verdict::Waits(it) if it.advice == FOREIGN_ADVICE)
         );
         assert!(matches!(verdict(foreign, foreign), Verdict::Foreign(_)));
     }

@@ -18,7 +18,7 @@ use super::options::bootstraps_cluster;
 use crate::api::{self, Listeners};
 use crate::raft::PeerConnector;
 use crate::raft::auto_join::applicant::{Applicant, Decision, Past};
-use crate::raft::quorum_watch::is_news;
+use crate::raft::awaited::Awaited;
 use crate::runtime::BUILT_IN;
 use crate::startup::StartupError;
 use crate::startup::settings::urls;
@@ -161,11 +161,16 @@ impl Joining<'_> {
         let decision = runtime.block_on(async {
             let stop_signal = self.signals.listen()?;
             let (report, awaited) = watch::channel(String::new());
-            api::serve_waiting(self.clients.try_clone()?, config.http.clone(), awaited.clone())?;
-            tokio::spawn(log_changes(awaited));
+            api::serve_waiting(self.clients.try_clone()?, config.http.clone(), awaited)?;
+            let (report_for_log, latest) = watch::channel(None);
+            tokio::spawn(log_changes(latest));
+            let report = |awaited: Awaited| {
+                report.send_replace(awaited.to_string());
+                report_for_log.send_replace(Some(awaited));
+            };
             let peers = self.peers.try_clone()?.into_peer_listeners();
             tokio::select! {
-                decision = applicant.run(peers, |it| drop(report.send_replace(it))) => decision.map(Some),
+                decision = applicant.run(peers, report) => decision.map(Some),
                 () = stop_signal => Ok(None),
             }
         });
@@ -175,15 +180,15 @@ impl Joining<'_> {
     }
 }
 
-async fn log_changes(awaited: watch::Receiver<String>) {
+async fn log_changes(awaited: watch::Receiver<Option<Awaited>>) {
     let mut ticks = tokio::time::interval_at(Instant::now() + LOG_INTERVAL, LOG_INTERVAL);
-    let mut logged = String::new();
+    let mut logged = None;
     loop {
         ticks.tick().await;
-        let current = awaited.borrow().clone();
-        if is_news(&logged, &current) {
+        let Some(current) = awaited.borrow().clone() else { continue };
+        if logged.as_ref().is_none_or(|logged| current.is_news(logged)) {
             tracing::warn!("{current}");
-            logged = current;
+            logged = Some(current);
         }
     }
 }

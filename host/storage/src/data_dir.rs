@@ -34,7 +34,7 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::error::UNSUPPORTED_VERSION;
+use crate::error::HeaderError;
 use crate::etcd_fence;
 use crate::file::{remove_if_exists, sync_directory};
 use crate::log::{self, Log};
@@ -91,6 +91,12 @@ pub enum DataDirError {
     Foreign { path: PathBuf, reason: String },
     #[error("{path} is damaged ({reason}); {}", remedy(path))]
     Damaged { path: PathBuf, reason: String },
+    #[error("{0} has an unsupported version; start the release that wrote it")]
+    Unsupported(PathBuf),
+    #[error(
+        "the log {0} is missing; mount the disk of --wal-dir. If that disk is lost, {REPLACE_MEMBER}"
+    )]
+    LogElsewhereMissing(PathBuf),
     #[error("the data directory {0} already contains a member; choose another --data-dir")]
     Taken(PathBuf),
     #[error(
@@ -384,9 +390,12 @@ fn read_identity(member: &Path) -> Result<Option<Identity>, DataDirError> {
     let failed = |error| DataDirError::Io { path: member.to_owned(), error };
     let path = member.join(IDENTITY);
     match fs::read(&path) {
-        Ok(bytes) => decode(&bytes)
-            .map(Some)
-            .map_err(|reason| DataDirError::Damaged { path, reason: reason.to_owned() }),
+        Ok(bytes) => decode(&bytes).map(Some).map_err(|error| match error {
+            HeaderError::Invalid(reason) => {
+                DataDirError::Damaged { path, reason: reason.to_owned() }
+            }
+            HeaderError::UnsupportedVersion => DataDirError::Unsupported(path),
+        }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => match fs::read_dir(member) {
             Ok(mut entries) => match entries.next() {
                 None => Ok(None),
@@ -421,7 +430,10 @@ fn check_magic(member: &Path, name: &str, magic: &[u8]) -> Result<(), DataDirErr
         Ok(()) => "it has the wrong magic number",
         // The link's target may be on an unmounted disk, so this is not data loss.
         Err(error) if error.kind() == io::ErrorKind::NotFound && path.is_symlink() => {
-            return Err(DataDirError::Io { path: fs::read_link(&path).unwrap_or(path), error });
+            if name != LOG {
+                return Err(DataDirError::Io { path: fs::read_link(&path).unwrap_or(path), error });
+            }
+            return Err(DataDirError::LogElsewhereMissing(fs::read_link(&path).unwrap_or(path)));
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => "it is missing",
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => "it is truncated",
@@ -625,25 +637,25 @@ fn encode(identity: &Identity) -> Vec<u8> {
     bytes
 }
 
-fn decode(bytes: &[u8]) -> Result<Identity, &'static str> {
+fn decode(bytes: &[u8]) -> Result<Identity, HeaderError> {
     if bytes.len() != IDENTITY_BYTES || !bytes.starts_with(MAGIC) {
-        return Err("it is not an Instar identity file");
+        return Err(HeaderError::Invalid("it is not an Instar identity file"));
     }
     let (content, sum) = bytes.split_at(IDENTITY_BYTES - 8);
     if xxh3_64(content).to_le_bytes() != sum {
-        return Err("its checksum is wrong");
+        return Err(HeaderError::Invalid("its checksum is wrong"));
     }
     let number = |at: usize| {
         let bytes = content.get(at..at + 8).and_then(|bytes| bytes.try_into().ok());
-        bytes.map(u64::from_le_bytes).ok_or("it is too short")
+        bytes.map(u64::from_le_bytes).ok_or(HeaderError::Invalid("it is too short"))
     };
     if content[8..12] != VERSION.to_le_bytes() {
-        return Err(UNSUPPORTED_VERSION);
+        return Err(HeaderError::UnsupportedVersion);
     }
     let incarnation = content.get(28..44).and_then(|bytes| bytes.try_into().ok());
     Ok(Identity {
         cluster_id: number(12)?,
         member_id: number(20)?,
-        incarnation: incarnation.ok_or("it is too short")?,
+        incarnation: incarnation.ok_or(HeaderError::Invalid("it is too short"))?,
     })
 }

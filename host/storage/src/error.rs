@@ -15,6 +15,9 @@ pub enum StorageError {
     /// The file's content is invalid.
     #[error("{file} is damaged or not Instar's: {reason}")]
     Corrupt { file: String, reason: String },
+    /// A later release wrote the file. It is not damaged.
+    #[error("{file} has an unsupported version; start the release that wrote it")]
+    Unsupported { file: String },
     /// A page of the state differs from what was written. The damage listener has been called
     /// (`State::on_damage`).
     #[error("{file} is damaged: {reason}")]
@@ -45,5 +48,10 @@ impl StorageError {
     }
 }
 
-/// The reason for a file that a later release wrote. Such a file is not damaged.
-pub(crate) const UNSUPPORTED_VERSION: &str = "it has an unsupported version";
+/// Why the header of a file is rejected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HeaderError {
+    Invalid(&'static str),
+    /// It is intact, but a later release wrote it.
+    UnsupportedVersion,
+}

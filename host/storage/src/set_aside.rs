@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use crate::data_dir::{self, IDENTITY, LOG, MEMBER, SET_ASIDE, STATE, ignore_not_found};
-use crate::error::UNSUPPORTED_VERSION;
 use crate::file::sync_directory;
 use crate::{DataDirError, StorageError};
 
@@ -42,24 +41,14 @@ pub fn has_lost_identity(data_dir: &Path) -> bool {
 impl DataDirError {
     /// Whether a file is missing or damaged, as opposed to unreadable or from a later release.
     pub fn is_lost_data(&self) -> bool {
-        match self {
-            Self::Damaged { reason, .. } => reason != UNSUPPORTED_VERSION,
-            // The log was on the disk of `--wal-dir`.
-            Self::Io { path, error } => {
-                error.kind() == io::ErrorKind::NotFound && path.extension() == Some("wal".as_ref())
-            }
-            _ => false,
-        }
+        matches!(self, Self::Damaged { .. } | Self::LogElsewhereMissing(_))
     }
 }
 
 impl StorageError {
     /// Like [`DataDirError::is_lost_data`].
     pub fn is_lost_data(&self) -> bool {
-        match self {
-            Self::Corrupt { reason, .. } => !reason.ends_with(UNSUPPORTED_VERSION),
-            other => other.is_damage(),
-        }
+        matches!(self, Self::Corrupt { .. } | Self::Damaged { .. })
     }
 }
 
@@ -99,6 +88,27 @@ mod tests {
         open(&data, 1).unwrap().move_log(&logs).unwrap();
         fs::remove_dir_all(&logs).unwrap();
         assert!(open(&data, 1).is_err_and(|error| error.is_lost_data()));
+    }
+
+    #[test]
+    fn files_of_a_later_release_are_not_lost_data() {
+        let root = tempfile::tempdir().unwrap();
+        drop(open(root.path(), 1).unwrap());
+        let member = root.path().join(MEMBER);
+        // Both headers have the version at byte 8, and a checksum of all bytes before it.
+        let raise_version = |name: &str, checksum_at: usize| {
+            let mut bytes = fs::read(member.join(name)).unwrap();
+            bytes[8] += 1;
+            let checksum = xxhash_rust::xxh3::xxh3_64(&bytes[..checksum_at]);
+            bytes[checksum_at..checksum_at + 8].copy_from_slice(&checksum.to_le_bytes());
+            fs::write(member.join(name), bytes).unwrap();
+        };
+        raise_version(LOG, 24);
+        let error = crate::Log::open(&member, &crate::files()).err().unwrap();
+        assert!(matches!(error, StorageError::Unsupported { .. }) && !error.is_lost_data());
+        raise_version(IDENTITY, 44);
+        let error = open(root.path(), 1).unwrap_err();
+        assert!(matches!(error, DataDirError::Unsupported(_)) && !error.is_lost_data());
     }
 
     #[test]

@@ -53,7 +53,7 @@ fn skipped_entries_are_replayed_after_an_older_snapshot() {
 
     diverged.applier().reinstall(&path).expect("it is installed");
     let why = diverged.applier().status().service.out_of_service();
-    assert!(matches!(why, Some(OutOfService::Stalled(_))), "it lacks an entry: {why:?}");
+    assert_eq!(why, Some(OutOfService::CatchingUp), "it lacks an entry");
     diverged.applier().resume();
     assert_eq!(diverged.applier().status().service.out_of_service(), None);
     expect_equal(&[leader, diverged]);

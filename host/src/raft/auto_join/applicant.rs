@@ -18,6 +18,7 @@ use proto::instar::peer::join_response::Outcome;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
+use crate::raft::awaited::{Absent, Awaited};
 use crate::raft::join::Joined;
 use crate::raft::peer_service::{PeerListener, serve_routes, without_peer_service};
 use crate::raft::quorum_watch::QUORUM_ADVICE;
@@ -28,10 +29,11 @@ use crate::raft::transport::error::PeerError;
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
 /// The leader may need four election timeouts to confirm its quorum and to miss the old member.
 const ASK_ELECTION_TIMEOUTS: u32 = 6;
-const UNASKED: &str = "no response yet";
 const FOUNDING_ADVICE: &str = "A new cluster is founded only when all initial members answer and \
     none has data. Start the missing members. If they are lost for good, restore a backup with \
     `instarctl snapshot restore`, or take them out of --initial-cluster to start without data";
+const NO_DATA_ADVICE: &str = "Restore a backup with `instarctl snapshot restore`, or empty this \
+    member's data directory to start without data";
 
 /// What the data directory says about the member's past.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,8 +96,22 @@ pub enum Refused {
     ForcedClusterIsDown,
 }
 
+/// Why there is no response from a member.
+#[derive(Debug, thiserror::Error)]
+enum Silence {
+    #[error("no response yet")]
+    Pending,
+    #[error(
+        "it runs etcd or a release without --auto-join; upgrade it, or use `instarctl member add` and \
+         start without the flag"
+    )]
+    LacksAutoJoin,
+    #[error(transparent)]
+    Failed(#[from] PeerError),
+}
+
 /// The latest response of each other initial member, or why it gave none.
-type Responses<'a> = BTreeMap<&'a str, Result<pb::JoinResponse, String>>;
+type Responses<'a> = BTreeMap<&'a str, Result<pb::JoinResponse, Silence>>;
 
 impl Applicant<'_> {
     /// Serves the peer ports until the runtime stops, and returns once there is a decision. Until
@@ -106,11 +122,11 @@ impl Applicant<'_> {
     pub async fn run(
         &self,
         listeners: Vec<PeerListener>,
-        mut report: impl FnMut(String),
+        mut report: impl FnMut(Awaited),
     ) -> io::Result<Decision> {
         self.serve(listeners)?;
         let others = self.cluster.members.iter().filter(|member| member.name != self.name);
-        let unasked = |name| (name, Err(UNASKED.to_owned()));
+        let unasked = |name| (name, Err(Silence::Pending));
         let mut responses: Responses<'_> = others.clone().map(|it| unasked(&*it.name)).collect();
         let is_new = AtomicBool::new(false);
         let mut updates = stream::select_all(others.map(|member| {
@@ -150,7 +166,7 @@ impl Applicant<'_> {
         &self,
         urls: &[Url],
         is_new: &AtomicBool,
-    ) -> impl Stream<Item = Result<pb::JoinResponse, String>> {
+    ) -> impl Stream<Item = Result<pb::JoinResponse, Silence>> {
         stream::unfold(Duration::ZERO, move |pause| async move {
             tokio::time::sleep(pause).await;
             let only_replaces = !is_new.load(Ordering::Relaxed);
@@ -163,7 +179,7 @@ impl Applicant<'_> {
         &self,
         urls: &[Url],
         only_replaces: bool,
-    ) -> Result<pb::JoinResponse, String> {
+    ) -> Result<pb::JoinResponse, Silence> {
         let response = self.ask(urls.to_vec(), only_replaces).await?;
         if response.outcome() != Outcome::AskLeader {
             return Ok(response);
@@ -180,7 +196,7 @@ impl Applicant<'_> {
         Ok(pb::JoinResponse { outcome: Outcome::NotNow.into(), reason, ..response })
     }
 
-    async fn ask(&self, urls: Vec<Url>, only_replaces: bool) -> Result<pb::JoinResponse, String> {
+    async fn ask(&self, urls: Vec<Url>, only_replaces: bool) -> Result<pb::JoinResponse, Silence> {
         let member = Member {
             name: self.name.to_owned(),
             peer_urls: self.peer_urls.clone(),
@@ -202,12 +218,10 @@ impl Applicant<'_> {
         match tokio::time::timeout(limit, client.join(request)).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-                Err("it runs etcd or a release without --auto-join; upgrade it, or use `instarctl \
-                     member add` and start without the flag"
-                    .to_owned())
+                Err(Silence::LacksAutoJoin)
             }
-            Ok(Err(status)) => Err(PeerError::from(status).to_string()),
-            Err(_) => Err(PeerError::TimedOut(limit).to_string()),
+            Ok(Err(status)) => Err(PeerError::from(status).into()),
+            Err(_) => Err(PeerError::TimedOut(limit).into()),
         }
     }
 }
@@ -220,7 +234,7 @@ fn name_is_unknown(responses: &Responses<'_>) -> bool {
         match response.as_ref().map(pb::JoinResponse::outcome) {
             Ok(Outcome::NotAMember) => is_unknown = true,
             Ok(Outcome::NotNow | Outcome::StillAnswers) => return false,
-            Err(error) if error == UNASKED => return false,
+            Err(Silence::Pending) => return false,
             _ => {}
         }
     }
@@ -228,8 +242,8 @@ fn name_is_unknown(responses: &Responses<'_>) -> bool {
 }
 
 /// Returns the decision, or else whom the member waits for and what the operator can do.
-fn decide(responses: &Responses<'_>, past: Past, cluster_id: u64) -> Result<Decision, String> {
-    let mut awaited = Vec::new();
+fn decide(responses: &Responses<'_>, past: Past, cluster_id: u64) -> Result<Decision, Awaited> {
+    let mut absent = Vec::new();
     let mut from_leader = None;
     let mut has_data = past != Past::Unknown;
     for (name, response) in responses {
@@ -237,7 +251,10 @@ fn decide(responses: &Responses<'_>, past: Past, cluster_id: u64) -> Result<Deci
             Ok(response) => response,
             Err(_) if Bug::FoundedWithoutAllMembers.is_planted() => continue,
             Err(error) => {
-                awaited.push(format!("{name} does not answer ({error})"));
+                absent.push(Absent {
+                    who: format!("{name} does not answer"),
+                    why: Some(error.to_string()),
+                });
                 continue;
             }
         };
@@ -262,38 +279,37 @@ fn decide(responses: &Responses<'_>, past: Past, cluster_id: u64) -> Result<Deci
             }
             Outcome::NotNow | Outcome::AskLeader => from_leader = Some(reason),
             Outcome::NoData if response.cluster_id == cluster_id => {}
-            Outcome::NoData => awaited.push(format!(
-                "{name} has no data, and another --initial-cluster or --initial-cluster-token"
-            )),
+            Outcome::NoData => absent.push(Absent {
+                who: format!(
+                    "{name} has no data, and another --initial-cluster or --initial-cluster-token"
+                ),
+                why: None,
+            }),
             Outcome::NoLeader => {
                 has_data = true;
-                let reason = if reason.is_empty() { "it has data" } else { &reason };
-                awaited.push(format!("{name} has no leader ({reason})"));
+                let reason = if reason.is_empty() { "it has data".to_owned() } else { reason };
+                absent.push(Absent { who: format!("{name} has no leader"), why: Some(reason) });
             }
         }
     }
     if let Some(reason) = from_leader {
-        return Err(format!("waiting to join: {reason}"));
+        return Err(Awaited {
+            summary: format!("waiting to join: {reason}"),
+            absent: Vec::new(),
+            advice: "",
+        });
     }
-    let is_pending = responses.values().any(|it| matches!(it, Err(error) if error == UNASKED));
+    let is_pending = responses.values().any(|it| matches!(it, Err(Silence::Pending)));
     if past == Past::RemovedByForce && !is_pending {
         return Ok(Decision::Refused(Refused::ForcedClusterIsDown));
     }
-    match (has_data, awaited.join(", ")) {
-        (false, awaited) if awaited.is_empty() => Ok(Decision::Found),
-        (false, awaited) => {
-            Err(format!("waiting for the initial members: {awaited}. {FOUNDING_ADVICE}"))
-        }
-        (true, awaited) if awaited.is_empty() => {
-            Err("waiting to join: no other initial member has \
-            data. Restore a backup with `instarctl snapshot restore`, or empty this member's data \
-            directory to start without data"
-                .to_owned())
-        }
-        (true, awaited) => {
-            Err(format!("no quorum: waiting to join, but {awaited}. {QUORUM_ADVICE}"))
-        }
-    }
+    let (summary, advice) = match (has_data, absent.is_empty()) {
+        (false, true) => return Ok(Decision::Found),
+        (false, false) => ("waiting for the initial members:", FOUNDING_ADVICE),
+        (true, true) => ("waiting to join: no other initial member has data", NO_DATA_ADVICE),
+        (true, false) => ("no quorum: waiting to join, but", QUORUM_ADVICE),
+    };
+    Err(Awaited { summary: summary.to_owned(), absent, advice })
 }
 
 /// Gives every other applicant the same response.
@@ -317,10 +333,11 @@ mod tests {
 
     fn decided(past: Past, outcomes: [Option<Outcome>; 2]) -> Result<Decision, String> {
         let response = |outcome: Option<Outcome>| {
-            let outcome = outcome.ok_or("refused")?.into();
+            let outcome = outcome.ok_or(PeerError::from(Status::unavailable("refused")))?.into();
             Ok(pb::JoinResponse { outcome, cluster_id: CLUSTER, ..Default::default() })
         };
         decide(&["b", "c"].into_iter().zip(outcomes.map(response)).collect(), past, CLUSTER)
+            .map_err(|awaited| awaited.to_string())
     }
 
     #[test]
@@ -338,7 +355,8 @@ mod tests {
             assert!(awaited.contains(expected), "{awaited}");
         }
         let other = pb::JoinResponse { outcome: Outcome::NoData.into(), ..Default::default() };
-        let awaited = decide(&[("b", Ok(other))].into(), Past::Unknown, CLUSTER).unwrap_err();
+        let awaited =
+            decide(&[("b", Ok(other))].into(), Past::Unknown, CLUSTER).unwrap_err().to_string();
         assert!(awaited.contains("another --initial-cluster"), "{awaited}");
     }
 
@@ -348,8 +366,8 @@ mod tests {
             |outcome: Outcome| pb::JoinResponse { outcome: outcome.into(), ..Default::default() };
         let beside =
             |other| name_is_unknown(&[("b", Ok(of(Outcome::NotAMember))), ("c", other)].into());
-        assert!(beside(Err("refused".to_owned())) && beside(Ok(of(Outcome::NoLeader))));
-        assert!(!beside(Err(UNASKED.to_owned())) && !beside(Ok(of(Outcome::NotNow))));
+        assert!(beside(Err(Silence::LacksAutoJoin)) && beside(Ok(of(Outcome::NoLeader))));
+        assert!(!beside(Err(Silence::Pending)) && !beside(Ok(of(Outcome::NotNow))));
     }
 
     #[test]
@@ -359,7 +377,7 @@ mod tests {
         assert_eq!(decided([None, Some(Outcome::NoLeader)]), gives_up);
         assert_eq!(decided([Some(Outcome::NoData); 2]), gives_up);
         assert!(decided([None, Some(Outcome::NotNow)]).is_err());
-        assert!(decide(&[("b", Err(UNASKED.to_owned()))].into(), Past::RemovedByForce, 0).is_err());
+        assert!(decide(&[("b", Err(Silence::Pending))].into(), Past::RemovedByForce, 0).is_err());
     }
 
     #[test]

@@ -14,8 +14,7 @@ use tonic::Status;
 
 use crate::raft::history;
 use crate::raft::transport::client::Peers;
-use crate::raft::transport::error::REMOVED_BY_FORCE;
-use crate::raft::transport::peer_state::CLUSTER_MISMATCH;
+use crate::raft::transport::rejection::Rejection;
 
 /// Checks the sender's identity. Each rejection tells the sender's operator what is wrong.
 #[derive(Clone)]
@@ -46,8 +45,8 @@ impl IdentityCheck {
         let own_id = self.peers.own_id();
         let from = identity.from_member_id;
         if identity.cluster_id != cluster_id {
-            return Err(Status::permission_denied(format!(
-                "{CLUSTER_MISMATCH}: member {from:x} belongs to cluster {:x}, this member to \
+            return Err(Rejection::OtherCluster.into_status(&format!(
+                "member {from:x} belongs to cluster {:x}, this member to \
                  {:x}; check --initial-cluster and --initial-cluster-token on both",
                 identity.cluster_id, cluster_id
             )));
@@ -95,7 +94,7 @@ impl IdentityCheck {
         if !history::are_foreign(&own, &theirs) || Bug::HistoryIgnored.is_planted() {
             return Ok(());
         }
-        let mut reason = format!(
+        let reason = format!(
             "member {:x} has {}, but member {:x} has {}",
             identity.from_member_id,
             history::describe(&theirs),
@@ -104,9 +103,11 @@ impl IdentityCheck {
         );
         let applied = self.peers.status().members.applied();
         let is_removed = applied.removed.contains(&identity.from_member_id);
-        if is_removed && history::descends_from(&own, &theirs) {
-            reason.push_str(REMOVED_BY_FORCE);
-        }
+        let rejection = if is_removed && history::descends_from(&own, &theirs) {
+            Rejection::RemovedByForce
+        } else {
+            Rejection::OtherHistory
+        };
         let mut logged = self.foreign_history.lock().unwrap_or_else(PoisonError::into_inner);
         if logged.replace(theirs) != Some(theirs) {
             tracing::warn!(
@@ -114,14 +115,12 @@ impl IdentityCheck {
                 "ignoring a member of another history; stop the one that is not wanted"
             );
         }
-        // No other rejection uses this code: see `PeerError::is_foreign_history`.
-        Err(Status::aborted(reason))
+        Err(rejection.into_status(&reason))
     }
 
     fn check_not_removed(&self, from: u64) -> Result<(), Status> {
         if self.peers.status().members.applied().removed.contains(&from) {
-            // No other rejection uses this code: see `PeerError::eviction`.
-            return Err(Status::not_found(format!(
+            return Err(Rejection::Removed.into_status(&format!(
                 "member {from:x} has been permanently removed from the cluster"
             )));
         }
@@ -136,7 +135,7 @@ impl IdentityCheck {
         // An unknown member may be new: it can become leader before this member learns of it.
         let known = membership.get_node(&from).map(|member| &member.attributes().data_incarnation);
         if known.is_some_and(|known| !known.is_empty() && *known != identity.data_incarnation) {
-            return Err(Status::data_loss(format!(
+            return Err(Rejection::LostData.into_status(&format!(
                 "member {from:x} has lost its data since it joined, including its votes and \
                  acknowledged entries; remove it from the cluster and add it as a new member"
             )));

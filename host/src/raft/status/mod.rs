@@ -22,8 +22,8 @@ pub use self::exit::{EvictionReason, ExitStatus};
 pub use self::indices::LogIndices;
 pub use self::leader::{LeaderStatus, Leadership};
 pub use self::members::MembershipStatus;
-pub(crate) use self::service::CATCHING_UP;
 pub use self::service::{OutOfService, ServiceStatus};
+use super::awaited::Awaited;
 use super::background::BackgroundCommands;
 use super::disk_health::DiskHealth;
 use super::operator_choice::OperatorChoice;
@@ -43,7 +43,7 @@ pub struct MemberStatus {
     pub background: BackgroundCommands,
     pub operator_choice: OperatorChoice,
     /// While there is no quorum: whom this member waits for, and what the operator can do.
-    pub awaited: ArcSwapOption<String>,
+    pub awaited: ArcSwapOption<Awaited>,
     task_pending: watch::Sender<bool>,
 }
 
@@ -107,7 +107,7 @@ impl MemberStatus {
     }
 
     /// `None` clears the stall.
-    pub(crate) fn set_stalled(&self, reason: Option<Arc<str>>) {
+    pub(crate) fn set_stalled(&self, reason: Option<OutOfService>) {
         self.service.set_stalled(reason);
         self.leader.publish_leadership(&self.service);
     }

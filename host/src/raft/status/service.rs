@@ -21,18 +21,15 @@ pub enum OutOfService {
     /// as it can.
     #[error("{0}")]
     Stalled(Arc<str>),
+    /// It can run them again, or has been repaired.
+    #[error("this member is applying the entries that it missed")]
+    CatchingUp,
 }
-
-/// The reason for a stall that follows a repair.
-pub(crate) const CATCHING_UP: &str = "this member is applying the entries that it missed";
 
 impl OutOfService {
     /// Whether a repair is in progress, after which service resumes automatically.
     pub fn is_repairing(&self) -> bool {
-        match self {
-            Self::Stalled(reason) => &**reason == CATCHING_UP,
-            other => matches!(other, Self::Damaged(_)),
-        }
+        matches!(self, Self::Damaged(_) | Self::CatchingUp)
     }
 }
 
@@ -41,7 +38,8 @@ impl OutOfService {
 struct ServiceBlockers {
     is_corrupt: bool,
     damage: Option<Arc<str>>,
-    stall: Option<Arc<str>>,
+    /// `Stalled` or `CatchingUp`.
+    stall: Option<OutOfService>,
 }
 
 impl ServiceBlockers {
@@ -49,8 +47,7 @@ impl ServiceBlockers {
         match (&self.damage, &self.stall) {
             _ if self.is_corrupt => Some(OutOfService::Corrupt),
             (Some(reason), _) => Some(OutOfService::Damaged(reason.clone())),
-            (None, Some(reason)) => Some(OutOfService::Stalled(reason.clone())),
-            (None, None) => None,
+            (None, stall) => stall.clone(),
         }
     }
 }
@@ -133,7 +130,7 @@ impl ServiceStatus {
     }
 
     /// `None` clears the stall.
-    pub(super) fn set_stalled(&self, reason: Option<Arc<str>>) {
+    pub(super) fn set_stalled(&self, reason: Option<OutOfService>) {
         self.blockers.send_modify(|current| current.stall = reason);
     }
 }

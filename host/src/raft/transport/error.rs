@@ -7,11 +7,9 @@ use instar_storage::StorageError;
 use openraft::errors::{NetworkError, RPCError, StreamingError, Unreachable};
 use thiserror::Error;
 
+use super::rejection::Rejection;
 use crate::raft::status::EvictionReason;
 use crate::raft::types::{DecodeError, TypeConfig};
-
-/// Ends the message of a member that has removed the sender by `--force-new-cluster`.
-pub const REMOVED_BY_FORCE: &str = ", and has removed the former";
 
 /// Why a request to a peer failed.
 #[derive(Debug, Error)]
@@ -48,28 +46,25 @@ fn describe(status: &tonic::Status) -> String {
 }
 
 impl PeerError {
-    /// Whether the peer reports that this member was evicted. `peer_service` uses these codes for
-    /// nothing else.
-    pub fn eviction(&self) -> Option<EvictionReason> {
+    /// Why the peer rejects this member, if it does.
+    pub fn rejection(&self) -> Option<Rejection> {
         match self {
-            Self::Status(status) if status.code() == tonic::Code::NotFound => {
-                Some(EvictionReason::Removed)
-            }
-            Self::Status(status) if status.code() == tonic::Code::DataLoss => {
-                Some(EvictionReason::LostData)
-            }
+            Self::Status(status) => Rejection::of(status),
             _ => None,
         }
     }
 
-    /// Whether the peer has another history. `peer_service` uses this code for nothing else.
-    pub fn is_foreign_history(&self) -> bool {
-        matches!(self, Self::Status(status) if status.code() == tonic::Code::Aborted)
+    /// Whether the peer reports that this member was evicted.
+    pub fn eviction(&self) -> Option<EvictionReason> {
+        match self.rejection()? {
+            Rejection::Removed => Some(EvictionReason::Removed),
+            Rejection::LostData => Some(EvictionReason::LostData),
+            Rejection::OtherCluster | Rejection::OtherHistory | Rejection::RemovedByForce => None,
+        }
     }
 
-    /// Whether the peer has left this member's history by `--force-new-cluster`.
-    pub fn is_removal_by_force(&self) -> bool {
-        self.is_foreign_history() && self.to_string().ends_with(REMOVED_BY_FORCE)
+    pub fn is_foreign_history(&self) -> bool {
+        matches!(self.rejection(), Some(Rejection::OtherHistory | Rejection::RemovedByForce))
     }
 
     /// Whether the peer rejected a snapshot for lack of disk space.

@@ -9,6 +9,7 @@ pub(crate) mod error;
 pub(crate) mod lazy_replication;
 pub(crate) mod message_age;
 pub(crate) mod peer_state;
+pub(super) mod rejection;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_progress;
 mod snapshot_sink;

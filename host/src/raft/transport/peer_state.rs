@@ -7,15 +7,14 @@
 //! Bitnami's entrypoint waits for etcd's log line about the first contact with a peer, and deletes
 //! the data directory if it sees the one about a cluster ID mismatch. Both keep etcd's wording.
 
-use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 
-/// The start of the message with which a peer rejects a member of another cluster.
-pub const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
+use super::error::PeerError;
+use super::rejection::Rejection;
 
 /// The last snapshot sent to a peer, unless the transfer failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,7 +52,7 @@ impl PeerState {
     }
 
     /// Records the result of a request. Logs the start and the end of an outage.
-    pub fn note_response(&self, failure: Option<&impl Display>) {
+    pub fn note_response(&self, failure: Option<&PeerError>) {
         match failure {
             Some(error) => self.note_failure(error),
             None => self.note_contact(),
@@ -80,16 +79,15 @@ impl PeerState {
     }
 
     /// Logs the first rejection that says that another cluster runs at this peer's URL.
-    pub fn note_failure(&self, error: &impl Display) {
-        let reason = error.to_string();
-        if reason.starts_with(CLUSTER_MISMATCH)
+    pub fn note_failure(&self, error: &PeerError) {
+        if error.rejection() == Some(Rejection::OtherCluster)
             && !self.is_in_other_cluster.swap(true, Ordering::Relaxed)
         {
             tracing::warn!(
                 "local-member-id" = format!("{:x}", self.own_id),
                 "remote-peer-id" = format!("{:x}", self.member_id),
-                error = CLUSTER_MISMATCH,
-                reason,
+                error = "cluster ID mismatch",
+                reason = %error,
                 "request sent was ignored by remote peer due to cluster ID mismatch"
             );
         }

@@ -5,6 +5,8 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::error::HeaderError;
+
 /// The unit that a disk writes atomically.
 pub const SECTOR_BYTES: u64 = 512;
 /// The header, plus space reserved for later versions.
@@ -34,25 +36,23 @@ impl FileHeader {
         bytes
     }
 
-    /// # Errors
-    /// Describes what is invalid.
-    pub fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, HeaderError> {
         if !bytes.starts_with(FILE_MAGIC) {
-            return Err("it has the wrong magic number");
+            return Err(HeaderError::Invalid("it has the wrong magic number"));
         }
         let (Some(version_and_sectors), Some(salt), Some(checksum), FILE_HEADER_BYTES) =
             (number(bytes, 8), number(bytes, 16), number(bytes, 24), bytes.len() as u64)
         else {
-            return Err("its header is truncated");
+            return Err(HeaderError::Invalid("its header is truncated"));
         };
         if checksum != xxh3_64_with_seed(&bytes[..24], 0) {
-            return Err("the checksum of its header is wrong");
+            return Err(HeaderError::Invalid("the checksum of its header is wrong"));
         }
         if version_and_sectors as u32 != VERSION {
-            return Err(crate::error::UNSUPPORTED_VERSION);
+            return Err(HeaderError::UnsupportedVersion);
         }
         match (version_and_sectors >> 32) * SECTOR_BYTES {
-            0 => Err("its segment size is zero"),
+            0 => Err(HeaderError::Invalid("its segment size is zero")),
             segment_bytes => Ok(Self { segment_bytes, salt }),
         }
     }

@@ -19,6 +19,7 @@ use super::record::{NUMBER_MAX, Record, Records};
 use super::segments::{Segment, Segments};
 use super::{FILE, corrupt, failed};
 use crate::StorageError;
+use crate::error::HeaderError;
 
 /// The result of recovery.
 pub struct Recovered {
@@ -83,7 +84,12 @@ pub fn recover(file: &dyn StorageBackend) -> Result<Recovered, StorageError> {
     let file = &mut corrected;
     let mut header = file.read(0, FILE_HEADER_BYTES.min(length))?;
     file.head(0, &mut header, |bytes| FileHeader::decode(bytes).is_ok());
-    let header = FileHeader::decode(&header).map_err(corrupt)?;
+    let header = FileHeader::decode(&header).map_err(|error| match error {
+        HeaderError::Invalid(reason) => corrupt(reason),
+        HeaderError::UnsupportedVersion => {
+            StorageError::Unsupported { file: super::FILE.to_owned() }
+        }
+    })?;
     let (extents, end) = segments_of(file, &header, length)?;
     let mut found = Vec::new();
     for extent in &extents {

@@ -57,7 +57,10 @@ fn check(input: &[u8]) -> bool {
     let first = match open() {
         Ok((log, _)) => content(&log),
         Err(error) => {
-            assert!(matches!(error, StorageError::Corrupt { .. }), "{error}");
+            assert!(
+                matches!(error, StorageError::Corrupt { .. } | StorageError::Unsupported { .. }),
+                "{error}"
+            );
             assert!(disk.current() == file, "a rejected log was modified");
             return false;
         }

@@ -35,7 +35,7 @@ impl From<OutOfService> for RequestError {
     fn from(why: OutOfService) -> Self {
         match why {
             OutOfService::Corrupt => Self::Corrupt,
-            OutOfService::Damaged(_) | OutOfService::Stalled(_) => {
+            OutOfService::Damaged(_) | OutOfService::Stalled(_) | OutOfService::CatchingUp => {
                 Self::Unavailable(why.to_string())
             }
         }

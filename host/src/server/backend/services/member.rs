@@ -139,7 +139,9 @@ impl NodeBackend {
             member_id: self.shared.node.member_id(),
             kind: match why {
                 OutOfService::Corrupt => AlarmKind::Corrupt,
-                OutOfService::Damaged(_) | OutOfService::Stalled(_) => AlarmKind::Stalled,
+                OutOfService::Damaged(_) | OutOfService::Stalled(_) | OutOfService::CatchingUp => {
+                    AlarmKind::Stalled
+                }
             },
         });
         alarms.extend(own.filter(|own| !alarms.contains(own)));
