@@ -1,15 +1,15 @@
-//! Consistency checkers for the histories of concurrent key-value clients.
+//! Consistency checkers for the recordings of concurrent key-value clients.
 //!
-//! - `history`: the recorded operations, and the store's keys at each revision.
+//! - `recording`: the recorded operations, and the store's keys at each revision.
 //! - `witness`: takes revisions as the linearization order and verifies that this order explains
 //!   every response. It is fast, and complete as long as responses carry revisions.
-//! - `search`: searches small histories for any valid order, without trusting revisions. It
+//! - `search`: searches small recordings for any valid order, without trusting revisions. It
 //!   cross-checks `witness`.
 //! - `watches`: checks the events that watchers received.
 //! - `leases`: checks the observed lifetime of leases.
 
-mod history;
 pub mod leases;
+mod recording;
 mod search;
 mod watches;
 mod witness;
@@ -19,8 +19,8 @@ mod simulated;
 #[cfg(test)]
 mod tests;
 
-pub use history::{
-    Action, Condition, Effect, History, Operation, Outcome, Row, Rows, Timeline, Write,
+pub use recording::{
+    Action, Condition, Effect, Operation, Outcome, Recording, Row, Rows, Timeline, Write,
 };
 pub use search::is_linearizable;
 pub use watches::{GroundTruth, Observation, Session, WatchViolation, check_watch};

@@ -7,7 +7,7 @@
 //! - `certificates`: generates what they need for TLS.
 //! - `wait`: polls for a condition.
 //! - `differential`: sends the same requests to both servers and compares the responses.
-//! - `load`, `check`: record histories of concurrent clients and check them.
+//! - `load`, `check`: record the operations of concurrent clients and check them.
 //! - `guests`, `guests_ts`: build the test modules that are written in Go and TypeScript.
 //! - `tidy`: checks the source tree.
 

@@ -1,7 +1,7 @@
 //! Client workloads that run during fault injection and record their responses.
 //!
 //! `ledger` writes unique keys as fast as it can, then checks that no write was lost or applied
-//! twice. `recorder` records histories of reads, writes and conditional writes on a few keys, for
+//! twice. `recorder` records reads, writes and conditional writes on a few keys, for
 //! `check`.
 
 mod ledger;

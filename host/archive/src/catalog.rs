@@ -8,14 +8,14 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::history::{History, Plan, Range};
+use crate::archived_log::{ArchivedLog, Plan, Range};
 use crate::object::{Ancestor, Chain, Object, Point, format_time};
 use crate::target::{PlanError, Target};
 
 #[derive(Debug, Default)]
 pub struct Catalog {
     /// In the order in which they began.
-    histories: Vec<(HistorySummary, History)>,
+    histories: Vec<(HistorySummary, ArchivedLog)>,
     /// The highest of each number in the whole archive, whichever histories are selected.
     pub highest: Point,
 }
@@ -45,10 +45,10 @@ pub struct AncestorSummary {
 
 impl HistorySummary {
     /// `None` for a history without objects.
-    fn of(cluster: String, history: &History) -> Option<Self> {
-        let first = history.objects().min_by_key(|it| (it.end.time_ms, it.end.index))?;
-        let last = history.objects().max_by_key(|it| (it.end.time_ms, it.end.index))?;
-        let lineage = history.lineage();
+    fn of(cluster: String, log: &ArchivedLog) -> Option<Self> {
+        let first = log.objects().min_by_key(|it| (it.end.time_ms, it.end.index))?;
+        let last = log.objects().max_by_key(|it| (it.end.time_ms, it.end.index))?;
+        let history = log.history();
         let ancestor = |it: Ancestor| AncestorSummary {
             origin: it.origin(),
             history: format!("{:016x}", it.id),
@@ -57,10 +57,10 @@ impl HistorySummary {
         };
         Some(Self {
             cluster,
-            history: lineage.map(|it| format!("{:016x}", it.id)),
+            history: history.map(|it| format!("{:016x}", it.id)),
             start: first.end,
             end: last.end,
-            ancestor: lineage.and_then(|it| it.ancestor).map(ancestor),
+            ancestor: history.and_then(|it| it.ancestor).map(ancestor),
         })
     }
 
@@ -85,11 +85,11 @@ impl HistorySummary {
 }
 
 /// Whether the name of one of a history's chains, or its ID, begins with `prefix`.
-fn is_named((summary, history): &(HistorySummary, History), prefix: &str) -> bool {
+fn is_named((summary, log): &(HistorySummary, ArchivedLog), prefix: &str) -> bool {
     // Elsewhere, a cluster's ID is printed without leading zeros.
     let begins =
         |name: &str| name.trim_start_matches('0').starts_with(prefix.trim_start_matches('0'));
-    history.chains.keys().any(|chain| begins(&chain.to_string()))
+    log.chains.keys().any(|chain| begins(&chain.to_string()))
         || summary.history.as_deref().is_some_and(begins)
 }
 
@@ -135,8 +135,8 @@ impl Catalog {
             highest.revision = highest.revision.max(object.end.revision);
         }
         let summarised = |(cluster, objects)| {
-            let history = History::new(objects);
-            Some((HistorySummary::of(cluster, &history)?, history))
+            let log = ArchivedLog::new(objects);
+            Some((HistorySummary::of(cluster, &log)?, log))
         };
         let mut histories = Vec::from_iter(by_log(objects).into_iter().filter_map(summarised));
         histories.sort_by_key(|(summary, _)| summary.start.time_ms);
@@ -176,30 +176,30 @@ impl Catalog {
 
     /// All objects, including the damaged ones.
     pub fn objects(&self) -> impl Iterator<Item = &Object> {
-        self.histories.iter().flat_map(|(_, history)| history.objects())
+        self.histories.iter().flat_map(|(_, log)| log.objects())
     }
 
     /// Leaves out an object that cannot be read.
     pub fn set_damaged(&mut self, object: &Object) {
-        for (_, history) in &mut self.histories {
-            if history.chains.contains_key(&object.chain) {
-                history.set_damaged(object);
+        for (_, log) in &mut self.histories {
+            if log.chains.contains_key(&object.chain) {
+                log.set_damaged(object);
             }
         }
     }
 
     /// Leaves out the objects that no point from `from` to `to` needs.
     pub fn restrict(&mut self, from: Option<Target>, to: Target) {
-        for (_, history) in &mut self.histories {
-            history.restrict(from, to);
+        for (_, log) in &mut self.histories {
+            log.restrict(from, to);
         }
     }
 
     /// The ranges of each history, from its oldest to its newest.
     pub fn ranges(&self) -> Vec<Range> {
         let mut ranges = Vec::new();
-        for (summary, history) in &self.histories {
-            for mut range in history.ranges() {
+        for (summary, log) in &self.histories {
+            for mut range in log.ranges() {
                 range.summary.cluster.clone_from(&summary.cluster);
                 ranges.push(range);
             }
@@ -213,9 +213,12 @@ impl Catalog {
     }
 
     /// The one history that `target` can refer to.
-    pub fn history_with(&self, target: Target) -> Result<&(HistorySummary, History), PlanError> {
-        let could_be_meant = |(summary, history): &&(HistorySummary, History)| match target {
-            Target::Revision(revision) => has_had(summary, history, revision),
+    pub fn history_with(
+        &self,
+        target: Target,
+    ) -> Result<&(HistorySummary, ArchivedLog), PlanError> {
+        let could_be_meant = |(summary, log): &&(HistorySummary, ArchivedLog)| match target {
+            Target::Revision(revision) => has_had(summary, log, revision),
             Target::Latest | Target::TimeMs(_) => self.is_current_at(summary, target),
         };
         let mut meant = Vec::from_iter(self.histories.iter().filter(could_be_meant));
@@ -242,8 +245,8 @@ impl Catalog {
 }
 
 /// Whether a history has made a revision, whether or not the archive can restore it.
-fn has_had(summary: &HistorySummary, history: &History, revision: u64) -> bool {
-    let revisions = || history.objects().map(|it| it.end.revision);
+fn has_had(summary: &HistorySummary, log: &ArchivedLog, revision: u64) -> bool {
+    let revisions = || log.objects().map(|it| it.end.revision);
     // A restore may have skipped the revisions up to its first object.
     let lowest = if summary.ancestor.is_some() { revisions().min() } else { None };
     lowest <= Some(revision) && Some(revision) <= revisions().max()

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::history::Summary;
+use crate::archived_log::Summary;
 use crate::object::Point;
 use crate::target::Target;
 

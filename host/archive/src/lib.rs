@@ -3,7 +3,7 @@
 //! - `object`: the names of objects, which say what they hold.
 //! - `envelope`: compression and encryption of an object's content.
 //! - `store`: the trait of a store; `backend` implements it for directories and S3.
-//! - `history`: what the objects of one cluster can restore; `retention`: what may be deleted.
+//! - `archived_log`: what the objects of one cluster can restore; `retention`: what may be deleted.
 //! - `catalog`: the histories in an archive, and which of them is meant.
 //! - `clock`: corrects times that a wrong clock has given.
 //! - `job`: the messages between `instarctl` and the server binary, which replays an archive.
@@ -16,11 +16,11 @@
 //!   overlap.
 //! - A base is uploaded after the segments that reach its index.
 
+mod archived_log;
 mod backend;
 mod catalog;
 pub mod clock;
 pub mod envelope;
-mod history;
 pub mod job;
 mod object;
 mod retention;
@@ -29,10 +29,10 @@ mod target;
 #[cfg(test)]
 mod tests;
 
+pub use archived_log::{ArchivedLog, Plan, Range, Summary};
 pub use backend::{open, open_for_reading};
 pub use catalog::{Catalog, HistorySummary};
-pub use history::{History, Plan, Range, Summary};
-pub use object::{Ancestor, Chain, Kind, Lineage, Object, Point, format_time};
+pub use object::{Ancestor, Chain, History, Kind, Object, Point, format_time};
 pub use retention::Retention;
 pub use store::{OpenStore, Store, StoreError};
 pub use target::{PlanError, Target};

@@ -78,7 +78,7 @@ pub enum Kind {
 
 /// The identity of a cluster's history, and where it comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Lineage {
+pub struct History {
     pub id: u64,
     pub ancestor: Option<Ancestor>,
 }
@@ -92,7 +92,7 @@ pub struct Ancestor {
     pub is_forced: bool,
 }
 
-impl Lineage {
+impl History {
     fn parse(text: &str) -> Option<Self> {
         match *Vec::from_iter(text.split('-')) {
             [id] => Some(Self { id: hex(id)?, ancestor: None }),
@@ -126,7 +126,7 @@ pub struct Object {
     /// Identifies the set of keys that it is encrypted to. Names of format 1 lack it.
     pub recipients: Option<u32>,
     /// Only the name of a base has it, from format 2 on.
-    pub lineage: Option<Lineage>,
+    pub history: Option<History>,
     /// Set on the first segment of a chain that has left another log's, from format 2 on.
     pub is_fork: bool,
     /// The stored size. 0 until it is listed.
@@ -143,7 +143,7 @@ impl Object {
             wrong_time_ms: None,
             is_encrypted: false,
             recipients: None,
-            lineage: None,
+            history: None,
             is_fork: false,
             bytes: 0,
         }
@@ -167,7 +167,7 @@ impl Object {
         let mut object = Self { bytes, ..Self::new(Chain::parse(cluster, chain)?, kind, end) };
         for extension in extensions.split('.') {
             match extension.split_at_checked(1)? {
-                ("h", lineage) => object.lineage = Lineage::parse(lineage),
+                ("h", history) => object.history = History::parse(history),
                 ("k", recipients) => object.recipients = u32::from_str_radix(recipients, 16).ok(),
                 ("f", "ork") => object.is_fork = true,
                 _ => object.is_encrypted = extension == "age",
@@ -194,7 +194,7 @@ impl fmt::Display for Object {
         if let Kind::Segment { first, checksum } = self.kind {
             write!(f, "-{first}-{checksum:016x}")?;
         }
-        if let Some(Lineage { id, ancestor }) = self.lineage {
+        if let Some(History { id, ancestor }) = self.history {
             write!(f, ".h{id:016x}")?;
             if let Some(ancestor) = ancestor {
                 write!(f, "-{}-{:016x}-{}", ancestor.origin(), ancestor.id, ancestor.revision)?;

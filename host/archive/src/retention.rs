@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use instar_config::limits;
 
-use crate::history::{History, ranges_of};
+use crate::archived_log::{ArchivedLog, ranges_of};
 use crate::object::{Chain, Kind, Object};
 
 /// How long objects are kept, and what this member's two clocks say.
@@ -22,7 +22,7 @@ pub struct Retention {
     pub idle: Duration,
 }
 
-impl History {
+impl ArchivedLog {
     /// The time from which points are kept. The age of an object is the sum of the steps between the
     /// objects after it, and a step counts only up to a limit: it may be a jump of the clock. A
     /// cluster that rarely writes therefore keeps its objects longer.

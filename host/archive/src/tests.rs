@@ -10,7 +10,7 @@ use rand::{Rng, SeedableRng};
 
 use crate::envelope::{self, Identities, ReadError, Reader, Recipients};
 use crate::{
-    Ancestor, Catalog, Chain, History, Kind, Lineage, Object, PlanError, Point, Retention,
+    Ancestor, ArchivedLog, Catalog, Chain, History, Kind, Object, PlanError, Point, Retention,
     StoreError, Target,
 };
 
@@ -56,8 +56,8 @@ fn names_are_those_of_format_1() {
 #[test]
 fn names_of_format_2_have_the_history_and_the_recipients() {
     let ancestor = Some(Ancestor { id: 0xa, revision: 40, is_forced: true });
-    let lineage = Some(Lineage { id: 0xb, ancestor });
-    let object = Object { is_encrypted: true, recipients: Some(0xc), lineage, ..base(1, 5) };
+    let history = Some(History { id: 0xb, ancestor });
+    let object = Object { is_encrypted: true, recipients: Some(0xc), history, ..base(1, 5) };
     let name = "0a-1/000001-0000000000000007/base/00000000000000000005-50-5000\
                 .h000000000000000b-forced-000000000000000a-40.k0000000c.lz4.age";
     assert_eq!((object.to_string(), Object::parse(name, 0)), (name.to_owned(), Some(object)));
@@ -222,8 +222,8 @@ fn history(
     (first, last): (u64, u64),
     delay_s: u64,
 ) -> [Object; 2] {
-    let lineage = Some(Lineage { id, ancestor });
-    [Object { lineage, ..base(1, first) }, segment(1, first + 1, last)].map(|mut object| {
+    let history = Some(History { id, ancestor });
+    [Object { history, ..base(1, first) }, segment(1, first + 1, last)].map(|mut object| {
         object.chain.cluster = format!("0a-{id}");
         object.end.time_ms += 1_000 * delay_s;
         object
@@ -350,7 +350,7 @@ fn jump_of_the_clock_expires_one_step_and_the_newest_bases_stay() {
     let cutoff_s = |objects: &[Object], now_s: u64, idle_s| {
         let [period, base_interval, idle] = [400, 10, idle_s].map(Duration::from_secs);
         let retention = Retention { period, base_interval, now_ms: 1_000 * now_s, idle };
-        History::new(objects.to_vec()).cutoff_ms(retention) / 1_000
+        ArchivedLog::new(objects.to_vec()).cutoff_ms(retention) / 1_000
     };
     assert_eq!(cutoff_s(&objects, 1_000, 0), 599);
     assert_eq!(cutoff_s(&objects, 1_300, 300), 899);
@@ -388,8 +388,8 @@ fn bases_of_an_idle_cluster_expire() {
     };
     let mut objects = vec![base(1, 5), segment(1, 1, 5), segment(1, 6, 9)];
     objects.extend([10, 20, 30, 40].map(again));
-    let history = History::new(objects);
-    let expired = |second: u64| history.expired(&base(1, 5).chain, 1_000 * second);
+    let archived = ArchivedLog::new(objects);
+    let expired = |second: u64| archived.expired(&base(1, 5).chain, 1_000 * second);
     assert_eq!(expired(10), []);
     assert_eq!(expired(11), [base(1, 5), segment(1, 1, 5)]);
     assert_eq!(expired(31), [base(1, 5), again(10), again(20), segment(1, 1, 5)]);
@@ -405,18 +405,18 @@ fn retention_keeps_every_retained_point_and_little_else() {
         let objects = random_chains(random);
         let (current, cutoff) =
             (&objects[objects.len() - 1].chain.clone(), random.random_range(0..150));
-        let before = History::new(objects.clone());
+        let before = ArchivedLog::new(objects.clone());
         let objects = Vec::from_iter(before.objects().cloned());
         let expired = before.expired(current, 1_000 * cutoff);
         let after =
-            History::new(objects.iter().filter(|it| !expired.contains(it)).cloned().collect());
+            ArchivedLog::new(objects.iter().filter(|it| !expired.contains(it)).cloned().collect());
         for target in
             (cutoff..250).map(|index| Target::Revision(10 * index)).chain([Target::Latest])
         {
             assert_eq!(before.plan(target).ok(), after.plan(target).ok(), "{target}: {objects:?}");
         }
         // Only a base can be missing, and only one that was missing before.
-        let missing = |it: &History| {
+        let missing = |it: &ArchivedLog| {
             Vec::from_iter(it.ranges().into_iter().flat_map(|it| it.summary.missing))
         };
         let was_missing = |it: &String| it.contains("/base") && missing(&before).contains(it);

@@ -17,7 +17,7 @@ use super::backend::MemberBackend;
 use super::grpc::otel::Spans;
 use super::grpc::wire::{Frame, ResponseHeader};
 use super::settings::Settings;
-use crate::load::{History, Leases, LineLimit, RequestLog, Tally};
+use crate::load::{Leases, LineLimit, RequestLog, Samples, Tally};
 use crate::metrics::Calls;
 
 /// Asks a thread for its part of the load.
@@ -28,7 +28,7 @@ pub(crate) type ThreadRequest = (TopRequest, oneshot::Sender<LoadResponse>);
 pub(crate) struct Load {
     pub(crate) threads: Vec<mpsc::Sender<ThreadRequest>>,
     pub(crate) leases: Leases,
-    pub(crate) history: History,
+    pub(crate) samples: Samples,
     pub(crate) requests: RequestLog,
     pub(crate) slow_lines: Mutex<LineLimit>,
 }

@@ -30,7 +30,7 @@ use proto::instar::log::Slots;
 
 use super::active::{ActiveComponents, RecoveredState, load_derived};
 use super::change_log::ChangeLog;
-use super::digests::{Digest, DigestHistory};
+use super::digests::{Digest, RecentDigests};
 use super::entries::{advance, assert_continues, command_of, out_of_term};
 use super::events::feed::{self, EventFeed};
 use super::execution::Execution;
@@ -85,7 +85,7 @@ pub struct RaftLinks {
 /// The structures through which the `Applier` publishes to the rest of the node.
 #[derive(Clone)]
 pub struct ApplyOutputs {
-    pub digests: Arc<DigestHistory>,
+    pub digests: Arc<RecentDigests>,
     pub feed: Arc<EventFeed>,
     pub shadows: Arc<ShadowSlot>,
     pub upload_views: Arc<UploadViews>,

@@ -30,9 +30,9 @@ impl Digest {
 
 /// A ring buffer of the latest digests, in index order. Only the apply thread writes it.
 #[derive(Debug, Default)]
-pub struct DigestHistory(Mutex<VecDeque<Digest>>);
+pub struct RecentDigests(Mutex<VecDeque<Digest>>);
 
-impl DigestHistory {
+impl RecentDigests {
     pub fn record(&self, batch: impl IntoIterator<Item = Digest>) {
         let mut ring = self.lock();
         for digest in batch {
@@ -48,7 +48,7 @@ impl DigestHistory {
         }
     }
 
-    /// Replaces the history with one digest, after the state was replaced.
+    /// Replaces them with one digest, after the state was replaced.
     pub fn restart_from(&self, digest: Digest) {
         let mut ring = self.lock();
         ring.clear();
@@ -131,8 +131,8 @@ mod tests {
     }
 
     #[test]
-    fn history_keeps_the_latest_digests() {
-        let ring = DigestHistory::default();
+    fn only_the_latest_digests_are_kept() {
+        let ring = RecentDigests::default();
         let last = limits::DIGESTS_KEPT as u64 + 10;
         ring.record((1..=last).map(|index| Digest { index, digest: u128::from(index) }));
         assert_eq!(ring.find(&[10, 11, last, last + 1]), digests(&[(11, 11), (last, last.into())]));

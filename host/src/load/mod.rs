@@ -11,21 +11,21 @@
 //!   is new in the current interval.
 
 mod account;
-mod history;
 mod leases;
 mod line_limit;
 pub mod prefixes;
 mod request_log;
 pub mod rows;
+mod samples;
 mod sketch;
 mod source;
 mod tally;
 
 pub use account::{Account, Notes, Stage};
-pub use history::{History, Reading};
 pub use leases::Leases;
 pub use line_limit::LineLimit;
 pub use request_log::{Filter, RequestLog, RequestLogError, RequestLogWriter};
+pub use samples::{Reading, Samples};
 pub use sketch::Sketch;
 pub use source::Source;
 pub use tally::Tally;

@@ -41,7 +41,7 @@ use self::leader_tasks::LeaderTasks;
 use self::peer_handler::NodePeerHandler;
 use self::prepare::Preparer;
 use self::upgrade::Upgrade;
-use crate::apply::digests::DigestHistory;
+use crate::apply::digests::RecentDigests;
 use crate::apply::handles::{Handle, Handles};
 use crate::apply::machine::auto_rollback;
 use crate::apply::machine::shadow::ShadowSlot;
@@ -80,7 +80,7 @@ pub struct Node {
     pub upgrade: Arc<Upgrade>,
     /// Taken when the member stops, which ends the thread.
     apply: Mutex<Option<ApplyThread>>,
-    digests: Arc<DigestHistory>,
+    digests: Arc<RecentDigests>,
     machines: Arc<ComponentRegistry>,
     /// Held while the state is defragmented.
     defragmenting: tokio::sync::Mutex<()>,

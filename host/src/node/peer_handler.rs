@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::lease_queries::{PeerTtlBatch, TtlRequest};
 use super::local_queries::LocalQueries;
 use super::upgrade::Upgrade;
-use crate::apply::digests::DigestHistory;
+use crate::apply::digests::RecentDigests;
 use crate::apply::slots;
 use crate::raft::read::leadership_check::ReadState;
 use crate::raft::{HandlerError, PeerHandler};
@@ -27,7 +27,7 @@ pub type StatusRequests = mpsc::Receiver<oneshot::Sender<StatusResponse>>;
 pub type LoadRequests = mpsc::Receiver<(pb::LoadRequest, oneshot::Sender<pb::LoadResponse>)>;
 
 pub struct NodePeerHandler {
-    pub digests: Arc<DigestHistory>,
+    pub digests: Arc<RecentDigests>,
     pub views: Views,
     /// Peers send few queries, so one instance is enough.
     pub reader: Mutex<ActiveQuerier>,

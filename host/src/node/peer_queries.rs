@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use instar_config::{limits, logging};
 
-use crate::apply::digests::{self, Digest, DigestComparison, DigestHistory};
+use crate::apply::digests::{self, Digest, DigestComparison, RecentDigests};
 use crate::raft::{Consensus, LeaderStatus, MemberStatus, MembershipStatus};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -15,10 +15,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub async fn compare_digests(
     raft: &Consensus,
     members: &MembershipStatus,
-    history: &DigestHistory,
+    recent: &RecentDigests,
 ) -> DigestComparison {
     let voters: Vec<u64> = members.latest().voter_ids().collect();
-    let own = history.sample();
+    let own = recent.sample();
     let indices: Vec<u64> = own.iter().map(|digest| digest.index).collect();
     let responses = digests_of_peers(raft, &voters, &indices).await;
     digests::compare(&own, voters.contains(&raft.member_id()), voters.len(), &responses)

@@ -16,9 +16,9 @@ use proto::instar::kv;
 use tokio::sync::Notify;
 
 use super::delivery::Delivery;
-use super::history_cache::{Page, PageError};
-use super::hub::{HashMap, History, Hub, State};
+use super::hub::{HashMap, Hub, PastEvents, State};
 use super::outbox::WatchMessage;
+use super::page_cache::{Page, PageError};
 use super::throttle::Throttle;
 use super::watcher::{SyncState, WatcherKey};
 use super::watcher_index::WatcherIndex;
@@ -38,7 +38,7 @@ enum Step {
     CheckCompaction(i64),
 }
 
-/// Consecutive pages of history.
+/// Consecutive pages of past events.
 struct Segment {
     from: i64,
     /// The first revision after the segment.
@@ -75,15 +75,15 @@ impl Segment {
 }
 
 impl Hub {
-    pub(super) async fn catch_up(&self, history: &impl History) {
+    pub(super) async fn catch_up(&self, past: &impl PastEvents) {
         let far_behind = Notify::new();
         tokio::join!(
-            self.catch_up_from_memory(&far_behind, history),
-            self.catch_up_from_storage(&far_behind, history),
+            self.catch_up_from_memory(&far_behind, past),
+            self.catch_up_from_storage(&far_behind, past),
         );
     }
 
-    async fn catch_up_from_memory(&self, far_behind: &Notify, history: &impl History) {
+    async fn catch_up_from_memory(&self, far_behind: &Notify, past: &impl PastEvents) {
         loop {
             if self.lock().far_behind().next().is_some() {
                 far_behind.notify_one();
@@ -92,7 +92,7 @@ impl Hub {
             match step {
                 Step::Idle => self.lagging.notified().await,
                 Step::Continue => tokio::task::yield_now().await,
-                Step::CheckCompaction(from) => match self.deliver_page(from, history).await {
+                Step::CheckCompaction(from) => match self.deliver_page(from, past).await {
                     Ok(()) => tokio::task::yield_now().await,
                     Err(reason) => wait_to_retry(&reason).await,
                 },
@@ -100,7 +100,7 @@ impl Hub {
         }
     }
 
-    async fn catch_up_from_storage(&self, far_behind: &Notify, history: &impl History) {
+    async fn catch_up_from_storage(&self, far_behind: &Notify, past: &impl PastEvents) {
         loop {
             far_behind.notified().await;
             let mut throttle = Throttle::new(&self.feed);
@@ -112,20 +112,19 @@ impl Hub {
                     self.lock().far_behind().next_back()
                 };
                 let Some(from) = from else { break };
-                if let Err(reason) = self.deliver_segment(from, &mut throttle, history).await {
+                if let Err(reason) = self.deliver_segment(from, &mut throttle, past).await {
                     wait_to_retry(&reason).await;
                     throttle = Throttle::new(&self.feed);
                 }
             }
-            self.history_cache.clear();
+            self.page_cache.clear();
         }
     }
 
     /// Reads one page, bypassing the cache, and delivers it at once.
-    async fn deliver_page(&self, from: i64, history: &impl History) -> Result<(), PageError> {
+    async fn deliver_page(&self, from: i64, past: &impl PastEvents) -> Result<(), PageError> {
         let newest_watcher = self.lock().last_watcher;
-        let page =
-            Arc::new(self.read_page(from, tunable!(limits::WATCH_PAGE_BYTES), history).await?);
+        let page = Arc::new(self.read_page(from, tunable!(limits::WATCH_PAGE_BYTES), past).await?);
         let segment = Segment { newest_watcher, ..Segment::new(page.clone()) };
         let state = &mut self.lock();
         let mut delivery = state.begin_delivery(&segment);
@@ -139,15 +138,15 @@ impl Hub {
         &self,
         from: i64,
         throttle: &mut Throttle<'_>,
-        history: &impl History,
+        past: &impl PastEvents,
     ) -> Result<(), PageError> {
         RarePath::WatchReadFromStorage.reached();
-        let mut segment = self.read_segment(from, throttle, history).await?;
+        let mut segment = self.read_segment(from, throttle, past).await?;
         // Check for compaction last, so that watchers created meanwhile are served too. Otherwise
         // the segment would be read again for them.
         let newest_watcher = self.lock().newest_watcher_if_check_needed(&segment);
         if let Some(newest_watcher) = newest_watcher {
-            let compacted = self.read_page(from, 0, history).await?.compacted;
+            let compacted = self.read_page(from, 0, past).await?.compacted;
             segment.newest_watcher = newest_watcher;
             segment.compacted = segment.compacted.max(compacted);
         }
@@ -181,12 +180,11 @@ impl Hub {
         &self,
         from: i64,
         throttle: &mut Throttle<'_>,
-        history: &impl History,
+        past: &impl PastEvents,
     ) -> Result<Segment, PageError> {
         let read = |from| {
-            self.history_cache.page(from, move || {
-                self.read_page(from, tunable!(limits::WATCH_PAGE_BYTES), history)
-            })
+            self.page_cache
+                .page(from, move || self.read_page(from, tunable!(limits::WATCH_PAGE_BYTES), past))
         };
         let mut segment = Segment::new(read(from).await?);
         segment.revision = segment.revision.max(self.feed.revision());
@@ -218,13 +216,13 @@ impl Hub {
         &self,
         from: i64,
         target_bytes: usize,
-        history: &impl History,
+        past: &impl PastEvents,
     ) -> Result<Page, PageError> {
         // Read before the view is taken, so the page may contain later revisions.
         let revision = self.feed.revision();
         let step = kv::WatchStep { revision: from, target_bytes: target_bytes as u64 };
         let request = kv::Request { kind: Some(kv::request::Kind::WatchStep(step)) };
-        let reply = history.page(request.encode_to_vec().into()).await?;
+        let reply = past.page(request.encode_to_vec().into()).await?;
         let page = kv::WatchPage::decode(reply)?;
         let events = page.keys.iter().zip(&page.rows).map(|(key, row)| {
             WatchEvent::from_row(key, row).map(Arc::new).ok_or(PageError::InvalidRow)

@@ -12,8 +12,8 @@ use instar_env::{Bug, RarePath, tunable};
 use proto::instar::v1::TopRow;
 use tokio::sync::Notify;
 
-use super::history_cache::{HistoryCache, HistoryError};
 use super::outbox::{Outbox, Shortcut, WatchMessage};
+use super::page_cache::{PageCache, ReadError};
 use super::stream::Stream;
 use super::watcher::{SyncState, WatchRequest, Watcher, WatcherKey};
 use super::watcher_index::WatcherIndex;
@@ -31,9 +31,9 @@ pub(super) type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::
 type Deliver = fn(&mut Outbox, WatchMessage);
 
 /// Access to events that are no longer in memory.
-pub trait History: Send + Sync {
+pub trait PastEvents: Send + Sync {
     /// Runs a potentially slow query on a state at least as new as the feed's revision.
-    fn page(&self, request: Bytes) -> impl Future<Output = Result<Bytes, HistoryError>> + Send;
+    fn page(&self, request: Bytes) -> impl Future<Output = Result<Bytes, ReadError>> + Send;
 }
 
 /// The watchers of one worker thread. Only that thread uses the hub, so its lock is never
@@ -46,17 +46,17 @@ pub struct Hub {
     state: Mutex<State>,
     /// Notified when a watcher lags.
     pub(super) lagging: Notify,
-    pub(super) history_cache: Arc<HistoryCache>,
+    pub(super) page_cache: Arc<PageCache>,
 }
 
 impl Hub {
-    /// `history_cache` is shared by all hubs of the feed.
-    pub fn new(feed: Arc<EventFeed>, number: usize, history_cache: Arc<HistoryCache>) -> Hub {
+    /// `page_cache` is shared by all hubs of the feed.
+    pub fn new(feed: Arc<EventFeed>, number: usize, page_cache: Arc<PageCache>) -> Hub {
         let revision = feed.revision();
         let prefix_filter = feed.filter(number);
         let max_recent_bytes = Caches::default().watch_bytes();
         let state = State { revision, prefix_filter, max_recent_bytes, ..State::default() };
-        Hub { feed, number, state: Mutex::new(state), lagging: Notify::new(), history_cache }
+        Hub { feed, number, state: Mutex::new(state), lagging: Notify::new(), page_cache }
     }
 
     /// Sets the size of the recent events that are kept for slightly lagging watchers.
@@ -66,7 +66,7 @@ impl Hub {
     }
 
     /// Delivers events forever. Call it once.
-    pub async fn run(&self, history: &impl History) {
+    pub async fn run(&self, past: &impl PastEvents) {
         let receive = async {
             loop {
                 self.feed.woken(self.number).await;
@@ -80,7 +80,7 @@ impl Hub {
                 self.wake_if_lagging();
             }
         };
-        tokio::join!(receive, self.catch_up(history));
+        tokio::join!(receive, self.catch_up(past));
     }
 
     /// Processes one batch from the feed. Returns false if there is none.
@@ -88,7 +88,7 @@ impl Hub {
         let Some((batch, revision)) = self.feed.take(self.number) else { return false };
         if batch.events.is_none() {
             // A diverged state may have been replaced.
-            self.history_cache.clear();
+            self.page_cache.clear();
         }
         self.lock().receive(batch, revision);
         true

@@ -1,4 +1,4 @@
-//! Reads a page of history, even if one revision is too large for the response to a query.
+//! Reads a page of past events, even if one revision is too large for the response to a query.
 //!
 //! A page holds only complete revisions, and one delete can make a revision of any size. The host
 //! then reads the rows itself, as the event feed does.

@@ -28,11 +28,11 @@
 
 mod catch_up;
 mod delivery;
-mod history_cache;
 mod hub;
 mod intervals;
 mod large_page;
 mod outbox;
+mod page_cache;
 mod previous_cache;
 mod stream;
 mod survey;
@@ -42,9 +42,9 @@ mod throttle;
 mod watcher;
 mod watcher_index;
 
-pub use history_cache::{HistoryCache, HistoryError};
-pub use hub::{History, Hub, WatchStream};
+pub use hub::{Hub, PastEvents, WatchStream};
 pub use large_page::read_page;
 pub use outbox::{Shortcut, WatchMessage};
+pub use page_cache::{PageCache, ReadError};
 pub use previous_cache::PreviousCache;
 pub use watcher::WatchRequest;

@@ -17,7 +17,7 @@ use super::delivery::Delivery;
 use super::*;
 use crate::apply::{EventFeed, WatchEvent};
 
-/// A fake store that serves history queries as the state machine would.
+/// A fake store that serves queries for past events as the state machine would.
 #[derive(Debug, Default)]
 struct Rows {
     rows: Mutex<BTreeMap<Vec<u8>, Bytes>>,
@@ -58,8 +58,8 @@ fn revision_of(key: &[u8]) -> i64 {
     i64::from_be_bytes(*key.first_chunk().unwrap())
 }
 
-impl History for Rows {
-    async fn page(&self, request: Bytes) -> Result<Bytes, HistoryError> {
+impl PastEvents for Rows {
+    async fn page(&self, request: Bytes) -> Result<Bytes, ReadError> {
         self.pages.fetch_add(1, Ordering::SeqCst);
         let Some(kv::request::Kind::WatchStep(step)) = kv::Request::decode(request).unwrap().kind
         else {
@@ -573,9 +573,9 @@ async fn lagging_hub_catches_up_without_another_batch() {
     assert_eq!(received, [2, 3]);
 }
 
-/// A store with several pages of history, written round-robin over `keys` keys. Its last revision
+/// A store with several pages of past events, written round-robin over `keys` keys. Its last revision
 /// is `4 * keys + 1`.
-fn long_history(keys: i64) -> (Hub, Rows) {
+fn many_revisions(keys: i64) -> (Hub, Rows) {
     let rows = Rows::default();
     let bytes = limits::WATCH_PAGE_BYTES / keys as usize;
     for number in 0..4 * keys {
@@ -600,11 +600,11 @@ fn received_revisions(stream: &WatchStream<'_>) -> Vec<i64> {
     received.map(|event| event.revision).collect()
 }
 
-/// When many clients reconnect together, the history must be read only once.
+/// When many clients reconnect together, past events must be read only once.
 #[tokio::test]
 async fn watcher_created_during_a_segment_read_shares_it() {
     const KEYS: i64 = 50;
-    let (hub, rows) = long_history(KEYS);
+    let (hub, rows) = many_revisions(KEYS);
     let drive = async {
         let mut streams = vec![watch_from_the_first(&hub, 0)];
         while rows.pages.load(Ordering::SeqCst) < 2 {
@@ -613,7 +613,7 @@ async fn watcher_created_during_a_segment_read_shares_it() {
         streams.extend((1..KEYS).map(|key| watch_from_the_first(&hub, key)));
         streams[0].ready().await;
         let pages = rows.pages.load(Ordering::SeqCst);
-        hub.history_cache.clear();
+        hub.page_cache.clear();
         for (key, stream) in (0..).zip(&streams) {
             stream.ready().await;
             assert_eq!(

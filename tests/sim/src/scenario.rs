@@ -13,8 +13,8 @@ use crate::operator::{self, disaster, repair};
 use crate::plan::Work;
 use crate::work::membership::Deployment;
 use crate::work::{
-    Actor, archive, auth, backlog, backups, bursts, heavy, history, leases, machines, maintenance,
-    membership, modules, watches,
+    Actor, archive, auth, backlog, backups, bursts, heavy, leases, machines, maintenance,
+    membership, modules, recording, watches,
 };
 use crate::world::world;
 use crate::{faults, recovery};
@@ -32,7 +32,7 @@ pub async fn run() -> Result<Duration> {
 
     let outlasts_token = plan.faulty_time > auth::LOGIN_INTERVAL;
     let logins = start(actor, Work::Auth, outlasts_token.into(), auth::stay_logged_in);
-    let recorder = history::start(actor);
+    let recorder = recording::start(actor);
     let (end_watches, end) = watch::channel(None);
     let watchers = start(actor, Work::Watches, 2, |actor| watches::run(actor, end.clone()));
     let lease_holders = start(actor, Work::Leases, 3, leases::run);
@@ -73,14 +73,14 @@ pub async fn run() -> Result<Duration> {
     let held = [finished(lease_holders).await?.concat(), heavy_clients.await?].concat();
     leases::check(held, &actor.shared, recovered)?;
     let backup = finished(backup).await?.pop().flatten();
-    let end = history::read_back(actor).await?;
+    let end = recording::read_back(actor).await?;
     end_watches.send_replace(Some(end));
     let watchers = finished(watchers).await?;
     // A write that was in flight may have arrived meanwhile.
-    history::read_back(actor).await?;
+    recording::read_back(actor).await?;
     let (timeline, compacted) =
-        (actor.shared.history.timeline(), actor.shared.history.compacted.get());
-    history::check(operations, timeline.clone())?;
+        (actor.shared.recording.timeline(), actor.shared.recording.compacted.get());
+    recording::check(operations, timeline.clone())?;
     watchers.iter().try_for_each(|it| watches::check(it, &timeline, (compacted, end)))?;
     if plan.has(Work::LeaseBacklog) && world().has_spare_starts() {
         expire_backlog(actor).await?;
@@ -148,7 +148,7 @@ fn start_others(actor: &mut Actor) -> Vec<JoinHandle<()>> {
         start(actor, Work::Archive, 1, archive::run),
         start(actor, Work::Auth, 1, auth::run),
         start(actor, Work::Bursts, 1, bursts::run),
-        start(actor, Work::Compaction, 1, history::compact),
+        start(actor, Work::Compaction, 1, recording::compact),
         start(actor, Work::Leases, 1, leases::abandon),
         start(actor, Work::Machines, 1, machines::run),
         start(actor, Work::Modules, 1, modules::run),

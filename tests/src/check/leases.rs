@@ -29,7 +29,7 @@ pub enum LeaseState {
 
 /// All observations of one lease. Lease IDs are never reused.
 #[derive(Clone, Debug, Default)]
-pub struct LeaseHistory {
+pub struct LeaseRecording {
     pub id: i64,
     pub ttl: Duration,
     pub seen: Vec<LeaseObservation>,
@@ -46,8 +46,8 @@ pub struct Health {
     pub extension: Duration,
 }
 
-/// Checks one lease's history and returns the first violation.
-pub fn check_lease(lease: &LeaseHistory, health: Health) -> Result<(), String> {
+/// Checks one lease's recording and returns the first violation.
+pub fn check_lease(lease: &LeaseRecording, health: Health) -> Result<(), String> {
     let fail = |what: String| Err(format!("lease {:x} {what}", lease.id));
     for gone in lease.seen.iter().filter(|seen| seen.what == LeaseState::Gone) {
         let alive = lease.seen.iter().filter(|seen| seen.what != LeaseState::Gone);
@@ -66,7 +66,7 @@ pub fn check_lease(lease: &LeaseHistory, health: Health) -> Result<(), String> {
     check_atomic_deletion(&lease.keys).or_else(fail)
 }
 
-fn late(lease: &LeaseHistory, health: Health) -> Result<(), String> {
+fn late(lease: &LeaseRecording, health: Health) -> Result<(), String> {
     let renewed = lease.seen.iter().filter(|seen| seen.what == LeaseState::Renewed);
     let Some(last) = renewed.map(|seen| seen.received).max() else { return Ok(()) };
     let expiry = match health.since {
@@ -105,8 +105,8 @@ mod tests {
     }
 
     /// Granted with a TTL of 5 s, renewed at 3 s, and expired at 8 s.
-    fn good() -> LeaseHistory {
-        LeaseHistory {
+    fn good() -> LeaseRecording {
+        LeaseRecording {
             id: 1,
             ttl: Duration::from_secs(5),
             seen: vec![
@@ -120,15 +120,15 @@ mod tests {
         }
     }
 
-    fn verdict(change: impl FnOnce(&mut LeaseHistory)) -> Result<(), String> {
-        let mut history = good();
-        change(&mut history);
-        check_lease(&history, Health::default())
+    fn verdict(change: impl FnOnce(&mut LeaseRecording)) -> Result<(), String> {
+        let mut recording = good();
+        change(&mut recording);
+        check_lease(&recording, Health::default())
     }
 
     #[test]
-    fn valid_histories_are_accepted() {
-        verdict(|_| ()).expect("a valid history");
+    fn valid_recordings_are_accepted() {
+        verdict(|_| ()).expect("a valid recording");
         verdict(|lease| lease.keys.clear()).expect("a lease may have no keys");
         // A lease that a client revoked may disappear at any time.
         let revoked = verdict(|lease| {
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn every_violation_is_detected() {
-        let broken: [(&str, fn(&mut LeaseHistory)); 6] = [
+        let broken: [(&str, fn(&mut LeaseRecording)); 6] = [
             ("early", |lease| lease.seen[2] = at(7_800, 7_990, LeaseState::Gone)),
             ("early", |lease| {
                 // The revoke request was sent only after the lease had disappeared.

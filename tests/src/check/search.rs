@@ -1,11 +1,11 @@
-//! Searches for a linearization of a small history, using Wing and Gong's algorithm with Lowe's
+//! Searches for a linearization of a small recording, using Wing and Gong's algorithm with Lowe's
 //! memoisation. It trusts only values, not revisions.
 
 use std::collections::{BTreeMap, HashSet};
 
-use super::history::{Action, Effect, Operation, Outcome, Rows, Write};
+use super::recording::{Action, Effect, Operation, Outcome, Rows, Write};
 
-/// The maximum number of operations in a history.
+/// The maximum number of operations in a recording.
 pub const OPERATIONS_MAX: usize = 64;
 
 /// Keys and values only.

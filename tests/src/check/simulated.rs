@@ -1,12 +1,12 @@
-//! Generates histories from a simulated store, optionally with a fault, to test the checkers.
+//! Generates recordings from a simulated store, optionally with a fault, to test the checkers.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::history::*;
+use super::recording::*;
 
-/// A bug that the simulated store exhibits at most once per history.
+/// A bug that the simulated store exhibits at most once per recording.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
     None,
@@ -38,9 +38,9 @@ pub const FAULTS: [Fault; 7] = [
 
 const KEYS: [&str; 3] = ["a", "b", "c"];
 
-/// Generates a history of `count` operations by a few clients. Also returns whether the fault was
+/// Generates a recording of `count` operations by a few clients. Also returns whether the fault was
 /// injected.
-pub fn history(seed: u64, count: usize, fault: Fault) -> (History, bool) {
+pub fn recording(seed: u64, count: usize, fault: Fault) -> (Recording, bool) {
     let store = vec![Rows::new()];
     let random = StdRng::seed_from_u64(seed);
     let mut simulation =
@@ -50,7 +50,7 @@ pub fn history(seed: u64, count: usize, fault: Fault) -> (History, bool) {
         simulation.injected = swap_writes(&mut operations, &mut simulation.states);
     }
     let timeline = Timeline { first: 1, states: simulation.states };
-    (History { operations, timeline }, simulation.injected)
+    (Recording { operations, timeline }, simulation.injected)
 }
 
 struct Simulation {
@@ -186,7 +186,7 @@ fn swap_writes(operations: &mut [Operation], states: &mut Vec<Rows>) -> bool {
     let Some((first, second, revision)) = pair else { return false };
     operations[first].outcome = Outcome::Wrote { revision: revision + 1 };
     operations[second].outcome = Outcome::Wrote { revision };
-    // The history stays otherwise consistent only if it ends here.
+    // The recording stays otherwise consistent only if it ends here.
     states.truncate(revision as usize - 1);
     for at in [second, first] {
         let Action::Write(write) = &operations[at].action else { return false };

@@ -1,16 +1,16 @@
-//! Tests that the checkers accept histories of a correct store and reject those of a faulty one.
+//! Tests that the checkers accept recordings of a correct store and reject those of a faulty one.
 
-use super::simulated::{FAULTS, Fault, history};
+use super::simulated::{FAULTS, Fault, recording};
 use super::*;
 
 const SEEDS: u64 = 2000;
 
 #[test]
-fn histories_of_a_correct_store_pass_both_checkers() {
+fn recordings_of_a_correct_store_pass_both_checkers() {
     for seed in 0..SEEDS {
-        let (history, _) = history(seed, 30, Fault::None);
-        assert_eq!(check(&history), Ok(()), "seed {seed}");
-        assert!(is_linearizable(&history.operations), "seed {seed}");
+        let (recording, _) = recording(seed, 30, Fault::None);
+        assert_eq!(check(&recording), Ok(()), "seed {seed}");
+        assert!(is_linearizable(&recording.operations), "seed {seed}");
     }
 }
 
@@ -19,31 +19,31 @@ fn every_injected_fault_is_detected() {
     for fault in FAULTS {
         let mut injected = 0;
         for seed in 0..SEEDS {
-            let (history, was_injected) = history(seed, 40, fault);
+            let (recording, was_injected) = recording(seed, 40, fault);
             if was_injected {
                 injected += 1;
-                assert!(check(&history).is_err(), "{fault:?} with seed {seed} was not detected");
+                assert!(check(&recording).is_err(), "{fault:?} with seed {seed} was not detected");
             }
         }
         assert!(injected > SEEDS / 20, "{fault:?} was injected only {injected} times");
     }
 }
 
-/// The search ignores revisions, so it may accept more histories. The witness checker must reject
-/// every history that the search rejects.
+/// The search ignores revisions, so it may accept more recordings. The witness checker must reject
+/// every recording that the search rejects.
 #[test]
-fn witness_rejects_every_history_that_search_rejects() {
+fn witness_rejects_every_recording_that_search_rejects() {
     let mut rejected = 0;
     for fault in FAULTS {
         for seed in 0..SEEDS / 4 {
-            let (history, _) = history(seed, 30, fault);
-            if !is_linearizable(&history.operations) {
+            let (recording, _) = recording(seed, 30, fault);
+            if !is_linearizable(&recording.operations) {
                 rejected += 1;
-                assert!(check(&history).is_err(), "{fault:?} with seed {seed}");
+                assert!(check(&recording).is_err(), "{fault:?} with seed {seed}");
             }
         }
     }
-    assert!(rejected > 300, "the search rejected only {rejected} histories");
+    assert!(rejected > 300, "the search rejected only {rejected} recordings");
 }
 
 #[test]
@@ -73,16 +73,16 @@ fn stale_read_is_reported_as_out_of_order() {
         outcome: Outcome::Saw { revision: 2, rows: states[1].clone() },
     });
     let timeline = Timeline { first: 1, states };
-    let mut history = History { operations, timeline };
-    assert_eq!(check(&history), Err(Violation::OutOfOrder { earlier: 1, later: 2 }));
-    assert!(!is_linearizable(&history.operations));
+    let mut recording = Recording { operations, timeline };
+    assert_eq!(check(&recording), Err(Violation::OutOfOrder { earlier: 1, later: 2 }));
+    assert!(!is_linearizable(&recording.operations));
 
     // The same response is valid while the second write is in flight, and for a serializable read.
-    history.operations[2].invoked_ns = 25;
-    assert_eq!(check(&history), Ok(()));
-    history.operations[2].invoked_ns = 40;
-    history.operations[2].action = Action::Read { key: Some("k".into()), serializable: true };
-    assert_eq!(check(&history), Ok(()));
+    recording.operations[2].invoked_ns = 25;
+    assert_eq!(check(&recording), Ok(()));
+    recording.operations[2].invoked_ns = 40;
+    recording.operations[2].action = Action::Read { key: Some("k".into()), serializable: true };
+    assert_eq!(check(&recording), Ok(()));
 }
 
 #[test]
@@ -95,16 +95,16 @@ fn unrelated_writes_are_allowed_but_do_not_hide_a_lost_write() {
     let written = write.apply(&Rows::new(), 3);
     let (action, outcome) = (Action::Write(write), Outcome::Wrote { revision: 3 });
     let operations = vec![Operation { client: 0, invoked_ns: 0, returned_ns: 1, action, outcome }];
-    let history = |states: [&Rows; 4]| History {
+    let recording = |states: [&Rows; 4]| Recording {
         operations: operations.clone(),
         timeline: Timeline { first: 1, states: states.map(Rows::clone).into() },
     };
     let empty = &Rows::new();
-    let shared = history([empty, empty, &written, &written]);
+    let shared = recording([empty, empty, &written, &written]);
     assert_eq!(check(&shared), Err(Violation::Unexplained { revision: 2 }));
     assert_eq!(check_among_other_writes(&shared), Ok(()));
-    let lost = check_among_other_writes(&history([empty; 4]));
+    let lost = check_among_other_writes(&recording([empty; 4]));
     assert_eq!(lost, Err(Violation::WrongEffect { operation: 0, revision: 3 }));
-    let undone = check_among_other_writes(&history([empty, empty, &written, empty]));
+    let undone = check_among_other_writes(&recording([empty, empty, &written, empty]));
     assert_eq!(undone, Err(Violation::Unexplained { revision: 4 }));
 }

@@ -11,10 +11,10 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use super::history::{Action, History, Operation, Outcome, Timeline, Write};
+use super::recording::{Action, Operation, Outcome, Recording, Timeline, Write};
 
-/// Why no order that is consistent with the revisions explains a history. Operations are identified
-/// by their index in the history.
+/// Why no order that is consistent with the revisions explains a recording. Operations are identified
+/// by their index in the recording.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Violation {
     #[error("operation {operation} reports revision {revision}, which is not in the timeline")]
@@ -35,28 +35,28 @@ pub enum Violation {
     OutOfOrder { earlier: usize, later: usize },
 }
 
-/// Checks a history and returns the first violation.
-pub fn check(history: &History) -> Result<(), Violation> {
-    check_revisions(history, revisions_after_first(&history.timeline))
+/// Checks a recording and returns the first violation.
+pub fn check(recording: &Recording) -> Result<(), Violation> {
+    check_revisions(recording, revisions_after_first(&recording.timeline))
 }
 
 /// Like `check`, for a store where other clients write other keys. A revision that changes none of
-/// the history's keys needs no writer.
-pub fn check_among_other_writes(history: &History) -> Result<(), Violation> {
-    let timeline = &history.timeline;
+/// the recording's keys needs no writer.
+pub fn check_among_other_writes(recording: &Recording) -> Result<(), Violation> {
+    let timeline = &recording.timeline;
     let has_changes = |revision: &i64| timeline.at(*revision) != timeline.at(revision - 1);
-    check_revisions(history, revisions_after_first(timeline).filter(has_changes))
+    check_revisions(recording, revisions_after_first(timeline).filter(has_changes))
 }
 
-/// Each of `revisions` must have been written by an operation in the history.
+/// Each of `revisions` must have been written by an operation in the recording.
 fn check_revisions(
-    history: &History,
+    recording: &Recording,
     revisions: impl Iterator<Item = i64>,
 ) -> Result<(), Violation> {
-    let writers = writers(history, revisions)?;
-    check_effects(history, &writers)?;
-    check_reads(history)?;
-    check_real_time(history, &writers)
+    let writers = writers(recording, revisions)?;
+    check_effects(recording, &writers)?;
+    check_reads(recording)?;
+    check_real_time(recording, &writers)
 }
 
 fn write_of(operation: &Operation) -> Option<&Write> {
@@ -68,15 +68,15 @@ fn write_of(operation: &Operation) -> Option<&Write> {
 
 /// Maps each of `revisions`, and each acknowledged revision, to the operation that wrote it.
 fn writers(
-    history: &History,
+    recording: &Recording,
     revisions: impl Iterator<Item = i64>,
 ) -> Result<BTreeMap<i64, usize>, Violation> {
     let mut writers = BTreeMap::new();
     let mut unknown = BTreeMap::new();
-    for (at, operation) in history.operations.iter().enumerate() {
+    for (at, operation) in recording.operations.iter().enumerate() {
         match (&operation.outcome, write_of(operation)) {
             (&Outcome::Wrote { revision }, _) => {
-                if history.timeline.at(revision).is_none() {
+                if recording.timeline.at(revision).is_none() {
                     return Err(Violation::NoSuchRevision { operation: at, revision });
                 }
                 if let Some(first) = writers.insert(revision, at) {
@@ -89,7 +89,7 @@ fn writers(
     }
     for revision in revisions {
         if let Entry::Vacant(place) = writers.entry(revision) {
-            let value = value_put_at(&history.timeline, revision);
+            let value = value_put_at(&recording.timeline, revision);
             let writer = value.and_then(|value| unknown.remove(value));
             place.insert(writer.ok_or(Violation::Unexplained { revision })?);
         }
@@ -107,13 +107,13 @@ fn value_put_at(timeline: &Timeline, revision: i64) -> Option<&str> {
 }
 
 /// Checks that each revision is the result of applying its write to the previous revision.
-fn check_effects(history: &History, writers: &BTreeMap<i64, usize>) -> Result<(), Violation> {
+fn check_effects(recording: &Recording, writers: &BTreeMap<i64, usize>) -> Result<(), Violation> {
     for (&revision, &operation) in writers {
-        let timeline = &history.timeline;
+        let timeline = &recording.timeline;
         let Some((before, after)) = timeline.at(revision - 1).zip(timeline.at(revision)) else {
             return Err(Violation::NoSuchRevision { operation, revision });
         };
-        let Some(write) = write_of(&history.operations[operation]) else {
+        let Some(write) = write_of(&recording.operations[operation]) else {
             return Err(Violation::Unexplained { revision });
         };
         if write.condition.as_ref().is_some_and(|condition| !condition.holds(before)) {
@@ -127,11 +127,11 @@ fn check_effects(history: &History, writers: &BTreeMap<i64, usize>) -> Result<()
 }
 
 /// Checks that each read matches the state at the revision in its response.
-fn check_reads(history: &History) -> Result<(), Violation> {
-    for (at, operation) in history.operations.iter().enumerate() {
+fn check_reads(recording: &Recording) -> Result<(), Violation> {
+    for (at, operation) in recording.operations.iter().enumerate() {
         let Outcome::Saw { revision, rows } = &operation.outcome else { continue };
         let (operation_at, revision) = (at, *revision);
-        let Some(state) = history.timeline.at(revision) else {
+        let Some(state) = recording.timeline.at(revision) else {
             return Err(Violation::NoSuchRevision { operation: operation_at, revision });
         };
         if operation.action.view(state) != *rows {
@@ -146,11 +146,11 @@ fn check_reads(history: &History) -> Result<(), Violation> {
 }
 
 /// Checks that no operation is ordered before one that had returned when it was invoked.
-fn check_real_time(history: &History, writers: &BTreeMap<i64, usize>) -> Result<(), Violation> {
-    let places = places(history, writers);
+fn check_real_time(recording: &Recording, writers: &BTreeMap<i64, usize>) -> Result<(), Violation> {
+    let places = places(recording, writers);
     // At equal times, invocations sort first, so such operations count as overlapping.
     let mut moments = Vec::new();
-    for (at, operation) in history.operations.iter().enumerate() {
+    for (at, operation) in recording.operations.iter().enumerate() {
         moments.push((operation.invoked_ns, 0, at));
         if operation.outcome != Outcome::Unknown {
             moments.push((operation.returned_ns, 1, at));
@@ -165,7 +165,7 @@ fn check_real_time(history: &History, writers: &BTreeMap<i64, usize>) -> Result<
             highest = highest.max(Some((place, at)));
         } else if let Some((floor, earlier)) = highest
             && place < floor
-            && !may_be_stale(&history.operations[at])
+            && !may_be_stale(&recording.operations[at])
         {
             return Err(Violation::OutOfOrder { earlier, later: at });
         }
@@ -175,12 +175,12 @@ fn check_real_time(history: &History, writers: &BTreeMap<i64, usize>) -> Result<
 
 /// Each operation's position in the order: `2 * revision` for a write, `2 * revision + 1` for a
 /// read.
-fn places(history: &History, writers: &BTreeMap<i64, usize>) -> Vec<Option<i64>> {
-    let mut places = vec![None; history.operations.len()];
+fn places(recording: &Recording, writers: &BTreeMap<i64, usize>) -> Vec<Option<i64>> {
+    let mut places = vec![None; recording.operations.len()];
     for (&revision, &operation) in writers {
         places[operation] = Some(revision * 2);
     }
-    for (at, operation) in history.operations.iter().enumerate() {
+    for (at, operation) in recording.operations.iter().enumerate() {
         if let Outcome::Saw { revision, .. } = operation.outcome {
             places[at] = Some(revision * 2 + 1);
         }

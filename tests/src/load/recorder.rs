@@ -1,4 +1,4 @@
-//! Clients that read and write a few keys and record a history for `check`.
+//! Clients that read and write a few keys and make a recording for `check`.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -19,17 +19,17 @@ use tonic::Status;
 
 use super::{Control, RETRY_DELAY};
 use crate::check::{
-    Action, Condition, Effect, History, Operation, Outcome, Row, Rows, Timeline, Write,
+    Action, Condition, Effect, Operation, Outcome, Recording, Row, Rows, Timeline, Write,
 };
 use crate::client::{Client, Target, connect_all, prefix, within};
 
-/// The prefix of all keys of the history.
-pub const PREFIX: &str = "history/";
+/// The prefix of all keys of the recording.
+pub const PREFIX: &str = "recorded/";
 const KEYS: [&str; 6] =
-    ["history/a", "history/b", "history/c", "history/d", "history/e", "history/f"];
+    ["recorded/a", "recorded/b", "recorded/c", "recorded/d", "recorded/e", "recorded/f"];
 /// Short, so that a client soon fails over from a paused member.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(700);
-/// The maximum think time between a client's requests. It limits the size of the history, which is
+/// The maximum think time between a client's requests. It limits the size of the recording, which is
 /// read back revision by revision.
 const THINK_MAX: Duration = Duration::from_millis(15);
 /// How many revisions are read back concurrently.
@@ -56,7 +56,7 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Starts `count` clients, spread over `members`. The prefix `history/` must be empty.
+    /// Starts `count` clients, spread over `members`. The prefix `recorded/` must be empty.
     pub async fn start(
         members: &[impl Into<Target> + Clone],
         count: usize,
@@ -97,9 +97,9 @@ impl Recorder {
     }
 
     /// Stops the clients and reads back every revision through `client`.
-    pub async fn finish(self, client: &Client) -> Result<History> {
+    pub async fn finish(self, client: &Client) -> Result<Recording> {
         let first = self.first;
-        Ok(History { operations: self.stop().await?, timeline: timeline(client, first).await? })
+        Ok(Recording { operations: self.stop().await?, timeline: timeline(client, first).await? })
     }
 
     /// Stops the clients and returns their operations.
@@ -113,14 +113,14 @@ impl Recorder {
     }
 }
 
-/// The keys under `history/` at every revision from `first` to the latest.
+/// The keys under `recorded/` at every revision from `first` to the latest.
 pub async fn timeline(client: &Client, first: i64) -> Result<Timeline> {
     let latest = client.get("any").await.context("read the last revision")?;
     let latest = latest.header.unwrap_or_default().revision;
     Ok(Timeline { first, states: states(client, first..=latest).await? })
 }
 
-/// The keys under `history/` at each of these revisions, which the member must have applied.
+/// The keys under `recorded/` at each of these revisions, which the member must have applied.
 pub async fn states(client: &Client, revisions: RangeInclusive<i64>) -> Result<Vec<Rows>, Status> {
     let mut states = Vec::new();
     let revisions: Vec<i64> = revisions.collect();
@@ -183,7 +183,7 @@ impl Session {
                 Err(_) => {
                     self.member += 1;
                     tokio::time::sleep(RETRY_DELAY.max(self.think_max / 2)).await;
-                    // A failed read adds nothing to the history.
+                    // A failed read adds nothing to the recording.
                     if is_read {
                         continue;
                     }

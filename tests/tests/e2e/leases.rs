@@ -13,7 +13,7 @@ use proto::mvccpb::Event;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tests::case::{TestContext, Verdict};
-use tests::check::leases::{Health, LeaseHistory, LeaseObservation, LeaseState, check_lease};
+use tests::check::leases::{Health, LeaseObservation, LeaseRecording, LeaseState, check_lease};
 use tests::client::{Client, prefix, within};
 use tests::cluster::{Cluster, ClusterSpec, Fault, Program};
 use tests::needs_etcd;
@@ -82,7 +82,7 @@ impl Holder {
         self.observe(request).await
     }
 
-    async fn run(mut self) -> Result<LeaseHistory> {
+    async fn run(mut self) -> Result<LeaseRecording> {
         let client = self.member();
         let sent = self.epoch.elapsed();
         client.grant(self.id, self.ttl_s as i64).await.context("grant")?;
@@ -108,7 +108,7 @@ impl Holder {
             self.read_keys().await;
         }
         let ttl = Duration::from_secs(self.ttl_s);
-        Ok(LeaseHistory { id: self.id, ttl, seen: self.seen, ..LeaseHistory::default() })
+        Ok(LeaseRecording { id: self.id, ttl, seen: self.seen, ..LeaseRecording::default() })
     }
 }
 
@@ -121,7 +121,7 @@ fn holders(
     cluster: &Cluster,
     epoch: Instant,
     max_renew_s: u64,
-) -> JoinSet<Result<LeaseHistory>> {
+) -> JoinSet<Result<LeaseRecording>> {
     let mut holders = JoinSet::new();
     for id in 1..=LEASES {
         let mut random = StdRng::seed_from_u64(ctx.seed.wrapping_add(id as u64));
@@ -149,27 +149,27 @@ async fn keys_by_revision(client: &Client, id: i64, latest: i64) -> Result<Vec<(
     Ok(keys)
 }
 
-async fn check_histories(
+async fn check_recordings(
     ctx: &TestContext,
     cluster: &Cluster,
-    mut holders: JoinSet<Result<LeaseHistory>>,
+    mut holders: JoinSet<Result<LeaseRecording>>,
     health: Health,
 ) -> Result<()> {
-    let mut histories = Vec::new();
-    while let Some(history) = holders.join_next().await {
-        histories.push(history??);
+    let mut recordings = Vec::new();
+    while let Some(recording) = holders.join_next().await {
+        recordings.push(recording??);
     }
     let latest = cluster.wait_equal().await?;
     let client = cluster.client(0);
-    for history in &mut histories {
-        history.keys = keys_by_revision(&client, history.id, latest).await?;
-        check_lease(history, health).map_err(anyhow::Error::msg)?;
+    for recording in &mut recordings {
+        recording.keys = keys_by_revision(&client, recording.id, latest).await?;
+        check_lease(recording, health).map_err(anyhow::Error::msg)?;
     }
     for at in 0..cluster.members.len() {
         ensure!(cluster.client(at).leases().await?.is_empty(), "member {at} still has leases");
     }
-    let seen: usize = histories.iter().map(|history| history.seen.len()).sum();
-    ctx.note(format!("seed {}, {} leases, {seen} responses", ctx.seed, histories.len()));
+    let seen: usize = recordings.iter().map(|recording| recording.seen.len()).sum();
+    ctx.note(format!("seed {}, {} leases, {seen} responses", ctx.seed, recordings.len()));
     Ok(())
 }
 
@@ -184,7 +184,7 @@ pub async fn expire_on_time(ctx: TestContext) -> Result<Verdict> {
     let cluster = plan(&ctx, 3).start().await?;
     cluster.leader().await?;
     let holders = holders(&ctx, &cluster, Instant::now(), 4);
-    check_histories(&ctx, &cluster, holders, Health::default()).await?;
+    check_recordings(&ctx, &cluster, holders, Health::default()).await?;
     Ok(Verdict::Passed)
 }
 
@@ -315,7 +315,7 @@ pub async fn expire_on_time_under_faults(ctx: TestContext) -> Result<Verdict> {
     cluster.leader().await?;
     cluster.client(0).get("any").await.context("read after recovery")?;
     let health = Health { since: epoch.elapsed(), extension: ELECTION_TIMEOUT };
-    check_histories(&ctx, &cluster, holders, health).await?;
+    check_recordings(&ctx, &cluster, holders, health).await?;
     Ok(Verdict::Passed)
 }
 

@@ -1,4 +1,4 @@
-//! Checks the histories of concurrent clients for linearizability while members are killed, paused
+//! Checks the recordings of concurrent clients for linearizability while members are killed, paused
 //! and partitioned.
 
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use tests::case::{TestContext, Verdict};
-use tests::check::{History, Outcome, check};
+use tests::check::{Outcome, Recording, check};
 use tests::cluster::{Cluster, ClusterSpec, Fault};
 use tests::load::Recorder;
 
@@ -18,10 +18,10 @@ const PAUSES_DURATION: Duration = Duration::from_secs(10);
 const PARTITIONS_DURATION: Duration = Duration::from_secs(12);
 const SINGLE_MEMBER_DURATION: Duration = Duration::from_secs(8);
 const RESPONSES_BETWEEN_FAULTS: u64 = 200;
-/// A history with fewer responses proves too little.
+/// A recording with fewer responses proves too little.
 const MIN_RESPONSES: usize = 1_000;
 
-/// Records a history while `fault` runs repeatedly for `duration`, and checks it.
+/// Makes a recording while `fault` runs repeatedly for `duration`, and checks it.
 async fn record(
     ctx: &TestContext,
     spec: ClusterSpec,
@@ -38,10 +38,10 @@ async fn record(
         faults += 1;
     }
     recorder.wait_progress(RESPONSES_BETWEEN_FAULTS).await?;
-    let history = recorder.finish(&cluster.client(0)).await?;
+    let recording = recorder.finish(&cluster.client(0)).await?;
     // Stop the clients first, because the members are compared one after another.
     cluster.wait_equal().await?;
-    check_history(ctx, &history, faults)
+    check_recording(ctx, &recording, faults)
 }
 
 /// Kills or pauses one of three members at a time, and sometimes kills all three.
@@ -117,9 +117,9 @@ pub async fn under_single_member_restarts(ctx: TestContext) -> Result<Verdict> {
     .await
 }
 
-fn check_history(ctx: &TestContext, history: &History, faults: usize) -> Result<Verdict> {
+fn check_recording(ctx: &TestContext, recording: &Recording, faults: usize) -> Result<Verdict> {
     let count = |wanted: fn(&Outcome) -> bool| {
-        history.operations.iter().filter(|operation| wanted(&operation.outcome)).count()
+        recording.operations.iter().filter(|operation| wanted(&operation.outcome)).count()
     };
     let wrote = count(|outcome| matches!(outcome, Outcome::Wrote { .. }));
     let saw = count(|outcome| matches!(outcome, Outcome::Saw { .. }));
@@ -127,15 +127,19 @@ fn check_history(ctx: &TestContext, history: &History, faults: usize) -> Result<
     ctx.note(format!(
         "seed {}, {faults} faults, {wrote} writes, {saw} reads, {unknown} unknown, {} revisions",
         ctx.seed,
-        history.timeline.states.len()
+        recording.timeline.states.len()
     ));
     ensure!(wrote + saw >= MIN_RESPONSES, "too few responses for a meaningful check");
-    if let Err(violation) = check(history) {
-        let path = ctx.directory.join("history.log");
-        let lines: Vec<String> =
-            history.operations.iter().enumerate().map(|(at, op)| format!("{at} {op:?}")).collect();
-        std::fs::write(&path, lines.join("\n")).context("write the history")?;
-        return Err(violation).context("the history is not linearizable; see history.log");
+    if let Err(violation) = check(recording) {
+        let path = ctx.directory.join("recording.log");
+        let lines: Vec<String> = recording
+            .operations
+            .iter()
+            .enumerate()
+            .map(|(at, op)| format!("{at} {op:?}"))
+            .collect();
+        std::fs::write(&path, lines.join("\n")).context("write the recording")?;
+        return Err(violation).context("the recording is not linearizable; see recording.log");
     }
     Ok(Verdict::Passed)
 }

@@ -26,7 +26,7 @@ pub const WATCH_STREAM_MIN_BYTES: usize = 16 << 10;
 /// The data that one query reads for lagging watchers. A single revision may exceed it.
 pub const WATCH_PAGE_BYTES: usize = 256 << 10;
 /// Such pages that are cached for the watchers of other worker threads.
-pub const WATCH_HISTORY_PAGES: usize = 16;
+pub const WATCH_CACHED_PAGES: usize = 16;
 /// Under write load, catch-up pauses for this multiple of the time that it worked.
 pub const WATCH_PAUSE_FACTOR: u32 = 29;
 /// How often a paused catch-up checks for writes. If there were none, the pause ends.

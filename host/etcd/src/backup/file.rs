@@ -8,7 +8,7 @@ use instar_storage::backup::{AUTH_BUCKETS, bucket_of, extra_buckets, meta_key};
 
 use super::error::{BackupError, RowFault};
 use super::extra::{Extra, ExtraRows};
-use super::history::{History, OrphanedKey};
+use super::key_rows::{KeyRows, OrphanedKey};
 use super::revision::Revision;
 use super::rows::{self, FINISHED_COMPACTION, Meta, SCHEDULED_COMPACTION};
 use super::{BoxError, RowSink};
@@ -177,7 +177,7 @@ impl<S: Source> Backup<S> {
                 rows.check(key, value)?;
                 let Some(key) = key_of_row(bucket, key) else { return Ok(()) };
                 let read = match table {
-                    // `History` has already decoded the value.
+                    // `KeyRows` has already decoded the value.
                     KEY => guest_kv::check_revision(&key).map(Some),
                     _ => guest_kv::check_row(table, &key, value),
                 };
@@ -258,13 +258,13 @@ impl From<RowFault> for Stop {
 enum RowValidator<'a> {
     Stateless(CheckRow),
     Meta(Meta),
-    History(History<'a>),
+    KeyRows(KeyRows<'a>),
 }
 
 impl<'a> RowValidator<'a> {
     fn new(bucket: &str, leases: &'a [u64]) -> Self {
         match bucket {
-            "key" => Self::History(History::new(leases)),
+            "key" => Self::KeyRows(KeyRows::new(leases)),
             "meta" => Self::Meta(Meta::default()),
             "alarm" => Self::Stateless(rows::check_alarm),
             // Leases were validated earlier. `guest_kv::check_row` validates the other buckets.
@@ -276,13 +276,13 @@ impl<'a> RowValidator<'a> {
         match self {
             Self::Stateless(check) => check(key, value),
             Self::Meta(meta) => meta.check(key, value),
-            Self::History(history) => history.check(key, value),
+            Self::KeyRows(rows) => rows.check(key, value),
         }
     }
 
     fn finish(self) -> Vec<OrphanedKey> {
         match self {
-            Self::History(history) => history.finish(),
+            Self::KeyRows(rows) => rows.finish(),
             Self::Stateless(_) | Self::Meta(_) => Vec::new(),
         }
     }

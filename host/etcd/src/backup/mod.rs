@@ -13,7 +13,7 @@
 mod error;
 mod extra;
 mod file;
-mod history;
+mod key_rows;
 mod revision;
 pub(crate) mod rows;
 #[cfg(test)]
@@ -25,7 +25,7 @@ use instar_storage::{TableKind as StoredKind, TableSpec};
 pub use error::{BackupError, ExtraFault, RowFault};
 pub use extra::{Extra, ExtraSelection};
 pub use file::{Authentication, Backup, Restored};
-pub use history::OrphanedKey;
+pub use key_rows::OrphanedKey;
 pub use revision::Revision;
 
 /// An error from the row sink.

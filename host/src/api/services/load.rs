@@ -122,7 +122,7 @@ async fn of_member<C: LoadBackend>(service: &Service<C>, request: &LoadRequest) 
     if let Some(pb::HistoryRequest { seconds }) = request.history {
         let max_age =
             if seconds == 0 { Duration::MAX } else { Duration::from_secs(seconds.into()) };
-        response.samples = service.load.history.samples(Instant::now(), max_age);
+        response.samples = service.load.samples.recent(Instant::now(), max_age);
         response.archive = service.backend.archive_status();
     }
     response
@@ -191,7 +191,7 @@ async fn take_samples<C: LoadBackend>(service: &Service<C>) {
     loop {
         tokio::time::sleep(limits::LOAD_INTERVAL).await;
         let after = read();
-        service.load.history.add(&before, &after);
+        service.load.samples.add(&before, &after);
         accounting::report_dropped_lines(service, limits::LOAD_INTERVAL);
         before = after;
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use instar_archive::envelope::write_field;
-use instar_archive::{Chain, History, Kind, Object, Retention};
+use instar_archive::{ArchivedLog, Chain, Kind, Object, Retention};
 use instar_env::{RarePath, thread};
 use instar_storage::host_table::{HOST_TABLE, TOKEN_KEY_ROW};
 use instar_storage::snapshot;
@@ -194,14 +194,14 @@ impl Bases {
     fn delete_expired(&self, chain: &Chain) -> Result<(), UploadError> {
         let Uploader { config, store, progress, .. } = &*self.uploader;
         let Some(period) = config.retention else { return Ok(()) };
-        let history = History::new(store.list(&chain.cluster, None)?);
-        let cutoff_ms = history.cutoff_ms(Retention {
+        let archived = ArchivedLog::new(store.list(&chain.cluster, None)?);
+        let cutoff_ms = archived.cutoff_ms(Retention {
             period,
             base_interval: config.base_interval,
             now_ms: wall_time_ms(),
             idle: progress.idle(),
         });
-        let expired = history.expired(chain, cutoff_ms);
+        let expired = archived.expired(chain, cutoff_ms);
         if expired.is_empty() {
             return Ok(());
         }

@@ -1,6 +1,6 @@
 //! Finds out from the names in the archive whether a chain restores its end.
 
-use instar_archive::{Catalog, History, Kind, Object, Point, Target};
+use instar_archive::{ArchivedLog, Catalog, Kind, Object, Point, Target};
 
 use super::source::{UploadError, Uploader};
 
@@ -39,9 +39,9 @@ pub fn chain(uploader: &Uploader, end: &Object, had_base: bool) -> Result<ChainS
     let start = Object::new(chain.clone(), Kind::Segment { first: 0, checksum: 0 }, start);
     let mut objects = store.list(&format!("{chain}/log"), Some(&start))?;
     objects.push(base.clone());
-    let range = History::new(objects).ranges().pop().expect("a base begins a range");
+    let range = ArchivedLog::new(objects).ranges().pop().expect("a base begins a range");
     // Before `upgrade finalise`, a name does not say who can decrypt its object.
-    let is_readable = |it: &Object| it.is_encrypted == own.is_encrypted && own.lineage.is_none();
+    let is_readable = |it: &Object| it.is_encrypted == own.is_encrypted && own.history.is_none();
     if !range.segments.iter().chain([&base]).all(|it| has_own_keys(it) || is_readable(it)) {
         return Ok(ChainState::NeedsBase { restorable: None, loss: None });
     }
@@ -50,7 +50,7 @@ pub fn chain(uploader: &Uploader, end: &Object, had_base: bool) -> Result<ChainS
         let loss = Some(format!("{chain}/log has lost the segment after {reached}"));
         return Ok(ChainState::NeedsBase { restorable: Some(reached), loss });
     }
-    if own.lineage.is_some() && base.lineage != own.lineage {
+    if own.history.is_some() && base.history != own.history {
         return Ok(ChainState::NeedsBase { restorable: Some(reached), loss: None });
     }
     Ok(ChainState::Sound(base))

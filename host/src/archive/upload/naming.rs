@@ -3,7 +3,7 @@
 use std::io;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use instar_archive::{Ancestor, Lineage};
+use instar_archive::{Ancestor, History};
 use instar_storage::View;
 use proto::instar::log::history::Origin;
 
@@ -18,14 +18,14 @@ use crate::raft::membership::AppliedMembership;
 pub fn directory(view: &View, cluster_id: u64) -> io::Result<Option<String>> {
     let Some(key) = apply::token_key(view).map_err(io::Error::other)? else { return Ok(None) };
     let mut identity = [b"instar archive", &key[..]].concat();
-    if let Some(Lineage { id, ancestor: Some(Ancestor { is_forced: true, .. }) }) = lineage(view)? {
+    if let Some(History { id, ancestor: Some(Ancestor { is_forced: true, .. }) }) = history(view)? {
         identity.extend(id.to_be_bytes());
     }
     Ok(Some(format!("{cluster_id:016x}-{:08x}", short_hash(&identity))))
 }
 
 /// `None` until the state's history has an ID.
-pub fn lineage(view: &View) -> io::Result<Option<Lineage>> {
+pub fn history(view: &View) -> io::Result<Option<History>> {
     let membership = AppliedMembership::decode(&view.applied_state().membership)?;
     let Some(history) = membership.history.filter(|history| history.id != 0) else {
         return Ok(None);
@@ -36,7 +36,7 @@ pub fn lineage(view: &View) -> io::Result<Option<Lineage>> {
         is_forced: history.origin() == Origin::Forced,
     };
     let has_ancestor = history.origin() != Origin::First;
-    Ok(Some(Lineage { id: history.id, ancestor: has_ancestor.then_some(ancestor) }))
+    Ok(Some(History { id: history.id, ancestor: has_ancestor.then_some(ancestor) }))
 }
 
 /// Whether a state is about to get a history, as that of a new or restored cluster is.
@@ -44,7 +44,7 @@ pub fn awaits_history(view: &View) -> io::Result<bool> {
     let slots = apply::slots(view).map_err(io::Error::other)?;
     let will_record =
         slots.environment.is_empty() || apply::environment_of(&slots).rules().records_history;
-    Ok(will_record && lineage(view)?.is_none())
+    Ok(will_record && history(view)?.is_none())
 }
 
 /// Identifies a set of public keys. `None` if it is empty.

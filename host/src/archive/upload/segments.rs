@@ -309,7 +309,7 @@ impl Segments {
         let last = state.applied_index();
         let checksum = xxh3_64(self.rows(last, last)?.first().ok_or_else(|| purged(last))?);
         let mut segment = self.uploader.name(chain, Kind::Segment { first, checksum }, &view)?;
-        segment.is_fork = is_fork && naming::lineage(&view)?.is_some();
+        segment.is_fork = is_fork && naming::history(&view)?.is_some();
         drop(view);
         let began = Instant::now();
         let content = self.uploader.prepare(&segment, &mut |sink: &mut dyn Write| {

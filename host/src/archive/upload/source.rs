@@ -96,9 +96,9 @@ impl Uploader {
         let mut object = Object::new(chain.clone(), kind, end);
         object.is_encrypted = self.recipients.encrypt();
         // Members of earlier releases ignore names of format 2. A cluster with a history has none.
-        if let Some(lineage) = naming::lineage(view)? {
+        if let Some(history) = naming::history(view)? {
             object.recipients = naming::recipients(&self.config.recipients);
-            object.lineage = (kind == Kind::Base).then_some(lineage);
+            object.history = (kind == Kind::Base).then_some(history);
         }
         Ok(object)
     }

@@ -10,7 +10,7 @@ use crate::api::backend::{Priority, RequestError};
 use crate::apply::Handle;
 use crate::lease::LeaseClient;
 use crate::runtime::ActiveQuerier;
-use crate::watch::{HistoryCache, Hub, PreviousCache};
+use crate::watch::{Hub, PageCache, PreviousCache};
 
 /// The backend of one client worker thread.
 pub struct NodeBackend {
@@ -41,12 +41,12 @@ impl NodeBackend {
         let query_pool = pool("query", shared.scheduler.read_threads(), Priority::Normal)?;
         let scan_pool = pool("scan", limits::BROWSE_SCAN_THREADS, Priority::Low)?;
         let module_pool = pool("module-query", limits::MODULE_QUERIES, Priority::Low)?;
-        let history = Arc::<HistoryCache>::default();
+        let pages = Arc::<PageCache>::default();
         let previous_bytes = watch_cache_bytes / limits::WATCH_PREVIOUS_DIVISOR;
         let previous_values = Arc::new(PreviousCache::new(previous_bytes));
         let backend = |(number, handle)| {
             Arc::new(NodeBackend {
-                watches: Hub::new(shared.node.feed.clone(), number, history.clone())
+                watches: Hub::new(shared.node.feed.clone(), number, pages.clone())
                     .with_recent_bytes(watch_cache_bytes - previous_bytes),
                 previous_values: previous_values.clone(),
                 shared: shared.clone(),

@@ -8,7 +8,7 @@ use anyhow::{Result, anyhow};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use rand::Rng;
-use tests::check::leases::{Health, LeaseHistory, LeaseObservation, LeaseState, check_lease};
+use tests::check::leases::{Health, LeaseObservation, LeaseRecording, LeaseState, check_lease};
 use tests::client::{prefix, within};
 
 use super::{Actor, RECOVERY_TIMEOUT, Shared};
@@ -20,7 +20,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(700);
 const POLL_INTERVAL: Duration = Duration::from_millis(800);
 
 /// Uses one lease after another until the faults end.
-pub async fn run(mut actor: Actor) -> Result<Vec<LeaseHistory>> {
+pub async fn run(mut actor: Actor) -> Result<Vec<LeaseRecording>> {
     let mut leases = Vec::new();
     while actor.continues_after(POLL_INTERVAL).await {
         let (id, ttl_s) = (
@@ -29,7 +29,7 @@ pub async fn run(mut actor: Actor) -> Result<Vec<LeaseHistory>> {
         );
         let ttl = Duration::from_secs(ttl_s);
         let (mut lease, client) =
-            (LeaseHistory { id, ttl, ..Default::default() }, actor.any_client());
+            (LeaseRecording { id, ttl, ..Default::default() }, actor.any_client());
         let grant = async { client.grant(id, ttl_s as i64).await.map(|_| LeaseState::Renewed) };
         if observe(&actor, &mut lease, grant).await.is_some()
             && within(REQUEST_TIMEOUT, actor.any_client().txn(attach_keys(id))).await.is_ok()
@@ -60,7 +60,7 @@ fn attach_keys(lease: i64) -> pb::TxnRequest {
 }
 
 /// Renews a lease, and then waits for its end.
-async fn follow(actor: &mut Actor, lease: &mut LeaseHistory) {
+async fn follow(actor: &mut Actor, lease: &mut LeaseRecording) {
     let id = lease.id;
     for _ in 0..actor.random.random_range(0..15) {
         actor.pause(lease.ttl / 2).await;
@@ -95,7 +95,7 @@ async fn follow(actor: &mut Actor, lease: &mut LeaseHistory) {
 
 async fn observe(
     actor: &Actor,
-    lease: &mut LeaseHistory,
+    lease: &mut LeaseRecording,
     request: impl Future<Output = Result<LeaseState, tonic::Status>>,
 ) -> Option<LeaseState> {
     let sent = actor.now();
@@ -105,7 +105,7 @@ async fn observe(
 }
 
 /// Until the cluster has `recovered`, each new leader may extend all leases.
-pub fn check(leases: Vec<LeaseHistory>, shared: &Shared, recovered: Duration) -> Result<()> {
+pub fn check(leases: Vec<LeaseRecording>, shared: &Shared, recovered: Duration) -> Result<()> {
     let settled = recovered.max(world().last_disturbance.get());
     let (plan, outages) = (&world().plan, long_outages(shared));
     let without_outages = |time: Duration| {

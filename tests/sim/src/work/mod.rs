@@ -9,12 +9,12 @@ pub mod backups;
 pub mod bursts;
 mod calls;
 pub mod heavy;
-pub mod history;
 pub mod leases;
 pub mod machines;
 pub mod maintenance;
 pub mod membership;
 pub mod modules;
+pub mod recording;
 pub mod watches;
 
 use std::cell::{Cell, RefCell};
@@ -54,7 +54,7 @@ pub struct Shared {
     pub operators_finished: Cell<bool>,
     /// When no member could reach another.
     pub outages: RefCell<Vec<Range<Duration>>>,
-    pub history: history::ReadBack,
+    pub recording: recording::ReadBack,
     /// One connection to each host.
     channels: Vec<Channel>,
 }
@@ -91,7 +91,7 @@ impl Actor {
             recovered: Cell::default(),
             operators_finished: Cell::default(),
             outages: RefCell::default(),
-            history: history::ReadBack::default(),
+            recording: recording::ReadBack::default(),
             channels: (0..MEMBER_HOSTS).map(|host| channel(host, None)).collect(),
         };
         Self { shared: Rc::new(shared), random: StdRng::seed_from_u64(world().plan.seed ^ 1 << 63) }

@@ -1,4 +1,4 @@
-//! Watchers of the history's keys, which move between members and resume where they stopped. Some
+//! Watchers of the recording's keys, which move between members and resume where they stopped. Some
 //! read slowly, and some start far behind. Checks etcd's watch guarantees.
 
 use std::sync::Arc;

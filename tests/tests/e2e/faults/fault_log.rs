@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 
 pub struct FaultLog {
     file: File,
-    /// The zero point for times in the fault log and in the lease histories.
+    /// The zero point for times in the fault log and in the lease recordings.
     pub epoch: Instant,
 }
 

@@ -1,5 +1,5 @@
 //! Clients that renew a lease for a while and then watch it expire. `check::leases` verifies their
-//! histories.
+//! recordings.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use proto::etcdserverpb as pb;
 use proto::mvccpb::event::EventType;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tests::check::leases::{Health, LeaseHistory, LeaseObservation, LeaseState, check_lease};
+use tests::check::leases::{Health, LeaseObservation, LeaseRecording, LeaseState, check_lease};
 use tests::client::{Client, prefix, within};
 use tests::cluster::Cluster;
 use tests::watching::{WatchStream, WatchUpdate};
@@ -23,7 +23,7 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(150);
 const EXTENSION: Duration = Duration::from_secs(15);
 const EXPIRY_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub struct Holders(JoinSet<LeaseHistory>);
+pub struct Holders(JoinSet<LeaseRecording>);
 
 fn directory(id: i64) -> String {
     format!("lease/{id}/")
@@ -43,7 +43,7 @@ impl Holders {
         for id in 1..=LEASES {
             let ttl = Duration::from_secs(random.random_range(2..4));
             let mut holder = Holder {
-                history: LeaseHistory { id, ttl, ..LeaseHistory::default() },
+                recording: LeaseRecording { id, ttl, ..LeaseRecording::default() },
                 members: (0..cluster.members.len()).map(|at| cluster.client(at)).collect(),
                 random: StdRng::from_rng(random),
                 epoch,
@@ -54,14 +54,14 @@ impl Holders {
         Ok(Self(holders))
     }
 
-    /// Waits until all leases have expired, and checks their histories. The cluster has been
+    /// Waits until all leases have expired, and checks their recordings. The cluster has been
     /// healthy since `healed`.
     pub async fn finish(self, client: &Client, healed: Duration) -> Result<()> {
-        let histories = tokio::time::timeout(EXPIRY_TIMEOUT, self.0.join_all()).await;
-        for mut history in histories.context("a lease did not expire")? {
-            history.keys = keys_by_revision(client, history.id).await?;
+        let recordings = tokio::time::timeout(EXPIRY_TIMEOUT, self.0.join_all()).await;
+        for mut recording in recordings.context("a lease did not expire")? {
+            recording.keys = keys_by_revision(client, recording.id).await?;
             let health = Health { since: healed, extension: EXTENSION };
-            check_lease(&history, health).map_err(anyhow::Error::msg)?;
+            check_lease(&recording, health).map_err(anyhow::Error::msg)?;
         }
         Ok(())
     }
@@ -89,7 +89,7 @@ async fn keys_by_revision(client: &Client, id: i64) -> Result<Vec<(i64, usize)>>
 }
 
 struct Holder {
-    history: LeaseHistory,
+    recording: LeaseRecording,
     members: Vec<Client>,
     random: StdRng,
     epoch: Instant,
@@ -99,10 +99,10 @@ impl Holder {
     /// Grants the lease and attaches its keys. Each attempt uses a new ID, because the lease of an
     /// earlier one may exist, or may have expired already.
     async fn grant(&mut self, client: &Client) -> Result<(), tonic::Status> {
-        self.history.id += LEASES;
-        self.history.seen.clear();
-        let (id, sent) = (self.history.id, self.epoch.elapsed());
-        client.grant(id, self.history.ttl.as_secs() as i64).await?;
+        self.recording.id += LEASES;
+        self.recording.seen.clear();
+        let (id, sent) = (self.recording.id, self.epoch.elapsed());
+        client.grant(id, self.recording.ttl.as_secs() as i64).await?;
         self.note(sent, LeaseState::Renewed);
         let put = |number| {
             let key = format!("{}{number}", directory(id)).into();
@@ -115,14 +115,14 @@ impl Holder {
     }
 
     fn note(&mut self, sent: Duration, what: LeaseState) {
-        self.history.seen.push(LeaseObservation { sent, received: self.epoch.elapsed(), what });
+        self.recording.seen.push(LeaseObservation { sent, received: self.epoch.elapsed(), what });
     }
 
     /// Renews the lease or reads its keys through a random member. Returns true if the response
     /// shows that the lease is gone.
     async fn is_gone(&mut self, renews: bool) -> bool {
         let client = &self.members[self.random.random_range(0..self.members.len())];
-        let (id, sent) = (self.history.id, self.epoch.elapsed());
+        let (id, sent) = (self.recording.id, self.epoch.elapsed());
         let request = async {
             Ok(match renews {
                 true if client.keep_alive(id).await?.ttl > 0 => LeaseState::Renewed,
@@ -138,7 +138,7 @@ impl Holder {
         what == LeaseState::Gone
     }
 
-    async fn run(mut self, renewed_for: Duration) -> LeaseHistory {
+    async fn run(mut self, renewed_for: Duration) -> LeaseRecording {
         let until = Instant::now() + renewed_for;
         while !self.is_gone(Instant::now() < until).await {
             tokio::time::sleep(REQUEST_INTERVAL).await;
@@ -147,6 +147,6 @@ impl Holder {
         for renews in [false, true, false] {
             self.is_gone(renews).await;
         }
-        self.history
+        self.recording
     }
 }

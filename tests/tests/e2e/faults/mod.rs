@@ -13,7 +13,7 @@ use tests::case::Case;
 pub use self::leases::Holders;
 // The prefix of the test names.
 use self::run as faults;
-pub use self::run::check_history;
+pub use self::run::check_recording;
 
 pub const CASES: &[Case] = &tests::cases![
     harness::disk_and_link_faults_take_effect,

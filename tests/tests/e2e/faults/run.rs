@@ -1,5 +1,5 @@
 //! One randomised run. Clients work while faults overlap; then the cluster must recover and all
-//! histories must pass their checks.
+//! recordings must pass their checks.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tests::case::{TestContext, Verdict};
-use tests::check::{History, check_among_other_writes};
+use tests::check::{Recording, check_among_other_writes};
 use tests::client::Client;
 use tests::cluster::{ClusterSpec, Program};
 use tests::load::Recorder;
@@ -22,7 +22,7 @@ use crate::watch::{Intensity, WatchLoad};
 /// The duration of the fault phase, multiplied by `INSTAR_CAMPAIGN`.
 const LENGTH: Duration = Duration::from_secs(6);
 const RECORDED_CLIENTS: usize = 6;
-/// The number of responses to wait for before and after the faults, so that a history is never
+/// The number of responses to wait for before and after the faults, so that a recording is never
 /// empty.
 const RESPONSES_WHILE_HEALTHY: u64 = 60;
 /// A light load, so that several runs can share two cores.
@@ -76,8 +76,8 @@ async fn run(ctx: &TestContext, size: usize) -> Result<Verdict> {
 
     recorder.wait_progress(RESPONSES_WHILE_HEALTHY).await?;
     let client = Client::new(intact);
-    let (history, watched) = tokio::try_join!(recorder.finish(&client), watches.finish(0))?;
-    check_history(ctx, &history)?;
+    let (recording, watched) = tokio::try_join!(recorder.finish(&client), watches.finish(0))?;
+    check_recording(ctx, &recording)?;
     holders.finish(&client, in_service).await?;
     // A member may detect its damage only now, when its whole state is read.
     operator.check_equal().await?;
@@ -86,15 +86,15 @@ async fn run(ctx: &TestContext, size: usize) -> Result<Verdict> {
         "seed {}, {count} faults, full service after {recovered_in:.1?}, {} replaced, {} operations, {} events",
         ctx.seed,
         operator.replaced,
-        history.operations.len(),
+        recording.operations.len(),
         watched.changes,
     ));
     Ok(Verdict::Passed)
 }
 
-pub fn check_history(ctx: &TestContext, history: &History) -> Result<()> {
-    let Err(violation) = check_among_other_writes(history) else { return Ok(()) };
-    let lines = history.operations.iter().enumerate().map(|(at, op)| format!("{at} {op:?}\n"));
-    std::fs::write(ctx.directory.join("history.txt"), lines.collect::<String>())?;
-    Err(violation).context("the history is not linearizable; see history.txt")
+pub fn check_recording(ctx: &TestContext, recording: &Recording) -> Result<()> {
+    let Err(violation) = check_among_other_writes(recording) else { return Ok(()) };
+    let lines = recording.operations.iter().enumerate().map(|(at, op)| format!("{at} {op:?}\n"));
+    std::fs::write(ctx.directory.join("recording.txt"), lines.collect::<String>())?;
+    Err(violation).context("the recording is not linearizable; see recording.txt")
 }

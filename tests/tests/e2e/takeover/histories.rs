@@ -57,11 +57,11 @@ pub async fn promoted_learners_are_voters(ctx: TestContext) -> Result<Verdict> {
     for snapshot_count in SNAPSHOT_COUNTS {
         let directory = ctx.directory.join(snapshot_count.to_string());
         let random = StdRng::seed_from_u64(ctx.seed);
-        let mut history =
-            History::start(Release::V3_5_15, snapshot_count, &directory, random).await?;
-        history.apply(&[Promote, Promote]).await?;
-        history.update(2).await?;
-        history.take_over().await.with_context(|| format!("--snapshot-count={snapshot_count}"))?;
+        let mut aged =
+            AgedCluster::start(Release::V3_5_15, snapshot_count, &directory, random).await?;
+        aged.apply(&[Promote, Promote]).await?;
+        aged.update(2).await?;
+        aged.take_over().await.with_context(|| format!("--snapshot-count={snapshot_count}"))?;
     }
     Ok(Verdict::Passed)
 }
@@ -101,11 +101,11 @@ pub async fn history_through_all_releases(ctx: TestContext) -> Result<Verdict> {
     }
     let mut random = StdRng::seed_from_u64(ctx.seed);
     let snapshot_count = *SNAPSHOT_COUNTS.choose(&mut random).context("no count")?;
-    let mut history =
-        History::start(Release::V3_5_0, snapshot_count, &ctx.directory, random).await?;
-    history.apply(&[AddVoter, Restore, Upgrade, Promote, Update, ToggleAuth, Upgrade]).await?;
-    history.apply(&[Upgrade, Replace, Upgrade, Restart]).await?;
-    history.take_over().await?;
+    let mut aged =
+        AgedCluster::start(Release::V3_5_0, snapshot_count, &ctx.directory, random).await?;
+    aged.apply(&[AddVoter, Restore, Upgrade, Promote, Update, ToggleAuth, Upgrade]).await?;
+    aged.apply(&[Upgrade, Replace, Upgrade, Restart]).await?;
+    aged.take_over().await?;
     Ok(Verdict::Passed)
 }
 
@@ -122,10 +122,10 @@ async fn random_histories(ctx: &TestContext, first: Release) -> Result<Verdict> 
         let snapshot_count = *SNAPSHOT_COUNTS.choose(&mut random).context("no count")?;
         ctx.note(format!("seed {}: --snapshot-count={snapshot_count}, {operations:?}", ctx.seed));
         let directory = ctx.directory.join(round.to_string());
-        let mut history = History::start(first, snapshot_count, &directory, random).await?;
-        history.apply(&operations).await?;
-        history.cluster.members.shuffle(&mut history.random);
-        history.take_over().await?;
+        let mut aged = AgedCluster::start(first, snapshot_count, &directory, random).await?;
+        aged.apply(&operations).await?;
+        aged.cluster.members.shuffle(&mut aged.random);
+        aged.take_over().await?;
     }
     Ok(Verdict::Passed)
 }
@@ -139,7 +139,7 @@ fn etcdutl(release: Release) -> Result<Ctl> {
 }
 
 /// A running etcd cluster of voters.
-struct History {
+struct AgedCluster {
     cluster: Cluster,
     release: Release,
     random: StdRng,
@@ -149,7 +149,7 @@ struct History {
     has_root: bool,
 }
 
-impl History {
+impl AgedCluster {
     async fn start(
         release: Release,
         snapshot_count: u32,
@@ -163,10 +163,10 @@ impl History {
         cluster.start_all().await?;
         populate(&cluster.client(0)).await?;
         let directory = directory.to_owned();
-        let mut history =
+        let mut aged =
             Self { cluster, release, random, directory, sessions: None, has_root: false };
-        history.settle().await?;
-        Ok(history)
+        aged.settle().await?;
+        Ok(aged)
     }
 
     async fn apply(&mut self, operations: &[Operation]) -> Result<()> {

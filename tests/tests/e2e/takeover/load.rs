@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use super::access::{Certificates, Sessions};
 use super::{BACKUP, etcd, is_forwarded, replace, replace_and_forward, without_etcd};
-use crate::faults::{Holders, check_history};
+use crate::faults::{Holders, check_recording};
 use crate::watch::{Intensity, WatchLoad};
 
 const RECORDED_CLIENTS: usize = 3;
@@ -104,7 +104,7 @@ async fn run(ctx: &TestContext, size: usize, order: Order) -> Result<Verdict> {
     recorder.wait_progress(RESPONSES).await?;
     let client = cluster.client(0);
     let (history, watched) = tokio::try_join!(recorder.finish(&client), watches.finish(0))?;
-    check_history(ctx, &history)?;
+    check_recording(ctx, &history)?;
     holders.finish(&client, in_service).await?;
     must_be_equal(&mut cluster).await?;
     ctx.note(format!("{} operations, {} events", history.operations.len(), watched.changes));

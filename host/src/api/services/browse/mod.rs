@@ -105,7 +105,7 @@ pub(crate) async fn sizes<C: LoadBackend>(
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
 ) -> Result<Result<(), Status>, Disconnected> {
-    let recent = service.load.history.samples(Instant::now(), limits::LOAD_REVISION_WINDOW);
+    let recent = service.load.samples.recent(Instant::now(), limits::LOAD_REVISION_WINDOW);
     let (recent_after, recent_ms) =
         recent.first().map_or((i64::MAX, 0), |it| (it.revision, it.age_ms));
     let opening = async {

@@ -1,4 +1,4 @@
-//! The events of keys, and the history that a lagging watcher reads.
+//! The events of keys, and the past events that a lagging watcher reads.
 
 use bytes::Bytes;
 use prost::Message;
@@ -10,7 +10,7 @@ use crate::apply::{self, WatchEvent};
 use crate::runtime::QueryError;
 use crate::scheduler::{Client, Work};
 use crate::server::backend::node_backend::NodeBackend;
-use crate::watch::{self, History, HistoryError, Hub};
+use crate::watch::{self, Hub, PastEvents, ReadError};
 
 impl WatchBackend for NodeBackend {
     fn watches(&self) -> &Hub {
@@ -49,8 +49,8 @@ impl NodeBackend {
     }
 }
 
-impl History for NodeBackend {
-    async fn page(&self, request: Bytes) -> Result<Bytes, HistoryError> {
+impl PastEvents for NodeBackend {
+    async fn page(&self, request: Bytes) -> Result<Bytes, ReadError> {
         let read = async {
             self.check_service()?;
             // A page serves the watchers of all clients that lag that far.
@@ -61,7 +61,7 @@ impl History for NodeBackend {
             });
             page.await
         };
-        let page = read.await.map_err(|error: RequestError| HistoryError(error.to_string()))?;
-        page.map_err(|error| HistoryError(error.to_string()))
+        let page = read.await.map_err(|error: RequestError| ReadError(error.to_string()))?;
+        page.map_err(|error| ReadError(error.to_string()))
     }
 }

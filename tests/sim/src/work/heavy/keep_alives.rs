@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use futures_util::future::try_join_all;
 use proto::etcdserverpb as pb;
-use tests::check::leases::{LeaseHistory, LeaseObservation, LeaseState};
+use tests::check::leases::{LeaseObservation, LeaseRecording, LeaseState};
 use tests::client::{Client, within};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -24,7 +24,7 @@ const TTL: Duration = Duration::from_secs(3);
 /// Enough to outlast the TTL.
 const RENEWALS: usize = 4;
 
-pub async fn run(mut actor: Actor) -> Result<Vec<LeaseHistory>> {
+pub async fn run(mut actor: Actor) -> Result<Vec<LeaseRecording>> {
     let mut all = Vec::new();
     repeat(&mut actor, "keep-alives on one stream", async |actor| {
         let (client, first, began) = (actor.any_client(), all.len(), actor.now());
@@ -38,22 +38,22 @@ pub async fn run(mut actor: Actor) -> Result<Vec<LeaseHistory>> {
     Ok(all)
 }
 
-async fn grant(actor: &Actor, client: &Client) -> Result<LeaseHistory, Status> {
+async fn grant(actor: &Actor, client: &Client) -> Result<LeaseRecording, Status> {
     let sent = actor.now();
     let id = within(REQUEST_TIMEOUT, client.grant(0, TTL.as_secs() as i64)).await?.id;
     let granted = LeaseObservation { sent, received: actor.now(), what: LeaseState::Renewed };
-    Ok(LeaseHistory { id, ttl: TTL, seen: vec![granted], ..Default::default() })
+    Ok(LeaseRecording { id, ttl: TTL, seen: vec![granted], ..Default::default() })
 }
 
 /// Renews all leases at once, every third of their TTL.
 async fn renew(
     actor: &Actor,
     mut client: Client,
-    leases: &mut [LeaseHistory],
+    leases: &mut [LeaseRecording],
 ) -> Result<(), Failure> {
     // Bounded in effect: it holds at most one request per lease.
     let (requests, queue) = mpsc::unbounded_channel();
-    let send_all = |leases: &[LeaseHistory]| {
+    let send_all = |leases: &[LeaseRecording]| {
         // If the stream has ended, reading it says why.
         let _ =
             leases.iter().try_for_each(|it| requests.send(pb::LeaseKeepAliveRequest { id: it.id }));

@@ -15,7 +15,7 @@ use anyhow::{Result, bail};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use rand::Rng;
-use tests::check::leases::LeaseHistory;
+use tests::check::leases::LeaseRecording;
 use tests::client::{Client, within};
 use tonic::Status;
 
@@ -26,7 +26,7 @@ use crate::world::world;
 /// The longest pause between two rounds under faults, and between two attempts afterwards.
 const ROUND_INTERVAL: Duration = Duration::from_secs(8);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Few revisions keep the history's read-back short.
+/// Few revisions keep the recording's read-back short.
 const PUTS_PER_TXN: usize = 100;
 
 /// Why a round did not succeed.
@@ -44,7 +44,7 @@ impl From<Status> for Failure {
 }
 
 /// Runs a random part of the heavy clients. Returns the leases that they have renewed.
-pub async fn run(mut actor: Actor) -> Result<Vec<LeaseHistory>> {
+pub async fn run(mut actor: Actor) -> Result<Vec<LeaseRecording>> {
     // Half of the seeds have none, because they cost CPU time and hide other faults.
     let share = one_of(&mut actor.random, &[0.0, 0.0, 0.25, 0.5]);
     let mut choose = || actor.random.random_bool(share).then(|| actor.fork());

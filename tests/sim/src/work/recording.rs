@@ -1,4 +1,4 @@
-//! Reads, writes and transactions on a few keys. Checks that their history is linearizable, which
+//! Reads, writes and transactions on a few keys. Checks that their recording is linearizable, which
 //! includes that no acknowledged write is lost.
 
 use std::cell::{Cell, RefCell};
@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use proto::etcdserverpb as pb;
 use rand::Rng;
-use tests::check::{History, Operation, Rows, Timeline, check_among_other_writes};
+use tests::check::{Operation, Recording, Rows, Timeline, check_among_other_writes};
 use tests::client::{Client, within};
 use tests::load::{Mix, Recorder, states};
 use tonic::Status;
@@ -54,13 +54,13 @@ pub async fn read_back(actor: &mut Actor) -> Result<i64> {
     let latest = actor.retry("read the revision", async |client| client.get("any").await).await?;
     let latest = latest.header.unwrap_or_default().revision;
     let shared = actor.shared.clone();
-    while let next = shared.history.next_revision()
+    while let next = shared.recording.next_revision()
         && next <= latest
     {
         let last = latest.min(next + READ_BACK_REVISIONS - 1);
         let read = async |client| states(&client, next..=last).await;
         let read = actor.retry("read past revisions", read).await?;
-        shared.history.states.borrow_mut().extend(read);
+        shared.recording.states.borrow_mut().extend(read);
     }
     Ok(latest)
 }
@@ -84,7 +84,7 @@ pub async fn compact(mut actor: Actor) -> Result<()> {
 }
 
 async fn compact_at(actor: &mut Actor, revision: i64, physical: bool) -> Result<(), Status> {
-    actor.shared.history.compacted.update(|compacted| compacted.max(revision));
+    actor.shared.recording.compacted.update(|compacted| compacted.max(revision));
     let (mut client, request) = (actor.any_client(), pb::CompactionRequest { revision, physical });
     operate(&format!("compact ({revision})"), client.kv.compact(request)).await.map(drop)
 }
@@ -92,8 +92,8 @@ async fn compact_at(actor: &mut Actor, revision: i64, physical: bool) -> Result<
 pub fn check(operations: Vec<Operation>, timeline: Timeline) -> Result<()> {
     use tests::check::Violation::*;
     world().count("work: key-value operations", operations.len() as u64);
-    let history = History { operations, timeline };
-    check_among_other_writes(&history).map_err(|violation| {
+    let recording = Recording { operations, timeline };
+    check_among_other_writes(&recording).map_err(|violation| {
         let involved = match violation {
             SharedRevision { first, second, .. } => vec![first, second],
             OutOfOrder { earlier, later } => vec![earlier, later],
@@ -105,8 +105,8 @@ pub fn check(operations: Vec<Operation>, timeline: Timeline) -> Result<()> {
             Unexplained { .. } => Vec::new(),
         };
         for at in involved {
-            world().trace.note(format_args!("operation {at}: {:?}", history.operations[at]));
+            world().trace.note(format_args!("operation {at}: {:?}", recording.operations[at]));
         }
-        anyhow!("the history is not linearizable: {violation}")
+        anyhow!("the recording is not linearizable: {violation}")
     })
 }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
-use crate::object::{Chain, Kind, Lineage, Object, Point};
+use crate::object::{Chain, History, Kind, Object, Point};
 use crate::target::{PlanError, Target};
 
 #[derive(Debug, Default)]
-pub struct History {
+pub struct ArchivedLog {
     /// The objects of each chain, by their first index, and then by their last.
     pub(crate) chains: BTreeMap<Chain, Vec<Object>>,
     /// Objects that cannot be read. They still show that later points existed.
@@ -52,7 +52,7 @@ impl Plan {
     }
 }
 
-impl History {
+impl ArchivedLog {
     /// Takes the objects of one cluster, and corrects their times.
     pub fn new(objects: Vec<Object>) -> Self {
         let mut chains = BTreeMap::<_, Vec<_>>::new();
@@ -72,8 +72,8 @@ impl History {
     }
 
     /// `None` until a base is uploaded after `upgrade finalise`.
-    pub fn lineage(&self) -> Option<Lineage> {
-        self.objects().filter_map(|object| object.lineage).last()
+    pub fn history(&self) -> Option<History> {
+        self.objects().filter_map(|object| object.history).last()
     }
 
     /// Leaves out an object that cannot be read.

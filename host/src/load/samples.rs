@@ -24,9 +24,9 @@ pub struct Reading {
 }
 
 #[derive(Default)]
-pub struct History(Mutex<VecDeque<(Instant, Sample)>>);
+pub struct Samples(Mutex<VecDeque<(Instant, Sample)>>);
 
-impl History {
+impl Samples {
     fn lock(&self) -> MutexGuard<'_, VecDeque<(Instant, Sample)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -65,7 +65,7 @@ impl History {
     }
 
     /// The samples up to an age, oldest first.
-    pub fn samples(&self, now: Instant, max_age: Duration) -> Vec<Sample> {
+    pub fn recent(&self, now: Instant, max_age: Duration) -> Vec<Sample> {
         let samples = self.lock();
         let aged = samples.iter().map(|(time, sample)| (now - *time, sample));
         let sample = |(age, sample): (Duration, &Sample)| Sample {
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn samples_hold_rates_and_events_for_an_hour() {
-        let (history, start) = (History::default(), Instant::now());
+        let (samples, start) = (Samples::default(), Instant::now());
         let reading = |number: u32| Reading {
             time: start + number * limits::LOAD_INTERVAL,
             totals: Totals { writes: 50 * u64::from(number), ..Totals::default() },
@@ -92,10 +92,10 @@ mod tests {
             revision: 1,
             size_bytes: 0,
         };
-        (0..1_000).for_each(|number| history.add(&reading(number), &reading(number + 1)));
+        (0..1_000).for_each(|number| samples.add(&reading(number), &reading(number + 1)));
         let now = reading(1_000).time;
-        assert_eq!(history.samples(now, Duration::MAX).len(), limits::LOAD_SAMPLES);
-        let last = history.samples(now, 2 * limits::LOAD_INTERVAL).into_iter();
+        assert_eq!(samples.recent(now, Duration::MAX).len(), limits::LOAD_SAMPLES);
+        let last = samples.recent(now, 2 * limits::LOAD_INTERVAL).into_iter();
         let last =
             Vec::from_iter(last.map(|it| (it.age_ms, it.writes, Vec::from_iter(it.events()))));
         let (election, switch) = (vec![Event::Election], vec![Event::Switch]);

@@ -14,7 +14,7 @@ use super::error::RowFault;
 use super::revision::Revision;
 
 /// Validation state for the rows seen so far.
-pub struct History<'a> {
+pub struct KeyRows<'a> {
     /// The IDs of the existing leases, ascending.
     leases: &'a [u64],
     last: Option<Revision>,
@@ -31,7 +31,7 @@ pub struct OrphanedKey {
     pub lease: i64,
 }
 
-impl<'a> History<'a> {
+impl<'a> KeyRows<'a> {
     pub fn new(leases: &'a [u64]) -> Self {
         Self { leases, last: None, orphans: HashMap::new(), hasher: RandomState::new() }
     }

@@ -1,4 +1,4 @@
-//! A cache of history pages, shared by the hubs of all worker threads. When one hub has lagging
+//! A cache of pages of past events, shared by the hubs of all worker threads. When one hub has lagging
 //! watchers, the others usually do too, at about the same revision.
 //!
 //! A cached page may be stale, so it does not prove that its revisions are still uncompacted.
@@ -11,19 +11,19 @@ use tokio::sync::OnceCell;
 
 use crate::apply::WatchEvent;
 
-/// The failure of a history query.
+/// The failure of a query for past events.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("cannot read the history: {0}")]
-pub struct HistoryError(pub String);
+#[error("cannot read past events: {0}")]
+pub struct ReadError(pub String);
 
 /// Why a page cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum PageError {
     #[error(transparent)]
-    Query(#[from] HistoryError),
+    Query(#[from] ReadError),
     #[error(transparent)]
     Decode(#[from] prost::DecodeError),
-    #[error("a history row is not a valid event")]
+    #[error("a stored row is not a valid event")]
     InvalidRow,
 }
 
@@ -48,11 +48,11 @@ struct Slot {
 
 /// The most recently read pages.
 #[derive(Debug, Default)]
-pub struct HistoryCache {
+pub struct PageCache {
     slots: Mutex<VecDeque<Arc<Slot>>>,
 }
 
-impl HistoryCache {
+impl PageCache {
     /// Returns the page that starts at `from`. Uses the cached page or another hub's in-flight read
     /// if there is one, and calls `read` otherwise.
     pub async fn page<F: Future<Output = Result<Page, PageError>>>(
@@ -70,7 +70,7 @@ impl HistoryCache {
         if let Some(slot) = slots.iter().find(|slot| slot.from == from) {
             return slot.clone();
         }
-        if slots.len() == limits::WATCH_HISTORY_PAGES {
+        if slots.len() == limits::WATCH_CACHED_PAGES {
             slots.pop_front();
         }
         let slot = Arc::new(Slot { from, page: OnceCell::new() });
@@ -94,7 +94,7 @@ mod tests {
 
     #[tokio::test]
     async fn concurrent_readers_share_one_read() {
-        let cache = HistoryCache::default();
+        let cache = PageCache::default();
         let page =
             |from| Page { from, next: from + 10, compacted: 0, revision: 99, events: vec![] };
         let read = || async {

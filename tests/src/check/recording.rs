@@ -1,4 +1,4 @@
-//! The history model: client operations, their outcomes, and the store's contents at each revision.
+//! The recording model: client operations, their outcomes, and the store's contents at each revision.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ pub struct Condition {
 }
 
 /// Changes that are applied in one revision. At least one is a put, and every put writes `value`.
-/// That value is unique in the history, so it identifies the write that produced a revision.
+/// That value is unique in the recording, so it identifies the write that produced a revision.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Write {
     pub value: String,
@@ -88,7 +88,7 @@ impl Timeline {
 
 /// A recorded run: its operations in any order, and the timeline that was read back afterwards.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct History {
+pub struct Recording {
     pub operations: Vec<Operation>,
     pub timeline: Timeline,
 }
