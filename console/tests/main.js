@@ -50,6 +50,11 @@ const MODES = /** @type {const} */ ([
 ]);
 
 const words = process.argv.slice(2);
+const names = MODES.flatMap((mode) =>
+  [...FLOWS, ...mode.guards].map(({ name }) => `${mode.name}:${name}`),
+);
+const unmatched = words.find((word) => !names.some((name) => name.includes(word)));
+if (unmatched) throw new Error(`${unmatched} selects no test`);
 const browser = await launch();
 after(() => browser.close());
 

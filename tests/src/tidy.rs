@@ -450,6 +450,16 @@ fn bindings_match_wit_files() {
     }
 }
 
+/// `cargo test` succeeds if its filter matches nothing.
+#[test]
+fn unit_tests_that_xtask_selects_exist() {
+    let sources = sources();
+    for name in ["crashes_at_every_step()", "fuel_of_wasmtime_48()", "mod fuel_corpus;"] {
+        let has_it = |it: &Source| it.path.starts_with("host/") && it.code.contains(name);
+        assert!(sources.iter().any(has_it), "xtask selects tests by {name}");
+    }
+}
+
 /// The author of a guest in another language has only the WIT files.
 #[test]
 fn wit_files_state_the_limits() {

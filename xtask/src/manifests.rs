@@ -42,12 +42,12 @@ pub fn run() -> Result<(), String> {
     let mut manifests = vec![PathBuf::from(KUBERNETES)];
     match helm()? {
         Some(helm) => manifests.extend(chart(&helm)?),
-        None => println!("skipped: {CHART}, as there is neither helm nor micromamba"),
+        None => setup::skip(&format!("{CHART} needs helm or micromamba"))?,
     }
     if setup::has("python3") {
         schemas(&directory, &manifests)?;
     } else {
-        println!("skipped: the Kubernetes and Compose schemas, as there is no python3");
+        setup::skip("the Kubernetes and Compose schemas need python3")?;
     }
     if setup::has("systemd-analyze") {
         unit(&setup::target_directory())?;

@@ -23,7 +23,7 @@ pub fn test() -> Result<(), String> {
     let mut releases = e2e::on_test_build()?;
     copy(&native.join("instarctl"), &interpreted.join("instarctl"))?;
 
-    releases.arg("releases::");
+    releases.args(["releases::", "services::replica_mounts", "probation::probation"]);
     setup::run(releases.env("INSTAR_BINARY", interpreted.join("instar")))?;
     for seed in SEEDS {
         let (expected, found) = (simulate(&native, seed)?, simulate(&interpreted, seed)?);

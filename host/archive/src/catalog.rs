@@ -9,7 +9,7 @@ use std::fmt;
 use serde::Serialize;
 
 use crate::archived_log::{ArchivedLog, Plan, Range};
-use crate::object::{Ancestor, Chain, Object, Point, format_time};
+use crate::object::{Ancestor, Chain, Kind, Object, Point, format_time};
 use crate::target::{PlanError, Target};
 
 #[derive(Debug, Default)]
@@ -205,6 +205,14 @@ impl Catalog {
             }
         }
         ranges
+    }
+
+    /// Names each history that has no range because it has no base, so that nothing of it can be
+    /// restored or verified.
+    pub fn missing_bases(&self) -> Vec<String> {
+        let has_base = |log: &ArchivedLog| log.objects().any(|it| it.kind == Kind::Base);
+        let without_base = self.histories.iter().filter(|(_, log)| !has_base(log));
+        without_base.map(|(it, _)| format!("{} lacks a base snapshot", it.cluster)).collect()
     }
 
     /// Chooses the objects that restore `target`.

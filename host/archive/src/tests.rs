@@ -286,6 +286,14 @@ fn no_other_history_replaces_one() {
 }
 
 #[test]
+fn history_without_a_base_is_reported_beside_a_complete_one() {
+    let [_, without_base] = history(2, restored(1), (10, 12), 50);
+    let objects = [&history(1, None, (1, 20), 0)[..], &[without_base]].concat();
+    assert_eq!(Catalog::new(objects.clone(), "").missing_bases(), ["0a-2 lacks a base snapshot"]);
+    assert!(Catalog::new(objects, "a-1").missing_bases().is_empty());
+}
+
+#[test]
 fn chains_after_a_fork_are_another_history() {
     let fork = Object { is_fork: true, ..segment(3, 12, 12) };
     assert_eq!(Object::parse(&fork.to_string(), 0).as_ref(), Some(&fork));

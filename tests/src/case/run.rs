@@ -42,13 +42,23 @@ struct Outcome {
 ///
 /// `--list` lists them instead. `--test-threads=N` sets the concurrency, which defaults to the
 /// number of CPUs plus one. Other libtest flags are accepted and ignored. `INSTAR_SEEDS=N` makes N
-/// runs with consecutive seeds, cycling through the selected cases.
+/// runs with consecutive seeds, cycling through the selected cases. With `--require-match`, a word
+/// that selects no case is an error.
 pub fn run(cases: &[Case]) -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let wanted: Vec<&Case> = cases.iter().filter(|case| is_selected(case, &arguments)).collect();
     if arguments.iter().any(|word| word == "--list") {
         wanted.iter().for_each(|case| println!("{}: test", case.name));
         return ExitCode::SUCCESS;
+    }
+    let is_unmatched = |word: &&String| {
+        !word.starts_with('-') && !wanted.iter().any(|case| case.name.contains(word.as_str()))
+    };
+    if arguments.iter().any(|word| word == "--require-match")
+        && let Some(word) = arguments.iter().find(is_unmatched)
+    {
+        print_line(&format!("{word} selects no case; --list shows them"));
+        return ExitCode::FAILURE;
     }
     let requested = arguments.iter().find_map(|word| word.strip_prefix("--test-threads="));
     let cpus = thread::available_parallelism().map_or(1, usize::from);

@@ -353,9 +353,7 @@ pub(super) fn fill(path: &Path) -> Result<()> {
 /// A transaction that deletes a key and then puts it with `ignore_value` crashes etcd 3.7.5, again
 /// on every restart. Instar responds and keeps running.
 pub async fn txn_that_crashes_etcd_is_handled(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Passed);
-    }
+    tests::needs_instar!(ctx);
     let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
     let client = cluster.client(0);
     client.put("k", "v").await?;

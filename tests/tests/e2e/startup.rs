@@ -188,9 +188,7 @@ pub async fn stored_membership_overrides_flags(ctx: TestContext) -> Result<Verdi
 /// A member that never saw a leader may have been started with wrong flags. Once they are fixed, it
 /// reports that its data directory still has the old values.
 pub async fn data_from_misconfigured_start_is_reported(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Passed);
-    }
+    tests::needs_instar!(ctx);
     let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).prepare()?;
     let member = &mut cluster.members[0];
     let correct_flags = member.flags.clone();
@@ -240,9 +238,7 @@ pub async fn name_change_is_validated(ctx: TestContext) -> Result<Verdict> {
 /// to start, naming the file and changing nothing, or not need the file (a cache, a lock). It must
 /// never lose data silently.
 pub async fn damaged_files_never_lose_data_silently(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Passed);
-    }
+    tests::needs_instar!(ctx);
     let mut cluster = crashed_member(&ctx).await?;
     let original = cluster.members[0].data_directory.clone();
     let saved = contents(&original)?;
@@ -296,9 +292,7 @@ async fn start_damaged(member: &mut Member, file: &Path) -> Result<&'static str>
 /// A data directory with foreign files in place of Instar's is rejected and left unchanged. Other
 /// entries, such as `lost+found`, are ignored by the server.
 pub async fn foreign_data_directory_is_rejected(ctx: TestContext) -> Result<Verdict> {
-    if !ctx.is_instar() {
-        return Ok(Verdict::Passed);
-    }
+    tests::needs_instar!(ctx);
     for place in ["data/member/letter.txt", "data/member/snap/db", "data/member", "data"] {
         let directory = ctx.directory.join(place.replace('/', "-"));
         let path = directory.join(place);

@@ -14,7 +14,8 @@ pub fn run(replayer: &mut Replayer<'_>, mut catalog: Catalog) -> Result<Verified
         let left = Vec::from_iter(ranges.iter().filter(|range| !verified.contains(*range)));
         let Some(&range) = left.first() else {
             let ranges = ranges.into_iter().map(|range| range.summary).collect();
-            return Ok(Verified { ranges, damaged: replayer.damaged.clone() });
+            let damaged = [replayer.damaged.clone(), catalog.missing_bases()].concat();
+            return Ok(Verified { ranges, damaged });
         };
         replayer.expect(left.iter().flat_map(|range| range.bases.iter().chain(&range.segments)));
         match verify(replayer, range) {

@@ -73,6 +73,13 @@ impl HashChecks {
                 return Err(InconsistentHash { member: own_id, peer: *peer, revision });
             }
             let peers = comparison.hashes.len() - 1;
+            let unchecked = comparison.members - comparison.hashes.len();
+            if unchecked > 0 {
+                tracing::warn!(
+                    unchecked,
+                    "some peers gave no hash for the initial corruption check"
+                );
+            }
             tracing::info!(peers, "initial corruption checking passed; no corruption");
         }
         let checks = Arc::new(self);

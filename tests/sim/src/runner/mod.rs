@@ -120,7 +120,7 @@ pub fn run(options: &Options) -> Result<()> {
     if let Some(times) = options.bugs {
         return bugs::find_all(&job(from), times, options.seeds);
     }
-    let (began, mut totals) = (Instant::now(), Totals::default());
+    let mut totals = Totals::default();
     if options.check {
         check_replays((from..).take(REPLAYED_SEEDS as usize).map(job))?;
         pool::run(failed_seeds()?.into_iter().map(job), |job, report| totals.add(job, report))?;
@@ -128,6 +128,8 @@ pub fn run(options: &Options) -> Result<()> {
     let seconds = options.seconds.or(options.seeds.is_none().then_some(60));
     let time = seconds.map_or(Duration::MAX, Duration::from_secs);
     println!("running seeds from {from}");
+    // Not earlier, or the checks could use up the time, and no further seed would run.
+    let began = Instant::now();
     let seeds = (from..from.saturating_add(options.seeds.unwrap_or(u64::MAX))).map(job);
     let seeds = seeds.filter(|job| !options.operator || Operator::is_in(job.seed));
     pool::run(seeds.take_while(|_| began.elapsed() < time), |job, report| totals.add(job, report))?;

@@ -77,7 +77,9 @@ async fn follow(actor: &mut Actor, lease: &mut LeaseRecording) {
         lease.revoked = Some(actor.now());
         drop(within(REQUEST_TIMEOUT, actor.any_client().revoke(id)).await);
     }
-    while actor.shared.recovered.get().is_none_or(|since| actor.now() < since + RECOVERY_TIMEOUT) {
+    // A new leader renews every lease, so only after that much time can an expiry be late.
+    let watched_for = lease.ttl + RECOVERY_TIMEOUT;
+    while actor.shared.recovered.get().is_none_or(|since| actor.now() < since + watched_for) {
         let (client, mut keys) = (actor.any_client(), None);
         let read = async {
             let found = client.range(prefix(&format!("lease/{id}/"))).await?;

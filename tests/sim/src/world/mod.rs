@@ -123,7 +123,7 @@ impl World {
             .tick_duration(self.plan.tick)
             .max_message_latency(self.plan.network_latency)
             .tcp_capacity(TCP_SEGMENTS)
-            .simulation_duration(self.plan.faulty_time + Duration::from_secs(600))
+            .simulation_duration(self.plan.faulty_time + Duration::from_secs(1_000))
             .build();
         for member in &self.members {
             sim.host(member.name(), || member.run());

@@ -90,10 +90,9 @@ pub async fn dev_reloads_on_save(ctx: TestContext) -> Result<Verdict> {
     let mut dev = Dev::start(&ctx, &project, &temporary, port)?;
     dev.printed("Waiting for a file to change", 1).await?;
     ctl.succeeds("put /mine/count 1").await?;
-    if is_installed("clang") && is_installed("wasm-ld") {
-        edit(&mut dev, &ctl, &source, &template).await?
-    } else {
-        ctx.note("clang not found, so no module was loaded")
+    let has_clang = is_installed("clang") && is_installed("wasm-ld");
+    if has_clang {
+        edit(&mut dev, &ctl, &source, &template).await?;
     }
 
     kill(dev.pid()?, Signal::SIGINT)?;
@@ -101,6 +100,9 @@ pub async fn dev_reloads_on_save(ctx: TestContext) -> Result<Verdict> {
     ensure!(status.success(), "{status}");
     ensure!(std::fs::read_dir(&temporary)?.next().is_none(), "the server's data remains");
     ensure!(std::net::TcpStream::connect(&address).is_err(), "the server is still running");
+    if !has_clang {
+        return Ok(Verdict::Skipped("without clang, no module was loaded".to_owned()));
+    }
     Ok(Verdict::Passed)
 }
 

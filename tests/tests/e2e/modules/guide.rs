@@ -257,6 +257,9 @@ pub async fn guide_works_in_c(ctx: TestContext) -> Result<Verdict> {
     client.put("/config/db/main", "anything again").await?;
     check_c_templates(&ctx, &cli, &client).await?;
     cluster.wait_equal().await?;
+    if !has_clang() {
+        return Ok(Verdict::Skipped("without clang, no C module was built".to_owned()));
+    }
     Ok(Verdict::Passed)
 }
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use instar_storage::{AppliedState, OfflineState};
 use tests::case::TestContext;
 use tests::cluster::{Cluster, ClusterSpec, Member, Program, instarctl};
@@ -17,6 +17,8 @@ use crate::releases::list::Release;
 /// `cargo xtask compat` sets it.
 pub const RELEASED: &str = "INSTAR_RELEASED";
 const CACHE_FLAG: &str = "--machine-cache-dir=";
+/// How often `must_end_equal` tries to stop all members at one index.
+const STOP_ATTEMPTS: usize = 3;
 /// The test module that misbehaves on demand.
 pub const HOSTILE: &str = "hostile";
 
@@ -162,6 +164,25 @@ pub async fn copy_directory(from: &Path, to: &Path) -> Result<()> {
 /// applied it.
 pub async fn must_end_equal(cluster: &mut Cluster) -> Result<()> {
     must_be_healthy(cluster).await?;
+    for _ in 0..STOP_ATTEMPTS {
+        let ends = stop_all(cluster).await?;
+        let [first, others @ ..] = &ends[..] else { bail!("the cluster has no member") };
+        ensure!(!others.is_empty() && first.digest != 0, "there are no digests to compare");
+        if others.iter().all(|other| other.applied_index() == first.applied_index()) {
+            let digests = Vec::from_iter(ends.iter().map(|end| (end.revision, end.digest)));
+            let are_equal = digests.iter().all(|digest| *digest == digests[0]);
+            ensure!(are_equal, "revision and digest of the members: {digests:x?}");
+            return Ok(());
+        }
+        // A new member may still propose that it has compiled a component, after the first has
+        // stopped. Digests at different indices say nothing about each other.
+        cluster.start_all().await?;
+    }
+    bail!("the members never stopped at the same index, so their digests were not compared")
+}
+
+/// Stops the leader last, and returns what each member has applied.
+async fn stop_all(cluster: &mut Cluster) -> Result<Vec<AppliedState>> {
     // Followers learn the commit index late; a linearizable read waits for it.
     cluster.wait_equal().await?;
     let leader = cluster.leader().await?;
@@ -171,22 +192,7 @@ pub async fn must_end_equal(cluster: &mut Cluster) -> Result<()> {
         member.terminate().await?;
         let log = fs::read_to_string(&member.log_path)?;
         ensure!(!log.contains("state differs"), "{} reported a diverged state", member.name);
-        let applied_state = applied_state_on_disk(member).await?;
-        applied_states.push((
-            applied_state.revision,
-            applied_state.digest,
-            applied_state.applied_index(),
-        ));
+        applied_states.push(applied_state_on_disk(member).await?);
     }
-    // A new member may still propose that it has compiled a component, after the first has stopped.
-    let is_equal = applied_states.iter().all(|(revision, digest, index)| {
-        let agrees =
-            |other: &(_, _, _)| other.0 == *revision && (other.1 == *digest || other.2 != *index);
-        applied_states.iter().all(agrees)
-    });
-    ensure!(
-        is_equal && applied_states[0].1 != 0,
-        "revision, digest and index of the members: {applied_states:x?}"
-    );
-    Ok(())
+    Ok(applied_states)
 }
