@@ -7,7 +7,7 @@
 //! - `command_line`: argument parsing, help, man page and completions.
 //! - `commands`: the implementation of each command.
 //! - `client`, `settings`, `password`: the connection, global flags and password prompts.
-//! - `plain_http`, `probe`: HTTP/1 requests, and what they show about an endpoint that fails.
+//! - `http_client`, `probe`: HTTP/1 requests, and what they show about an endpoint that fails.
 //! - `output`, `logging`, `failure`: output formats, log lines, errors and exit codes.
 //! - `go`: Go's formatting, for output that matches etcd's.
 //!
@@ -18,10 +18,10 @@ mod command_line;
 mod commands;
 mod failure;
 mod go;
+mod http_client;
 mod logging;
 mod output;
 mod password;
-mod plain_http;
 mod probe;
 mod programs;
 mod settings;

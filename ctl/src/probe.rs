@@ -6,13 +6,12 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use hyper::StatusCode;
 use tokio::time::{Instant, timeout_at};
 
-use crate::plain_http::{self, status};
-use crate::settings::Settings;
+use crate::http_client;
+use crate::settings::{Settings, authority, is_socket};
 
-/// Enough for the headers, and for the body of `/health`.
-const RESPONSE_BYTES_MAX: usize = 2048;
 /// How long the search for a hint may delay an error.
 const HINT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -79,7 +78,7 @@ pub async fn hint(settings: &Settings) -> Option<String> {
 
 /// `None` if no fault is found in time.
 pub async fn examine(settings: &Settings, endpoint: &str, timeout: Duration) -> Option<Fault> {
-    if plain_http::is_socket(endpoint) {
+    if is_socket(endpoint) {
         return None;
     }
     let deadline = Instant::now() + timeout;
@@ -87,13 +86,15 @@ pub async fn examine(settings: &Settings, endpoint: &str, timeout: Duration) -> 
         return Some(fault);
     }
     let get = async |path| {
-        let response = plain_http::get_text(settings, endpoint, path, RESPONSE_BYTES_MAX);
+        let response = http_client::get(settings, endpoint, path);
         timeout_at(deadline, response).await.ok()?.ok()
     };
     let health = get("/health").await?;
-    if health.contains("RAFT NO LEADER") {
+    if health.body().contains("RAFT NO LEADER") {
         Some(Fault::NoLeader)
-    } else if status(&health) == Some(404) && get("/version").await?.contains("etcdserver") {
+    } else if health.status() == StatusCode::NOT_FOUND
+        && get("/version").await?.body().contains("etcdserver")
+    {
         Some(Fault::PeerPort)
     } else {
         None
@@ -104,26 +105,26 @@ pub async fn examine(settings: &Settings, endpoint: &str, timeout: Duration) -> 
 pub async fn contact(settings: &Settings, url: &str, timeout: Duration) -> Result<(), Fault> {
     let deadline = Instant::now() + timeout;
     // The kernel of a frozen server still accepts connections.
-    match timeout_at(deadline, tokio::net::TcpStream::connect(plain_http::authority(url))).await {
+    match timeout_at(deadline, tokio::net::TcpStream::connect(authority(url))).await {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => return Err(unreachable(&error)),
         Err(_) => return Err(Fault::Unreachable("timed out".to_owned())),
     }
-    let response = plain_http::get_text(settings, url, "/", RESPONSE_BYTES_MAX);
+    let response = http_client::get(settings, url, "/");
     let error = match timeout_at(deadline, response).await.map_err(|_| Fault::Silent)? {
         // Go's server answers in plaintext that it wants TLS.
-        Ok(text) if status(&text).is_some() && !text.contains("to an HTTPS server") => {
-            return Ok(());
+        Ok(response) if response.body().contains("to an HTTPS server") => {
+            io::Error::other("it wants TLS")
         }
-        Ok(_) => io::Error::other("no HTTP response"),
+        Ok(_) => return Ok(()),
         Err(error) => error,
     };
     if settings.is_secure(url) {
         let has_certificate = settings.tls.as_ref().is_some_and(|tls| tls.has_certificate());
         return Err(tls_fault(&error, has_certificate).unwrap_or_else(|| unreachable(&error)));
     }
-    let secure = format!("https://{}", plain_http::authority(url));
-    match timeout_at(deadline, plain_http::connect(settings, &secure)).await {
+    let secure = format!("https://{}", authority(url));
+    match timeout_at(deadline, http_client::connect(settings, &secure)).await {
         Ok(Ok(_)) => Err(Fault::RequiresTls),
         Ok(Err(tls)) if tls_fault(&tls, false).is_some_and(|it| it != Fault::LacksTls) => {
             Err(Fault::RequiresTls)

@@ -92,6 +92,23 @@ impl Settings {
     }
 }
 
+pub fn is_socket(endpoint: &str) -> bool {
+    endpoint.starts_with("unix:") || endpoint.starts_with("unixs:")
+}
+
+/// The `host:port` of an endpoint. A bare port means localhost.
+pub fn authority(endpoint: &str) -> String {
+    let (scheme, rest) = endpoint.split_once("://").unwrap_or(("", endpoint));
+    let authority = rest.split('/').next().unwrap_or_default();
+    if authority.starts_with(':') {
+        format!("localhost{authority}")
+    } else if authority.ends_with(']') || !authority.contains(':') {
+        format!("{authority}:{}", if scheme == "https" { 443 } else { 80 })
+    } else {
+        authority.to_owned()
+    }
+}
+
 /// Returns the endpoints from DNS discovery if it finds any, otherwise those of `--endpoints`.
 fn endpoints(invocation: &Invocation) -> Result<Vec<String>, Failure> {
     let domain = invocation.text("discovery-srv");

@@ -12,8 +12,8 @@ use super::workload::{
 use crate::client::Client;
 use crate::command_line::Invocation;
 use crate::failure::{self, Failure};
+use crate::http_client;
 use crate::output::line;
-use crate::plain_http;
 use crate::settings::Settings;
 
 const DATASCALE_KEY_BYTES: usize = 512;
@@ -78,8 +78,7 @@ async fn resident_bytes(settings: &Settings, endpoint: &str) -> Result<f64, Fail
         let client = Client::connect(&settings.at(endpoint), Some(CLEANUP_TIMEOUT)).await?;
         client.http_get("/metrics", METRICS_BYTES_MAX).await?
     } else {
-        let address = endpoint.strip_prefix("http://").unwrap_or(endpoint);
-        plain_http::get(address, "/metrics", METRICS_BYTES_MAX).await?
+        http_client::get(settings, endpoint, "/metrics").await?.into_body().into_bytes()
     };
     let body = String::from_utf8_lossy(&body);
     let name = "process_resident_memory_bytes ";

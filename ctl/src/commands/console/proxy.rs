@@ -17,8 +17,7 @@ use hyper::{Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use tokio::sync::Mutex;
 
-use crate::failure::innermost;
-use crate::plain_http;
+use crate::http_client;
 use crate::settings::Settings;
 
 /// The member's response, or an error of the proxy.
@@ -109,7 +108,7 @@ async fn connect<B>(settings: &Settings, endpoint: &str) -> io::Result<SendReque
 where
     B: Body<Data: Send, Error: std::error::Error + Send + Sync> + Send + 'static,
 {
-    let stream = TokioIo::new(plain_http::connect(settings, endpoint).await?);
+    let stream = TokioIo::new(http_client::connect(settings, endpoint).await?);
     let (sender, connection) = http1::handshake(stream).await.map_err(cause)?;
     // Its errors reach the requests.
     tokio::spawn(connection);
@@ -117,7 +116,7 @@ where
 }
 
 fn cause(error: hyper::Error) -> io::Error {
-    io::Error::other(innermost(&error))
+    http_client::cause(&error)
 }
 
 /// Over TLS, a member rejects a page that was loaded without it.

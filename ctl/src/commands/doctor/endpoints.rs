@@ -16,15 +16,13 @@ use crate::commands::cluster::endpoint;
 use crate::commands::rpc;
 use crate::failure::Failure;
 use crate::probe::{self, Fault};
-use crate::settings::Settings;
-use crate::{go, plain_http};
+use crate::settings::{Settings, authority};
+use crate::{go, http_client};
 
 /// The timeout of each request that needs no quorum.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The default peer port.
 const PEER_PORT: u16 = 2380;
-/// Enough for a server's metrics.
-const METRICS_BYTES_MAX: usize = 4 << 20;
 const FREE_BYTES_METRIC: &str = "instar_disk_free_bytes ";
 
 /// What an endpoint has answered. One that waits for other members may serve gRPC too.
@@ -64,25 +62,28 @@ pub async fn ask<'a>(servers: Servers<'_>, address: &'a str) -> Endpoint<'a> {
 
 /// Checks the clock and the free disk space of an endpoint that responds.
 pub async fn check_host(settings: &Settings, address: &str, used: i64) -> Vec<Finding> {
-    let get = async |path, bytes_max| {
-        let response = plain_http::get_text(settings, address, path, bytes_max);
+    let get = async |path| {
+        let response = http_client::get(settings, address, path);
         match tokio::time::timeout(PROBE_TIMEOUT, response).await {
             Ok(response) => response.map_err(|error| go::io_error(&error)),
             Err(_) => Err("timed out".to_owned()),
         }
     };
-    let version = get("/version", clock::RESPONSE_BYTES_MAX).await;
+    let version = get("/version").await;
     let subject = format!("the clock of {address}");
-    let clock = match version.map(|response| clock::compare(&response)) {
+    let clock = match version.map(|response| clock::compare(response.headers())) {
         Ok(Some(clock)) => finding::clock(address, &clock),
         Ok(None) => not_checked(&subject, "no Date header received"),
         Err(why) => not_checked(&subject, why),
     };
-    let free_bytes = |metrics: String| -> Option<u64> {
-        metrics.lines().find_map(|line| line.strip_prefix(FREE_BYTES_METRIC)?.trim().parse().ok())
+    let free_bytes = |metrics: hyper::Response<String>| -> Option<u64> {
+        metrics
+            .body()
+            .lines()
+            .find_map(|line| line.strip_prefix(FREE_BYTES_METRIC)?.trim().parse().ok())
     };
     let subject = format!("the free disk space of {address}");
-    let space = match get("/metrics", METRICS_BYTES_MAX).await.map(free_bytes) {
+    let space = match get("/metrics").await.map(free_bytes) {
         Ok(Some(free)) => finding::disk_space(address, free, u64::try_from(used).unwrap_or(0)),
         Ok(None) => not_checked(&subject, "its metrics do not report it"),
         Err(why) => not_checked(&subject, why),
@@ -141,7 +142,7 @@ fn check_peer_port() -> Finding {
 
 /// The addresses of an endpoint or URL. Empty if it has none.
 async fn resolve(url: &str) -> Vec<SocketAddr> {
-    let found = tokio::net::lookup_host(plain_http::authority(url)).await;
+    let found = tokio::net::lookup_host(authority(url)).await;
     found.map(Vec::from_iter).unwrap_or_default()
 }
 

@@ -14,9 +14,8 @@ use super::waiting;
 use crate::client::Client;
 use crate::commands::rpc;
 use crate::failure::Failure;
-use crate::plain_http;
 use crate::probe::{self, Fault};
-use crate::settings::Settings;
+use crate::settings::{Settings, authority, is_socket};
 
 #[derive(Default)]
 pub struct View {
@@ -148,7 +147,7 @@ async fn lack_of_response(settings: &Settings, url: &str) -> Option<Fault> {
 async fn peer_fault(settings: &Settings, member: &Member) -> Option<Fault> {
     let mut first = None;
     for url in member.peer_ur_ls.iter().chain(client_url(member)) {
-        if !plain_http::is_socket(url) {
+        if !is_socket(url) {
             let fault = lack_of_response(settings, url).await?;
             first.get_or_insert(fault);
         }
@@ -168,12 +167,12 @@ async fn absence(settings: &Settings, member: &Member) -> Option<(u64, Absence)>
 /// A loopback URL next to a peer URL on another host would lead to this host's own member.
 fn client_url(member: &Member) -> Option<&String> {
     let is_loopback = |url: &String| {
-        let authority = plain_http::authority(url);
+        let authority = authority(url);
         ["localhost:", "127.", "[::1]", "0.0.0.0:"].iter().any(|start| authority.starts_with(start))
     };
     let is_local = member.peer_ur_ls.iter().any(is_loopback);
     let mut urls = member.client_ur_ls.iter();
-    urls.find(|url| !plain_http::is_socket(url) && (is_local || !is_loopback(url)))
+    urls.find(|url| !is_socket(url) && (is_local || !is_loopback(url)))
 }
 
 /// Whether one of these members serves linearizable reads, and so has a quorum.

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use hyper::Response;
+
 use super::report::Problem;
-use crate::plain_http;
+use crate::http_client;
 use crate::settings::Settings;
 
 const PATH: &str = "/readyz/linearizable_read";
-const RESPONSE_BYTES_MAX: usize = 16 << 10;
 const FAILED: &str = "[-]linearizable_read failed: ";
 /// How the reasons of a member that waits for others begin.
 const WAITS: [&str; 2] = [NO_QUORUM, "waiting "];
@@ -49,22 +50,26 @@ impl Waiting {
 
 /// `None` if the endpoint does not say that it waits. The other checks report why it is unreachable.
 pub async fn ask(settings: &Settings, address: &str, timeout: Duration) -> Option<Waiting> {
-    parse(&readiness(settings, address, timeout).await?)
+    parse(readiness(settings, address, timeout).await?.body())
 }
 
 /// Whether the member serves a linearizable read in time.
 pub async fn is_ready(settings: &Settings, address: &str, timeout: Duration) -> bool {
     let response = readiness(settings, address, timeout).await;
-    response.is_some_and(|response| plain_http::status(&response) == Some(200))
+    response.is_some_and(|response| response.status().is_success())
 }
 
-async fn readiness(settings: &Settings, address: &str, timeout: Duration) -> Option<String> {
-    let request = plain_http::get_text(settings, address, PATH, RESPONSE_BYTES_MAX);
+async fn readiness(
+    settings: &Settings,
+    address: &str,
+    timeout: Duration,
+) -> Option<Response<String>> {
+    let request = http_client::get(settings, address, PATH);
     tokio::time::timeout(timeout, request).await.ok()?.ok()
 }
 
-fn parse(response: &str) -> Option<Waiting> {
-    let text = response.lines().find_map(|line| line.strip_prefix(FAILED))?;
+fn parse(body: &str) -> Option<Waiting> {
+    let text = body.lines().find_map(|line| line.strip_prefix(FAILED))?;
     if !WAITS.iter().any(|start| text.starts_with(start)) {
         return None;
     }
@@ -78,7 +83,7 @@ mod tests {
 
     #[test]
     fn only_a_wait_for_other_members_is_reported() {
-        let parsed = |text: &str| parse(&format!("HTTP/1.0 503\r\n\r\n{FAILED}{text}\n"));
+        let parsed = |text: &str| parse(&format!("{FAILED}{text}\n"));
         let reason = "no quorum: waiting for m2 (refused)".to_owned();
         let expected = Waiting { reason, advice: "Start it. Or not".to_owned() };
         assert_eq!(parsed("no quorum: waiting for m2 (refused). Start it. Or not"), Some(expected));
