@@ -18,6 +18,8 @@ const MODULES: [(&str, &str); 9] = [
 fn main() {
     // Both hostile modules depend on it.
     println!("cargo::rerun-if-changed=hostile/tricks");
+    // The one for version 1 generates its bindings.
+    println!("cargo::rerun-if-changed=../../wit/module/module.wit");
     for (package, directory) in MODULES {
         // Do not watch the whole directory: following a README creates build output in it.
         let [source, manifest] = ["src", "Cargo.toml"].map(|it| format!("{directory}/{it}"));

@@ -1,5 +1,7 @@
-//! Generates the checked-in Rust guest bindings from the WIT interfaces in `wit/`, using
-//! wit-bindgen.
+//! Generates the checked-in Rust guest bindings from the WIT interfaces in `wit/`.
+//!
+//! Users' projects build these two libraries. With the generator as a dependency, the first build of
+//! each project would compile it, which takes far longer than the guest itself.
 
 use std::path::Path;
 
@@ -18,7 +20,7 @@ pub struct Bindings {
     owner: &'static str,
 }
 
-pub const FILES: [Bindings; 3] = [
+pub const FILES: [Bindings; 2] = [
     Bindings {
         path: "guest-kv/src/component/bindings.rs",
         wit_path: "wit",
@@ -30,12 +32,6 @@ pub const FILES: [Bindings; 3] = [
         wit_path: "wit/module/2",
         world: "module",
         owner: "instar_sdk::component",
-    },
-    Bindings {
-        path: "tests/modules/hostile/v1/src/component/bindings.rs",
-        wit_path: "wit/module",
-        world: "module",
-        owner: "crate::component",
     },
 ];
 
