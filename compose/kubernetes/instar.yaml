@@ -48,6 +48,7 @@ metadata:
   # What the next upgrade must know about the installation.
   annotations:
     instar/production-defaults: "true"
+    instar/keeps-history: "true"
 spec:
   serviceName: instar
   replicas: 3
@@ -120,13 +121,11 @@ spec:
                 exit
               fi
               case $members in *", $POD, "* | *" $PEER_URL,"*) exit 0 ;; esac
-              if [ -f $data/member/identity ]; then
-                echo "$POD was removed from the cluster: moving its files to member.set-aside"
-                rm -rf $data/member.set-aside
-                mv $data/member $data/member.set-aside
-              fi
+              # The server sets old files aside itself, and only if this cluster has their data.
               if [ "$REGISTER" = true ]; then
                 instarctl member add "$POD" --replica --peer-urls="$PEER_URL"
+              elif [ "${IS_VOTER:-}" = true ]; then
+                instarctl member add "$POD" --peer-urls="$PEER_URL"
               fi
           env:
             - name: POD
@@ -135,6 +134,7 @@ spec:
             - {name: PEER_URL, value: "http://$(POD).instar:2380"}
             - {name: AUTO_JOIN, value: "true"}
             - {name: REGISTER, value: "false"}
+            - {name: IS_VOTER, value: "true"}
             - name: ETCDCTL_ENDPOINTS
               value: http://instar-client:2379
           volumeMounts:
@@ -171,8 +171,6 @@ spec:
             - --initial-cluster-token=instar
             - --initial-cluster-state=new
             - --auto-join
-            - --auto-compaction-mode=periodic
-            - --auto-compaction-retention=1h
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}

@@ -144,7 +144,9 @@ pub fn build_quick_server() -> Result<PathBuf, String> {
     eprintln!("building the server: on two cores, the first build takes about SERVE_MIN minutes");
     let settings = QUICK_SERVER.map(|it| format!("--config=profile.release.package.host.{it}"));
     let server = build_in_release_profile(&["instar"], &settings)?.join("instar");
-    eprintln!("this is the quick build; `cargo xtask install` builds a faster server, and instarctl");
+    eprintln!(
+        "this is the quick build; `cargo xtask install` builds a faster server, and instarctl"
+    );
     Ok(server)
 }
 

@@ -348,7 +348,7 @@ const V5: Rules = Rules { name: "wasmtime-48/5", state_format: StateFormat::V1, 
 const V7: Rules = Rules { name: "wasmtime-48/7", has_placement: false, ..V8 };
 
 /// Why this binary cannot run a cluster's state.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unsupported {
     #[error(
         "the cluster runs its machines in the execution environment {0}, and this Instar has only {own}: start the \

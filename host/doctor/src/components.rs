@@ -24,6 +24,7 @@ pub fn components<E: Display>(
 ) -> Vec<Finding> {
     let members = status.iter().flatten().flat_map(|it| it.members.clone()).collect::<Vec<_>>();
     let mut found = versions(&members);
+    found.extend(start_flags(&members));
     found.extend(findings("the upgrade", status, upgrade));
     let active = |machines: &pb::Machines| machine(machines, &members).into_iter().collect();
     found.extend(findings("the state machine", machines, active));
@@ -64,6 +65,29 @@ fn versions(members: &[pb::UpgradeMember]) -> Vec<Finding> {
         Finding::Ok(format!("member {} runs Instar {binary}", member_label(member)))
     };
     members.iter().filter(|member| member.reachable).map(runs).collect()
+}
+
+/// Flags that do no harm now, but would at a member's next start.
+fn start_flags(members: &[pb::UpgradeMember]) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for member in members {
+        let Some(flags) = &member.start_flags else { continue };
+        let name = member_label(member);
+        if flags.forces_new_cluster {
+            found.push(Finding::Problem(
+                format!("member {name} still runs with --force-new-cluster"),
+                "remove the flag and restart it: if it starts while the others are down, it removes them",
+            ));
+        }
+        if !flags.unlisted_voters.is_empty() {
+            let voters = flags.unlisted_voters.join(", ");
+            found.push(Finding::Problem(
+                format!("the --initial-cluster of member {name} lacks the voters {voters}"),
+                "list all voters there, and restart it: without its data, it can ask only those that it lists",
+            ));
+        }
+    }
+    found
 }
 
 fn upgrade(status: &pb::UpgradeStatus) -> Vec<Finding> {
@@ -230,6 +254,23 @@ mod tests {
         let old = "the members' versions: not checked (the responding member runs Instar 0.1.0)";
         assert_eq!(versions(&members[1..]), [Finding::NotChecked(old.to_owned())]);
         assert_eq!(versions(&[]), []);
+    }
+
+    #[test]
+    fn flags_that_would_harm_the_next_start_are_problems() {
+        let member = |forces_new_cluster, unlisted: &[&str]| pb::UpgradeMember {
+            name: "a".to_owned(),
+            start_flags: Some(pb::StartFlags {
+                forces_new_cluster,
+                unlisted_voters: unlisted.iter().map(ToString::to_string).collect(),
+            }),
+            ..Default::default()
+        };
+        assert_eq!(problems(start_flags(&[member(false, &[]), Default::default()])), "");
+        assert!(problems(start_flags(&[member(true, &[])])).contains("--force-new-cluster"));
+        assert!(
+            problems(start_flags(&[member(false, &["b", "c"])])).contains("lacks the voters b, c")
+        );
     }
 
     #[test]

@@ -29,6 +29,10 @@ listed_enum! {
         LiveMemberReplaced,
         /// With `--auto-join`, a replica that has lost its data returns as a voter.
         ReplicaReturnsAsVoter,
+        /// With `--auto-join`, a removed member takes the place of its successor on another host.
+        RemovedMemberReturns,
+        /// `--force-new-cluster` takes effect although the cluster has a quorum.
+        ForcedNextToQuorum,
         /// A replica serves a linearizable read without asking the leader.
         ReplicaReadsLocally,
         /// A forwarded proposal is sent again although the leader may have accepted it.

@@ -16,6 +16,7 @@ mod peer_queries;
 pub(crate) mod prepare;
 pub(crate) mod revision_times;
 pub(crate) mod stall_alarm;
+pub(crate) mod start_flags;
 
 #[cfg(test)]
 mod tests;
@@ -65,6 +66,7 @@ pub struct NodeOptions {
     pub slow_apply: Duration,
     /// The git commit of the binary, for peers.
     pub commit: &'static str,
+    pub start_flags: start_flags::StartFlags,
 }
 
 /// A running member: consensus, the apply thread and the background tasks.
@@ -110,7 +112,7 @@ impl Node {
         let status = shared.status.clone();
         let handles = shared.handles.clone();
         let module_timers = module_timers::ModuleTimers::new(shared, views.clone());
-        let upgrade = Upgrade::start(builder.options(), shared, &views, &log_state, options.commit);
+        let upgrade = Upgrade::start(builder.options(), shared, &views, &log_state, options.commit, options.start_flags);
         let applier = Applier::new(replica, raft_links(shared), observers, options.slow_apply);
         let outputs = applier.outputs().clone();
         let ApplyOutputs { digests, feed, shadows, upload_views, mounts, waiters, times } = outputs;

@@ -32,12 +32,24 @@ pub async fn raise(node: &Node) {
 
 /// Clears this member's alarm, also one from before a restart. Call it while the member is in
 /// service.
-pub fn clear(node: &Node, views: &Views, reader: &mut ActiveQuerier) {
-    match reader.query(&views.latest(), &kv_requests::list_alarms()) {
-        Ok(reply) if kv_requests::alarms(&reply.body).contains(&own(node)) => {
-            node.propose_unattended(kv_requests::disarm(own(node)));
+///
+/// The leader also clears those of removed members, which cannot do it themselves. If members
+/// replace themselves, that includes CORRUPT: the state that it was raised for is gone.
+pub fn clear(node: &Node, views: &Views, reader: &mut ActiveQuerier, has_auto_join: bool) {
+    let alarms = match reader.query(&views.latest(), &kv_requests::list_alarms()) {
+        Ok(reply) => kv_requests::alarms(&reply.body),
+        Err(error) => return tracing::warn!(%error, "cannot read the alarms"),
+    };
+    let membership = node.status.members.applied();
+    for alarm in alarms {
+        let ends_with_member = match alarm.kind {
+            AlarmKind::Stalled => true,
+            AlarmKind::Corrupt => has_auto_join,
+            _ => false,
+        };
+        let is_orphaned = ends_with_member && membership.removed.contains(&alarm.member_id);
+        if alarm == own(node) || is_orphaned && node.status.leader.leads() {
+            node.propose_unattended(kv_requests::disarm(alarm));
         }
-        Ok(_) => {}
-        Err(error) => tracing::warn!(%error, "cannot read the alarms"),
     }
 }

@@ -21,6 +21,7 @@ use proto::instar::v1::{UpgradeMember, Uploads};
 use proto::upload_disagreement;
 use tokio::sync::Notify;
 
+use super::start_flags::StartFlags;
 use crate::apply::handles::Handle;
 use crate::apply::host_table;
 use crate::apply::machine::environment;
@@ -46,6 +47,7 @@ pub struct Upgrade {
     runtime: tokio::runtime::Handle,
     uploads: OnceLock<Uploads>,
     commit: &'static str,
+    start_flags: StartFlags,
     /// Notified once clients need not wait for the cluster's first environment.
     started: Notify,
 }
@@ -58,6 +60,7 @@ impl Upgrade {
         views: &Views,
         log: &LogState,
         commit: &'static str,
+        start_flags: StartFlags,
     ) -> Arc<Self> {
         let membership = shared.status.members.applied();
         // A restored member has a record already. One that joins has neither a record nor initial
@@ -72,6 +75,7 @@ impl Upgrade {
             runtime: tokio::runtime::Handle::current(),
             uploads: OnceLock::new(),
             commit,
+            start_flags,
             started: Notify::new(),
         });
         tokio::spawn(upgrade.clone().settle(views.clone(), shared.handles.own(), is_founder));
@@ -96,6 +100,7 @@ impl Upgrade {
             built_in_machine: BUILT_IN_VERSION.to_owned(),
             version: PRODUCT_VERSION.to_owned(),
             commit: self.commit.to_owned(),
+            start_flags: Some(self.start_flags.describe(&self.peers.status().members.applied().records())),
         }
     }
 
@@ -230,6 +235,7 @@ fn surveyed(id: u64, record: &MemberAttributes, reply: Reply) -> UpgradeMember {
             member.built_in_machine = described.built_in_machine;
             member.version = described.version;
             member.commit = described.commit;
+            member.start_flags = described.start_flags;
         }
     }
     member.obstacle = if !member.reachable {

@@ -13,7 +13,7 @@ use instar_env::tunable;
 use instar_storage::{Log, LogState, Views};
 use tokio::sync::{Notify, mpsc};
 
-use super::auto_join::admission::Admission;
+use super::joining::admission::Admission;
 use super::clock::ReplicatedClock;
 use super::config::{RaftOptions, openraft_config};
 use super::consensus::Consensus;
@@ -194,7 +194,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         tokio::spawn(membership.clone().run());
         tokio::spawn(detect_removal(peers.clone(), elections.closed_streams()));
         tokio::spawn(follow_metrics(raft, peers.clone(), flushes, elections));
-        tokio::spawn(watch_quorum(peers.clone()));
+        tokio::spawn(watch_quorum(peers.clone(), options.auto_join.is_some()));
         tokio::spawn(Handover::new(peers.clone(), membership.clone()).run());
         let own = local_member(&options);
         let changer = membership.clone();

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use instar_config::limits;
-use instar_storage::REPLACE_MEMBER;
 use proto::etcdserverpb::StatusResponse;
 use proto::instar::peer::{LoadRequest, LoadResponse};
 use proto::instar::v1::RoundTrips;
@@ -28,10 +27,6 @@ use super::transport::client::{PeerError, Peers};
 
 /// The delay before retrying a membership change that could not be proposed.
 const CHANGE_RETRY_DELAY: Duration = Duration::from_millis(20);
-
-const LOST_DATA: &str = "it has lost its data since it joined, including its votes and acknowledged entries; remove it \
- from the cluster and add it as a new member. If it was restored from a backup, another member \
- still has the old data: restore all members, with a new --initial-cluster-token";
 
 /// Built by [`ConsensusBuilder`](super::ConsensusBuilder).
 pub struct Consensus {
@@ -314,11 +309,9 @@ impl Consensus {
             reason = self.status.exit.wait_evicted() => match reason {
                 EvictionReason::Removed => ExitReason::Removed,
                 EvictionReason::RemovedByForce => ExitReason::RemovedByForce,
-                EvictionReason::LostData => ExitReason::LostData(LOST_DATA.to_owned()),
-                EvictionReason::LostEntry(index) => ExitReason::LostData(format!(
-                    "its raft log lacks entry {index}, which it has acknowledged to the leader: the \
-                     data directory is an older copy, or the disk has lost writes; {REPLACE_MEMBER}"
-                )),
+                EvictionReason::LostData => ExitReason::Disowned,
+                EvictionReason::LostEntry(index) => ExitReason::LostEntry(index),
+                EvictionReason::NeverJoined => ExitReason::NeverJoined,
             },
         }
     }

@@ -67,8 +67,12 @@ pub enum StartError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ExitReason {
     Failed(String),
-    /// It has lost votes or entries, and must not take part under its ID again.
-    LostData(String),
+    /// A peer knows another data directory under its ID.
+    Disowned,
+    /// Its log lacks the entry with this index, which it has acknowledged.
+    LostEntry(u64),
+    /// With `--auto-join`: it was admitted, but has received nothing, and no leader calls it.
+    NeverJoined,
     /// An operator removed it from the cluster.
     Removed,
     /// A peer has gone on without it by `--force-new-cluster`.

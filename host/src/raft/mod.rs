@@ -15,7 +15,6 @@
 //! Only this module uses openraft. The safety settings in [`config`] must not be changed.
 //! docs/openraft.md lists what Instar relies on in the pinned version.
 
-pub(crate) mod auto_join;
 pub(crate) mod awaited;
 pub(crate) mod background;
 pub(crate) mod builder;
@@ -29,7 +28,7 @@ pub(crate) mod error;
 mod eviction;
 pub(crate) mod handle;
 pub(crate) mod history;
-pub(crate) mod join;
+pub(crate) mod joining;
 pub(crate) mod log;
 pub(crate) mod membership;
 mod operator_choice;
@@ -57,7 +56,6 @@ pub use builder::ConsensusBuilder;
 pub use config::RaftOptions;
 pub use consensus::Consensus;
 pub use error::{ExitReason, MoveLeaderError, ProposeError, StartError};
-pub use join::{JoinError, Joined, check_not_bootstrapped, join};
 pub use membership::{
     ChangePolicy, ChangeRejected, MemberRecord, MembershipChange, recorded_history,
     recorded_members, removed_members,

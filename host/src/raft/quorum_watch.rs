@@ -1,9 +1,9 @@
 //! Finds out why this member has no leader, and tells the operator.
 //!
 //! A lost quorum is never repaired automatically, because any repair can lose acknowledged writes.
-//! The member says whom it waits for, in the log and in `/readyz`. It exits if its peers have evicted
-//! it, if it has no quorum and a peer has gone on without it by `--force-new-cluster`, or if so many
-//! have another history that its own can never have a quorum.
+//! The member says whom it waits for, in the log and in `/readyz`. It exits if a peer has evicted it
+//! or has gone on without it by `--force-new-cluster`, or if so many have another history that its own
+//! can never have a quorum.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,34 +16,42 @@ use super::transport::rejection::Rejection;
 use super::types::Membership;
 
 /// What to do about a lost quorum.
-pub(super) const QUORUM_ADVICE: &str = "Start the missing members with their data. If a majority is \
-    lost for good, restart the member with the highest index once with --force-new-cluster, or \
-    restore a backup with `instarctl snapshot restore`";
+pub const QUORUM_ADVICE: &str = "Start the missing members with their data, and check that their \
+    volumes are mounted. Only if a majority is lost for good, stop all members. Then start the one \
+    with the highest index once with --force-new-cluster, or restore a backup on all of them";
 const FOREIGN_ADVICE: &str = "This member's data is unchanged. If the other history is the one that \
     you want, move this member's data directory away and add it to that cluster as a new member. \
     Otherwise stop the members that have the other history";
 /// How many surveys in a row must find no quorum. Members that start together miss the first.
 const SURVEYS_BEFORE_REPORT: u32 = 2;
+/// For how many election timeouts a member that has just been admitted waits for its leader.
+const SURVEYS_BEFORE_REJOIN: u32 = 5;
 
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     HasQuorum,
     Waits(Awaited),
-    RemovedByForce(String),
     Foreign(String),
 }
 
-/// Runs on the Raft runtime until it stops.
-pub async fn watch_quorum(peers: Arc<Peers>) {
+/// Runs on the Raft runtime until it stops. A member that `can_rejoin` gives up if it has no peer to ask.
+pub async fn watch_quorum(peers: Arc<Peers>, can_rejoin: bool) {
     let status = peers.status();
     let mut ticks = tokio::time::interval(peers.election_timeout());
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut misses = 0;
+    let mut surveys_without_peers = 0;
     loop {
         ticks.tick().await;
         let mut verdict = Verdict::HasQuorum;
         if status.leader.id_within(peers.election_timeout() * 2).is_none() {
             let membership = status.members.latest();
+            if can_rejoin && membership.nodes().next().is_none() {
+                surveys_without_peers += 1;
+                if surveys_without_peers == SURVEYS_BEFORE_REJOIN {
+                    return status.exit.set_evicted(EvictionReason::NeverJoined);
+                }
+            }
             verdict = judge(membership.membership(), &survey(&peers).await);
         }
         match verdict {
@@ -58,13 +66,6 @@ pub async fn watch_quorum(peers: Arc<Peers>) {
                     if before.is_none_or(|before| awaited.is_news(&before)) {
                         tracing::warn!("{awaited}");
                     }
-                }
-            }
-            Verdict::RemovedByForce(reason) => {
-                misses += 1;
-                if misses >= SURVEYS_BEFORE_REPORT {
-                    tracing::warn!("{reason}");
-                    return status.exit.set_evicted(EvictionReason::RemovedByForce);
                 }
             }
             Verdict::Foreign(reason) => return status.exit.fail(reason),
@@ -86,11 +87,9 @@ fn judge(membership: &Membership, results: &[(u64, Result<(), PeerError>)]) -> V
     if !prevent_quorum(&failed) {
         return Verdict::HasQuorum;
     }
-    let rejecting = |rejection| failed.iter().find(|(_, it)| it.rejection() == Some(rejection));
-    if let Some((_, error)) = rejecting(Rejection::RemovedByForce) {
-        return Verdict::RemovedByForce(format!("no quorum, and {error}. {FOREIGN_ADVICE}"));
-    }
+    // `survey` has reported a removal by force.
     if let Some((_, error)) = foreign.first()
+        && foreign.iter().all(|(_, it)| it.eviction().is_none())
         && prevent_quorum(&foreign)
     {
         return Verdict::Foreign(format!(
@@ -104,7 +103,7 @@ fn judge(membership: &Membership, results: &[(u64, Result<(), PeerError>)]) -> V
         };
         Absent { who, why: Some(error.to_string()) }
     };
-    let meets_another_cluster = !foreign.is_empty() || rejecting(Rejection::OtherCluster).is_some();
+    let meets_another_cluster = !foreign.is_empty() || failed.iter().any(|(_, it)| it.rejection() == Some(Rejection::OtherCluster));
     Verdict::Waits(Awaited {
         summary: "no quorum: waiting for".to_owned(),
         absent: failed.iter().map(describe).collect(),

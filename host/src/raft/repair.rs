@@ -20,7 +20,7 @@ use instar_storage::{AppliedState, Log, LogBatch, LogState, State, StorageError}
 use openraft::entry::EntryPayload;
 use thiserror::Error;
 
-use super::join;
+use super::joining::survey::fetch_members;
 use super::membership::recorded_members;
 use super::placement::{race, sources};
 use super::state_machine::SnapshotData;
@@ -186,7 +186,7 @@ impl StartRepair {
         let query_peer = |url| {
             tokio::time::timeout(
                 limits::PEER_PROBE_TIMEOUT,
-                join::fetch_members(url, &self.connector),
+                fetch_members(url, &self.connector),
             )
         };
         let mut responses: FuturesUnordered<_> = self.urls.iter().map(query_peer).collect();

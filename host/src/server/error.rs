@@ -2,15 +2,15 @@
 
 use instar_net::discovery::DiscoveryError;
 use instar_net::tls::CertificateError;
-use instar_storage::StorageError;
+use instar_storage::{REPLACE_MEMBER, StorageError};
 use thiserror::Error;
 
+use super::refusals::{JoinError, Refused};
 use crate::api::{BindError, ServeError, TokenError};
 use crate::archive::SettingsError;
 use crate::node::integrity::hash_checks::InconsistentHash;
-use crate::raft::auto_join::applicant::Refused;
 use crate::raft::error::StartError;
-use crate::raft::{JoinError, RepairError};
+use crate::raft::RepairError;
 use crate::startup::StartupError;
 use crate::takeover::TakeoverError;
 
@@ -49,21 +49,22 @@ pub enum ServerError {
     Tokens(#[from] TokenError),
     #[error("member stopped after a fatal error: {0}")]
     Failed(String),
-    #[error("member stopped after a fatal error: {0}")]
-    LostData(String),
-    #[error("it stopped before it had received anything from the cluster")]
+    #[error(
+        "member stopped after a fatal error: it has lost its data since it joined, including its votes \
+         and acknowledged entries; remove it from the cluster and add it as a new member. If it was \
+         restored from a backup, another member still has the old data: restore all members, with a \
+         new --initial-cluster-token"
+    )]
+    Disowned,
+    #[error(
+        "member stopped after a fatal error: its raft log lacks entry {0}, which it has acknowledged to \
+         the leader: the data directory is an older copy, or the disk has lost writes; {REPLACE_MEMBER}"
+    )]
+    LostEntry(u64),
+    #[error("it was admitted, but has received nothing from the cluster")]
     NeverJoined,
-    #[error("the member has been removed from the cluster by --force-new-cluster")]
-    RemovedByForce,
     #[error(transparent)]
     Refused(#[from] Refused),
-}
-
-impl ServerError {
-    /// Whether the member could go on under a new ID.
-    pub(super) fn needs_new_id(&self) -> bool {
-        matches!(self, Self::LostData(_) | Self::RemovedByForce | Self::Raft(StartError::Removed))
-    }
 }
 
 impl<E> From<E> for ServerError

@@ -5,14 +5,16 @@
 //! over first. Then come the state machine, the state, Raft, and finally the client API. Shutdown
 //! runs in reverse order. With `--auto-join`, a member that finds its data unusable then starts again.
 
-mod auto_join;
 mod backend;
-mod bootstrap;
+mod discovery;
 mod ephemeral;
 mod error;
 mod options;
+mod ports;
 mod raft_thread;
+mod refusals;
 pub(crate) mod repair;
+mod start;
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -22,25 +24,28 @@ use std::time::Duration;
 use instar_archive::OpenStore;
 use instar_config::{Config, PRODUCT_VERSION, limits};
 use instar_env::{Runtime, StopSignals, thread};
-use instar_storage::{DataDir, Log, LogState, Views};
+use instar_storage::{DataDir, Log, LogState, State, Views};
 
-use self::auto_join::Joining;
 use self::backend::{NodeBackend, Shared};
-use self::bootstrap::{check_first_start, check_name, open_files};
+use self::discovery::discover;
 use self::ephemeral::TemporaryDirectory;
 pub use self::error::ServerError;
 use self::options::{api_settings, new_lessor, node_options, uploads};
 use self::raft_thread::{RaftStart, RaftThread};
+use self::ports::Ports;
+pub use self::refusals::Refused;
 use self::repair::Repair;
-use crate::api::{self, Build, Listeners};
+use self::start::{Eviction, Files, Start, Started};
+use crate::api::{self, Build};
 use crate::apply::RecoveredState;
 use crate::archive::{Archive, Source};
 use crate::lease::{LeaseClient, Lessor, LessorLinks};
 use crate::node::Node;
 use crate::node::revision_times::TimesFile;
-use crate::raft::PeerConnector;
+use crate::raft;
 use crate::raft::error::{ExitReason, StartError};
 use crate::scheduler::Scheduler;
+use crate::startup::checks::check_name_among;
 use crate::startup::settings::urls;
 use crate::startup::{StartupError, process, systemd};
 use crate::takeover;
@@ -54,48 +59,44 @@ pub fn run(mut config: Config, build: Build, open_store: OpenStore) -> Result<()
     api::check_tokens(&config.auth)?;
     let _temporary = TemporaryDirectory::create(&config)?;
     let mut signals = StopSignals::default();
-    let mut unusable = None;
+    let mut eviction = None;
     loop {
-        match run_member(&mut config, &build, open_store, &mut signals, unusable) {
-            Err(error) if error.needs_new_id() && auto_join::can_rejoin(&config) => {
-                unusable = Some(error);
-            }
+        let archive = config.archive.as_ref().map(|it| Archive::open(it, open_store)).transpose()?;
+        let ports = Ports::bind(&mut config)?;
+        let Some(started) = start(&mut config, &ports, archive.as_ref(), &mut signals, eviction)? else {
+            return Ok(());
+        };
+        let Started { files: Files { data, mut log }, is_forced } = started;
+        let repair = Repair { config: &config, data: &data, connector: &ports.connector, signals: &mut signals, is_forced };
+        let Some(replica) = open_state(repair, &mut log, build.commit)? else { return Ok(()) };
+        let opened = Opened { data, log, replica, archive, is_forced };
+        match serve(&config, &build, ports, opened, &mut signals) {
+            Err(error) if config.auto_join.is_some() => eviction = Some(Eviction::of(error)?),
             ended => return ended,
         }
     }
 }
 
-/// Runs under one member ID. `unusable` is why the previous run ended, if there was one.
-fn run_member(
+/// Takes over from etcd, runs discovery, and opens the files. `None` if a stop signal arrived.
+fn start(
     config: &mut Config,
-    build: &Build,
-    open_store: OpenStore,
+    ports: &Ports,
+    archive: Option<&Archive>,
     signals: &mut StopSignals,
-    unusable: Option<ServerError>,
-) -> Result<(), ServerError> {
-    let archive = config.archive.as_ref().map(|it| Archive::open(it, open_store)).transpose()?;
-    let ports = bind(config)?;
-    let Ports { clients, peers, connector } = &ports;
-    if takeover::run(config, clients, peers, connector, signals)?.is_break() {
-        return Ok(());
+    eviction: Option<Eviction>,
+) -> Result<Option<Started>, ServerError> {
+    let Ports { clients, peers, connector } = ports;
+    if takeover::run(config, clients, peers, connector, signals)?.is_break()
+        || discover(config, None, signals)?.is_break()
+    {
+        return Ok(None);
     }
-    let opened = match &config.auto_join {
-        Some(settings) => {
-            Joining { config, settings, clients, peers, connector, signals }.open_files(unusable)?
-        }
-        None => open_files(config, connector, signals)?,
-    };
-    let Some((data, mut log)) = opened else { return Ok(()) };
-    let repair = Repair { config, data: &data, connector, signals };
-    let Some(replica) = open_state(repair, &mut log, build.commit)? else { return Ok(()) };
-    serve(config, build, ports, Opened { data, log, replica, archive }, signals)
-}
-
-/// A member's bound ports, and its client for peers.
-struct Ports {
-    clients: Listeners,
-    peers: Listeners,
-    connector: Arc<PeerConnector>,
+    let Some(started) = (Start { config, ports, archive, signals }).run(eviction)? else { return Ok(None) };
+    let Files { data, log } = &started.files;
+    if !data.is_new() && discover(config, Some(&log.1), signals)?.is_break() {
+        return Ok(None);
+    }
+    Ok(Some(started))
 }
 
 /// A member's open files, and its archive.
@@ -104,6 +105,7 @@ struct Opened {
     log: (Log, LogState),
     replica: RecoveredState,
     archive: Option<Archive>,
+    is_forced: bool,
 }
 
 /// Starts Raft and the client API, waits for a reason to exit, and stops them.
@@ -115,7 +117,7 @@ fn serve(
     signals: &mut StopSignals,
 ) -> Result<(), ServerError> {
     let Ports { clients, peers, connector } = ports;
-    let Opened { data, log, replica, archive } = opened;
+    let Opened { data, log, replica, archive, is_forced } = opened;
     let identity = *data.identity();
     if config.mlock {
         // Only after the engine has reserved its memory. Otherwise it would hit the lock limit and
@@ -126,7 +128,7 @@ fn serve(
     let views = replica.views();
     let machines = replica.machines.clone();
 
-    let options = node_options(config, &data, thread::cores(), connector, build.commit);
+    let options = node_options(config, &data, is_forced, connector, build.commit);
     let request_timeout = options.raft.request_timeout;
     let lessor = Arc::new(new_lessor(config, &machines.active()));
     let log_reader = log.0.reader();
@@ -169,24 +171,19 @@ fn serve(
     raft.stop();
     times.stop();
     match end {
-        Exit::Signal => Ok(()),
-        Exit::Failed(reason) => Err(ServerError::Failed(reason)),
-        Exit::LostData(reason) => Err(ServerError::LostData(reason)),
-        Exit::Removed => Ok(()),
-        Exit::RemovedEarlier(error) => Err(error),
+        Exit::Signal | Exit::Removed => Ok(()),
+        Exit::Error(error) => Err(error),
     }
 }
 
-/// Binds the ports for clients and for peers, and loads the certificates.
-fn bind(config: &mut Config) -> Result<Ports, ServerError> {
-    let clients = Listeners::for_clients(config)?.secured(&config.security.clients, "client")?;
-    let connector = Arc::new(PeerConnector::new(&config.security.peers, config.local_address)?);
-    check_first_start(config, &connector)?;
-    let peers = Listeners::for_peers(config)?.secured(&config.security.peers, "peer")?;
-    if config.is_ephemeral {
-        config.advertise_bound_ports(&clients.addresses(), &peers.addresses());
+/// Checks `--name` against the members of a state.
+fn check_name(config: &Config, own_id: u64, state: &State) -> Result<(), ServerError> {
+    let members = raft::recorded_members(state.view().applied_state())?;
+    let names: Vec<_> = members.iter().map(|member| (member.id, &*member.name)).collect();
+    if let Some(was) = check_name_among(config, own_id, &names)? {
+        tracing::warn!(was, name = config.name, "renaming the member of this data directory");
     }
-    Ok(Ports { clients, peers, connector })
+    Ok(())
 }
 
 /// Opens the state, repairing it if necessary. `None` if a stop signal arrived meanwhile.
@@ -232,10 +229,7 @@ fn start_lessor(
 enum Exit {
     Signal,
     Removed,
-    /// With `--auto-join`: its ID was removed before this start, perhaps by a replacement.
-    RemovedEarlier(ServerError),
-    LostData(String),
-    Failed(String),
+    Error(ServerError),
 }
 
 impl Exit {
@@ -283,22 +277,36 @@ fn wait_for_exit(
         };
         let end = tokio::select! {
             () = stop_signal => Exit::Signal,
-            ended = node.raft.wait_exit() => match ended {
-                ExitReason::Failed(reason) => Exit::Failed(reason),
-                ExitReason::LostData(reason) => Exit::LostData(reason),
-                _ if config.auto_join.is_none() || was_ready.get() => Exit::Removed,
-                ExitReason::Removed => Exit::RemovedEarlier(StartError::Removed.into()),
-                ExitReason::RemovedByForce => Exit::RemovedEarlier(ServerError::RemovedByForce),
-            },
+            reason = node.raft.wait_exit() => {
+                exit_for(reason, config.auto_join.is_some() && !was_ready.get()).await
+            }
             () = ready => Exit::Signal,
         };
-        if let Exit::Removed = end {
+        Ok(end)
+    })
+}
+
+/// `may_be_outdated` says that the removal may be that of an ID which this member has had before.
+async fn exit_for(reason: ExitReason, may_be_outdated: bool) -> Exit {
+    Exit::Error(match reason {
+        ExitReason::Failed(reason) => ServerError::Failed(reason),
+        ExitReason::Disowned => ServerError::Disowned,
+        ExitReason::LostEntry(index) => ServerError::LostEntry(index),
+        ExitReason::NeverJoined => ServerError::NeverJoined,
+        ExitReason::Removed if may_be_outdated => StartError::Removed.into(),
+        ExitReason::RemovedByForce if may_be_outdated => Refused::RemovedByForce.into(),
+        ExitReason::Removed => {
             tokio::time::sleep(REMOVAL_GRACE).await;
             let error = "the member has been permanently removed from the cluster";
             tracing::warn!(error, "server error");
             tracing::warn!("data-dir used by this member must be removed");
+            return Exit::Removed;
         }
-        Ok(end)
+        // Not a failure, so that a supervisor does not start the old cluster again.
+        ExitReason::RemovedByForce => {
+            tracing::warn!(error = %Refused::RemovedByForce, "server error");
+            return Exit::Removed;
+        }
     })
 }
 

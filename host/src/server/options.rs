@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use instar_config::{ClusterState, Config, Discovery};
+use instar_env::thread;
 use instar_net::tls::CertificateFile;
 use instar_storage::{DataDir, Identity};
 use proto::instar::v1::Uploads;
@@ -12,6 +13,7 @@ use proto::instar::v1::Uploads;
 use crate::api;
 use crate::lease::Lessor;
 use crate::node::NodeOptions;
+use crate::node::start_flags::StartFlags;
 use crate::raft::{ChangePolicy, PeerConnector, RaftOptions};
 use crate::runtime::Machine;
 use crate::startup::settings::{local_identity, minimum_lease_ttl_s, urls};
@@ -51,7 +53,7 @@ pub(super) fn uploads(config: &Config) -> Uploads {
 pub(super) fn node_options(
     config: &Config,
     data: &DataDir,
-    client_runtimes: usize,
+    is_forced: bool,
     connector: Arc<PeerConnector>,
     commit: &'static str,
 ) -> NodeOptions {
@@ -85,7 +87,7 @@ pub(super) fn node_options(
         kept_bytes: config.maintenance.kept_bytes,
         log_cache_bytes: config.caches.log_bytes(),
         snapshot_directory: data.snapshots(),
-        client_runtimes,
+        client_runtimes: thread::cores(),
         // As in etcd: 5 s for a slow disk, plus time for an election.
         request_timeout: Duration::from_millis(5_000 + 2 * election_timeout_ms),
         process_incarnation: rand::random(),
@@ -93,11 +95,15 @@ pub(super) fn node_options(
             strict: config.strict_reconfig_check,
             max_learners: config.max_learners,
         },
-        force_new_cluster: config.force_new_cluster && !data.is_new(),
+        force_new_cluster: is_forced,
         auto_join: config.auto_join.clone(),
         connector,
     };
-    NodeOptions { raft, slow_apply: config.maintenance.slow_apply, commit }
+    let start_flags = StartFlags {
+        forces_new_cluster: config.force_new_cluster,
+        listed_members: config.auto_join.as_ref().map(|_| config.initial_cluster.members.clone()),
+    };
+    NodeOptions { raft, slow_apply: config.maintenance.slow_apply, commit, start_flags }
 }
 
 /// Whether this member bootstraps the cluster with the other members named in its flags.

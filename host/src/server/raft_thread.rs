@@ -92,6 +92,7 @@ impl RaftThread {
                 let peers = peers.into_peer_listeners();
                 let connector = options.raft.connector.clone();
                 let cluster_id = options.raft.own.cluster_id;
+                let has_auto_join = options.raft.auto_join.is_some();
                 let node = Node::start(options, log, replica, vec![lessor], peers).await;
                 let running = node.as_ref().ok().cloned();
                 // `start` waits for exactly this message.
@@ -101,7 +102,7 @@ impl RaftThread {
                         // Before the first purge, and until the archive's end is known.
                         node.status.indices.keep_for_archive(0);
                     }
-                    tokio::spawn(monitor::watch(node.clone(), views.clone(), machines.reader()));
+                    tokio::spawn(monitor::watch(node.clone(), views.clone(), machines.reader(), has_auto_join));
                     tokio::spawn(history::begin(node.clone(), views.clone()));
                     if let Some(disarm) = start.auto_disarm {
                         tokio::spawn(disarm.run(node.clone(), views.clone(), machines.reader()));

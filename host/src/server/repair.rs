@@ -67,6 +67,7 @@ pub struct Repair<'a> {
     pub data: &'a DataDir,
     pub connector: &'a Arc<PeerConnector>,
     pub signals: &'a mut StopSignals,
+    pub is_forced: bool,
 }
 
 impl Repair<'_> {
@@ -123,7 +124,7 @@ impl Repair<'_> {
     ) -> Result<Option<()>, ServerError> {
         let unrepaired = |failure| ServerError::Unrepaired { damage: damage.clone(), failure };
         let config = self.config;
-        if config.force_new_cluster {
+        if self.is_forced {
             return Err(unrepaired(RepairError::Alone));
         }
         let others = config.initial_cluster.members.iter().filter(|it| it.name != config.name);

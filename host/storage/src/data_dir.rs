@@ -17,6 +17,7 @@
 //! DATA_DIR/member/takeover/    a take-over in progress; removed at each later start
 //! DATA_DIR/member.new/         `member` while it is created; recreated after a crash
 //! DATA_DIR/member.set-aside/   the last `member` that --auto-join has replaced
+//! DATA_DIR/member.set-aside.N/ an earlier one, whose data the cluster may lack
 //! ```
 //!
 //! `member` is renamed into place only when all of its files are complete and durable, so a file
@@ -152,8 +153,10 @@ enum StateFile {
 const MAGIC: &[u8; 8] = b"INSTARID";
 const VERSION: u32 = 1;
 const IDENTITY_BYTES: usize = 8 + 4 + 8 + 8 + 16 + 8;
+/// About what the files of a new member take.
+const NEW_MEMBER_BYTES: u64 = 2 << 20;
 pub(crate) const MEMBER: &str = "member";
-const UNFINISHED: &str = "member.new";
+pub(crate) const UNFINISHED: &str = "member.new";
 pub(crate) const SET_ASIDE: &str = "member.set-aside";
 /// The entries of a dedicated data directory. `fixtures` holds self-signed certificates.
 const IN_DATA_DIR: [&str; 5] = [MEMBER, UNFINISHED, SET_ASIDE, "fixtures", "lost+found"];
@@ -268,6 +271,22 @@ impl DataDir {
             None => Ok(()),
             Some(_) => Err(DataDirError::Taken(path.to_owned())),
         }
+    }
+
+    /// Checks that the files of a new member could be written, and leaves none behind.
+    pub fn check_writable(path: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
+        let _lock = lock(path)?;
+        // Members may share the directory of their logs.
+        let name = format!("probe-{:016x}", rand::random::<u64>());
+        for directory in [Some(path), wal_dir].into_iter().flatten() {
+            let failed = |error| DataDirError::Io { path: directory.to_owned(), error };
+            create_directory(directory).map_err(failed)?;
+            let probe = directory.join(&name);
+            let mut file = create_private(&probe).map_err(failed)?;
+            fs::remove_file(&probe).map_err(failed)?;
+            io::copy(&mut io::repeat(0).take(NEW_MEMBER_BYTES), &mut file).map_err(failed)?;
+        }
+        Ok(())
     }
 
     /// Whether `path` is a data directory with an identity file.
@@ -386,7 +405,7 @@ fn create_directory(path: &Path) -> io::Result<()> {
 }
 
 /// Reads the directory's identity. Returns `None` for a new directory.
-fn read_identity(member: &Path) -> Result<Option<Identity>, DataDirError> {
+pub(crate) fn read_identity(member: &Path) -> Result<Option<Identity>, DataDirError> {
     let failed = |error| DataDirError::Io { path: member.to_owned(), error };
     let path = member.join(IDENTITY);
     match fs::read(&path) {

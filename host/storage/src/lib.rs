@@ -48,7 +48,9 @@ pub use private::{create_private, create_private_directory};
 pub use restore::builder::{RestoreBuilder, create_data_dir};
 pub use restore::initial_log::{InitialLog, initial_log};
 pub use restore::{NewMember, RestorePoint, restore};
-pub use set_aside::{has_lost_identity, has_set_aside, set_aside};
+pub use set_aside::{
+    Earlier, Fingerprint, Remains, delete_member, has_lost_identity, has_set_aside, set_aside,
+};
 pub use state::{
     Defragmentation, Overlay, Rebuild, Savepoint, Scrub, Scrubbed, Size, State, View, Views,
     Writes, snapshot,

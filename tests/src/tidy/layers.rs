@@ -27,10 +27,7 @@ const WALLS: [(&[&str], &[&str]); 13] = [
     // tonic takes a custom connection as a hyper type.
     (&["hyper_util"], &["api", "raft/transport/connector"]),
     // `api` serves clients on h2 directly. Only peers talk through tonic.
-    (
-        &["tonic"],
-        &["raft/transport", "raft/peer_service", "raft/join", "raft/auto_join", "raft/takeover"],
-    ),
+    (&["tonic"], &["raft/transport", "raft/peer_service", "raft/joining", "raft/takeover"]),
     (&["axum"], &["raft/peer_service"]),
     (&["rustls", "jsonwebtoken", "x509_parser"], &["api/auth/tokens/jwt"]),
     (&["wasmtime", "wasm_encoder"], &["runtime"]),

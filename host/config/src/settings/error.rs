@@ -71,6 +71,8 @@ pub enum ConfigError {
     EmptyName,
     #[error("--auto-join cannot be combined with discovery; list the members in --initial-cluster")]
     AutoJoinWithDiscovery,
+    #[error("--{0} needs --auto-join")]
+    NeedsAutoJoin(&'static str),
     #[error("--{0} must be >0 (set to 0ms)")]
     Zero(&'static str),
     #[error(

@@ -465,8 +465,22 @@ pub(super) static FLAGS: &[Flag] = &[
         Boolean,
         "false",
         "Without usable data, join the cluster of --initial-cluster in place of the member with \
-         this name, or as a new one. Found it only if all those members answer and none has data. \
-         Set it on all members; --initial-cluster-state then has no effect.",
+         this name, or as a new one. Found it only if all those members answer, and nothing says \
+         that it exists, such as --initial-cluster-state=existing. Set it on all members.",
+    ),
+    flag(
+        "auto-join-replace-only",
+        Clustering,
+        Boolean,
+        "false",
+        "With --auto-join, replace members but never add one. Set it on all members.",
+    ),
+    flag(
+        "auto-join-replica",
+        Clustering,
+        Boolean,
+        "false",
+        "With --auto-join, be added only as a replica, and never found a cluster.",
     ),
     flag(
         "force-new-cluster",
@@ -474,7 +488,7 @@ pub(super) static FLAGS: &[Flag] = &[
         Boolean,
         "false",
         "Start as the only member of the cluster, removing all others. Use it once, after the \
-         quorum is permanently lost.",
+         quorum is permanently lost. Ignored while enough members answer for a quorum.",
     ),
     flag(
         "advertise-client-urls",

@@ -542,7 +542,7 @@ fn intervals(given: &FlagValues) -> Result<(u32, u32), ConfigError> {
 
 fn cluster_state(given: &FlagValues) -> ClusterState {
     match text(given, "initial-cluster-state").as_str() {
-        "existing" if !boolean(given, "auto-join") => ClusterState::Existing,
+        "existing" => ClusterState::Existing,
         _ => ClusterState::New,
     }
 }

@@ -22,6 +22,10 @@ use crate::raft::PeerConnector;
 
 const CLUSTER_ID: &str = "x-etcd-cluster-id";
 
+#[derive(Debug, thiserror::Error)]
+#[error("it belongs to another cluster")]
+struct OtherCluster;
+
 pub struct EtcdPeers {
     pub connector: Arc<PeerConnector>,
     pub cluster_id: u64,
@@ -48,6 +52,12 @@ impl EtcdPeers {
         read.is_ok()
     }
 
+    /// Whether etcd runs at a peer URL, for any cluster.
+    pub async fn is_etcd(&self, url: &str) -> bool {
+        let list = self.get(url, "/members", limits::TAKEOVER_PEER_TIMEOUT).await;
+        list.err().is_none_or(|error| error.get_ref().is_some_and(|it| it.is::<OtherCluster>()))
+    }
+
     async fn get(&self, url: &str, path: &str, within: Duration) -> io::Result<Bytes> {
         let url = Url::parse(url).map_err(|error| io::Error::other(error.to_string()))?;
         let stream = timeout(limits::ETCD_CONNECT_TIMEOUT, self.connector.connect(&url)).await??;
@@ -70,7 +80,7 @@ impl EtcdPeers {
             let ours = format!("{:x}", self.cluster_id);
             if response.headers().get(CLUSTER_ID).is_none_or(|id| id.as_bytes() != ours.as_bytes())
             {
-                return Err(io::Error::other("it belongs to another cluster"));
+                return Err(io::Error::other(OtherCluster));
             }
             let body = Limited::new(response.into_body(), limits::ETCD_MEMBER_LIST_BYTES);
             Ok(body.collect().await.map_err(io::Error::other)?.to_bytes())

@@ -70,6 +70,15 @@ impl Archive {
         Ok(Self { config: config.clone(), store, recipients })
     }
 
+    /// Returns a function that says whether the archive has data of a cluster with this ID. It blocks.
+    pub fn has_cluster(&self, cluster_id: u64) -> impl Fn() -> Result<bool, StoreError> + Clone + Send + use<> {
+        let store = self.store.clone();
+        move || {
+            let directories = store.directories("")?;
+            Ok(directories.iter().any(|name| naming::is_of_cluster(name, cluster_id)))
+        }
+    }
+
     pub fn start(self, source: Source) -> io::Result<Archiver> {
         let Self { config, store, recipients } = self;
         tracing::info!(url = %config.url, encrypted = recipients.encrypt(), "archiving");

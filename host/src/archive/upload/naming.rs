@@ -24,6 +24,11 @@ pub fn directory(view: &View, cluster_id: u64) -> io::Result<Option<String>> {
     Ok(Some(format!("{cluster_id:016x}-{:08x}", short_hash(&identity))))
 }
 
+/// Whether `directory` is that of any history of a cluster.
+pub fn is_of_cluster(directory: &str, cluster_id: u64) -> bool {
+    directory.starts_with(&format!("{cluster_id:016x}-"))
+}
+
 /// `None` until the state's history has an ID.
 pub fn history(view: &View) -> io::Result<Option<History>> {
     let membership = AppliedMembership::decode(&view.applied_state().membership)?;

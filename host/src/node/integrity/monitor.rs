@@ -90,7 +90,7 @@ impl Stage {
 }
 
 /// Runs on the Raft runtime until it shuts down.
-pub async fn watch(node: Arc<Node>, views: Views, mut reader: ActiveQuerier) {
+pub async fn watch(node: Arc<Node>, views: Views, mut reader: ActiveQuerier, has_auto_join: bool) {
     let mut stage = Stage::ToBeRaised;
     let mut next_reinstall = Instant::now();
     let mut watchdog = ApplyWatchdog::default();
@@ -125,7 +125,7 @@ pub async fn watch(node: Arc<Node>, views: Views, mut reader: ActiveQuerier) {
             node.raft.start_leadership_transfer().await;
         }
         match why {
-            None => stall_alarm::clear(&node, &views, &mut reader),
+            None => stall_alarm::clear(&node, &views, &mut reader, has_auto_join),
             // Raise no alarm, which would make every member look unhealthy.
             Some(why) if why.is_repairing() => node.raft.start_leadership_transfer().await,
             Some(_) if is_replica => {}

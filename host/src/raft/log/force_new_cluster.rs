@@ -77,7 +77,7 @@ pub fn force_new_cluster(
 }
 
 /// The membership after the unapplied entries in `range`.
-fn last_membership(
+pub fn last_membership(
     log: &Log,
     range: std::ops::Range<u64>,
     mut membership: AppliedMembership,
@@ -90,7 +90,7 @@ fn last_membership(
         for (_, row) in rows {
             let entry = types::entry_from_row(row)?;
             if let Some(begin) = types::command(&entry).and_then(history::as_begin) {
-                // The caller needs to know only whether there is one.
+                // The log does not have the revision.
                 membership.history = Some(history::begun(membership.history, begin, 0));
             }
             if let EntryPayload::Membership(changed) = entry.payload {

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a message's identity is checked before anything else in it is used. openraft knows
 //! nothing about clusters or data directories, and would accept a vote from any sender. Only
-//! `Members`, `/version` and `raft::auto_join` skip the check, because a joining member has no
+//! `Members`, `/version` and `raft::joining` skip the check, because a joining member has no
 //! identity yet.
 
 pub(super) mod append;
@@ -34,9 +34,11 @@ use proto::instar::peer as pb;
 use proto::instar::peer::move_leader_response::Outcome as MoveOutcome;
 use proto::instar::peer::peer_server::{Peer, PeerServer};
 use tokio::sync::{Semaphore, mpsc};
+use tonic::codec::Codec;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
+use tonic_prost::ProstCodec;
 
 use super::election::driver::Elections;
 use super::error::MoveLeaderError;
@@ -49,6 +51,7 @@ use super::reconfigure::wire as change_messages;
 use super::state_machine::{Raft, Snapshot, snapshot_of};
 use super::status::MemberStatus;
 use super::transport::client::{PeerError, Peers};
+use super::transport::error::SnapshotError;
 use super::transport::snapshot as snapshot_stream;
 use super::types::{self, DecodeError, Proposal, TypeConfig, Vote};
 use append::AppendService;
@@ -113,11 +116,21 @@ pub fn serve(service: PeerService, more: Routes, listeners: Vec<PeerListener>) -
     serve_routes(routes, listeners, move |reason| status.exit.fail(reason))
 }
 
-/// Adds the response of a member without usable data to all of Raft's requests. Peers would take a
-/// missing route for an older version, which counts as a response.
-pub(crate) fn without_peer_service(routes: Routes) -> Routes {
-    let unavailable = || async {
-        let status = Status::unavailable("it has no usable data, and waits to join");
+/// Adds the response of a member that has not started Raft to all of Raft's requests. Peers would
+/// take a missing route for an older version, which counts as a response.
+pub(crate) fn without_peer_service(
+    routes: Routes,
+    called: impl Fn(pb::Identity) + Clone + Send + Sync + 'static,
+) -> Routes {
+    let unavailable = move |request: axum::extract::Request| async move {
+        // Nearly every request has the sender's identity in the same field as this one.
+        let decoder = ProstCodec::<(), pb::DescribeRequest>::default().decoder();
+        let mut messages = Streaming::new_request(decoder, request.into_body(), None, None);
+        let first = tokio::time::timeout(limits::PEER_PROBE_TIMEOUT, messages.message()).await;
+        if let Ok(Ok(Some(pb::DescribeRequest { identity: Some(identity) }))) = first {
+            called(identity);
+        }
+        let status = Status::unavailable("it has not joined the cluster yet");
         status.into_http::<axum::body::Body>()
     };
     let router = routes.into_axum_router();
@@ -248,6 +261,13 @@ impl PeerService {
         self.identity_check.admit(identity)
     }
 
+    fn reject_snapshot(&self, error: SnapshotError) -> Status {
+        if let SnapshotError::NoSpace { .. } = error {
+            self.status.set_lack_of_space(error.to_string());
+        }
+        error.into_status()
+    }
+
     /// Installs a snapshot for the leader that has this vote.
     async fn install(
         &self,
@@ -317,7 +337,7 @@ impl Peer for PeerService {
         let received =
             snapshot_stream::receive(self.peers.snapshot_directory(), from, header, parts)
                 .await
-                .map_err(|error| error.into_status())?;
+                .map_err(|error| self.reject_snapshot(error))?;
         self.install(received.vote, received.snapshot).await
     }
 
@@ -330,7 +350,7 @@ impl Peer for PeerService {
         self.admit(header.identity.as_ref())?;
         let vote = types::vote_from_pb(header.vote).map_err(invalid)?;
         let fetched = sources::fetch_delegated(&self.peers, &self.zone, vote, header, source_ids);
-        match fetched.await.map_err(|error| error.into_status())? {
+        match fetched.await.map_err(|error| self.reject_snapshot(error))? {
             Some(snapshot) => self.install(vote, snapshot).await,
             None => Ok(Response::new(pb::SnapshotResponse { vote: None })),
         }
@@ -586,15 +606,20 @@ impl Peer for PeerService {
 
     async fn members(
         &self,
-        _request: Request<pb::MembersRequest>,
+        request: Request<pb::MembersRequest>,
     ) -> Result<Response<pb::MembersResponse>, Status> {
         let membership = self.status.members.applied();
         let nodes = membership.stored.nodes();
         let requirements = self.handler.join_requirements();
-        let requirements = requirements.map_err(|error| Status::unavailable(error.to_string()))?;
+        let mut requirements = requirements.map_err(|error| Status::unavailable(error.to_string()))?;
+        if request.get_ref().omits_machine {
+            requirements.first_machine.clear();
+        }
         Ok(Response::new(pb::MembersResponse {
             cluster_id: self.peers.cluster_id(),
-            leader_id: self.status.leader.id().unwrap_or(0),
+            leader_id: self.status.leader.id_within(self.peers.election_timeout() * 2).unwrap_or(0),
+            member_id: self.peers.own_id(),
+            history: self.peers.history(),
             members: nodes.map(|(id, member)| types::member_to_pb(*id, member)).collect(),
             ..requirements
         }))

@@ -14,6 +14,8 @@ pub enum EvictionReason {
     LostData,
     /// Its log lacks the entry with this index, which it has acknowledged.
     LostEntry(u64),
+    /// It was admitted, but has received nothing, and no leader calls it.
+    NeverJoined,
 }
 
 #[derive(Debug, Default)]

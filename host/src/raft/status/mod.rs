@@ -44,6 +44,8 @@ pub struct MemberStatus {
     pub operator_choice: OperatorChoice,
     /// While there is no quorum: whom this member waits for, and what the operator can do.
     pub awaited: ArcSwapOption<Awaited>,
+    /// The applied index at which a snapshot did not fit on the disk, and the error.
+    lack_of_space: ArcSwapOption<(u64, String)>,
     task_pending: watch::Sender<bool>,
 }
 
@@ -62,6 +64,7 @@ impl MemberStatus {
             background: BackgroundCommands::default(),
             operator_choice: OperatorChoice::default(),
             awaited: ArcSwapOption::empty(),
+            lack_of_space: ArcSwapOption::empty(),
             task_pending: watch::Sender::new(false),
         }
     }
@@ -110,5 +113,15 @@ impl MemberStatus {
     pub(crate) fn set_stalled(&self, reason: Option<OutOfService>) {
         self.service.set_stalled(reason);
         self.leader.publish_leadership(&self.service);
+    }
+
+    pub(super) fn set_lack_of_space(&self, error: String) {
+        self.lack_of_space.store(Some(Arc::new((self.indices.applied(), error))));
+    }
+
+    /// Why the last snapshot did not fit on the disk, unless this member has made progress since.
+    pub fn lack_of_space(&self) -> Option<String> {
+        let (index, error) = &*self.lack_of_space.load_full()?;
+        if *index == self.indices.applied() { Some(error.clone()) } else { None }
     }
 }

@@ -26,7 +26,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::transfer::{self, TransferError};
-use crate::raft::join::fetch_members;
+use crate::raft::joining::survey::fetch_members;
 use crate::raft::peer_service::{PeerListener, serve_routes};
 use crate::raft::transport::connector::PeerConnector;
 

@@ -100,7 +100,8 @@ mod tests {
             let url = Url::parse(&format!("{scheme}://{address}")).expect("a URL");
             let channel = connector.channel(vec![url.clone()], |endpoint| endpoint);
             let mut client = PeerClient::new(channel);
-            let request = tokio::spawn(async move { client.members(MembersRequest {}).await });
+            let request =
+                tokio::spawn(async move { client.members(MembersRequest::default()).await });
             let (_, from) = listener.accept().await.expect("the client connects");
             assert_eq!(from.ip(), own, "{url}");
             request.abort();

@@ -59,7 +59,8 @@ impl PeerError {
         match self.rejection()? {
             Rejection::Removed => Some(EvictionReason::Removed),
             Rejection::LostData => Some(EvictionReason::LostData),
-            Rejection::OtherCluster | Rejection::OtherHistory | Rejection::RemovedByForce => None,
+            Rejection::RemovedByForce => Some(EvictionReason::RemovedByForce),
+            Rejection::OtherCluster | Rejection::OtherHistory => None,
         }
     }
 

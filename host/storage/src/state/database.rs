@@ -29,6 +29,7 @@ use crate::{AppliedState, FileOpener, StorageError};
 pub(crate) const FILE: &str = "state.redb";
 pub(super) const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("instar");
 const APPLIED_STATE: &str = "mark";
+const UNSUPPORTED: &str = "its applied state has an unsupported version";
 pub(super) const PEAK_BYTES: &str = "peak_bytes";
 
 pub(super) fn failed(error: impl std::fmt::Display) -> StorageError {
@@ -45,6 +46,26 @@ pub(super) fn check_database(path: &Path, opener: &FileOpener) -> Result<(), Sto
     let io = |error| StorageError::path(path, error);
     let backend = WriteBehindFile::holding_back(opener(path).map_err(io)?).map_err(io)?;
     open_shielded(path, backend, 0).map(drop)
+}
+
+/// Reads the applied state of an existing file, which is never modified.
+pub(crate) fn peek_applied_state(
+    path: &Path,
+    opener: &FileOpener,
+) -> Result<AppliedState, StorageError> {
+    let io = |error| StorageError::path(path, error);
+    if std::fs::metadata(path).map_err(io)?.len() == 0 {
+        return Err(StorageError::corrupt(FILE, "it is empty"));
+    }
+    let backend = WriteBehindFile::holding_back(opener(path).map_err(io)?).map_err(io)?;
+    let database = open_shielded(path, backend, 0)?;
+    guarded(FILE, || {
+        let meta = match database.begin_read().map_err(failed)?.open_table(META) {
+            Err(redb::TableError::TableDoesNotExist(_)) => return Ok(AppliedState::default()),
+            meta => meta.map_err(failed)?,
+        };
+        Ok(meta_row(&meta, APPLIED_STATE, AppliedState::decode, UNSUPPORTED)?.unwrap_or_default())
+    })
 }
 
 /// Opens or creates a redb file. Rejects a file that is truncated or in another format.
@@ -141,8 +162,7 @@ fn prepare_tables(database: &Database, specs: &[TableSpec]) -> Result<Prepared, 
     transaction.set_durability(Durability::None).map_err(failed)?;
     let meta = transaction.open_table(META).map_err(failed)?;
     let number = |bytes: &[u8]| bytes.try_into().ok().map(u64::from_le_bytes);
-    let unsupported = "its applied state has an unsupported version";
-    let applied_state = meta_row(&meta, APPLIED_STATE, AppliedState::decode, unsupported)?;
+    let applied_state = meta_row(&meta, APPLIED_STATE, AppliedState::decode, UNSUPPORTED)?;
     let bytes = meta_row(&meta, ROWS_BYTES, number, "its total row size is malformed")?;
     let peak_bytes = meta_row(&meta, PEAK_BYTES, number, "its peak row size is malformed")?;
     let packing = meta_row(&meta, PACKING, Packing::decode, "its block position is malformed")?;
@@ -163,7 +183,7 @@ fn prepare_tables(database: &Database, specs: &[TableSpec]) -> Result<Prepared, 
 
 /// Decodes a row of `META`, if it exists.
 fn meta_row<T>(
-    meta: &redb::Table<'_, &str, &[u8]>,
+    meta: &impl ReadableTable<&'static str, &'static [u8]>,
     key: &str,
     decode: impl FnOnce(&[u8]) -> Option<T>,
     problem: &str,

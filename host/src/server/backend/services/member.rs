@@ -66,6 +66,14 @@ impl MemberBackend for NodeBackend {
 impl StatusBackend for NodeBackend {
     fn status(&self) -> NodeStatus {
         let view = self.shared.views.latest();
+        let lack_of_space = self.lack_of_space();
+        let mut errors = match self.shared.node.status.service.out_of_service() {
+            None | Some(OutOfService::Corrupt) => {
+                self.shared.node.status.disk.stall().iter().map(ToString::to_string).collect()
+            }
+            Some(why) => vec![why.to_string()],
+        };
+        errors.extend(lack_of_space.clone());
         NodeStatus {
             raft_status: self.raft_status(),
             revision: self.revision(),
@@ -75,13 +83,8 @@ impl StatusBackend for NodeBackend {
             db_size_in_use_bytes: view.size().in_use_bytes(),
             state_file_bytes: view.size().file_bytes(),
             alarms: self.alarms(),
-            awaited: self.shared.node.raft.awaited(),
-            errors: match self.shared.node.status.service.out_of_service() {
-                None | Some(OutOfService::Corrupt) => {
-                    self.shared.node.status.disk.stall().iter().map(ToString::to_string).collect()
-                }
-                Some(why) => vec![why.to_string()],
-            },
+            awaited: lack_of_space.or_else(|| self.shared.node.raft.awaited()),
+            errors,
         }
     }
 
@@ -122,6 +125,17 @@ impl MetricsBackend for NodeBackend {
 }
 
 impl NodeBackend {
+    fn lack_of_space(&self) -> Option<String> {
+        let error = self.shared.node.status.lack_of_space()?;
+        if !self.shared.files.parent().is_some_and(instar_storage::has_set_aside) {
+            return Some(error);
+        }
+        Some(format!(
+            "{error}. This member's earlier files are in member.set-aside in its data directory: \
+             if the other members are healthy, delete it"
+        ))
+    }
+
     /// The alarms in this member's state, plus its own if it is out of service and so cannot apply
     /// that alarm.
     fn alarms(&self) -> Vec<Alarm> {

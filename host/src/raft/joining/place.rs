@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use instar_env::Bug;
 use openraft::ChangeMembers;
+use proto::instar::log as pb;
 
 use crate::raft::reconfigure::changer::Changes;
-use crate::raft::types::{Member, MemberAttributes, Membership};
+use crate::raft::types::{self, Member, MemberAttributes, Membership};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Place {
@@ -28,31 +29,52 @@ pub enum NoPlace {
     AmbiguousName,
 }
 
-pub fn find(membership: &Membership, joiner: &MemberAttributes) -> Result<Place, NoPlace> {
-    let members = || membership.nodes().map(|(id, member)| (*id, member.attributes()));
-    let mut with_incarnation =
-        members().filter(|(_, it)| it.data_incarnation == joiner.data_incarnation);
-    if let Some((id, _)) = with_incarnation.next() {
-        return Ok(Place::Joined(id));
+impl Place {
+    /// The member that has the place now, or 0.
+    pub fn member_id(self) -> u64 {
+        match self {
+            Self::Joined(id) | Self::Added(id) | Self::Replaces(id) => id,
+            Self::New => 0,
+        }
     }
-    let mut at_url =
-        members().filter(|(_, it)| it.peer_urls.iter().any(|url| joiner.peer_urls.contains(url)));
-    let mut named = members().filter(|(_, it)| it.name == joiner.name);
-    let (id, known) = match (at_url.next(), at_url.next()) {
+}
+
+/// The member whose place belongs to a joiner: the one at its URL, or else the one with its name.
+pub fn predecessor<'m>(
+    members: &'m [pb::Member],
+    name: &str,
+    peer_urls: &[String],
+) -> Result<Option<&'m pb::Member>, NoPlace> {
+    let mut at_url = members.iter().filter(|it| has_url(it, peer_urls));
+    let mut named = members.iter().filter(|it| it.name == name);
+    match (at_url.next(), at_url.next()) {
         // A member that was added but never started has no name.
-        (Some((id, it)), None) if it.name.is_empty() || it.name == joiner.name => (id, it),
-        (Some((_, other)), _) => return Err(NoPlace::UrlInUse(other.name.clone())),
+        (Some(only), None) if only.name.is_empty() || only.name == name => Ok(Some(only)),
+        (Some(other), _) => Err(NoPlace::UrlInUse(other.name.clone())),
         (None, _) => match (named.next(), named.next()) {
-            (None, _) => return Ok(Place::New),
-            (Some(only), None) => only,
-            (Some(_), Some(_)) => return Err(NoPlace::AmbiguousName),
+            (only, None) => Ok(only),
+            (_, Some(_)) => Err(NoPlace::AmbiguousName),
         },
+    }
+}
+
+pub fn has_url(member: &pb::Member, peer_urls: &[String]) -> bool {
+    member.peer_urls.iter().any(|url| peer_urls.contains(url))
+}
+
+pub fn find(membership: &Membership, joiner: &MemberAttributes) -> Result<Place, NoPlace> {
+    let members = types::membership_to_pb(membership).members;
+    if let Some(own) = members.iter().find(|it| it.data_incarnation == joiner.data_incarnation) {
+        return Ok(Place::Joined(own.id));
+    }
+    let Some(known) = predecessor(&members, &joiner.name, &joiner.peer_urls)? else {
+        return Ok(Place::New);
     };
     // An initial member can vote before it has published its data incarnation.
-    if known.data_incarnation.is_empty() && !is_voter(membership, id) {
-        return Ok(Place::Added(id));
+    if known.data_incarnation.is_empty() && !is_voter(membership, known.id) {
+        return Ok(Place::Added(known.id));
     }
-    Ok(Place::Replaces(id))
+    Ok(Place::Replaces(known.id))
 }
 
 /// The changes that give a member its place, with `new_id` unless the place has one. A replacement
@@ -67,7 +89,8 @@ pub fn changes(
         let MemberAttributes { is_learner, is_replica, .. } =
             *membership.get_node(&id)?.attributes();
         if is_replica && Bug::ReplicaReturnsAsVoter.is_planted() {
-            return Some(Member::new(joiner.clone()));
+            let (is_learner, is_replica) = (false, false);
+            return Some(Member::new(MemberAttributes { is_learner, is_replica, ..joiner.clone() }));
         }
         Some(Member::new(MemberAttributes { is_learner, is_replica, ..joiner.clone() }))
     };

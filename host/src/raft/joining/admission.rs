@@ -19,6 +19,9 @@ use crate::raft::reconfigure::changer::{Attempt, MembershipChanger};
 use crate::raft::transport::client::Peers;
 use crate::raft::types::{self, MemberAttributes};
 
+const ONLY_REPLACES: &str = "the leader runs with --auto-join-replace-only, and does not know this \
+    member's name; if this is the right cluster, run `instarctl member add`";
+
 pub struct Admission {
     /// `None` if this member runs without the flag, and so admits no member while it leads.
     pub settings: Option<AutoJoin>,
@@ -98,7 +101,7 @@ impl Admission {
             let remedy = "until you run `instarctl upgrade finalise`";
             return Err(format!("the cluster needs {} CPUs {remedy}", cluster.architecture).into());
         }
-        let member_id = self.give_place(joiner, request.only_replaces).await?;
+        let member_id = self.give_place(settings, request, joiner).await?;
         let first_machine = cluster.first_machine;
         Ok(pb::JoinResponse { member_id, first_machine, ..self.response(Outcome::Joined) })
     }
@@ -106,8 +109,9 @@ impl Admission {
     /// Returns the member's ID.
     async fn give_place(
         &self,
+        settings: &AutoJoin,
+        request: &pb::JoinRequest,
         joiner: &MemberAttributes,
-        only_replaces: bool,
     ) -> Result<u64, Refusal> {
         // A change without a quorum would stay in the log, and could take effect much later.
         let confirmed = self.leader.leadership_check().confirm().await;
@@ -116,7 +120,16 @@ impl Admission {
         let place = place::find(status.members.applied().stored.membership(), joiner)?;
         match place {
             Place::Joined(id) => return Ok(id),
-            Place::New if only_replaces => return Err(Refusal::NotAMember),
+            _ if request.expected_member_id.is_some_and(|id| id != place.member_id()) => {
+                return Err("the membership has changed".into());
+            }
+            Place::New if request.only_replaces && !request.is_replica => {
+                return Err(Refusal::NotAMember);
+            }
+            Place::New if settings.only_replaces => return Err(ONLY_REPLACES.into()),
+            Place::New if request.is_replica && !self.has_replicas() => {
+                return Err("replicas need a finalised upgrade".into());
+            }
             Place::Replaces(id) | Place::Added(id) if self.answers(id).await => {
                 return Err(Refusal::StillAnswers(id));
             }
@@ -150,6 +163,10 @@ impl Admission {
         Ok(id)
     }
 
+    fn has_replicas(&self) -> bool {
+        self.handler.environment().is_some_and(|it| it.rules().has_placement)
+    }
+
     async fn answers(&self, id: u64) -> bool {
         let peers = self.peers();
         if id == peers.own_id() {
@@ -160,7 +177,7 @@ impl Admission {
     }
 }
 
-/// The attributes that a joining member may choose. Its role is not among them.
+/// The attributes that a joining member may choose. Its role counts only for a new place.
 fn joiner(request: &pb::JoinRequest) -> Result<MemberAttributes, Status> {
     let (_, member) = types::member_from_pb(request.member.clone().unwrap_or_default());
     let MemberAttributes { name, peer_urls, data_incarnation, environments, .. } =
@@ -171,7 +188,12 @@ fn joiner(request: &pb::JoinRequest) -> Result<MemberAttributes, Status> {
             "a member needs a name, an incarnation and peer URLs",
         ));
     }
-    Ok(MemberAttributes { name, peer_urls, data_incarnation, environments, ..Default::default() })
+    let role = MemberAttributes {
+        is_learner: request.is_replica,
+        is_replica: request.is_replica,
+        ..MemberAttributes::default()
+    };
+    Ok(MemberAttributes { name, peer_urls, data_incarnation, environments, ..role })
 }
 
 #[tonic::async_trait]

@@ -1,0 +1,28 @@
+//! A member's bound ports, and its client for peers.
+
+use std::sync::Arc;
+
+use instar_config::Config;
+
+use super::error::ServerError;
+use crate::api::Listeners;
+use crate::raft::PeerConnector;
+
+pub(super) struct Ports {
+    pub clients: Listeners,
+    pub peers: Listeners,
+    pub connector: Arc<PeerConnector>,
+}
+
+impl Ports {
+    /// Also loads the certificates.
+    pub fn bind(config: &mut Config) -> Result<Self, ServerError> {
+        let clients = Listeners::for_clients(config)?.secured(&config.security.clients, "client")?;
+        let connector = Arc::new(PeerConnector::new(&config.security.peers, config.local_address)?);
+        let peers = Listeners::for_peers(config)?.secured(&config.security.peers, "peer")?;
+        if config.is_ephemeral {
+            config.advertise_bound_ports(&clients.addresses(), &peers.addresses());
+        }
+        Ok(Self { clients, peers, connector })
+    }
+}

@@ -1,0 +1,328 @@
+//! Decides what a starting member does. Nothing here reads, waits or changes anything.
+//!
+//! docs/operations.md has the table, and `tests` checks these rules for every combination of facts:
+//! - With incomplete evidence, the member keeps its data and waits.
+//! - It founds a cluster only if nothing says that one exists.
+//! - It sets data aside only for a cluster that continues it, and deletes no other data.
+//! - It forces no second cluster at the addresses of one that runs.
+//! - A removed member takes no other member's place.
+//! - The membership changes only for a member that can write its disk.
+
+use std::time::Duration;
+
+use instar_config::{AutoJoin, ClusterState};
+use instar_env::Bug;
+use instar_storage::Earlier;
+use proto::instar::log::Member;
+use proto::instar::log::history::Origin;
+use proto::instar::peer::MembersResponse;
+
+use super::facts::{
+    Action, Archive, Disk, Exit, Facts, Fault, Join, OldFiles, Sign, Wait,
+};
+use crate::raft::history::{are_foreign, descends_from};
+use crate::raft::joining::place::{has_url, predecessor};
+use crate::raft::joining::record::Record;
+use crate::raft::joining::survey::Answer;
+use crate::server::refusals::{JoinError, Refused};
+
+/// Without `--auto-join`: how long a new member waits for a peer to say that it has run before. It is
+/// short, because no peer responds while it starts, and `raft::eviction` catches missed cases later.
+pub const BOOTSTRAP_CHECK: Duration = Duration::from_millis(300);
+/// How long the first peer to respond may take to apply an added member.
+const CATCH_UP: Duration = Duration::from_secs(2);
+/// For how many election timeouts a member listens for callers before it founds a cluster. A leader
+/// calls far more often, and a member without one once in each.
+const LISTENING_TIMEOUTS: u32 = 2;
+
+pub fn decide(facts: &Facts) -> Action {
+    let flags = &facts.flags;
+    let action = match (&facts.disk, &flags.auto_join) {
+        (Disk::Usable(record), _) if flags.forces_new_cluster => force(facts, record),
+        (Disk::Usable(_), _) => Action::Serve,
+        (Disk::Empty, None) => start_empty(facts),
+        (Disk::Empty, Some(settings)) => join_or_found(facts, settings),
+        (_, None) => Action::Exit(Exit::Disk),
+        (Disk::LogDiskMissing, Some(_)) => Action::Wait(Wait::LogDisk),
+        // The operator wants a cluster from this data, or there is no other copy.
+        (Disk::Unusable(..), Some(_)) if flags.forces_new_cluster || facts.peers.is_empty() => {
+            Action::Exit(Exit::Disk)
+        }
+        (Disk::Unusable(fault, record), Some(settings)) => rejoin(facts, settings, *fault, record),
+    };
+    match action {
+        Action::Join(_) | Action::Found if !facts.is_writable => Action::Exit(Exit::Disk),
+        action => action,
+    }
+}
+
+/// Whether a cluster is known to have all that these files have.
+pub fn continues(cluster: &MembersResponse, record: &Record) -> bool {
+    if record.is_blank {
+        return true;
+    }
+    if let Some((own, theirs)) = record.history.zip(cluster.history) {
+        return !are_foreign(&own, &theirs)
+            || descends_from(&theirs, &own) && record.revision <= theirs.revision;
+    }
+    // Without histories, a random data incarnation that both know shows a common past.
+    let own = record.identity.as_ref().map(|identity| &identity.incarnation[..]);
+    let known = record.members.iter().map(|member| &member.data_incarnation[..]).chain(own);
+    known.filter(|it| !it.is_empty()).any(|it| with_incarnation(cluster, it).is_some())
+}
+
+fn with_incarnation<'c>(cluster: &'c MembersResponse, incarnation: &[u8]) -> Option<&'c Member> {
+    cluster.members.iter().find(|member| member.data_incarnation == incarnation)
+}
+
+/// Whether the cluster has these very files as a member.
+fn has_member(cluster: &MembersResponse, record: &Record) -> bool {
+    record.identity.is_some_and(|own| {
+        let is_own = |it: &Member| it.data_incarnation.is_empty() || it.data_incarnation == own.incarnation[..];
+        own.cluster_id == cluster.cluster_id
+            && cluster.members.iter().any(|it| it.id == own.member_id && is_own(it))
+    })
+}
+
+/// The clusters that running members know.
+fn clusters(facts: &Facts) -> impl Iterator<Item = &MembersResponse> {
+    facts.answers().filter_map(|answer| match answer {
+        Answer::Running(running) => Some(&running.cluster),
+        _ => None,
+    })
+}
+
+/// The answers of leaders, each with the index of the peer that has led to it.
+fn leaders(facts: &Facts) -> impl Iterator<Item = (usize, &MembersResponse)> + Clone {
+    facts.answers().enumerate().filter_map(|(peer, answer)| match answer {
+        Answer::Running(running) if running.leader_urls.is_some() => Some((peer, &running.cluster)),
+        _ => None,
+    })
+}
+
+fn are_one_cluster(one: &MembersResponse, other: &MembersResponse) -> bool {
+    match one.history.zip(other.history) {
+        Some((one, other)) => !are_foreign(&one, &other),
+        None => one.members.iter().any(|it| {
+            !it.data_incarnation.is_empty() && with_incarnation(other, &it.data_incarnation).is_some()
+        }),
+    }
+}
+
+/// An empty directory without `--auto-join`, as in etcd.
+fn start_empty(facts: &Facts) -> Action {
+    let flags = &facts.flags;
+    if flags.state == ClusterState::Existing {
+        return match &facts.added {
+            Some(Ok(joined)) => Action::Enter(joined.clone()),
+            Some(Err(error)) if error.may_pass() && facts.waited < CATCH_UP => Action::Wait(Wait::Answers),
+            Some(Err(error)) => Action::Exit(Exit::Join(error.clone())),
+            None if facts.has_pending_answers() => Action::Wait(Wait::Answers),
+            None => Action::Exit(Exit::Join(unreachable(facts))),
+        };
+    }
+    let has_run = |cluster: &MembersResponse| {
+        let is_own = |it: &Member| it.id == flags.member_id && !it.data_incarnation.is_empty();
+        cluster.cluster_id == flags.cluster_id && cluster.members.iter().any(is_own)
+    };
+    if facts.set_aside.is_some() {
+        Action::Exit(Exit::Refused(Refused::SetAside))
+    } else if clusters(facts).any(has_run) {
+        Action::Exit(Exit::Join(JoinError::Bootstrapped(flags.member_id)))
+    } else if facts.has_pending_answers() && facts.waited < BOOTSTRAP_CHECK {
+        Action::Wait(Wait::Answers)
+    } else {
+        Action::Found
+    }
+}
+
+fn unreachable(facts: &Facts) -> JoinError {
+    let urls = facts.peers.iter().flat_map(|peer| &peer.urls).map(ToString::to_string);
+    let reason = match facts.answers().last() {
+        Some(Answer::Silent(error) | Answer::Garbled(error)) => error.clone(),
+        Some(_) => "the peer has no members yet".to_owned(),
+        None => "no peer responded".to_owned(),
+    };
+    JoinError::Unreachable { urls: Vec::from_iter(urls).join(","), reason }
+}
+
+/// An empty directory with `--auto-join`.
+fn join_or_found(facts: &Facts, settings: &AutoJoin) -> Action {
+    if facts.has_pending_answers() {
+        return Action::Wait(Wait::Answers);
+    }
+    if let Some(action) = join(facts, settings, OldFiles::None) {
+        return action;
+    }
+    if has_peer_with_data(facts) {
+        return Action::Wait(Wait::Quorum);
+    }
+    if let Some(wait) = own_obstacle(facts) {
+        return Action::Wait(wait);
+    }
+    let can_found = |answer: &Answer| match answer {
+        Answer::Empty { cluster_id } => *cluster_id == facts.flags.cluster_id,
+        Answer::Silent(_) | Answer::Garbled(_) => Bug::FoundedWithoutAllMembers.is_planted(),
+        _ => false,
+    };
+    if facts.answers().all(can_found) { Action::Found } else { Action::Wait(Wait::InitialMembers) }
+}
+
+fn has_peer_with_data(facts: &Facts) -> bool {
+    facts.answers().any(|it| matches!(it, Answer::Running(_) | Answer::Forcing))
+}
+
+/// What keeps an empty member from founding a cluster, whatever its peers answer. It tells them too.
+pub fn own_obstacle(facts: &Facts) -> Option<Wait> {
+    let flags = &facts.flags;
+    let sign = if flags.state == ClusterState::Existing {
+        Sign::FlagExisting
+    } else if facts.set_aside.is_some() {
+        Sign::SetAside
+    } else {
+        let settings = flags.auto_join.as_ref()?;
+        match (facts.caller, &facts.archive) {
+            _ if settings.is_replica => Sign::FlagReplica,
+            (Some(caller), _) => Sign::Caller(caller),
+            (None, Archive::HasCluster) => Sign::Archive,
+            _ if facts.waited < flags.election_timeout * LISTENING_TIMEOUTS => return Some(Wait::Answers),
+            (None, Archive::Unknown(_)) => Sign::ArchiveUnknown,
+            (None, Archive::Nothing) => return None,
+        }
+    };
+    Some(Wait::NotFounding(sign))
+}
+
+/// For a member without data. `None` if no leader answers.
+fn join(facts: &Facts, settings: &AutoJoin, files: OldFiles) -> Option<Action> {
+    let place = |cluster: &MembersResponse| {
+        let member = predecessor(&cluster.members, &facts.flags.name, &facts.flags.peer_urls);
+        member.map(|member| member.map(|member| member.id))
+    };
+    // An address may have passed to another cluster, so one that knows this member comes first.
+    let is_known = leaders(facts).any(|(_, cluster)| matches!(place(cluster), Ok(Some(_))));
+    let mut meant = leaders(facts).filter(|(_, it)| !is_known || matches!(place(it), Ok(Some(_))));
+    let (peer, cluster) = meant.next()?;
+    if !meant.all(|(_, other)| are_one_cluster(cluster, other)) {
+        return Some(Action::Wait(Wait::OneCluster));
+    }
+    Some(match place(cluster) {
+        Ok(Some(member_id)) => Action::Join(Join { peer, member_id, files }),
+        Ok(None) if settings.only_replaces => Action::Wait(Wait::Addition),
+        Ok(None) => Action::Join(Join { peer, member_id: 0, files }),
+        Err(no_place) => Action::Wait(Wait::Place(no_place)),
+    })
+}
+
+/// Unusable files with `--auto-join`.
+fn rejoin(facts: &Facts, settings: &AutoJoin, fault: Fault, record: &Record) -> Action {
+    if let Some(member_id) = facts.still_answers {
+        return Action::Exit(Exit::Refused(Refused::StillAnswers(member_id)));
+    }
+    // The leader's response to an earlier request may have been lost.
+    let has_admitted = |cluster: &MembersResponse| with_incarnation(cluster, &facts.incarnation).is_some();
+    let own_leader = leaders(facts).find(|(_, it)| has_admitted(it) || continues(it, record));
+    if fault == Fault::NeverJoined && leaders(facts).any(|(_, it)| has_member(it, record)) {
+        return Action::Serve;
+    }
+    let needs_all_answers = own_leader.is_none() || record.is_blank;
+    if needs_all_answers && facts.has_pending_answers() {
+        return Action::Wait(Wait::Answers);
+    }
+    if let Some((peer, cluster)) = own_leader {
+        // A forced cluster has never heard of a member that was admitted just before the quorum was lost.
+        let is_forced = cluster.history.is_some_and(|it| it.origin() == Origin::Forced);
+        if fault == Fault::NeverJoined && is_forced {
+            return join(facts, settings, OldFiles::Delete).unwrap_or(Action::Wait(Wait::Answers));
+        }
+        let files = old_files(facts, fault, cluster);
+        return match successor_of(facts, cluster, record) {
+            Ok(member_id) => Action::Join(Join { peer, member_id, files }),
+            Err(Action::Exit(_)) if fault == Fault::RemovedByForce => {
+                Action::Exit(Exit::Refused(Refused::RemovedByForce))
+            }
+            Err(action) => action,
+        };
+    }
+    let is_disowned = record.is_removed || clusters(facts).any(|it| !has_member(it, record));
+    match fault {
+        Fault::RemovedByForce => Action::Exit(Exit::Refused(Refused::RemovedByForce)),
+        // The peer that has disowned it is gone. If it was right, another will say so again.
+        Fault::Disowned if !is_disowned && facts.waited >= facts.flags.election_timeout => Action::Serve,
+        Fault::Disowned if !is_disowned => Action::Wait(Wait::Answers),
+        _ if clusters(facts).any(|it| continues(it, record)) => Action::Wait(Wait::Quorum),
+        _ if clusters(facts).next().is_some() => Action::Wait(Wait::OwnCluster),
+        _ => Action::Wait(Wait::Cluster),
+    }
+}
+
+fn old_files(facts: &Facts, fault: Fault, cluster: &MembersResponse) -> OldFiles {
+    match &facts.set_aside {
+        _ if fault == Fault::NeverJoined => OldFiles::Delete,
+        Some(earlier) if !continues(cluster, earlier) => OldFiles::SetAside(Earlier::Keep),
+        _ => OldFiles::SetAside(Earlier::Delete),
+    }
+}
+
+/// The member whose place belongs to the one with these files, or what that one does instead.
+fn successor_of(facts: &Facts, cluster: &MembersResponse, record: &Record) -> Result<u64, Action> {
+    if let Some(admitted) = with_incarnation(cluster, &facts.incarnation) {
+        return Ok(admitted.id);
+    }
+    let flags = &facts.flags;
+    let removed = Action::Exit(Exit::Refused(Refused::Removed));
+    let member = match predecessor(&cluster.members, &flags.name, &flags.peer_urls) {
+        Ok(Some(member)) => member,
+        Ok(None) => return Err(removed),
+        Err(no_place) => return Err(Action::Wait(Wait::Place(no_place))),
+    };
+    if record.identity.is_some_and(|own| own.member_id == member.id)
+        || Bug::RemovedMemberReturns.is_planted()
+    {
+        return Ok(member.id);
+    }
+    // Its ID was removed, or is unknown. The place is still its own if the cluster expects that
+    // member at an address where this one answers, as after a rollback of its disk.
+    match facts.own_address {
+        _ if !has_url(member, &flags.peer_urls) => Err(removed),
+        Answer::Itself => Ok(member.id),
+        Answer::Running(_) => Err(removed),
+        Answer::Pending => Err(Action::Wait(Wait::Answers)),
+        _ => Err(Action::Wait(Wait::OwnAddress)),
+    }
+}
+
+/// Usable files with `--force-new-cluster`.
+fn force(facts: &Facts, record: &Record) -> Action {
+    if facts.peers.is_empty() {
+        return Action::Force;
+    }
+    let is_own_address = match facts.own_address {
+        Answer::Pending => return Action::Wait(Wait::Answers),
+        Answer::Itself => true,
+        // This is a copy, and its original runs.
+        Answer::Running(_) => false,
+        _ => record.own().is_some_and(|own| has_url(own, &facts.flags.peer_urls)),
+    };
+    if !is_own_address || Bug::ForcedNextToQuorum.is_planted() {
+        return Action::Force;
+    }
+    let is_own = |cluster: &MembersResponse| has_member(cluster, record) && continues(cluster, record);
+    let is_answering_voter = |answer: &Answer| matches!(answer, Answer::Running(it) if is_own(&it.cluster));
+    let answering = facts.peers.iter().filter(|it| it.is_voter && is_answering_voter(&it.answer)).count();
+    let own_votes = usize::from(record.own().is_some_and(|own| record.voters.contains(&own.id)));
+    let has_quorum = answering > 0 && 2 * (answering + own_votes) > record.voters.len()
+        || leaders(facts).any(|(_, cluster)| is_own(cluster));
+    let cluster_id = record.identity.map(|identity| identity.cluster_id);
+    if has_quorum && matches!(facts.own_address, Answer::Itself) {
+        Action::Serve
+    } else if has_quorum || leaders(facts).any(|(_, it)| Some(it.cluster_id) == cluster_id) {
+        Action::Exit(Exit::Refused(Refused::ClusterRuns))
+    } else if facts.has_pending_answers() {
+        Action::Wait(Wait::Answers)
+    } else if facts.answers().any(|answer| matches!(answer, Answer::Forcing)) {
+        Action::Wait(Wait::OneForcedMember)
+    } else {
+        Action::Force
+    }
+}
