@@ -1,7 +1,8 @@
 //! The histories in an archive, and which of them an operator means.
 //!
-//! Invariant: a history is chosen without `--cluster` only if no other could be meant. Only a restore
-//! says that a history has replaced another. An empty cluster or a copy says nothing of the kind.
+//! Invariant: a history is chosen without `--cluster` only if no other could be meant. The archive
+//! cannot tell a restore that has replaced a cluster from a rehearsal beside it. Only the running
+//! cluster knows which histories it has replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,6 +19,8 @@ pub struct Catalog {
     histories: Vec<(HistorySummary, ArchivedLog)>,
     /// The highest of each number in the whole archive, whichever histories are selected.
     pub highest: Point,
+    /// Whether the histories are the running cluster's and its ancestors.
+    is_ancestry: bool,
 }
 
 /// A history as `archive status` lists it.
@@ -149,7 +152,7 @@ impl Catalog {
         for ancestor in histories.iter_mut().filter_map(|(summary, _)| summary.ancestor.as_mut()) {
             ancestor.cluster = clusters.get(&ancestor.history).cloned();
         }
-        Self { histories, highest }
+        Self { histories, highest, is_ancestry: false }
     }
 
     /// Keeps only the history that has a chain, and its ancestors.
@@ -167,6 +170,7 @@ impl Catalog {
         }
         kept.reverse();
         self.histories = kept;
+        self.is_ancestry = true;
         Ok(())
     }
 
@@ -248,7 +252,8 @@ impl Catalog {
             let has_target = |it: &HistorySummary| has_begun(it) && target.against(&it.end).is_le();
             return !self.histories().any(has_target);
         }
-        !self.histories().any(|other| other.replaces(summary) && has_begun(other))
+        let is_replaced = self.histories().any(|other| other.replaces(summary) && has_begun(other));
+        !(self.is_ancestry && is_replaced)
     }
 }
 

@@ -246,11 +246,11 @@ fn chosen(objects: &[Object], target: Target) -> Result<String, String> {
 }
 
 #[test]
-fn restored_cluster_replaces_its_ancestor_from_its_start_on() {
+fn restored_cluster_may_be_a_rehearsal_beside_its_idle_ancestor() {
     let objects = [history(1, None, (1, 20), 0), history(2, restored(1), (10, 12), 50)].concat();
     for (target, expected) in [
-        (Target::Latest, Ok("0a-2")),
-        (Target::TimeMs(61_000), Ok("0a-2")),
+        (Target::Latest, Err("0a-1 0a-2")),
+        (Target::TimeMs(61_000), Err("0a-1 0a-2")),
         (Target::TimeMs(11_000), Ok("0a-1")),
         (Target::Revision(50), Ok("0a-1")),
         (Target::Revision(110), Err("0a-1 0a-2")),

@@ -1,6 +1,9 @@
 //! Reads a time as people type it, and as `date`, Go and the server's log print it.
 
-use chrono::{DateTime, NaiveDateTime, NaiveTime, Offset, SecondsFormat, TimeDelta, TimeZone, Utc};
+use chrono::{
+    DateTime, Datelike, FixedOffset, NaiveDateTime, NaiveTime, Offset, SecondsFormat, TimeDelta,
+    TimeZone, Utc,
+};
 use instar_archive::{Target, format_time};
 use instar_config::parse_duration;
 
@@ -21,36 +24,42 @@ const FORMS: [&str; 6] = [
 ];
 const CLOCKS: [&str; 4] = ["%H:%M:%S%.f", "%H:%M", "%I:%M:%S %p", "%I:%M %p"];
 const WEEKDAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
-/// The names of zones, by their offset in minutes. Some stand for several.
-const ZONES: [(i32, &str); 20] = [
+/// syslog's form, after the year that it lacks.
+const FORM_WITHOUT_YEAR: &str = "%Y %b %d CLOCK";
+/// The names of zones in the tz database, by their offset in minutes. Some stand for several.
+const ZONES: [(i32, &str); 26] = [
+    (-660, "sst"),
     (-600, "hst"),
-    (-540, "akst"),
+    (-540, "akst hdt"),
     (-480, "akdt pst"),
     (-420, "mst pdt"),
     (-360, "cst mdt"),
-    (-300, "cdt est"),
-    (-240, "edt"),
+    (-300, "cdt cst est"),
+    (-240, "ast cdt edt"),
+    (-210, "nst"),
+    (-180, "adt"),
+    (-150, "ndt"),
     (0, "gmt utc wet z"),
-    (60, "bst cet ist west"),
-    (120, "cest eet ist sast"),
-    (180, "eest idt msk"),
+    (60, "bst cet ist met wat west"),
+    (120, "cat cest eet ist mest sast"),
+    (180, "eat eest idt msk"),
     (300, "pkt"),
     (330, "ist"),
     (420, "wib"),
-    (480, "awst cst hkt sgt"),
-    (540, "jst kst"),
-    (600, "aest"),
+    (480, "awst cst hkt pst sgt wita"),
+    (540, "jst kst wit"),
+    (570, "acst"),
+    (600, "aest chst"),
+    (630, "acdt"),
     (660, "aedt"),
     (720, "nzst"),
     (780, "nzdt"),
 ];
 
-/// Reads a flag with a time. Unless that has a zone, says on stderr how it was read.
+/// Reads a flag with a time, and says on stderr how it was read.
 pub fn of_flag(invocation: &Invocation, flag: &str) -> Result<u64, Failure> {
     let (time_ms, reading) = parse(flag, &invocation.text(flag), &chrono::Local::now())?;
-    if let Some(reading) = reading {
-        eprintln!("{reading}");
-    }
+    eprintln!("{reading}");
     Ok(time_ms)
 }
 
@@ -71,56 +80,50 @@ pub fn target(invocation: &Invocation, name: &str) -> Result<Option<Target>, Fai
     }
 }
 
-/// Returns milliseconds since 1970. Unless the text has a zone, also says how it was read.
-fn parse<Z: TimeZone>(
-    flag: &str,
-    text: &str,
-    now: &DateTime<Z>,
-) -> Result<(u64, Option<String>), Failure> {
+/// Returns milliseconds since 1970, and a sentence that says how the text was read.
+fn parse<Z: TimeZone>(flag: &str, text: &str, now: &DateTime<Z>) -> Result<(u64, String), Failure> {
     let invalid = |why: &str| Failure::arguments(format!("--{flag} {text:?} {why}"));
+    let not_a_time = || {
+        let hint = "write '2030-01-31 14:05', '14:05:30', '2030-01-31T14:05:00+01:00' or '10m ago'";
+        invalid("is not a time").with_hint(hint)
+    };
     let lower = text.trim().trim_matches('"').to_lowercase();
     let (rest, offsets) = split_zone(&lower);
-    let (time, is_explicit) = if let Some(time) = since_1970(&lower) {
-        (time.with_timezone(&now.timezone()), true)
+    let in_zone = |offset: &FixedOffset| {
+        let local = without_zone(&rest, now.with_timezone(offset).naive_local())?;
+        offset.from_local_datetime(&local).single()
+    };
+    let candidates = Vec::from_iter(offsets.iter().filter_map(in_zone));
+    let host = now.timezone();
+    let time = if let Some(time) = since_1970(&lower) {
+        time.with_timezone(&host).fixed_offset()
     } else if let Some(time) = age(&lower).and_then(|age| now.clone().checked_sub_signed(age)) {
-        (time, false)
-    } else if let Some(local) = without_zone(&rest, now) {
-        let here = now.timezone().from_local_datetime(&local);
-        let is_here = |offset: &&i32| {
-            let mut times = [here.clone().earliest(), here.clone().latest()].into_iter().flatten();
-            times.any(|it| it.offset().fix().local_minus_utc() == **offset * 60)
-        };
-        let offset = match offsets[..] {
-            [] => None,
-            [only] => Some(only),
-            _ => Some(*offsets.iter().find(is_here).ok_or_else(|| {
-                invalid("has a name that several zones use: write the offset, as in +05:30")
-            })?),
-        };
-        match offset {
-            Some(offset) => {
-                let utc = local.checked_sub_signed(TimeDelta::minutes(offset.into()));
-                let utc = utc.ok_or_else(|| invalid("is out of range"))?;
-                (now.timezone().from_utc_datetime(&utc), true)
-            }
-            None => {
-                let why = "is skipped or repeated by a change of the clocks: add a zone";
-                (here.single().ok_or_else(|| invalid(why))?, false)
+        time.fixed_offset()
+    } else if offsets.is_empty() {
+        let local = without_zone(&rest, now.naive_local()).ok_or_else(not_a_time)?;
+        let why = "is skipped or repeated by a change of the clocks: add a zone";
+        host.from_local_datetime(&local).single().ok_or_else(|| invalid(why))?.fixed_offset()
+    } else {
+        let is_here =
+            |it: &&DateTime<FixedOffset>| it.with_timezone(&host).offset().fix() == *it.offset();
+        match (&candidates[..], candidates.iter().find(is_here)) {
+            ([], _) => return Err(not_a_time()),
+            ([only], _) | (_, Some(only)) => *only,
+            (_, None) => {
+                let offsets = Vec::from_iter(offsets.iter().map(ToString::to_string)).join(" or ");
+                return Err(invalid(&format!(
+                    "has a name that several zones use: write the offset, {offsets}"
+                )));
             }
         }
-    } else {
-        return Err(invalid("is not a time").with_hint(
-            "write '2030-01-31 14:05', '14:05:30', '2030-01-31T14:05:00+01:00' or '10m ago'",
-        ));
     };
     let time_ms = u64::try_from(time.timestamp_millis()).map_err(|_| invalid("is before 1970"))?;
     let local = time.to_rfc3339_opts(SecondsFormat::Millis, false);
     if time > *now {
         return Err(invalid(&format!("is in the future: it is read as {local}")));
     }
-    let reading =
-        format!("--{flag} is read in this host's zone, as {local} ({}).", format_time(time_ms));
-    Ok((time_ms, (!is_explicit).then_some(reading)))
+    let zone = if offsets.is_empty() { " in this host's zone," } else { "" };
+    Ok((time_ms, format!("--{flag} is read{zone} as {local} ({}).", format_time(time_ms))))
 }
 
 /// Seconds, as from `date +%s`, or milliseconds. A shorter number is more likely a revision.
@@ -134,9 +137,10 @@ fn since_1970(text: &str) -> Option<DateTime<Utc>> {
 }
 
 /// Removes the weekday, the zone and Go's monotonic reading. Also returns the zone's possible offsets.
-fn split_zone(text: &str) -> (String, Vec<i32>) {
+fn split_zone(text: &str) -> (String, Vec<FixedOffset>) {
     let (mut rest, mut named, mut numeric) = (Vec::new(), Vec::new(), None);
     for word in text.split_whitespace() {
+        let word = &*without_utc(word);
         // A zone may follow a clock without a space.
         let clock = if word.starts_with(['+', '-']) { Some(0) } else { word.find(':') };
         let zone = clock.and_then(|at| Some(at + word[at..].find(['+', '-', 'z'])?));
@@ -157,19 +161,38 @@ fn split_zone(text: &str) -> (String, Vec<i32>) {
             rest.push(word.replace(',', "."));
         }
     }
-    (rest.join(" "), numeric.map_or(named, |offset| vec![offset]))
+    let minutes = numeric.map_or(named, |offset| vec![offset]);
+    (rest.join(" "), minutes.into_iter().filter_map(|it| FixedOffset::east_opt(it * 60)).collect())
 }
 
-/// A date with a time, a date alone for its start, or a time of today.
-fn without_zone<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Option<NaiveDateTime> {
+/// Turns `utc+2` and `gmt-3:30` into offsets. As in speech, and unlike in `TZ`, `+` is east.
+fn without_utc(word: &str) -> String {
+    let offset = word.strip_prefix("utc").or(word.strip_prefix("gmt"));
+    match offset.and_then(|it| it.split_at_checked(1)) {
+        Some((sign @ ("+" | "-"), amount))
+            if amount.split(':').next().is_some_and(|it| it.len() == 1) =>
+        {
+            format!("{sign}0{amount}")
+        }
+        Some((sign @ ("+" | "-"), amount)) => format!("{sign}{amount}"),
+        _ => word.to_owned(),
+    }
+}
+
+/// A date with a time, a date alone for its start, or a time of today. `now` is in the text's zone.
+fn without_zone(text: &str, now: NaiveDateTime) -> Option<NaiveDateTime> {
     let midnight = format!("{text} 00:00");
     CLOCKS.into_iter().find_map(|clock| {
-        let in_form = |text, form: &str| {
+        let in_form = |text: &str, form: &str| {
             NaiveDateTime::parse_from_str(text, &form.replace("CLOCK", clock)).ok()
         };
-        let today = NaiveTime::parse_from_str(text, clock).map(|it| now.date_naive().and_time(it));
+        let today = NaiveTime::parse_from_str(text, clock).map(|it| now.date().and_time(it));
         let dated = FORMS.into_iter().find_map(|form| in_form(text, form));
-        dated.or_else(|| in_form(&midnight, FORMS[0])).or(today.ok())
+        // The nearest, so that a time just ahead is refused, and not read as last year's.
+        let in_year = |year| in_form(&format!("{year} {text}"), FORM_WITHOUT_YEAR);
+        let years = [now.year() - 1, now.year()].into_iter().filter_map(in_year);
+        let nearest = years.min_by_key(|time| (*time - now).abs());
+        dated.or_else(|| in_form(&midnight, FORMS[0])).or(today.ok()).or(nearest)
     })
 }
 
@@ -188,7 +211,7 @@ fn age(text: &str) -> Option<TimeDelta> {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Result<(String, Option<String>), String> {
+    fn read(text: &str) -> Result<(String, String), String> {
         let now = DateTime::parse_from_rfc3339("2030-01-31T15:00:00+02:00").unwrap();
         let (time_ms, reading) = parse("to-time", text, &now).map_err(|failure| failure.message)?;
         Ok((format_time(time_ms), reading))
@@ -211,11 +234,30 @@ mod tests {
             "2030-01-31T12:05:00,000000001+00:00",
             "2030-01-31 06:05:00.000000001 -0600 CST m=+0.000123",
             "\"2030-01-31T13:05:00.000012+0100\"",
+            "Thu Jan 31 22:35:00 ACDT 2030",
+            "Thu Jan 31 08:35:00 NST 2030",
+            "Thu Jan 31 20:05:00 WITA 2030",
+            "2030-01-31 14:05 UTC+2",
+            "2030-01-31 08:35 GMT-3:30",
             "1896091500",
             "@1896091500.0",
             "1896091500000",
         ] {
-            assert_eq!(read(text), Ok(("2030-01-31T12:05:00.000Z".to_owned(), None)), "{text}");
+            let (time, reading) = read(text).unwrap();
+            assert_eq!(time, "2030-01-31T12:05:00.000Z", "{text}");
+            assert!(reading.contains(&time), "{reading}");
+        }
+    }
+
+    /// The host is at +02:00, where it is 15:00 on the 31st.
+    #[test]
+    fn time_of_day_gets_its_date_in_its_own_zone() {
+        for (text, expected) in [
+            ("01:30 +13:00", "2030-02-01T01:30:00.000+13:00"),
+            ("00:30 -12:00", "2030-01-31T00:30:00.000-12:00"),
+            ("14:00 UTC+2", "2030-01-31T14:00:00.000+02:00"),
+        ] {
+            assert!(read(text).unwrap().1.contains(expected), "{text}");
         }
     }
 
@@ -225,6 +267,7 @@ mod tests {
             ("2030-01-31 14:05", "31T12:05:00.000"),
             ("2030-01-31T14:05:07.25", "31T12:05:07.250"),
             ("2030/01/31 14:05:07", "31T12:05:07.000"),
+            ("Jan 30 14:30:47", "30T12:30:47.000"),
             ("14:05:30", "31T12:05:30.000"),
             ("2030-01-31", "30T22:00:00.000"),
             ("10m ago", "31T12:50:00.000"),
@@ -235,10 +278,7 @@ mod tests {
         ] {
             let (time, reading) = read(text).unwrap();
             assert_eq!(time, format!("2030-01-{expected}Z"), "{text}");
-            assert!(
-                reading.is_some_and(|it| it.contains("+02:00") && it.contains(&time)),
-                "{text}"
-            );
+            assert!(reading.contains("+02:00") && reading.contains(&time), "{text}");
         }
     }
 
@@ -251,6 +291,9 @@ mod tests {
         }
         assert!(read("4711").is_err() && read("Thu Jan 31 12:05:00 XYZ 2030").is_err());
         assert!(read("Thu Jan 31 01:05:00 CST 2030").unwrap_err().contains("write the offset"));
+        assert!(read("Thu Jan 31 01:05:00 PST 2030").unwrap_err().ends_with("-08:00 or +08:00"));
+        assert!(read("Jan 31 15:01:00").unwrap_err().contains("in the future"));
+        assert!(read("Dec  3 15:01:00").unwrap().0.starts_with("2029-12-03"));
         assert!(read("15:01").unwrap_err().contains("in the future"));
         assert!(read("1969-12-31").unwrap_err().ends_with("before 1970"));
     }

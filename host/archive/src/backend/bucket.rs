@@ -1,10 +1,12 @@
 //! The settings of an S3 bucket, and the listing of its top level.
 
+use std::time::Duration;
+
 use futures_util::future::try_join_all;
-use object_store::RetryConfig;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
+use object_store::{ClientConfigKey, RetryConfig};
 
 use crate::object::is_archive_directory;
 use crate::store::StoreError;
@@ -12,10 +14,15 @@ use crate::store::StoreError;
 /// AWS's variable for servers that reject checksums. Its value is then `when_required`.
 const CHECKSUM_VARIABLE: &str = "AWS_REQUEST_CHECKSUM_CALCULATION";
 
+/// In place of no limit on a request's total time, which the builder's keys cannot express.
+const NO_TIMEOUT: &str = "365days";
+
+/// With `silence`, a request times out only if no byte arrives for that long.
 pub fn open(
     bucket: &str,
     instance_credentials: bool,
     retry: RetryConfig,
+    silence: Option<Duration>,
 ) -> Result<AmazonS3, StoreError> {
     let mut builder = AmazonS3Builder::from_env();
     if !instance_credentials && !has_credentials(&builder) {
@@ -26,6 +33,17 @@ pub fn open(
         std::env::var(CHECKSUM_VARIABLE).is_ok_and(|it| it.eq_ignore_ascii_case("when_required"));
     if !is_off && builder.get_config_value(&Key::Checksum).is_none() {
         builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    }
+    if let Some(silence) = silence {
+        let silence = format!("{}ms", silence.as_millis());
+        for (variable, key, value) in [
+            ("AWS_TIMEOUT", ClientConfigKey::Timeout, NO_TIMEOUT),
+            ("AWS_READ_TIMEOUT", ClientConfigKey::ReadTimeout, &silence),
+        ] {
+            if std::env::var_os(variable).is_none() {
+                builder = builder.with_config(Key::Client(key), value);
+            }
+        }
     }
     instar_net::tls::install_default_provider();
     Ok(builder.with_bucket_name(bucket).with_retry(retry).build()?)

@@ -1,6 +1,7 @@
 //! The store in a directory or an S3 bucket. Only this folder uses `object_store`.
 //!
-//! Objects move in parts, so that memory is bounded and each request has a timeout. A listing enters
+//! Objects move in parts, so that memory is bounded and each request has a timeout: for a reader, one on
+//! silence, because a slow link must not end a restore. A listing enters
 //! only the directories that can hold objects, so that foreign names cannot make it fail.
 
 mod bucket;
@@ -9,6 +10,7 @@ mod directory;
 use std::error::Error;
 use std::fs::{self, File};
 use std::io::Write;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,16 +23,19 @@ use instar_env::Runtime;
 use object_store::aws::AmazonS3;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{BackoffConfig, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{BackoffConfig, GetOptions, ObjectStore, ObjectStoreExt, RetryConfig};
 
 use crate::object::Object;
 use crate::store::{Store, StoreError};
 
 /// How often a member retries a request at once. It tries again after its interval anyway.
 const MEMBER_RETRIES: usize = 3;
-/// For how long a reader retries a request, and its longest pause. A failure ends its whole work.
-const READER_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+/// For how long a reader retries a request that makes no progress, and its longest pause. A failure
+/// ends its whole work.
+const READER_RETRY_TIMEOUT: Duration = Duration::from_secs(40);
 const READER_BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// For how long a reader waits for the next byte before it repeats a request.
+const READER_SILENCE: Duration = Duration::from_secs(15);
 /// S3's limit on the parts of an object.
 const PARTS_MAX: u64 = 10_000;
 
@@ -49,7 +54,7 @@ enum Place {
 /// See [`OpenStore`](crate::OpenStore). The store must not be used or dropped in a task.
 pub fn open(url: &ArchiveUrl, instance_credentials: bool) -> Result<Arc<dyn Store>, StoreError> {
     let retry = RetryConfig { max_retries: MEMBER_RETRIES, ..RetryConfig::default() };
-    open_with(url, instance_credentials, retry)
+    open_with(url, instance_credentials, retry, None)
 }
 
 /// Like `open`, for a store that rides out a short outage.
@@ -60,13 +65,14 @@ pub fn open_for_reading(
     let backoff = BackoffConfig { max_backoff: READER_BACKOFF_MAX, ..BackoffConfig::default() };
     let retry =
         RetryConfig { backoff, max_retries: usize::MAX, retry_timeout: READER_RETRY_TIMEOUT };
-    open_with(url, instance_credentials, retry)
+    open_with(url, instance_credentials, retry, Some(READER_SILENCE))
 }
 
 fn open_with(
     url: &ArchiveUrl,
     instance_credentials: bool,
     retry: RetryConfig,
+    silence: Option<Duration>,
 ) -> Result<Arc<dyn Store>, StoreError> {
     let (objects, root, place): (Box<dyn ObjectStore>, _, _) = match url {
         ArchiveUrl::Directory(path) => {
@@ -75,7 +81,7 @@ fn open_with(
             (Box::new(files), Path::from_absolute_path(&path), Place::Directory(path))
         }
         ArchiveUrl::S3 { bucket, prefix } => {
-            let bucket = bucket::open(bucket, instance_credentials, retry)?;
+            let bucket = bucket::open(bucket, instance_credentials, retry, silence)?;
             (Box::new(bucket.clone()), Path::parse(prefix), Place::Bucket(bucket))
         }
     };
@@ -121,6 +127,26 @@ impl Backend {
             objects.extend(Object::parse(name, found.size));
         }
         Ok(objects)
+    }
+
+    /// `object_store` counts its retries from the start of a request. A new request after progress
+    /// therefore gives a long download a new allowance.
+    async fn download(&self, path: &Path, part: Range<u64>) -> object_store::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        loop {
+            let before = bytes.len();
+            let rest = GetOptions::new().with_range(Some(part.start + before as u64..part.end));
+            let mut chunks = self.objects.get_opts(path, rest).await?.into_stream();
+            loop {
+                match chunks.try_next().await {
+                    Ok(Some(chunk)) => bytes.extend_from_slice(&chunk),
+                    Ok(None) => return Ok(bytes),
+                    Err(_) if bytes.len() as u64 == part.end - part.start => return Ok(bytes),
+                    Err(_) if bytes.len() > before => break,
+                    Err(error) => return Err(error),
+                }
+            }
+        }
     }
 
     async fn upload(&self, path: &Path, content: &File, size: u64) -> Result<(), StoreError> {
@@ -187,7 +213,7 @@ impl Store for Backend {
         let path = self.path(&object.to_string());
         let parts = (0..object.bytes).step_by(limits::ARCHIVE_PART_BYTES).map(|start| {
             let end = object.bytes.min(start + limits::ARCHIVE_PART_BYTES as u64);
-            self.objects.get_range(&path, start..end)
+            self.download(&path, start..end)
         });
         let mut parts = stream::iter(parts).buffered(limits::ARCHIVE_PARALLEL_PARTS);
         while let Some(part) = self.runtime.block_on(parts.next()) {

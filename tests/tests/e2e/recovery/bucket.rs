@@ -20,6 +20,8 @@ struct Contents {
     objects: BTreeMap<String, Vec<u8>>,
     /// How often a download of each object gets 503 first.
     failures: usize,
+    /// How many further downloads get no response at all.
+    hangs: usize,
     attempts: BTreeMap<String, usize>,
     in_flight: usize,
     most_in_flight: usize,
@@ -66,6 +68,11 @@ impl Bucket {
 
     /// Every object is smaller than a part, so its range is all of it.
     async fn get(&self, key: String) -> (u16, Vec<u8>) {
+        let hangs = self.lock().hangs;
+        if hangs > 0 {
+            self.lock().hangs = hangs - 1;
+            std::future::pending::<()>().await;
+        }
         self.lock().in_flight += 1;
         tokio::time::sleep(Duration::from_millis(40)).await;
         let contents = &mut *self.lock();
@@ -131,6 +138,7 @@ pub async fn outage_latency_and_foreign_keys_do_not_stop_an_export(
         last = archive.put(&client, &format!("key/{number}"), "").await?;
     }
     bucket.lock().failures = 5;
+    bucket.lock().hangs = 1;
     archive.check_export(&client, last, &[]).await?;
     ensure!(bucket.lock().most_in_flight > 1, "the segments were downloaded one by one");
     Ok(Verdict::Passed)
