@@ -83,6 +83,14 @@ fn chart(program: &Path) -> Result<Vec<PathBuf>, String> {
             return Err(format!("the schema of {CHART} does not reject {value}"));
         }
     }
+    let with_all_values = render("--values", VALUES[1])?;
+    // Server-side apply rejects a variable that one container has twice.
+    if with_all_values.matches("name: ETCD_ZONE").count() != with_all_values.matches("kind: StatefulSet").count() {
+        return Err(format!("{CHART} does not give each member exactly one ETCD_ZONE"));
+    }
+    if render("--values", VALUES[0])?.contains("--auto-compaction") {
+        return Err(format!("{CHART} turns on compaction although it cannot see the cluster"));
+    }
     // Without a domain, the manifest works in any namespace.
     plain_manifest(&render("--set", "clusterDomain=")?)?;
     println!("ok -- {CHART}");

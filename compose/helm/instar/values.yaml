@@ -16,7 +16,8 @@ imagePullSecrets: []
 replicas: 3
 # Members add and replace themselves, so a lost volume needs no operator: auto, true or false.
 autoJoin: auto
-# Without autoJoin, set this to `existing` before you add or replace a member with `instarctl`.
+# Set this to `existing` once the cluster runs: members without data then never found an empty one.
+# Without autoJoin, you need that before you add or replace a member with `instarctl`.
 initialClusterState: new
 # Members are named NAME-0.NAME.NAMESPACE.svc.DOMAIN. If this is empty, they are named NAME-0.NAME,
 # which resolves only in their namespace. Do not change it after the installation.
@@ -39,7 +40,8 @@ readReplicas:
   affinity: {}
 
 # How much history to keep: a duration, or a number of revisions with the mode `revision`. 0 keeps
-# everything. `auto` is 1h, unless extraArgs or extraEnv configure compaction.
+# everything. `auto` is 1h if `helm install` finds no volume of an earlier installation, unless
+# extraArgs or extraEnv configure compaction. With `helm template` or Argo CD, it is 0.
 compaction:
   mode: periodic
   retention: auto

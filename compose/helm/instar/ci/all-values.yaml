@@ -24,7 +24,7 @@ auth:
 monitoring: {serviceMonitor: true, alerts: true, labels: {release: prometheus}}
 extraArgs:
   - --quota-backend-bytes=4294967296
-extraEnv: [{name: ETCD_LOG_LEVEL, value: warn}]
+extraEnv: [{name: ETCD_LOG_LEVEL, value: warn}, {name: ETCD_ZONE, value: east}]
 service: {type: LoadBalancer, annotations: {example.com/internal: "true"}}
 podDisruptionBudget: {maxUnavailable: 2}
 resources: {requests: {cpu: 500m, memory: 1Gi}}

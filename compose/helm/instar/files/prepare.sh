@@ -17,11 +17,9 @@ if ! members=$(instarctl member list); then
   exit
 fi
 case $members in *", $POD, "* | *" $PEER_URL,"*) exit 0 ;; esac
-if [ -f $data/member/identity ]; then
-  echo "$POD was removed from the cluster: moving its files to member.set-aside"
-  rm -rf $data/member.set-aside
-  mv $data/member $data/member.set-aside
-fi
+# The server sets old files aside itself, and only if this cluster has their data.
 if [ "$REGISTER" = true ]; then
   instarctl member add "$POD" --replica --peer-urls="$PEER_URL"
+elif [ "${IS_VOTER:-}" = true ]; then
+  instarctl member add "$POD" --peer-urls="$PEER_URL"
 fi

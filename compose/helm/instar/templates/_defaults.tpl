@@ -4,6 +4,8 @@ Resolves the values that can be `auto`, and returns them as YAML.
 `auto` turns a feature on in a new installation. In one that predates this chart it stays off, so
 that an upgrade changes no behaviour. An annotation on the StatefulSet tells them apart. Without a
 cluster, as in `helm template`, every lookup is empty, and the installation counts as new.
+
+Compaction deletes history for good, so it is on only where the installation is known to be new.
 */}}
 {{- define "instar.resolved" -}}
 {{- $name := include "instar.name" . }}
@@ -15,12 +17,15 @@ cluster, as in `helm template`, every lookup is empty, and the installation coun
 {{- $autoJoin := dig "autoJoin" false $values }}
 {{- if eq (toString $autoJoin) "auto" }}{{ $autoJoin = $isProduction }}{{ end }}
 
+{{- $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name) }}
+{{- $isKnownNew := and (not (empty (include "instar.seesCluster" .))) (empty $claim) }}
+{{- $keepsHistory := ternary (not $isKnownNew) (hasKey $annotations "instar/keeps-history") (empty $running) }}
 {{- $retention := dig "compaction" "retention" "0" $values }}
 {{- /* A file of values gives a float, which would print as 1e+06. */}}
 {{- if not (kindIs "string" $retention) }}{{ $retention = int64 $retention | toString }}{{ end }}
 {{- if eq $retention "auto" }}
 {{- $extra := list .Values.extraArgs .Values.extraEnv | toJson | lower | replace "_" "-" }}
-{{- $retention = and $isProduction (not (contains "auto-compaction" $extra)) | ternary "1h" "0" }}
+{{- $retention = and $isProduction (not $keepsHistory) (not (contains "auto-compaction" $extra)) | ternary "1h" "0" }}
 {{- end }}
 
 {{- /* Peer URLs are part of the membership, so members with data keep their scheme. */}}
@@ -31,7 +36,6 @@ cluster, as in `helm template`, every lookup is empty, and the installation coun
 {{- $generate = hasKey $annotations "instar/generated-peer-certificate" }}
 {{- else if eq (toString $generate) "auto" }}
 {{- $secret := lookup "v1" "Secret" .Release.Namespace (printf "%s-peer-tls" $name) }}
-{{- $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name) }}
 {{- $generate = and (not (empty (include "instar.seesCluster" .))) (or (not (empty $secret)) (empty $claim)) }}
 {{- end }}
 
@@ -42,6 +46,7 @@ cluster, as in `helm template`, every lookup is empty, and the installation coun
 isProduction: {{ $isProduction }}
 autoJoin: {{ $autoJoin }}
 foundsOnce: {{ and $autoJoin $isProtected (include "instar.seesCluster" .) | empty | not }}
+keepsHistory: {{ and $isProduction $keepsHistory }}
 retention: {{ quote $retention }}
 generatesPeerCertificate: {{ $generate }}
 peer:

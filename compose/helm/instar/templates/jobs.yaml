@@ -64,7 +64,15 @@ metadata:
 spec:
   backoffLimit: 3
   template:
+    {{- with .Values.podLabels }}
+    metadata:
+      labels: {{- toYaml . | nindent 8 }}
+    {{- end }}
     spec:
+      {{- /* A client may share a node with a member. */}}
+      {{- with (omit (.Values.affinity | default dict) "podAntiAffinity") }}
+      affinity: {{- toYaml . | nindent 8 }}
+      {{- end }}
       {{- include "instar.jobPod" . | nindent 6 }}
       containers:
         - name: {{ $job.task }}

@@ -47,7 +47,15 @@ metadata:
 spec:
   backoffLimit: 0
   template:
+    {{- with .Values.podLabels }}
+    metadata:
+      labels: {{- toYaml . | nindent 8 }}
+    {{- end }}
     spec:
+      {{- /* It binds the first member's volume. */}}
+      {{- with .Values.affinity }}
+      affinity: {{- toYaml . | nindent 8 }}
+      {{- end }}
       {{- include "instar.jobPod" . | nindent 6 }}
       containers:
         - name: restore

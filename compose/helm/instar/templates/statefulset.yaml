@@ -27,6 +27,8 @@
 {{- if and $resolved.autoJoin (gt (int .Values.replicas) 1) (contains "force-new-cluster" $extra) }}
 {{- fail "with --force-new-cluster, each pod would become a cluster of its own. Instead, run `kubectl exec SURVIVOR -c instar -- touch force-new-cluster`, and delete that pod" }}
 {{- end }}
+{{- $extraNames := list }}
+{{- range .Values.extraEnv }}{{ $extraNames = append $extraNames .name }}{{ end }}
 {{- $restores := include "instar.restores" . }}
 {{- /* The kubelet cannot present a certificate, so with TLS it probes a separate port. */}}
 {{- $probePort := ternary "client" "metrics" (empty $client.secretName) }}
@@ -45,6 +47,9 @@ metadata:
     {{- end }}
     {{- if $resolved.isProduction }}
     instar/production-defaults: "true"
+    {{- end }}
+    {{- if $resolved.keepsHistory }}
+    instar/keeps-history: "true"
     {{- end }}
     {{- if $resolved.generatesPeerCertificate }}
     instar/generated-peer-certificate: "true"
@@ -119,6 +124,7 @@ spec:
             - {name: PEER_URL, value: {{ $peerURL | replace "ETCD_NAME" "POD" | quote }}}
             - {name: AUTO_JOIN, value: {{ quote $resolved.autoJoin }}}
             - {name: REGISTER, value: {{ quote $registers }}}
+            - {name: IS_VOTER, value: {{ not $isReplica | quote }}}
             {{- if $resolved.foundsOnce }}
             - name: FOUNDED
               valueFrom:
@@ -138,10 +144,16 @@ spec:
             - name: ETCD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            {{- if not (has "ETCD_ZONE" $extraNames) }}
             # Kubernetes copies this label from the node, by default since 1.35. Empty means no zone.
             - name: ETCD_ZONE
               valueFrom:
                 fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
+            {{- end }}
+            {{- if and $isReplica $resolved.autoJoin (not (has "ETCD_AUTO_JOIN_REPLICA" $extraNames)) }}
+            # Not a flag, which an older image would refuse.
+            - {name: ETCD_AUTO_JOIN_REPLICA, value: "true"}
+            {{- end }}
             {{- if $client.secretName }}
             # For `kubectl exec POD instarctl`.
             - {name: ETCDCTL_ENDPOINTS, value: "https://{{ $host }}:2379"}
