@@ -85,7 +85,9 @@ fn chart(program: &Path) -> Result<Vec<PathBuf>, String> {
     }
     let with_all_values = render("--values", VALUES[1])?;
     // Server-side apply rejects a variable that one container has twice.
-    if with_all_values.matches("name: ETCD_ZONE").count() != with_all_values.matches("kind: StatefulSet").count() {
+    if with_all_values.matches("name: ETCD_ZONE").count()
+        != with_all_values.matches("kind: StatefulSet").count()
+    {
         return Err(format!("{CHART} does not give each member exactly one ETCD_ZONE"));
     }
     if render("--values", VALUES[0])?.contains("--auto-compaction") {

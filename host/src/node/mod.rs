@@ -112,7 +112,14 @@ impl Node {
         let status = shared.status.clone();
         let handles = shared.handles.clone();
         let module_timers = module_timers::ModuleTimers::new(shared, views.clone());
-        let upgrade = Upgrade::start(builder.options(), shared, &views, &log_state, options.commit, options.start_flags);
+        let upgrade = Upgrade::start(
+            builder.options(),
+            shared,
+            &views,
+            &log_state,
+            options.commit,
+            options.start_flags,
+        );
         let applier = Applier::new(replica, raft_links(shared), observers, options.slow_apply);
         let outputs = applier.outputs().clone();
         let ApplyOutputs { digests, feed, shadows, upload_views, mounts, waiters, times } = outputs;

@@ -100,7 +100,9 @@ impl Upgrade {
             built_in_machine: BUILT_IN_VERSION.to_owned(),
             version: PRODUCT_VERSION.to_owned(),
             commit: self.commit.to_owned(),
-            start_flags: Some(self.start_flags.describe(&self.peers.status().members.applied().records())),
+            start_flags: Some(
+                self.start_flags.describe(&self.peers.status().members.applied().records()),
+            ),
         }
     }
 

@@ -13,7 +13,6 @@ use instar_env::tunable;
 use instar_storage::{Log, LogState, Views};
 use tokio::sync::{Notify, mpsc};
 
-use super::joining::admission::Admission;
 use super::clock::ReplicatedClock;
 use super::config::{RaftOptions, openraft_config};
 use super::consensus::Consensus;
@@ -22,6 +21,7 @@ use super::election::driver::Elections;
 use super::error::StartError;
 use super::eviction::detect_removal;
 use super::handle::{RaftChannels, RaftHandles, ReadIndexBatch};
+use super::joining::admission::Admission;
 use super::log::flush_callbacks::FlushCallbacks;
 use super::log::force_new_cluster::force_new_cluster;
 use super::log::recovery::{begin_log, purge_superseded, recover};

@@ -103,7 +103,8 @@ fn judge(membership: &Membership, results: &[(u64, Result<(), PeerError>)]) -> V
         };
         Absent { who, why: Some(error.to_string()) }
     };
-    let meets_another_cluster = !foreign.is_empty() || failed.iter().any(|(_, it)| it.rejection() == Some(Rejection::OtherCluster));
+    let meets_another_cluster = !foreign.is_empty()
+        || failed.iter().any(|(_, it)| it.rejection() == Some(Rejection::OtherCluster));
     Verdict::Waits(Awaited {
         summary: "no quorum: waiting for".to_owned(),
         absent: failed.iter().map(describe).collect(),

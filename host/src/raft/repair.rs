@@ -184,10 +184,7 @@ impl StartRepair {
     /// order in which to ask them.
     async fn find_members(&self) -> Result<(Membership, Vec<u64>), RepairError> {
         let query_peer = |url| {
-            tokio::time::timeout(
-                limits::PEER_PROBE_TIMEOUT,
-                fetch_members(url, &self.connector),
-            )
+            tokio::time::timeout(limits::PEER_PROBE_TIMEOUT, fetch_members(url, &self.connector))
         };
         let mut responses: FuturesUnordered<_> = self.urls.iter().map(query_peer).collect();
         let mut failure = "no peer responded".to_owned();

@@ -9,8 +9,8 @@ use super::refusals::{JoinError, Refused};
 use crate::api::{BindError, ServeError, TokenError};
 use crate::archive::SettingsError;
 use crate::node::integrity::hash_checks::InconsistentHash;
-use crate::raft::error::StartError;
 use crate::raft::RepairError;
+use crate::raft::error::StartError;
 use crate::startup::StartupError;
 use crate::takeover::TakeoverError;
 

@@ -31,8 +31,8 @@ use self::discovery::discover;
 use self::ephemeral::TemporaryDirectory;
 pub use self::error::ServerError;
 use self::options::{api_settings, new_lessor, node_options, uploads};
-use self::raft_thread::{RaftStart, RaftThread};
 use self::ports::Ports;
+use self::raft_thread::{RaftStart, RaftThread};
 pub use self::refusals::Refused;
 use self::repair::Repair;
 use self::start::{Eviction, Files, Start, Started};
@@ -61,13 +61,21 @@ pub fn run(mut config: Config, build: Build, open_store: OpenStore) -> Result<()
     let mut signals = StopSignals::default();
     let mut eviction = None;
     loop {
-        let archive = config.archive.as_ref().map(|it| Archive::open(it, open_store)).transpose()?;
+        let archive =
+            config.archive.as_ref().map(|it| Archive::open(it, open_store)).transpose()?;
         let ports = Ports::bind(&mut config)?;
-        let Some(started) = start(&mut config, &ports, archive.as_ref(), &mut signals, eviction)? else {
+        let Some(started) = start(&mut config, &ports, archive.as_ref(), &mut signals, eviction)?
+        else {
             return Ok(());
         };
         let Started { files: Files { data, mut log }, is_forced } = started;
-        let repair = Repair { config: &config, data: &data, connector: &ports.connector, signals: &mut signals, is_forced };
+        let repair = Repair {
+            config: &config,
+            data: &data,
+            connector: &ports.connector,
+            signals: &mut signals,
+            is_forced,
+        };
         let Some(replica) = open_state(repair, &mut log, build.commit)? else { return Ok(()) };
         let opened = Opened { data, log, replica, archive, is_forced };
         match serve(&config, &build, ports, opened, &mut signals) {
@@ -91,7 +99,9 @@ fn start(
     {
         return Ok(None);
     }
-    let Some(started) = (Start { config, ports, archive, signals }).run(eviction)? else { return Ok(None) };
+    let Some(started) = (Start { config, ports, archive, signals }).run(eviction)? else {
+        return Ok(None);
+    };
     let Files { data, log } = &started.files;
     if !data.is_new() && discover(config, Some(&log.1), signals)?.is_break() {
         return Ok(None);

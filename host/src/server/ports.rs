@@ -17,7 +17,8 @@ pub(super) struct Ports {
 impl Ports {
     /// Also loads the certificates.
     pub fn bind(config: &mut Config) -> Result<Self, ServerError> {
-        let clients = Listeners::for_clients(config)?.secured(&config.security.clients, "client")?;
+        let clients =
+            Listeners::for_clients(config)?.secured(&config.security.clients, "client")?;
         let connector = Arc::new(PeerConnector::new(&config.security.peers, config.local_address)?);
         let peers = Listeners::for_peers(config)?.secured(&config.security.peers, "peer")?;
         if config.is_ephemeral {

@@ -102,7 +102,12 @@ impl RaftThread {
                         // Before the first purge, and until the archive's end is known.
                         node.status.indices.keep_for_archive(0);
                     }
-                    tokio::spawn(monitor::watch(node.clone(), views.clone(), machines.reader(), has_auto_join));
+                    tokio::spawn(monitor::watch(
+                        node.clone(),
+                        views.clone(),
+                        machines.reader(),
+                        has_auto_join,
+                    ));
                     tokio::spawn(history::begin(node.clone(), views.clone()));
                     if let Some(disarm) = start.auto_disarm {
                         tokio::spawn(disarm.run(node.clone(), views.clone(), machines.reader()));

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
 
-use crate::operator::{self, disaster, repair};
+use crate::operator::{self, disaster, mistakes, repair};
 use crate::plan::Work;
 use crate::work::membership::Deployment;
 use crate::work::{
@@ -29,6 +29,9 @@ pub async fn run() -> Result<Duration> {
     let (plan, actor) = (&world().plan, &mut Actor::first());
     start_cluster(actor).await?;
     let initial = membership::add_replicas(actor).await?;
+    if let Some(mistake) = plan.operator.as_ref().and_then(|operator| operator.mistake) {
+        mistakes::run(actor, mistake).await?;
+    }
 
     let outlasts_token = plan.faulty_time > auth::LOGIN_INTERVAL;
     let logins = start(actor, Work::Auth, outlasts_token.into(), auth::stay_logged_in);

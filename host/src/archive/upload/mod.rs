@@ -71,7 +71,10 @@ impl Archive {
     }
 
     /// Returns a function that says whether the archive has data of a cluster with this ID. It blocks.
-    pub fn has_cluster(&self, cluster_id: u64) -> impl Fn() -> Result<bool, StoreError> + Clone + Send + use<> {
+    pub fn has_cluster(
+        &self,
+        cluster_id: u64,
+    ) -> impl Fn() -> Result<bool, StoreError> + Clone + Send + use<> {
         let store = self.store.clone();
         move || {
             let directories = store.directories("")?;

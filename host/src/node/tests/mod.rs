@@ -304,7 +304,12 @@ fn run(
     let listener = crate::raft::PeerListener { socket, acceptor: None };
     let node = runtime
         .block_on(Node::start(
-            NodeOptions { raft: options, slow_apply: Duration::from_secs(1), commit: "unknown", start_flags: Default::default() },
+            NodeOptions {
+                raft: options,
+                slow_apply: Duration::from_secs(1),
+                commit: "unknown",
+                start_flags: Default::default(),
+            },
             log,
             replica,
             Vec::new(),

@@ -90,7 +90,11 @@ pub fn changes(
             *membership.get_node(&id)?.attributes();
         if is_replica && Bug::ReplicaReturnsAsVoter.is_planted() {
             let (is_learner, is_replica) = (false, false);
-            return Some(Member::new(MemberAttributes { is_learner, is_replica, ..joiner.clone() }));
+            return Some(Member::new(MemberAttributes {
+                is_learner,
+                is_replica,
+                ..joiner.clone()
+            }));
         }
         Some(Member::new(MemberAttributes { is_learner, is_replica, ..joiner.clone() }))
     };

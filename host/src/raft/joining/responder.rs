@@ -20,7 +20,8 @@ pub fn serve(
     response: watch::Receiver<pb::JoinResponse>,
     called: impl Fn(pb::Identity) + Clone + Send + Sync + 'static,
 ) -> io::Result<()> {
-    let routes = without_peer_service(Routes::new(AutoJoinServer::new(Responder(response))), called);
+    let routes =
+        without_peer_service(Routes::new(AutoJoinServer::new(Responder(response))), called);
     serve_routes(routes, listeners, |reason| tracing::error!(reason, "cannot serve peers"))
 }
 
@@ -28,7 +29,10 @@ struct Responder(watch::Receiver<pb::JoinResponse>);
 
 #[tonic::async_trait]
 impl auto_join_server::AutoJoin for Responder {
-    async fn join(&self, _: Request<pb::JoinRequest>) -> Result<Response<pb::JoinResponse>, Status> {
+    async fn join(
+        &self,
+        _: Request<pb::JoinRequest>,
+    ) -> Result<Response<pb::JoinResponse>, Status> {
         Ok(Response::new(self.0.borrow().clone()))
     }
 }

@@ -28,7 +28,9 @@ pub enum Answer {
     /// It is the member that asks.
     Itself,
     /// It has never had data, and is ready to found this cluster.
-    Empty { cluster_id: u64 },
+    Empty {
+        cluster_id: u64,
+    },
     /// It cannot say yet, for this reason.
     Undecided(String),
     /// It knows of data, but of no members.
@@ -101,7 +103,9 @@ impl Survey {
             _ if Some(&response.responder) == self.incarnation() => Answer::Itself,
             Outcome::NoData => Answer::Empty { cluster_id: response.cluster_id },
             Outcome::Forcing => Answer::Forcing,
-            Outcome::NoLeader if response.reason.is_empty() => Answer::Waiting("it has data".to_owned()),
+            Outcome::NoLeader if response.reason.is_empty() => {
+                Answer::Waiting("it has data".to_owned())
+            }
             Outcome::NoLeader => Answer::Waiting(response.reason),
             Outcome::NotNow if !response.responder.is_empty() => Answer::Undecided(response.reason),
             _ => Answer::Waiting("it is starting".to_owned()),

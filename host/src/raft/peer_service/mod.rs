@@ -611,7 +611,8 @@ impl Peer for PeerService {
         let membership = self.status.members.applied();
         let nodes = membership.stored.nodes();
         let requirements = self.handler.join_requirements();
-        let mut requirements = requirements.map_err(|error| Status::unavailable(error.to_string()))?;
+        let mut requirements =
+            requirements.map_err(|error| Status::unavailable(error.to_string()))?;
         if request.get_ref().omits_machine {
             requirements.first_machine.clear();
         }

@@ -17,9 +17,7 @@ use proto::instar::log::Member;
 use proto::instar::log::history::Origin;
 use proto::instar::peer::MembersResponse;
 
-use super::facts::{
-    Action, Archive, Disk, Exit, Facts, Fault, Join, OldFiles, Sign, Wait,
-};
+use super::facts::{Action, Archive, Disk, Exit, Facts, Fault, Join, OldFiles, Sign, Wait};
 use crate::raft::history::{are_foreign, descends_from};
 use crate::raft::joining::place::{has_url, predecessor};
 use crate::raft::joining::record::Record;
@@ -78,7 +76,9 @@ fn with_incarnation<'c>(cluster: &'c MembersResponse, incarnation: &[u8]) -> Opt
 /// Whether the cluster has these very files as a member.
 fn has_member(cluster: &MembersResponse, record: &Record) -> bool {
     record.identity.is_some_and(|own| {
-        let is_own = |it: &Member| it.data_incarnation.is_empty() || it.data_incarnation == own.incarnation[..];
+        let is_own = |it: &Member| {
+            it.data_incarnation.is_empty() || it.data_incarnation == own.incarnation[..]
+        };
         own.cluster_id == cluster.cluster_id
             && cluster.members.iter().any(|it| it.id == own.member_id && is_own(it))
     })
@@ -104,7 +104,8 @@ fn are_one_cluster(one: &MembersResponse, other: &MembersResponse) -> bool {
     match one.history.zip(other.history) {
         Some((one, other)) => !are_foreign(&one, &other),
         None => one.members.iter().any(|it| {
-            !it.data_incarnation.is_empty() && with_incarnation(other, &it.data_incarnation).is_some()
+            !it.data_incarnation.is_empty()
+                && with_incarnation(other, &it.data_incarnation).is_some()
         }),
     }
 }
@@ -115,7 +116,9 @@ fn start_empty(facts: &Facts) -> Action {
     if flags.state == ClusterState::Existing {
         return match &facts.added {
             Some(Ok(joined)) => Action::Enter(joined.clone()),
-            Some(Err(error)) if error.may_pass() && facts.waited < CATCH_UP => Action::Wait(Wait::Answers),
+            Some(Err(error)) if error.may_pass() && facts.waited < CATCH_UP => {
+                Action::Wait(Wait::Answers)
+            }
             Some(Err(error)) => Action::Exit(Exit::Join(error.clone())),
             None if facts.has_pending_answers() => Action::Wait(Wait::Answers),
             None => Action::Exit(Exit::Join(unreachable(facts))),
@@ -185,7 +188,9 @@ pub fn own_obstacle(facts: &Facts) -> Option<Wait> {
             _ if settings.is_replica => Sign::FlagReplica,
             (Some(caller), _) => Sign::Caller(caller),
             (None, Archive::HasCluster) => Sign::Archive,
-            _ if facts.waited < flags.election_timeout * LISTENING_TIMEOUTS => return Some(Wait::Answers),
+            _ if facts.waited < flags.election_timeout * LISTENING_TIMEOUTS => {
+                return Some(Wait::Answers);
+            }
             (None, Archive::Unknown(_)) => Sign::ArchiveUnknown,
             (None, Archive::Nothing) => return None,
         }
@@ -220,7 +225,8 @@ fn rejoin(facts: &Facts, settings: &AutoJoin, fault: Fault, record: &Record) -> 
         return Action::Exit(Exit::Refused(Refused::StillAnswers(member_id)));
     }
     // The leader's response to an earlier request may have been lost.
-    let has_admitted = |cluster: &MembersResponse| with_incarnation(cluster, &facts.incarnation).is_some();
+    let has_admitted =
+        |cluster: &MembersResponse| with_incarnation(cluster, &facts.incarnation).is_some();
     let own_leader = leaders(facts).find(|(_, it)| has_admitted(it) || continues(it, record));
     if fault == Fault::NeverJoined && leaders(facts).any(|(_, it)| has_member(it, record)) {
         return Action::Serve;
@@ -248,7 +254,9 @@ fn rejoin(facts: &Facts, settings: &AutoJoin, fault: Fault, record: &Record) -> 
     match fault {
         Fault::RemovedByForce => Action::Exit(Exit::Refused(Refused::RemovedByForce)),
         // The peer that has disowned it is gone. If it was right, another will say so again.
-        Fault::Disowned if !is_disowned && facts.waited >= facts.flags.election_timeout => Action::Serve,
+        Fault::Disowned if !is_disowned && facts.waited >= facts.flags.election_timeout => {
+            Action::Serve
+        }
         Fault::Disowned if !is_disowned => Action::Wait(Wait::Answers),
         _ if clusters(facts).any(|it| continues(it, record)) => Action::Wait(Wait::Quorum),
         _ if clusters(facts).next().is_some() => Action::Wait(Wait::OwnCluster),
@@ -307,9 +315,12 @@ fn force(facts: &Facts, record: &Record) -> Action {
     if !is_own_address || Bug::ForcedNextToQuorum.is_planted() {
         return Action::Force;
     }
-    let is_own = |cluster: &MembersResponse| has_member(cluster, record) && continues(cluster, record);
-    let is_answering_voter = |answer: &Answer| matches!(answer, Answer::Running(it) if is_own(&it.cluster));
-    let answering = facts.peers.iter().filter(|it| it.is_voter && is_answering_voter(&it.answer)).count();
+    let is_own =
+        |cluster: &MembersResponse| has_member(cluster, record) && continues(cluster, record);
+    let is_answering_voter =
+        |answer: &Answer| matches!(answer, Answer::Running(it) if is_own(&it.cluster));
+    let answering =
+        facts.peers.iter().filter(|it| it.is_voter && is_answering_voter(&it.answer)).count();
     let own_votes = usize::from(record.own().is_some_and(|own| record.voters.contains(&own.id)));
     let has_quorum = answering > 0 && 2 * (answering + own_votes) > record.voters.len()
         || leaders(facts).any(|(_, cluster)| is_own(cluster));

@@ -2,7 +2,8 @@
 
 use instar_config::Config;
 use instar_storage::{
-    DataDir, DataDirError, Identity, Log, LogState, Remains, files, has_lost_identity, unsynced_files,
+    DataDir, DataDirError, Identity, Log, LogState, Remains, files, has_lost_identity,
+    unsynced_files,
 };
 
 use super::facts::{Disk, Fault};
@@ -82,7 +83,11 @@ pub fn inspect(config: &Config, eviction: Option<Eviction>) -> Result<Found, Ser
     let data = match DataDir::open_for_repair(path, any) {
         Ok(data) => data,
         Err(error @ DataDirError::LogElsewhereMissing(_)) => {
-            return Ok(Found { disk: Disk::LogDiskMissing, files: None, error: Some(error.into()) });
+            return Ok(Found {
+                disk: Disk::LogDiskMissing,
+                files: None,
+                error: Some(error.into()),
+            });
         }
         Err(error @ DataDirError::Foreign { .. }) if lacks_identity => {
             return Ok(Found::unusable(config, Fault::Damaged, error.into()));

@@ -31,7 +31,8 @@ const OWN_ADDRESS: &str = "Check --initial-advertise-peer-urls and --listen-peer
 const ONE_FORCED_MEMBER: &str = "Remove --force-new-cluster from all members but one";
 
 pub fn awaited(wait: &Wait, facts: &Facts) -> Awaited {
-    let plain = |summary: &str, advice| Awaited { summary: summary.to_owned(), absent: Vec::new(), advice };
+    let plain =
+        |summary: &str, advice| Awaited { summary: summary.to_owned(), absent: Vec::new(), advice };
     let with_peers = |summary, advice| Awaited {
         absent: facts.peers.iter().filter_map(|peer| absent(peer, facts)).collect(),
         ..plain(summary, advice)
@@ -43,7 +44,10 @@ pub fn awaited(wait: &Wait, facts: &Facts) -> Awaited {
         Wait::Cluster => with_peers("waiting to join, but no member has a cluster:", CLUSTER),
         Wait::InitialMembers => with_peers("waiting for the initial members:", INITIAL_MEMBERS),
         Wait::NotFounding(sign) => {
-            let summary = format!("waiting to join, and not founding a cluster, because {}", reason(*sign, facts));
+            let summary = format!(
+                "waiting to join, and not founding a cluster, because {}",
+                reason(*sign, facts)
+            );
             let mut awaited = with_peers(&summary, advice(*sign));
             if !awaited.absent.is_empty() {
                 awaited.summary.push(':');
@@ -66,7 +70,9 @@ pub fn awaited(wait: &Wait, facts: &Facts) -> Awaited {
              its own peer URL",
             OWN_ADDRESS,
         ),
-        Wait::OneForcedMember => with_peers("waiting to force a new cluster, but", ONE_FORCED_MEMBER),
+        Wait::OneForcedMember => {
+            with_peers("waiting to force a new cluster, but", ONE_FORCED_MEMBER)
+        }
     }
 }
 
@@ -76,7 +82,10 @@ fn absent(peer: &Peer, facts: &Facts) -> Option<Absent> {
         Answer::Silent(error) | Answer::Garbled(error) => ("does not answer", Some(error.clone())),
         Answer::Incompatible => (
             "cannot admit a member yet",
-            Some("it runs etcd, takes over from etcd, or runs a release without --auto-join".to_owned()),
+            Some(
+                "it runs etcd, takes over from etcd, or runs a release without --auto-join"
+                    .to_owned(),
+            ),
         ),
         Answer::Itself => ("has this member's own address", None),
         Answer::Empty { cluster_id } if *cluster_id != facts.flags.cluster_id => {
@@ -100,8 +109,12 @@ fn reason(sign: Sign, facts: &Facts) -> String {
         (Sign::FlagReplica, _) => "it runs with --auto-join-replica".to_owned(),
         (Sign::SetAside, _) => "its data directory has member.set-aside".to_owned(),
         (Sign::Caller(id), _) => format!("member {id:x} of a running cluster has called it"),
-        (Sign::ArchiveUnknown, Archive::Unknown(why)) => format!("its archive cannot be listed ({why})"),
-        (Sign::Archive | Sign::ArchiveUnknown, _) => "its archive has data of this cluster".to_owned(),
+        (Sign::ArchiveUnknown, Archive::Unknown(why)) => {
+            format!("its archive cannot be listed ({why})")
+        }
+        (Sign::Archive | Sign::ArchiveUnknown, _) => {
+            "its archive has data of this cluster".to_owned()
+        }
     }
 }
 
@@ -126,7 +139,9 @@ fn advice(sign: Sign) -> &'static str {
 pub fn response(facts: &Facts) -> JoinResponse {
     let (outcome, reason) = match (&facts.disk, own_obstacle(facts)) {
         (Disk::Usable(_), _) => (Outcome::Forcing, String::new()),
-        (Disk::LogDiskMissing, _) => (Outcome::NoLeader, "the disk of its log is missing".to_owned()),
+        (Disk::LogDiskMissing, _) => {
+            (Outcome::NoLeader, "the disk of its log is missing".to_owned())
+        }
         (Disk::Unusable(..), _) => (Outcome::NoLeader, "its data directory is unusable".to_owned()),
         (Disk::Empty, Some(Wait::NotFounding(sign))) => (Outcome::NoLeader, reason(sign, facts)),
         (Disk::Empty, Some(_)) => (Outcome::NotNow, "it has just started".to_owned()),

@@ -37,13 +37,22 @@ pub type Updates<'a> = LocalBoxStream<'a, Update>;
 
 /// The members to ask. Those of a forced member are only those of its files, which alone it removes.
 pub fn peers(config: &Config, disk: &Disk) -> Vec<Peer> {
-    let peer = |name: &str, urls, is_voter| Peer { name: name.to_owned(), urls, is_voter, answer: Answer::Pending };
+    let peer = |name: &str, urls, is_voter| Peer {
+        name: name.to_owned(),
+        urls,
+        is_voter,
+        answer: Answer::Pending,
+    };
     let mut peers = Vec::new();
     if let Disk::Usable(record) | Disk::Unusable(_, record) = disk {
         let own_id = record.identity.map(|identity| identity.member_id);
         let is_own = |id, name: &str| own_id.map_or(name == config.name, |own| own == id);
         for member in record.members.iter().filter(|it| !is_own(it.id, &it.name)) {
-            let name = if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() };
+            let name = if member.name.is_empty() {
+                format!("{:x}", member.id)
+            } else {
+                member.name.clone()
+            };
             peers.push(peer(&name, parse(&member.peer_urls), record.voters.contains(&member.id)));
         }
     }
@@ -65,7 +74,9 @@ fn parse(urls: &[String]) -> Vec<Url> {
 fn own_urls(config: &Config, disk: &Disk) -> Option<Vec<Url>> {
     let recorded = |record: &Record| record.own().map(|own| parse(&own.peer_urls));
     match disk {
-        Disk::Usable(record) => recorded(record).or_else(|| Some(config.advertise_peer_urls.clone())),
+        Disk::Usable(record) => {
+            recorded(record).or_else(|| Some(config.advertise_peer_urls.clone()))
+        }
         Disk::Unusable(..) => Some(config.advertise_peer_urls.clone()),
         Disk::Empty | Disk::LogDiskMissing => None,
     }
@@ -79,7 +90,9 @@ pub fn answers<'a>(config: &Config, facts: &Facts, survey: &'a Survey) -> Update
     };
     let mut streams = Vec::new();
     for (index, peer) in facts.peers.iter().enumerate() {
-        streams.push(keep_asking(peer.urls.clone()).map(move |it| Update::Peer(index, it)).boxed_local());
+        streams.push(
+            keep_asking(peer.urls.clone()).map(move |it| Update::Peer(index, it)).boxed_local(),
+        );
     }
     if let Some(urls) = own_urls(config, &facts.disk) {
         streams.push(keep_asking(urls).map(Update::OwnAddress).boxed_local());
@@ -117,7 +130,9 @@ pub fn disk(config: &Config, seen: Fingerprint) -> Updates<'_> {
     let look = move |()| {
         let now = Fingerprint::of(&config.data_dir);
         match &changed {
-            Some((last, since)) if *last == now && since.elapsed() >= SETTLING => return Update::DiskChanged,
+            Some((last, since)) if *last == now && since.elapsed() >= SETTLING => {
+                return Update::DiskChanged;
+            }
             Some((last, _)) if *last == now => {}
             None if now == seen => {}
             _ => changed = Some((now, Instant::now())),

@@ -80,7 +80,9 @@ impl<'a> Start<'a> {
             let files = match (end, files) {
                 (End::Decided(Action::Serve | Action::Force), Some(files)) => files,
                 (End::Decided(Action::Found), _) => self.found(incarnation)?,
-                (End::Decided(Action::Enter(joined)), _) => self.enter(&joined, OldFiles::None, incarnation)?,
+                (End::Decided(Action::Enter(joined)), _) => {
+                    self.enter(&joined, OldFiles::None, incarnation)?
+                }
                 (End::Admitted(joined, old), files) => {
                     drop(files);
                     self.enter(&joined, old, incarnation)?
@@ -90,7 +92,9 @@ impl<'a> Start<'a> {
                 (End::Decided(_) | End::DiskChanged, _) => continue,
             };
             if config.force_new_cluster && !is_forced && !files.data.is_new() {
-                tracing::warn!("ignoring --force-new-cluster, because the cluster has a quorum; remove the flag");
+                tracing::warn!(
+                    "ignoring --force-new-cluster, because the cluster has a quorum; remove the flag"
+                );
             }
             return Ok(Some(Started { files, is_forced }));
         }
@@ -134,7 +138,11 @@ impl<'a> Start<'a> {
 
     /// Only a member that could found a cluster by itself reads its archive.
     fn archive_to_check(&self, disk: &Disk) -> Option<&'a Archive> {
-        if self.config.auto_join.is_some() && matches!(disk, Disk::Empty) { self.archive } else { None }
+        if self.config.auto_join.is_some() && matches!(disk, Disk::Empty) {
+            self.archive
+        } else {
+            None
+        }
     }
 
     /// Returns `None` if a stop signal arrived.
@@ -160,10 +168,19 @@ impl<'a> Start<'a> {
             tracing::info!("nothing says that the cluster exists; founding it");
         }
         let cluster_id = config.initial_cluster.cluster_id;
-        disk::create(config, Identity { cluster_id, member_id: config.member_id, incarnation }, BUILT_IN)
+        disk::create(
+            config,
+            Identity { cluster_id, member_id: config.member_id, incarnation },
+            BUILT_IN,
+        )
     }
 
-    fn enter(&self, joined: &Joined, old: OldFiles, incarnation: [u8; 16]) -> Result<Files, ServerError> {
+    fn enter(
+        &self,
+        joined: &Joined,
+        old: OldFiles,
+        incarnation: [u8; 16],
+    ) -> Result<Files, ServerError> {
         let config = self.config;
         match old {
             OldFiles::None => {}

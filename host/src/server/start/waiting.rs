@@ -14,9 +14,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::decide::{BOOTSTRAP_CHECK, decide};
+use super::explain;
 use super::facts::{Action, Disk, Facts, Join, Joined, OldFiles};
 use super::gather::{self, INTERVAL, Update, Updates};
-use super::explain;
 use crate::api;
 use crate::archive::Archive;
 use crate::raft::awaited::Awaited;
@@ -74,7 +74,11 @@ impl Waiting<'_> {
             // During a short wait, clients' connections stay in the backlog until the member serves.
             if for_clients.is_none() && self.facts.waited > BOOTSTRAP_CHECK * 2 {
                 let (sender, receiver) = watch::channel(String::new());
-                api::serve_waiting(self.ports.clients.try_clone()?, self.config.http.clone(), receiver)?;
+                api::serve_waiting(
+                    self.ports.clients.try_clone()?,
+                    self.config.http.clone(),
+                    receiver,
+                )?;
                 for_clients = Some(sender);
             }
             if let Some(for_clients) = &for_clients {
@@ -83,7 +87,9 @@ impl Waiting<'_> {
             awaited.send_replace(Some(now));
             for update in updates.next().await.unwrap_or_default() {
                 match update {
-                    Update::Peer(index, answer) => self.facts.record_answer(self.config, index, answer),
+                    Update::Peer(index, answer) => {
+                        self.facts.record_answer(self.config, index, answer)
+                    }
                     Update::OwnAddress(answer) => self.facts.own_address = answer,
                     Update::Archive(archive) => self.facts.archive = archive,
                     Update::Tick => {}
@@ -96,7 +102,9 @@ impl Waiting<'_> {
 
     /// Returns the response to other starting members, and the first caller that is no initial member.
     /// Those speak for themselves: one may have just founded the cluster.
-    fn serve_peers(&self) -> std::io::Result<(watch::Sender<pb::JoinResponse>, watch::Receiver<Option<u64>>)> {
+    fn serve_peers(
+        &self,
+    ) -> std::io::Result<(watch::Sender<pb::JoinResponse>, watch::Receiver<Option<u64>>)> {
         let (response, responses) = watch::channel(explain::response(&self.facts));
         let (caller, callers) = watch::channel(None);
         let initial = Arc::new(self.config.initial_cluster.clone());
@@ -141,7 +149,10 @@ impl Waiting<'_> {
     where
         Self: 's,
     {
-        let mut sources = vec![gather::answers(self.config, &self.facts, survey), gather::disk(self.config, seen)];
+        let mut sources = vec![
+            gather::answers(self.config, &self.facts, survey),
+            gather::disk(self.config, seen),
+        ];
         if let Some(archive) = self.archive {
             sources.push(gather::archive(archive.has_cluster(self.facts.flags.cluster_id)));
         }
@@ -154,7 +165,8 @@ impl Waiting<'_> {
             Answer::Running(running) => running.leader_urls.clone().unwrap_or_default(),
             _ => Vec::new(),
         };
-        let timeout = self.facts.flags.election_timeout * JOIN_ELECTION_TIMEOUTS + limits::SLOW_PEER_ALLOWANCE;
+        let timeout = self.facts.flags.election_timeout * JOIN_ELECTION_TIMEOUTS
+            + limits::SLOW_PEER_ALLOWANCE;
         let reason = match survey.ask_to_join(&urls, join.member_id, timeout).await {
             Ok(response) => match response.outcome() {
                 Outcome::Joined => {

@@ -17,13 +17,13 @@ use tests::load::states;
 use super::ledger::{HistoryId, Ledger};
 use super::repair::{self, announce, hosts, is_replica, voters, without};
 use crate::faults;
-use crate::plan::{Disaster, one_of};
+use crate::plan::{Disaster, Work, one_of};
 use crate::work::membership::founding_flags;
 use crate::work::{Actor, backups};
 use crate::world::{Data, HOST_NAMES, world};
 
 /// The default of `--initial-cluster-token`, so that a restored member gets its old ID.
-const TOKEN: &str = "etcd-cluster";
+pub(super) const TOKEN: &str = "etcd-cluster";
 /// The longest time before the operator notices that something is wrong.
 const REACTION_TIME: Duration = Duration::from_secs(5);
 
@@ -77,13 +77,17 @@ pub async fn run(
 }
 
 impl DisasterSteps<'_> {
-    /// Both clusters serve for a while. Then the operator keeps one of them.
+    /// Both clusters can serve while a fault keeps them apart. Then the operator keeps one of them.
     async fn force_next_to_cluster(&mut self) -> Result<()> {
         let host = one_of(&mut self.actor.random, &voters());
         let others = without(&voters(), &[host]);
-        // They exit as removed if a fault takes their quorum while they reach the forced member.
+        // They exit as removed once they reach the forced member.
         hosts().into_iter().for_each(|other| world().members[other].data.set(Data::LeftBehind));
+        let flags = Vec::from_iter(others.iter().map(|other| world().members[*other].take_down()));
         let forced = self.force(host).await?;
+        for (other, flags) in others.iter().zip(flags) {
+            world().members[*other].deploy(flags);
+        }
         self.actor.pause(REACTION_TIME).await;
         if self.actor.random.random() {
             self.ledger.assign(host, Ledger::FIRST);
@@ -109,6 +113,8 @@ impl DisasterSteps<'_> {
         tokio::time::sleep(outage).await;
         self.actor.pause(REACTION_TIME).await;
         self.delete_voters(wiped)?;
+        // Until then, another survivor may still say that it leads.
+        tokio::time::sleep(world().plan.election_timeout * 3).await;
         let forced = self.force(survivors[0]).await?;
         self.rebuild(forced, vec![survivors[0]]).await
     }
@@ -140,6 +146,18 @@ impl DisasterSteps<'_> {
     async fn reinstall(&mut self) -> Result<()> {
         announce("install the cluster again", &voters());
         self.delete_voters(&voters())?;
+        if world().plan.has_auto_join() {
+            if world().plan.has(Work::Archive) {
+                // They must serve nothing, because the archive has their cluster.
+                voters()
+                    .into_iter()
+                    .for_each(|host| world().members[host].deploy(founding_flags()));
+                tokio::time::sleep(REACTION_TIME).await;
+            }
+            announce("delete all that is left of the cluster", &hosts());
+            self.delete_voters(&hosts())?;
+            world().bucket.clear();
+        }
         self.found(self.ledger.begin(), voters()).await
     }
 

@@ -178,6 +178,7 @@ async fn start_old_copy(actor: &mut Actor, copies: &[DirectoryCopy]) -> Result<O
     announce("start an old copy", &[*host]);
     member.replace_data_by(path)?;
     member.deploy(flags);
+    member.data.set(Data::Outdated);
     mark_lost(*host);
     Ok(Some(*host))
 }

@@ -1,11 +1,13 @@
 //! An operator who loses disks and makes mistakes, while the other faults go on.
 //!
+//! It begins with one of the `mistakes` that a member must recognise.
 //! During the ordinary work it does only what leaves the cluster its quorum and its history
 //! (`losses`), so every other check still applies. Afterwards it may cause a `disaster`.
 
 pub mod disaster;
 mod ledger;
 mod losses;
+pub mod mistakes;
 pub mod repair;
 
 use std::time::Duration;

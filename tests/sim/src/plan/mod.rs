@@ -16,7 +16,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 pub use self::fault::Fault;
-pub use self::operator::{Disaster, Loss, Operator};
+pub use self::operator::{Disaster, Loss, Mistake, Operator};
 
 /// This seed and all later ones are long runs, which reach the server's slow timers and show leaks.
 pub const FIRST_LONG_SEED: u64 = 1_000_000_000;
@@ -186,7 +186,7 @@ impl Plan {
 
     /// Adds an operator, and removes what would take the quorum that it relies on.
     fn operated(mut self, random: &mut StdRng) -> Self {
-        let operator = Operator::new(random);
+        let operator = Operator::new(self.seed, random);
         self.members = self.members.max(3);
         self.faulty_time = self.faulty_time.max(Duration::from_secs(15));
         self.faults.retain(|fault| *fault != Fault::StateBitFlip);

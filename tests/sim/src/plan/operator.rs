@@ -20,10 +20,22 @@ pub enum Loss {
     MissingFile,
 }
 
+/// What the operator does wrong while the cluster is healthy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mistake {
+    /// A voter restarts with `--force-new-cluster`.
+    LeftoverForce,
+    /// A voter loses its disk, and its `--initial-cluster` has no other member.
+    ListsOnlyItself,
+    /// The directory of a replaced member starts on another host.
+    RemovedMemberStarts,
+    RestoreOnOneMember,
+}
+
 /// An action that ends the cluster's history, or begins a second one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disaster {
-    /// One voter starts with `--force-new-cluster` while the others keep running.
+    /// One voter starts with `--force-new-cluster` while the others are down, and they return.
     ForcedCluster,
     /// A majority of the voters is wiped, and a survivor later forces a new cluster.
     LostMajority,
@@ -41,6 +53,7 @@ pub struct Operator {
     /// Whether the cluster starts in the oldest execution environment.
     pub has_upgrade: bool,
     pub disaster: Option<Disaster>,
+    pub mistake: Option<Mistake>,
 }
 
 impl Operator {
@@ -48,10 +61,11 @@ impl Operator {
         LAST_DIGITS.contains(&(seed % 10))
     }
 
-    pub(super) fn new(random: &mut StdRng) -> Self {
+    pub(super) fn new(seed: u64, random: &mut StdRng) -> Self {
         let has_auto_join = random.random_bool(0.6);
         let mut losses = vec![one_of(random, &[Loss::Wipe, Loss::WipeNextToLaggingVoter])];
         let mut disasters = vec![Disaster::ForcedCluster, Disaster::Restore, Disaster::Reinstall];
+        let mut mistakes = vec![Mistake::LeftoverForce];
         if random.random() {
             losses.push(Loss::OldCopy);
         }
@@ -59,6 +73,11 @@ impl Operator {
             losses.push(one_of(random, &[Loss::Wipe, Loss::MissingFile]));
             // Without the flag, an empty majority founds a new cluster, as documented.
             disasters.push(Disaster::LostMajority);
+            mistakes.extend([
+                Mistake::ListsOnlyItself,
+                Mistake::RemovedMemberStarts,
+                Mistake::RestoreOnOneMember,
+            ]);
         }
         let disaster = one_of(random, &disasters);
         Self {
@@ -67,6 +86,8 @@ impl Operator {
             sets_clocks: random.random_bool(0.4),
             has_upgrade: random.random_bool(0.2),
             disaster: random.random_bool(0.75).then_some(disaster),
+            // Not from `random`, so that the rest of each seed's plan stays as it was.
+            mistake: mistakes.get((seed / 10 % 5) as usize).copied(),
         }
     }
 }

@@ -8,7 +8,7 @@ use instar_env::Bug;
 
 use super::child::Job;
 use super::pool;
-use crate::plan::{Disaster, Loss, Plan, Work};
+use crate::plan::{Disaster, Loss, Mistake, Plan, Work};
 
 /// The default limit of seeds for one bug.
 const SEEDS: u64 = 2_000;
@@ -63,11 +63,14 @@ fn find(first: &Job, times: u64, seeds: u64) -> Result<BTreeMap<u64, String>> {
 fn can_show(plan: &Plan, bug: Bug) -> bool {
     use Bug::*;
     let disaster = plan.operator.as_ref().and_then(|operator| operator.disaster);
+    let mistake = plan.operator.as_ref().and_then(|operator| operator.mistake);
     let has_loss = |loss| plan.operator.as_ref().is_some_and(|it| it.losses.contains(&loss));
     match bug {
         LostMemberVotes => !plan.has_auto_join() && has_loss(Loss::WipeNextToLaggingVoter),
         HistoryIgnored => matches!(disaster, Some(Disaster::ForcedCluster | Disaster::Restore)),
         FoundedWithoutAllMembers => disaster == Some(Disaster::LostMajority),
+        RemovedMemberReturns => mistake == Some(Mistake::RemovedMemberStarts),
+        ForcedNextToQuorum => mistake == Some(Mistake::LeftoverForce),
         LiveMemberReplaced => plan.has_auto_join(),
         ReplicaReturnsAsVoter => plan.has_auto_join() && plan.replicas > 0,
         ReplicaReadsLocally => plan.replicas > 0,

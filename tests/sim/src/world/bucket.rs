@@ -43,6 +43,10 @@ impl Bucket {
     pub fn copy(&self) -> impl Store + use<> {
         View(Some(self.objects.borrow().clone()))
     }
+
+    pub fn clear(&self) {
+        heap::uncounted(|| self.objects.borrow_mut().clear());
+    }
 }
 
 /// Opens the bucket for a member.
@@ -85,8 +89,9 @@ fn request<T>(adds: bool, work: impl FnOnce(&mut Objects, bool) -> T) -> Result<
 impl Store for View {
     fn directories(&self, directory: &str) -> Result<Vec<String>, StoreError> {
         self.read(|objects| {
-            let below =
-                objects.keys().filter_map(|it| it.strip_prefix(directory)?.split('/').nth(1));
+            let below = objects.keys().filter_map(|it| {
+                it.strip_prefix(directory)?.trim_start_matches('/').split('/').next()
+            });
             BTreeSet::from_iter(below).into_iter().map(str::to_owned).collect()
         })
     }

@@ -44,6 +44,10 @@ pub enum Data {
     Own,
     /// It was wiped, or replaced by an old copy.
     Lost,
+    /// With `--auto-join`, it was replaced by an old copy.
+    Outdated,
+    /// And the member has asked the operator to move that copy away.
+    Unrecognised,
     /// Its peers have begun another history.
     LeftBehind,
 }
@@ -164,6 +168,12 @@ impl Member {
         if self.directory().exists() { fs::remove_dir_all(self.directory()) } else { Ok(()) }
     }
 
+    pub(super) fn note_unrecognised_data(&self) {
+        if self.data.get() == Data::Outdated {
+            self.data.set(Data::Unrecognised);
+        }
+    }
+
     /// Sends SIGTERM.
     pub fn stop(&self) {
         if let Some(process) = self.process() {
@@ -277,6 +287,10 @@ impl Member {
             }
             return;
         };
+        if self.data.get() == Data::Unrecognised {
+            world().trace.note(format_args!("OPERATOR moves the old copy of {} away", self.name()));
+            return heap::uncounted(|| self.wipe()).expect("the simulator's own files are usable");
+        }
         let bytes = heap::bytes(self.host);
         self.peak_heap_bytes.update(|peak| peak.max(bytes));
         if bytes > HEAP_BYTES {
@@ -303,9 +317,12 @@ impl Member {
         world().trace.note(format_args!("{} exits: {reason}", self.name()));
         let is_removal = result.is_ok() && !process.is_stopping.get() || reason.contains("removed");
         let is_unusable = match self.data.get() {
-            Data::Own => false,
+            Data::Own | Data::Outdated | Data::Unrecognised => false,
             // An old copy may be that of a member that was removed since.
-            Data::Lost => is_removal || matches!(result, Err(ServerError::LostData(_))),
+            Data::Lost => {
+                is_removal
+                    || matches!(result, Err(ServerError::Disowned | ServerError::LostEntry(_)))
+            }
             // A forced cluster has removed the members that it left behind.
             Data::LeftBehind => is_removal || reason.contains(FOREIGN_HISTORY),
         };

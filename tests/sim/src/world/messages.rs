@@ -24,3 +24,5 @@ pub const SHUTDOWN_TIMEOUT: &str = "shutdown timed out";
 pub const FOREIGN_HISTORY: &str = "the cluster has another history";
 /// The leader has given a new member its vote, which the member list does not show.
 pub const NEW_VOTER: &str = "is now a voter";
+/// A member with an old copy cannot tell whether the cluster continues it.
+pub const UNRECOGNISED_DATA: &str = "is not known to have this member's data";

@@ -16,6 +16,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::messages::{
     DAMAGE, LOG_OPENED, NEW_VOTER, SHUTDOWN_TIMEOUT, SYMPTOMS, TRANSFER, TRANSITIONS,
+    UNRECOGNISED_DATA,
 };
 use super::{Death, HOST_NAMES, Member, WORLD, libc_calls, world};
 
@@ -135,6 +136,9 @@ impl Subscriber for Logs {
         }
         if let Some(member) = member.filter(|_| line.0.contains(&format!("{LOG_OPENED} member="))) {
             member.has_flipped_log_bit.set(false);
+        }
+        if let Some(member) = member.filter(|_| line.0.contains(UNRECOGNISED_DATA)) {
+            member.note_unrecognised_data();
         }
         if line.0.contains(NEW_VOTER) {
             world.new_voters.update(|count| count + 1);

@@ -24,9 +24,9 @@ use tonic::transport::Channel;
 use super::append::{append_request, append_result};
 use super::{PeerError, Peers, Purpose};
 use crate::metrics::{member_label, metrics};
-use crate::raft::status::EvictionReason;
 use crate::raft::log::flush_callbacks::FlushCallbacks;
 use crate::raft::state_machine::{Snapshot, SnapshotData};
+use crate::raft::status::EvictionReason;
 use crate::raft::transport::peer_state::{PeerState, SentSnapshot};
 use crate::raft::transport::snapshot as snapshot_stream;
 use crate::raft::types::{self, Member, TypeConfig, Vote};
@@ -142,7 +142,9 @@ impl Connection {
         };
         let response = with_timeout(election_timeout * 2, first_response).await;
         // Followers do not call each other, so only the leader meets a member that has been forced.
-        if let Some(reason @ EvictionReason::RemovedByForce) = response.as_ref().err().and_then(PeerError::eviction) {
+        if let Some(reason @ EvictionReason::RemovedByForce) =
+            response.as_ref().err().and_then(PeerError::eviction)
+        {
             self.peers.status().exit.set_evicted(reason);
         }
         self.state.note_response(response.as_ref().err());
