@@ -15,13 +15,12 @@ use tests::needs_instar;
 use super::{must_fail_with, wait_unready, wipe};
 use crate::upgrades::version::copy_directory;
 
-fn spec(ctx: &TestContext) -> ClusterSpec {
-    // The state in the flags is wrong at the first start, and must not matter.
-    super::spec(ctx, 3).flag("auto-join", true).flag("initial-cluster-state", "existing")
+pub(super) fn spec(ctx: &TestContext) -> ClusterSpec {
+    super::spec(ctx, 3).flag("auto-join", true)
 }
 
 /// Fails unless the cluster has these names, and the same data on all members.
-async fn must_be_whole(cluster: &Cluster) -> Result<()> {
+pub(super) async fn must_be_whole(cluster: &Cluster) -> Result<()> {
     cluster.wait_equal().await?;
     let mut names: Vec<_> =
         cluster.client(0).members().await?.into_iter().map(|it| it.name).collect();
@@ -160,7 +159,7 @@ pub async fn lost_quorum_waits_for_the_operator(ctx: TestContext) -> Result<Verd
     Ok(Verdict::Passed)
 }
 
-/// The forced member admits no other, so the one that it has removed waits until it is stopped.
+/// The members that the forced one has left out keep their data, and serve again once it is gone.
 pub async fn old_cluster_returns_after_a_mistaken_forced_cluster(
     ctx: TestContext,
 ) -> Result<Verdict> {
@@ -181,10 +180,9 @@ pub async fn old_cluster_returns_after_a_mistaken_forced_cluster(
     forced.flags.push("--force-new-cluster".to_owned());
     forced.start().await?;
     removed.spawn()?;
-    wait_unready(removed, &["the leader runs without --auto-join"]).await?;
+    must_fail_with(removed, "may have writes that the new cluster lacks").await?;
 
     wipe(forced)?;
-    must_fail_with(removed, "data is unchanged: start it again").await?;
     forced.flags = usual_flags;
     [forced, removed, other].into_iter().try_for_each(Member::spawn)?;
     cluster.wait_ready().await?;

@@ -8,7 +8,6 @@ use proto::instar::peer::{Identity, VoteRequest};
 use tests::case::{TestContext, Verdict};
 use tests::cluster::{Member, READY_TIMEOUT};
 use tests::ctl::{Ctl, text};
-use tests::wait::until;
 use tests::{needs_etcd, needs_instar};
 
 use super::{must_fail_with, spec, wait_unready, wipe};
@@ -103,32 +102,32 @@ pub async fn removal_in_the_old_history_does_not_end_a_restored_member(
     Ok(Verdict::Passed)
 }
 
-/// The forced member has the ID, the URL and the data incarnation that the others know.
-pub async fn forced_cluster_and_its_ancestor_stay_apart(ctx: TestContext) -> Result<Verdict> {
+/// The forced member has the ID, the URL and the data incarnation that the others know. It starts
+/// while they cannot answer.
+pub async fn forced_cluster_ends_its_ancestor(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
     let mut cluster = spec(&ctx, 3).start().await?;
-    cluster.members[0].wait_logged(HAS_HISTORY).await?;
+    for member in &mut cluster.members {
+        member.wait_logged(HAS_HISTORY).await?;
+    }
+    cluster.members[0].terminate().await?;
+    put_when_possible(&cluster.members[1], "owner", "ancestor").await?;
+    cluster.members[1..].iter_mut().try_for_each(Member::pause)?;
     let forced = &mut cluster.members[0];
-    forced.terminate().await?;
     forced.flags.push("--force-new-cluster".to_owned());
     forced.start().await?;
     forced.client().put("owner", "forced").await?;
-    forced.wait_logged("ignoring a member of another history").await?;
-    put_when_possible(&cluster.members[1], "owner", "ancestor").await?;
 
+    cluster.members[1..].iter_mut().try_for_each(Member::resume)?;
+    for mut left in cluster.members.split_off(1) {
+        left.wait_exit(READY_TIMEOUT).await?;
+        for reason in ["by --force-new-cluster", "data is unchanged", "permanently removed"] {
+            ensure!(left.log().contains(reason), "{}", left.log());
+        }
+    }
     // It replays the ancestor's entries first.
     let joined = cluster.grow(0, false).await?;
     ensure!(cluster.client(joined).get("owner").await?.kvs[0].value == "forced");
-    let reads_its_own =
-        async || Ok(cluster.client(2).get("owner").await?.kvs[0].value == "ancestor");
-    until("the ancestor still serves", reads_its_own).await?;
-
-    cluster.members[2].kill();
-    let left = &mut cluster.members[1];
-    left.wait_exit(READY_TIMEOUT).await?;
-    for reason in ["by --force-new-cluster", "data is unchanged", "permanently removed"] {
-        ensure!(left.log().contains(reason), "{}", left.log());
-    }
     Ok(Verdict::Passed)
 }
 

@@ -1,5 +1,6 @@
 //! Members that lose their data or meet another history, with and without `--auto-join`.
 
+mod accidents;
 mod auto_disarm;
 mod auto_join;
 mod histories;
@@ -21,11 +22,18 @@ pub const CASES: &[Case] = &tests::cases![
     auto_join::lost_quorum_waits_for_the_operator: early,
     auto_join::old_cluster_returns_after_a_mistaken_forced_cluster,
     auto_join::roles_are_kept_and_live_or_removed_members_are_left_alone: early,
+    accidents::leftover_force_flag_is_ignored_beside_a_quorum,
+    accidents::nothing_is_founded_while_a_cluster_shows,
+    accidents::archive_keeps_an_empty_member_from_founding,
+    accidents::removed_member_does_not_replace_its_successor,
+    accidents::only_wanted_members_are_added_and_in_their_role,
+    accidents::member_waits_for_its_disks_and_asks_the_members_that_it_knows: early,
+    accidents::alarm_ends_with_its_member,
     auto_disarm::nospace_clears_once_there_is_room,
     histories::empty_member_does_not_vote,
     histories::replica_of_a_restored_cluster_stops,
     histories::removal_in_the_old_history_does_not_end_a_restored_member,
-    histories::forced_cluster_and_its_ancestor_stay_apart,
+    histories::forced_cluster_ends_its_ancestor,
     histories::placeholder_of_etcds_database_is_no_backup,
 ];
 
