@@ -64,9 +64,7 @@ pub struct NodeOptions {
     pub raft: RaftOptions,
     /// Entries that take longer than this to apply are logged.
     pub slow_apply: Duration,
-    /// The git commit of the binary, for peers.
-    pub commit: &'static str,
-    pub start_flags: start_flags::StartFlags,
+    pub about: upgrade::About,
 }
 
 /// A running member: consensus, the apply thread and the background tasks.
@@ -112,14 +110,7 @@ impl Node {
         let status = shared.status.clone();
         let handles = shared.handles.clone();
         let module_timers = module_timers::ModuleTimers::new(shared, views.clone());
-        let upgrade = Upgrade::start(
-            builder.options(),
-            shared,
-            &views,
-            &log_state,
-            options.commit,
-            options.start_flags,
-        );
+        let upgrade = Upgrade::start(builder.options(), shared, &views, &log_state, options.about);
         let applier = Applier::new(replica, raft_links(shared), observers, options.slow_apply);
         let outputs = applier.outputs().clone();
         let ApplyOutputs { digests, feed, shadows, upload_views, mounts, waiters, times } = outputs;

@@ -40,14 +40,21 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 const COMPARE_FIRST: Duration = Duration::from_secs(1);
 const COMPARE_LONGEST: Duration = Duration::from_secs(30);
 
+/// What this process tells its peers about itself.
+#[derive(Default)]
+pub struct About {
+    /// The git commit of the binary.
+    pub commit: &'static str,
+    pub start_flags: StartFlags,
+}
+
 /// This member's upgrade state.
 pub struct Upgrade {
     peers: Arc<Peers>,
     /// The Raft runtime, which owns the peer connections.
     runtime: tokio::runtime::Handle,
     uploads: OnceLock<Uploads>,
-    commit: &'static str,
-    start_flags: StartFlags,
+    about: About,
     /// Notified once clients need not wait for the cluster's first environment.
     started: Notify,
 }
@@ -59,8 +66,7 @@ impl Upgrade {
         shared: &Shared<Outcome>,
         views: &Views,
         log: &LogState,
-        commit: &'static str,
-        start_flags: StartFlags,
+        about: About,
     ) -> Arc<Self> {
         let membership = shared.status.members.applied();
         // A restored member has a record already. One that joins has neither a record nor initial
@@ -74,8 +80,7 @@ impl Upgrade {
             peers: shared.peers.clone(),
             runtime: tokio::runtime::Handle::current(),
             uploads: OnceLock::new(),
-            commit,
-            start_flags,
+            about,
             started: Notify::new(),
         });
         tokio::spawn(upgrade.clone().settle(views.clone(), shared.handles.own(), is_founder));
@@ -99,9 +104,9 @@ impl Upgrade {
             uploads: self.uploads().into(),
             built_in_machine: BUILT_IN_VERSION.to_owned(),
             version: PRODUCT_VERSION.to_owned(),
-            commit: self.commit.to_owned(),
+            commit: self.about.commit.to_owned(),
             start_flags: Some(
-                self.start_flags.describe(&self.peers.status().members.applied().records()),
+                self.about.start_flags.describe(&self.peers.status().members.applied().records()),
             ),
         }
     }

@@ -14,6 +14,7 @@ use crate::api;
 use crate::lease::Lessor;
 use crate::node::NodeOptions;
 use crate::node::start_flags::StartFlags;
+use crate::node::upgrade::About;
 use crate::raft::{ChangePolicy, PeerConnector, RaftOptions};
 use crate::runtime::Machine;
 use crate::startup::settings::{local_identity, minimum_lease_ttl_s, urls};
@@ -103,7 +104,11 @@ pub(super) fn node_options(
         forces_new_cluster: config.force_new_cluster,
         listed_members: config.auto_join.as_ref().map(|_| config.initial_cluster.members.clone()),
     };
-    NodeOptions { raft, slow_apply: config.maintenance.slow_apply, commit, start_flags }
+    NodeOptions {
+        raft,
+        slow_apply: config.maintenance.slow_apply,
+        about: About { commit, start_flags },
+    }
 }
 
 /// Whether this member bootstraps the cluster with the other members named in its flags.

@@ -307,8 +307,7 @@ fn run(
             NodeOptions {
                 raft: options,
                 slow_apply: Duration::from_secs(1),
-                commit: "unknown",
-                start_flags: Default::default(),
+                about: Default::default(),
             },
             log,
             replica,
