@@ -61,7 +61,9 @@ impl<'a> Start<'a> {
             let seen = Fingerprint::of(&config.data_dir);
             let Found { disk, files, mut error } = disk::inspect(config, eviction.take())?;
             let mut facts = self.facts(disk, incarnation);
-            if config.auto_join.is_some() && files.is_none() {
+            // The check would create --wal-dir where a late disk is to be mounted.
+            let awaits_disk = matches!(facts.disk, Disk::LogDiskMissing);
+            if config.auto_join.is_some() && files.is_none() && !awaits_disk {
                 let checked = DataDir::check_writable(&config.data_dir, config.wal_dir.as_deref());
                 facts.is_writable = checked.is_ok();
                 error = checked.err().map(ServerError::from).or(error);
