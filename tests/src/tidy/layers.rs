@@ -110,7 +110,7 @@ mod tests {
     fn foreign_crate_outside_its_modules_is_found() {
         let wrong = |path, text| named_outside(&[source(path, text)]);
         let text = "use h2::client;\nuse tonic::Status; // wasmtime::Engine";
-        assert_eq!(wrong("raft/join.rs", text), ["host/src/raft/join.rs: h2"]);
+        assert_eq!(wrong("raft/joining.rs", text), ["host/src/raft/joining.rs: h2"]);
         assert_eq!(wrong("api/grpc/mod.rs", text), ["host/src/api/grpc/mod.rs: tonic"]);
         assert!(wrong("apply/mod.rs", "my_openraft::f()").is_empty());
     }
