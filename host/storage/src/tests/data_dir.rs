@@ -235,7 +235,7 @@ fn log_moves_to_the_wal_dir() {
     // member.
     fs::remove_dir_all(&other).unwrap();
     let error = open(&path).expect_err("there is no log").to_string();
-    assert!(error.contains("deep/wal") && error.contains("No such file"), "{error}");
+    assert!(error.contains("deep/wal") && error.contains("mount the disk"), "{error}");
 }
 
 /// Creation starts over after a crash at any step.
