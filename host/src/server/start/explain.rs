@@ -56,8 +56,8 @@ pub fn awaited(wait: &Wait, facts: &Facts) -> Awaited {
         }
         Wait::OneCluster => with_peers("waiting to join, but two clusters answer:", ONE_CLUSTER),
         Wait::Addition => plain(
-            "waiting to join: the cluster does not know this member's name, and it runs with \
-             --auto-join-replace-only",
+            "waiting to join: this member runs with --auto-join-replace-only, and the cluster does not \
+             know its name",
             ADDITION,
         ),
         Wait::Place(no_place) => plain(&format!("waiting to join: {no_place}"), ""),

@@ -121,7 +121,7 @@ pub async fn only_wanted_members_are_added_and_in_their_role(ctx: TestContext) -
 
     let mut staging = new_member(&mut cluster, "staging", &[])?;
     staging.spawn()?;
-    wait_unready(&staging, &["it runs with --auto-join-replace-only"]).await?;
+    wait_unready(&staging, &["this member runs with --auto-join-replace-only"]).await?;
     wipe(&mut replica)?;
     replica.start().await?;
     let members = cluster.client(0).cluster_status().await?.members;

@@ -39,7 +39,9 @@ pub async fn leases_outlive_a_lost_quorum(ctx: TestContext) -> Result<Verdict> {
     let lines: Vec<&str> = log.lines().skip(lines_before).collect();
     let about_peers = lines.iter().filter(|line| line.contains("the peer does not answer")).count();
     ensure!(about_peers == 2 && lines.len() <= 8, "an outage is logged once: {lines:#?}");
-    ensure!(lines.iter().all(|line| line.len() < 400), "no debug dumps: {lines:#?}");
+    // The advice is a fixed text.
+    let length = |line: &str| line.find(". Start the missing members").unwrap_or(line.len());
+    ensure!(lines.iter().all(|line| length(line) < 400), "no debug dumps: {lines:#?}");
 
     cluster.members[first].spawn()?;
     let renewed =
