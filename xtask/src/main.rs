@@ -34,7 +34,7 @@ use std::process::{Command, ExitCode};
 const USAGE: &str = "\
 usage: cargo xtask COMMAND [ARGUMENTS]
 
-  serve [FLAGS]     build and run a member on 127.0.0.1:2379 (FLAGS: see `instar --help`)
+  serve [FLAGS]     make a quick build, and run a member on 127.0.0.1:2379 (FLAGS: see `instar --help`)
   install           build instar and instarctl, and copy them to ~/.cargo/bin, or with
                     --root DIRECTORY to DIRECTORY/bin
   cluster           run three members on 127.0.0.1, ports 2379, 22379 and 32379
@@ -76,7 +76,7 @@ fn main() -> ExitCode {
     let result = match command.as_deref() {
         Some("serve") => serve(&rest),
         Some("install") => install::run(&rest),
-        Some("cluster") => setup::build_server().and_then(|server| cluster::run(&server)),
+        Some("cluster") => setup::build_quick_server().and_then(|server| cluster::run(&server)),
         Some("test") => test::run(&rest),
         Some("compat") => compat::run(&rest),
         Some("bench") => bench(&rest),
@@ -109,7 +109,7 @@ fn main() -> ExitCode {
 }
 
 fn serve(flags: &[String]) -> Result<(), String> {
-    let server = setup::build_server()?;
+    let server = setup::build_quick_server()?;
     // Settings may move or disable the console. The server's log always has its URL.
     let is_setting = |name: &OsStr| name.as_encoded_bytes().starts_with(b"ETCD_");
     if flags.is_empty() && !std::env::vars_os().any(|(name, _)| is_setting(&name)) {

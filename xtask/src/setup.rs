@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 const WASM_TARGET: &str = "wasm32-unknown-unknown";
-/// How long the first build of each binary takes on two 2 GHz cores. The second shares the first's
-/// dependencies.
-const FIRST_BUILD_MINUTES: [(&str, u32); 2] = [("instar", 32), ("instarctl", 8)];
+/// How the quick build compiles the package `host`.
+const QUICK_SERVER: [&str; 2] = ["opt-level=1", "codegen-units=16"];
 
 /// Prefixes of the variables that cargo sets for this package. Build scripts that read them would
 /// see a change and rebuild their dependents.
@@ -130,20 +129,32 @@ pub fn build_for_tests(targets: &[&str]) -> Result<(), String> {
 
 /// Builds binaries as users get them, without the simulator's hooks. Returns their directory.
 pub fn build_release(binaries: &[&str]) -> Result<PathBuf, String> {
-    wasm_target()?;
-    let is_due =
-        |binary: &str| binaries.contains(&binary) && !release_directory().join(binary).exists();
-    let due = FIRST_BUILD_MINUTES.iter().filter(|(binary, _)| is_due(binary));
-    let minutes: u32 = due.map(|(_, minutes)| minutes).sum();
-    if minutes > 0 {
-        let binaries = binaries.join(" and ");
+    if binaries.contains(&"instar") {
         eprintln!(
-            "building {binaries}, optimised: the first build takes about {minutes} minutes on two cores"
+            "building the optimised server: on two cores, the first build takes about 30 minutes, \
+             or 13 after `cargo xtask serve`"
         );
     }
+    build_in_release_profile(binaries, &[])
+}
+
+/// Builds a server whose own code is less optimised, and returns its path. It shares all dependencies
+/// with `build_release`, and Cargo keeps both results.
+pub fn build_quick_server() -> Result<PathBuf, String> {
+    eprintln!("building the server: on two cores, the first build takes about 23 minutes");
+    let settings = QUICK_SERVER.map(|it| format!("--config=profile.release.package.host.{it}"));
+    let server = build_in_release_profile(&["instar"], &settings)?.join("instar");
+    eprintln!(
+        "this is the quick build; `cargo xtask install` builds a faster server, and instarctl"
+    );
+    Ok(server)
+}
+
+fn build_in_release_profile(binaries: &[&str], options: &[String]) -> Result<PathBuf, String> {
+    wasm_target()?;
     let mut build = cargo();
     // The packages are always the same, so that the dependencies keep their features.
-    build.args(["build", "--release", "-p", "host", "-p", "ctl", "-p", "machines"]);
+    build.args(["build", "--release", "-p", "host", "-p", "ctl", "-p", "machines"]).args(options);
     run(build.args(binaries.iter().flat_map(|binary| ["--bin", binary])))?;
     Ok(release_directory())
 }
