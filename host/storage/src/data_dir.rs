@@ -29,19 +29,18 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::error::HeaderError;
-use crate::etcd_fence;
 use crate::file::{remove_if_exists, sync_directory};
 use crate::log::{self, Log};
 use crate::private::{create_private, create_private_directory, tighten, tighten_all};
 use crate::state::database::{create_database, replace_from};
 use crate::{LogBatch, State, StorageError, files};
+use crate::{etcd_fence, log_link};
 
 /// The cluster and member that a data directory belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,6 +97,12 @@ pub enum DataDirError {
         "the log {0} is missing; mount the disk of --wal-dir. If that disk is lost, {REPLACE_MEMBER}"
     )]
     LogElsewhereMissing(PathBuf),
+    #[error(
+        "the log {log} belongs to the data directory {owner}, of which this one is a copy; make the \
+         copy with `cp -aL` while the member is stopped, so that it has a log of its own, and give it \
+         another --wal-dir or none"
+    )]
+    LogOfAnother { log: PathBuf, owner: PathBuf },
     #[error("the data directory {0} already contains a member; choose another --data-dir")]
     Taken(PathBuf),
     #[error(
@@ -328,15 +333,16 @@ impl DataDir {
         keep_first_machine(&self.member, component)
     }
 
-    /// Moves the log to another directory, such as a dedicated disk. Call it before opening the
-    /// log.
-    pub fn move_log(&self, directory: &Path) -> Result<(), DataDirError> {
+    /// Makes sure that no other data directory uses the log, and moves it to `directory`, such as a
+    /// dedicated disk, if one is given. Call it before opening the log.
+    pub fn claim_log(&self, directory: Option<&Path>) -> Result<(), DataDirError> {
+        log_link::claim(&self.member)?;
+        let Some(directory) = directory else { return Ok(()) };
         let failed = |error| DataDirError::Io { path: directory.to_owned(), error };
         // The name is unique, so members can share a WAL directory.
         let name = format!("{:032x}.wal", u128::from_be_bytes(self.identity.incarnation));
         create_directory(directory).map_err(failed)?;
-        let place = fs::canonicalize(directory).map_err(failed)?.join(name);
-        move_and_symlink(&self.member.join(LOG), &place).map_err(failed)
+        log_link::move_to(&self.member, &fs::canonicalize(directory).map_err(failed)?.join(name))
     }
 
     /// Removes temporary files of earlier runs, creates the subdirectories, and restricts
@@ -515,29 +521,8 @@ pub(crate) fn create_atomically(
     create_member(path, identity, fill)
 }
 
-/// Moves a file and leaves a symlink in its place. The old location is authoritative until the link
-/// exists, so a partial copy that a crash left at the new location is overwritten.
-fn move_and_symlink(file: &Path, to: &Path) -> io::Result<()> {
-    // Different paths can name the same directory.
-    let inode = |path: &Path| fs::metadata(path).map(|found| (found.dev(), found.ino())).ok();
-    if inode(file) == inode(to) {
-        return Ok(());
-    }
-    let before = fs::canonicalize(file)?;
-    // Remove a partial copy to free its space.
-    copy_file(&before, to).inspect_err(|_| drop(fs::remove_file(to)))?;
-    sync_directory(to)?;
-    let was_symlink = file.is_symlink();
-    let link = file.with_extension("link");
-    ignore_not_found(fs::remove_file(&link))?;
-    symlink(to, &link)?;
-    fs::rename(&link, file)?;
-    sync_directory(file)?;
-    if was_symlink { fs::remove_file(before) } else { Ok(()) }
-}
-
 /// Copies a file with mode 0600, and syncs the copy.
-fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
+pub(crate) fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
     let mut from = File::open(from)?;
     let mut to = create_private(to)?;
     io::copy(&mut from, &mut to)?;

@@ -13,7 +13,7 @@ use crate::data_dir::{
 };
 use crate::file::sync_directory;
 use crate::state::database::peek_applied_state;
-use crate::{AppliedState, DataDirError, Identity, Log, StorageError, files};
+use crate::{AppliedState, DataDirError, Identity, Log, StorageError, files, log_link};
 
 /// What becomes of the files that were set aside before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,10 +57,7 @@ fn delete(data_dir: &Path, member: &Path) -> io::Result<()> {
     ignore_not_found(fs::remove_dir_all(&doomed))?;
     ignore_not_found(fs::rename(member, &doomed))?;
     sync_directory(&doomed)?;
-    // With --wal-dir the log is elsewhere.
-    if let Ok(log) = fs::read_link(doomed.join(LOG)) {
-        ignore_not_found(fs::remove_file(log))?;
-    }
+    log_link::delete(&doomed)?;
     ignore_not_found(fs::remove_dir_all(&doomed))
 }
 
@@ -162,14 +159,14 @@ mod tests {
         for member_id in [1, 2] {
             let opened = open(&data, member_id).unwrap();
             assert!(opened.is_new());
-            opened.move_log(&logs).unwrap();
+            opened.claim_log(Some(&logs)).unwrap();
             assert!(matches!(set_aside(&data, Earlier::Delete), Err(DataDirError::InUse(_))));
             drop(opened);
             let identity = fs::read(data.join("member/identity")).unwrap();
             let aside = set_aside(&data, Earlier::Delete).unwrap();
             assert_eq!(fs::read(aside.join(IDENTITY)).unwrap(), identity);
             assert!(has_set_aside(&data) && aside.join(LOG).exists());
-            assert_eq!(fs::read_dir(&logs).unwrap().count(), 1);
+            assert_eq!(fs::read_dir(&logs).unwrap().count(), 2, "one log, and its owner");
         }
     }
 
@@ -203,7 +200,7 @@ mod tests {
     fn log_on_a_disk_that_is_not_mounted_is_not_lost_data() {
         let root = tempfile::tempdir().unwrap();
         let (data, logs) = (root.path().join("data"), root.path().join("logs"));
-        open(&data, 1).unwrap().move_log(&logs).unwrap();
+        open(&data, 1).unwrap().claim_log(Some(&logs)).unwrap();
         fs::remove_dir_all(&logs).unwrap();
         let error = open(&data, 1).unwrap_err();
         assert!(matches!(error, DataDirError::LogElsewhereMissing(_)) && !error.is_lost_data());

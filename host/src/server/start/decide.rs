@@ -186,6 +186,7 @@ pub fn own_obstacle(facts: &Facts) -> Option<Wait> {
         let settings = flags.auto_join.as_ref()?;
         match (facts.caller, &facts.archive) {
             _ if settings.is_replica => Sign::FlagReplica,
+            _ if facts.has_earlier_log => Sign::EarlierLog,
             (Some(caller), _) => Sign::Caller(caller),
             (None, Archive::HasCluster) => Sign::Archive,
             _ if facts.waited < flags.election_timeout * LISTENING_TIMEOUTS => {

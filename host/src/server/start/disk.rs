@@ -126,9 +126,7 @@ pub fn create(config: &Config, identity: Identity, machine: &[u8]) -> Result<Fil
 
 /// Opens the log, honouring `--wal-dir` and `--unsafe-no-fsync`.
 fn open_log(config: &Config, data: &DataDir) -> Result<(Log, LogState), ServerError> {
-    if let Some(directory) = &config.wal_dir {
-        data.move_log(directory)?;
-    }
+    data.claim_log(config.wal_dir.as_deref())?;
     if config.unsafe_no_fsync && !config.is_ephemeral {
         tracing::warn!(
             "fsync is disabled for the log (--unsafe-no-fsync): a power loss may lose \

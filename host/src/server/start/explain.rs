@@ -19,8 +19,9 @@ const INITIAL_MEMBERS: &str = "A new cluster is founded only when all initial me
 const CLUSTER: &str = "Start the missing members with their data, and check that their volumes are \
     mounted. If the cluster has other members by now, put those into --initial-cluster. If no \
     member has data, restore a backup on all of them";
-const LOG_DISK: &str = "Mount the disk of --wal-dir. If that disk is lost for good, delete the link \
-    member/log.wal in the data directory, and this member replaces itself";
+const LOG_DISK: &str = "Mount the disk of --wal-dir. Only if that disk is lost for good, and the \
+    other members have a quorum, delete the link member/log.wal in the data directory: this member \
+    then replaces itself";
 const ONE_CLUSTER: &str = "Stop the members of the cluster that you do not want, or correct \
     --initial-cluster";
 const ADDITION: &str = "If this is the right cluster, run `instarctl member add` for this member";
@@ -108,6 +109,7 @@ fn reason(sign: Sign, facts: &Facts) -> String {
         (Sign::FlagExisting, _) => "it runs with --initial-cluster-state=existing".to_owned(),
         (Sign::FlagReplica, _) => "it runs with --auto-join-replica".to_owned(),
         (Sign::SetAside, _) => "its data directory has member.set-aside".to_owned(),
+        (Sign::EarlierLog, _) => "--wal-dir has a log of its data directory".to_owned(),
         (Sign::Caller(id), _) => format!("member {id:x} of a running cluster has called it"),
         (Sign::ArchiveUnknown, Archive::Unknown(why)) => {
             format!("its archive cannot be listed ({why})")
@@ -121,6 +123,11 @@ fn reason(sign: Sign, facts: &Facts) -> String {
 fn advice(sign: Sign) -> &'static str {
     match sign {
         Sign::FlagExisting | Sign::FlagReplica | Sign::SetAside => CLUSTER,
+        Sign::EarlierLog => {
+            "Check that the volume of --data-dir is mounted, and start the missing members. If no \
+             member has data, restore a backup. For a new, empty cluster, move that log away, and \
+             restart this member"
+        }
         Sign::Caller(_) => {
             "Put the cluster's current voters into --initial-cluster. If only replicas are left, \
              start one of them as a cluster of its own: see Quorum loss in the manual. If the caller \

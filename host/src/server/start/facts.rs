@@ -17,6 +17,8 @@ pub struct Facts {
     pub disk: Disk,
     /// The files that were set aside at an earlier start.
     pub set_aside: Option<Record>,
+    /// Whether `--wal-dir` has a log of a member that was in this data directory.
+    pub has_earlier_log: bool,
     /// Whether the files of a new member could be written.
     pub is_writable: bool,
     /// The other members of `--initial-cluster`, and those that the files name.
@@ -166,6 +168,7 @@ pub enum Sign {
     FlagExisting,
     FlagReplica,
     SetAside,
+    EarlierLog,
     Caller(u64),
     Archive,
     /// The archive cannot be listed.

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use instar_config::Config;
 use instar_env::{RarePath, Runtime, StopSignals};
-use instar_storage::{DataDir, Fingerprint, Identity, Remains, has_set_aside};
+use instar_storage::{DataDir, Fingerprint, Identity, Remains, has_earlier_log, has_set_aside};
 
 use self::decide::decide;
 use self::disk::Found;
@@ -128,6 +128,10 @@ impl<'a> Start<'a> {
             },
             disk,
             set_aside,
+            has_earlier_log: config
+                .wal_dir
+                .as_ref()
+                .is_some_and(|it| has_earlier_log(&config.data_dir, it)),
             is_writable: true,
             own_address: Answer::Pending,
             caller: None,

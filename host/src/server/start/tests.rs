@@ -207,12 +207,14 @@ fn vary_the_rest(facts: &mut Facts, check: &mut impl FnMut(&Facts)) {
     let has_auto_join = facts.flags.auto_join.is_some();
     let only_if = |is_gathered: bool, count: usize| if is_gathered { count } else { 1 };
     let archives = [Archive::Nothing, Archive::Unknown(String::new()), Archive::HasCluster];
+    let signs =
+        archives.map(|archive| (archive, false)).into_iter().chain([(Archive::Nothing, true)]);
     for set_aside in [None, Some(record(0, history(1))), Some(record(30, history(4)))] {
         facts.set_aside = set_aside;
         for own_address in &own_addresses[..only_if(!is_empty, 4)] {
             facts.own_address = own_address.clone();
-            for archive in &archives[..only_if(is_empty && has_auto_join, 3)] {
-                facts.archive = archive.clone();
+            for sign in signs.clone().take(only_if(is_empty && has_auto_join, 4)) {
+                (facts.archive, facts.has_earlier_log) = sign;
                 for added in &added[..only_if(is_empty && !has_auto_join, 3)] {
                     facts.added = added.clone();
                     for bits in 0..only_if(has_auto_join, 8) * 2 {
@@ -239,6 +241,7 @@ fn facts(flags: Flags, disk: Disk, peers: &[Is]) -> Facts {
         flags,
         disk,
         set_aside: None,
+        has_earlier_log: false,
         is_writable: true,
         peers: peers.iter().map(peer).collect(),
         own_address: Answer::Itself,
@@ -269,6 +272,7 @@ fn may_found(facts: &Facts, peers: &[Is]) -> bool {
         && !settings.is_replica
         && facts.is_writable
         && facts.caller.is_none()
+        && !facts.has_earlier_log
         && facts.archive == Archive::Nothing
         && !facts.waited.is_zero()
         && peers.iter().all(|peer| *peer == Is::Empty)

@@ -224,8 +224,8 @@ fn log_moves_to_the_wal_dir() {
     fs::write(place.join("09".repeat(16) + ".wal"), b"INST").unwrap();
     let other = parent.path().join("deep").join("wal");
     for directory in [&place, &place, &other] {
-        data.move_log(directory).expect("it moves");
-        assert_eq!(fs::read_dir(directory).unwrap().count(), 1);
+        data.claim_log(Some(directory)).expect("it moves");
+        assert_eq!(fs::read_dir(directory).unwrap().count(), 2, "the log, and its owner");
         assert_eq!(Log::open(data.files(), &files()).unwrap().1.vote, vote);
     }
     assert_eq!(fs::read_dir(&place).unwrap().count(), 0);
