@@ -254,3 +254,66 @@ tests:
               summary: >-
                 The archive has a gap, and a has started from a new base.
       - { alertname: InstarArchiveHasGap, eval_time: 70m }
+
+  - name: state machines and modules
+    interval: 1m
+    input_series:
+      - series: 'instar_machine_on_probation{job="etcd", instance="a"}'
+        values: 0 1x1500
+      - series: 'instar_machine_on_probation{job="etcd", instance="b"}'
+        values: 0 1x60 0x1440
+      - series: 'instar_machine_rolled_back{job="etcd", instance="a"}'
+        values: 0 1x20
+      - series: 'instar_machine_rolled_back{job="etcd", instance="b"}'
+        values: 0x21
+      - series: 'instar_machine_migration_stopped{job="etcd", instance="a"}'
+        values: 0 1x20
+      - series: 'instar_machine_migration_stopped{job="etcd", instance="b"}'
+        values: 0x21
+      - series: 'instar_machine_maintenance_failures_total{job="etcd", instance="a"}'
+        values: 0+1x20
+      - series: 'instar_machine_maintenance_failures_total{job="etcd", instance="b"}'
+        values: 3x20
+      - series: 'instar_module_gauges_missing{job="etcd", instance="a", module="m"}'
+        values: 0 1x20
+      - series: 'instar_module_gauges_missing{job="etcd", instance="b", module="m"}'
+        values: 0 1 0x19
+    alert_rule_test:
+      - { alertname: InstarMachineOnProbation, eval_time: 23h }
+      - alertname: InstarMachineOnProbation
+        eval_time: 1450m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", severity: "warning" }
+            exp_annotations:
+              summary: >-
+                a has run a state machine on probation for a day. Finalise it, or roll it back.
+      - alertname: InstarMachineRolledBack
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", severity: "critical" }
+            exp_annotations:
+              summary: >-
+                The state machine of a was rolled back automatically, so its rules no longer apply.
+                `instarctl machine list` shows why.
+      - alertname: InstarMigrationStopped
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", severity: "warning" }
+            exp_annotations:
+              summary: >-
+                The schema migration of a has stopped. `instarctl machine list` shows why.
+      - alertname: InstarMaintenanceFails
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", severity: "critical" }
+            exp_annotations:
+              summary: >-
+                The state machine of a fails on a maintenance step, so no compaction can end.
+                `instarctl doctor` shows the error.
+      - alertname: InstarModuleGaugesMissing
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", module: "m", severity: "warning" }
+            exp_annotations:
+              summary: >-
+                Gauges of the module m are missing on a. `instarctl module list` shows why.

@@ -184,6 +184,16 @@ declare namespace Api {
     ready?: boolean;
     refusal?: string;
     rehearsal?: { steps?: Int; took_us?: Int; entries?: Int; is_whole?: boolean };
+    dry_run?: DryRun;
+  };
+  type DryRun = {
+    status?: "RUNNING" | "COMPLETE" | "INCOMPLETE" | "FAILED";
+    detail?: string;
+    rows_read?: Int;
+    rows?: Int;
+    puts?: Int;
+    transactions?: Int;
+    deletes?: Int;
   };
   type Component = {
     digest: Base64;
@@ -193,6 +203,7 @@ declare namespace Api {
     size_bytes?: Int;
     received_bytes?: Int;
     voters?: Readiness[];
+    obstacle?: string;
   };
   type Machines = {
     active: Base64;
@@ -201,6 +212,8 @@ declare namespace Api {
     components?: Component[];
     schema_version?: number;
     migration?: { from_schema?: number; steps?: Int; failure?: string };
+    rolled_back?: { machine: Base64; index?: Int; cause?: "ENTRY" | "QUERY"; fault?: string };
+    maintenance_failure?: string;
   };
   type Difference = {
     first_index?: Int;

@@ -30,6 +30,7 @@ const FLOWS = [
   components.auditSaysWhoChangedAKey,
   components.machineIsUpgradedWithoutAFailedRequest,
   components.shadowRunShowsDifferences,
+  components.automaticRollbackIsShown,
   members.historyIsCompactedAndDefragmented,
   members.memberIsAddedPromotedAndRemoved,
   members.replicaAndItsZoneAreShown,

@@ -308,11 +308,6 @@ impl wit::Guest for Machine {
 
     fn figures() -> Vec<wit::Figure> {
         report_panics();
-        let figure = |figure: crate::Figure| wit::Figure {
-            name: figure.name.to_owned(),
-            help: figure.help.to_owned(),
-            value: figure.value,
-        };
         crate::figures(&HostTables::default()).map(figure).into()
     }
 
@@ -339,6 +334,10 @@ impl wit::Guest for Machine {
 
 fn rejection(rejection: crate::Rejection) -> wit::Rejection {
     wit::Rejection { code: rejection.code, message: rejection.message }
+}
+
+fn figure(figure: crate::Figure) -> wit::Figure {
+    wit::Figure { name: figure.name.to_owned(), help: figure.help.to_owned(), value: figure.value }
 }
 
 fn progress(progress: crate::Progress) -> wit::Progress {

@@ -1,8 +1,13 @@
 //! State machines that use this one as a library: implement [`Rules`], and pass the type to
 //! [`export_machine!`](crate::export_machine). `instarctl machine new` creates such a crate.
 //!
-//! The result keeps the name `kv`, the tables and the schema, so it can replace the built-in state
-//! machine in a running cluster and be rolled back. Its version tells it apart.
+//! The result keeps the name `kv` and the built-in tables, so it can replace the built-in state
+//! machine in a running cluster and be rolled back. Its version tells it apart. It may add tables of
+//! its own: see [`Rules::TABLES`].
+
+pub(crate) mod own_tables;
+#[cfg(test)]
+mod tests;
 
 use crate::auth::permission;
 use crate::maintenance::alarm;
@@ -12,8 +17,12 @@ use crate::mvcc::{index, listing, range, txn};
 use crate::tables::{Answer, Tables};
 use crate::wire::auth::Caller;
 use crate::wire::request::{Op, Request, Span};
-use crate::{Admission, Answered, Entry, KeyValue, Outcome, Rejection, RequestLimits, admission};
+use crate::{
+    Admission, Answered, Entry, Figure, KeyValue, Outcome, Progress, Rejection, RequestLimits,
+    admission,
+};
 
+pub use self::own_tables::{Change, OWN_TABLES, OwnTable, migrate_keys, migrated_schema};
 pub use crate::wire::request::{DeleteRange, Put};
 
 /// What a state machine does differently from the built-in one. Every method defaults to the
@@ -29,6 +38,42 @@ pub trait Rules: Sized {
     /// request changes at most 4 million keys, and every member builds each response. Set it unless
     /// [`Self::apply`] inspects the response or the events of an outcome.
     const COMPACT_OUTCOMES: bool = false;
+
+    /// The durable tables that it adds, numbered from [`OWN_TABLES`]. They are in snapshots and backups.
+    /// A new one needs a higher [`Self::SCHEMA`]. Once that is finalised, the table must stay in this
+    /// list with its number and name.
+    const TABLES: &'static [OwnTable] = &[];
+
+    /// The version of those tables' contents: 0 without any, then 1, 2 and so on.
+    ///
+    /// A new table is empty and must not be written until `instarctl machine finalise`, so that a
+    /// rollback is possible. That command starts [`Self::migrate`].
+    const SCHEMA: u32 = 0;
+
+    /// Runs one step of the migration from its schema `from` to [`Self::SCHEMA`]. Requests run between
+    /// the steps, so each should take milliseconds. `cursor` is empty at first, and then what the step
+    /// before has returned.
+    ///
+    /// Go through the keys in order with [`migrate_keys`]: [`Change::schema`] relies on a cursor that is
+    /// the next key. An error stops the migration until a fixed state machine resumes it.
+    fn migrate(_tables: &mut impl Tables, _from: u32, _cursor: &[u8]) -> Result<Progress, String> {
+        Ok(Progress::Done)
+    }
+
+    /// Keeps its tables current. It is called in the same entry for each put and each deleted key, also
+    /// those of modules and of leases that end, once the first migration has passed that key.
+    fn on_change(_tables: &mut impl Tables, _change: &Change<'_>) {}
+
+    /// Runs one step of a check of its tables, after [`crate::check`]. `machine test` and the dry run call
+    /// it. `cursor` is as in [`Self::migrate`].
+    fn check(_tables: &impl Tables, _cursor: &[u8]) -> Result<Progress, String> {
+        Ok(Progress::Done)
+    }
+
+    /// Further gauges for `/metrics`.
+    fn figures(_tables: &impl Tables) -> Vec<Figure> {
+        Vec::new()
+    }
 
     /// Decides whether a put may run, on its own or in the branch that a transaction takes. A
     /// rejection fails the whole request.
@@ -87,6 +132,11 @@ pub struct Store<'a, T> {
 }
 
 impl<T: Tables> Store<'_, T> {
+    /// For reading [`Rules::TABLES`]. They are complete once [`migrated_schema`] says so.
+    pub fn tables(&self) -> &T {
+        self.tables
+    }
+
     pub fn contains(&self, key: &[u8]) -> bool {
         index::newest(self.tables, key).is_some()
     }

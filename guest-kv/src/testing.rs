@@ -2,11 +2,12 @@
 
 use std::marker::PhantomData;
 
-use crate::custom::Rules;
+use crate::custom::{Rules, own_tables};
 use crate::memory::MemoryTables;
 use crate::mvcc::{index, range};
+use crate::tables::Tables;
 use crate::wire::{put_bytes, put_message};
-use crate::{Entry, KeyValue, Outcome, Rejection};
+use crate::{Entry, KeyValue, Outcome, Progress, Rejection, SCHEMA_VERSION};
 
 /// The field `etcd` of `instar.kv.Request`.
 const ETCD_FIELD: u32 = 1;
@@ -14,24 +15,82 @@ const ETCD_FIELD: u32 = 1;
 const PUT_FIELD: u32 = 4;
 const DELETE_RANGE_FIELD: u32 = 5;
 
-/// A store that starts empty, and applies commands with the rules `R`.
+/// A store that starts empty, and applies commands with the rules `R`. Their own tables are locked
+/// until [`Self::migrate`], as they are in a cluster until `instarctl machine finalise`.
 pub struct TestStore<R> {
     tables: MemoryTables,
     index: u64,
+    /// The schema that the rows have, and the cursor of the migration from it.
+    schema_version: u32,
+    cursor: Vec<u8>,
     rules: PhantomData<R>,
 }
 
 impl<R> Default for TestStore<R> {
     fn default() -> Self {
-        TestStore { tables: MemoryTables::default(), index: 0, rules: PhantomData }
+        let (tables, cursor) = Default::default();
+        TestStore { tables, index: 0, schema_version: SCHEMA_VERSION, cursor, rules: PhantomData }
     }
 }
 
 impl<R: Rules> TestStore<R> {
     /// Applies an encoded `instar.kv.Request` as the next log entry.
+    ///
+    /// # Panics
+    /// If the rules write one of their tables before their first migration.
     pub fn apply(&mut self, command: &[u8]) -> Outcome {
         self.index += 1;
-        R::apply(&mut self.tables, Entry { index: self.index, time_ms: self.index, command })
+        let entry = Entry { index: self.index, time_ms: self.index, command };
+        let outcome = own_tables::apply::<R>(&mut self.tables, entry);
+        let written = R::TABLES.iter().find(|it| self.tables.table(it.table).next().is_some());
+        if let Some(table) = written.filter(|_| !own_tables::is_unlocked(&self.tables)) {
+            panic!("the table {} was written before its migration, which is a fault", table.name);
+        }
+        outcome
+    }
+
+    /// The same rows under other rules, as after an activation.
+    pub fn switch_to<Next: Rules>(self) -> TestStore<Next> {
+        let TestStore { tables, index, schema_version, cursor, .. } = self;
+        TestStore { tables, index, schema_version, cursor, rules: PhantomData }
+    }
+
+    /// Runs the migration to [`Rules::SCHEMA`] to its end.
+    pub fn migrate(&mut self) -> Result<(), String> {
+        while !self.migrate_step()? {}
+        Ok(())
+    }
+
+    /// Runs one step of that migration, and returns whether it has ended.
+    pub fn migrate_step(&mut self) -> Result<bool, String> {
+        match own_tables::migrate::<R>(&mut self.tables, self.schema_version, &self.cursor)? {
+            Progress::More(next) if next == self.cursor => {
+                Err("a step has not advanced".to_owned())
+            }
+            Progress::More(next) => {
+                self.cursor = next;
+                Ok(false)
+            }
+            Progress::Done => {
+                self.schema_version = const { own_tables::schema_version::<R>() };
+                self.cursor.clear();
+                Ok(true)
+            }
+        }
+    }
+
+    /// Runs the built-in consistency check, and [`Rules::check`].
+    pub fn check(&self) -> Result<(), String> {
+        let mut cursor = Vec::new();
+        while let Progress::More(next) = own_tables::check::<R>(&self.tables, &cursor)? {
+            cursor = next;
+        }
+        Ok(())
+    }
+
+    /// For reading [`Rules::TABLES`].
+    pub fn tables(&self) -> &(impl Tables + use<R>) {
+        &self.tables
     }
 
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Rejection> {

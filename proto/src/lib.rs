@@ -6,6 +6,7 @@
 mod alarm;
 mod keys;
 pub mod leasepb;
+mod machines;
 mod upgrade;
 
 pub use alarm::{Alarm, AlarmKind};

@@ -183,6 +183,21 @@ impl Client {
         self.range(pb::RangeRequest { key, serializable: true, ..Default::default() }).await
     }
 
+    /// Puts `hundreds` times 100 keys, whose names end in five digits.
+    pub async fn fill(
+        &self,
+        prefix: &str,
+        hundreds: usize,
+        value_bytes: usize,
+    ) -> Result<(), Status> {
+        let value = "v".repeat(value_bytes);
+        for hundred in 0..hundreds {
+            let put = |key| put_op(&format!("{prefix}{hundred:03}{key:02}"), &value);
+            self.txn_of((0..100).map(put).collect()).await?;
+        }
+        Ok(())
+    }
+
     /// Has `writers` concurrent clients each put a key of its own under `prefix`, `times` times.
     pub async fn put_concurrently(
         &self,

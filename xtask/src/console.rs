@@ -42,6 +42,9 @@ fn browser() -> Option<PathBuf> {
 /// Writes the state machines that the tests upload.
 fn write_machines(directory: &Path) -> Result<(), String> {
     setup::run(Command::new(setup::test_directory().join("machines")).arg(directory))?;
-    let mut write = Command::new(setup::test_directory().join("examples/hostile_kv"));
-    setup::run(write.arg("answer").arg(directory.join("kv-differing.wasm")))
+    for (mode, file) in [("answer", "kv-differing.wasm"), ("query", "kv-failing.wasm")] {
+        let mut write = Command::new(setup::test_directory().join("examples/hostile_kv"));
+        setup::run(write.arg(mode).arg(directory.join(file)))?;
+    }
+    Ok(())
 }

@@ -1,6 +1,8 @@
 // State machines and modules.
 
 import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
+import { readFile } from "node:fs/promises";
 import path from "node:path";
 import { MARKUP } from "../support/browser.js";
 import { eventually, provided } from "../support/cluster.js";
@@ -69,6 +71,23 @@ export async function machineIsUpgradedWithoutAFailedRequest(tab, cluster) {
     "Running",
     "Running",
   ]);
+}
+
+/** @type {Flow} */
+export async function automaticRollbackIsShown(tab, cluster) {
+  await tab.visit("machines");
+  await upload(tab, "kv-failing.wasm");
+  const bytes = await readFile(path.resolve(provided("INSTAR_FILES"), "kv-failing.wasm"));
+  const digest = createHash("sha256").update(bytes).digest("base64");
+  const candidate = tab.main.locator(`[data-key="${digest}"]`);
+  await tab.sees("The dry run covered the whole state", candidate);
+  await tab.press("Activate", candidate);
+  await tab.confirm("Activate");
+  await tab.sees("Active, on probation", candidate);
+  // That state machine panics on a read of this key.
+  await Promise.allSettled([cluster.get("provoke")]);
+  await tab.sees("was rolled back automatically");
+  await tab.checkAccessible();
 }
 
 /** @type {Flow} */

@@ -1,6 +1,8 @@
 //! Text and JSON output for state machines. Digests are printed in the form that commands accept.
 
-use proto::instar::v1::{Component, Machines, Migration, Readiness, Rehearsal};
+use instar_config::logging::one_line;
+use proto::instar::v1::dry_run::Status;
+use proto::instar::v1::{Component, DryRun, Machines, Migration, Readiness, Rehearsal, RolledBack};
 
 use super::json_object::{Object, array};
 
@@ -12,7 +14,7 @@ fn role(machines: &Machines, component: &Component) -> &'static str {
         "previous"
     } else if component.received_bytes < component.size_bytes {
         "incomplete"
-    } else if component.voters.iter().all(|voter| voter.ready) {
+    } else if component.obstacle.is_empty() && component.voters.iter().all(|voter| voter.ready) {
         "ready"
     } else {
         "not ready"
@@ -43,22 +45,11 @@ pub fn text(machines: &Machines) -> String {
         let digest = digest_name(&component.digest);
         let voters = component.voters.len();
         lines.push(format!("{label}  {digest}  {state} {ready} of {voters}"));
-        if role(machines, component) == "ready" {
-            lines
-                .push(format!("  dry run matched on {} of {voters}", matching_dry_runs(component)));
-        }
-        for voter in component.voters.iter().filter(|voter| !voter.refusal.is_empty()) {
-            lines.push(format!("  {:x}: {}", voter.member_id, voter.refusal));
-        }
-        if component.digest == machines.active {
-            continue;
-        }
-        for voter in &component.voters {
-            // For a migration, show its cost to the operator who will start it.
-            if let Some(dry_run) = voter.rehearsal.as_ref().filter(|it| it.entries == 0) {
-                lines.push(format!("  {:x}: {}", voter.member_id, dry_run_summary(dry_run)));
-            }
-        }
+        lines.extend(details(machines, component).iter().map(|detail| format!("  {detail}")));
+    }
+    lines.extend(machines.automatic_rollback());
+    if !machines.maintenance_failure.is_empty() {
+        lines.push(format!("maintenance fails: {}", one_line(&machines.maintenance_failure)));
     }
     let previous = if machines.previous.is_empty() {
         "none".to_owned()
@@ -78,13 +69,77 @@ pub fn text(machines: &Machines) -> String {
     super::joined(&lines)
 }
 
-fn dry_run_summary(dry_run: &Rehearsal) -> String {
-    let ms = |us: u64| us as f64 / 1e3;
-    let steps = dry_run.steps;
-    let took = ms(dry_run.took_us);
-    let longest = ms(dry_run.longest_us);
-    let end = if dry_run.is_whole { "" } else { " (incomplete)" };
-    format!("migration dry run: {took:.1} ms, {steps} steps, longest {longest:.1} ms{end}")
+/// The lines under a component.
+fn details(machines: &Machines, component: &Component) -> Vec<String> {
+    let Component { digest, voters, obstacle, .. } = component;
+    let mut lines = Vec::new();
+    let is_active = *digest == machines.active;
+    if is_active && machines.on_probation {
+        lines.push("on probation, until `machine finalise` or `machine rollback`".to_owned());
+    }
+    if !obstacle.is_empty() {
+        lines.push(format!("it cannot take over: {obstacle}"));
+    }
+    let refusals = voters.iter().filter(|voter| !voter.refusal.is_empty());
+    lines.extend(refusals.map(|it| format!("{:x}: {}", it.member_id, one_line(&it.refusal))));
+    let has_failed_since = machines.automatic_rollback().is_some()
+        && machines.rolled_back.as_ref().is_some_and(|it| it.machine == digest);
+    let is_candidate = role(machines, component) == "ready" && !has_failed_since;
+    if !is_candidate && !is_active {
+        return lines;
+    }
+    match component.dry_run() {
+        Some(dry_run) => lines.push(dry_run_text(dry_run)),
+        None if is_candidate && voters.iter().any(|voter| voter.dry_run.is_some()) => {
+            lines.push("dry run: none was made; `machine put` starts one".to_owned());
+        }
+        None => {}
+    }
+    if is_candidate {
+        lines.push(format!(
+            "dry run matched on {} of {}",
+            matching_dry_runs(component),
+            voters.len()
+        ));
+        // For a migration, show its cost to the operator who will start it.
+        for voter in voters {
+            if let Some(it) = voter.rehearsal.as_ref().filter(|it| it.entries == 0 && it.steps > 0)
+            {
+                let end = if it.is_whole { "" } else { " (incomplete)" };
+                lines.push(format!(
+                    "{:x}: migration dry run: {}{end}",
+                    voter.member_id,
+                    migration_cost(it)
+                ));
+            }
+        }
+    }
+    lines
+}
+
+/// Says how far a dry run has come, or what it has covered.
+pub fn dry_run_text(dry_run: &DryRun) -> String {
+    let DryRun { rows_read, rows, puts, transactions, deletes, .. } = dry_run;
+    let detail = one_line(&dry_run.detail);
+    let reached = match puts + transactions + deletes {
+        0 => "no recent write reached the new code, so its rules were not checked".to_owned(),
+        _ => format!(
+            "{puts} puts, {transactions} transactions and {deletes} deletes reached the new code"
+        ),
+    };
+    match dry_run.status() {
+        Status::Skipped => "dry run: none was made".to_owned(),
+        Status::Running if *rows == 0 => format!("dry run in progress: {detail}"),
+        Status::Running => format!("dry run in progress: {detail}, {rows_read} of about {rows}"),
+        Status::Complete => format!("dry run covered the whole state; {reached}"),
+        Status::Incomplete => format!("dry run incomplete: {detail}; {reached}"),
+        Status::Failed => format!("dry run failed: {detail}"),
+    }
+}
+
+pub(super) fn migration_cost(dry_run: &Rehearsal) -> String {
+    let [took, longest] = [dry_run.took_us, dry_run.longest_us].map(|us| us as f64 / 1e3);
+    format!("{took:.1} ms, {} steps, longest {longest:.1} ms", dry_run.steps)
 }
 
 pub fn json(machines: &Machines) -> String {
@@ -97,6 +152,7 @@ pub fn json(machines: &Machines) -> String {
             .raw("size_bytes", component.size_bytes)
             .raw("received_bytes", component.received_bytes)
             .quoted("state", role(machines, component))
+            .quoted("obstacle", &component.obstacle)
             .raw("rehearsed_alike", matching_dry_runs(component))
             .raw("voters", array(component.voters.iter().map(voter_json).collect()))
             .end()
@@ -111,6 +167,8 @@ pub fn json(machines: &Machines) -> String {
         .raw("on_probation", machines.on_probation)
         .raw("schema_version", machines.schema_version)
         .raw("migration", or_null(machines.migration.as_ref().map(migration_json)))
+        .raw("rolled_back", or_null(machines.rolled_back.as_ref().map(rollback_json)))
+        .quoted("maintenance_failure", &machines.maintenance_failure)
         .raw("components", array(machines.components.iter().map(component).collect()))
         .end()
 }
@@ -120,11 +178,34 @@ fn voter_json(voter: &Readiness) -> String {
         .raw("member_id", voter.member_id)
         .raw("ready", voter.ready)
         .quoted("refusal", &voter.refusal)
-        .raw("rehearsal", or_null(voter.rehearsal.as_ref().map(dry_run_json)))
+        .raw("rehearsal", or_null(voter.rehearsal.as_ref().map(rehearsal_json)))
+        .raw("dry_run", or_null(voter.dry_run.as_ref().map(dry_run_json)))
         .end()
 }
 
-fn dry_run_json(dry_run: &Rehearsal) -> String {
+fn rollback_json(rollback: &RolledBack) -> String {
+    Object::new()
+        .quoted("machine", &digest_name(&rollback.machine))
+        .raw("index", rollback.index)
+        .quoted("cause", &rollback.cause().as_str_name().to_lowercase())
+        .quoted("fault", &rollback.fault)
+        .end()
+}
+
+fn dry_run_json(dry_run: &DryRun) -> String {
+    Object::new()
+        .quoted("status", &dry_run.status().as_str_name().to_lowercase())
+        .quoted("detail", &dry_run.detail)
+        .raw("rows_read", dry_run.rows_read)
+        .raw("rows", dry_run.rows)
+        .raw("puts", dry_run.puts)
+        .raw("transactions", dry_run.transactions)
+        .raw("deletes", dry_run.deletes)
+        .raw("growth_bytes", dry_run.growth_bytes)
+        .end()
+}
+
+fn rehearsal_json(dry_run: &Rehearsal) -> String {
     Object::new()
         .raw("steps", dry_run.steps)
         .raw("took_us", dry_run.took_us)

@@ -1,5 +1,6 @@
 //! Prints responses in each of etcdctl's output formats.
 
+mod deploy_plan;
 mod fields;
 mod format;
 mod json;
@@ -14,10 +15,11 @@ pub mod shadow;
 mod simple;
 mod table;
 
+pub use deploy_plan::text as deploy_plan;
 pub use format::Format;
 pub use json_object::{Object, array};
 pub use lines::{CLEAR_SCREEN, joined, line, write_out};
-pub use machines::{digest_name, migrating};
+pub use machines::{digest_name, dry_run_text, migrating};
 pub use modules::{policy_name, result_json};
 pub use reply::{FileHash, Health, Reply, SnapshotStatus};
 

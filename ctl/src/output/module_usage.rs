@@ -48,6 +48,9 @@ pub(super) fn text(usage: &ModuleUsage) -> Vec<String> {
     if let more @ 1.. = contents.gauges.len().saturating_sub(SHOWN_GAUGES) {
         lines.push(format!("  {more} more gauges: see -w json"));
     }
+    if !contents.gauges_failure.is_empty() {
+        lines.push(format!("  gauges are missing: {}", one_line(&contents.gauges_failure)));
+    }
     lines
 }
 
@@ -74,5 +77,6 @@ pub fn json(usage: Option<&ModuleUsage>) -> String {
         .raw("waiting_calls", usage.waiting_calls)
         .raw("procedures", array(usage.procedures.iter().map(procedure).collect()))
         .raw("gauges", array(gauges.map(gauge).collect()))
+        .quoted("gauges_failure", usage.contents.as_ref().map_or("", |it| &it.gauges_failure))
         .end()
 }

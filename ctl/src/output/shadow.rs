@@ -12,7 +12,7 @@ pub fn is_equal(report: &ShadowReport) -> bool {
     differences(report) == 0
 }
 
-fn differences(report: &ShadowReport) -> u64 {
+pub fn differences(report: &ShadowReport) -> u64 {
     report.differing_entries + report.differing_batches + report.differing_queries
 }
 
@@ -94,6 +94,7 @@ pub fn json(report: &ShadowReport) -> String {
         .raw("skipped_batches", report.skipped_batches)
         .raw("differing_entries", report.differing_entries)
         .raw("differing_batches", report.differing_batches)
+        .raw("failed_entries", report.failed_entries)
         .raw("queries", report.queries)
         .raw("skipped_queries", report.skipped_queries)
         .raw("differing_queries", report.differing_queries)

@@ -1,12 +1,12 @@
 //! instarctl's commands: those of etcdctl and etcdutl, plus Instar's own.
 
-use super::module::{MODULE, OUTPUT, SERVER};
+use super::machine::MACHINE;
+use super::module::MODULE;
 use super::recovery::{ARCHIVE, HISTORY, UNDO};
 use super::{etcdctl, etcdutl};
-use crate::command_line::{Command, Flag, Kind, flag};
+use crate::command_line::{Command, Kind, flag};
 use crate::commands::cluster::upgrade;
-use crate::commands::support::child_process::server_program;
-use crate::commands::{console, doctor, machine, migrate, top};
+use crate::commands::{console, doctor, migrate, top};
 
 pub static ROOT: Command =
     Command::new("instarctl", "", "Command-line client for Instar and etcd clusters.")
@@ -116,90 +116,6 @@ const UPGRADE: Command =
                 "Enables the new binary's features; rollback is then no longer possible",
             )
             .run(|invocation| Box::pin(upgrade::finalise(invocation))),
-        ]);
-
-const EXPECT: Flag =
-    flag("expect", Kind::Text, "", "fail unless the active state machine has this digest");
-
-const MACHINE: Command =
-    Command::new("machine", "<subcommand>", "Manages and upgrades the state machine")
-        .group(etcdctl::MAINTENANCE)
-        .children(&[
-            Command::new("new", "<name>", "Creates a state machine project in a new directory")
-                .run(|invocation| Box::pin(async move { machine::project::new(&invocation) })),
-            Command::new(
-                "test",
-                "[file] [options]",
-                "Runs the conformance checks on a component, or on the project in this directory",
-            )
-            .flags(&[
-                flag(
-                    "prefix",
-                    Kind::List,
-                    "",
-                    "key prefixes with their own rules, to include in the determinism checks",
-                ),
-                SERVER,
-            ])
-            .run(|invocation| {
-                Box::pin(async move {
-                    let server = server_program(&invocation.text("server"))?;
-                    machine::project::test(&invocation, &server).await
-                })
-            }),
-            Command::new("build", "", "Builds the project in this directory into <name>.wasm")
-                .run(|invocation| Box::pin(async move { machine::project::build(&invocation) })),
-            Command::new("list", "", "Lists the cluster's state machines")
-                .run(|invocation| Box::pin(machine::list(invocation))),
-            Command::new("put", "<file> [options]", "Uploads a state machine component")
-                .flags(&[flag(
-                    "built-in",
-                    Kind::Bool,
-                    "false",
-                    "upload the server's built-in state machine instead of a file",
-                )])
-                .run(|invocation| Box::pin(machine::put(invocation))),
-            Command::new(
-                "get",
-                "[digest] [options]",
-                "Downloads a state machine; by default the active one",
-            )
-            .flags(&[OUTPUT])
-            .run(|invocation| Box::pin(machine::download::get(invocation))),
-            Command::new(
-                "prepare",
-                "<digest> [options]",
-                "Waits until every voter can run a state machine",
-            )
-            .flags(&[flag(
-                "shadow",
-                Kind::Duration,
-                "0s",
-                "then shadow the active state machine on one member for this long, and compare \
-                 results",
-            )])
-            .run(|invocation| Box::pin(machine::prepare(invocation))),
-            Command::new("activate", "<digest> [options]", "Switches to another state machine")
-                .flags(&[EXPECT])
-                .run(|invocation| Box::pin(machine::activate(invocation))),
-            Command::new("rollback", "[options]", "Switches back to the previous state machine")
-                .flags(&[EXPECT])
-                .run(|invocation| Box::pin(machine::rollback(invocation))),
-            Command::new(
-                "finalise",
-                "[options]",
-                "Migrates the data to the active state machine's schema; this cannot be undone",
-            )
-            .flags(&[
-                EXPECT,
-                flag(
-                    "wait",
-                    Kind::Bool,
-                    "",
-                    "wait for the migration to finish, and print its progress",
-                ),
-            ])
-            .run(|invocation| Box::pin(machine::finalise(invocation))),
         ]);
 
 static ALL: [Command; etcdctl::COMMANDS + 11] = {

@@ -4,6 +4,7 @@ mod common;
 mod etcdctl;
 mod etcdutl;
 mod instarctl;
+mod machine;
 mod module;
 mod recovery;
 #[cfg(test)]

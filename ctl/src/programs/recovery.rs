@@ -68,13 +68,13 @@ pub const UNDO: Command =
         .takes_bytes()
         .run(|invocation| Box::pin(undo::run(invocation)));
 
-const CLUSTER: Flag = flag(
+pub const CLUSTER: Flag = flag(
     "cluster",
     Kind::Text,
     "",
     "only the history whose name or ID in `archive status` begins with this",
 );
-const CREDENTIALS: Flag = flag(
+pub const CREDENTIALS: Flag = flag(
     "instance-credentials",
     Kind::Bool,
     "",

@@ -8,9 +8,11 @@ const WRITE_ONCE: &[u8] = b"/once/";
 
 struct Machine;
 
-// `Rules` has more methods to override: see guest-kv/src/custom.rs.
+// `Rules` has more methods to override, and can add tables: see guest-kv/src/custom.rs.
 impl Rules for Machine {
     const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+", env!("CARGO_PKG_NAME"));
+    // Remove this if you replace `apply` and inspect the responses or events of `apply_checked`.
+    const COMPACT_OUTCOMES: bool = true;
 
     fn check_put(store: &Store<'_, impl Tables>, put: &Put<'_>) -> Result<(), Rejection> {
         if put.key.starts_with(WRITE_ONCE) && store.contains(put.key) {

@@ -3,8 +3,8 @@
 use std::marker::PhantomData;
 
 use super::bindings::{self as wit, Guest};
-use super::{HostAnswer, HostTables, Machine, rejection, report_panics};
-use crate::custom::Rules;
+use super::{HostAnswer, HostTables, Machine, figure, progress, rejection, report_panics};
+use crate::custom::{Rules, own_tables};
 use crate::{RequestLimits, Route};
 
 /// Implements the exports of the WIT interface with the rules `R`.
@@ -12,7 +12,15 @@ pub struct Custom<R>(PhantomData<R>);
 
 impl<R: Rules> Guest for Custom<R> {
     fn describe() -> wit::Description {
-        wit::Description { version: R::VERSION.to_owned(), ..Machine::describe() }
+        let mut description = Machine::describe();
+        description.version = R::VERSION.to_owned();
+        description.schema_version = const { own_tables::schema_version::<R>() };
+        description.tables.extend(R::TABLES.iter().map(|own| wit::TableDescription {
+            table: own.table,
+            name: format!("own-{}", own.name),
+            kind: wit::TableKind::Durable,
+        }));
+        description
     }
 
     fn admit(
@@ -34,7 +42,7 @@ impl<R: Rules> Guest for Custom<R> {
         report_panics();
         HostTables::apply_all(&first, |tables, entry| {
             tables.allows_compact_outcomes = R::COMPACT_OUTCOMES;
-            R::apply(tables, entry)
+            own_tables::apply::<R>(tables, entry)
         })
     }
 
@@ -46,7 +54,9 @@ impl<R: Rules> Guest for Custom<R> {
     }
 
     fn figures() -> Vec<wit::Figure> {
-        Machine::figures()
+        let mut figures = Machine::figures();
+        figures.extend(R::figures(&HostTables::default()).into_iter().map(figure));
+        figures
     }
 
     fn next_task() -> Option<Vec<u8>> {
@@ -58,10 +68,13 @@ impl<R: Rules> Guest for Custom<R> {
     }
 
     fn migrate(from_schema: u32, cursor: Vec<u8>) -> Result<wit::Progress, String> {
-        Machine::migrate(from_schema, cursor)
+        report_panics();
+        HostTables::with_writes(|tables| own_tables::migrate::<R>(tables, from_schema, &cursor))
+            .map(progress)
     }
 
     fn check(cursor: Vec<u8>) -> Result<wit::Progress, String> {
-        Machine::check(cursor)
+        report_panics();
+        own_tables::check::<R>(&HostTables::default(), &cursor).map(progress)
     }
 }

@@ -118,7 +118,8 @@ fn check_row<T: Tables>(tables: &T, key: &[u8], row: &[u8]) -> Result<(), String
     };
     let fail = |what: &str| Err(format!("revision {}.{}: {what}", revision.main, revision.sub));
     let Some(kv) = KeyValue::parse(row) else { return fail("the row is no KeyValue") };
-    if kv.key.is_empty() || kv.encode() != row {
+    // An empty row only records a revision: see `rebuild`.
+    if kv.key.is_empty() && !row.is_empty() || kv.encode() != row {
         return fail("the row has no key, or is not encoded as etcd does");
     }
     if revision.main > State::read(tables).revision {

@@ -35,6 +35,11 @@ pub enum Task {
         to: Target,
     },
     ListRevisions(RevisionFilter),
+    /// Compares the state machine in a file with the active one, on the entries since a time.
+    Compare {
+        component: PathBuf,
+        since_ms: u64,
+    },
 }
 
 /// The revisions that `history` lists.
@@ -58,6 +63,7 @@ pub enum Message {
     Exported(Exported),
     Verified(Verified),
     Listed(Listed),
+    Compared(Compared),
     Failed(String),
 }
 
@@ -94,6 +100,14 @@ pub struct Listed {
     pub searched_after: u64,
     /// The first and the last revision of each later part that the archive cannot replay.
     pub gaps: Vec<(u64, u64)>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Compared {
+    /// An encoded `instar.v1.ShadowReport`.
+    pub report: Vec<u8>,
+    /// The time from which the archive has all entries, if that is after the one that was asked for.
+    pub late_start_ms: Option<u64>,
 }
 
 /// What one revision did to the keys under a prefix.

@@ -97,6 +97,10 @@ pub struct Rules {
     pub has_placement: bool,
     /// Whether the cluster records the identity of its history.
     pub records_history: bool,
+    /// Whether a rollback returns to a state that the last finalised state machine can serve: that one
+    /// stays the rollback target, an invalid row counts as a fault on probation, a rollback is recorded
+    /// and frees its tables, a migration has a limit on its steps, and there is a `Repair` command.
+    pub guards_probation: bool,
     pub guests: GuestRules,
     pub modules: ModuleRules,
 }
@@ -232,6 +236,7 @@ const V3: Rules = Rules {
     shares_upload_denial: false,
     has_placement: false,
     records_history: false,
+    guards_probation: false,
     guests: GuestRules {
         ruleset: Ruleset::Original,
         imports_stop_at_limits: false,
@@ -335,7 +340,7 @@ const V9: Rules = Rules {
 };
 
 /// Not released yet.
-const V10: Rules = Rules { name: "instar/10", ..V9 };
+const V10: Rules = Rules { name: "instar/10", guards_probation: true, ..V9 };
 
 // Only builds between two releases created clusters in these. Each value is that of the release
 // before or after, so they need no code of their own.
@@ -444,6 +449,7 @@ mod tests {
         assert!(pinning.eq(Environment::ALL[1..6].iter().copied()), "environments 4 to 8");
         since(Environment::V8, &[|it| it.has_placement]);
         since(Environment::V9, &[|it| it.records_history]);
+        since(Environment::V10, &[|it| it.guards_probation]);
         since(
             Environment::V9,
             &[

@@ -25,8 +25,10 @@ pub fn components<E: Display>(
     let members = status.iter().flatten().flat_map(|it| it.members.clone()).collect::<Vec<_>>();
     let mut found = versions(&members);
     found.extend(start_flags(&members));
+    found.extend(members.iter().filter_map(foreign_call));
     found.extend(findings("the upgrade", status, upgrade));
-    let active = |machines: &pb::Machines| machine(machines, &members).into_iter().collect();
+    let active =
+        |it: &pb::Machines| machine(it, &members).into_iter().chain(life_cycle(it)).collect();
     found.extend(findings("the state machine", machines, active));
     let each = |listed: &pb::Modules| listed.modules.iter().flat_map(module).collect();
     found.extend(findings("modules", modules, each));
@@ -90,6 +92,16 @@ fn start_flags(members: &[pb::UpgradeMember]) -> Vec<Finding> {
     found
 }
 
+fn foreign_call(member: &pb::UpgradeMember) -> Option<Finding> {
+    let (name, call) = (member_label(member), one_line(&member.foreign_call));
+    (!call.is_empty()).then(|| {
+        Finding::Problem(
+            format!("another cluster expects one of its members at the address of {name}: {call}"),
+            "if both serve, clients write to either: stop the members whose history you do not want",
+        )
+    })
+}
+
 fn upgrade(status: &pb::UpgradeStatus) -> Vec<Finding> {
     let pb::UpgradeStatus { environment, newest, finalised, members, .. } = status;
     let blocked = members.iter().filter(|member| !member.obstacle.is_empty());
@@ -138,12 +150,52 @@ fn machine(machines: &pb::Machines, members: &[pb::UpgradeMember]) -> Option<Fin
             format!(
                 "state machine kv {version} is active, and all members have kv {built_in} built in"
             ),
-            "run `instarctl machine put --built-in`, then `machine prepare` and `machine activate` \
-             with the digest that it prints, then `machine finalise`",
+            "run `instarctl machine deploy --built-in`",
         )
     } else {
         Finding::Ok(format!("state machine {name} {version} is active"))
     })
+}
+
+/// The steps of a state machine's life cycle that need an operator.
+fn life_cycle(machines: &pb::Machines) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let active = machines.title(&machines.active);
+    let dry_run = machines.component(&machines.active).and_then(pb::Component::dry_run);
+    match dry_run.filter(|it| it.status() == pb::dry_run::Status::Failed) {
+        Some(failed) => found.push(Finding::Problem(
+            format!("the dry run of state machine {active} has failed: {}", one_line(&failed.detail)),
+            "run `instarctl machine rollback` now, before a member restarts",
+        )),
+        None if machines.on_probation => found.push(Finding::Problem(
+            format!("state machine {active} is on probation"),
+            "run `instarctl machine finalise` once you trust it, or `machine rollback`; until then each write costs more",
+        )),
+        None => {}
+    }
+    if let Some(rollback) = machines.automatic_rollback() {
+        found.push(Finding::Problem(
+            format!("state machine {rollback}"),
+            "its rules no longer apply: deploy a fixed one, or keep the active one with `instarctl machine finalise --expect DIGEST`",
+        ));
+    }
+    match &machines.migration {
+        Some(pb::Migration { failure, steps, .. }) if failure.is_empty() => {
+            found.push(Finding::Ok(format!("a schema migration is in progress, at step {steps}")));
+        }
+        Some(pb::Migration { failure, steps, .. }) => found.push(Finding::Problem(
+            format!("the schema migration has stopped at step {steps}: {}", one_line(failure)),
+            "deploy a fixed state machine with the same schema, which resumes it",
+        )),
+        None => {}
+    }
+    if !machines.maintenance_failure.is_empty() {
+        found.push(Finding::Problem(
+            format!("state machine {active} fails on a maintenance step: {}", one_line(&machines.maintenance_failure)),
+            "no compaction can end: run `instarctl machine repair`, and if that finds nothing, deploy a fixed state machine",
+        ));
+    }
+    found
 }
 
 /// Parses the version of a built-in state machine. Returns `None` for a user's own, such as
@@ -210,6 +262,12 @@ fn usage(name: &str, usage: &pb::ModuleUsage) -> Vec<Finding> {
         usage.waiting_calls,
         if calls.is_empty() { "none" } else { &calls },
     ))];
+    if !contents.gauges_failure.is_empty() {
+        found.push(Finding::Problem(
+            format!("gauges of module {name} are missing: {}", one_line(&contents.gauges_failure)),
+            "alerts on them cannot fire: fix the module's query, and keep counts in a row instead of counting rows",
+        ));
+    }
     if contents.request_id_bytes >= MODULE_REQUEST_TABLE_BYTES / 4 * 3 {
         found.push(Finding::Problem(
             format!(

@@ -108,7 +108,7 @@ fn absence(
         ),
         Some(Absence::Running) => (
             format!("{name} is running, but {observer} cannot reach it at {urls} ({error})"),
-            "check the network and the peer certificates between these members, and their logs",
+            "run `doctor` on that member, which may be waiting or belong to another cluster; else check the network and the peer certificates",
         ),
         None => (
             format!("{name} is unreachable at {urls} ({error})"),

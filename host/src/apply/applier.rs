@@ -385,7 +385,7 @@ impl Applier {
         execution: Execution,
         modules: Option<ActiveModules>,
     ) -> io::Result<()> {
-        let Execution { commands, applied, switch, has_modules, .. } = execution;
+        let Execution { commands, applied, switch, derived, has_modules, .. } = execution;
         let Applied { overlay, outcomes, used_instance, cost } = applied;
         let mut applied_state = self.state.view().applied_state().clone();
         let keys = self.state.view().table_named(feed::KEYS);
@@ -416,7 +416,8 @@ impl Applier {
             self.feed_shadow_run(entries, &commands, &outcomes, &writes, cost)
         }
         let timer = metrics().state_commit_seconds.start_timer();
-        let view = self.state.commit(writes, applied_state).map_err(io::Error::other)?;
+        let view =
+            self.state.commit_with(writes, applied_state, derived).map_err(io::Error::other)?;
         timer.observe_duration();
         debug_assert_eq!(
             self.state.views().latest().applied_state().applied_index(),

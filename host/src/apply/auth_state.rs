@@ -200,7 +200,7 @@ mod tests {
         replica.active = OTHER;
         replica.set_enabled(true);
         assert!(!is_known_everywhere(&*replica.state.view(), &ACTIVE).expect("rows"));
-        let back = Command::Rollback(pb::Rollback { expected_active });
+        let back = Command::Rollback(pb::Rollback { expected_active, for_query: false });
         replica.execute(back.clone()).expect_err("it knows no users");
         replica.put(ACTIVE, true);
         replica.execute(back).expect("it knows them");

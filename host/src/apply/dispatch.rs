@@ -15,7 +15,7 @@ use super::entries::{host_command_of, kind_of};
 use super::execution::Execution;
 use super::failure::ApplyFailure;
 use super::machine::context::MachineContext;
-use super::machine::{auto_rollback, environment, migration, schema};
+use super::machine::{auto_rollback, environment, migration, repair, schema};
 use super::module::active::{self, ActiveModules};
 use super::module::{activation, batch, former_mounts, removal};
 use super::{deferred_reads, host_commands, host_table};
@@ -45,6 +45,7 @@ pub(super) fn execute(
             RarePath::MigrationStepApplied.reached();
             return Ok((migration::execute_step(context, entry, &step)?, None));
         }
+        Some(Some(Kind::Repair(it))) => return Ok((repair::execute(context, entry, &it)?, None)),
         Some(command) => execute_host_command(context, members, entry, command)?,
         None => {
             let plain = &entries[..modules.plain_entries(entries)];

@@ -2,7 +2,7 @@
 
 use std::slice;
 
-use instar_storage::Overlay;
+use instar_storage::{Overlay, Rebuild};
 use proto::instar::log::Slots;
 
 use super::entries::commands_of;
@@ -17,6 +17,8 @@ pub struct Execution {
     pub applied: Applied,
     /// The machine that is active after these entries, with the new slots, if either changed.
     pub switch: Option<(Machine, Slots)>,
+    /// The derived tables after these entries, if they were rebuilt.
+    pub derived: Option<Rebuild>,
     /// Whether modules took part, so that the machine alone could not repeat it.
     pub has_modules: bool,
 }
@@ -27,6 +29,6 @@ impl Execution {
         let commands = commands_of(slice::from_ref(entry), overlay.base().applied_state().time_ms);
         let (used_instance, cost) = (ReusableInstance::default(), Cost::default());
         let applied = Applied { overlay, outcomes: vec![outcome], used_instance, cost };
-        Self { entries: 1, commands, applied, switch: None, has_modules: false }
+        Self { entries: 1, commands, applied, switch: None, derived: None, has_modules: false }
     }
 }

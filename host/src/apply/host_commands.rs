@@ -62,7 +62,7 @@ fn try_execute(
             Ok(())
         }
         // These run guest code, so `dispatch` executes them.
-        Kind::MigrateStep(_) | Kind::CallModule(_) | Kind::FireTimer(_) => {
+        Kind::MigrateStep(_) | Kind::Repair(_) | Kind::CallModule(_) | Kind::FireTimer(_) => {
             Err(unknown_command().into())
         }
     }

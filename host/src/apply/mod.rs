@@ -23,7 +23,7 @@ mod dispatch;
 pub(crate) mod entries;
 pub(crate) mod events;
 mod execution;
-mod failure;
+pub(crate) mod failure;
 mod fields;
 pub(crate) mod handles;
 pub(crate) mod host_commands;

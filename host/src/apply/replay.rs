@@ -18,11 +18,13 @@ use crate::raft::handle::RaftChannels;
 use crate::raft::membership::AppliedMembership;
 use crate::raft::status::MemberStatus;
 use crate::raft::types::{self, Entry};
+use crate::runtime::ComponentRegistry;
 
 /// A state, and the entries that are about to be applied to it.
 pub struct Replay {
     applier: Applier,
     views: instar_storage::Views,
+    machines: Arc<ComponentRegistry>,
     status: Arc<MemberStatus>,
     batch: Vec<Entry>,
     batch_bytes: usize,
@@ -30,7 +32,7 @@ pub struct Replay {
 
 impl Replay {
     pub fn new(recovered: RecoveredState, observers: Vec<Arc<dyn Observer>>) -> io::Result<Self> {
-        let views = recovered.views();
+        let (views, machines) = (recovered.views(), recovered.machines.clone());
         let applied_state = views.latest().applied_state().clone();
         let status = Arc::new(MemberStatus::new(applied_state.applied_index()));
         status.members.set_applied(AppliedMembership::decode(&applied_state.membership)?);
@@ -53,12 +55,17 @@ impl Replay {
             read_log: Box::new(|_, _| Ok(Vec::new())),
         };
         let applier = Applier::new(recovered, raft, observers, Duration::MAX);
-        Ok(Self { applier, views, status, batch: Vec::new(), batch_bytes: 0 })
+        Ok(Self { applier, views, machines, status, batch: Vec::new(), batch_bytes: 0 })
     }
 
     /// The index of the last entry that was pushed, or that the state had at first.
     pub fn last_index(&self) -> u64 {
         self.batch.last().map_or(self.status.indices.applied(), |entry| entry.log_id.index)
+    }
+
+    /// Its active machine is that of the last `view`.
+    pub fn machines(&self) -> &ComponentRegistry {
+        &self.machines
     }
 
     pub fn times(&self) -> &RevisionTimes {

@@ -1,10 +1,13 @@
 //! What every state machine owes the host, whatever its rules are. Each check replays the workload.
 
-use std::time::Duration;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
 
 use super::replica::{Failed, Instance, Machines, Replica};
 use super::workload::Workload;
-use crate::apply::machine::{readable, shadow_diff};
+use crate::apply::machine::migration_trial::{self, Plan, Room};
+use crate::apply::machine::{readable, shadow_diff, whole_state};
 
 type Check = fn(&Machines, &Workload) -> Result<String, Failed>;
 
@@ -21,8 +24,6 @@ pub const ALL: [(&str, Check); 6] = [
 const INSPECTION_ENTRIES: usize = 40;
 /// The batch sizes of the replays. The host decides how many entries a call gets.
 const BATCH_SIZES: [usize; 3] = [1, 7, usize::MAX];
-/// The workload has a few hundred rows, so only a migration that never ends takes this long.
-const MIGRATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Replays the workload, and calls `inspect` at intervals.
 fn at_intervals(
@@ -94,7 +95,7 @@ fn self_check(machines: &Machines, workload: &Workload) -> Result<String, Failed
     at_intervals(machines, workload, |replica| {
         let machine = &machines.tested;
         let view = replica.view();
-        machine.check(&view).map_err(|error| Failed::from(error).during("`check`"))?;
+        whole_state::check(machine, &view, &mut |_, _| ControlFlow::Continue(()))?;
         let figures = machine.reader().figures(&view);
         figures.map(drop).map_err(|error| Failed::from(error).during("`figures`"))
     })
@@ -111,7 +112,7 @@ fn rollback(machines: &Machines, workload: &Workload) -> Result<String, Failed> 
     for (batch, (writer, successor, name)) in batches.zip([rolled_back, activated].iter().cycle()) {
         replica.apply(writer, batch, Instance::Fresh)?;
         let mut take_over = || {
-            successor.check(&replica.view())?;
+            whole_state::check(successor, &replica.view(), &mut |_, _| ControlFlow::Continue(()))?;
             let mut reader = successor.reader();
             for query in &workload.queries {
                 drop(replica.query(&mut reader, query).map_err(|failed| failed.on(query))?);
@@ -128,11 +129,14 @@ fn migration(machines: &Machines, workload: &Workload) -> Result<String, Failed>
     if machines.tested.description().schema_version == from_schema {
         return Ok("none is needed: it has the built-in schema".to_owned());
     }
-    let finalised = machines.tested.with_locked(Vec::new());
+    let machine = &machines.tested.with_locked(Vec::new());
+    let plan = Plan { machine, from_schema, cursor: Bytes::new() };
+    // The workload has a few hundred rows.
+    let room = Room { memory_bytes: u64::MAX, directory: Default::default() };
     at_intervals(machines, workload, |replica| {
-        match finalised.dry_run(from_schema, replica.view(), MIGRATION_TIMEOUT)? {
-            run if run.is_whole => Ok(()),
-            run => Err(Failed(format!("`migrate` is not done after {} steps", run.steps))),
-        }
+        let unwatched = &mut |_, _| ControlFlow::Continue(());
+        let trial = migration_trial::run(&plan, &replica.view(), &room, unwatched)?;
+        whole_state::check_rebuild(machine, &trial.view, unwatched)?;
+        Ok(whole_state::check(machine, &trial.view, unwatched)?)
     })
 }

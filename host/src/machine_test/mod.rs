@@ -5,8 +5,12 @@
 //! - `workload` records a pseudo-random log, on which `invariants` checks what every state machine
 //!   owes the host, whatever its rules are.
 //!
-//! The input is one JSON object of options. The output is one line of JSON per check.
+//! `data` then runs it on a restored backup, if there is one.
+//!
+//! The input is one JSON object of options. The output is one line of JSON per check, and lines of
+//! progress between them.
 
+mod data;
 mod invariants;
 mod replica;
 mod requests;
@@ -18,17 +22,17 @@ mod workload;
 
 use std::fs;
 use std::io::{self, Read, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use instar_config::Environment;
-use proto::instar::log::{Ready, Slots};
+use proto::instar::log::Slots;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use self::replica::{Failed, Machines};
 use self::workload::Workload;
-use crate::apply::machine::schema::tables_of;
-use crate::apply::{as_activated, check_successor};
+use crate::apply::as_activated;
+use crate::apply::machine::schema::check_description;
 use crate::runtime::{BUILT_IN, Budget, Budgets, BuiltInCode, Machine, Runtime, RuntimeError};
 
 /// The checks write under this prefix, for which no state machine is likely to have its own rules.
@@ -57,6 +61,21 @@ pub enum MachineTestError {
 struct Options {
     /// Key prefixes with rules of their own. Only the workload writes there.
     prefixes: Vec<String>,
+    /// A data directory that was restored for this run.
+    #[serde(default)]
+    data_dir: Option<PathBuf>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Line {
+    Checked(Checked),
+    /// How far a check has come, in rows.
+    Progress {
+        phase: &'static str,
+        done: u64,
+        total: u64,
+    },
 }
 
 /// The result of one check.
@@ -88,12 +107,18 @@ pub fn test_machine(
         let path = component.display().to_string();
         MachineTestError::File { path, error }
     })?;
-    let Options { prefixes } = serde_json::from_reader(options)?;
-    Suite::new()?.run(&component, PREFIX, &prefixes, &mut |checked| {
-        serde_json::to_writer(&mut results, &checked)?;
+    let Options { prefixes, data_dir } = serde_json::from_reader(options)?;
+    let mut send = |line: Line| {
+        serde_json::to_writer(&mut results, &line)?;
         writeln!(results)?;
         results.flush()
-    })
+    };
+    Suite::new()?
+        .run(&component, PREFIX, &prefixes, &mut |checked| send(Line::Checked(checked)))?;
+    match data_dir {
+        Some(data_dir) => Ok(data::run(&component, &data_dir, &mut send)?),
+        None => Ok(()),
+    }
 }
 
 struct Suite {
@@ -145,15 +170,8 @@ impl Suite {
 
     /// Sets a state machine up as it runs after it has replaced the built-in one.
     fn activated(&self, loaded: &Machine) -> Result<Machines, Failed> {
-        let own = loaded.description();
         let active = self.built_in.description();
-        let ready = Ready {
-            name: own.name.clone(),
-            schema_version: own.schema_version,
-            tables: tables_of(own),
-            ..Ready::default()
-        };
-        check_successor(&Slots::default(), active, &ready).map_err(|why| {
+        check_description(&Slots::default(), active, loaded.description()).map_err(|why| {
             Failed(format!("it cannot replace the built-in state machine: {why}"))
         })?;
         let tested = as_activated(&Slots::default(), active, loaded);

@@ -10,7 +10,8 @@ use instar_config::logging::one_line;
 use instar_storage::host_table::with_host_tables;
 use instar_storage::{AppliedState, State, TableKind, Tables, View, in_memory};
 
-use crate::apply::machine::readable;
+use crate::apply::machine::probation::invalid_write;
+use crate::apply::machine::{readable, whole_state};
 use crate::runtime::{
     CallError, Entry, Machine, Outcome, Querier, QueryError, QueryResponse, Rejection,
 };
@@ -87,7 +88,7 @@ impl Replica {
         self.view().applied_state().revision
     }
 
-    /// Applies and commits a batch. A trap fails the check.
+    /// Applies and commits a batch. A trap or an invalid row fails the check.
     pub fn apply(
         &mut self,
         machine: &Machine,
@@ -95,13 +96,20 @@ impl Replica {
         instance: Instance,
     ) -> Result<Vec<Outcome>, Failed> {
         let before = self.revision();
-        let applied = machine.apply(self.state.overlay(), before, entries)?;
+        let mut overlay = self.state.overlay();
+        let start = overlay.savepoint();
+        let applied = machine.apply(overlay, before, entries)?;
         for (entry, outcome) in entries.iter().zip(&applied.outcomes) {
             if let Some(fault) = &outcome.fault {
                 return Err(Failed::from(CallError::Fault(fault.clone())).on(&entry.command));
             }
         }
         let revision = applied.outcomes.last().map_or(before, |outcome| outcome.revision);
+        let written = (&applied.overlay, start);
+        if let Some(fault) = invalid_write(machine.description(), written, (before, revision))? {
+            let failed = Failed::from(CallError::Fault(fault));
+            return Err(if let [entry] = entries { failed.on(&entry.command) } else { failed });
+        }
         // An instance is reused only on the state with its digest, so no two states may share one.
         let applied_state = AppliedState { revision, digest: rand::random(), ..Default::default() };
         let view = self.state.commit(applied.overlay.into_writes(), applied_state)?;
@@ -146,7 +154,8 @@ impl Replica {
     /// Rebuilds the derived tables, as a starting member does. Fails if that changes a row.
     pub fn restart(&mut self, machine: &Machine) -> Result<(), Failed> {
         let before = self.view();
-        self.state.rebuild(|tables| machine.rebuild(tables))?;
+        let unwatched = &mut |_, _| ControlFlow::Continue(());
+        self.state.rebuild(|_| whole_state::rebuild(machine, &before, unwatched))?;
         let tables = machine.description().tables.iter();
         for table in tables.filter(|table| table.kind == TableKind::Derived) {
             let (old, new) = (rows(&before, table.id, &[])?, rows(&self.view(), table.id, &[])?);

@@ -88,6 +88,7 @@ fn state_in_memory_is_found() {
 fn wrong_rows_are_found() {
     let rebuilt = "\nrebuilt: current \"of no row\" = \"\"";
     assert_failures(&failures("rebuild", PREFIX), &[("rebuild", rebuilt), ("rollback", rebuilt)]);
-    let expected = [("self-check", "`check`"), ("rollback", "built-in state machine cannot take")];
-    assert_failures(&failures("stray-row", PREFIX), &expected);
+    assert_failures(&failures("stray-row", PREFIX), &[("workload", "an invalid row, lease ")]);
+    let expected = [("self-check", "consistency check fails"), ("rebuild", ""), ("rollback", "")];
+    assert_failures(&failures("index", PREFIX), &expected);
 }

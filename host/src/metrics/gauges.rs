@@ -41,7 +41,16 @@ pub struct Gauges {
     pub certificate_expiries: Vec<(String, i64)>,
     /// The gauges that the state machine exports.
     pub machine: Vec<MachineGauge>,
+    pub machine_status: MachineStatus,
     pub modules: BTreeMap<String, ModuleUsage>,
+}
+
+/// The steps of a state machine's life cycle that need an operator.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct MachineStatus {
+    pub is_on_probation: bool,
+    pub was_rolled_back: bool,
+    pub has_stopped_migration: bool,
 }
 
 /// A gauge defined by the state machine. Its name is a valid metric name.
@@ -87,6 +96,9 @@ pub(super) struct SampledGauges {
     known_peers: IntGaugeVec,
     alarms: IntGaugeVec,
     certificate_expiry: IntGaugeVec,
+    probation: IntGauge,
+    rolled_back: IntGauge,
+    migration_stopped: IntGauge,
     apply_lag: IntGauge,
     open_files: IntGauge,
     file_limit: IntGauge,
@@ -117,6 +129,9 @@ impl SampledGauges {
             known_peers: to.gauges("etcd_network_known_peers", "The current number of known peers.", &["Local", "Remote"]),
             alarms: to.gauges("instar_alarms", "Number of members for which the alarm is active. An alarm that is not active is left out.", &["alarm"]),
             certificate_expiry: to.gauges("instar_certificate_expiry_timestamp_seconds", "When the file of a TLS flag expires, in seconds since 1970: the first certificate of a chain to do so, or the last of the trusted CAs. 0 if the file is unreadable.", &["file"]),
+            probation: to.gauge("instar_machine_on_probation", "1 while the active state machine is not finalised."),
+            rolled_back: to.gauge("instar_machine_rolled_back", "1 after an automatic rollback, until the next `machine activate` or `machine finalise`."),
+            migration_stopped: to.gauge("instar_machine_migration_stopped", "1 while a schema migration has failed, and waits for another state machine."),
             apply_lag: to.gauge("instar_apply_queue_entries", "Committed entries waiting to be applied."),
             open_files: to.gauge("os_fd_used", "The number of used file descriptors."),
             file_limit: to.gauge("os_fd_limit", "The file descriptor limit."),
@@ -159,6 +174,9 @@ impl SampledGauges {
         for (file, expiry) in &sample.certificate_expiries {
             self.certificate_expiry.with_label_values(&[file]).set(*expiry);
         }
+        self.probation.set(sample.machine_status.is_on_probation.into());
+        self.rolled_back.set(sample.machine_status.was_rolled_back.into());
+        self.migration_stopped.set(sample.machine_status.has_stopped_migration.into());
         let lag = sample.proposals_committed.saturating_sub(sample.proposals_applied);
         self.apply_lag.set(number(lag));
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;

@@ -1,4 +1,4 @@
-//! Metrics of the state machine's execution time and fuel.
+//! Metrics of the state machine's execution time, fuel and failures.
 
 use prometheus::{Histogram, HistogramTimer, HistogramVec, IntCounter};
 
@@ -14,6 +14,7 @@ pub struct Guest {
     pub apply_seconds: Histogram,
     query_seconds: HistogramVec,
     pub fuel: IntCounter,
+    pub maintenance_failures: IntCounter,
 }
 
 impl Guest {
@@ -37,6 +38,11 @@ impl Guest {
             fuel: to.counter(
                 "instar_guest_fuel_total",
                 "Fuel (about one unit per instruction) used to apply entries.",
+            ),
+            maintenance_failures: to.counter(
+                "instar_machine_maintenance_failures_total",
+                "Number of maintenance steps, such as those of a compaction, that the state machine \
+                 failed on while this member led.",
             ),
         }
     }

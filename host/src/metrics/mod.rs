@@ -33,7 +33,7 @@ use prometheus::{
 
 pub use calls::{Call, Calls, METHOD_CODES, Method, MethodKind, MethodTable, SentMessages, Shape};
 use gauges::SampledGauges;
-pub use gauges::{Gauges, MachineGauge};
+pub use gauges::{Gauges, MachineGauge, MachineStatus};
 use guest::Guest;
 pub use guest::GuestClock;
 pub use missing::MISSING;

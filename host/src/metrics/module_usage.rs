@@ -15,6 +15,7 @@ pub(super) struct SampledUsage {
     request_id_bytes: IntGaugeVec,
     waiting_calls: IntGaugeVec,
     published: IntGaugeVec,
+    unpublished: IntGaugeVec,
     calls: IntCounterVec,
     rejections: IntCounterVec,
 }
@@ -55,6 +56,11 @@ impl SampledUsage {
                 "A value that the module publishes, such as the length of one queue.",
                 &["module", "name", "item"],
             ),
+            unpublished: to.gauges(
+                "instar_module_gauges_missing",
+                "1 if gauges of the module are left out. `instarctl module list` says why.",
+                module,
+            ),
             calls: to.counters(
                 "instar_module_procedure_calls_total",
                 "Number of calls and queries of the procedure that ran on this member.",
@@ -79,7 +85,7 @@ impl SampledUsage {
         ];
         measured
             .into_iter()
-            .chain([&self.waiting_calls, &self.published])
+            .chain([&self.waiting_calls, &self.published, &self.unpublished])
             .for_each(IntGaugeVec::reset);
         self.calls.reset();
         self.rejections.reset();
@@ -99,6 +105,7 @@ impl SampledUsage {
             set(&self.timers, contents.timers);
             set(&self.request_ids, contents.request_ids);
             set(&self.request_id_bytes, contents.request_id_bytes);
+            set(&self.unpublished, u64::from(!contents.gauges_failure.is_empty()));
             for gauge in &contents.gauges {
                 self.published
                     .with_label_values(&[module, &gauge.name, &gauge.item])

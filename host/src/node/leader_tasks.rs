@@ -19,6 +19,7 @@ use crate::apply::component_gc;
 use crate::apply::handles::Handle;
 use crate::apply::machine::schema;
 use crate::apply::module::removal;
+use crate::metrics::metrics;
 use crate::raft::status::MemberStatus;
 use crate::raft::types::Command;
 use crate::runtime::{ActiveQuerier, CallError, LocalFailure, QueryError};
@@ -98,6 +99,9 @@ impl LeaderTasks {
         let applied = self.handle.submit_background(step);
         async move {
             let (outcome, apply_time) = applied.await.map_err(StepError::Failed)?;
+            if outcome.fault.is_some() {
+                metrics().guest.maintenance_failures.inc();
+            }
             let response = outcome.response.map(|_| apply_time);
             response.map_err(|rejection| StepError::Rejected(rejection.message))
         }
@@ -125,6 +129,7 @@ impl LeaderTasks {
                 None
             }
             Err(error) => {
+                metrics().guest.maintenance_failures.inc();
                 tracing::warn!(error = %error, "cannot get the state machine's next maintenance step");
                 None
             }

@@ -3,6 +3,7 @@
 pub(crate) mod auto_compaction;
 pub(crate) mod auto_defragment;
 pub(crate) mod auto_disarm;
+pub(crate) mod background;
 pub(crate) mod defragment;
 pub(crate) mod history;
 pub(crate) mod integrity;
@@ -15,6 +16,7 @@ mod peer_handler;
 mod peer_queries;
 pub(crate) mod prepare;
 pub(crate) mod revision_times;
+mod rollback_check;
 pub(crate) mod stall_alarm;
 pub(crate) mod start_flags;
 
@@ -141,6 +143,12 @@ impl Node {
         let reader = machines.reader();
         tokio::spawn(auto_rollback::roll_back_on_query_fault(machines.clone(), handle.clone()));
         tokio::spawn(preparer.run());
+        tokio::spawn(rollback_check::run(
+            views.clone(),
+            machines.clone(),
+            status.clone(),
+            handle.clone(),
+        ));
         tokio::spawn(module_timers.run());
         tokio::spawn(LeaderTasks { views, status: status.clone(), handle }.run(reader));
 

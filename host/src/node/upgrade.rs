@@ -39,6 +39,8 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The first and the longest interval between comparisons of the members' upload settings.
 const COMPARE_FIRST: Duration = Duration::from_secs(1);
 const COMPARE_LONGEST: Duration = Duration::from_secs(30);
+/// For how long a call from another history is reported. A running cluster calls more often.
+const FOREIGN_CALL_AGE: Duration = Duration::from_secs(10);
 
 /// What this process tells its peers about itself.
 #[derive(Default)]
@@ -98,6 +100,8 @@ impl Upgrade {
     }
 
     pub(crate) fn describe(&self) -> DescribeResponse {
+        let call = self.peers.status().foreign_call.load_full();
+        let call = call.filter(|call| call.0.elapsed() < FOREIGN_CALL_AGE);
         DescribeResponse {
             environments: Environment::supported_names(),
             architecture: ARCHITECTURE.to_owned(),
@@ -105,6 +109,7 @@ impl Upgrade {
             built_in_machine: BUILT_IN_VERSION.to_owned(),
             version: PRODUCT_VERSION.to_owned(),
             commit: self.about.commit.to_owned(),
+            foreign_call: call.map(|call| call.1.clone()).unwrap_or_default(),
             start_flags: Some(
                 self.about.start_flags.describe(&self.peers.status().members.applied().records()),
             ),
@@ -243,6 +248,7 @@ fn surveyed(id: u64, record: &MemberAttributes, reply: Reply) -> UpgradeMember {
             member.version = described.version;
             member.commit = described.commit;
             member.start_flags = described.start_flags;
+            member.foreign_call = described.foreign_call;
         }
     }
     member.obstacle = if !member.reachable {

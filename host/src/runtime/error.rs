@@ -31,6 +31,8 @@ pub(super) enum FaultKind {
     StackOverflow,
     Panic,
     MemoryLimit,
+    /// It wrote a row that a restore would refuse.
+    InvalidRow,
     /// Any other trap.
     Trap,
     /// Any other exceeded limit or interface violation.
@@ -38,11 +40,12 @@ pub(super) enum FaultKind {
 }
 
 impl FaultKind {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::OutOfFuel,
         Self::StackOverflow,
         Self::Panic,
         Self::MemoryLimit,
+        Self::InvalidRow,
         Self::Trap,
         Self::Contract,
     ];
@@ -54,6 +57,7 @@ impl FaultKind {
             Self::StackOverflow => "fault:stack-overflow",
             Self::Panic => "fault:panic",
             Self::MemoryLimit => "fault:memory-limit",
+            Self::InvalidRow => "fault:invalid-row",
             Self::Trap => "fault:trap",
             Self::Contract => "fault:contract",
         }
@@ -65,6 +69,7 @@ impl FaultKind {
             Self::StackOverflow => "it called itself too deeply",
             Self::Panic => "it panicked",
             Self::MemoryLimit => "it asked for more memory than it may have",
+            Self::InvalidRow => "it wrote an invalid row; the server log says which",
             Self::Trap => "it trapped; the server log names the trap",
             Self::Contract => {
                 "it broke a limit or rule of its interface; the server log says which"
@@ -83,6 +88,10 @@ impl Fault {
     /// The guest exceeded a limit or violated its interface.
     pub fn new(reason: impl Into<String>) -> Self {
         Fault { kind: FaultKind::Contract, reason: reason.into() }
+    }
+
+    pub fn invalid_row(reason: String) -> Self {
+        Fault { kind: FaultKind::InvalidRow, reason }
     }
 
     pub(super) fn trap(reason: String) -> Self {
@@ -266,10 +275,9 @@ pub enum StepError {
     /// The state machine's own message for the operator.
     #[error("the state machine refuses: {0}")]
     Rejected(String),
-    /// A dry run showed that members running this state machine would diverge. The message is for
-    /// the operator.
-    #[error("{0}")]
-    Nondeterministic(String),
+    /// The caller ended it between two steps.
+    #[error("it was interrupted")]
+    Interrupted,
     #[error(transparent)]
     Failed(#[from] CallError),
 }

@@ -45,7 +45,7 @@ pub use machine::Machine;
 pub use machine::apply::{Applied, ReusableInstance};
 #[cfg(not(feature = "native-guest"))]
 pub use machine::query::Querier;
-pub use machine::steps::{Commit, DryRun, Migrated};
+pub use machine::steps::{AfterStep, Migrated, MigrationStep};
 pub use module::{
     Access, Actor, Configured, Export, Finished, Hook, Hooks, KeyValue, Line, Module,
     ModuleDescription, Moment, Operation, Page, Read, Reply, StateReader, Telemetry, Timer,

@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use guest_kv::tables::{PastCount, Table};
@@ -23,8 +23,8 @@ use super::machine::outcome;
 use crate::metrics::MachineGauge;
 use crate::runtime::engine::fuel::Budgets;
 use crate::runtime::{
-    Admission, Applied, ApplyError, Commit, Cost, Description, DryRun, Entry, LocalFailure,
-    Migrated, Module, Outcome, QueryError, QueryResponse, Rejection, ReusableInstance, Route,
+    Admission, AfterStep, Applied, ApplyError, Cost, Description, Entry, LocalFailure, Migrated,
+    MigrationStep, Module, Outcome, QueryError, QueryResponse, Rejection, ReusableInstance, Route,
     RuntimeError, StepError, Telemetry,
 };
 
@@ -229,50 +229,29 @@ impl Machine {
         }
     }
 
-    pub fn migrate(
-        &self,
-        from_schema: u32,
-        mut view: Arc<View>,
-        commit: &mut Commit<'_>,
-    ) -> Result<(), StepError> {
-        loop {
-            let (mut overlay, migrated) = self.migrate_step(from_schema, &[], &view)?;
-            overlay.finish_entry();
-            view = commit(overlay).map_err(LocalFailure::Storage)?;
-            if migrated.map_err(StepError::Rejected)? == Migrated::Done {
-                return Ok(());
-            }
-        }
+    /// Native code is never interrupted.
+    pub fn rebuild_while(&self, tables: Rebuild, _: AfterStep<'_>) -> Result<Rebuild, StepError> {
+        self.rebuild(tables)
     }
 
-    /// Native code is not dry-run.
-    pub fn dry_run(
-        &self,
-        _from_schema: u32,
-        _view: Arc<View>,
-        _timeout: Duration,
-    ) -> Result<DryRun, StepError> {
-        Ok(DryRun { is_whole: true, ..DryRun::default() })
-    }
-
-    pub fn dry_run_rebuild(&self, _overlay: &Overlay, _timeout: Duration) -> Result<(), StepError> {
-        Ok(())
+    pub fn check_while(&self, view: &Arc<View>, _: AfterStep<'_>) -> Result<(), StepError> {
+        self.check(view)
     }
 
     pub fn migrate_step(
         &self,
         from_schema: u32,
         _cursor: &[u8],
-        view: &Arc<View>,
-    ) -> Result<(Overlay, Result<Migrated, String>), LocalFailure> {
-        let mut overlay = Overlay::new(view.clone());
+        mut overlay: Overlay,
+    ) -> Result<MigrationStep, StepError> {
         let mut rows = Rows::new(Source::Overlay(&mut overlay));
-        let migrated = guest_kv::migrate(&mut rows, from_schema).map(|progress| match progress {
+        let progress = guest_kv::migrate(&mut rows, from_schema);
+        rows.finish()?;
+        let migrated = match progress.map_err(StepError::Rejected)? {
             guest_kv::Progress::Done => Migrated::Done,
             guest_kv::Progress::More(next) => Migrated::More(next.into()),
-        });
-        rows.finish()?;
-        Ok((overlay, migrated))
+        };
+        Ok(MigrationStep { overlay, migrated, page_rows: 0 })
     }
 
     pub fn check(&self, view: &Arc<View>) -> Result<(), StepError> {

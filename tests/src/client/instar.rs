@@ -58,9 +58,16 @@ impl Client {
         Ok(self.machine().put(tokio_stream::iter(requests)).await?.into_inner())
     }
 
+    /// Also waits for the end of the dry runs.
     pub async fn prepare_machine(&self, digest: &Bytes) -> Result<pb::Machines, Status> {
-        let request = pb::PrepareRequest { digest: digest.clone() };
-        Ok(self.machine().prepare(request).await?.into_inner())
+        loop {
+            let request = pb::PrepareRequest { digest: digest.clone() };
+            let machines = self.machine().prepare(request).await?.into_inner();
+            let dry_run = machines.component(digest).and_then(pb::Component::dry_run);
+            if dry_run.is_none_or(|it| it.status() != pb::dry_run::Status::Running) {
+                return Ok(machines);
+            }
+        }
     }
 
     /// Activates a state machine, provided that `expected`, if given, is the active one.

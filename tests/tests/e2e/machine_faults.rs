@@ -115,6 +115,8 @@ pub async fn apply_fault_triggers_rollback(ctx: TestContext) -> Result<Verdict> 
     cluster.start_all().await?;
     let mut longest = Duration::ZERO;
     for (number, mode) in RUNTIME_FAULTS.iter().enumerate() {
+        // Otherwise the dry run would replay the last round's trigger, and refuse the state machine.
+        cluster.client(0).put_concurrently("faults/filler/", 20, 50).await?;
         let (_, before) = activate(&cluster, number % 3, mode).await?;
         cluster.client(1).put("faults/honest", mode).await.context("a normal put")?;
         let started = Instant::now();
@@ -133,6 +135,7 @@ pub async fn apply_fault_triggers_rollback(ctx: TestContext) -> Result<Verdict> 
             let listed = cluster.client(at).machines().await?;
             ensure!(listed.active == before, "{mode}: still active on member {at}");
             ensure!(!listed.on_probation && listed.previous.is_empty(), "{mode}: {listed:?}");
+            ensure!(listed.automatic_rollback().is_some(), "{mode}: {listed:?}");
         }
     }
     let revision = cluster.wait_equal().await?;
@@ -171,6 +174,10 @@ pub async fn query_fault_triggers_rollback(ctx: TestContext) -> Result<Verdict> 
             listed = cluster.client(2).machines().await?;
         }
         ensure!(!listed.on_probation && listed.previous.is_empty(), "{mode}: {listed:?}");
+        ensure!(
+            listed.automatic_rollback().is_some_and(|it| it.ends_with("on a read")),
+            "{listed:?}"
+        );
     }
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)

@@ -1,6 +1,8 @@
 //! The state machine is replaced while clients write and watch, with no visible effect on them.
 
+mod catalogue;
 mod commands;
+mod deploys;
 mod schemas;
 mod versions;
 
@@ -23,6 +25,16 @@ pub use schemas::schema_migrates_under_load;
 pub use versions::{missing_machine_stalls_the_member, new_binary_keeps_the_active_machine};
 
 use crate::raw;
+
+pub const DEPLOY_CASES: &[tests::case::Case] = &tests::cases![
+    deploys::deploy_plans_asks_and_can_be_repeated: slow,
+    deploys::archive_shows_what_a_machine_would_have_done: slow,
+    deploys::automatic_rollback_is_reported,
+    deploys::invalid_row_is_reported_and_repaired,
+    deploys::migration_needs_a_dry_run_that_has_passed,
+    catalogue::wrong_rows_do_not_outlive_a_rollback,
+    catalogue::each_wrong_machine_is_caught: slow,
+];
 
 const WRITERS: usize = 12;
 /// Activations and rollbacks, multiplied by `INSTAR_CAMPAIGN`.

@@ -330,6 +330,7 @@ fn main() -> ExitCode {
         load::CASES,
         diagnosis::CASES,
         lost_disks::CASES,
+        machines::DEPLOY_CASES,
         module_calls::CASES,
         module_faults::CASES,
         module_settings::CASES,

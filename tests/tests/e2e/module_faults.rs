@@ -23,7 +23,7 @@ use tests::wait::eventually;
 use tonic::Status;
 
 use self::audit::audit_has_one_record_per_change;
-use self::hostile::hostile_module_harms_only_its_own_request;
+use self::hostile::{hostile_module_harms_only_its_own_request, missing_gauges_are_explained};
 use self::queue::queue_completes_each_job_once;
 use self::timers::{restore_repeats_timers_fired_since_the_backup, timers_fire_once_and_not_early};
 use crate::module_faults;
@@ -35,6 +35,7 @@ pub const CASES: &[Case] = &tests::cases![
     module_faults::queue_completes_each_job_once,
     module_faults::audit_has_one_record_per_change,
     module_faults::hostile_module_harms_only_its_own_request,
+    module_faults::missing_gauges_are_explained: slow,
 ];
 
 /// Longer than the server's own request timeout.

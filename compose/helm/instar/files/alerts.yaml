@@ -146,3 +146,52 @@ groups:
           severity: warning
         annotations:
           summary: The archive has a gap, and {{ $labels.instance }} has started from a new base.
+
+  - name: instar-components
+    rules:
+      - alert: InstarMachineOnProbation
+        expr: instar_machine_on_probation == 1
+        for: 24h
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $labels.instance }} has run a state machine on probation for a day. Finalise it, or
+            roll it back.
+
+      - alert: InstarMachineRolledBack
+        expr: instar_machine_rolled_back == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            The state machine of {{ $labels.instance }} was rolled back automatically, so its rules
+            no longer apply. `instarctl machine list` shows why.
+
+      - alert: InstarMigrationStopped
+        expr: instar_machine_migration_stopped == 1
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The schema migration of {{ $labels.instance }} has stopped. `instarctl machine list`
+            shows why.
+
+      - alert: InstarMaintenanceFails
+        expr: increase(instar_machine_maintenance_failures_total[10m]) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            The state machine of {{ $labels.instance }} fails on a maintenance step, so no
+            compaction can end. `instarctl doctor` shows the error.
+
+      - alert: InstarModuleGaugesMissing
+        expr: instar_module_gauges_missing == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Gauges of the module {{ $labels.module }} are missing on {{ $labels.instance }}.
+            `instarctl module list` shows why.

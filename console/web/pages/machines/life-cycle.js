@@ -1,6 +1,6 @@
 // Draws where a state machine is in its life cycle, and how ready each voter is to run it.
 
-import { counted, latency } from "../../lib/format.js";
+import { count, counted, latency } from "../../lib/format.js";
 import { memberName } from "../../state/cluster.js";
 import { h } from "../../ui/dom.js";
 import { icon } from "../../ui/icons.js";
@@ -23,13 +23,13 @@ const STEPS = [
 export const titleOf = ({ name = "New upload", version = "" }) => `${name} ${version}`.trim();
 
 /** @param {Api.Machines} machines @param {Api.Component} component @returns {Stage} */
-export function stageOf(machines, { digest, received_bytes, size_bytes, voters = [] }) {
+export function stageOf(machines, { digest, received_bytes, size_bytes, voters = [], obstacle }) {
   if (digest === machines.active) {
     return machines.previous ? "probation" : machines.migration ? "migrating" : "finalised";
   }
   if (digest === machines.previous) return "previous";
   if (received_bytes !== size_bytes) return "uploading";
-  return voters.every((voter) => voter.ready) ? "ready" : "uploaded";
+  return !obstacle && voters.every((voter) => voter.ready) ? "ready" : "uploaded";
 }
 
 /** @param {Stage} stage */
@@ -44,12 +44,27 @@ export function lifeCycle(stage) {
   return h("ol", { "class": "steps", "aria-label": "Life cycle" }, items);
 }
 
+/** @param {Api.DryRun} dryRun One that was made. */
+function dryRunState({ status, detail, rows_read, rows, puts, transactions, deletes }) {
+  if (status === "RUNNING") {
+    const progress = rows ? `, ${count(rows_read)} of about ${count(rows)}` : "";
+    return ["warn", `Dry run in progress: ${detail ?? "starting"}${progress}`];
+  }
+  if (status !== "COMPLETE") return ["warn", `Dry run incomplete: ${detail}`];
+  const reached =
+    puts || transactions || deletes
+      ? `${counted(puts ?? 0, "put")}, ${counted(transactions ?? 0, "transaction")} and ${counted(deletes ?? 0, "delete")}`
+      : "No recent write";
+  return ["good", `Ready. The dry run covered the whole state. ${reached} reached the new code`];
+}
+
 /** @param {Api.Readiness} voter @param {boolean} isActive */
-function voterState({ ready, refusal, rehearsal }, isActive) {
+function voterState({ ready, refusal, rehearsal, dry_run }, isActive) {
   if (refusal) return ["bad", refusal];
   if (isActive) return ready ? ["good", "Running"] : ["bad", "Not running"];
   if (!ready) return ["warn", "Not ready yet"];
-  if (!rehearsal) return ["good", "Ready"];
+  if (dry_run?.status) return dryRunState(dry_run);
+  if (!rehearsal) return ["good", "Ready. This member made no dry run"];
   const work = rehearsal.entries
     ? counted(rehearsal.entries, "entry", "entries")
     : counted(rehearsal.steps ?? 0, "migration step");

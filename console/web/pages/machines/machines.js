@@ -106,6 +106,27 @@ function migration({ migration, schema_version }) {
   );
 }
 
+/** What needs an operator, apart from a migration. @param {Api.Machines} machines */
+function problems({ rolled_back, maintenance_failure, components = [] }) {
+  const failed = components.find(({ digest }) => digest === rolled_back?.machine);
+  const reason = rolled_back?.cause === "QUERY" ? "it failed on a read" : rolled_back?.fault;
+  return [
+    rolled_back?.cause &&
+      notice(
+        "bad",
+        `${failed ? titleOf(failed) : "A state machine"} was rolled back automatically`,
+        `At entry ${rolled_back.index}: ${reason}. Its rules no longer apply.`,
+      ),
+    maintenance_failure &&
+      notice(
+        "bad",
+        "A maintenance step fails, so no compaction can end",
+        `${maintenance_failure}. Run `,
+        code("instarctl machine repair"),
+      ),
+  ];
+}
+
 /** @param {Visit} visit */
 export function machinesPage({ signal }) {
   const lead =
@@ -121,7 +142,9 @@ export function machinesPage({ signal }) {
   const machineCard = (machines, component) => {
     const [stage, { digest }] = [stageOf(machines, component), component];
     const actions = [
-      stage === "uploaded" && step("Prepare", () => call("Machine/Prepare", { digest }, LONG)),
+      stage === "uploaded" &&
+        !component.obstacle &&
+        step("Prepare", () => call("Machine/Prepare", { digest }, LONG)),
       stage === "ready" && step("Shadow run", () => shadowRun(component, report, signal)),
       stage === "ready" && step("Activate", () => CHANGES.activate(machines, component), "primary"),
       stage === "probation" && step("Roll back", () => CHANGES.rollBack(machines)),
@@ -139,7 +162,9 @@ export function machinesPage({ signal }) {
       "div",
       "body",
       showsSteps && lifeCycle(stage),
-      stage === "migrating" && migration(machines),
+      digest === machines.active && problems(machines),
+      digest === machines.active && machines.migration && migration(machines),
+      component.obstacle && notice("warn", "It cannot take over", component.obstacle),
       readiness(component, stage),
       about,
     );

@@ -7,7 +7,9 @@ use std::process::Stdio;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use instar_archive::Target;
-use instar_archive::job::{Exported, Job, Listed, Message, RevisionFilter, Task, Verified};
+use instar_archive::job::{
+    Compared, Exported, Job, Listed, Message, RevisionFilter, Task, Verified,
+};
 use instar_config::ArchiveUrl;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -93,6 +95,15 @@ impl Replayer {
         }
     }
 
+    /// Compares the state machine in a file with the one that was active since a time.
+    pub async fn compare(&self, component: &Path, since_ms: u64) -> Result<Compared, Failure> {
+        let task = Task::Compare { component: component.to_owned(), since_ms };
+        match self.run(task, &directory_in(&std::env::temp_dir())?).await? {
+            Message::Compared(compared) => Ok(compared),
+            _ => Err(unusable(&self.server, "it did not compare")),
+        }
+    }
+
     async fn run(&self, task: Task, directory: &TempDir) -> Result<Message, Failure> {
         let job = Job {
             url: self.url.clone(),
@@ -108,7 +119,7 @@ impl Replayer {
 }
 
 /// A work directory. It holds decrypted data, so only its owner may read it.
-fn directory_in(parent: &Path) -> Result<TempDir, Failure> {
+pub fn directory_in(parent: &Path) -> Result<TempDir, Failure> {
     let mut builder = tempfile::Builder::new();
     builder.prefix("instar-archive-").permissions(Permissions::from_mode(0o700));
     // Its own error would name a directory that the user has not chosen.

@@ -1,86 +1,130 @@
-//! Runs the conformance checks of `machine test` in the `instar` binary, which has the engine, and
-//! prints their results.
+//! Runs the checks of `machine test` in the `instar` binary, which has the engine, and prints their
+//! results.
 
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Duration;
 
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 
-use crate::failure::Failure;
+use crate::command_line::Invocation;
+use crate::commands::archive::job::directory_in;
+use crate::commands::snapshot::restore;
+use crate::commands::support::interrupts::Interrupts;
+use crate::failure::{self, Failure};
 use crate::output::{Format, Object, array, line};
 
 /// The `instar` flag that runs the checks.
 const TEST_FLAG: &str = "--test-machine";
-/// Fuel limits every call, but not the number of steps that `rebuild` or `check` asks for.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(300);
 const SERVER_HINT: &str = "give the instar binary of this release with --server";
 
 /// The result of one check.
 pub struct Check {
-    name: String,
-    passed: bool,
-    detail: String,
+    pub name: String,
+    pub passed: bool,
+    pub detail: String,
 }
 
 impl Check {
-    fn parse(line: &str) -> Option<Self> {
-        let result: Value = serde_json::from_str(line).ok()?;
+    fn parse(result: &Value) -> Option<Self> {
         let text = |name: &str| result[name].as_str().map(str::to_owned);
         let passed = result["passed"].as_bool()?;
         Some(Check { name: text("name")?, passed, detail: text("detail")? })
     }
 
-    fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let verdict = if self.passed { "ok" } else { "FAILED" };
         format!("{verdict:<7}{:<20}{}", self.name, self.detail.replace('\n', "\n         "))
     }
 }
 
-pub fn json(passed: bool, checks: &[Check]) -> String {
+pub fn json(passed: bool, checks: &[Check]) -> Object {
     let check = |it: &Check| {
         let named = Object::new().quoted("name", &it.name);
         named.raw("passed", it.passed).quoted("detail", &it.detail).end()
     };
     let checks = array(checks.iter().map(check).collect());
-    Object::new().raw("passed", passed).raw("checks", checks).end()
+    Object::new().raw("passed", passed).raw("checks", checks)
 }
 
-/// Checks the component in `file`, and fails if a check does. The results are added to `checks`,
-/// and printed as they arrive unless the format is JSON.
+/// Checks the component in `file`, also on the data of `--from-backup`. The results are added to
+/// `checks`, and printed as they arrive unless the format is JSON. A failed check is no error.
 pub async fn run(
     program: &Path,
     file: &str,
-    prefixes: &[String],
+    invocation: &Invocation,
     format: Format,
     checks: &mut Vec<Check>,
 ) -> Result<(), Failure> {
-    let unusable = |reason: String| {
-        Failure::error(format!("{} cannot run the checks: {reason}", program.display()))
-            .with_hint(SERVER_HINT)
-    };
+    // From here on, a signal must not leave the restored data behind.
+    let mut interrupts = Interrupts::install()?;
+    let has_backup = invocation.is_given("from-backup");
+    let directory = if has_backup { Some(directory_in(&std::env::temp_dir())?) } else { None };
+    let data_dir = directory.as_ref().map(|it| it.path().join("data"));
+    if let Some(data_dir) = &data_dir {
+        restore::for_inspection(invocation, "from-backup", data_dir)?;
+    }
+    let options =
+        serde_json::json!({ "prefixes": invocation.list("prefix"), "data_dir": data_dir });
     let mut command = Command::new(program);
     command.arg(format!("{TEST_FLAG}={file}")).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut server = command.kill_on_drop(true).spawn().map_err(|it| unusable(it.to_string()))?;
-    let (Some(mut input), Some(output)) = (server.stdin.take(), server.stdout.take()) else {
-        return Err(unusable("it has no pipes".to_owned()));
+    let mut server = command.kill_on_drop(true).spawn().map_err(|it| unusable(program, it))?;
+    let result = tokio::select! {
+        biased;
+        () = interrupts.next() => Err(Failure::new(failure::INTERRUPTED, "interrupted")),
+        result = exchange(program, &mut server, &options, format, checks) => result,
     };
-    let options = serde_json::json!({ "prefixes": prefixes });
+    if server.try_wait()?.is_none() {
+        server.kill().await?;
+    }
+    result?;
+    if has_backup && checks.iter().all(|check| check.name != "data") {
+        return Err(unusable(program, "it does not know --from-backup"));
+    }
+    Ok(())
+}
+
+/// Fails if a check has.
+pub fn verdict(checks: &[Check]) -> Result<(), Failure> {
+    match checks.iter().filter(|check| !check.passed).count() {
+        0 => Ok(()),
+        failed => Err(Failure::error(format!("{failed} of {} checks failed", checks.len()))),
+    }
+}
+
+fn unusable(program: &Path, reason: impl std::fmt::Display) -> Failure {
+    Failure::error(format!("{} cannot run the checks: {reason}", program.display()))
+        .with_hint(SERVER_HINT)
+}
+
+async fn exchange(
+    program: &Path,
+    server: &mut Child,
+    options: &Value,
+    format: Format,
+    checks: &mut Vec<Check>,
+) -> Result<(), Failure> {
+    let (Some(mut input), Some(output)) = (server.stdin.take(), server.stdout.take()) else {
+        return Err(unusable(program, "it has no pipes"));
+    };
     // If it has exited already, its status says more than the broken pipe.
     drop(input.write_all(options.to_string().as_bytes()).await);
     drop(input);
-    let mut results = BufReader::new(output).lines();
-    let timed_out = |_| {
-        Failure::error(format!("a check did not end within {} s", CHECK_TIMEOUT.as_secs()))
-            .with_hint("`rebuild` and `check` must reach `done`")
-    };
-    while let Some(result) =
-        tokio::time::timeout(CHECK_TIMEOUT, results.next_line()).await.map_err(timed_out)??
-    {
-        let check =
-            Check::parse(&result).ok_or_else(|| unusable(format!("it printed {result:?}")))?;
+    let mut lines = BufReader::new(output).lines();
+    let mut bar = None;
+    while let Some(text) = lines.next_line().await? {
+        let unknown = || unusable(program, format!("it printed {text:?}"));
+        let message: Value = serde_json::from_str(&text).map_err(|_| unknown())?;
+        if let Some(phase) = message["phase"].as_str() {
+            let bar = bar.get_or_insert_with(|| progress_bar(phase));
+            bar.set_length(message["total"].as_u64().unwrap_or(0));
+            bar.set_position(message["done"].as_u64().unwrap_or(0));
+            continue;
+        }
+        bar = None;
+        let check = Check::parse(&message).ok_or_else(unknown)?;
         if format != Format::Json {
             line(check.text())?;
         }
@@ -88,11 +132,15 @@ pub async fn run(
     }
     let status = server.wait().await?;
     if !status.success() || checks.is_empty() {
-        return Err(unusable(format!("it ended with {status}")));
+        return Err(unusable(program, format!("it ended with {status}")));
     }
-    match checks.iter().filter(|check| !check.passed).count() {
-        0 if format == Format::Json => Ok(()),
-        0 => line(format!("All {} checks passed.", checks.len())),
-        failed => Err(Failure::error(format!("{failed} of {} checks failed", checks.len()))),
-    }
+    Ok(())
+}
+
+/// It is drawn only on a terminal, and cleared when it is dropped.
+fn progress_bar(phase: &str) -> ProgressBar {
+    let style =
+        ProgressStyle::with_template("       {msg:20}{human_pos} rows {wide_bar} {elapsed}");
+    let bar = ProgressBar::no_length().with_style(style.expect("the template is valid"));
+    bar.with_message(phase.to_owned()).with_finish(ProgressFinish::AndClear)
 }

@@ -22,6 +22,7 @@ const SOURCES: &[(&str, &str)] = sources![
     "component/buffer.rs",
     "component/custom.rs",
     "custom.rs",
+    "custom/own_tables.rs",
     "export.rs",
     "lease.rs",
     "lib.rs",

@@ -5,14 +5,14 @@ use std::process::Command;
 use std::{fs, io};
 
 use super::component::{only_file, read_component};
-use super::{conformance, library_files};
+use super::{archived, conformance, library_files};
 use crate::command_line::Invocation;
 use crate::commands::no_arguments;
 use crate::commands::support::project::{
     cannot_write, create, output_of_tests, print_result, to_component,
 };
 use crate::failure::Failure;
-use crate::output::{Format, line};
+use crate::output::{Format, line, shadow};
 
 const MANIFEST_FILE: &str = "Cargo.toml";
 const TEMPLATES: [(&str, &str); 3] = [
@@ -60,34 +60,55 @@ pub fn build(invocation: &Invocation) -> Result<(), Failure> {
     let format = Format::parse(&invocation.text("write-out"))?;
     let file = format!("{}.wasm", package_name()?);
     build_component(Path::new(&file))?;
-    print_result(format, "file", &file, &format!("instarctl machine put {file}"))
+    print_result(format, "file", &file, &format!("instarctl machine deploy {file}"))
 }
 
-/// Runs the conformance checks on a file, or on the project in the current directory after its own
-/// tests. `server` is the `instar` binary.
+/// Checks a file, or the project in the current directory after its own tests. `server` is the
+/// `instar` binary.
 pub async fn test(invocation: &Invocation, server: &Path) -> Result<(), Failure> {
     let format = Format::parse(&invocation.text("write-out"))?;
-    let mut checks = Vec::new();
+    let (mut checks, mut report) = (Vec::new(), None);
     let tested = async {
-        let file = if invocation.arguments.is_empty() {
-            test_project(format)?
-        } else {
-            read_component(invocation).and(only_file(invocation))?.to_owned()
-        };
-        conformance::run(server, &file, &invocation.list("prefix"), format, &mut checks).await
+        archived::check_flags(invocation)?;
+        let file = file_to_test(invocation, format, true)?;
+        conformance::run(server, &file, invocation, format, &mut checks).await?;
+        if let Some(compared) = archived::compare(invocation, &file).await? {
+            let check = compared.check();
+            if format != Format::Json {
+                line(check.text())?;
+            }
+            checks.push(check);
+            report = Some(compared.report);
+        }
+        conformance::verdict(&checks)
     };
     let tested = tested.await;
     if format == Format::Json {
-        line(conformance::json(tested.is_ok(), &checks))?;
+        let result = conformance::json(tested.is_ok(), &checks);
+        let archive =
+            report.iter().fold(result, |result, it| result.raw("archive", shadow::json(it)));
+        line(archive.end())?;
+    } else if tested.is_ok() {
+        line(format!("All {} checks passed.", checks.len()))?;
     }
     tested
 }
 
-/// Runs the unit tests and builds the component. Returns its path, which is not that of `build`:
-/// a file that is ready to be uploaded must not be replaced by one that fails its tests.
-fn test_project(format: Format) -> Result<String, Failure> {
+/// The command's argument, or else the component of the project in the current directory. That path
+/// is not the one of `build`: a file that is ready to be uploaded must not be replaced by one that
+/// fails its tests.
+pub(super) fn file_to_test(
+    invocation: &Invocation,
+    format: Format,
+    runs_unit_tests: bool,
+) -> Result<String, Failure> {
+    if !invocation.arguments.is_empty() {
+        return Ok(read_component(invocation).and(only_file(invocation))?.to_owned());
+    }
     let file = format!("{BUILD}/{}.wasm", package_name()?);
-    cargo(Command::new("cargo").arg("test").stdout(output_of_tests(format)))?;
+    if runs_unit_tests {
+        cargo(Command::new("cargo").arg("test").stdout(output_of_tests(format)))?;
+    }
     build_component(Path::new(&file))?;
     Ok(file)
 }

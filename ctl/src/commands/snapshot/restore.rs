@@ -92,6 +92,30 @@ pub fn make(
     Ok(())
 }
 
+/// Restores the backup in a flag for a single member that never starts.
+pub fn for_inspection(invocation: &Invocation, flag: &str, data_dir: &Path) -> Result<(), Failure> {
+    let path = &invocation.text(flag);
+    let file =
+        File::open(path).map_err(|error| Failure::error(go::path_error("open", path, &error)))?;
+    let file = file::decrypted(invocation, path, file, data_dir.parent().unwrap_or(data_dir))?;
+    let without_hash = invocation.flag("skip-hash-check");
+    if !without_hash {
+        verify_checksum(&file)?;
+    }
+    let cluster = InitialCluster::parse("default=http://localhost:2380", "inspection")
+        .map_err(|error| Failure::error(error.to_string()))?;
+    let members =
+        Vec::from_iter(cluster.members.iter().map(|it| NewMember { data_dir, member_id: it.id }));
+    let options = RestoreOptions {
+        bump: 0,
+        bump_ms: 0,
+        without_hash,
+        without_authentication: false,
+        extra_buckets: ExtraSelection::Current,
+    };
+    fill(&file, &cluster, &members, options, &|| Ok(()))
+}
+
 /// Logs the new cluster's members. Scripts depend on this wording.
 fn log_members(cluster: &InitialCluster) {
     let cluster_id = format!("{:x}", cluster.cluster_id);

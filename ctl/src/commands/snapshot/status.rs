@@ -5,7 +5,7 @@ use std::fs::File;
 
 use bolt::Database;
 use crc::{CRC_32_ISCSI, Crc};
-use instar_etcd::backup::Revision;
+use instar_etcd::backup::{Backup, BackupError, ExtraSelection, Revision};
 use prost::Message;
 use proto::mvccpb::KeyValue;
 
@@ -26,8 +26,16 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
     if invocation.flag("list-extra-buckets") {
         return extra_buckets::list(file, format);
     }
-    let status = examine(file).map_err(|error| Failure::error(error.to_string()))?;
+    let status = examine(file.try_clone()?).map_err(|error| Failure::error(error.to_string()))?;
+    check_restore(file).map_err(|error| Failure::error(error.to_string()))?;
     Output::new(format, false).print(&Reply::SnapshotStatus(status))
+}
+
+/// Makes the checks of a restore with its default flags, except that of the checksum.
+fn check_restore(file: File) -> Result<(), BackupError> {
+    let backup = Backup::open(file)?;
+    let extra = backup.extra()?.and_then(|extra| extra.select(ExtraSelection::Current));
+    backup.with_extra(extra).restore(0, &mut |_, _, _| Ok(())).map(drop)
 }
 
 /// Verifies every page and hashes every row.

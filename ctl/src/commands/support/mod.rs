@@ -1,6 +1,7 @@
 //! Helpers shared by several groups of commands.
 
 pub mod child_process;
+pub mod confirm;
 pub mod interrupts;
 pub mod moment;
 pub mod past_events;

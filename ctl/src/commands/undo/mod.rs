@@ -19,11 +19,9 @@ mod revision;
 mod write;
 
 use std::fs::File;
-use std::io::Write as _;
 
 use bytes::Bytes;
 use instar_archive::Target;
-use tokio::io::{AsyncBufReadExt, BufReader};
 
 use self::plan::{Plan, Wanted};
 use self::prefix::Source;
@@ -32,13 +30,14 @@ use super::archive::job::Replayer;
 use super::archive::live;
 use super::no_arguments;
 use super::snapshot::file;
+use super::support::confirm::confirm;
 use super::support::moment;
 use super::support::past_events::{Span, check_revision, prefix_span};
 use super::support::progress::connect_for_long_request;
 use super::support::revision_times::RevisionTimes;
 use crate::command_line::Invocation;
 use crate::command_line::bytes::to_bytes;
-use crate::failure::{self, Failure};
+use crate::failure::Failure;
 use crate::go;
 use crate::output::Format;
 
@@ -75,7 +74,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     }
     if transactions > 0 {
         if !invocation.flag("yes") {
-            confirm().await?;
+            confirm("Write these changes?", "nothing was written").await?;
         }
         report.start_writing();
         let written = write::all(&client, changes, batch_keys, &mut report).await;
@@ -198,21 +197,6 @@ fn explain(failure: Failure) -> Failure {
         _ => return failure,
     };
     failure.with_hint(hint)
-}
-
-async fn confirm() -> Result<(), Failure> {
-    eprint!("Write these changes? [y/N] ");
-    std::io::stderr().flush()?;
-    let answer = BufReader::new(tokio::io::stdin()).lines().next_line().await?;
-    let refused = Failure::new(failure::INTERRUPTED, "not confirmed, so nothing was written");
-    match answer.map(|it| it.trim().to_lowercase()).as_deref() {
-        Some("y" | "yes") => Ok(()),
-        Some(_) => Err(refused),
-        None => {
-            eprintln!();
-            Err(refused.with_hint("in a script, pass --yes"))
-        }
-    }
 }
 
 #[cfg(test)]

@@ -11,6 +11,10 @@ pub const COMPONENT_BYTES: usize = 16 << 20;
 pub const MACHINE_TABLES: usize = 64;
 /// Tables of a state: the state machine's, plus the host table.
 pub const STATE_TABLES: usize = MACHINE_TABLES + 1;
+/// A migration, rebuild or check counts as endless after this many steps, and so many more for each
+/// durable row.
+pub const MACHINE_STEPS: u64 = 10_000;
+pub const MACHINE_STEPS_PER_ROW: u64 = 4;
 /// Table IDs from this one on are reserved for the host.
 pub const HOST_TABLES_FROM: u32 = 0xffff_0000;
 /// State machine components in the state. The oldest unused one is evicted.
@@ -189,8 +193,17 @@ pub const MODULE_INSTANCES: u32 = 8;
 /// Concurrent state machine instances: one for applying, one per query thread, and the rest for
 /// checks and migrations.
 pub const MACHINE_INSTANCES: u32 = 128;
-/// Rows that a dry run of a state machine may hold. At the limit the dry run ends early.
-pub const DRY_RUN_ROWS: usize = 200_000;
+/// The rows after which a dry run replays no further entry.
+pub const REPLAYED_ROWS: usize = 200_000;
+/// The memory for the writes of a migration's dry run. A larger one runs on a copy of the state.
+pub const DRY_RUN_MEMORY_BYTES: u64 = 64 << 20;
+/// The disk space that this copy leaves free.
+pub const DRY_RUN_RESERVE_BYTES: u64 = 256 << 20;
+/// The invalid rows that one entry corrects, and the size of their keys, excluding the last one.
+pub const REPAIRED_ROWS: usize = 10_000;
+pub const REPAIRED_KEY_BYTES: usize = 512 << 10;
+/// Those that `machine repair` describes.
+pub const DESCRIBED_INVALID_ROWS: usize = 20;
 /// Recent log entries that a dry run replays.
 pub const REPLAYED_ENTRIES: u64 = 1_000;
 /// The size of their commands, excluding the last one. Later entries are skipped.

@@ -33,6 +33,8 @@ pub enum RowFault {
     Unreadable(&'static str),
     #[error("duplicate revision, already used by a {other}")]
     RevisionTwice { other: &'static str },
+    #[error("it names revision {named}, and the store is at {revision}")]
+    FutureRevision { named: i64, revision: u64 },
     #[error("the key is empty")]
     NoKey,
     #[error("tombstone has fields other than the key")]

@@ -71,7 +71,7 @@ impl<'a> KeyRows<'a> {
     }
 }
 
-fn check_numbers(at: Revision, pair: &KeyValue) -> Result<(), RowFault> {
+pub(super) fn check_numbers(at: Revision, pair: &KeyValue) -> Result<(), RowFault> {
     let KeyValue { create_revision, mod_revision, version, .. } = *pair;
     if pair.key.is_empty() {
         return Err(RowFault::NoKey);

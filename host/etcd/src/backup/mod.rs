@@ -5,7 +5,8 @@
 //! write. An error names the bucket, row and page. Rows are emitted one by one, so the caller must
 //! discard all of them if the restore fails.
 //!
-//! Instar's own backups have extra buckets with modules and state machines (`extra`).
+//! Instar's own backups have extra buckets with modules and state machines (`extra`). The server
+//! makes the same checks on single rows of its state (`state_rows`).
 //!
 //! This module knows nothing of data directories or command lines. It keeps only lease IDs and
 //! orphaned keys in memory.
@@ -16,6 +17,7 @@ mod file;
 mod key_rows;
 mod revision;
 pub(crate) mod rows;
+pub mod state_rows;
 #[cfg(test)]
 mod tests;
 

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use proto::instar::kv::Identity;
 use proto::instar::v1::{
     CallModuleRequest, CallModuleResponse, FailurePolicy, Machines, ModuleSettings, Modules,
-    QueryModuleRequest, QueryModuleResponse, ShadowReport, ShadowRequest, UpgradeStatus,
+    QueryModuleRequest, QueryModuleResponse, RepairResponse, ShadowReport, ShadowRequest,
+    UpgradeStatus,
 };
 use tokio::sync::mpsc;
 
@@ -33,6 +34,12 @@ pub trait MachineBackend: ComponentBackend {
         &self,
         request: MachineRequest,
     ) -> impl Future<Output = Result<Machines, RequestError>> + Send;
+
+    /// Finds what a faulty state machine has left in the state, and with `write` corrects it.
+    fn repair(
+        &self,
+        write: bool,
+    ) -> impl Future<Output = Result<RepairResponse, RequestError>> + Send;
 
     /// A state machine that is about to be activated while authentication is enabled. `None` if the
     /// activation will be rejected anyway.
@@ -121,7 +128,7 @@ pub enum MachineRequest {
     Prepare(Bytes),
     Activate { digest: Bytes, expected_active: Bytes },
     Rollback { expected_active: Bytes },
-    Finalise { expected_active: Bytes },
+    Finalise { expected_active: Bytes, force: bool },
 }
 
 /// The admin requests of the Module service. An empty digest means the most recently uploaded

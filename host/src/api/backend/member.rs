@@ -6,7 +6,7 @@ use proto::Alarm;
 use proto::instar::v1::ModuleUsage;
 
 use super::error::RequestError;
-use crate::metrics::MachineGauge;
+use crate::metrics::{MachineGauge, MachineStatus};
 pub use crate::raft::MemberRecord;
 
 /// What every service needs: response headers, the checks of a call, and linearizable reads.
@@ -49,6 +49,8 @@ pub trait MetricsBackend: StatusBackend {
 
     /// The metrics that the state machine reports.
     fn machine_metrics(&self) -> Vec<MachineGauge>;
+
+    fn machine_status(&self) -> MachineStatus;
 
     /// What each module holds and does, by name.
     fn module_usage(&self) -> impl Future<Output = BTreeMap<String, ModuleUsage>> + Send;

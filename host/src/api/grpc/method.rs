@@ -48,6 +48,7 @@ pub(crate) enum Method {
     MachineActivate,
     MachineRollback,
     MachineFinalise,
+    MachineRepair,
     MachineGet,
     UpgradeStatus,
     UpgradeFinalise,
@@ -141,6 +142,7 @@ impl Method {
             "/instar.v1.Machine/Activate" => Method::MachineActivate,
             "/instar.v1.Machine/Rollback" => Method::MachineRollback,
             "/instar.v1.Machine/Finalise" => Method::MachineFinalise,
+            "/instar.v1.Machine/Repair" => Method::MachineRepair,
             "/instar.v1.Machine/Get" => Method::MachineGet,
             "/instar.v1.Upgrade/Status" => Method::UpgradeStatus,
             "/instar.v1.Upgrade/Finalise" => Method::UpgradeFinalise,
@@ -211,7 +213,7 @@ impl Method {
             Lock | Unlock | Campaign | Proclaim | Resign | ModuleCall => true,
             MemberAdd | MemberRemove | MemberUpdate | MemberPromote | AddReplica => true,
             MoveLeader | TransferLeader | Defragment | Downgrade | UpgradeFinalise => true,
-            ArchiveBase => true,
+            ArchiveBase | MachineRepair => true,
             MachinePut | MachinePrepare | MachineActivate | MachineRollback | MachineFinalise => {
                 true
             }

@@ -65,6 +65,7 @@ async fn gauges<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> Ga
         alarms: status.alarms.iter().map(|alarm| alarm.kind.name()).collect(),
         certificate_expiries: service.settings.certificate_files.iter().map(expiry).collect(),
         machine: backend.machine_metrics(),
+        machine_status: backend.machine_status(),
         modules,
     }
 }

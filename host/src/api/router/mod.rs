@@ -392,6 +392,7 @@ async fn dispatch_rare<C: Backend>(
         | Method::MachineActivate
         | Method::MachineRollback
         | Method::MachineFinalise
+        | Method::MachineRepair
         | Method::UpgradeStatus
         | Method::UpgradeFinalise => machine::unary(service, method, caller, message).await,
         Method::ModuleList

@@ -41,6 +41,7 @@ pub(crate) async fn unary<C: MachineBackend>(
         Method::UpgradeStatus | Method::UpgradeFinalise => {
             return upgrade(service, method, caller).await;
         }
+        Method::MachineRepair => return repair(service, caller, decode(message)?).await,
         Method::MachinePrepare => {
             MachineRequest::Prepare(decode::<pb::PrepareRequest>(message)?.digest)
         }
@@ -53,8 +54,8 @@ pub(crate) async fn unary<C: MachineBackend>(
             MachineRequest::Rollback { expected_active }
         }
         Method::MachineFinalise => {
-            let pb::FinaliseRequest { expected_active } = decode(message)?;
-            MachineRequest::Finalise { expected_active }
+            let pb::FinaliseRequest { expected_active, force } = decode(message)?;
+            MachineRequest::Finalise { expected_active, force }
         }
         _ => MachineRequest::List,
     };
@@ -102,6 +103,17 @@ async fn authorise<C: MachineBackend>(
         return Err(Status::new(Code::FailedPrecondition, message));
     }
     Ok(())
+}
+
+/// It runs no new code, and changes only rows that are invalid, so it needs no `--machine-upgrades`.
+async fn repair<C: MachineBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    request: pb::RepairRequest,
+) -> Result<Frame, Status> {
+    check_metadata(service, caller, false)?;
+    identity::require_root(service, caller).await?;
+    Ok(Frame::message(&service.backend.repair(request.write).await?))
 }
 
 async fn upgrade<C: MachineBackend>(

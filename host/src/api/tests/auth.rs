@@ -290,6 +290,7 @@ async fn host_served_calls_check_permissions() {
         ("/instar.v1.Module/Logs", Vec::new(), false),
         ("/instar.v1.Module/Get", Vec::new(), false),
         ("/instar.v1.Machine/Get", Vec::new(), false),
+        ("/instar.v1.Machine/Repair", Vec::new(), false),
         ("/instar.v1.Module/Configure", Vec::new(), false),
         // As in an execution environment without module permissions.
         ("/instar.v1.Module/Call", call_module, false),

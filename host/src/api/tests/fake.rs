@@ -20,7 +20,7 @@ use crate::api::backend::*;
 use crate::apply::{
     EventFeed, MachineDigest, Mount, Standby, TokenKey, Via, Wait, Waiters, WatchEvent,
 };
-use crate::metrics::MachineGauge;
+use crate::metrics::{MachineGauge, MachineStatus};
 use crate::node::{LoadRequests, StatusRequests};
 use crate::raft::{ChangeRejected, MembershipChange};
 use crate::runtime::{Admission, Rejection, Route, Telemetry};
@@ -237,6 +237,10 @@ impl MetricsBackend for Fake {
         &self,
     ) -> std::collections::BTreeMap<String, proto::instar::v1::ModuleUsage> {
         std::collections::BTreeMap::new()
+    }
+
+    fn machine_status(&self) -> MachineStatus {
+        MachineStatus::default()
     }
 
     fn machine_metrics(&self) -> Vec<MachineGauge> {
@@ -507,6 +511,10 @@ impl ComponentBackend for Fake {
 impl MachineBackend for Fake {
     async fn machine(&self, _: MachineRequest) -> Result<Machines, RequestError> {
         Ok(Machines::default())
+    }
+
+    async fn repair(&self, _: bool) -> Result<proto::instar::v1::RepairResponse, RequestError> {
+        Ok(Default::default())
     }
 
     async fn candidate_machine(&self, _: &[u8]) -> Result<Option<Standby>, RequestError> {

@@ -66,7 +66,7 @@ fn decision(route: Route, has_gateway: bool) -> (&'static [Role], Guard, &'stati
 }
 
 /// Instar's own methods, and whether each needs `--machine-upgrades` on a public address.
-const METHODS: [(&str, bool); 34] = [
+const METHODS: [(&str, bool); 35] = [
     ("Browse/Level", false),
     ("Browse/Measure", false),
     ("Browse/Search", false),
@@ -87,6 +87,8 @@ const METHODS: [(&str, bool); 34] = [
     // It only checks a component that some member has accepted.
     ("Machine/Prepare", false),
     ("Machine/Put", true),
+    // It runs only the active state machine.
+    ("Machine/Repair", false),
     ("Machine/Rollback", true),
     ("Machine/Shadow", true),
     ("Module/Activate", true),

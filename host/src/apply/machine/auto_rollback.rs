@@ -1,15 +1,11 @@
 //! Automatic rollback. A new machine is on probation until it is finalised: if it faults where the
 //! previous machine does not, the previous one becomes active again.
 //!
-//! - For an entry, every member decides this while applying it, by running both machines in fresh
-//!   instances. The decision depends only on the log, the state and fuel, never on a clock or on
-//!   batch boundaries. Each entry therefore gets its own instance, which costs about 20
-//!   microseconds.
+//! - For an entry, every member decides this while applying it (`probation`).
 //! - For a query, the member that sees the fault responds with the previous machine and proposes a
 //!   rollback.
-//! - A machine on probation gets little fuel, so that an endless loop cannot block applying for
-//!   long. It gets more only for entries that are expensive for the previous machine too.
 
+use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,9 +16,11 @@ use instar_storage::Overlay;
 use instar_storage::host_table::digest_name;
 use proto::instar::log as pb;
 use proto::instar::log::host_command::Kind;
+use proto::instar::v1::rolled_back::Cause;
 
 use super::commands::rolled_back;
 use super::context::MachineContext;
+use super::probation::{Probation, Regression};
 use crate::apply::entries::commands_of;
 use crate::apply::execution::Execution;
 use crate::apply::failure::ApplyFailure;
@@ -30,9 +28,7 @@ use crate::apply::handles::Handle;
 use crate::apply::host_table::{self, MachineDigest};
 use crate::metrics::metrics;
 use crate::raft::types::Entry;
-use crate::runtime::{
-    self, Applied, ApplyError, ComponentRegistry, Fault, Machine, ReusableInstance,
-};
+use crate::runtime::{self, Applied, ComponentRegistry, Machine, ReusableInstance};
 
 /// The delay before a failed rollback proposal is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -66,7 +62,7 @@ pub fn run_machine(
         Some(next) => entries.partition_point(|entry| entry.log_id.index < next.index),
         None => entries.len(),
     };
-    Ok(Execution { entries, commands, applied, switch, has_modules: false })
+    Ok(Execution { entries, commands, applied, switch, derived: None, has_modules: false })
 }
 
 /// Like [`run_machine`], for commands on top of an overlay, with the instance that wrote to it
@@ -82,7 +78,8 @@ pub fn run_commands(
         return run_on_probation(context, overlay, revision, commands);
     }
     let applied = context.machine.apply_next(overlay, instance, revision, commands);
-    let applied = reported(applied, commands)?;
+    let applied = applied?;
+    report(&applied, commands);
     assert_eq!(applied.outcomes.len(), commands.len(), "only probation ends a batch early");
     Ok((applied, None))
 }
@@ -95,55 +92,32 @@ fn run_on_probation(
     revision: u64,
     commands: &[runtime::Entry],
 ) -> Result<(Applied, Option<Switch>), ApplyFailure> {
-    let try_new = |overlay, commands, fuel| {
-        reported(context.machine.apply_on_probation(overlay, revision, commands, fuel), commands)
+    let probation = Probation {
+        machine: context.machine,
+        previous: &|| context.previous(),
+        checks_rows: context.environment().rules().guards_probation,
+        observe: |applied, command| report(applied, slice::from_ref(command)),
     };
-    let mut tried = try_new(overlay, commands, 0)?;
-    let Some(fault) = fault_of(&tried).cloned() else { return Ok((tried, None)) };
-    assert_eq!(tried.outcomes.len(), 1, "a fault on probation is decided for its command alone");
-    // A command that faults leaves no writes, so the overlay is as it was.
-    let before = tried.overlay.savepoint();
-    let first = &commands[..1];
-    let previous = context.previous()?;
-    let try_previous = |overlay| reported(previous.apply(overlay, revision, first), first);
-    let mut applied = try_previous(tried.overlay)?;
-    if fault_of(&applied).is_some() {
-        return Ok((Applied { overlay: applied.overlay, ..tried }, None));
-    }
-    if fault.is_out_of_fuel()
-        && let Some(fuel) = context.machine.more_on_probation(applied.cost.fuel)
-    {
-        applied.overlay.roll_back(before);
-        let again = try_new(applied.overlay, first, fuel)?;
-        if fault_of(&again).is_none() {
-            return Ok((again, None));
-        }
-        applied = try_previous(again.overlay)?;
-    }
+    let (mut applied, regression) = probation.apply(overlay, revision, commands)?;
+    let Some(Regression { fault, previous }) = regression else { return Ok((applied, None)) };
     RarePath::MachineRolledBackOnFault.reached();
-    let slots = rolled_back(context.slots);
+    let index = commands[0].index;
+    let stored = fault.stored(context.environment());
+    let slots = rolled_back(context.slots, index, Cause::Entry, stored);
     host_table::write_slots(&mut applied.overlay, &slots)?;
     applied.overlay.finish_entry();
     tracing::error!(
         machine = digest_name(&context.machine.digest()),
         previous = digest_name(&previous.digest()),
-        index = first[0].index,
+        index,
         "rolled back: the new machine faulted on an entry that the previous one can apply: \
              {fault}"
     );
     Ok((applied, Some((previous, slots))))
 }
 
-fn fault_of(applied: &Applied) -> Option<&Fault> {
-    applied.outcomes.iter().find_map(|outcome| outcome.fault.as_ref())
-}
-
 /// Counts the fuel of a run of the machine, and logs its faults.
-fn reported(
-    applied: Result<Applied, ApplyError>,
-    commands: &[runtime::Entry],
-) -> Result<Applied, ApplyFailure> {
-    let applied = applied?;
+fn report(applied: &Applied, commands: &[runtime::Entry]) {
     metrics().guest.fuel.inc_by(applied.cost.fuel);
     for (command, outcome) in commands.iter().zip(&applied.outcomes) {
         if let Some(fault) = &outcome.fault {
@@ -153,7 +127,6 @@ fn reported(
             );
         }
     }
-    Ok(applied)
 }
 
 /// Proposes a rollback when the machine on probation faults on a query. Runs on the Raft runtime
@@ -165,7 +138,7 @@ pub async fn roll_back_on_query_fault(registry: Arc<ComponentRegistry>, handle: 
         let machine = digest_name(&digest);
         while registry.active().digest() == digest {
             let expected_active = Bytes::copy_from_slice(&digest);
-            let rollback = Kind::Rollback(pb::Rollback { expected_active });
+            let rollback = Kind::Rollback(pb::Rollback { expected_active, for_query: true });
             match handle.propose_for_host(rollback).await {
                 Ok(outcome) => {
                     if outcome.response.is_ok() {

@@ -3,8 +3,10 @@
 use bytes::Bytes;
 use instar_storage::Overlay;
 use proto::instar::log as pb;
+use proto::instar::v1::RolledBack;
+use proto::instar::v1::rolled_back::Cause;
 
-use super::schema;
+use super::{environment, schema};
 use crate::apply::auth_state;
 use crate::apply::command::{
     CommandContext, FAILED_PRECONDITION, Failed, digest_of, expect_active, reject, whole,
@@ -22,19 +24,48 @@ pub(crate) fn activate(
     if digest == context.active {
         return Err(reject(FAILED_PRECONDITION, "this machine is active already").into());
     }
+    let before = slots(overlay)?;
+    // An unproven machine must not become the rollback target.
+    let keeps_previous = before.on_probation && environment::of(&before).rules().guards_probation;
+    if keeps_previous && before.previous == digest.as_slice() {
+        return return_to_previous(&before, Cause::Operator, overlay);
+    }
     whole(overlay, &digest, false)?;
     if whole(overlay, &context.active, false).is_err() {
         let message = "the component of the active machine is not in the state, so there would be no way back: put \
                        any machine again, which brings it there";
         return Err(reject(FAILED_PRECONDITION, message).into());
     }
-    let before = slots(overlay)?;
+    let tables = check_reports(&digest, &before, overlay, context)?;
+    check_authentication(overlay, &digest)?;
+    let mut after = match tables {
+        Some(tables) => schema::with_tables(&before, context.description, &tables),
+        None => before,
+    };
+    if !keeps_previous {
+        after.previous = Bytes::copy_from_slice(&context.active);
+    }
+    after.active = Bytes::copy_from_slice(&digest);
+    after.on_probation = true;
+    after.rolled_back = None;
+    // The new machine may succeed at the migration step that the previous one failed.
+    schema::resume_migration(&mut after, overlay)?;
+    Ok(write_slots(overlay, &after)?)
+}
+
+/// Checks the voters' readiness reports. Returns the machine's tables.
+fn check_reports(
+    digest: &MachineDigest,
+    before: &pb::Slots,
+    overlay: &Overlay,
+    context: &CommandContext<'_>,
+) -> Result<Option<Vec<pb::Table>>, Failed> {
     let mut successor = None;
-    let readiness = readiness(overlay, &digest)?;
+    let readiness = readiness(overlay, digest)?;
     for voter in &context.voters {
         match readiness.get(voter) {
             Some(ready) if ready.refusal.is_empty() => {
-                schema::check_successor(&before, context.description, ready).map_err(|reason| {
+                schema::check_successor(before, context.description, ready).map_err(|reason| {
                     reject(FAILED_PRECONDITION, format!("this machine cannot take over: {reason}"))
                 })?;
                 successor = Some(ready);
@@ -54,23 +85,11 @@ pub(crate) fn activate(
     }
     let voters = context.voters.iter().filter_map(|voter| readiness.get(voter));
     let dry_runs_checked =
-        voters.clone().try_for_each(|ready| schema::check_dry_runs(&before, ready));
+        voters.clone().try_for_each(|ready| schema::check_dry_runs(before, ready));
     dry_runs_checked
         .and_then(|()| schema::compare_dry_runs(voters))
         .map_err(|reason| reject(FAILED_PRECONDITION, reason.to_string()))?;
-    check_authentication(overlay, &digest)?;
-    let mut after = match successor {
-        Some(successor) => schema::with_tables(&before, context.description, &successor.tables),
-        None => before,
-    };
-    after.previous = Bytes::copy_from_slice(&context.active);
-    after.active = Bytes::copy_from_slice(&digest);
-    after.on_probation = true;
-    // The new machine may succeed at the migration step that the previous one failed.
-    if let Some(migration) = &mut after.migration {
-        migration.failure.clear();
-    }
-    Ok(write_slots(overlay, &after)?)
+    Ok(successor.map(|ready| ready.tables.clone()))
 }
 
 /// Makes the previous machine active again.
@@ -86,8 +105,19 @@ pub(crate) fn roll_back(
                        what was gone back to; `instarctl machine activate` takes any whose schema is that of the rows";
         return Err(reject(FAILED_PRECONDITION, message).into());
     }
+    let cause = if rollback.for_query { Cause::Query } else { Cause::Operator };
+    return_to_previous(&before, cause, overlay)
+}
+
+fn return_to_previous(
+    before: &pb::Slots,
+    cause: Cause,
+    overlay: &mut Overlay,
+) -> Result<(), Failed> {
     check_authentication(overlay, &digest_of(&before.previous)?)?;
-    Ok(write_slots(overlay, &rolled_back(&before))?)
+    // A host command is applied alone.
+    let index = overlay.base().applied_state().applied_index() + 1;
+    Ok(write_slots(overlay, &rolled_back(before, index, cause, ""))?)
 }
 
 /// While authentication is enabled, rejects a machine that does not support it.
@@ -101,8 +131,15 @@ fn check_authentication(overlay: &Overlay, digest: &MachineDigest) -> Result<(),
     Err(reject(FAILED_PRECONDITION, message).into())
 }
 
-/// The slots after a rollback.
-pub fn rolled_back(slots: &pb::Slots) -> pb::Slots {
+/// The slots after a rollback in the entry `index`. `fault` is in its stored form.
+pub fn rolled_back(slots: &pb::Slots, index: u64, cause: Cause, fault: &str) -> pb::Slots {
     let active = slots.previous.clone();
-    pb::Slots { active, previous: Bytes::new(), on_probation: false, ..slots.clone() }
+    let mut after =
+        pb::Slots { active, previous: Bytes::new(), on_probation: false, ..slots.clone() };
+    if environment::of(slots).rules().guards_probation {
+        let (machine, fault) = (slots.active.clone(), fault.to_owned());
+        after.rolled_back = Some(RolledBack { machine, index, cause: cause.into(), fault });
+        after.unchecked_rollback = index;
+    }
+    after
 }

@@ -4,20 +4,23 @@
 //! leaders propose the same step, it takes effect once. A failed step pauses the migration until
 //! another machine of the same schema is activated, which resumes it.
 //!
-//! Every member dry-runs the migration before the machine is activated (`node::prepare`).
+//! Every member dry-runs the migration before the machine is activated (`migration_trial`).
+
+use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_storage::Overlay;
+use instar_storage::{Overlay, View};
 use proto::instar::log as pb;
 
 use super::context::MachineContext;
+use super::probation::invalid_write;
 use super::schema;
 use crate::apply::command::{FAILED_PRECONDITION, reject};
 use crate::apply::execution::Execution;
 use crate::apply::failure::ApplyFailure;
 use crate::apply::host_table::write_slots;
 use crate::raft::types::Entry;
-use crate::runtime::{Fault, Outcome};
+use crate::runtime::{CallError, Fault, Machine, Migrated, MigrationStep, Outcome, StepError};
 
 /// Executes a migration step, or rejects it if it is not the next one.
 pub(crate) fn execute_step(
@@ -38,8 +41,7 @@ pub(crate) fn execute_step(
             return Ok(Execution::of_host(entry, overlay, outcome));
         }
     };
-    let (mut overlay, migrated) =
-        context.machine.migrate_step(migration.from_schema, &migration.cursor, &view)?;
+    let (mut overlay, migrated) = run_step(context, migration)?;
     let slots = schema::after_step(context.slots, migrated);
     log_progress(&slots, migration);
     write_slots(&mut overlay, &slots)?;
@@ -48,6 +50,47 @@ pub(crate) fn execute_step(
     outcome.task_pending = schema::next_step(&slots).is_some();
     let switch = Some((context.machine.clone(), slots));
     Ok(Execution { switch, ..Execution::of_host(entry, overlay, outcome) })
+}
+
+/// Returns the step's writes, or no writes and the stored form of its failure.
+fn run_step(
+    context: MachineContext<'_>,
+    migration: &pb::Migration,
+) -> Result<(Overlay, Result<Migrated, String>), ApplyFailure> {
+    let (machine, view) = (context.machine, context.view());
+    let checks_rows = context.slots.on_probation && context.environment().rules().guards_probation;
+    let failure = match step(machine, migration.from_schema, &migration.cursor, &view, checks_rows)
+    {
+        Ok(step) => return Ok((step.overlay, Ok(step.migrated))),
+        Err(StepError::Rejected(reason)) => reason,
+        Err(StepError::Failed(CallError::Fault(fault))) => {
+            tracing::error!("the state machine failed on a migration step: {fault}");
+            fault.stored(context.environment()).to_owned()
+        }
+        Err(local) => return Err(local.into()),
+    };
+    Ok((Overlay::new(view), Err(failure)))
+}
+
+/// Runs one step on a view. With `checks_rows`, an invalid row is a fault.
+pub fn step(
+    machine: &Machine,
+    from_schema: u32,
+    cursor: &[u8],
+    view: &Arc<View>,
+    checks_rows: bool,
+) -> Result<MigrationStep, StepError> {
+    let mut overlay = Overlay::new(view.clone());
+    let before = overlay.savepoint();
+    let step = machine.migrate_step(from_schema, cursor, overlay)?;
+    let revision = view.applied_state().revision;
+    if checks_rows
+        && let Some(fault) =
+            invalid_write(machine.description(), (&step.overlay, before), (revision, revision))?
+    {
+        return Err(CallError::Fault(fault).into());
+    }
+    Ok(step)
 }
 
 fn log_progress(slots: &pb::Slots, before: &pb::Migration) {

@@ -4,7 +4,8 @@
 //! The rows have one schema, recorded in `Slots`. Until `finalise`, a machine with a higher schema
 //! works on the rows as they are. Its new tables are locked: they exist, are empty, and writing
 //! them is a fault. The previous machine can therefore always take over again. `finalise` raises
-//! the schema and gives up the rollback. The rows are then migrated in steps, one per log entry.
+//! the schema and gives up the rollback. The rows are then migrated in steps, one per log entry. A
+//! table that is still locked when another machine is activated never had a row, and is forgotten.
 //!
 //! Everything here depends only on the log.
 
@@ -12,9 +13,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use instar_config::limits;
-use instar_storage::{Overlay, TableId, TableKind};
+use instar_storage::{Overlay, StorageError, TableId, TableKind};
 use proto::instar::log as pb;
 
+use super::{environment, whole_state};
 use crate::apply::command::{CommandContext, FAILED_PRECONDITION, Failed, expect_active, reject};
 use crate::apply::host_table::{slots, write_slots};
 use crate::runtime::{Description, Migrated};
@@ -85,6 +87,19 @@ fn with_defaults(slots: &pb::Slots, active: &Description) -> pb::Slots {
     slots
 }
 
+/// The slots that another machine finds.
+fn for_successor(slots: &pb::Slots, active: &Description) -> pb::Slots {
+    let mut slots = with_defaults(slots, active);
+    if is_guarded(&slots) {
+        slots.tables.retain(|table| !table.locked);
+    }
+    slots
+}
+
+fn is_guarded(slots: &pb::Slots) -> bool {
+    environment::of(slots).rules().guards_probation
+}
+
 /// The schema of the rows.
 pub fn of_rows(slots: &pb::Slots, active: &Description) -> u32 {
     with_defaults(slots, active).schema_version
@@ -96,7 +111,7 @@ pub fn check_successor(
     active: &Description,
     successor: &pb::Ready,
 ) -> Result<(), Incompatible> {
-    let slots = with_defaults(slots, active);
+    let slots = for_successor(slots, active);
     if successor.name != active.name {
         let (own, other) = (&successor.name, &active.name);
         return Err(Incompatible::Name { own: own.clone(), other: other.clone() });
@@ -109,6 +124,17 @@ pub fn check_successor(
         return Err(Incompatible::MigrationInProgress { own, rows });
     }
     check_tables(&slots, active, successor)
+}
+
+/// Like [`check_successor`], for a machine that is compiled here.
+pub fn check_description(
+    slots: &pb::Slots,
+    active: &Description,
+    own: &Description,
+) -> Result<(), Incompatible> {
+    let (name, schema_version) = (own.name.clone(), own.schema_version);
+    let ready = pb::Ready { name, schema_version, tables: tables_of(own), ..Default::default() };
+    check_successor(slots, active, &ready)
 }
 
 fn check_tables(
@@ -201,7 +227,7 @@ pub fn compare_dry_runs<'a>(
 /// Adds the successor's new tables to the slots, locked. The successor must have passed
 /// `check_successor`.
 pub fn with_tables(slots: &pb::Slots, active: &Description, successor: &[pb::Table]) -> pb::Slots {
-    let mut slots = with_defaults(slots, active);
+    let mut slots = for_successor(slots, active);
     for table in successor.iter().filter(|table| !table.derived) {
         if !slots.tables.iter().any(|known| known.id == table.id) {
             slots.tables.push(pb::Table { locked: true, ..table.clone() });
@@ -213,8 +239,16 @@ pub fn with_tables(slots: &pb::Slots, active: &Description, successor: &[pb::Tab
 
 /// The tables that a machine must not write yet.
 pub fn locked(slots: &pb::Slots, description: &Description) -> Vec<TableId> {
-    let is_locked = |id: TableId| slots.tables.iter().any(|it| it.id == id && it.locked);
-    description.tables.iter().map(|spec| spec.id).filter(|id| is_locked(*id)).collect()
+    let is_locked = |spec: &&instar_storage::TableSpec| {
+        match slots.tables.iter().find(|table| table.id == spec.id) {
+            Some(table) => table.locked,
+            // It belongs to a rollback target from before the upgrade, which was never finalised.
+            None => {
+                spec.kind == TableKind::Durable && slots.schema_version != 0 && is_guarded(slots)
+            }
+        }
+    };
+    description.tables.iter().filter(is_locked).map(|spec| spec.id).collect()
 }
 
 /// Gives up the rollback, and starts the migration if the active machine has a higher schema.
@@ -231,10 +265,15 @@ pub fn finalise(
         return Err(reject(FAILED_PRECONDITION, message).into());
     }
     let active = context.description;
-    let mut slots = with_defaults(&stored, active);
+    let mut slots = if is_guarded(&stored) {
+        with_tables(&stored, active, &tables_of(active))
+    } else {
+        with_defaults(&stored, active)
+    };
     let is_raised = active.schema_version > slots.schema_version;
     slots.previous = Bytes::new();
     slots.on_probation = false;
+    slots.rolled_back = None;
     if is_raised {
         slots.migration =
             Some(pb::Migration { from_schema: slots.schema_version, ..Default::default() });
@@ -242,8 +281,21 @@ pub fn finalise(
         for table in &mut slots.tables {
             table.locked &= !active.tables.iter().any(|spec| spec.id == table.id);
         }
+        resume_migration(&mut slots, overlay)?;
     }
     Ok(write_slots(overlay, &slots)?)
+}
+
+/// Lets the migration go on, if there is one, for as many steps as the rows can need.
+pub fn resume_migration(slots: &mut pb::Slots, overlay: &Overlay) -> Result<(), StorageError> {
+    let has_limit = is_guarded(slots);
+    let Some(migration) = &mut slots.migration else { return Ok(()) };
+    migration.failure.clear();
+    if has_limit {
+        let rows = whole_state::count_rows(overlay, slots.tables.iter().map(|table| table.id))?;
+        migration.step_limit = migration.steps + whole_state::step_limit(rows);
+    }
+    Ok(())
 }
 
 /// The next migration step, unless no migration is in progress or it has failed.
@@ -260,6 +312,9 @@ pub fn after_step(slots: &pb::Slots, migrated: Result<Migrated, String>) -> pb::
         (Ok(Migrated::More(cursor)), Some(migration)) => {
             migration.cursor = cursor;
             migration.steps += 1;
+            if migration.steps == migration.step_limit {
+                migration.failure = format!("it has not ended after {} steps", migration.steps);
+            }
         }
         (Err(mut failure), Some(migration)) => {
             failure.truncate(failure.floor_char_boundary(limits::REJECTION_MESSAGE_BYTES));

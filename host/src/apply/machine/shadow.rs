@@ -21,6 +21,7 @@
 //!
 //! A shadow run must not write, propose, or block the apply thread.
 
+use std::ops::{ControlFlow, DerefMut};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::slice;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -40,7 +41,9 @@ use super::shadow_queries::{self, ShadowQuery};
 use crate::apply::entries::host_command_of;
 use crate::panics;
 use crate::raft::types::Entry;
-use crate::runtime::{self, ApplyError, Cost, Machine, Outcome, QueryError, QueryResponse};
+use crate::runtime::{
+    self, ApplyError, Cost, Machine, Outcome, QueryError, QueryResponse, ReusableInstance,
+};
 
 /// Connects the apply and client threads to the shadow run in progress. There is at most one.
 #[derive(Default)]
@@ -75,9 +78,7 @@ impl ShadowBatch {
 
     /// An overlay for the shadow machine's writes.
     fn overlay(&self, machine: &Machine) -> Overlay {
-        let mut overlay = Overlay::new(self.view.clone());
-        overlay.declare(&machine.description().tables);
-        overlay
+        Overlay::new(self.view.with_tables(&machine.description().tables))
     }
 }
 
@@ -263,57 +264,79 @@ impl ShadowSlot {
 
 /// The shadow thread's loop. Returns when the run is detached, cancelled or aborted.
 fn follow(machine: &Machine, queue: &Receiver<ShadowBatch>, shared: &Arc<Shared>) {
-    // The next expected index, and the instance to reuse for it, as the active machine does.
-    let mut reusable = None;
+    let mut comparison = Comparison::default();
+    let is_cancelled = shared.clone();
+    let keep_going = move || !is_cancelled.is_cancelled.load(Ordering::Relaxed);
     while let Ok(batch) = queue.recv() {
-        if let Some((next, used_instance)) = reusable.take()
+        shared.queued_bytes.fetch_sub(batch.bytes(), Ordering::Relaxed);
+        if comparison.add(machine, &batch, keep_going.clone(), || shared.lock()).is_break() {
+            return;
+        }
+    }
+}
+
+/// Compares a machine with the active one, batch by batch.
+#[derive(Default)]
+pub struct Comparison {
+    /// The next expected index, and the instance to reuse for it, as the active machine does.
+    reusable: Option<(u64, ReusableInstance)>,
+}
+
+impl Comparison {
+    /// Applies a batch, and adds the result to the report. Breaks if the run was cancelled, or if the
+    /// report says why it cannot go on.
+    pub fn add<R: DerefMut<Target = pb::ShadowReport>>(
+        &mut self,
+        machine: &Machine,
+        batch: &ShadowBatch,
+        keep_going: impl Fn() -> bool + Clone + Send + Sync + 'static,
+        report: impl FnOnce() -> R,
+    ) -> ControlFlow<()> {
+        if let Some((next, used_instance)) = self.reusable.take()
             && batch.commands.first().is_some_and(|command| command.index == next)
         {
             machine.keep_warm(used_instance, &batch.view);
         }
-        shared.queued_bytes.fetch_sub(batch.bytes(), Ordering::Relaxed);
-        let is_cancelled = shared.clone();
-        let keep_going = move || !is_cancelled.is_cancelled.load(Ordering::Relaxed);
         let (overlay, revision) = (batch.overlay(machine), batch.view.applied_state().revision);
         let applied = machine.apply_while(overlay, revision, &batch.commands, keep_going.clone());
         let mut applied = match applied {
             Ok(applied) => applied,
             Err(error) => {
-                shared.lock().aborted = error.to_string();
-                return;
+                report().aborted = error.to_string();
+                return ControlFlow::Break(());
             }
         };
         if applied.outcomes.len() < batch.commands.len() {
-            return;
+            return ControlFlow::Break(());
         }
         let cost = applied.cost;
         let used_instance = std::mem::take(&mut applied.used_instance);
         let digests: Vec<u128> = applied.outcomes.iter().map(|outcome| outcome.digest).collect();
-        let differences = compare(machine.description(), &batch, applied);
+        let differences = compare(machine.description(), batch, applied);
         let is_equal = differences.entries == 0 && !differences.in_writes;
         if is_equal && let Some(last) = batch.commands.last() {
-            reusable = Some((last.index + 1, used_instance));
+            self.reusable = Some((last.index + 1, used_instance));
         }
         let stateful = if is_equal {
             Ok(None)
         } else {
-            first_stateful_entry(machine, &batch, &digests, keep_going)
+            first_stateful_entry(machine, batch, &digests, keep_going)
         };
-        let mut report = shared.lock();
+        let mut report = report();
         report.batches += 1;
         report.skipped_entries += (batch.commands.len() - differences.compared) as u64;
         add(report.active.get_or_insert_default(), batch.cost);
         add(report.shadow.get_or_insert_default(), cost);
         differences.add_to(&mut report);
         report.aborted = match stateful {
-            Ok(None) => continue,
+            Ok(None) => return ControlFlow::Continue(()),
             Ok(Some(index)) => format!(
                 "the machine keeps state between entries, so members would diverge: it has a \
                  different result for entry {index} in a fresh instance"
             ),
             Err(error) => error.to_string(),
         };
-        return;
+        ControlFlow::Break(())
     }
 }
 

@@ -22,6 +22,8 @@ pub struct Differences {
     pub compared: usize,
     /// Entries whose response, revision or events differ.
     pub entries: u64,
+    /// Those of them on which only the shadow machine faulted.
+    pub failed: u64,
     /// Whether the batch wrote different rows.
     pub in_writes: bool,
     /// At most `limits::SHADOW_DIFFERENCES`.
@@ -43,6 +45,7 @@ pub fn compare(machine: &Description, batch: &ShadowBatch, applied: Applied) -> 
         is_equal = false;
         let parts = parts(machine, &entry.command, active, shadow);
         found.entries += u64::from(!parts.is_empty());
+        found.failed += u64::from(shadow.fault.is_some() && active.fault.is_none());
         for (part, active, shadow) in parts {
             let (active, shadow) = readable::contrasted(active, shadow);
             found.record(pb::Difference {
@@ -90,6 +93,7 @@ impl Differences {
     pub fn add_to(self, report: &mut pb::ShadowReport) {
         report.entries += self.compared as u64;
         report.differing_entries += self.entries;
+        report.failed_entries += self.failed;
         report.differing_batches += u64::from(self.in_writes);
         let room = limits::SHADOW_DIFFERENCES.saturating_sub(report.differences.len());
         report.differences.extend(self.differences.into_iter().take(room));

@@ -236,7 +236,7 @@ impl ActiveModule {
                 let moment = Moment { index: 0, time_ms: 0, revision: 0 };
                 let fuel = MODULE_HOST_QUERY_FUEL;
                 let asked = conventions::ask(&self.code, access, moment, TRANSACTIONS_QUERY, fuel)?;
-                self.in_transactions.get_or_init(|| asked)
+                self.in_transactions.get_or_init(|| asked.unwrap_or_default())
             }
         };
         let (name, path) = split_path(procedure);

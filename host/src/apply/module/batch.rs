@@ -75,7 +75,10 @@ pub(crate) fn execute(
         None
     };
     let entries = entries.len() - rest.len();
-    Ok((Execution { entries, commands, applied, switch, has_modules: true }, modules))
+    Ok((
+        Execution { entries, commands, applied, switch, derived: None, has_modules: true },
+        modules,
+    ))
 }
 
 fn execute_entry<'a>(

@@ -16,6 +16,7 @@ use proto::instar::v1::{ModuleContents, ModuleGauge};
 use serde::Deserialize;
 
 use super::commands::{REQUEST_BY_TIME, ROW, TIMER, prefix};
+use super::conventions::Unanswered;
 use super::{query, request_ids};
 use crate::runtime::{ComponentRegistry, QueryError};
 
@@ -44,13 +45,15 @@ pub fn measure_module(
 ) -> Result<ModuleContents, QueryError> {
     let rows = sum(latest, &prefix(ROW, module))?;
     let timers = sum(latest, &prefix(TIMER, module))?;
+    let (gauges, gauges_failure) = gauges(&latest(), registry, module, time_ms)?;
     Ok(ModuleContents {
         private_rows: rows.count,
         timers: timers.count,
         private_bytes: rows.bytes + timers.bytes,
         request_ids: sum(latest, &prefix(REQUEST_BY_TIME, module))?.count,
         request_id_bytes: request_ids::size(&*latest(), module)?,
-        gauges: gauges(&latest(), registry, module, time_ms)?,
+        gauges,
+        gauges_failure,
     })
 }
 
@@ -80,28 +83,49 @@ fn sum(latest: &dyn Fn() -> Arc<View>, prefix: &[u8]) -> Result<Sum, StorageErro
     Ok(sum)
 }
 
+/// Also returns why some are left out, or an empty text.
 fn gauges(
     view: &Arc<View>,
     registry: &Arc<ComponentRegistry>,
     module: &str,
     time_ms: u64,
-) -> Result<Vec<ModuleGauge>, QueryError> {
+) -> Result<(Vec<ModuleGauge>, String), QueryError> {
     let module = match query::load(view, registry, module) {
         // The instances of version 1 are few, and it has no queries.
         Ok(module) if !module.is_version_1() => module,
-        Ok(_) | Err(QueryError::Rejected(_)) => return Ok(Vec::new()),
+        Ok(_) | Err(QueryError::Rejected(_)) => return Ok(Default::default()),
         Err(failure) => return Err(failure),
     };
     let fuel = MODULE_HOST_QUERY_FUEL;
     let published =
         query::ask(view, registry, &module.code, &module.prefixes, GAUGES_QUERY, time_ms, fuel)?;
-    Ok(within_limits(published))
+    Ok(match published {
+        Ok(published) => within_limits(published),
+        Err(Unanswered::Fault(fault)) if fault.is_out_of_fuel() => (
+            Vec::new(),
+            format!("the query {GAUGES_QUERY} needs more than its {fuel} units of fuel"),
+        ),
+        Err(why) => (Vec::new(), format!("the query {GAUGES_QUERY} failed: {why}")),
+    })
 }
 
-fn within_limits(published: Vec<Gauge>) -> Vec<ModuleGauge> {
+fn within_limits(published: Vec<Gauge>) -> (Vec<ModuleGauge>, String) {
+    let count = published.len();
     let fits = |it: &Gauge| it.name.len().max(it.item.len()) <= MODULE_GAUGE_NAME_BYTES;
     let accepted = published.into_iter().filter(fits).take(MODULE_GAUGES);
-    accepted.map(|Gauge { name, item, value }| ModuleGauge { name, item, value }).collect()
+    let accepted = Vec::from_iter(accepted.map(|Gauge { name, item, value }| ModuleGauge {
+        name,
+        item,
+        value,
+    }));
+    let failure = match count - accepted.len() {
+        0 => String::new(),
+        left_out => format!(
+            "{left_out} exceed the limits of {MODULE_GAUGES} gauges, and of {MODULE_GAUGE_NAME_BYTES} \
+             bytes for a name or an item"
+        ),
+    };
+    (accepted, failure)
 }
 
 #[cfg(test)]
@@ -111,7 +135,9 @@ mod tests {
     #[test]
     fn gauges_are_bounded_in_number_and_length() {
         let gauge = |length| Gauge { name: "n".into(), item: "x".repeat(length), value: 1 };
-        let accepted = within_limits((0..=MODULE_GAUGE_NAME_BYTES + 1).rev().map(gauge).collect());
+        let (accepted, failure) =
+            within_limits((0..=MODULE_GAUGE_NAME_BYTES + 1).rev().map(gauge).collect());
+        assert!(failure.contains("exceed the limits"), "{failure}");
         assert_eq!(
             (accepted.len(), accepted[0].item.len()),
             (MODULE_GAUGES, MODULE_GAUGE_NAME_BYTES)

@@ -8,27 +8,39 @@ use serde::de::DeserializeOwned;
 
 use crate::apply::command::{FAILED_PRECONDITION, reject};
 use crate::runtime::{
-    Access, Actor, Budget, CallError, Configured, Hook, KeyValue, LocalFailure, Moment, QueryError,
-    Read, StateReader,
+    Access, Actor, Budget, CallError, Configured, Fault, Hook, KeyValue, LocalFailure, Moment,
+    QueryError, Read, StateReader,
 };
 
-/// Returns the default if the module does not know the query.
+/// Why a module that may know a query has given no response to it.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unanswered {
+    #[error(transparent)]
+    Fault(Fault),
+    #[error("its response is invalid: {0}")]
+    Invalid(serde_json::Error),
+}
+
+/// Returns the default if the module rejects the query or returns something else. One that does not
+/// know the query may also fail on it.
 pub(super) fn ask<T: DeserializeOwned + Default>(
     code: &Configured,
     access: Access,
     moment: Moment,
     procedure: &str,
     fuel: u64,
-) -> Result<T, LocalFailure> {
+) -> Result<Result<T, Unanswered>, LocalFailure> {
     let hook = Hook::Query { procedure, argument: b"", cursor: b"" };
-    // Such a module may reject the query, fail on it, or return anything.
     let page = match code.run_unrecorded(hook, access, moment, fuel) {
         Ok(finished) => finished.reply.unwrap_or_default(),
-        Err(CallError::Fault(_)) => return Ok(T::default()),
+        Err(CallError::Fault(fault)) => return Ok(Err(Unanswered::Fault(fault))),
         Err(CallError::Local(failure)) => return Err(failure),
     };
     let response: serde_json::Value = serde_json::from_slice(&page.body).unwrap_or_default();
-    Ok(T::deserialize(&response[procedure]).unwrap_or_default())
+    Ok(match response.get(procedure) {
+        Some(field) => T::deserialize(field).map_err(Unanswered::Invalid),
+        None => Ok(T::default()),
+    })
 }
 
 /// For a query whose response must be the same on every member, whenever it is asked.

@@ -138,7 +138,7 @@ pub(super) fn ask<T: DeserializeOwned + Default>(
     procedure: &str,
     time_ms: u64,
     fuel: u64,
-) -> Result<T, QueryError> {
+) -> Result<Result<T, conventions::Unanswered>, QueryError> {
     let applied = view.applied_state();
     let (index, revision) = (applied.applied_index(), applied.revision.max(1));
     let mode = ReadMode::Query { is_historical: false, restriction: None };

@@ -70,10 +70,12 @@ pub fn check_module_settings(
     let code = module.configure(&settings.config, settings.memory_bytes, environment)?;
 
     let prefixes: Vec<Prefix> =
-        ask(view, registry, &code, grants, PREFIXES_QUERY, 0, MODULE_DEFAULT_FUEL)?;
+        ask(view, registry, &code, grants, PREFIXES_QUERY, 0, MODULE_DEFAULT_FUEL)?
+            .unwrap_or_default();
     prefixes.iter().try_for_each(|prefix| check_prefix(&description.name, prefix, grants))?;
     let checked: Checked =
-        ask(view, registry, &code, grants, DESCRIBE_QUERY, 0, MODULE_DEFAULT_FUEL)?;
+        ask(view, registry, &code, grants, DESCRIBE_QUERY, 0, MODULE_DEFAULT_FUEL)?
+            .unwrap_or_default();
     if checked.has_activation_hook && !rules.has_activation_hooks {
         let message = "this module has an activation hook, which needs a finalised upgrade: run \
                        `instarctl upgrade finalise`";

@@ -244,7 +244,7 @@ impl Log {
 
     pub fn roll_back(&mut self, expected: MachineDigest) -> u64 {
         let expected_active = Bytes::copy_from_slice(&expected);
-        self.host(Kind::Rollback(pb::Rollback { expected_active }))
+        self.host(Kind::Rollback(pb::Rollback { expected_active, for_query: false }))
     }
 
     pub fn finalise(&mut self, expected: MachineDigest) -> u64 {

@@ -15,6 +15,7 @@ mod large_deletes;
 mod module_alarms;
 mod module_removal;
 mod modules_v2;
+mod probation;
 mod random_migrations;
 mod random_modules;
 mod random_requests;

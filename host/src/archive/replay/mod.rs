@@ -1,9 +1,10 @@
-//! Replays an archive outside any cluster, to export a point (`export`), to verify it (`verify`) or
-//! to list its revisions (`revisions`).
+//! Replays an archive outside any cluster, to export a point (`export`), to verify it (`verify`), to
+//! list its revisions (`revisions`) or to try a state machine on it (`compare`).
 //!
 //! A damaged object is left out of the catalog, and the work is planned again without it: another
 //! base or an overlapping segment may take its place.
 
+mod compare;
 mod downloads;
 mod export;
 mod replayer;
@@ -73,6 +74,9 @@ fn run_task(
             }
             catalog.restrict(*from, *to);
             verify::run(replayer, catalog).map(Message::Verified)
+        }
+        Task::Compare { component, since_ms } => {
+            compare::run(replayer, &catalog, component, *since_ms).map(Message::Compared)
         }
         Task::ListRevisions(filter) => {
             revisions::run(replayer, &catalog, filter).map(Message::Listed)

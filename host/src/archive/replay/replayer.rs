@@ -18,6 +18,7 @@ use super::downloads::Downloads;
 use crate::apply::{Observer, Replay};
 use crate::backup::SnapshotError;
 use crate::raft::types::{self, Entry};
+use crate::runtime::RuntimeError;
 use crate::startup::{StartupError, open_state};
 
 /// How often the archive is listed again because an object has gone. It may just have expired.
@@ -39,6 +40,8 @@ pub enum ReplayError {
     Local(#[from] io::Error),
     #[error("cannot replay the archive on this host: {0}")]
     State(Box<StartupError>),
+    #[error("cannot load the state machine: {0}")]
+    Machine(#[from] RuntimeError),
     #[error(transparent)]
     Backup(#[from] SnapshotError),
 }

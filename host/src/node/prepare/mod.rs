@@ -2,10 +2,13 @@
 //!
 //! The task follows only the state, so it works the same after a restart, a join or a snapshot
 //! install. Its readiness reports go through the log, so that all members decide an activation from
-//! the same reports.
+//! the same reports. A state machine counts as ready while its dry run goes on: a large state takes
+//! minutes, and a fix may be urgent. `machine prepare` and `machine finalise` wait for its end.
 
-mod migration;
+mod dry_run;
+mod job;
 mod module;
+mod prepared;
 mod refusal;
 mod replay;
 #[cfg(test)]
@@ -21,41 +24,26 @@ use instar_env::thread::spawn_blocking;
 use instar_storage::{StorageError, View, Views};
 use proto::instar::log as pb;
 use proto::instar::log::host_command::Kind;
+use proto::instar::v1::dry_run::Status;
 
-use self::migration::{add_dry_run, slots_and_machine};
+use self::dry_run::Report;
+use self::job::{Runner, slots_and_machine};
+use self::prepared::{Inputs, Prepared, Stage};
 use self::refusal::{COMPILER_PANICKED, DIGEST_MISMATCH, Refusal};
 use crate::apply::auth_state;
 use crate::apply::handles::Handle;
 use crate::apply::host_table::{self, MachineDigest, is_whole};
-use crate::raft::builder::Shared;
-
-use crate::apply::machine::schema;
 use crate::apply::machine::upload_views::UploadViews;
+use crate::apply::machine::{environment, schema};
 use crate::apply::stall::Backoff;
+use crate::raft::builder::Shared;
 use crate::raft::error::ProposeError;
 use crate::raft::log::store::LogStore;
 use crate::raft::status::MemberStatus;
-use crate::runtime::{ComponentRegistry, Description, Outcome, RuntimeError};
+use crate::runtime::{ComponentRegistry, Description, Machine, Outcome, RuntimeError};
 
 /// The pause after each scan of the state.
 const INTERVAL: Duration = Duration::from_millis(50);
-
-/// The result of preparing a component.
-struct Prepared {
-    ready: pb::Ready,
-    /// The schema of the rows that the dry run used.
-    rows_schema: Option<u32>,
-    /// Set if the failure was local to this member and may be transient.
-    retry: Option<Backoff>,
-}
-
-impl Prepared {
-    /// Whether to prepare the component again: a retry is due, or the rows have another schema.
-    fn is_stale(&self, rows_schema: Option<u32>) -> bool {
-        let is_due = self.retry.is_some_and(|retry| retry.remaining().is_zero());
-        is_due || (rows_schema.is_some() && self.rows_schema != rows_schema)
-    }
-}
 
 /// The task that prepares components. It runs on the Raft runtime.
 pub struct Preparer {
@@ -66,6 +54,10 @@ pub struct Preparer {
     handle: Arc<Handle>,
     upload_views: Arc<UploadViews>,
     log: LogStore,
+    runner: Arc<Runner>,
+    /// Whether a snapshot was installed, after which this member's earlier reports may be those of a
+    /// damaged state.
+    is_state_replaced: bool,
 }
 
 impl Preparer {
@@ -75,7 +67,16 @@ impl Preparer {
         views: Views,
         upload_views: Arc<UploadViews>,
     ) -> Self {
+        let runner = Arc::new(Runner {
+            registry: registry.clone(),
+            views: views.clone(),
+            upload_views: upload_views.clone(),
+            directory: raft.peers.snapshot_directory().join("dry-run"),
+            turn: Arc::default(),
+        });
         Self {
+            runner,
+            is_state_replaced: false,
             own_id: raft.peers.own_id(),
             registry,
             views,
@@ -86,7 +87,7 @@ impl Preparer {
         }
     }
 
-    pub async fn run(self) {
+    pub async fn run(mut self) {
         let mut results = BTreeMap::new();
         let mut warnings = BTreeSet::new();
         // Clear the cache of components that earlier processes left. A read error is handled below.
@@ -105,9 +106,8 @@ impl Preparer {
             };
             tokio::time::sleep(INTERVAL).await;
             if all_reported {
-                let retries =
-                    results.values().filter_map(|prepared: &Prepared| prepared.retry.as_ref());
-                let retry = retries.map(Backoff::remaining).min().unwrap_or(Duration::MAX);
+                let retries = results.values().filter_map(Prepared::retry);
+                let retry = retries.map(|it| it.remaining()).min().unwrap_or(Duration::MAX);
                 drop(tokio::time::timeout(retry, self.upload_views.changed()).await);
             }
         }
@@ -117,13 +117,14 @@ impl Preparer {
     /// The caller then retries without waiting for a change: in an idle cluster, a partitioned
     /// member would otherwise never report.
     async fn scan(
-        &self,
+        &mut self,
         results: &mut BTreeMap<MachineDigest, Prepared>,
     ) -> Result<bool, StorageError> {
         let mut all_reported = true;
         let view = self.applied_view().await;
         if self.upload_views.take_replaced() {
             results.clear();
+            self.is_state_replaced = true;
         }
         let blobs = host_table::blobs(&*view)?;
         let known = results.len();
@@ -132,27 +133,36 @@ impl Preparer {
             self.registry.sweep(|digest| blobs.contains_key(digest));
         }
         self.registry.retain(|digest| blobs.contains_key(digest));
-        self.upload_views.prune(&view, |digest| {
-            !results.contains_key(digest) && blobs.get(digest).is_some_and(is_whole)
-        });
         let rows_schema = self.schema_of(&view);
+        // A module's result depends on neither.
+        let inputs_of = |blob: &pb::Blob| {
+            if blob.for_module {
+                Inputs::default()
+            } else {
+                Inputs { upload: blob.number, rows_schema }
+            }
+        };
+        let is_due = |results: &BTreeMap<_, Prepared>, digest: &MachineDigest| {
+            let is_stale = |blob| results.get(digest).is_none_or(|it| it.is_stale(inputs_of(blob)));
+            blobs.get(digest).is_some_and(|blob| is_whole(blob) && is_stale(blob))
+        };
+        self.upload_views.prune(&view, |digest| is_due(results, digest));
         drop(view);
         module::forget_removed(&self.registry, &self.views)?;
-        for (digest, blob) in &blobs {
-            let before = results.get(digest);
-            // A module's result does not depend on the rows.
-            let rows_schema = if blob.for_module { None } else { rows_schema };
-            if before.is_none_or(|prepared| prepared.is_stale(rows_schema)) {
-                let retry = before.and_then(|prepared| prepared.retry);
-                let prepared = self.prepare(digest, blob.for_module, retry).await?;
-                let Some(prepared) = prepared else { continue };
-                results.insert(*digest, prepared);
+        for digest in blobs.keys() {
+            if is_due(results, digest) {
+                let backoff = results.remove(digest).and_then(|before| before.backoff);
+                results.extend(self.prepare(digest, backoff).await?.map(|it| (*digest, it)));
             }
-            let reports = host_table::readiness(&*self.views.latest(), digest)?;
-            if let Some(Prepared { ready, .. }) = results.get(digest)
-                && reports.get(&self.own_id) != Some(ready)
+            let view = self.views.latest();
+            let rules = environment::of(&host_table::slots(&*view)?).rules();
+            let reported = host_table::readiness(&*view, digest)?.remove(&self.own_id);
+            drop(view);
+            if let Some(prepared) = results.get_mut(digest)
+                && let Some(ready) = prepared.report(rules.guards_probation)
+                && reported.as_ref() != Some(&ready)
             {
-                all_reported &= self.report(ready.clone()).await;
+                all_reported &= self.report(ready).await;
             }
         }
         Ok(all_reported)
@@ -176,32 +186,36 @@ impl Preparer {
     async fn prepare(
         &self,
         digest: &MachineDigest,
-        for_module: bool,
-        before: Option<Backoff>,
+        backoff: Option<Backoff>,
     ) -> Result<Option<Prepared>, StorageError> {
         let view = self.applied_view().await;
-        let Some(component) = host_table::component(&*view, digest)? else { return Ok(None) };
+        let blob = host_table::blob(&*view, digest)?;
+        let Some((blob, component)) = blob.zip(host_table::component(&*view, digest)?) else {
+            return Ok(None);
+        };
+        let reports = host_table::readiness(&*view, digest)?;
         let upload_view = self.upload_views.take(digest);
         let rows_schema = self.schema_of(upload_view.as_ref().unwrap_or(&view));
         drop(view);
-        let tried = if for_module {
-            module::compile_module(self.registry.clone(), *digest, component).await
+        let (inputs, tried) = if blob.for_module {
+            let compiled = module::compile_module(self.registry.clone(), *digest, component).await;
+            (Inputs::default(), compiled.map(|ready| (ready, Stage::Compiled)))
         } else {
-            self.prepare_machine(*digest, component, upload_view).await
+            let inputs = Inputs { upload: blob.number, rows_schema };
+            let results = reports.into_values().filter(|ready| inputs.has_result_in(ready));
+            (inputs, self.prepare_machine(*digest, component, upload_view, results.collect()).await)
         };
-        let digest = Bytes::copy_from_slice(digest);
-        let member_id = self.own_id;
-        Ok(Some(match tried {
-            Ok(ready) => {
-                let ready = pb::Ready { digest, member_id, ..ready };
-                Prepared { ready, rows_schema, retry: None }
+        let (digest, member_id) = (Bytes::copy_from_slice(digest), self.own_id);
+        let ready = pb::Ready { digest, member_id, ..pb::Ready::default() };
+        let mut prepared = Prepared { ready, stage: Stage::Compiled, inputs, backoff };
+        match tried {
+            Ok((ready, stage)) => {
+                prepared.ready = pb::Ready { digest: prepared.ready.digest, member_id, ..ready };
+                prepared.stage = stage;
             }
-            Err(Refusal { reason: refusal, is_local }) => {
-                let ready = pb::Ready { digest, member_id, refusal, ..Default::default() };
-                let retry = is_local.then(|| Backoff::after(before));
-                Prepared { ready, rows_schema, retry }
-            }
-        }))
+            Err(refusal) => prepared.refuse(refusal),
+        }
+        Ok(Some(prepared))
     }
 
     async fn report(&self, ready: pb::Ready) -> bool {
@@ -215,14 +229,16 @@ impl Preparer {
         }
     }
 
-    /// Compiles and dry-runs a machine. The compile time limit applies here too, because this
+    /// Compiles a machine, and starts its dry run. `results` are the reports of those that have
+    /// ended. The compile time limit applies here too, because this
     /// member may be slower than the one that accepted the upload.
     async fn prepare_machine(
         &self,
         digest: MachineDigest,
         component: Vec<u8>,
         upload_view: Option<Arc<View>>,
-    ) -> Result<pb::Ready, Refusal> {
+        results: Vec<pb::Ready>,
+    ) -> Result<(pb::Ready, Stage), Refusal> {
         // Read the log first: it may be purged during compilation.
         let commands = match &upload_view {
             Some(state) => replay::read_commands(&self.log, state).await,
@@ -250,8 +266,42 @@ impl Preparer {
             "compiled a state machine"
         );
         let ready = pb::Ready { knows_authentication, ..described(description) };
-        let state = upload_view.unwrap_or_else(|| self.views.latest());
-        add_dry_run(&self.registry, machine.clone(), state, commands, ready).await
+        // A restart or a snapshot install is no reason to repeat a dry run that has ended.
+        let results = if upload_view.is_some() { Vec::new() } else { results };
+        let view = upload_view.unwrap_or_else(|| self.views.latest());
+        let stage = self.begin_dry_run(machine, &ready, view, commands, results);
+        Ok((ready, stage))
+    }
+
+    fn begin_dry_run(
+        &self,
+        machine: Machine,
+        ready: &pb::Ready,
+        view: Arc<View>,
+        commands: Vec<crate::runtime::Entry>,
+        results: Vec<pb::Ready>,
+    ) -> Stage {
+        let skipped = Stage::Reported(Report::default());
+        let Some((slots, active)) = slots_and_machine(&self.registry, &view) else {
+            return skipped;
+        };
+        let trusted = if slots.on_probation { &slots.previous[..] } else { &active.digest() };
+        if trusted == machine.digest()
+            || schema::check_successor(&slots, active.description(), ready).is_err()
+        {
+            return skipped;
+        }
+        let from_schema = schema::of_rows(&slots, active.description());
+        let own = results.iter().find(|it| it.member_id == self.own_id && !self.is_state_replaced);
+        match own {
+            Some(pb::Ready { dry_run: Some(dry_run), rehearsal, .. }) => {
+                Stage::Reported(Report { dry_run: dry_run.clone(), rehearsal: *rehearsal })
+            }
+            _ if results.iter().any(|it| it.member_id != self.own_id && it.refusal.is_empty()) => {
+                Stage::Reported(Report::new(Status::Skipped, &machine, from_schema))
+            }
+            _ => Stage::Running(self.runner.start(machine, (view, from_schema), commands)),
+        }
     }
 }
 

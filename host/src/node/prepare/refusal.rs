@@ -8,10 +8,19 @@ pub(crate) const COMPILER_PANICKED: &str = "the compiler panicked";
 pub(crate) const DIGEST_MISMATCH: &str = "the component does not match its digest; upload it again";
 
 /// Why this member cannot run a component. The reason is replicated in its readiness report.
+#[derive(Debug, Clone)]
 pub(crate) struct Refusal {
     pub reason: String,
     /// Whether the failure is local to this member, which then retries.
     pub is_local: bool,
+}
+
+impl Refusal {
+    /// A dry run has ended for a reason that says nothing about the machine.
+    pub fn aborted(why: impl std::fmt::Display) -> Self {
+        let reason = format!("its dry run was aborted: {why}; the member retries automatically");
+        Self { reason, is_local: true }
+    }
 }
 
 impl From<RuntimeError> for Refusal {

@@ -6,32 +6,35 @@
 //! cannot be activated (`schema::compare_dry_runs`).
 //!
 //! - A member reports a digest only for the same entries on the same state. It has none if it has
-//!   restarted, installed a snapshot, purged those entries or timed out. An activation neither
-//!   waits for such a member's digest nor compares it.
-//! - Each entry gets a fresh instance and little fuel, as on probation. The replay ends at the
-//!   first fault.
+//!   restarted, installed a snapshot or purged those entries. An activation neither waits for such a
+//!   member's digest nor compares it.
+//! - Each entry runs as on probation. The machine fails if it would be rolled back.
+//! - The state is the one after those entries, so most of their comparisons no longer hold. Each
+//!   transaction therefore runs once more without them. Those runs are not part of the digest, which
+//!   members of earlier releases compute too.
 //! - Then one instance runs all the entries, as it would after `finalise`, when batch sizes differ
-//!   between members. A different result means that the machine wrongly keeps state in memory, and
-//!   it is rejected.
-//! - Last, the machine rebuilds the derived tables, as it must at every startup.
-//!
-//! For a machine with another schema, members compare the writes of its migration instead. The
-//! other checks still apply.
+//!   between members. A different result means that the machine wrongly keeps state in memory.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use std::{io, slice};
 
 use instar_config::limits;
 use instar_env::thread::spawn_blocking;
 use instar_storage::{AppliedState, Overlay, View};
-use proto::instar::log as pb;
+use prost::Message;
+use proto::etcdserverpb::{InternalRaftRequest, TxnRequest, request_op};
+use proto::instar::{kv, log as pb};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::apply::entries::command_of;
+use crate::apply::failure::ApplyFailure;
+use crate::apply::machine::probation::{Probation, Regression};
+use crate::apply::machine::readable;
+use crate::apply::machine::whole_state::{Progress, Unproven};
 use crate::raft::log::store::LogStore;
 use crate::raft::types::Entry;
-use crate::runtime::{self, Machine, StepError};
+use crate::runtime::{self, LocalFailure, Machine, Outcome};
 
 /// The commands to replay on an upload view. Empty if the log cannot be read.
 pub(crate) async fn read_commands(log: &LogStore, upload_view: &View) -> Vec<runtime::Entry> {
@@ -81,90 +84,149 @@ pub fn last_commands(
     Ok(commands)
 }
 
-/// Replays `commands` and returns the digest of the results. Returns `None` if there are no
-/// commands or the replay exceeds `timeout`. Each of the later checks gets the same timeout.
-///
-/// # Errors
-/// The machine is nondeterministic, so members that ran it would diverge.
-pub fn replay(
-    machine: &Machine,
-    view: Arc<View>,
-    commands: &[runtime::Entry],
-    timeout: Duration,
-) -> Result<Option<pb::Rehearsal>, StepError> {
-    let started = Instant::now();
-    let mut revision = view.applied_state().revision;
-    let mut overlay = scratch_overlay(machine, &view);
-    let mut entries = 0;
-    let mut hasher = Xxh3::new();
-    let mut digests = Vec::new();
-    let mut is_whole = true;
-    for command in commands {
-        is_whole = started.elapsed() < timeout;
-        if !is_whole {
-            break;
-        }
-        let applied = machine.apply_on_probation(overlay, revision, slice::from_ref(command), 0);
-        let applied = applied.map_err(|error| error.failure)?;
-        let Some(outcome) = applied.outcomes.first() else { return Ok(None) };
-        entries += 1;
-        hasher.update(&outcome.digest.to_le_bytes());
-        revision = outcome.revision;
-        overlay = applied.overlay;
-        if outcome.fault.is_some() {
-            break;
-        }
-        digests.push(outcome.digest);
-        if overlay.rows_written() >= limits::DRY_RUN_ROWS {
-            break;
-        }
-    }
-    let took_us = started.elapsed().as_micros() as u64;
-    check_stateless(machine, &view, &commands[..digests.len()], &digests, timeout)?;
-    machine.dry_run_rebuild(&overlay, timeout)?;
-    if !is_whole || entries == 0 {
-        return Ok(None);
-    }
-    Ok(Some(pb::Rehearsal {
-        took_us,
-        is_whole,
-        index: view.applied_state().applied_index(),
-        written: hasher.digest(),
-        entries,
-        ..pb::Rehearsal::default()
-    }))
+/// The result of a replay.
+pub struct Replayed {
+    /// The state after it.
+    pub view: Arc<View>,
+    /// `None` if there is nothing that members can compare.
+    pub rehearsal: Option<pb::Rehearsal>,
+    /// The puts, transactions and deletes that the machine carried out.
+    pub reached: [u64; 3],
 }
 
-/// Checks, as far as the timeout allows, that running all commands in one instance gives the same
-/// digests as `alone`, which come from a fresh instance per command.
+/// Replays `commands` on a view. `trusted` is the machine that a rollback would return to.
+pub fn replay(
+    machine: &Machine,
+    trusted: &Machine,
+    view: &Arc<View>,
+    commands: &[runtime::Entry],
+    progress: Progress<'_>,
+) -> Result<Replayed, Unproven> {
+    let started = Instant::now();
+    let view = view.with_tables(&machine.description().tables);
+    let previous = || Ok(trusted.clone());
+    let probation =
+        Probation { machine, previous: &previous, checks_rows: true, observe: |_, _| {} };
+    let unconditional = commands.iter().enumerate().filter_map(|(at, command)| {
+        let index = command.index + commands.len() as u64;
+        Some((
+            at,
+            runtime::Entry { index, command: without_comparisons(&command.command)?, ..*command },
+        ))
+    });
+    let all = Vec::from_iter(commands.iter().cloned().enumerate().chain(unconditional));
+    let (mut overlay, mut revision) = (Overlay::new(view.clone()), view.applied_state().revision);
+    let (mut alone, mut is_reached) = (Vec::new(), vec![false; commands.len()]);
+    let mut is_comparable = true;
+    for (at, command) in &all {
+        let (applied, regression) =
+            probation.apply(overlay, revision, slice::from_ref(command)).map_err(local)?;
+        if let Some(Regression { fault, .. }) = regression {
+            let request = readable::request(&command.command);
+            return Err(Unproven::Failed(format!(
+                "it fails on a recent request that the finalised state machine can apply: {fault}; \
+                 the request: {request}"
+            )));
+        }
+        let outcome = applied.outcomes.into_iter().next().ok_or(LocalFailure::Broken)?;
+        is_reached[*at] |= is_carried_out(&command.command, &outcome, revision);
+        // A member of an earlier release would stop here.
+        is_comparable &= outcome.fault.is_none() && applied.cost.fuel <= machine.probation_fuel();
+        (overlay, revision) = (applied.overlay, outcome.revision);
+        alone.push(outcome);
+        if progress(alone.len() as u64, all.len() as u64).is_break() {
+            return Err(Unproven::Cancelled);
+        }
+        if overlay.rows_written() >= limits::REPLAYED_ROWS {
+            break;
+        }
+    }
+    let hashed = &alone[..alone.len().min(commands.len())];
+    let mut hasher = Xxh3::new();
+    hashed.iter().for_each(|outcome| hasher.update(&outcome.digest.to_le_bytes()));
+    let rehearsal = pb::Rehearsal {
+        took_us: started.elapsed().as_micros() as u64,
+        is_whole: true,
+        index: view.applied_state().applied_index(),
+        written: hasher.digest(),
+        entries: hashed.len() as u64,
+        ..pb::Rehearsal::default()
+    };
+    let without_fault = alone.iter().take_while(|outcome| outcome.fault.is_none());
+    let (entries, digests): (Vec<_>, Vec<_>) =
+        all.into_iter().zip(without_fault).map(|((_, entry), it)| (entry, it.digest)).unzip();
+    check_stateless(machine, &view, &entries, &digests)?;
+    let reached = commands.iter().zip(is_reached).filter(|(_, is_reached)| *is_reached);
+    Ok(Replayed {
+        view: view.with_writes(&overlay.into_writes()),
+        rehearsal: (is_comparable && !commands.is_empty()).then_some(rehearsal),
+        reached: count_kinds(reached.map(|(entry, _)| &entry.command[..])),
+    })
+}
+
+fn local(failure: ApplyFailure) -> Unproven {
+    LocalFailure::Resources(failure.to_string()).into()
+}
+
+/// Checks that running all commands in one instance gives the same digests as `alone`, which come
+/// from a fresh instance per command.
 fn check_stateless(
     machine: &Machine,
     view: &Arc<View>,
     commands: &[runtime::Entry],
     alone: &[u128],
-    timeout: Duration,
-) -> Result<(), StepError> {
-    let started = Instant::now();
-    let keep_going = move || started.elapsed() < timeout;
-    let applied = machine.apply_while(
-        scratch_overlay(machine, view),
-        view.applied_state().revision,
-        commands,
-        keep_going,
-    );
+) -> Result<(), Unproven> {
+    let applied =
+        machine.apply(Overlay::new(view.clone()), view.applied_state().revision, commands);
     let together = applied.map_err(|error| error.failure)?.outcomes;
-    if together.iter().zip(alone).all(|(outcome, digest)| outcome.digest == *digest) {
-        Ok(())
-    } else {
-        Err(StepError::Nondeterministic(
-            "it keeps state in memory between entries, so members would diverge".to_owned(),
-        ))
+    if together.iter().map(|outcome| &outcome.digest).eq(alone) {
+        return Ok(());
+    }
+    let reason = "it keeps state in memory between entries, so members would diverge";
+    Err(Unproven::Failed(reason.to_owned()))
+}
+
+fn etcd_request(command: &[u8]) -> Option<InternalRaftRequest> {
+    match kv::Request::decode(command).ok()?.kind? {
+        kv::request::Kind::Etcd(request) => Some(request),
+        _ => None,
     }
 }
 
-/// A scratch overlay that also has the machine's new tables.
-fn scratch_overlay(machine: &Machine, view: &Arc<View>) -> Overlay {
-    let mut overlay = Overlay::new(view.clone());
-    overlay.declare(&machine.description().tables);
-    overlay
+/// A transaction that takes its success branch on any state. `None` for a command that is none, or
+/// that does so already.
+fn without_comparisons(command: &[u8]) -> Option<bytes::Bytes> {
+    fn strip(txn: &mut TxnRequest) {
+        txn.compare.clear();
+        for operation in &mut txn.success {
+            if let Some(request_op::Request::RequestTxn(nested)) = &mut operation.request {
+                strip(nested);
+            }
+        }
+    }
+    let mut request = etcd_request(command)?;
+    let txn = request.txn.as_mut()?;
+    let before = txn.encoded_len();
+    strip(txn);
+    if txn.encoded_len() == before {
+        return None;
+    }
+    let mut stripped = kv::Request { kind: Some(kv::request::Kind::Etcd(request)) }.encode_to_vec();
+    stripped.extend(kv::Asker::decode(command).ok()?.encode_to_vec());
+    Some(stripped.into())
+}
+
+/// Whether a request has changed a key. A delete need only succeed: its keys are mostly gone.
+fn is_carried_out(command: &[u8], outcome: &Outcome, revision_before: u64) -> bool {
+    let is_delete = || etcd_request(command).is_some_and(|it| it.delete_range.is_some());
+    outcome.response.is_ok() && (outcome.revision > revision_before || is_delete())
+}
+
+fn count_kinds<'a>(commands: impl Iterator<Item = &'a [u8]>) -> [u64; 3] {
+    let mut counts = [0; 3];
+    for InternalRaftRequest { put, txn, delete_range, .. } in commands.filter_map(etcd_request) {
+        let kinds = [put.is_some(), txn.is_some(), delete_range.is_some()];
+        counts.iter_mut().zip(kinds).for_each(|(count, is_kind)| *count += u64::from(is_kind));
+    }
+    counts
 }

@@ -1,22 +1,26 @@
-//! Tests of the dry run. A machine is activated only if all members get the same result from
-//! replaying the last entries.
+//! Tests of the dry run: what it finds, and that all members get the same result.
 
-use std::time::Duration;
+use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use instar_config::limits;
 use instar_storage::{AppliedId, AppliedState};
+use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use proto::etcdserverpb::{
+    Compare, InternalRaftRequest, PutRequest, RequestOp, TxnRequest, request_op,
+};
 use proto::instar::log as pb;
+use proto::instar::v1::dry_run::Status;
 
-use super::migration::{dry_run, slots_and_machine};
+use super::dry_run::{self, Report, Subject};
+use super::job::{Runner, slots_and_machine};
 use super::replay::{last_commands, replay};
 use crate::apply::host_table;
 use crate::apply::machine::schema;
 use crate::apply::tests::fake_log::{Log, digest_of};
 use crate::apply::tests::{Replica, machines, twin};
 
-use crate::runtime::{BUILT_IN, Description, Machine};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::runtime::{BUILT_IN, ComponentRegistry, Description, Machine};
 
 /// The replay result of a member whose log starts at `first` and is read in chunks of `chunk_len`
 /// entries.
@@ -29,7 +33,9 @@ fn dry_run_of(
     let view = replica.view();
     let read = |from: u64, to: u64| Ok(log.entries(from.max(first), to.min(from + chunk_len - 1)));
     let commands = last_commands(read, view.applied_state()).expect("a log");
-    replay(machine, view, &commands, TIMEOUT).expect("a dry run")
+    let replayed =
+        replay(machine, machine, &view, &commands, &mut |_, _| ControlFlow::Continue(()));
+    replayed.expect("a dry run").rehearsal
 }
 
 /// A log with every kind of entry, which ends with the upload of `component`.
@@ -124,35 +130,121 @@ fn dry_run_uses_the_machine_of_the_upload_view() {
     assert!(from_schema < next.description().schema_version, "{from_schema}");
 }
 
-/// Regression test: both kinds of machine passed every check. Each entry was replayed in a fresh
-/// instance, so hidden state showed only after `finalise`. And `rebuild` was never run, so a
-/// machine that fails there stalled every restarted member for good.
-#[test]
-fn nondeterministic_machine_is_rejected() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
-    let log = log_with(&twin());
-    let mut replica = Replica::new(1, shared.clone());
-    replica.apply_to(&log, log.last_index());
+/// The dry run of a component at the end of a log. `change` may alter what it works on.
+fn report_of(
+    registry: &Arc<ComponentRegistry>,
+    log: &Log,
+    component: &[u8],
+    change: impl FnOnce(&mut Subject),
+) -> Report {
+    let mut replica = Replica::new(1, registry.clone());
+    replica.apply_to(log, log.last_index());
+    let directory = tempfile::tempdir().expect("a directory");
+    let runner = Runner {
+        registry: registry.clone(),
+        views: replica.applier().state().views(),
+        upload_views: Arc::default(),
+        directory: directory.path().join("copy"),
+        turn: Arc::default(),
+    };
     let view = replica.view();
     let read = |first, last| Ok(log.entries(first, last));
     let commands = last_commands(read, view.applied_state()).expect("a log");
-    let (slots, active) = slots_and_machine(&shared, &view).expect("the machine is uploaded");
-    let dry_run_of = |component: &[u8]| {
-        let machine = shared.compile(component).expect("a machine");
-        dry_run(&machine, &slots, active.description(), view.clone(), &commands)
-    };
-    for honest in [&twin()[..], ::machines::KV_1_1] {
-        dry_run_of(honest).expect("the dry run succeeds");
+    let machine = registry.compile(component).expect("a machine");
+    let mut subject = runner.subject(&machine, view, commands).expect("it can take over");
+    change(&mut subject);
+    let report = dry_run::run(&subject, &mut |_| ControlFlow::Continue(())).expect("a dry run");
+    assert!(!runner.directory.exists(), "the copy is left");
+    report
+}
+
+/// A log whose store has more keys than one step of `rebuild` reads.
+fn large_log() -> Log {
+    let mut log = log_with(&twin());
+    for part in 0..21 {
+        log.put_all(&Vec::from_iter((0..100).map(|it| format!("many/{part}/{it}"))), "value", 0);
     }
+    log
+}
+
+#[test]
+fn faulty_machine_fails_wherever_its_fault_is() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let (shared, log) = (machines(cache.path()), large_log());
     for (mode, part) in [
         ("hidden", "it keeps state in memory between entries"),
-        ("rebuild", "produces different rows in table current"),
-        ("rebuild-trap", "`rebuild` fails"),
+        ("trap", "can apply: it panicked; the request: txn"),
+        ("row-field", "it wrote an invalid row, key "),
+        ("index", "produces different rows in table current"),
+        ("late-rebuild", "`rebuild` fails"),
+        ("late-migrate", "its migration from schema 1 fails: the last key"),
+        ("endless-migrate", "its migration from schema 1 has not ended after"),
     ] {
-        let reason = dry_run_of(&::hostile::kv(mode)).expect_err(mode).to_string();
-        assert!(reason.contains(part), "{mode}: {reason}");
+        let Report { dry_run, .. } = report_of(&shared, &log, &::hostile::kv(mode), |_| ());
+        assert_eq!(dry_run.status(), Status::Failed, "{mode}: {dry_run:?}");
+        assert!(dry_run.detail.contains(part), "{mode}: {dry_run:?}");
     }
+}
+
+#[test]
+fn migration_has_the_same_result_in_memory_and_on_disk() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let (shared, log) = (machines(cache.path()), large_log());
+    let [in_memory, on_disk] = [u64::MAX, 100].map(|bytes| {
+        let report =
+            report_of(&shared, &log, ::machines::KV_1_1, |it| it.room.memory_bytes = bytes);
+        let migration = report.rehearsal.expect("a migration");
+        (report.dry_run, migration.is_whole, migration.steps, migration.written)
+    });
+    assert_eq!(in_memory, on_disk);
+    let (dry_run, is_whole, steps, _) = on_disk;
+    assert_eq!((dry_run.status(), is_whole, steps), (Status::Complete, true, 3));
+    assert_eq!((dry_run.puts, dry_run.deletes, dry_run.growth_bytes > 0), (20, 1, true));
+
+    let report = report_of(&shared, &log, ::machines::KV_1_1, |it| {
+        (it.room.memory_bytes, it.room.directory) = (0, "/dev/null/copy".into());
+    });
+    assert_eq!(report.dry_run.status(), Status::Incomplete, "{report:?}");
+    assert!(report.rehearsal.is_some_and(|it| !it.is_whole));
+}
+
+/// The comparison held before the transaction, and no longer holds after it.
+#[test]
+fn compare_and_swap_reaches_the_new_code() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let shared = machines(cache.path());
+    let put = PutRequest { key: "provoke".into(), ..Default::default() };
+    let is_new = Compare {
+        key: put.key.clone(),
+        target: CompareTarget::Mod.into(),
+        target_union: Some(TargetUnion::ModRevision(0)),
+        ..Default::default()
+    };
+    let success = vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }];
+    let txn = Some(TxnRequest { compare: vec![is_new], success, failure: Vec::new() });
+    let mut log = Log::new();
+    log.etcd(InternalRaftRequest { txn, ..Default::default() });
+    let Report { dry_run, .. } = report_of(&shared, &log, &twin(), |_| ());
+    assert_eq!((dry_run.status(), dry_run.transactions), (Status::Complete, 1));
+    let Report { dry_run, .. } = report_of(&shared, &log, &::hostile::kv("row-field"), |_| ());
+    assert_eq!(dry_run.status(), Status::Failed);
+}
+
+/// Otherwise no machine could replace the one that has spoilt the state.
+#[test]
+fn fault_of_the_state_makes_a_dry_run_incomplete() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let shared = machines(cache.path());
+    let (mut log, faulty) = (Log::new(), ::hostile::kv("index"));
+    log.put_component(BUILT_IN);
+    log.put_component(&faulty);
+    log.ready_on_all(digest_of(&faulty));
+    log.activate(digest_of(&faulty), digest_of(BUILT_IN));
+    log.finalise(digest_of(&faulty));
+    log.put("provoke", "");
+    let Report { dry_run, .. } = report_of(&shared, &log, BUILT_IN, |it| it.commands.clear());
+    assert_eq!(dry_run.status(), Status::Incomplete, "{dry_run:?}");
+    assert!(dry_run.detail.contains("machine repair"), "{dry_run:?}");
 }
 
 /// Regression test: a machine that was prepared before the schema changed still counted as ready,

@@ -46,9 +46,9 @@ fn machine_uploaded_during_another_compile_gets_a_dry_run() {
     cluster.put_chunk(first, 0..first.len());
     cluster.put_chunk(second, half..second.len());
     let second = component_digest(second);
-    wait_until("the machine is compiled", || cluster.report(0, &second).is_some());
-    let report = cluster.report(0, &second).expect("a readiness report");
-    assert!(report.rehearsal.is_some(), "{report:?}");
+    wait_until("its entries are replayed", || {
+        cluster.report(0, &second).is_some_and(|report| report.rehearsal.is_some())
+    });
 }
 
 /// A dry run's result holds only for the schema that it ran on.

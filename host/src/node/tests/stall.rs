@@ -33,7 +33,11 @@ impl TestCluster {
         let running = self.running(number);
         wait_until("all members have compiled the machine", || {
             let reports = host_table::readiness(&*running.views.latest(), &digest);
-            reports.expect("a read").len() == self.members.len()
+            let has_ended = |it: &&log_pb::Ready| {
+                let status = it.dry_run.as_ref().map(|it| it.status());
+                status != Some(proto::instar::v1::dry_run::Status::Running)
+            };
+            reports.expect("a read").values().filter(has_ended).count() == self.members.len()
         });
         digest
     }

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use instar_env::Bug;
 use proto::instar::log::History;
@@ -108,6 +108,7 @@ impl IdentityCheck {
         } else {
             Rejection::OtherHistory
         };
+        self.peers.status().foreign_call.store(Some(Arc::new((Instant::now(), reason.clone()))));
         let mut logged = self.foreign_history.lock().unwrap_or_else(PoisonError::into_inner);
         if logged.replace(theirs) != Some(theirs) {
             tracing::warn!(

@@ -44,6 +44,8 @@ pub struct MemberStatus {
     pub operator_choice: OperatorChoice,
     /// While there is no quorum: whom this member waits for, and what the operator can do.
     pub awaited: ArcSwapOption<Awaited>,
+    /// When a member of another history last called this one, and who that was.
+    pub foreign_call: ArcSwapOption<(std::time::Instant, String)>,
     /// The applied index at which a snapshot did not fit on the disk, and the error.
     lack_of_space: ArcSwapOption<(u64, String)>,
     task_pending: watch::Sender<bool>,
@@ -64,6 +66,7 @@ impl MemberStatus {
             background: BackgroundCommands::default(),
             operator_choice: OperatorChoice::default(),
             awaited: ArcSwapOption::empty(),
+            foreign_call: ArcSwapOption::empty(),
             lack_of_space: ArcSwapOption::empty(),
             task_pending: watch::Sender::new(false),
         }

@@ -31,28 +31,26 @@ pub(crate) enum Writable {
     All(Box<Overlay>),
     /// In `rebuild`.
     Derived(Box<Rebuild>),
-    /// In a dry run of `rebuild`.
-    DryRun(Box<Overlay>),
 }
 
 impl Writable {
     pub fn for_reading(&self) -> &dyn Tables {
         match self {
-            Writable::All(overlay) | Writable::DryRun(overlay) => &**overlay,
+            Writable::All(overlay) => &**overlay,
             Writable::Derived(rebuild) => &**rebuild,
         }
     }
 
     pub fn put(&mut self, table: TableId, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
         match self {
-            Writable::All(overlay) | Writable::DryRun(overlay) => overlay.put(table, key, value),
+            Writable::All(overlay) => overlay.put(table, key, value),
             Writable::Derived(rebuild) => rebuild.put(table, key, value),
         }
     }
 
     pub fn delete(&mut self, table: TableId, key: &[u8]) -> Result<(), StorageError> {
         match self {
-            Writable::All(overlay) | Writable::DryRun(overlay) => overlay.delete(table, key),
+            Writable::All(overlay) => overlay.delete(table, key),
             Writable::Derived(rebuild) => rebuild.delete(table, key),
         }
     }
@@ -65,9 +63,7 @@ impl Writable {
     ) -> Result<u64, StorageError> {
         match self {
             Writable::Derived(rebuild) => rebuild.delete_range(table, start, end),
-            Writable::All(overlay) | Writable::DryRun(overlay) => {
-                overlay.delete_range(table, start, end)
-            }
+            Writable::All(overlay) => overlay.delete_range(table, start, end),
         }
     }
 }
@@ -93,6 +89,8 @@ pub(crate) struct HostState {
     pub environment: Environment,
     /// What this call has written so far.
     pub written: Written,
+    /// The most rows that one scan of this call has returned.
+    pub page_rows: u64,
     /// `None` until `describe` has returned. Before that the guest has no tables.
     pub description: Option<Arc<Description>>,
 }
@@ -110,6 +108,7 @@ impl HostState {
             locked: Arc::default(),
             environment: Environment::OLDEST,
             written: Written::default(),
+            page_rows: 0,
             description,
         }
     }
@@ -207,7 +206,7 @@ impl HostState {
     /// Takes the overlay out, leaving the instance without tables.
     pub fn take_overlay(&mut self) -> Option<Box<Overlay>> {
         match std::mem::replace(&mut self.source, Source::Nothing) {
-            Source::Writable(Writable::All(overlay) | Writable::DryRun(overlay)) => Some(overlay),
+            Source::Writable(Writable::All(overlay)) => Some(overlay),
             _ => None,
         }
     }

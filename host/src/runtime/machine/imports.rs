@@ -143,6 +143,7 @@ fn scan(
         Ok((abi::Page { rows, more }, u64::from(count)))
     })();
     let (page, count) = or_abort(&mut cx, page)?;
+    cx.data_mut().page_rows = cx.data().page_rows.max(count);
     charge(&mut cx, count * PER_ROW_READ + page.rows.len() as u64)?;
     Ok((page,))
 }

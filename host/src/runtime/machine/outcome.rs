@@ -127,6 +127,16 @@ pub(crate) fn failed(
 }
 
 impl Outcome {
+    /// Turns the outcome of an entry into a fault. The caller must have undone the entry's writes.
+    pub fn from_fault(
+        fault: &Fault,
+        overlay: &mut Overlay,
+        before: u64,
+        environment: Environment,
+    ) -> Self {
+        failed(fault, overlay, before, environment)
+    }
+
     /// The outcome of a host command whose writes are already in `overlay`.
     pub fn from_host(
         response: Result<Bytes, Rejection>,

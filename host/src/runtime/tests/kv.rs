@@ -232,12 +232,11 @@ impl Schedule {
         let (mut outcomes, mut from, mut cursor) = (Vec::new(), 0, Vec::new());
         while from < log.len() {
             if self.steps_before(from) {
-                let (overlay, migrated) =
-                    next.migrate_step(1, &cursor, &replica.view()).expect("a step");
-                if let Migrated::More(more) = migrated.expect("no rejection") {
+                let step = next.migrate_step(1, &cursor, replica.state.overlay()).expect("a step");
+                if let Migrated::More(more) = step.migrated {
                     cursor = more.to_vec();
                 }
-                replica.commit(overlay).expect("a commit");
+                replica.commit(step.overlay).expect("a commit");
             }
             let to =
                 (from + 1..log.len()).find(|at| self.follows_barrier(*at)).unwrap_or(log.len());

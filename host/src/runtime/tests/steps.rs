@@ -1,10 +1,11 @@
 //! Stepwise operations terminate, write only permitted tables, and cannot loop.
 
-use std::time::Duration;
+use std::ops::ControlFlow;
 
 use instar_storage::Overlay;
 
-use super::{Replica, hostile, kv, runtime};
+use super::{Replica, hostile};
+use crate::apply::machine::whole_state;
 use crate::runtime::{CallError, Migrated, StepError};
 
 /// A state with rows, whose derived table is empty.
@@ -49,9 +50,12 @@ fn rebuild_faults_on_durable_write_or_stuck_cursor() {
 /// If it started from the existing derived rows, a rebuild that writes nothing would compare equal.
 #[test]
 fn rebuild_dry_run_starts_empty_and_compares_rows() {
-    let dry_run_of = |replica: &Replica<'_>| {
-        hostile().dry_run_rebuild(&replica.state.overlay(), Duration::from_secs(10))
-    };
+    let dry_run_of =
+        |replica: &Replica<'_>| {
+            whole_state::check_rebuild(hostile(), &replica.view(), &mut |_, _| {
+                ControlFlow::Continue(())
+            })
+        };
     let mut replica = Replica::new(hostile());
     replica.apply(&[b"pa", b"pb", b"pc", b"pd", b"da"]);
     dry_run_of(&replica).expect("it makes the same rows");
@@ -63,34 +67,18 @@ fn rebuild_dry_run_starts_empty_and_compares_rows() {
 }
 
 #[test]
-fn migration_from_unknown_schema_returns_the_guest_error() {
+fn migration_runs_in_steps_and_refuses_an_unknown_schema() {
     let mut replica = unbuilt(&[b"pa"]);
     let view = replica.view();
-    let mut steps = 0;
-    let mut commit = |overlay: Overlay| {
-        steps += 1;
-        replica.commit(overlay)
-    };
-    hostile().migrate(1, view.clone(), &mut commit).expect("a migration");
-    let rejected = hostile().migrate(7, view, &mut commit);
-    assert!(matches!(rejected, Err(StepError::Rejected(why)) if why == "schema 7 is unknown"));
-    assert_eq!(steps, 2);
+    let step =
+        |from, cursor: &[u8]| hostile().migrate_step(from, cursor, Overlay::new(view.clone()));
+    let last = step(1, b"x").expect("a step");
+    assert_eq!((last.overlay.entry_is_empty(), last.migrated), (true, Migrated::Done));
+    assert!(matches!(step(7, b""), Err(StepError::Rejected(why)) if why == "schema 7 is unknown"));
+    let first = step(1, b"").expect("a step");
+    assert_eq!(first.migrated, Migrated::More(vec![1].into()));
+    replica.commit(first.overlay).expect("a commit");
     assert!(replica.rows().contains(&(7, b"schema".to_vec(), b"2".to_vec())));
-}
-
-#[test]
-fn migration_step_is_atomic() {
-    let replica = unbuilt(&[b"pa"]);
-    let view = replica.view();
-    let step = |from, cursor: &[u8]| hostile().migrate_step(from, cursor, &view).expect("a step");
-    let (overlay, migrated) = step(1, b"");
-    assert_eq!(migrated, Ok(Migrated::More(vec![1].into())));
-    assert!(!overlay.entry_is_empty());
-    let (overlay, migrated) = step(1, b"x");
-    assert_eq!((overlay.entry_is_empty(), migrated), (true, Ok(Migrated::Done)));
-    let (overlay, migrated) = step(7, b"");
-    assert!(overlay.entry_is_empty());
-    assert_eq!(migrated, Err("schema 7 is unknown".to_owned()));
 }
 
 /// `migrate` writes table 7, and entries write table 1.
@@ -98,8 +86,8 @@ fn migration_step_is_atomic() {
 fn locked_table_is_read_only() {
     let mut replica = unbuilt(&[b"pa"]);
     let locked = hostile().with_locked(vec![7]);
-    let (overlay, migrated) = locked.migrate_step(1, b"", &replica.view()).expect("a step");
-    assert!(overlay.entry_is_empty() && migrated.is_err_and(|it| it.contains("a schema that")));
+    let migrated = locked.migrate_step(1, b"", replica.state.overlay()).map(drop);
+    assert!(fault(migrated).contains("a schema that"));
     let locked = hostile().with_locked(vec![1]);
     let entries = [replica.entry(2, b"pb"), replica.entry(3, b"r")];
     let applied = locked.apply(replica.state.overlay(), 0, &entries).expect("outcomes");
@@ -111,25 +99,4 @@ fn locked_table_is_read_only() {
     let mut reader = locked.reader();
     assert!(reader.query(&replica.view(), b"ga").is_ok());
     assert!(reader.query(&replica.view(), b"gb").is_err());
-}
-
-/// A dry run does not add the candidate's tables or rows to the state.
-#[test]
-fn dry_run_leaves_the_state_unchanged() {
-    let mut replica = Replica::new(hostile());
-    replica.apply(&[b"pa"]);
-    let before = replica.rows();
-    let time_limit = Duration::from_secs(10);
-    let report = hostile().dry_run(1, replica.view(), time_limit).expect("a dry run");
-    assert_eq!((report.steps, report.is_whole), (2, true));
-    let rejected = hostile().dry_run(7, replica.view(), time_limit);
-    assert!(matches!(rejected, Err(StepError::Rejected(why)) if why == "schema 7 is unknown"));
-    assert_eq!(replica.rows(), before);
-
-    let replica = Replica::new(kv());
-    let next = runtime().load(::machines::KV_1_1).expect("a machine");
-    let report = next.dry_run(1, replica.view(), time_limit).expect("a dry run");
-    assert_eq!((report.steps, report.is_whole), (1, true));
-    let cut_short = next.dry_run(1, replica.view(), Duration::ZERO).expect("a dry run");
-    assert_eq!((cut_short.steps, cut_short.is_whole), (0, false));
 }

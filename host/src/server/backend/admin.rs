@@ -81,21 +81,31 @@ pub(super) async fn propose(handle: &Handle, kind: Kind) -> Result<(), RequestEr
     outcome.response.map(drop).map_err(RequestError::Rejected)
 }
 
+/// What is uploaded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Upload {
+    Module,
+    Machine,
+    /// It only has to be in the state, for a rollback.
+    ActiveMachine,
+}
+
 /// Proposes the chunks of a component that are not in the state yet.
 pub(super) async fn upload(
     shared: &Shared,
     handle: &Handle,
-    digest: MachineDigest,
     component: &Bytes,
-    for_module: bool,
+    kind: Upload,
 ) -> Result<(), RequestError> {
+    let (digest, for_module) =
+        (instar_storage::component_digest(component), kind == Upload::Module);
     let view = shared.views.latest();
     let known = apply::blobs(&*view).map_err(unavailable)?;
     let mut offset = known.get(&digest).map_or(0, |blob| blob.received_bytes as usize);
     drop(view);
-    if for_module && offset == component.len() {
-        // Resend the last chunk to make this the module's newest component, which is the one that
-        // gets activated.
+    if kind != Upload::ActiveMachine && offset == component.len() {
+        // Resending the last chunk makes this a module's newest component, which is the one that
+        // gets activated, and starts a new dry run of a state machine.
         offset = offset.saturating_sub(limits::MACHINE_CHUNK_BYTES);
     }
     while offset < component.len() {

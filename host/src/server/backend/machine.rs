@@ -1,25 +1,32 @@
-//! Admin requests for state machines: upload, download, prepare, activate, roll back and finalise.
+//! Admin requests for state machines: upload, download, prepare, activate, roll back, finalise and
+//! repair.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
-use instar_storage::{View, component_digest};
-use proto::AlarmKind;
+use instar_storage::host_table::digest_name;
 use proto::instar::log::host_command::Kind;
+use proto::instar::v1::dry_run::Status;
 use proto::instar::{log as log_pb, v1 as pb};
+use tokio::time::Instant;
 
 use super::admin::{
-    DEADLINE_EXCEEDED, FAILED_PRECONDITION, NOT_FOUND, POLL_INTERVAL, PREPARE_TIMEOUT, blocking,
-    compile_error, digest_of, propose, reject, stored_component, unavailable, upload,
+    DEADLINE_EXCEEDED, FAILED_PRECONDITION, NOT_FOUND, POLL_INTERVAL, PREPARE_TIMEOUT, Upload,
+    blocking, compile_error, digest_of, propose, reject, stored_component, unavailable, upload,
 };
+use super::machine_list::{active_digest, list, list_with_probes};
 use super::shared::Shared;
 use super::upgrade;
 use crate::api::backend::{MachineRequest, RequestError};
+use crate::apply::machine::repair::{derived_fault, invalid_rows};
+use crate::apply::machine::whole_state::Unproven;
 use crate::apply::{self, Handle, MachineDigest};
-use crate::node::kv_requests;
-use crate::runtime::Fault;
+use crate::node::background;
+
+/// How long `Prepare` waits for dry runs once all voters are ready. A caller's deadline may date from
+/// when they ended after this time.
+const DRY_RUN_WAIT: Duration = Duration::from_secs(8);
 
 /// Serves one request. Every response lists the resulting state.
 pub async fn serve(
@@ -44,28 +51,141 @@ pub async fn serve(
         }
         MachineRequest::Rollback { expected_active } => {
             let expected_active = or_active(shared, handle, expected_active).await?;
-            propose(handle, Kind::Rollback(log_pb::Rollback { expected_active })).await?;
+            propose(handle, Kind::Rollback(log_pb::Rollback { expected_active, for_query: false }))
+                .await?;
         }
-        MachineRequest::Finalise { expected_active } => {
+        MachineRequest::Finalise { expected_active, force } => {
+            handle.read_index().await?;
+            if expected_active.is_empty() {
+                check_not_rolled_back(&list(shared)?)?;
+            }
             let expected_active = or_active(shared, handle, expected_active).await?;
+            if !force {
+                wait_for_proof(shared, &expected_active).await?;
+            }
             propose(handle, Kind::Finalise(log_pb::Finalise { expected_active })).await?;
         }
     }
-    let mut machines = list(shared)?;
-    mark_unreachable(shared, &mut machines).await;
-    Ok(machines)
+    list_with_probes(shared).await
 }
 
-/// Marks the active state machine as not ready on voters that are unreachable.
-async fn mark_unreachable(shared: &Shared, machines: &mut pb::Machines) {
-    let active = machines.components.iter_mut().find(|it| it.digest == machines.active);
-    let Some(active) = active else { return };
-    let probes = active.voters.iter().map(|voter| shared.node.raft.is_responding(voter.member_id));
-    let probes = join_all(probes).await;
-    for (voter, _) in active.voters.iter_mut().zip(probes).filter(|(_, responds)| !responds) {
-        voter.ready = false;
-        voter.refusal = "it does not answer".to_owned();
+/// The operator would believe that the new state machine is finalised.
+fn check_not_rolled_back(machines: &pb::Machines) -> Result<(), RequestError> {
+    let Some(rollback) = machines.automatic_rollback() else { return Ok(()) };
+    let (title, name) = (machines.title(&machines.active), digest_name(&machines.active));
+    let message = format!(
+        "{rollback}. Deploy a fixed one, or keep {title} with `instarctl machine finalise --expect \
+         {name}`"
+    );
+    Err(reject(FAILED_PRECONDITION, message))
+}
+
+/// Fails if a dry run of the state machine on probation has failed. Before a migration, it also waits
+/// until one is complete.
+async fn wait_for_proof(shared: &Shared, expected: &[u8]) -> Result<(), RequestError> {
+    let (mut deadline, mut seen) = (Instant::now() + PREPARE_TIMEOUT, BTreeMap::new());
+    loop {
+        let (view, active) = (shared.views.latest(), shared.machines.active());
+        let slots = apply::slots(&*view).map_err(unavailable)?;
+        if !slots.on_probation || active.digest() != expected {
+            return Ok(());
+        }
+        let reports = apply::readiness(&*view, &active.digest()).map_err(unavailable)?;
+        drop(view);
+        let members = shared.node.raft.members();
+        let is_member = |id: &u64| members.iter().any(|member| member.id == *id);
+        if let Some((id, ready)) =
+            reports.iter().find(|(id, it)| is_member(id) && !it.refusal.is_empty())
+        {
+            let reason = &ready.refusal;
+            let message = format!(
+                "member {id:x} has found a fault: {reason}. Roll it back, or finalise with --force"
+            );
+            return Err(reject(FAILED_PRECONDITION, message));
+        }
+        let is_proof = |it: log_pb::Rehearsal| {
+            it.is_whole && it.entries == 0 && it.from_schema == slots.schema_version
+        };
+        if active.description().schema_version <= slots.schema_version
+            || reports.values().any(|ready| ready.rehearsal.is_some_and(is_proof))
+        {
+            return Ok(());
+        }
+        if reports != seen {
+            (deadline, seen) = (Instant::now() + PREPARE_TIMEOUT, reports);
+        }
+        let mut dry_runs = seen.values().map(|ready| ready.dry_run.as_ref());
+        let may_run = dry_runs.clone().any(|it| it.is_none_or(|it| it.status() == Status::Running));
+        if !may_run || Instant::now() >= deadline {
+            let gap = dry_runs.find_map(|it| it.filter(|it| it.status() == Status::Incomplete));
+            let why = gap.map_or("no member has completed one", |it| &it.detail);
+            let message = format!(
+                "the migration cannot be undone, and it has no complete dry run: {why}. `instarctl \
+                 machine put` starts another; or try it with `machine test --from-backup`, and \
+                 finalise with --force"
+            );
+            return Err(reject(FAILED_PRECONDITION, message));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Finds what a faulty state machine has left, and with `write` corrects it.
+pub async fn repair(
+    shared: &Shared,
+    handle: &Handle,
+    write: bool,
+) -> Result<pb::RepairResponse, RequestError> {
+    handle.read_index().await?;
+    let (found, mut rows) = examine(shared).await?;
+    let mut left = found.clone();
+    if !write || left == pb::RepairResponse::default() {
+        return Ok(found);
+    }
+    let slots = apply::slots(&*shared.views.latest()).map_err(unavailable)?;
+    if !apply::environment_of(&slots).rules().guards_probation {
+        let message = "a repair needs a finalised upgrade: run `instarctl upgrade finalise`";
+        return Err(reject(FAILED_PRECONDITION, message));
+    }
+    loop {
+        let repair = log_pb::Repair { rows, rebuilds: true, rollback_index: 0 };
+        propose(handle, Kind::Repair(repair)).await?;
+        let before = left.invalid_rows;
+        (left, rows) = examine(shared).await?;
+        if left == pb::RepairResponse::default() {
+            return Ok(found);
+        }
+        if left.invalid_rows == 0 || left.invalid_rows >= before {
+            let fault = left.examples.first().unwrap_or(&left.derived_fault);
+            let message = format!(
+                "the active state machine causes a fault that a repair does not cure; deploy a \
+                 correct one, and repair again: {fault}"
+            );
+            return Err(reject(FAILED_PRECONDITION, message));
+        }
+    }
+}
+
+/// Also returns the first invalid rows.
+async fn examine(
+    shared: &Shared,
+) -> Result<(pb::RepairResponse, Vec<log_pb::repair::Row>), RequestError> {
+    let (view, machine) = (shared.views.latest(), shared.machines.active());
+    let examined = background::run("repair", move |cancellation| {
+        let invalid = invalid_rows(&view)?;
+        // A rebuild would only fail on those rows.
+        let derived_fault = match invalid.count {
+            0 => derived_fault(&machine, &view, &mut |_, _| cancellation.check())?,
+            _ => None,
+        };
+        let (invalid_rows, examples) = (invalid.count, invalid.examples);
+        let derived_fault = derived_fault.unwrap_or_default();
+        Ok::<_, Unproven>((
+            pb::RepairResponse { invalid_rows, examples, derived_fault },
+            invalid.first,
+        ))
+    });
+    examined.await.map_err(unavailable)?.map_err(unavailable)
 }
 
 async fn or_active(
@@ -89,9 +209,9 @@ async fn put(shared: &Shared, handle: &Handle, component: Bytes) -> Result<(), R
     handle.read_index().await?;
     let active = shared.machines.active().digest();
     if let Some(component) = shared.machines.component(&active) {
-        upload(shared, handle, active, &component, false).await?;
+        upload(shared, handle, &component, Upload::ActiveMachine).await?;
     }
-    upload(shared, handle, component_digest(&component), &component, false).await
+    upload(shared, handle, &component, Upload::Machine).await
 }
 
 /// Returns a state machine's component. An empty digest means the active one.
@@ -110,40 +230,45 @@ pub async fn component(
     }
 }
 
-/// Before the first activation no slot is set, and the active component may not be in the state.
-fn active_digest(shared: &Shared, slots: &log_pb::Slots) -> MachineDigest {
-    let stored = MachineDigest::try_from(&slots.active[..]);
-    stored.unwrap_or_else(|_| shared.machines.active().digest())
-}
-
-/// Waits until every voter has reported that it is ready.
+/// Waits until every voter has reported that it is ready, and a little for their dry runs.
 async fn prepare(shared: &Shared, digest: MachineDigest) -> Result<(), RequestError> {
-    let deadline = tokio::time::Instant::now() + PREPARE_TIMEOUT;
+    let (deadline, mut ready_at) = (Instant::now() + PREPARE_TIMEOUT, None);
     loop {
         let machines = list(shared)?;
         let component = machines.components.iter().find(|it| it.digest == digest.as_slice());
         let Some(component) = component.filter(|it| it.received_bytes == it.size_bytes) else {
-            let name = instar_storage::host_table::digest_name(&digest);
+            let name = digest_name(&digest);
             return Err(reject(
                 NOT_FOUND,
                 format!("{name} is missing or not fully uploaded: put it first"),
             ));
         };
-        check_successor(shared, &digest)?;
+        check_obstacle(component)?;
         if let Some(voter) = component.voters.iter().find(|voter| !voter.refusal.is_empty()) {
             let id = voter.member_id;
             let reason = &voter.refusal;
             let message = format!("member {id:x} cannot run this machine: {reason}");
             return Err(reject(FAILED_PRECONDITION, message));
         }
-        let Some(late) = component.voters.iter().find(|voter| !voter.ready) else { return Ok(()) };
-        if tokio::time::Instant::now() >= deadline {
-            let message = format!(
-                "member {:x} has not compiled the machine in time: check that it is running, and \
-                 prepare again",
-                late.member_id
-            );
-            return Err(reject(DEADLINE_EXCEEDED, message));
+        match component.voters.iter().find(|voter| !voter.ready) {
+            Some(late) if Instant::now() >= deadline => {
+                let message = format!(
+                    "member {:x} has not compiled the machine in time: check that it is running, \
+                     and prepare again",
+                    late.member_id
+                );
+                return Err(reject(DEADLINE_EXCEEDED, message));
+            }
+            Some(_) => {}
+            None => {
+                let is_running =
+                    component.dry_run().is_some_and(|it| it.status() == Status::Running);
+                if !is_running
+                    || ready_at.get_or_insert_with(Instant::now).elapsed() >= DRY_RUN_WAIT
+                {
+                    return Ok(());
+                }
+            }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -151,121 +276,14 @@ async fn prepare(shared: &Shared, digest: MachineDigest) -> Result<(), RequestEr
 
 /// Rejects early a state machine that activation would reject.
 pub(super) fn check_successor(shared: &Shared, digest: &MachineDigest) -> Result<(), RequestError> {
-    let view = shared.views.latest();
-    let slots = apply::slots(&*view).map_err(unavailable)?;
-    let readiness = apply::readiness(&*view, digest).map_err(unavailable)?;
-    let active = shared.machines.active();
-    let mut ready = readiness.values().filter(|ready| ready.refusal.is_empty());
-    if digest == &active.digest() {
-        return Ok(());
-    }
-    let checked =
-        ready.try_for_each(|ready| apply::check_successor(&slots, active.description(), ready));
-    checked.map_err(|reason| {
-        reject(FAILED_PRECONDITION, format!("this machine cannot take over: {reason}"))
-    })
+    list(shared)?.component(digest).map_or(Ok(()), check_obstacle)
 }
 
-fn list(shared: &Shared) -> Result<pb::Machines, RequestError> {
-    let view = shared.views.latest();
-    let slots = apply::slots(&*view).map_err(unavailable)?;
-    let active = active_digest(shared, &slots);
-    let mut blobs = apply::blobs(&*view).map_err(unavailable)?;
-    blobs.entry(active).or_insert_with(|| {
-        let size_bytes = shared.machines.component(&active).map_or(0, |it| it.len() as u64);
-        log_pb::Blob { size_bytes, received_bytes: size_bytes, ..Default::default() }
-    });
-    let members = shared.node.raft.members();
-    let voters: Vec<u64> = members.iter().filter(|it| !it.is_learner).map(|it| it.id).collect();
-    let mut components = Vec::new();
-    for (digest, blob) in blobs.into_iter().filter(|(_, blob)| !blob.for_module) {
-        let readiness = if digest == active {
-            active_readiness(shared, &view, &voters)
-        } else {
-            apply::readiness(&*view, &digest).map_err(unavailable)?
-        };
-        let is_current = |ready: &log_pb::Ready| {
-            digest == active || apply::check_dry_runs(&slots, ready).is_ok()
-        };
-        components.push(listing(&digest, &blob, &readiness, &voters, is_current));
-    }
-    Ok(pb::Machines {
-        active: Bytes::copy_from_slice(&active),
-        previous: slots.previous,
-        on_probation: slots.on_probation,
-        components,
-        schema_version: slots.schema_version,
-        migration: slots.migration.map(|migration| pb::Migration {
-            from_schema: migration.from_schema,
-            steps: migration.steps,
-            cursor: migration.cursor,
-            failure: Fault::explain(&migration.failure).to_owned(),
-        }),
-    })
-}
-
-/// The listing of one component, with each voter's readiness. `is_current` says whether a report is
-/// valid for the current schema.
-fn listing(
-    digest: &MachineDigest,
-    blob: &log_pb::Blob,
-    readiness: &BTreeMap<u64, log_pb::Ready>,
-    voters: &[u64],
-    is_current: impl Fn(&log_pb::Ready) -> bool,
-) -> pb::Component {
-    let described = readiness.values().find(|ready| ready.refusal.is_empty()).cloned();
-    let described = described.unwrap_or_default();
-    let voter = |id: &u64| {
-        let report = readiness.get(id);
-        let refusal = report.map(|ready| ready.refusal.clone()).unwrap_or_default();
-        let ready = report.is_some_and(&is_current) && refusal.is_empty();
-        let rehearsal = report.and_then(|ready| ready.rehearsal).map(|it| pb::Rehearsal {
-            steps: it.steps,
-            took_us: it.took_us,
-            longest_us: it.longest_us,
-            is_whole: it.is_whole,
-            index: it.index,
-            written: it.written,
-            entries: it.entries,
-        });
-        pb::Readiness { member_id: *id, ready, refusal, rehearsal }
-    };
-    pb::Component {
-        digest: Bytes::copy_from_slice(digest),
-        name: described.name,
-        version: described.version,
-        schema_version: described.schema_version,
-        size_bytes: blob.size_bytes,
-        received_bytes: blob.received_bytes,
-        voters: voters.iter().map(voter).collect(),
-    }
-}
-
-/// The readiness of each voter for the active state machine. A voter that applies entries runs it;
-/// one that cannot has raised an alarm.
-fn active_readiness(
-    shared: &Shared,
-    view: &Arc<View>,
-    voters: &[u64],
-) -> BTreeMap<u64, log_pb::Ready> {
-    // List the state machine even if it fails this query: that is when it needs replacing.
-    let reply = shared.machines.reader().query(view, &kv_requests::list_alarms());
-    let alarms = reply.map(|reply| kv_requests::alarms(&reply.body)).unwrap_or_default();
-    let machine = shared.machines.active();
-    let description = machine.description();
-    let ready = |member_id: u64| {
-        let is_out_of_service =
-            alarms.iter().any(|it| it.member_id == member_id && it.kind != AlarmKind::NoSpace);
-        let refusal =
-            if is_out_of_service { "it is out of service, and its status says why" } else { "" };
-        log_pb::Ready {
-            member_id,
-            refusal: refusal.to_owned(),
-            name: description.name.clone(),
-            version: description.version.clone(),
-            schema_version: description.schema_version,
-            ..log_pb::Ready::default()
+fn check_obstacle(component: &pb::Component) -> Result<(), RequestError> {
+    match component.obstacle.as_str() {
+        "" => Ok(()),
+        reason => {
+            Err(reject(FAILED_PRECONDITION, format!("this machine cannot take over: {reason}")))
         }
-    };
-    voters.iter().map(|id| (*id, ready(*id))).collect()
+    }
 }

@@ -2,6 +2,7 @@
 
 mod admin;
 mod machine;
+mod machine_list;
 mod module;
 mod module_usage;
 mod node_backend;

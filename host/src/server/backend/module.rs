@@ -6,8 +6,8 @@ use proto::instar::log::host_command::Kind;
 use proto::instar::{log as log_pb, v1 as pb};
 
 use super::admin::{
-    DEADLINE_EXCEEDED, FAILED_PRECONDITION, NOT_FOUND, POLL_INTERVAL, PREPARE_TIMEOUT, blocking,
-    compile_error, digest_of, propose, reject, stored_component, unavailable, upload,
+    DEADLINE_EXCEEDED, FAILED_PRECONDITION, NOT_FOUND, POLL_INTERVAL, PREPARE_TIMEOUT, Upload,
+    blocking, compile_error, digest_of, propose, reject, stored_component, unavailable, upload,
 };
 use super::shared::Shared;
 use super::{module_usage, upgrade};
@@ -218,7 +218,7 @@ async fn put(shared: &Shared, handle: &Handle, component: Bytes) -> Result<Bytes
     }
     // A removal in progress would delete the new component too.
     wait_removed(shared, &module.description().name).await?;
-    upload(shared, handle, digest, &component, true).await?;
+    upload(shared, handle, &component, Upload::Module).await?;
     Ok(Bytes::copy_from_slice(&digest))
 }
 

@@ -5,4 +5,4 @@ mod buckets;
 pub mod extra_buckets;
 
 pub use auth_buckets::{AUTH_BUCKETS, bucket_of, meta_key};
-pub use buckets::{META, Place, TABLE_BUCKETS, place_of_meta_row};
+pub use buckets::{COMPACTIONS, META, Place, TABLE_BUCKETS, place_of_meta_row};

@@ -1,15 +1,18 @@
 //! The list of durable tables that is recorded in the state file.
 //!
 //! A state machine that is activated at run time can add tables that the next caller of
-//! `State::open` does not know. A table is never dropped, and its ID is never reused for another
-//! name. The list is not recorded while the file has only the tables that it was opened with.
+//! `State::open` does not know. An empty table is equivalent to a missing one, so it gives way to
+//! another with its ID or name: that happens after a rollback. A table with rows is never dropped.
+//! The list is not recorded while the file has only the tables that it was opened with.
 
 use instar_config::limits;
 use redb::{ReadableTable, ReadableTableMetadata, Table, TableDefinition, WriteTransaction};
 
 use super::database::{FILE, META, failed, table_name};
+use super::view::View;
 use crate::StorageError;
-use crate::tables::{TableId, TableKind, TableSpec};
+use crate::host_table::HOST_TABLE;
+use crate::tables::{TableId, TableKind, TableSpec, Tables};
 
 const TABLES: &str = "tables";
 
@@ -71,6 +74,24 @@ pub(super) fn joined(
         return Err(StorageError::corrupt(FILE, reason));
     }
     Ok(all)
+}
+
+/// `own` without the empty durable tables that keep `wanted` from being added. The host's table stays.
+pub(super) fn with_room_for(
+    own: &[TableSpec],
+    wanted: &[TableSpec],
+    view: &View,
+) -> Vec<TableSpec> {
+    let mut kept = own.to_vec();
+    if joined(own, wanted.iter().cloned()).is_err() {
+        // A file that is too damaged to count is about to be replaced.
+        let has_rows = |id| view.count_up_to(id, &[], &[], 0).is_ok_and(|rows| rows > 0);
+        kept.retain(|spec| {
+            let is_needed = spec.kind == TableKind::Derived || spec.id == HOST_TABLE;
+            is_needed || wanted.contains(spec) || has_rows(spec.id)
+        });
+    }
+    kept
 }
 
 /// Declares a durable table.

@@ -269,6 +269,19 @@ impl State {
         Ok(view)
     }
 
+    /// Like `commit`, and then replaces the derived tables if there are others.
+    pub fn commit_with(
+        &mut self,
+        writes: Writes,
+        applied_state: AppliedState,
+        derived: Option<Rebuild>,
+    ) -> Result<Arc<View>, StorageError> {
+        let view = self.commit(writes, applied_state)?;
+        let Some(derived) = derived else { return Ok(view) };
+        self.rebuild(|_| Ok::<_, StorageError>(derived))?;
+        Ok(self.view())
+    }
+
     /// Checks one written row of each derived table, and the nodes above it. Checking all would take
     /// longer than the commit.
     fn assert_derived_written(&self, writes: &Writes) {
@@ -356,7 +369,8 @@ impl State {
             return Ok(());
         }
         self.unless_failed(|state| {
-            let specs = catalog::joined(&state.specs, specs.iter().cloned())?;
+            let kept = catalog::with_room_for(&state.specs, specs, &state.latest);
+            let specs = catalog::joined(&kept, specs.iter().cloned())?;
             let mut transaction = state.database.begin_write().map_err(failed)?;
             transaction.set_durability(Durability::None).map_err(failed)?;
             catalog::record(&transaction, &specs)?;

@@ -12,15 +12,13 @@ use instar_config::limits;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::table_writes::{TableWrites, Written};
-use crate::tables::{TableId, TableKind, TableSpec, Tables, Visit, VisitValue, bounds, get_each};
+use crate::tables::{TableId, TableKind, Tables, Visit, VisitValue, bounds, get_each};
 use crate::{StorageError, View};
 
 /// A batch in progress.
 pub struct Overlay {
     base: Arc<View>,
     tables: Vec<(TableId, TableWrites)>,
-    /// The tables that the base view lacks.
-    fresh: Vec<(TableId, TableKind)>,
     /// The sequence number of the current entry within the batch.
     entry: u64,
     /// The rows that were replaced, in order: by the current entry, and by all entries since the
@@ -73,7 +71,6 @@ impl Overlay {
         Self {
             base,
             tables,
-            fresh: Vec::new(),
             entry: 0,
             undo: Vec::new(),
             entry_start: 0,
@@ -83,32 +80,6 @@ impl Overlay {
             arena: BytesMut::new(),
             next_arena_bytes: limits::OVERLAY_FIRST_ARENA_BYTES,
         }
-    }
-
-    /// Adds the tables that the base lacks as empty tables, for a dry run of a state machine whose
-    /// tables are not declared. The resulting writes must not be committed.
-    pub fn declare(&mut self, specs: &[TableSpec]) {
-        for spec in specs {
-            if self.tables.iter().all(|(id, _)| *id != spec.id) {
-                self.tables.push((spec.id, TableWrites::default()));
-                self.fresh.push((spec.id, spec.kind));
-            }
-        }
-    }
-
-    /// Returns a copy with empty derived tables, for a state machine to rebuild. The resulting
-    /// writes must not be committed.
-    pub fn without_derived(&self) -> Self {
-        let is_derived = |id: TableId| self.kind(id) == Some(TableKind::Derived);
-        let tables = self.tables.iter().map(|(id, writes)| {
-            if is_derived(*id) { (*id, TableWrites::default()) } else { (*id, writes.clone()) }
-        });
-        let derived = self.tables.iter().filter(|(id, _)| is_derived(*id));
-        let derived = derived.map(|(id, _)| (*id, TableKind::Derived));
-        let durable = self.fresh.iter().copied().filter(|(id, _)| !is_derived(*id));
-        let tables = tables.collect();
-        let fresh = durable.chain(derived).collect();
-        Self { tables, fresh, entry: self.entry + 1, ..Self::new(self.base.clone()) }
     }
 
     /// The number of distinct rows that the batch has put or deleted.
@@ -136,7 +107,7 @@ impl Overlay {
         let entry = self.entry;
         match self.write_deletion(table, key)? {
             Some(before) => Ok(before.entry != entry && before.value.is_some()),
-            None => Ok(!self.is_fresh(table) && self.base.value_bytes(table, key)?.is_some()),
+            None => Ok(self.base.value_bytes(table, key)?.is_some()),
         }
     }
 
@@ -197,6 +168,26 @@ impl Overlay {
         Savepoint(self.entry_start)
     }
 
+    /// The rows that were put since the savepoint and still exist, in no order. One may come twice.
+    pub fn puts_since(
+        &self,
+        Savepoint(position): Savepoint,
+    ) -> impl Iterator<Item = (TableId, &[u8], &[u8])> {
+        let recorded = self.undo[position..]
+            .iter()
+            .filter_map(|(table, key, _)| Some((*table, key, self.writes(*table).ok()?.get(key)?)));
+        let first_large = self.large_entries.iter().find(|(_, start)| *start >= position);
+        let omitted = first_large.into_iter().flat_map(|(first, _)| {
+            let rows = self.tables.iter().flat_map(|(table, writes)| {
+                let rows = writes.range((Bound::Unbounded, Bound::Unbounded));
+                rows.map(|(key, written)| (*table, key, written))
+            });
+            rows.filter(|(.., written)| written.entry >= *first)
+        });
+        let rows = recorded.chain(omitted);
+        rows.filter_map(|(table, key, written)| Some((table, &key[..], written.value.as_deref()?)))
+    }
+
     /// Undoes all writes since the savepoint, and returns whether there were any. Later savepoints
     /// become invalid.
     pub fn roll_back(&mut self, Savepoint(position): Savepoint) -> bool {
@@ -224,10 +215,6 @@ impl Overlay {
         let tables =
             self.tables.into_iter().map(|(table, writes)| (table, writes.into_rows())).collect();
         Writes { tables, base_index: self.base.applied_state().applied_index() }
-    }
-
-    fn is_fresh(&self, table: TableId) -> bool {
-        self.fresh.iter().any(|(id, _)| *id == table)
     }
 
     fn begin_entry(&mut self) {
@@ -312,7 +299,6 @@ impl Tables for Overlay {
                 Ok(true)
             }
             Some(Written { value: None, .. }) => Ok(false),
-            None if self.is_fresh(table) => Ok(false),
             None => self.base.get(table, key, visit),
         }
     }
@@ -327,16 +313,10 @@ impl Tables for Overlay {
     ) -> Result<(), StorageError> {
         let writes = self.writes(table)?;
         let Some(range) = bounds(start, end) else { return Ok(()) };
-        if writes.is_empty() && !self.is_fresh(table) {
+        if writes.is_empty() {
             return self.base.scan(table, start, end, reverse, visit);
         }
-        let below = |visit: Visit<'_>| {
-            if self.is_fresh(table) {
-                Ok(())
-            } else {
-                self.base.scan(table, start, end, reverse, visit)
-            }
-        };
+        let below = |visit: Visit<'_>| self.base.scan(table, start, end, reverse, visit);
         writes.scan(range, reverse, below, visit)
     }
 
@@ -348,16 +328,15 @@ impl Tables for Overlay {
         limit: u64,
     ) -> Result<u64, StorageError> {
         let writes = self.writes(table)?;
-        let is_fresh = self.is_fresh(table);
         let Some(range) = bounds(start, end) else { return Ok(0) };
         let mut added = 0;
         let mut replaced = 0;
         for (key, written) in writes.range(range) {
             added += u64::from(written.value.is_some());
-            replaced += u64::from(!is_fresh && self.base.get(table, key, &mut |_| ())?);
+            replaced += u64::from(self.base.get(table, key, &mut |_| ())?);
         }
         let enough = limit.saturating_add(replaced);
-        let stored = if is_fresh { 0 } else { self.base.count_up_to(table, start, end, enough)? };
+        let stored = self.base.count_up_to(table, start, end, enough)?;
         Ok(stored + added - replaced)
     }
 
@@ -368,14 +347,13 @@ impl Tables for Overlay {
         key_length: usize,
         visit: VisitValue<'_>,
     ) -> Result<bool, StorageError> {
-        if self.writes(table)?.is_empty() && !self.is_fresh(table) {
+        if self.writes(table)?.is_empty() {
             return self.base.get_many(table, keys, key_length, visit);
         }
         get_each(self, table, keys.chunks_exact(key_length.max(1)), visit)
     }
 
     fn kind(&self, table: TableId) -> Option<TableKind> {
-        let fresh = self.fresh.iter().find(|(id, _)| *id == table);
-        fresh.map(|(_, kind)| *kind).or_else(|| self.base.kind(table))
+        self.base.kind(table)
     }
 }

@@ -14,6 +14,16 @@ use crate::tables::{TableId, TableKind, Tables, Visit};
 pub struct Rebuild(pub(super) View);
 
 impl Rebuild {
+    /// The durable rows of a view, with empty derived tables.
+    pub fn empty(view: &View) -> Self {
+        Self(view.without_derived())
+    }
+
+    /// A view's derived tables as they are, for a copy of its state.
+    pub fn copied(view: &View) -> Self {
+        Self(view.copy())
+    }
+
     pub fn put(&mut self, table: TableId, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
         self.rows(table)?.put(key, value);
         Ok(())

@@ -12,9 +12,9 @@ use redb::Durability;
 use super::catch_panic::{GuardedDatabase, guarded};
 use super::database::{FILE, failed, fill, open_fresh, open_state, replace_from};
 use super::snapshot::SnapshotReader;
-use super::{Defragmentation, State, Usage, View};
-use crate::StorageError;
+use super::{Defragmentation, State, Usage, View, catalog};
 use crate::file::{remove_if_exists, sync_directory};
+use crate::{StorageError, TableSpec};
 
 impl State {
     /// Replaces the state with a snapshot file. Derived tables are empty afterwards, and readers
@@ -28,12 +28,11 @@ impl State {
             self.check_writable()?;
         }
         let fresh = self.path.with_extension("new");
-        if let Err(error) = self.build_from_snapshot(&fresh, snapshot) {
+        let specs = self.build_from_snapshot(&fresh, snapshot).inspect_err(|_| {
             // If this fails, the file is removed when the directory is next opened.
             drop(remove_if_exists(&fresh));
-            return Err(error);
-        }
-        if let Err(error) = guarded(FILE, || self.put_in_place(&fresh)) {
+        })?;
+        if let Err(error) = guarded(FILE, || self.put_in_place(&fresh, &specs)) {
             // Never report `Damaged` here: the old file is unlinked, and the new one is not open.
             return Err(self.failure.insert(failed(error)).clone());
         }
@@ -77,7 +76,7 @@ impl State {
         self.unless_failed(|state| {
             let derived = state.derived.clone();
             let are_complete = state.saver.is_started();
-            state.put_in_place(&fresh)?;
+            state.put_in_place(&fresh, &state.specs.clone())?;
             if are_complete {
                 state.saver.start();
             }
@@ -87,16 +86,24 @@ impl State {
         })
     }
 
-    fn build_from_snapshot(&self, fresh: &Path, snapshot: &Path) -> Result<(), StorageError> {
+    /// Returns this state's tables that the new file has too.
+    fn build_from_snapshot(
+        &self,
+        fresh: &Path,
+        snapshot: &Path,
+    ) -> Result<Vec<TableSpec>, StorageError> {
         let mut reader = SnapshotReader::open(snapshot)?;
-        fill(&open_fresh(fresh, &self.opener)?, &mut reader, &self.specs, self.are_recorded)
+        let sent = reader.tables().iter().map(|(id, name)| catalog::spec(*id, name));
+        let specs = catalog::with_room_for(&self.specs, &Vec::from_iter(sent), &self.latest);
+        fill(&open_fresh(fresh, &self.opener)?, &mut reader, &specs, self.are_recorded)?;
+        Ok(specs)
     }
 
-    fn put_in_place(&mut self, fresh: &Path) -> Result<(), StorageError> {
+    fn put_in_place(&mut self, fresh: &Path, specs: &[TableSpec]) -> Result<(), StorageError> {
         let database = self.rename(fresh)?;
         let path = self.path.clone();
         let opener = self.opener.clone();
-        let renewed = Self::with_database(path, opener, database, &self.specs, self.cache_bytes)?;
+        let renewed = Self::with_database(path, opener, database, specs, self.cache_bytes)?;
         let old = std::mem::replace(self, renewed);
         self.views = old.views;
         self.listener = old.listener;

@@ -26,7 +26,7 @@ impl Totals {
 }
 
 /// The sizes of a view.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Size {
     pub(super) totals: Totals,
     /// The rows that were put since the file was opened.

@@ -13,6 +13,7 @@ use super::catch_panic::guarded;
 use super::database::{FILE, failed, table_name};
 use super::derived::{DerivedTable, RowSet};
 use super::layers;
+use super::overlay::Writes;
 use super::pages::VerifiedFile;
 use super::row_writer::Contents;
 use super::size::{Size, Totals};
@@ -85,6 +86,7 @@ impl Stored {
 }
 
 /// One table of a view.
+#[derive(Clone)]
 enum TableView {
     /// The buffered writes, which hide rows in the file.
     Durable(BufferedRows),
@@ -155,6 +157,59 @@ impl View {
         let mut tables: Vec<TableSpec> = tables.cloned().collect();
         tables.sort_by_key(|spec| spec.id);
         tables
+    }
+
+    /// A private view that also has the tables which this one lacks, empty and in memory. Writes to
+    /// it must not be committed.
+    pub fn with_tables(self: &Arc<Self>, specs: &[TableSpec]) -> Arc<Self> {
+        let mut missing = specs.iter().filter(|spec| self.kind(spec.id).is_none()).peekable();
+        if missing.peek().is_none() {
+            return self.clone();
+        }
+        let mut copy = self.copy();
+        copy.tables.extend(missing.map(|spec| (spec.id, self.empty_table())));
+        Arc::new(copy)
+    }
+
+    /// A private view with these writes, which it holds in memory. Its applied state and its size
+    /// stay the same.
+    pub fn with_writes(&self, writes: &Writes) -> Arc<Self> {
+        let mut copy = self.copy();
+        let revision = self.applied_state.revision;
+        for (id, table) in &mut copy.tables {
+            let Some((_, rows)) = writes.tables.iter().find(|(of, _)| of == id) else { continue };
+            let rows = rows.iter().map(|(key, value)| (&key[..], value.as_deref()));
+            match table {
+                TableView::Durable(buffer) => rows.for_each(|(key, value)| buffer.set(key, value)),
+                TableView::Derived(derived) => derived.write(rows, revision, revision),
+            }
+        }
+        Arc::new(copy)
+    }
+
+    /// A copy whose derived tables are empty.
+    pub(super) fn without_derived(&self) -> Self {
+        let mut copy = self.copy();
+        for (id, table) in &mut copy.tables {
+            if self.specs.iter().any(|spec| spec.id == *id && spec.kind == TableKind::Derived) {
+                *table = self.empty_table();
+            }
+        }
+        copy
+    }
+
+    pub(super) fn copy(&self) -> Self {
+        Self {
+            applied_state: self.applied_state.clone(),
+            specs: self.specs.clone(),
+            stored: self.stored.clone(),
+            tables: self.tables.clone(),
+            size: self.size.clone(),
+        }
+    }
+
+    fn empty_table(&self) -> TableView {
+        TableView::Derived(DerivedTable::new(RowSet::default(), self.applied_state.revision))
     }
 
     /// The exact totals of what `scan_stored` visits. `Size` counts a row twice while a buffered write

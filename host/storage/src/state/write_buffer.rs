@@ -92,6 +92,11 @@ impl BufferedRows {
         self.0.get_key_value(key).map(written).map(|(_, value)| value)
     }
 
+    /// Buffers a row, or with `None` its deletion.
+    pub(super) fn set(&mut self, key: &[u8], value: Option<&[u8]>) {
+        self.0.insert(Row::new(key, value.unwrap_or_default()), value.is_some());
+    }
+
     /// The lowest key.
     pub(super) fn first(&self) -> Option<&[u8]> {
         self.0.get_min().map(|(row, _)| row.key())
@@ -174,7 +179,7 @@ impl WriteBuffer {
                 self.rows += 1;
                 self.bytes += key.len() + content.len();
                 self.growth_bytes += value.as_ref().map_or(0, |it| key.len() + it.len()) as i64;
-                self.tables[at].1.0.insert(Row::new(key, content), value.is_some());
+                self.tables[at].1.set(key, value.as_deref());
             }
         }
     }

@@ -100,6 +100,33 @@ fn conflicting_table_id_or_name_is_rejected() {
     }
 }
 
+/// A state machine that was rolled back leaves such a table, on some members and not on others.
+#[test]
+fn empty_table_gives_way_to_a_declared_or_received_one() {
+    let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let path = here.path().join("a.snapshot");
+    let sender = grown(here.path());
+    snapshot::write(&sender.view(), &path).unwrap();
+    for (id, name, is_received) in
+        [(NEW, "other", false), (14, "new", false), (NEW, "other", true), (14, "new", true)]
+    {
+        let directory = tempfile::tempdir_in(there.path()).unwrap();
+        let mut state = State::open(directory.path(), &files(), &specs()).unwrap();
+        state.declare(&[TableSpec { id, name: name.to_owned(), ..new_table() }]).unwrap();
+        if is_received {
+            state.install_snapshot(&path).unwrap();
+        } else {
+            state.declare(&more_specs()).unwrap();
+            put(&mut state, NEW, 2);
+            state.persist().unwrap();
+        }
+        drop(state);
+        let reopened = State::open(directory.path(), &files(), &specs()).unwrap();
+        assert_eq!(reopened.view().durable_tables(), sender.view().durable_tables());
+        assert_eq!(rows_of(&*reopened.view(), NEW), rows_of(&*sender.view(), NEW));
+    }
+}
+
 #[test]
 fn derived_table_can_be_added() {
     let directory = tempfile::tempdir().unwrap();

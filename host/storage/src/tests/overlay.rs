@@ -258,30 +258,55 @@ fn partly_rebuilt_tables_are_not_visible() {
     assert_eq!(views.latest().count(INDEX, b"", b""), Ok(2));
 }
 
-/// A table that only the overlay declares starts empty, and cannot be committed.
+/// A private view has further tables and rows, and the state has none of them.
 #[test]
-fn overlay_only_table_is_usable_but_not_committable() {
+fn private_view_changes_nothing() {
     const NEW: TableId = 13;
     let directory = tempfile::tempdir().unwrap();
     let mut state = State::open(directory.path(), &files(), &specs()).unwrap();
     let mut overlay = state.overlay();
-    assert_eq!(overlay.get(NEW, b"a", &mut |_| ()), Err(StorageError::NoTable(NEW)));
-    let new = TableSpec { id: NEW, name: "new".to_owned(), kind: TableKind::Durable };
-    overlay.declare(&[specs(), vec![new]].concat());
-    assert_eq!(overlay.kind(NEW), Some(TableKind::Durable));
-    assert_eq!(overlay.get(NEW, b"a", &mut |_| ()), Ok(false));
-    assert_eq!(overlay.get_many(NEW, b"a", 1, &mut |_| ControlFlow::Continue(())), Ok(false));
-    assert_eq!((overlay.count(NEW, b"", b""), rows_of(&overlay, NEW)), (Ok(0), vec![]));
-    for key in [b"b", b"a", b"c"] {
-        overlay.put(NEW, key, b"value").unwrap();
+    for table in [ROWS, INDEX] {
+        overlay.put(table, b"old", b"value").unwrap();
     }
-    overlay.delete(NEW, b"c").unwrap();
-    let keys: Vec<_> = rows_of(&overlay, NEW).into_iter().map(|(_, key, _)| key).collect();
-    assert_eq!((keys, overlay.count(NEW, b"", b"")), (vec![b"a".to_vec(), b"b".to_vec()], Ok(2)));
-    assert_eq!((overlay.delete_range(NEW, b"", b""), overlay.rows_written()), (Ok(2), 3));
-    overlay.put(NEW, b"a", b"value").unwrap();
-    let failed = state.commit(overlay.into_writes(), applied_state(1));
-    assert_eq!(failed.map(drop), Err(StorageError::NoTable(NEW)));
+    let shared = state.commit(overlay.into_writes(), applied_state(1)).unwrap();
+    state.persist().unwrap();
+
+    let new = TableSpec { id: NEW, name: "new".to_owned(), kind: TableKind::Durable };
+    let private = state.view().with_tables(&[specs(), vec![new]].concat());
+    let mut overlay = crate::Overlay::new(private.clone());
+    for table in [ROWS, INDEX, NEW] {
+        overlay.delete(table, b"old").unwrap();
+        overlay.put(table, b"new", b"value").unwrap();
+    }
+    let private = private.with_writes(&overlay.into_writes());
+    for table in [ROWS, INDEX, NEW] {
+        assert_eq!(rows_of(&*private, table), [(table, b"new".to_vec(), b"value".to_vec())]);
+    }
+    let empty = crate::Rebuild::empty(&private);
+    assert_eq!([ROWS, INDEX, NEW].map(|it| empty.count(it, b"", b"")), [Ok(1), Ok(0), Ok(1)]);
+    for table in [ROWS, INDEX] {
+        assert_eq!(rows_of(&*state.view(), table), rows_of(&*shared, table));
+    }
+    assert_eq!(state.view().kind(NEW), None);
+}
+
+/// The undo log omits most rows of a large entry.
+#[test]
+fn puts_since_a_savepoint_are_all_listed() {
+    let directory = tempfile::tempdir().unwrap();
+    let state = State::open(directory.path(), &files(), &specs()).unwrap();
+    for rows in [3, 2 * instar_config::limits::BULK_ROWS as u32] {
+        let mut overlay = state.overlay();
+        overlay.put(ROWS, b"earlier", b"").unwrap();
+        overlay.finish_entry();
+        let savepoint = overlay.savepoint();
+        (0..rows).for_each(|row| overlay.put(ROWS, &row.to_be_bytes(), b"").unwrap());
+        overlay.delete(ROWS, &0u32.to_be_bytes()).unwrap();
+        overlay.finish_entry();
+        let listed = overlay.puts_since(savepoint).map(|(_, key, _)| key.to_vec());
+        let expected = (1..rows).map(|row| row.to_be_bytes().to_vec());
+        assert!(std::collections::BTreeSet::from_iter(listed).into_iter().eq(expected), "{rows}");
+    }
 }
 
 #[test]

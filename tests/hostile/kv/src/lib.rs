@@ -16,13 +16,14 @@ use guest_kv::component::bindings::{
     instar::machine::{answer, entries, log, tables},
 };
 use guest_kv::component::{HostTables, Machine as Kv};
-use guest_kv::{Outcome, Row};
+use guest_kv::{KeyValue, Outcome, Row};
 
 /// The mode is the text between `=` and the first space.
 static MODE: [u8; 32] = *b"hostile-kv-mode=none            ";
 /// A request that contains these bytes triggers the fault.
 const TRIGGER: &[u8] = b"provoke";
 /// Durable tables of the KV state machine.
+const KEY: u32 = 1;
 const META: u32 = 2;
 const LEASE: u32 = 6;
 /// A derived table of the KV state machine.
@@ -35,6 +36,10 @@ const HOST_TABLE: u32 = 0xffff_0000;
 /// The first bytes of the queries `auth_check` and `auth_user`: their protobuf tags.
 const AUTH_CHECK: u8 = 9 << 3 | 2;
 const AUTH_USER: u8 = 10 << 3 | 2;
+/// Likewise, of a compaction's step.
+const COMPACTION_STEP: u8 = 2 << 3 | 2;
+/// The late faults need more keys than the conformance checks write.
+const MANY_KEYS: u64 = 2_000;
 
 /// In-memory state carried between entries, which a state machine must not have.
 static APPLIED: AtomicU32 = AtomicU32::new(0);
@@ -63,6 +68,7 @@ impl Guest for Hostile {
                     kind,
                 });
             }
+            "late-migrate" | "endless-migrate" | "row-migrate" => description.schema_version += 1,
             "describe-text" => description.version = "1.0 \u{1b}[2J".to_owned(),
             _ => {}
         }
@@ -78,6 +84,9 @@ impl Guest for Hostile {
             let applied = APPLIED.fetch_add(1, Ordering::Relaxed);
             if mode() == "third-entry" && applied == 2 {
                 panic!("the third entry of an instance");
+            }
+            if mode() == "late-compact" && entry.command.first() == Some(&COMPACTION_STEP) {
+                panic!("a compaction");
             }
             let mut outcome = guest_kv::apply(tables, entry);
             if is_triggered(entry.command) {
@@ -123,17 +132,66 @@ impl Guest for Hostile {
         match mode() {
             "rebuild" => tables::put(CURRENT, b"of no row", b""),
             "rebuild-trap" => panic!("it makes no derived rows"),
+            "endless-rebuild" => return next_number(&cursor),
             _ => {}
         }
-        Kv::rebuild(cursor)
+        let progress = Kv::rebuild(cursor);
+        if mode() == "late-rebuild" && matches!(progress, Progress::Done) && has_many_keys() {
+            panic!("the last step");
+        }
+        progress
     }
 
     fn migrate(from_schema: u32, cursor: Vec<u8>) -> Result<Progress, String> {
-        Kv::migrate(from_schema, cursor)
+        match mode() {
+            "late-migrate" if cursor.len() < size_of::<u64>() => Ok(next_number(&cursor)),
+            "late-migrate" if has_many_keys() => Err("the last key is too much".to_owned()),
+            "endless-migrate" => Ok(next_number(&cursor)),
+            "row-migrate" => {
+                tables::put(LEASE, &[9; 8], b"");
+                Ok(Progress::Done)
+            }
+            _ => Kv::migrate(from_schema, cursor),
+        }
     }
 
     fn check(cursor: Vec<u8>) -> Result<Progress, String> {
         Kv::check(cursor)
+    }
+}
+
+fn has_many_keys() -> bool {
+    tables::count(CURRENT, b"", b"") > MANY_KEYS
+}
+
+/// A cursor that counts steps.
+fn next_number(cursor: &[u8]) -> Progress {
+    let number = cursor.try_into().map_or(0, u64::from_be_bytes);
+    Progress::More((number + 1).to_be_bytes().to_vec())
+}
+
+/// Spoils what an entry has written for its first put.
+fn spoil_put(outcome: &Outcome) {
+    let is_put = |row: &&Row| row.table == KEY && row.key.len() == 17;
+    let Some(Row { key, .. }) = outcome.events.iter().find(is_put) else { return };
+    let row = tables::get(KEY, key).unwrap_or_default();
+    let pair = KeyValue::expect(&row);
+    match mode() {
+        "row-field" => tables::put(KEY, key, &[&row[..], &[7 << 3, 1]].concat()),
+        "row-numbers" => tables::put(KEY, key, &KeyValue { version: 0, ..pair }.encode()),
+        "row-twice" => {
+            let tombstone = KeyValue { key: pair.key, ..KeyValue::default() };
+            tables::put(KEY, &[&key[..], b"t"].concat(), &tombstone.encode());
+        }
+        "row-future" => {
+            let mod_revision = pair.mod_revision + 1_000;
+            let later = [&mod_revision.to_be_bytes(), &key[8..]].concat();
+            tables::put(KEY, &later, &KeyValue { mod_revision, ..pair }.encode());
+        }
+        "row-user" => tables::put(META, b"authUsers/root", b"no user"),
+        // Not a fault, but the key is gone until the index is rebuilt.
+        "index" => tables::delete(CURRENT, pair.key),
+        _ => {}
     }
 }
 
@@ -158,6 +216,11 @@ fn misbehave(index: u64, outcome: &mut Outcome, applied: u32) {
         "rejection" => outcome.response = Err(rejection(3, "too late: it has written already")),
         "code" => outcome.response = Err(rejection(17, "a code that is none")),
         "revision" => outcome.revision = 0,
+        "revision-skip" if !outcome.events.is_empty() => outcome.revision += 5,
+        "row-field" | "row-numbers" | "row-twice" | "row-future" | "row-user" | "index" => {
+            spoil_put(outcome);
+        }
+        "event-missing" => outcome.events.clear(),
         "event-foreign" => outcome.events.push(Row { table: META, key: b"never written".to_vec() }),
         "event-derived" => outcome.events.push(Row { table: CURRENT, key: b"k".to_vec() }),
         "event-flood" => {
@@ -180,7 +243,6 @@ fn misbehave(index: u64, outcome: &mut Outcome, applied: u32) {
             tables::put(META, b"whose", b"nobody's");
         }
         "early" => tables::put(FUTURE_TABLE, b"key", b"value"),
-        // Not a fault, but a lease row that `check` rejects.
         "stray-row" if outcome.response.is_ok() => tables::put(LEASE, &[9; 8], b""),
         "write-undeclared" => tables::put(UNDECLARED, b"key", b"value"),
         "write-hosts" => tables::put(HOST_TABLE, &[0], b"slots of my own"),

@@ -20,6 +20,12 @@ impl Module for Hostile {
     }
 
     fn query(procedure: &str, argument: &[u8], _: &[u8], _: Moment) -> Result<Page, Rejection> {
+        if procedure == "instar.gauges"
+            && let Ok(Some(how)) = <Imports as tricks::Host>::get_key("/hostile/gauges")
+        {
+            return tricks::misbehave::<Imports>(&String::from_utf8_lossy(&how), b"")
+                .map(Page::new);
+        }
         tricks::misbehave::<Imports>(procedure, argument).map(Page::new)
     }
 

@@ -34,7 +34,7 @@ pub async fn run(actor: Actor) -> Result<()> {
             operator.provoke(&digest).await?;
         } else if operator.actor.random.random() {
             operator.actor.pause(Duration::from_secs(2)).await;
-            let request = pb::FinaliseRequest { expected_active: digest };
+            let request = pb::FinaliseRequest { expected_active: digest, force: false };
             if operate("finalise a machine", operator.client().finalise(request)).await.is_ok() {
                 break;
             }

@@ -12,7 +12,7 @@ use tests::ctl::Ctl;
 use tests::wait::eventually;
 use tests::watching::WatchStream;
 
-use super::support::{fill, named, top, watch_of};
+use super::support::{named, top, watch_of};
 
 /// The flags of a view, the field that names its first row, and how that name starts.
 const VIEWS: [(&str, &str, &str); 12] = [
@@ -103,7 +103,7 @@ async fn check_views(ctl: &Ctl) -> Result<()> {
 pub async fn each_culprit_is_the_first_row_of_its_view(ctx: TestContext) -> Result<Verdict> {
     let mut cluster = ClusterSpec::new(Program::Instar, 3, &ctx.directory).start().await?;
     for namespace in ["default", "system"] {
-        fill(&cluster.client(0), &format!("/registry/pods/{namespace}/"), 10, 500).await?;
+        cluster.client(0).fill(&format!("/registry/pods/{namespace}/"), 10, 500).await?;
     }
     let ctl = Ctl::instarctl()?.of(&cluster.members[0]).with_long_timeouts();
     tokio::select! {

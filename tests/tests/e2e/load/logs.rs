@@ -10,7 +10,7 @@ use tests::ctl::{Ctl, text};
 use tests::wait::eventually;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-use super::support::{PASSWORD, enable_auth, fill, named, top};
+use super::support::{PASSWORD, enable_auth, named, top};
 
 const VALUE: &str = "a secret value";
 
@@ -28,7 +28,7 @@ pub async fn slow_request_line_names_caller_keys_and_stages(ctx: TestContext) ->
     let member = &mut cluster.members[0];
     let (client, ctl) =
         (named(member, "my-app")?, Ctl::instarctl()?.of(member).with_long_timeouts());
-    fill(&client, "/pods/", 3, 10).await?;
+    client.fill("/pods/", 3, 10).await?;
     ctl.succeeds(&["module", "install", "counter", "--grant", "/counters/"]).await?;
     let find = |wanted: &str| {
         let line = lines(&member.log()).find(|line| line.to_string().contains(wanted));

@@ -7,7 +7,7 @@ use tests::cluster::{ClusterSpec, Program};
 use tests::ctl::Ctl;
 use tests::wait::eventually;
 
-use super::support::{fill, top};
+use super::support::top;
 
 /// Each prefix with its keys, live bytes and history bytes.
 fn prefixes(sizes: &Value) -> Value {
@@ -19,8 +19,8 @@ pub async fn sizes_are_exact_and_follow_compaction(ctx: TestContext) -> Result<V
     let cluster = ClusterSpec::new(Program::Instar, 1, &ctx.directory).start().await?;
     let (client, ctl) = (cluster.client(0), Ctl::instarctl()?.of(&cluster.members[0]));
     // Every key has 10 bytes. There are enough of them for many steps of both passes.
-    fill(&client, "/r/a/", 200, 90).await?;
-    fill(&client, "/r/b/", 10, 90).await?;
+    client.fill("/r/a/", 200, 90).await?;
+    client.fill("/r/b/", 10, 90).await?;
     let revision =
         client.put("/r/c/\x1b[2J!", &"v".repeat(990)).await?.header.context("header")?.revision;
     // The rows of these keys are older than the compaction, and become history all the same.

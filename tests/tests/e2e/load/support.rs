@@ -3,7 +3,7 @@
 use anyhow::Result;
 use proto::{etcdserverpb as pb, prefix_end};
 use serde_json::Value;
-use tests::client::{Client, Target, put_op};
+use tests::client::{Client, Target};
 use tests::cluster::Member;
 use tests::ctl::Ctl;
 
@@ -23,21 +23,6 @@ pub async fn top(ctl: &Ctl, flags: &str) -> Result<Value> {
 pub fn watch_of(prefix: &str) -> pb::WatchCreateRequest {
     let (key, range_end) = (prefix.to_owned().into(), prefix_end(prefix.as_bytes()));
     pb::WatchCreateRequest { key, range_end, ..Default::default() }
-}
-
-/// Puts `hundreds` times 100 keys, whose names end in five digits.
-pub async fn fill(
-    client: &Client,
-    prefix: &str,
-    hundreds: usize,
-    value_bytes: usize,
-) -> Result<()> {
-    let value = "v".repeat(value_bytes);
-    for hundred in 0..hundreds {
-        let put = |key| put_op(&format!("{prefix}{hundred:03}{key:02}"), &value);
-        client.txn_of((0..100).map(put).collect()).await?;
-    }
-    Ok(())
 }
 
 /// Enables authentication with the users `root`, and `app`, who may use the keys under `/app/`.

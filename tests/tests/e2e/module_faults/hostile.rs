@@ -6,11 +6,13 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
 use tests::case::{TestContext, Verdict};
 use tests::client::{Client, prefix, within};
+use tests::ctl::Ctl;
 use tests::needs_instar;
-use tests::wait::eventually;
+use tests::wait::{eventually, until};
 use tonic::{Code, Status};
 
 use super::{Load, Module, REQUEST_TIMEOUT, cluster_with};
+use crate::raw::http;
 use crate::upgrades::version::must_end_equal;
 
 /// Budgets below the defaults, so that exhausting them is quick.
@@ -109,5 +111,19 @@ pub async fn hostile_module_harms_only_its_own_request(ctx: TestContext) -> Resu
     let lost = written.take().into_iter().find(|key| kvs.iter().all(|kv| kv.key != key));
     ensure!(lost.is_none(), "the put of {lost:?} was lost");
     must_end_equal(&mut cluster).await?;
+    Ok(Verdict::Passed)
+}
+
+pub async fn missing_gauges_are_explained(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let cluster = cluster_with(&ctx, ::modules::HOSTILE_V2, &FLAGS).await?;
+    let ctl = Ctl::instarctl()?.of(&cluster.members[0]);
+    cluster.client(0).put("/hostile/gauges", "loop").await?;
+    let reason = "gauges are missing: the query instar.gauges needs more than its";
+    until("the list says why", async || Ok(ctl.succeeds("module list").await?.contains(reason)))
+        .await?;
+    ctl.doctor_says("gauges of module hostile are missing").await?;
+    let metrics = http(&cluster.members[0].address, "GET", "/metrics").await?.body;
+    ensure!(metrics.contains("instar_module_gauges_missing{module=\"hostile\"} 1\n"));
     Ok(Verdict::Passed)
 }

@@ -119,7 +119,8 @@ async fn restored_cluster_keeps_its_ancestor(
     let client = cluster.client(0);
     ensure!(revision(client.put("other", "").await?.header) == exported + 1);
     let newest = archive.put(&client, "newest", "").await?;
-    let asked = archive.export(&[]).await.err().context("a history was chosen without --cluster")?;
+    let asked =
+        archive.export(&[]).await.err().context("a history was chosen without --cluster")?;
     ensure!(format!("{asked:#}").contains("several histories could be meant"), "{asked:#}");
     archive.check_export(&client, newest, &[&archive.choose(1).await?]).await?;
     ensure!(files(&archive.path().join(&ancestor))? == old_files, "the ancestor's objects changed");

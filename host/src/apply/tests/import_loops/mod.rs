@@ -140,11 +140,11 @@ impl Subject for OfMachine {
             let response = self.machine.reader().query_within(&self.view, &argument, fuel);
             response.err().map(|error| error.to_string())
         } else {
-            self.machine.migrate_step(0, &argument, &self.view).expect("no local failure").1.err()
+            let overlay = instar_storage::Overlay::new(self.view.clone());
+            self.machine.migrate_step(0, &argument, overlay).err().map(|error| error.to_string())
         };
         let reason = reason.expect("the loop does not end");
-        let is_out = reason.contains(OUT_OF_FUEL) || reason == "fault:out-of-fuel";
-        assert!(is_out, "{} with {}: {reason}", case.call.import, case.about);
+        assert!(reason.contains(OUT_OF_FUEL), "{} with {}: {reason}", case.call.import, case.about);
         fuel
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proto::instar::kv;
 use proto::instar::v1::{
     CallModuleRequest, CallModuleResponse, Machines, Modules, QueryModuleRequest,
-    QueryModuleResponse, ShadowReport, ShadowRequest, UpgradeStatus,
+    QueryModuleResponse, RepairResponse, ShadowReport, ShadowRequest, UpgradeStatus,
 };
 use tokio::sync::mpsc;
 
@@ -39,6 +39,11 @@ impl MachineBackend for NodeBackend {
     async fn machine(&self, request: MachineRequest) -> Result<Machines, RequestError> {
         self.check_service()?;
         machine::serve(&self.shared, &self.handle, request).await
+    }
+
+    async fn repair(&self, write: bool) -> Result<RepairResponse, RequestError> {
+        self.check_service()?;
+        machine::repair(&self.shared, &self.handle, write).await
     }
 
     async fn candidate_machine(&self, digest: &[u8]) -> Result<Option<Standby>, RequestError> {

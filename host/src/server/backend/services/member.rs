@@ -10,11 +10,11 @@ use crate::api::backend::{
     MemberBackend, MemberRecord, MetricsBackend, NodeStatus, RaftStatus, RequestError,
     StatusBackend,
 };
-use crate::metrics::{MachineGauge, metrics};
+use crate::metrics::{MachineGauge, MachineStatus, metrics};
 use crate::node::kv_requests;
 use crate::raft::OutOfService;
-use crate::server::backend::module_usage;
 use crate::server::backend::node_backend::NodeBackend;
+use crate::server::backend::{machine_list, module_usage};
 
 /// The revision of a store that has never been written to, as in etcd.
 const FIRST_REVISION: u64 = 1;
@@ -105,6 +105,16 @@ impl MetricsBackend for NodeBackend {
             tracing::warn!(error = %error, "cannot read the state machine's metrics");
             Vec::new()
         })
+    }
+
+    fn machine_status(&self) -> MachineStatus {
+        match crate::apply::slots(&*self.shared.views.latest()) {
+            Ok(slots) => machine_list::status(&slots),
+            Err(error) => {
+                tracing::warn!(%error, "cannot read the state machine's status");
+                MachineStatus::default()
+            }
+        }
     }
 
     async fn module_usage(&self) -> BTreeMap<String, ModuleUsage> {

@@ -1,0 +1,159 @@
+//! `machine deploy`: builds, tests, uploads, dry-runs and shadows a state machine, prints a plan, and
+//! activates it.
+//!
+//! Invariants:
+//! - Only the activation and `--finalise` change what the cluster does, and each is one log entry. The
+//!   cluster's state alone decides where a run begins, so it can be repeated after any interruption.
+//! - A fault ends it. A difference goes into the plan, because it may be the purpose of the change.
+
+use bytes::Bytes;
+use proto::instar::v1 as pb;
+
+use super::component::read_module;
+use super::{archived, conformance, is_built_in, project, steps, suggest_finalise};
+use crate::client::Client;
+use crate::command_line::Invocation;
+use crate::commands::support::child_process::server_program;
+use crate::commands::support::confirm::confirm;
+use crate::commands::support::progress::connect_for_long_request;
+use crate::commands::{connect, rpc};
+use crate::failure::Failure;
+use crate::output::{Format, Output, Reply, deploy_plan, line, shadow};
+
+/// The flags that need a file to test.
+const TEST_FLAGS: [&str; 3] = ["prefix", "from-backup", "from-archive"];
+
+/// A comparison with the active state machine, and where its entries came from.
+type Comparison = (String, pb::ShadowReport);
+
+pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
+    let has_tests = !is_built_in(&invocation)? && !invocation.flag("skip-tests");
+    if let Some(flag) = TEST_FLAGS.iter().find(|flag| !has_tests && invocation.is_given(flag)) {
+        return Err(Failure::arguments(format!(
+            "--{flag} has no effect with --built-in or --skip-tests"
+        )));
+    }
+    archived::check_flags(&invocation)?;
+    // A wrong endpoint or password must not show only after the tests.
+    let (client, output) = connect(&mut invocation).await?;
+    rpc!(client, Read, machine.list(pb::ListRequest {}))?;
+    let (component, mut comparisons) = tested(&invocation, &output, has_tests).await?;
+
+    let (client, output) = connect_for_long_request(&mut invocation).await?;
+    let pb::PutResponse { digest, machines } = steps::upload(&client, &output, &component).await?;
+    let client = client.without_deadline();
+    let mut machines = machines.unwrap_or_default();
+    let finalises = invocation.flag("finalise");
+    if machines.active == digest {
+        say(&output, &format!("{} is active already.", machines.title(&digest)))?;
+        if finalises && machines.on_probation {
+            ask(&invocation, "Finalise it? This cannot be undone.").await?;
+        }
+    } else {
+        let prepared = steps::prepare(&client, &output, &digest).await?;
+        let prepared = steps::wait_for_dry_runs(&client, &output, &digest, prepared).await?;
+        comparisons.extend(shadow_run(&invocation, &client, &output, &digest).await?);
+        say(&output, &deploy_plan(&prepared, &digest, &comparisons))?;
+        let question = if finalises { "Activate and finalise it?" } else { "Activate it?" };
+        ask(&invocation, question).await?;
+        let request =
+            pb::ActivateRequest { digest: digest.clone(), expected_active: prepared.active };
+        machines = rpc!(client, Never, machine.activate(request))?;
+    }
+    if finalises && machines.on_probation {
+        let request = pb::FinaliseRequest { expected_active: digest.clone(), force: false };
+        machines = steps::finalise(&client, &output, request).await?;
+    }
+    if finalises {
+        machines = steps::wait_for_migration(&client, &output, machines).await?;
+    }
+    let (is_active, is_on_probation) = (machines.active == digest, machines.on_probation);
+    let rollback = machines.automatic_rollback();
+    output.print(&Reply::Machines(machines))?;
+    if !is_active {
+        return Err(Failure::error(
+            rollback.unwrap_or("another state machine is active".to_owned()),
+        ));
+    }
+    if is_on_probation { suggest_finalise(&output, &digest) } else { Ok(()) }
+}
+
+/// Returns the component, which is empty for the built-in one.
+async fn tested(
+    invocation: &Invocation,
+    output: &Output,
+    has_tests: bool,
+) -> Result<(Bytes, Vec<Comparison>), Failure> {
+    if is_built_in(invocation)? {
+        return Ok(Default::default());
+    }
+    let format = if output.format == Format::Simple { Format::Simple } else { Format::Json };
+    let file = project::file_to_test(invocation, format, has_tests)?;
+    let component = read_module(&file)?;
+    if !has_tests {
+        return Ok((component, Vec::new()));
+    }
+    let (server, mut checks) = (server_program(&invocation.text("server"))?, Vec::new());
+    conformance::run(&server, &file, invocation, format, &mut checks).await?;
+    if format == Format::Json {
+        checks.iter().filter(|check| !check.passed).for_each(|check| eprintln!("{}", check.text()));
+    }
+    let hint = "if a rule that applies to all keys causes that, pass --skip-tests";
+    conformance::verdict(&checks).map_err(|failure| failure.with_hint(hint))?;
+    let mut comparisons = Vec::new();
+    if let Some(compared) = archived::compare(invocation, &file).await? {
+        comparisons.push(accepted(
+            output,
+            format!("the archive, {}", compared.period),
+            compared.report,
+        )?);
+    }
+    Ok((component, comparisons))
+}
+
+async fn shadow_run(
+    invocation: &Invocation,
+    client: &Client,
+    output: &Output,
+    digest: &Bytes,
+) -> Result<Option<Comparison>, Failure> {
+    let time = invocation.duration("shadow");
+    if time.is_zero() {
+        return Ok(None);
+    }
+    let report = steps::shadow_run(client, output, digest, time).await?;
+    accepted(output, "the shadow run".to_owned(), report).map(Some)
+}
+
+/// Prints the differences of a comparison, and fails if it has found a fault.
+fn accepted(
+    output: &Output,
+    source: String,
+    report: pb::ShadowReport,
+) -> Result<Comparison, Failure> {
+    if !shadow::is_equal(&report) {
+        say(output, &shadow::text(&report))?;
+    }
+    if !report.aborted.is_empty() {
+        return Err(Failure::error(format!("{source}: it was aborted: {}", report.aborted)));
+    }
+    if let failed @ 1.. = report.failed_entries {
+        let message =
+            format!("{source}: it fails on {failed} entries that the active state machine applies");
+        return Err(Failure::error(message));
+    }
+    Ok((source, report))
+}
+
+/// In other formats than `simple`, stdout has only the result.
+fn say(output: &Output, text: &str) -> Result<(), Failure> {
+    if output.format == Format::Simple {
+        return line(text);
+    }
+    eprintln!("{text}");
+    Ok(())
+}
+
+async fn ask(invocation: &Invocation, question: &str) -> Result<(), Failure> {
+    if invocation.flag("yes") { Ok(()) } else { confirm(question, "nothing has changed").await }
+}

@@ -1,0 +1,50 @@
+//! Reads the status of state machines, for the server and its clients alike.
+
+use crate::instar::v1::dry_run::Status;
+use crate::instar::v1::rolled_back::Cause;
+use crate::instar::v1::{Component, DryRun, Machines, RolledBack};
+
+impl Machines {
+    pub fn component(&self, digest: &[u8]) -> Option<&Component> {
+        self.components.iter().find(|it| it.digest == digest)
+    }
+
+    /// The name and the version of a state machine, or else the start of its digest.
+    pub fn title(&self, digest: &[u8]) -> String {
+        match self.component(digest).filter(|it| !it.name.is_empty()) {
+            Some(Component { name, version, .. }) => format!("{name} {version}"),
+            None => digest
+                .iter()
+                .take(6)
+                .fold("sha256:".to_owned(), |text, byte| format!("{text}{byte:02x}")),
+        }
+    }
+
+    /// Says which state machine was rolled back automatically, and why, if the last one was.
+    pub fn automatic_rollback(&self) -> Option<String> {
+        let rollback @ RolledBack { machine, index, fault, .. } = self.rolled_back.as_ref()?;
+        let why = match rollback.cause() {
+            Cause::Operator => return None,
+            Cause::Entry => fault,
+            Cause::Query => "it failed on a read",
+        };
+        Some(format!(
+            "{} was rolled back automatically at entry {index}: {why}",
+            self.title(machine)
+        ))
+    }
+}
+
+impl Component {
+    /// The voters' dry run that matters most: one that has failed, one that goes on, or else the one
+    /// that has covered most. `None` if none was made.
+    pub fn dry_run(&self) -> Option<&DryRun> {
+        let with = |status| {
+            let all = self.voters.iter().filter_map(|voter| voter.dry_run.as_ref());
+            all.filter(move |it| it.status() == status)
+        };
+        let replayed = |it: &&DryRun| it.puts + it.transactions + it.deletes;
+        let order = [Status::Failed, Status::Running, Status::Complete, Status::Incomplete];
+        order.into_iter().find_map(|status| with(status).max_by_key(replayed))
+    }
+}
