@@ -44,8 +44,13 @@ pub fn check(request: &Request<'_>, operations: u32) -> Result<(), Rejection> {
         Request::Txn(txns) => {
             check_txn(txns, Txns::ROOT, i64::from(operations))?;
             let txn = txns.get(Txns::ROOT);
-            check_overlaps(txns, &txn.success)?;
-            check_overlaps(txns, &txn.failure)?;
+            // Deletes may overlap each other, and sorting very many would use up the fuel of `admit`.
+            let may_put = |op: &Op<'_>| matches!(op, Op::Put(_) | Op::Txn(_));
+            for branch in [&txn.success, &txn.failure] {
+                if branch.iter().any(may_put) {
+                    check_overlaps(txns, branch)?;
+                }
+            }
             Ok(())
         }
         Request::LeaseGrant(grant) => check_lease_grant(grant),

@@ -156,7 +156,7 @@ pub fn time_to_live<T: Tables>(
     wire::put_int64(&mut body, ID_FIELD, lease.id);
     wire::put_int64(&mut body, GRANTED_TTL_FIELD, lease.ttl);
     if request.keys {
-        let _ = attachments::visit_attached(tables, Some(lease.id), &mut |key| {
+        let _ = attachments::visit_attached(tables, lease.id, &mut |key| {
             wire::put_message(&mut body, KEYS_FIELD, key);
             ControlFlow::Continue(())
         });

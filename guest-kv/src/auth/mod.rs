@@ -14,6 +14,7 @@
 //!
 //! Permission checks are in `permission`.
 
+mod grants;
 pub mod permission;
 
 use std::ops::ControlFlow;
@@ -175,6 +176,31 @@ pub fn user_row<T: Tables>(tables: &T, name: &str) -> Option<Vec<u8>> {
 
 pub fn role_row<T: Tables>(tables: &T, name: &str) -> Option<Vec<u8>> {
     tables.get(META, &row_key(ROLES, name), <[u8]>::to_vec)
+}
+
+/// Visits a role's permissions in its row, until `visit` breaks. Panics if the row is corrupt.
+fn visit_permissions<T: Tables>(
+    tables: &T,
+    role: &str,
+    visit: &mut impl FnMut(&Permission<'_>) -> ControlFlow<()>,
+) -> ControlFlow<()> {
+    let visit_row = |row: &[u8]| -> Result<ControlFlow<()>, Malformed> {
+        let mut fields = Fields::new(row);
+        while let Some(field) = fields.next()? {
+            let (2, Content::Bytes(message)) = field else { continue };
+            let mut permission = Permission::default();
+            permission.merge(message)?;
+            if visit(&permission).is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    };
+    match tables.get(META, &row_key(ROLES, role), visit_row) {
+        None => ControlFlow::Continue(()),
+        Some(Ok(flow)) => flow,
+        Some(Err(_)) => corrupt("invalid role in the meta table"),
+    }
 }
 
 /// Applies a change, validating it in etcd's order. Returns the new state; the response has only a

@@ -9,18 +9,13 @@
 //! An empty range requires the same permission as its start key. etcd rejects some ranges that end
 //! before they start, depending on how its permission tree happens to be balanced.
 
-use std::ops::ControlFlow;
-
-use crate::auth::{self, Role, User};
+use crate::auth::grants::{Access, Grants};
+use crate::auth::{self, User};
 use crate::mvcc::attachments;
 use crate::rejection::Rejection;
 use crate::tables::Tables;
-use crate::wire::auth::{AuthCheck, AuthQuery, Caller, Permission};
+use crate::wire::auth::{AuthCheck, AuthQuery, Caller};
 use crate::wire::request::{AlarmAction, DeleteRange, Op, Put, Request, Span, Txns};
-
-const READ: i32 = 0;
-const WRITE: i32 = 1;
-const READ_WRITE: i32 = 2;
 
 /// Rejects a request that needs an authenticated user or the root role, if the caller lacks it.
 pub fn check_caller<T: Tables>(
@@ -85,7 +80,7 @@ pub fn check_keys<T: Tables>(
     if caller.internal {
         return Ok(());
     }
-    let mut keys = KeyChecker { tables, caller, grants: None };
+    let mut keys = KeyChecker { tables, caller, grants: None, checked_leases: Vec::new() };
     match request {
         Request::Range(range) => keys.read(range.span()),
         Request::RangeStream(step) => keys.read(step.range.span()),
@@ -122,25 +117,25 @@ struct KeyChecker<'s, T> {
     caller: &'s Caller<'s>,
     /// Loaded lazily, because a request may have no keys.
     grants: Option<Result<Grants, Rejection>>,
+    /// The leases whose keys the caller may write, in ascending order.
+    checked_leases: Vec<i64>,
 }
 
 impl<T: Tables> KeyChecker<'_, T> {
     fn read(&mut self, span: Span<'_>) -> Result<(), Rejection> {
-        self.check(span, |grants| &grants.read)
+        self.check(span, Access::Read).map(drop)
     }
 
     fn write(&mut self, span: Span<'_>) -> Result<(), Rejection> {
-        self.check(span, |grants| &grants.write)
+        self.check(span, Access::Write).map(drop)
     }
 
-    fn check(
-        &mut self,
-        span: Span<'_>,
-        intervals: fn(&Grants) -> &Intervals,
-    ) -> Result<(), Rejection> {
+    /// Returns a key before which all keys from the span's start on are permitted; empty for no limit.
+    fn check(&mut self, span: Span<'_>, access: Access) -> Result<&[u8], Rejection> {
         match self.grants.get_or_insert_with(|| Grants::of(self.tables, self.caller)) {
-            Ok(grants) if grants.is_root || intervals(grants).cover(span) => Ok(()),
-            Ok(_) => Err(Rejection::permission_denied()),
+            Ok(grants) => {
+                grants.cover(self.tables, span, access).ok_or_else(Rejection::permission_denied)
+            }
             Err(rejection) => Err(rejection.clone()),
         }
     }
@@ -179,168 +174,33 @@ impl<T: Tables> KeyChecker<'_, T> {
     }
 
     fn write_lease(&mut self, id: i64) -> Result<(), Rejection> {
-        self.lease_keys(Some(id), Self::write)
+        if let Err(position) = self.checked_leases.binary_search(&id) {
+            self.lease_keys(Some(id), Access::Write)?;
+            self.checked_leases.insert(position, id);
+        }
+        Ok(())
     }
 
     /// Requires read permission for the keys of one lease, or of all leases.
     fn read_leases(&mut self, id: Option<i64>) -> Result<(), Rejection> {
-        self.lease_keys(id, Self::read)
+        self.lease_keys(id, Access::Read)
     }
 
-    fn lease_keys(
-        &mut self,
-        id: Option<i64>,
-        check: fn(&mut Self, Span<'_>) -> Result<(), Rejection>,
-    ) -> Result<(), Rejection> {
+    /// Looks at one key for each permitted interval that has keys of a lease, and skips the others.
+    fn lease_keys(&mut self, id: Option<i64>, access: Access) -> Result<(), Rejection> {
         if check_root(self.tables, self.caller).is_ok() {
             return Ok(());
         }
-        let (tables, mut result) = (self.tables, Ok(()));
-        let _ = attachments::visit_attached(tables, id, &mut |key| {
-            result = check(self, Span { key, end: None });
-            if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        });
-        result
-    }
-}
-
-/// The combined permissions of a user's roles.
-#[derive(Debug, Default)]
-struct Grants {
-    is_root: bool,
-    read: Intervals,
-    write: Intervals,
-}
-
-impl Grants {
-    fn of<T: Tables>(tables: &T, caller: &Caller<'_>) -> Result<Grants, Rejection> {
-        let identity = caller.identity.filter(|identity| identity.auth_revision != 0);
-        let identity = identity.ok_or_else(Rejection::user_empty)?;
-        if identity.auth_revision < auth::revision(tables) {
-            return Err(Rejection::old_auth_revision());
-        }
-        let row = auth::user_row(tables, identity.user).ok_or_else(Rejection::permission_denied)?;
-        let user = User::expect(&row);
-        let mut grants = Grants { is_root: user.is_root(), ..Grants::default() };
-        if grants.is_root {
-            return Ok(grants);
-        }
-        for role in &user.roles {
-            let Some(row) = auth::role_row(tables, role) else { continue };
-            for permission in &Role::expect(&row).permissions {
-                grants.add(permission);
+        let (mut start, end) = id.map(attachments::span).unwrap_or_default();
+        while let Some((lease, key)) = attachments::first_in(self.tables, &start, &end) {
+            start = match self.check(Span { key: &key, end: None }, access)? {
+                [] => attachments::span(lease).1,
+                next => attachments::attachment(lease, next),
+            };
+            if start.is_empty() || start == end {
+                break;
             }
         }
-        grants.read.sort();
-        grants.write.sort();
-        Ok(grants)
-    }
-
-    fn add(&mut self, permission: &Permission<'_>) {
-        if matches!(permission.kind, READ | READ_WRITE) {
-            self.read.add(permission);
-        }
-        if matches!(permission.kind, WRITE | READ_WRITE) {
-            self.write.add(permission);
-        }
-    }
-}
-
-/// Key intervals as pairs of start and exclusive end (`None` if unbounded).
-#[derive(Debug, Default)]
-struct Intervals(Vec<(Vec<u8>, Option<Vec<u8>>)>);
-
-impl Intervals {
-    fn add(&mut self, permission: &Permission<'_>) {
-        let end = match Span::new(permission.key, permission.range_end).end {
-            None => Some([permission.key, &[0]].concat()),
-            Some([]) => None,
-            Some(end) => Some(end.to_vec()),
-        };
-        // Old etcd versions accepted ranges with an empty start key, which never granted anything.
-        if !permission.key.is_empty() {
-            self.0.push((permission.key.to_vec(), end));
-        }
-    }
-
-    fn sort(&mut self) {
-        self.0.sort_unstable();
-    }
-
-    /// Whether the intervals cover every key of `span`. They must be sorted.
-    fn cover(&self, span: Span<'_>) -> bool {
-        // All keys of the span before `next` are covered.
-        let mut next = span.key;
-        for (begin, end) in &self.0 {
-            if begin.as_slice() > next {
-                return false;
-            }
-            let Some(end) = end.as_deref() else { return true };
-            if end <= next {
-                continue;
-            }
-            next = end;
-            match span.end {
-                None => return true,
-                Some([]) => {}
-                Some(last) if next >= last => return true,
-                Some(_) => {}
-            }
-        }
-        false
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const KEYS: [&[u8]; 8] = [b"\0", b"a", b"a\0", b"a\0\0", b"b", b"b\0", b"c", b"\xff"];
-    const ENDS: [&[u8]; 8] = [b"", b"\0", b"a\0", b"a\0\0", b"b", b"b\0", b"c", b"\xff"];
-
-    fn all() -> Vec<(&'static [u8], &'static [u8])> {
-        KEYS.iter().flat_map(|key| ENDS.iter().map(|end| (*key, *end))).collect()
-    }
-
-    fn has(key: &[u8], range_end: &[u8], at: &[u8]) -> bool {
-        match range_end {
-            b"" => at == key,
-            b"\0" => at >= key,
-            end => at >= key && at < end,
-        }
-    }
-
-    /// Tests every pair of permissions against every span. Any gap starts at one of `KEYS` or at
-    /// its successor.
-    #[test]
-    fn span_is_covered_only_if_all_its_keys_are() {
-        for one in all() {
-            for other in all() {
-                let mut intervals = Intervals::default();
-                for (key, range_end) in [one, other] {
-                    intervals.add(&Permission { kind: READ, key, range_end });
-                }
-                intervals.sort();
-                for (key, range_end) in all() {
-                    let is_covered = |at: &[u8]| has(one.0, one.1, at) || has(other.0, other.1, at);
-                    let expected = is_covered(key)
-                        && KEYS.iter().all(|at| {
-                            let successor = [*at, b"\0"].concat();
-                            [*at, &successor]
-                                .iter()
-                                .all(|at| !has(key, range_end, at) || is_covered(at))
-                        });
-                    let covered = intervals.cover(Span::new(key, range_end));
-                    assert_eq!(covered, expected, "{key:?} {range_end:?} of {one:?}, {other:?}");
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn empty_start_key_grants_nothing() {
-        let mut intervals = Intervals::default();
-        intervals.add(&Permission { kind: READ, key: b"", range_end: b"\0" });
-        assert!(!intervals.cover(Span::new(b"a", b"")));
+        Ok(())
     }
 }

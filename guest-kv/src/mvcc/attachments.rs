@@ -8,7 +8,7 @@
 
 use std::ops::ControlFlow;
 
-use crate::tables::{ATTACHED, LEASE, Tables, scan_all};
+use crate::tables::{ATTACHED, LEASE, Tables, corrupt, scan_all};
 
 /// Keys per scan.
 const PAGE_ROWS: u32 = 1000;
@@ -22,14 +22,27 @@ pub fn lease_exists<T: Tables>(tables: &T, id: i64) -> bool {
     tables.get(LEASE, &lease_key(id), |_| ()).is_some()
 }
 
-/// Visits the keys of one lease, or of all leases, until `visit` breaks.
+/// Visits the keys of a lease, until `visit` breaks.
 pub fn visit_attached<T: Tables>(
     tables: &T,
-    id: Option<i64>,
+    id: i64,
     visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
-    let (start, end) = id.map(span).unwrap_or_default();
+    let (start, end) = span(id);
     scan_all(tables, ATTACHED, &start, &end, PAGE_ROWS, &mut |row, _| visit(&row[8..]))
+}
+
+/// The lease and the key of the first row of `attached` in a range.
+pub fn first_in<T: Tables>(tables: &T, start: &[u8], end: &[u8]) -> Option<(i64, Vec<u8>)> {
+    let mut first = None;
+    tables.scan(ATTACHED, start, end, 1, &mut |row, _| {
+        let Some((id, key)) = parse_attachment(row) else {
+            corrupt("invalid row in the table attached")
+        };
+        first = Some((id, key.to_vec()));
+        ControlFlow::Break(())
+    });
+    first
 }
 
 /// Moves a key from lease `before` to lease `after`; 0 means no lease.
@@ -61,6 +74,6 @@ pub fn span(id: i64) -> (Vec<u8>, Vec<u8>) {
     (lease_key(id).to_vec(), end.map_or_else(Vec::new, |end| end.to_vec()))
 }
 
-fn attachment(id: i64, key: &[u8]) -> Vec<u8> {
+pub fn attachment(id: i64, key: &[u8]) -> Vec<u8> {
     [&lease_key(id), key].concat()
 }

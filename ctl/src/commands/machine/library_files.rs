@@ -15,6 +15,7 @@ const SOURCES: &[(&str, &str)] = sources![
     "admission.rs",
     "applied.rs",
     "arena.rs",
+    "auth/grants.rs",
     "auth/mod.rs",
     "auth/permission.rs",
     "component.rs",
