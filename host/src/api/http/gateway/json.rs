@@ -3,8 +3,10 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
-use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
-use serde_json::{Deserializer, Serializer, json};
+use prost_reflect::{
+    DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, SerializeOptions,
+};
+use serde_json::{Deserializer, Serializer, Value, json};
 
 use crate::api::grpc::status::{Code, Status};
 
@@ -114,9 +116,49 @@ fn invalid(error: &serde_json::Error) -> Status {
 pub fn decode(descriptor: MessageDescriptor, value: &[u8]) -> Result<Bytes, Status> {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let mut deserializer = Deserializer::from_slice(value);
-    let message = DynamicMessage::deserialize_with_options(descriptor, &mut deserializer, &options)
-        .map_err(|error| invalid(&error))?;
+    let strict =
+        DynamicMessage::deserialize_with_options(descriptor.clone(), &mut deserializer, &options);
+    let message = match strict {
+        Ok(message) => message,
+        // Go's base64 decoder skips line ends, which MIME encoders insert.
+        Err(error) => {
+            let mut json = serde_json::from_slice(value).map_err(|_| invalid(&error))?;
+            if !remove_line_ends(&Kind::Message(descriptor.clone()), &mut json) {
+                return Err(invalid(&error));
+            }
+            DynamicMessage::deserialize_with_options(descriptor, json, &options)
+                .map_err(|_| invalid(&error))?
+        }
+    };
     Ok(message.encode_to_vec().into())
+}
+
+/// Removes them from the fields of type `bytes`, and returns whether there were any. The JSON parser has
+/// limited the depth.
+fn remove_line_ends(kind: &Kind, json: &mut Value) -> bool {
+    let mut has_changed = false;
+    match (kind, json) {
+        (Kind::Bytes, Value::String(text)) => {
+            has_changed = text.contains(['\r', '\n']);
+            text.retain(|it| !matches!(it, '\r' | '\n'));
+        }
+        (_, Value::Array(items)) => {
+            for item in items {
+                has_changed |= remove_line_ends(kind, item);
+            }
+        }
+        (Kind::Message(message), Value::Object(fields)) => {
+            for (name, value) in fields {
+                if let Some(field) =
+                    message.get_field_by_json_name(name).or(message.get_field_by_name(name))
+                {
+                    has_changed |= remove_line_ends(&field.kind(), value);
+                }
+            }
+        }
+        _ => {}
+    }
+    has_changed
 }
 
 /// Converts a response from protobuf to JSON.
@@ -180,6 +222,7 @@ mod tests {
         for json in [
             r#"{"key":"Zm9v","range_end":"/w==","limit":"5","sort_order":"DESCEND"}"#,
             r#"{"key":"Zm9v","rangeEnd":"_w","limit":5,"sortOrder":2,"unknown":{"a":[1]}}"#,
+            r#"{"key":"Zm\r\n9v\n","range_end":"/w==\n","limit":5,"sortOrder":2}"#,
             r#"{"key":"Zm9v","range_end":"/w","limit":5.0,"sort_order":2,"revision":null}"#,
         ] {
             assert_eq!(range(json), Ok(expected.clone()), "{json}");
