@@ -29,6 +29,7 @@ fn main() -> ExitCode {
         Ok(Invocation::TestMachine(component)) => return test_machine(&component),
         Ok(Invocation::ReplayArchive) => return replay_archive(),
         Ok(Invocation::Precompile) => return precompile(),
+        Ok(Invocation::CheckHost) => return check_host(),
         Ok(Invocation::Version) => return print(&instar_config::version_text(COMMIT)),
         Ok(Invocation::Print(text)) => return print(&text),
         Err(error) => {
@@ -105,6 +106,16 @@ fn replay_archive() -> ExitCode {
 fn precompile() -> ExitCode {
     match BuiltInCode::of_process().precompile(BUILT_IN) {
         Ok(path) => print(&format!("{}\n", path.display())),
+        Err(error) => {
+            print_error(&error);
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn check_host() -> ExitCode {
+    match host::runtime::check_host() {
+        Ok(()) => print("this host can run compiled code\n"),
         Err(error) => {
             print_error(&error);
             ExitCode::FAILURE

@@ -5,7 +5,7 @@ use std::process::Command;
 use crate::setup;
 
 const TOOLS: [&str; 2] = ["ruff==0.17.8", "mypy==2.5.0"];
-const DIRECTORIES: [&str; 2] = ["examples/workers", "tests/kubeadm"];
+const DIRECTORIES: [&str; 3] = ["examples/workers", "tests/hosts", "tests/kubeadm"];
 
 pub fn run() -> Result<(), String> {
     if !setup::has("python3") {

@@ -34,6 +34,7 @@ mod types;
 
 pub use engine::built_in::{BuiltInCode, PrecompileError};
 pub use engine::fuel::{Budget, Budgets, PER_KEY_READ, PER_ROW_READ};
+pub use engine::host_check::{HostError, check_host};
 pub use error::{
     ApplyError, CallError, Fault, LocalFailure, OUT_OF_FUEL, QueryError, Rejection, RuntimeError,
     StepError,
@@ -61,4 +62,4 @@ pub use types::{
 /// The built-in KV state machine.
 pub const BUILT_IN: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/machine.wasm"));
 /// The version that [`BUILT_IN`] reports, known without compiling it. A test compares the two.
-pub const BUILT_IN_VERSION: &str = "1.0.4";
+pub const BUILT_IN_VERSION: &str = "1.0.5";

@@ -2,7 +2,7 @@
 
 use instar_storage::{DataDirError, REPLACE_MEMBER, StorageError};
 
-use crate::runtime::RuntimeError;
+use crate::runtime::{HostError, RuntimeError};
 
 /// Each message says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -27,6 +27,8 @@ pub enum StartupError {
         "cannot run the state machine: {0}; check the system's limits on memory and address space"
     )]
     Machine(#[from] RuntimeError),
+    #[error(transparent)]
+    Host(#[from] HostError),
     #[error(
         "cannot start a thread or install a signal handler: {0}; check the system's limits on \
          threads and open files"

@@ -23,6 +23,7 @@ mod etcdctl;
 mod fault_tolerance;
 mod faults;
 mod gateway;
+mod hosts;
 mod invalid_requests;
 mod kubernetes;
 mod large_writes;
@@ -327,6 +328,7 @@ fn main() -> ExitCode {
         console::CASES,
         damage::CASES,
         faults::CASES,
+        hosts::CASES,
         load::CASES,
         diagnosis::CASES,
         lost_disks::CASES,

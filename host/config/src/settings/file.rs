@@ -44,12 +44,13 @@ const RENAMED: [(&str, &str); 10] = [
 ];
 
 /// Flags that cannot be set in a file.
-const NO_KEYS: [&str; 7] = [
+const NO_KEYS: [&str; 8] = [
     "config-file",
     "discovery-fallback",
     "test-module",
     "test-machine",
     "precompile",
+    "check-host",
     "version",
     "help",
 ];

@@ -7,61 +7,12 @@
 mod archive;
 mod deprecated;
 mod discovery;
+mod section;
 mod security;
 mod unused;
 
+pub(super) use self::section::Section;
 use super::value::{Kind, Value, ValueError};
-
-/// A section of the help, named as in etcd. Variants are in help order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Section {
-    Member,
-    Clustering,
-    Security,
-    Auth,
-    Archive,
-    Monitoring,
-    Logging,
-    Tracing,
-    Features,
-    Unsafe,
-    Deprecated,
-    Program,
-}
-
-impl Section {
-    pub(super) const ALL: [Section; 12] = [
-        Section::Member,
-        Section::Clustering,
-        Section::Security,
-        Section::Auth,
-        Section::Archive,
-        Section::Monitoring,
-        Section::Logging,
-        Section::Tracing,
-        Section::Features,
-        Section::Unsafe,
-        Section::Deprecated,
-        Section::Program,
-    ];
-
-    pub(super) fn title(self) -> &'static str {
-        match self {
-            Section::Member => "Member",
-            Section::Clustering => "Clustering",
-            Section::Security => "Security",
-            Section::Auth => "Auth",
-            Section::Archive => "Archive",
-            Section::Monitoring => "Profiling and Monitoring",
-            Section::Logging => "Logging",
-            Section::Tracing => "Distributed tracing",
-            Section::Features => "Features",
-            Section::Unsafe => "Unsafe feature",
-            Section::Deprecated => "Deprecated flags of etcd 3.4 to 3.6",
-            Section::Program => "Program",
-        }
-    }
-}
 
 /// The effect of setting a flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -794,6 +745,14 @@ pub(super) static FLAGS: &[Flag] = &[
         "false",
         "Instead of starting a server, compile the built-in state machine to the file instar.cwasm \
          next to this executable, so that no first start has to.",
+    ),
+    flag(
+        "check-host",
+        Program,
+        Boolean,
+        "false",
+        "Instead of starting a server, check that this process may reserve memory and run compiled \
+         code, as every start does. Used by `instarctl doctor`.",
     ),
     flag("version", Program, Boolean, "false", "Print the version and exit."),
     flag("help", Program, Boolean, "false", "Print this help and exit; -h is the same."),

@@ -106,6 +106,8 @@ pub enum Invocation {
     ReplayArchive,
     /// Compile the built-in state machine to a file next to the executable.
     Precompile,
+    /// Check that the host can run compiled code.
+    CheckHost,
     /// Print [`version_text`]. Only the binary knows its commit.
     Version,
     /// Print this text to standard output, and exit with 0.
@@ -298,6 +300,9 @@ impl Config {
         }
         if boolean(&given, "precompile") {
             return Ok(Invocation::Precompile);
+        }
+        if boolean(&given, "check-host") {
+            return Ok(Invocation::CheckHost);
         }
         if boolean(&given, "replay-archive") {
             return Ok(Invocation::ReplayArchive);

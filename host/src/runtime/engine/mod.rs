@@ -1,12 +1,14 @@
 //! Wasmtime engine configuration. Settings that can affect a result are pinned by the
 //! [`instar_config::Environment`].
 
+pub(crate) mod address_space;
 pub(crate) mod built_in;
 pub(crate) mod cache;
 pub(crate) mod compiler;
 pub(crate) mod depth;
 pub(crate) mod features;
 pub(crate) mod fuel;
+pub(crate) mod host_check;
 pub(crate) mod meter;
 mod ownership;
 pub(crate) mod prices;
@@ -41,17 +43,14 @@ pub(crate) const REWRITE_VERSION: u32 = 2;
 /// results do not depend on the engine.
 pub(crate) const IS_INTERPRETED: bool = cfg!(feature = "pulley");
 
-/// Stack size for guest code under [`Ruleset::Original`], in bytes. The recursion depth that fits
-/// depends on the generated code, and so on the engine version and the CPU architecture
-/// ([`instar_config::Rules::pins_architecture`]), and slightly on the host's own frames.
-const GUEST_STACK_BYTES: usize = 512 << 10;
-
 /// Instances of state machines that can be suspended at once under [`Ruleset::Bounded`], where
 /// each has a large stack. Only those that apply entries are: about one per uploaded machine.
 const SUSPENDED_INSTANCES: u32 = 32;
 
 /// Maximum size of a guest's function table, which holds its indirectly called functions.
-const TABLE_ELEMENTS: usize = 20_000;
+pub(crate) const TABLE_ELEMENTS: usize = 20_000;
+/// wit-component produces three core modules and two tables per component.
+const COMPONENT_TABLES: u32 = 2;
 
 /// Bytes that a pool slot keeps resident between uses. Zeroing them is cheaper than faulting them
 /// in again.
@@ -77,7 +76,7 @@ pub(crate) fn engine(kind: GuestKind, ruleset: Ruleset) -> wasmtime::Result<Engi
 
 fn config(kind: GuestKind, ruleset: Ruleset) -> wasmtime::Result<Config> {
     let stack_bytes = match (ruleset, kind) {
-        (Ruleset::Original, _) => GUEST_STACK_BYTES,
+        (Ruleset::Original, _) => address_space::original_stack_bytes(),
         (Ruleset::Bounded, GuestKind::InstrumentedModule) => DepthLimit::CORE_MODULE.native_bytes(),
         (Ruleset::Bounded, _) => DepthLimit::COMPONENT.native_bytes(),
     };
@@ -104,14 +103,21 @@ fn config(kind: GuestKind, ruleset: Ruleset) -> wasmtime::Result<Config> {
     // Only for added code: the instrumentation validates a guest without it.
     config.wasm_features(WasmFeatures::FUNCTION_REFERENCES, ruleset == Ruleset::Bounded);
     let stacks = if ruleset == Ruleset::Bounded { SUSPENDED_INSTANCES } else { MACHINE_INSTANCES };
-    match kind {
-        GuestKind::Machine => {
+    if kind == GuestKind::InstrumentedModule {
+        config.wasm_features(WasmFeatures::MULTI_MEMORY, true);
+    }
+    match (kind, address_space::is_small()) {
+        (GuestKind::Machine, false) => {
             config.allocation_strategy(pool(MACHINE_INSTANCES, stacks, MACHINE_MEMORY_BYTES))
         }
-        GuestKind::Module => {
+        (GuestKind::Module, false) => {
             config.allocation_strategy(pool(MODULE_INSTANCES, 0, MODULE_MEMORY_BYTES))
         }
-        GuestKind::InstrumentedModule => config.wasm_features(WasmFeatures::MULTI_MEMORY, true),
+        (GuestKind::InstrumentedModule, false) => &mut config,
+        (GuestKind::Machine, true) => {
+            address_space::reserve_little(&mut config, MACHINE_MEMORY_BYTES / 4)
+        }
+        (_, true) => address_space::reserve_little(&mut config, MODULE_MEMORY_BYTES),
     };
     Ok(config)
 }
@@ -164,7 +170,25 @@ pub(crate) fn compile_component(
     // SAFETY: only added code can call them (`meter/component.rs`). It accesses the first eight
     // bytes of the store's data, and `sandbox::Instance` checks that the counter is there.
     unsafe { builder.expose_unsafe_intrinsics(meter::HOST_IMPORT) };
-    builder.compile_component()
+    let compiled = builder.compile_component()?;
+    if address_space::is_small() {
+        check_fits_slot(&compiled)?;
+    }
+    Ok(compiled)
+}
+
+/// Makes a pool's checks, so that a member without one accepts no more than the others.
+fn check_fits_slot(component: &Component) -> wasmtime::Result<()> {
+    let Some(needs) = component.resources_required() else {
+        wasmtime::bail!("it instantiates an imported module");
+    };
+    wasmtime::ensure!(
+        needs.num_memories <= 1
+            && needs.num_tables <= COMPONENT_TABLES
+            && needs.max_initial_table_size.unwrap_or(0) <= TABLE_ELEMENTS as u64,
+        "it may have one memory, and {COMPONENT_TABLES} tables of {TABLE_ELEMENTS} elements"
+    );
+    Ok(())
 }
 
 /// Preallocated instance slots. Taking one costs a few microseconds.
@@ -173,14 +197,13 @@ fn pool(instances: u32, stacks: u32, memory_bytes: usize) -> InstanceAllocationS
     let scanned = PoolingAllocationConfig::is_pagemap_scan_available();
     let keep = if scanned { KEEP_RESIDENT_BYTES } else { KEEP_RESIDENT_UNSCANNED_BYTES };
     pool.total_component_instances(instances)
-        // wit-component produces three core modules and two tables per component.
         .total_core_instances(DepthLimit::COMPONENT.instances * instances)
-        .total_tables(2 * instances)
+        .total_tables(COMPONENT_TABLES * instances)
         .total_memories(instances)
         .total_stacks(stacks)
         .max_memories_per_component(1)
         .max_core_instances_per_component(DepthLimit::COMPONENT.instances)
-        .max_tables_per_component(2)
+        .max_tables_per_component(COMPONENT_TABLES)
         .table_elements(TABLE_ELEMENTS)
         .max_memory_size(memory_bytes)
         .linear_memory_keep_resident(keep)
@@ -235,7 +258,7 @@ mod tests {
             features => WasmFeatures::BULK_MEMORY | WasmFeatures::EXTENDED_CONST | WasmFeatures::MULTI_VALUE
                 | WasmFeatures::SIGN_EXTENSION | WasmFeatures::SATURATING_FLOAT_TO_INT
                 | WasmFeatures::SIMD | WasmFeatures::COMPONENT_MODEL,
-            GUEST_STACK_BYTES => 512 << 10,
+            address_space::GUEST_STACK_BYTES => 512 << 10,
             TABLE_ELEMENTS => 20_000,
 
             digest(Prices::of_machines(Ruleset::Original)) => "c8a8ae857ce0a79d",

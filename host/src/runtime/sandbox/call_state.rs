@@ -4,6 +4,7 @@ use instar_config::limits::LOG_LINES_PER_CALL;
 use instar_storage::StorageError;
 use wasmtime::ResourceLimiter;
 
+use crate::runtime::engine::TABLE_ELEMENTS;
 use crate::runtime::engine::meter::{counter_of, fuel_of};
 use crate::runtime::error::FaultKind;
 use crate::runtime::{Budget, CallError, Fault, LocalFailure};
@@ -176,7 +177,8 @@ impl ResourceLimiter for CallState {
         desired: usize,
         maximum: Option<usize>,
     ) -> wasmtime::Result<bool> {
-        if maximum.is_none_or(|maximum| desired <= maximum) {
+        // Only a pool includes its own limit in `maximum`.
+        if desired <= TABLE_ELEMENTS.min(maximum.unwrap_or(usize::MAX)) {
             return Ok(true);
         }
         self.abort = Some(Fault::new("it asked for a larger function table than allowed").into());

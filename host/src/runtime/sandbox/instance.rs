@@ -7,6 +7,7 @@ use wasmtime::component::{
 use wasmtime::{Store, Trap};
 
 use super::call_state::{Abort, CallState, StoreData};
+use crate::runtime::engine::address_space;
 use crate::runtime::engine::depth::OVERFLOW_TRAP;
 use crate::runtime::engine::meter::EXHAUSTED;
 use crate::runtime::engine::stack::GuestStack;
@@ -159,6 +160,11 @@ pub(crate) fn classify_trap(error: &wasmtime::Error, counter: i64) -> Option<Cal
         Trap::OutOfFuel => Fault::out_of_fuel(),
         Trap::UnreachableCodeReached if counter == EXHAUSTED => Fault::out_of_fuel(),
         Trap::UnreachableCodeReached => FaultKind::Panic.into(),
+        Trap::StackOverflow if address_space::is_small() => {
+            let reason = "a guest's stack overflowed, which this member cannot decide in this \
+                          execution environment; run it without a limit on its address space";
+            return Some(LocalFailure::Resources(reason.to_owned()).into());
+        }
         Trap::StackOverflow | OVERFLOW_TRAP => FaultKind::StackOverflow.into(),
         Trap::MemoryOutOfBounds => trap("out of bounds memory access"),
         Trap::TableOutOfBounds => trap("undefined element: out of bounds table access"),

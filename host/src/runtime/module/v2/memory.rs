@@ -118,7 +118,7 @@ pub(super) fn resize(
     };
     let start = memory.data_ptr(&store).wrapping_add(bytes.min(before));
     // SAFETY: the range is whole pages of this memory's own mapping, which never moves or grows
-    // again, and the store is borrowed exclusively. Wasmtime turns the guest's faults anywhere in
+    // after `set_up`, and the store is borrowed exclusively. Wasmtime turns the guest's faults anywhere in
     // that mapping into traps, and the host keeps to `memory_bytes`.
     unsafe { mprotect(start.cast(), bytes.abs_diff(before), access) }
         .map_err(|error| LocalFailure::Resources(format!("cannot resize a memory: {error}")))?;

@@ -13,10 +13,11 @@ use wasmtime::{
 };
 
 use super::programs;
+use crate::runtime::engine::address_space::GUEST_STACK_BYTES;
 use crate::runtime::engine::depth::{self, DepthLimit};
 use crate::runtime::engine::meter::{COUNTER_EXPORT, EXHAUSTED, counter_of, fuel_of, meter_module};
 use crate::runtime::engine::ruleset::Ruleset;
-use crate::runtime::engine::{GUEST_STACK_BYTES, GuestKind, compile_component, config};
+use crate::runtime::engine::{GuestKind, compile_component, config};
 
 /// Some programs do not end.
 const FUEL: u64 = 30_000;

@@ -1,0 +1,83 @@
+//! Hosts that restrict a process, as systemd units and small boards do.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+use tests::case::{Case, TestContext, Verdict};
+use tests::client::put_op;
+use tests::cluster::{ClusterSpec, Member};
+use tests::ctl::{Ctl, text};
+use tests::needs_instar;
+
+use crate::hosts;
+use crate::upgrades::version::must_end_equal;
+
+pub const CASES: &[Case] = &tests::cases![
+    hosts::member_without_executable_memory_stops_at_once,
+    hosts::member_with_little_address_space_agrees_with_the_others,
+];
+
+const SHIPPED_UNIT: &str = include_str!("../../../compose/systemd/instar.service");
+
+/// Makes the member start with the restrictions of the shipped unit, and with `setting`.
+fn restrict(member: &mut Member, setting: &str) -> Result<()> {
+    let unit = member.log_path.with_extension("service");
+    fs::write(&unit, format!("{SHIPPED_UNIT}{setting}\n"))?;
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("hosts/restrict.py");
+    let server = std::mem::replace(&mut member.binary, "python3".into());
+    member.flags.splice(..0, [&script, &unit, &server].map(|it| text(it)));
+    Ok(())
+}
+
+pub async fn member_without_executable_memory_stops_at_once(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).prepare()?;
+    let member = &mut cluster.members[0];
+    restrict(member, "MemoryDenyWriteExecute=yes")?;
+    member.spawn()?;
+    ensure!(member.wait_exit(Duration::from_secs(60)).await?.status.code() == Some(1));
+    ensure!(member.log().contains("remove MemoryDenyWriteExecute=yes"), "{}", member.log());
+    ensure!(!member.data_directory.exists(), "it has touched the data directory");
+    Ok(Verdict::Passed)
+}
+
+pub async fn member_with_little_address_space_agrees_with_the_others(
+    ctx: TestContext,
+) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let mut cluster = ClusterSpec::new(ctx.subject, 2, &ctx.directory).prepare()?;
+    restrict(&mut cluster.members[0], &format!("LimitAS={}", 16_u64 << 30))?;
+    restrict(&mut cluster.members[1], "")?;
+    cluster.start_all().await?;
+    let (ctl, client) =
+        (Ctl::instarctl()?.of(&cluster.members[0]).with_long_timeouts(), cluster.client(0));
+    client.fill("/keys/", 20, 1_000).await?;
+    ensure!(client.delete("/keys/", "/keys0").await?.deleted == 2_000);
+
+    let file = ctx.directory.join("hostile.wasm");
+    fs::write(&file, ::modules::HOSTILE_V2)?;
+    ctl.succeeds(&["module", "deploy", &text(&file), "--grant=/hostile/", "--memory=16MiB"])
+        .await?;
+    for (trick, error) in
+        [("memory", "--memory"), ("recurse", "out of bounds"), ("write-and-panic", "panicked")]
+    {
+        let failed = client.call_json("hostile", trick, json!({})).await.err();
+        ensure!(
+            failed.as_ref().is_some_and(|it| it.message().contains(error)),
+            "{trick}: {failed:?}"
+        );
+    }
+    ensure!(client.call_json("hostile", "echo", json!(7)).await? == 7);
+
+    // Only a pool limits a function table by itself.
+    let digest = client.put_machine(&hostile::kv("table")).await?.digest;
+    client.prepare_machine(&digest).await?;
+    client.activate_machine(&digest, None).await?;
+    client.txn_of(vec![put_op("provoke", "")]).await?;
+    let rollback = client.machines().await?.automatic_rollback();
+    ensure!(rollback.is_some());
+    must_end_equal(&mut cluster).await.map(|_| Verdict::Passed)
+}
