@@ -28,9 +28,10 @@ const FLOWS = [
   components.moduleIsInstalledConfiguredAndRemoved,
   components.ownModuleIsUploaded,
   components.auditSaysWhoChangedAKey,
-  components.machineIsUpgradedWithoutAFailedRequest,
   components.shadowRunShowsDifferences,
   components.automaticRollbackIsShown,
+  // After its migration, those state machines could not take over.
+  components.machineIsUpgradedWithoutAFailedRequest,
   members.historyIsCompactedAndDefragmented,
   members.memberIsAddedPromotedAndRemoved,
   members.replicaAndItsZoneAreShown,

@@ -9,14 +9,21 @@ impl Machines {
         self.components.iter().find(|it| it.digest == digest)
     }
 
-    /// The name and the version of a state machine, or else the start of its digest.
+    /// The name and the version of a state machine. The start of its digest tells it from another with
+    /// the same ones, and stands for unknown ones.
     pub fn title(&self, digest: &[u8]) -> String {
-        match self.component(digest).filter(|it| !it.name.is_empty()) {
-            Some(Component { name, version, .. }) => format!("{name} {version}"),
-            None => digest
-                .iter()
-                .take(6)
-                .fold("sha256:".to_owned(), |text, byte| format!("{text}{byte:02x}")),
+        let hex = digest.iter().take(6);
+        let short = hex.fold("sha256:".to_owned(), |text, byte| format!("{text}{byte:02x}"));
+        let Some(Component { name, version, .. }) =
+            self.component(digest).filter(|it| !it.name.is_empty())
+        else {
+            return short;
+        };
+        let alike = self.components.iter().filter(|it| (&it.name, &it.version) == (name, version));
+        if alike.count() > 1 {
+            format!("{name} {version} ({short})")
+        } else {
+            format!("{name} {version}")
         }
     }
 

@@ -49,7 +49,10 @@ pub fn text(machines: &Machines) -> String {
     }
     lines.extend(machines.automatic_rollback());
     if !machines.maintenance_failure.is_empty() {
-        lines.push(format!("maintenance fails: {}", one_line(&machines.maintenance_failure)));
+        lines.push(format!(
+            "maintenance fails: {}; try `instarctl machine repair`",
+            one_line(&machines.maintenance_failure)
+        ));
     }
     let previous = if machines.previous.is_empty() {
         "none".to_owned()

@@ -185,7 +185,7 @@ fn life_cycle(machines: &pb::Machines) -> Vec<Finding> {
         }
         Some(pb::Migration { failure, steps, .. }) => found.push(Finding::Problem(
             format!("the schema migration has stopped at step {steps}: {}", one_line(failure)),
-            "deploy a fixed state machine with the same schema, which resumes it",
+            "deploy a fixed state machine with the same schema and tables, which resumes it",
         )),
         None => {}
     }

@@ -61,7 +61,7 @@ fn roles<C: IdentityBackend>(
     match service.backend.query_local(&internal_request(Kind::Etcd(request))) {
         Ok(body) => AuthUserGetResponse::decode(body).map(|user| user.roles).map_err(|error| {
             let message = format!("the state machine returned a malformed user record: {error}");
-            RequestError::Unavailable(message)
+            RequestError::Internal(message)
         }),
         // A certificate may name a user that does not exist.
         Err(RequestError::Rejected(it)) if it.code == Code::FailedPrecondition as u32 => {

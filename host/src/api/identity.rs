@@ -306,7 +306,7 @@ fn user_by<C: IdentityBackend>(
     match by.query_local(service, &query) {
         Ok(body) => kv::AuthUser::decode(body).map_err(|error| {
             let message = format!("the state machine returned a malformed user record: {error}");
-            RequestError::Unavailable(message)
+            RequestError::Internal(message)
         }),
         // The state machine predates authentication.
         Err(RequestError::Rejected(rejection)) if rejection.code == Code::Unimplemented as u32 => {

@@ -64,7 +64,7 @@ impl Replay {
     }
 
     /// Its active machine is that of the last `view`.
-    pub fn machines(&self) -> &ComponentRegistry {
+    pub fn machines(&self) -> &Arc<ComponentRegistry> {
         &self.machines
     }
 

@@ -1,6 +1,6 @@
 //! Writes the extra buckets of a backup. `instar_storage::backup::extra_buckets` defines them.
 
-use std::io::{Seek, Write};
+use std::io::Write;
 use std::ops::ControlFlow;
 
 use instar_storage::backup::extra_buckets::{
@@ -16,7 +16,7 @@ use crate::apply;
 
 /// Writes the extra buckets of a view. `first_machine` is the component that the cluster's log
 /// starts with.
-pub(crate) fn write<W: Write + Seek>(
+pub(crate) fn write<W: Write>(
     view: &View,
     first_machine: Option<&[u8]>,
     writer: &mut bolt::Writer<W>,
@@ -55,7 +55,7 @@ pub(crate) fn write<W: Write + Seek>(
     Ok(writer.row(MANIFEST, &serde_json::to_vec(&manifest).map_err(std::io::Error::from)?)?)
 }
 
-fn write_table<W: Write + Seek>(
+fn write_table<W: Write>(
     view: &View,
     TableSpec { id, name, .. }: TableSpec,
     slots: &Slots,

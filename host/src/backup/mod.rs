@@ -5,26 +5,25 @@
 //! (the Raft position, members and versions) is generated here. All other replicated state goes
 //! into buckets that etcd ignores (`extra_buckets`).
 //!
-//! The file is written in one pass over a view, with bounded memory, on a blocking thread, and is
-//! unlinked before the first byte is sent. It is not streamed directly, because a slow client would
-//! pin the view: overwritten pages could not be reused, and the state file would grow permanently.
-//! If the disk lacks space, the error tells the client to use another member.
+//! The file begins with its size and its root page, so one pass over a view measures it, and a second
+//! writes it. It needs no room on the member's disk, and bounded memory.
 
 mod extra_buckets;
-mod temporary_file;
+mod stream;
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, BufWriter, Seek, Write};
+use std::io::{self, BufWriter, Write};
 use std::ops::ControlFlow;
-use std::path::Path;
+use std::sync::Arc;
 
+use aws_lc_rs::digest::{Context, SHA256};
+use bytes::Bytes;
 use instar_config::{ETCD_CLUSTER_VERSION, limits};
 use instar_storage::backup::{AUTH_BUCKETS, META, Place, TABLE_BUCKETS, place_of_meta_row};
 use instar_storage::{StorageError, TableId, Tables, View};
 use thiserror::Error;
 
-pub(crate) use self::temporary_file::SpaceCheckedFile;
+pub use self::stream::BackupStream;
 use crate::raft::{self, MemberRecord};
 
 /// etcd's buckets, in the order in which they are written.
@@ -40,13 +39,6 @@ const BUCKETS: [&str; 10] = [
     "authUsers",
     "authRoles",
 ];
-
-/// A complete snapshot, positioned at its start. The file is deleted when this is dropped.
-#[derive(Debug)]
-pub struct SnapshotFile {
-    pub file: File,
-    pub size_bytes: u64,
-}
 
 /// Why a backup could not be written.
 #[derive(Debug, Error)]
@@ -72,17 +64,59 @@ impl From<bolt::WriteError> for SnapshotError {
 /// key.
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Writes `view` to a temporary file in `directory`. `first_machine` is the component that the
-/// cluster's log starts with, if known.
-pub fn write_backup(
+/// A view whose backup has been measured.
+pub struct Backup {
+    view: Arc<View>,
+    /// The component that the cluster's log starts with, if known.
+    first_machine: Option<Bytes>,
+    layout: bolt::Layout,
+}
+
+impl Backup {
+    /// Reads all rows.
+    pub fn measure(view: Arc<View>, first_machine: Option<Bytes>) -> Result<Self, SnapshotError> {
+        let layout = write_buckets(&view, first_machine.as_deref(), bolt::Writer::measuring())?;
+        Ok(Self { view, first_machine, layout })
+    }
+
+    /// The size without the checksum.
+    pub fn size_bytes(&self) -> u64 {
+        self.layout.bytes()
+    }
+
+    /// Writes the database, and then its SHA-256 in a write of its own.
+    pub fn write(self, sink: impl Write) -> Result<(), SnapshotError> {
+        let mut hashing = Hashing { sink, sum: Context::new(&SHA256) };
+        let buffered = BufWriter::with_capacity(limits::BACKUP_WRITE_BYTES, &mut hashing);
+        let writer = bolt::Writer::streaming(buffered, &self.layout)?;
+        write_buckets(&self.view, self.first_machine.as_deref(), writer)?;
+        Ok(hashing.sink.write_all(hashing.sum.finish().as_ref())?)
+    }
+}
+
+struct Hashing<W> {
+    sink: W,
+    sum: Context,
+}
+
+impl<W: Write> Write for Hashing<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.sink.write(bytes)?;
+        self.sum.update(&bytes[..written]);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.sink.flush()
+    }
+}
+
+fn write_buckets(
     view: &View,
     first_machine: Option<&[u8]>,
-    directory: &Path,
-) -> Result<SnapshotFile, SnapshotError> {
-    let file = SpaceCheckedFile::create(directory, view.size().in_use_bytes())?;
+    mut writer: bolt::Writer<impl Write>,
+) -> Result<bolt::Layout, SnapshotError> {
     let added = added_rows(view)?;
-    let sink = BufWriter::with_capacity(limits::FILE_WRITE_BYTES, file);
-    let mut writer = bolt::Writer::seeking(sink)?;
     for bucket in BUCKETS {
         writer.bucket(bucket.as_bytes())?;
         let added = added.get(bucket);
@@ -98,9 +132,7 @@ pub fn write_backup(
         }
     }
     extra_buckets::write(view, first_machine, &mut writer)?;
-    let (layout, sink) = writer.finish_seeking()?;
-    let file = sink.into_inner().map_err(io::IntoInnerError::into_error)?.rewound()?;
-    Ok(SnapshotFile { file, size_bytes: layout.bytes() })
+    Ok(writer.finish()?)
 }
 
 /// A row's key within `bucket`, or `None` if the row belongs elsewhere.
@@ -115,7 +147,7 @@ fn key_in<'k>(bucket: &str, key: &'k [u8]) -> Option<&'k [u8]> {
 }
 
 /// Writes the table's rows that belong in `bucket`, merged with `added`.
-fn write_table<W: Write + Seek>(
+fn write_table<W: Write>(
     view: &View,
     table: TableId,
     bucket: &str,
@@ -124,8 +156,14 @@ fn write_table<W: Write + Seek>(
 ) -> Result<(), SnapshotError> {
     let none = Rows::new();
     let mut added = added.unwrap_or(&none).iter().peekable();
-    let mut failure = None;
+    let (mut failure, mut unyielded_bytes) = (None, 0);
     view.scan(table, &[], &[], false, &mut |key, value| {
+        unyielded_bytes += key.len() + value.len();
+        if unyielded_bytes >= limits::BACKUP_WRITE_BYTES {
+            // Threads that serve small requests may be waiting for this core.
+            instar_env::thread::yield_now();
+            unyielded_bytes = 0;
+        }
         let Some(key) = key_in(bucket, key) else { return ControlFlow::Continue(()) };
         let mut write = || {
             while let Some((before, value)) = added.next_if(|(before, _)| before.as_slice() < key) {
@@ -230,6 +268,16 @@ mod tests {
     use instar_storage::initial_log;
     use instar_storage::{AppliedState, State, TableKind, TableSpec, files};
 
+    /// The file without its checksum.
+    fn written(view: Arc<View>) -> Vec<u8> {
+        let backup = Backup::measure(view, None).expect("measured");
+        let (size_bytes, mut bytes) = (backup.size_bytes(), Vec::new());
+        backup.write(&mut bytes).expect("written");
+        let sum = bytes.split_off(size_bytes as usize);
+        assert_eq!(sum, aws_lc_rs::digest::digest(&SHA256, &bytes).as_ref());
+        bytes
+    }
+
     #[test]
     fn backup_lists_removed_members() {
         let directory = tempfile::tempdir().expect("a directory");
@@ -244,10 +292,7 @@ mod tests {
         let mut state = State::open(directory.path(), &files(), &[]).expect("a state");
         let view = state.commit(state.overlay().into_writes(), applied_state).expect("a commit");
 
-        let SnapshotFile { file, size_bytes } =
-            write_backup(&view, None, directory.path()).expect("written");
-        assert_eq!(file.metadata().expect("a file").len(), size_bytes);
-        let database = bolt::Database::open(file).expect("a database");
+        let database = bolt::Database::open(written(view)).expect("a database");
         database.verify().expect("sound");
         let mut rows = database.rows(b"members_removed").expect("rows").expect("a bucket");
         for id in [&b"7"[..], b"ac7c"] {
@@ -271,8 +316,7 @@ mod tests {
         let applied_state = AppliedState { membership, ..AppliedState::default() };
         let view = state.commit(overlay.into_writes(), applied_state).expect("a commit");
 
-        let file = write_backup(&view, None, directory.path()).expect("written").file;
-        let database = bolt::Database::open(file).expect("a database");
+        let database = bolt::Database::open(written(view)).expect("a database");
         let keys = |bucket: &str| {
             let mut rows = database.rows(bucket.as_bytes()).expect("rows").expect("a bucket");
             let mut keys = Vec::new();
@@ -311,9 +355,7 @@ mod tests {
             AppliedState { membership, revision: 9, time_ms: 77, ..AppliedState::default() };
         let view = state.commit(overlay.into_writes(), applied_state).expect("a commit");
 
-        let mut bytes = Vec::new();
-        let mut file = write_backup(&view, None, directory.path()).expect("written").file;
-        io::copy(&mut file, &mut bytes).expect("read");
+        let bytes = written(view);
         assert!(!bytes.windows(10).any(|window| window == b"the secret"));
         let database = bolt::Database::open(bytes).expect("a database");
         let values = |bucket: &str| {

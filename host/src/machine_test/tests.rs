@@ -89,6 +89,5 @@ fn wrong_rows_are_found() {
     let rebuilt = "\nrebuilt: current \"of no row\" = \"\"";
     assert_failures(&failures("rebuild", PREFIX), &[("rebuild", rebuilt), ("rollback", rebuilt)]);
     assert_failures(&failures("stray-row", PREFIX), &[("workload", "an invalid row, lease ")]);
-    let expected = [("self-check", "consistency check fails"), ("rebuild", ""), ("rollback", "")];
-    assert_failures(&failures("index", PREFIX), &expected);
+    assert_failures(&failures("index", PREFIX), &[("workload", "it panicked")]);
 }

@@ -81,9 +81,8 @@ async fn defragment(
     pace: Pace,
 ) -> Result<(), Failure> {
     // A full disk would stop the member, so leave a wide margin for the writes in the meantime.
-    let needed =
-        sample.file_bytes.min(2 * sample.needed_bytes) + limits::CLIENT_SNAPSHOT_RESERVE_BYTES;
-    let free = free_bytes(directory)?;
+    let needed = sample.file_bytes.min(2 * sample.needed_bytes) + limits::DATA_DISK_RESERVE_BYTES;
+    let free = free_bytes(directory)?.unwrap_or(u64::MAX);
     if free < needed {
         return Err(Failure::NoRoom { needed, free });
     }

@@ -5,20 +5,24 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use instar_env::thread;
+use instar_env::{simulator, thread};
 
 use crate::panics;
 
-const NICENESS: i32 = 10;
+/// A quarter of a contended core. With less, the work takes many minutes on a busy member.
+const NICENESS: i32 = 5;
 
 /// Tells the work that its result is no longer wanted.
 #[derive(Clone, Default)]
 pub struct Cancellation(Arc<AtomicBool>);
 
 impl Cancellation {
-    /// Call it between two steps. It also lets a waiting thread have the CPU.
+    /// Call it between two steps.
     pub fn check(&self) -> ControlFlow<()> {
-        thread::yield_now();
+        // A real thread is preempted, and would lose the rest of its time slice at each step.
+        if let Some(simulator) = simulator::current() {
+            simulator.step_ended();
+        }
         if self.0.load(Ordering::Relaxed) {
             ControlFlow::Break(())
         } else {

@@ -139,18 +139,9 @@ impl Node {
         let (ttl_batches, lease_requests) = mpsc::channel(limits::READ_INDEX_BATCHES);
         let timeout = raft.request_timeout();
         tokio::spawn(lease_queries::run(raft.leader_client(), timeout, lease_requests));
-        let handle = handles.own();
-        let reader = machines.reader();
-        tokio::spawn(auto_rollback::roll_back_on_query_fault(machines.clone(), handle.clone()));
         tokio::spawn(preparer.run());
-        tokio::spawn(rollback_check::run(
-            views.clone(),
-            machines.clone(),
-            status.clone(),
-            handle.clone(),
-        ));
         tokio::spawn(module_timers.run());
-        tokio::spawn(LeaderTasks { views, status: status.clone(), handle }.run(reader));
+        spawn_machine_tasks(views, &machines, &status, handles.own());
 
         Ok(Arc::new(Self {
             raft,
@@ -305,6 +296,23 @@ impl Node {
             }
         }
     }
+}
+
+/// Starts the tasks that propose entries for the state machine.
+fn spawn_machine_tasks(
+    views: instar_storage::Views,
+    machines: &Arc<ComponentRegistry>,
+    status: &Arc<MemberStatus>,
+    handle: Arc<Handle>,
+) {
+    tokio::spawn(auto_rollback::roll_back_on_query_fault(machines.clone(), handle.clone()));
+    tokio::spawn(rollback_check::run(
+        views.clone(),
+        machines.clone(),
+        status.clone(),
+        handle.clone(),
+    ));
+    tokio::spawn(LeaderTasks { views, status: status.clone(), handle }.run(machines.reader()));
 }
 
 fn raft_links(shared: &Shared<Outcome>) -> RaftLinks {

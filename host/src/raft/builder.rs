@@ -196,8 +196,8 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         tokio::spawn(follow_metrics(raft, peers.clone(), flushes, elections));
         tokio::spawn(watch_quorum(peers.clone(), options.auto_join.is_some()));
         tokio::spawn(Handover::new(peers.clone(), membership.clone()).run());
-        let own = local_member(&options);
-        let changer = membership.clone();
+        tokio::spawn(super::placement::probe::measure_regularly(peers.clone()));
+        let (own, changer) = (local_member(&options), membership.clone());
         let publisher = Publisher { own, peers, changer, handler, request_timeout };
         tokio::spawn(publisher.run(published.clone()));
         let consensus =

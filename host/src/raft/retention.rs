@@ -86,7 +86,7 @@ fn retained_bytes(state_bytes: u64, free_bytes: u64) -> u64 {
 /// the fixed limit applies.
 fn free_bytes(snapshot_directory: &Path) -> u64 {
     let member = snapshot_directory.parent().unwrap_or(snapshot_directory);
-    instar_storage::free_bytes(member).unwrap_or(limits::LOG_RETAINED_BYTES)
+    instar_storage::free_bytes(member).ok().flatten().unwrap_or(limits::LOG_RETAINED_BYTES)
 }
 
 pub struct Retention {

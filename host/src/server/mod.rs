@@ -56,6 +56,8 @@ const REMOVAL_GRACE: Duration = Duration::from_millis(250);
 /// Runs a member until it receives a stop signal, is removed, or fails.
 pub fn run(mut config: Config, build: Build, open_store: OpenStore) -> Result<(), ServerError> {
     process::raise_file_limit();
+    // Before a take-over begins, so that etcd can still be started again.
+    crate::runtime::check_host()?;
     api::check_tokens(&config.auth)?;
     let _temporary = TemporaryDirectory::create(&config)?;
     let mut signals = StopSignals::default();
@@ -161,8 +163,8 @@ fn serve(
         scheduler: new_scheduler(config, raft.node(), request_timeout),
         machines: machines.clone(),
         module_meter: Arc::default(),
+        dry_run_request: Arc::default(),
         files: data.files().to_owned(),
-        snapshot_directory: data.snapshots(),
         max_txn_ops: config.max_txn_ops,
         request_timeout,
     };

@@ -48,7 +48,8 @@ pub(crate) fn run(
     connector: &Arc<PeerConnector>,
     signals: &mut StopSignals,
 ) -> Result<ControlFlow<()>, TakeoverError> {
-    run_with(config, clients, peers, connector, signals, &instar_storage::free_bytes)
+    let free_bytes = |it: &std::path::Path| Ok(instar_storage::free_bytes(it)?.unwrap_or(u64::MAX));
+    run_with(config, clients, peers, connector, signals, &free_bytes)
 }
 
 fn run_with(

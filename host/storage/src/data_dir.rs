@@ -378,17 +378,6 @@ impl DataDir {
     }
 }
 
-/// The free space in a directory, or on the log's file system if that has less.
-pub fn free_bytes(directory: &Path) -> io::Result<u64> {
-    let free = |path: &Path| -> io::Result<u64> {
-        let disk = rustix::fs::statvfs(path)?;
-        Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
-    };
-    let of_directory = free(directory)?;
-    // The log may not exist yet.
-    Ok(free(&directory.join(LOG)).map_or(of_directory, |of_log| of_log.min(of_directory)))
-}
-
 pub(crate) fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

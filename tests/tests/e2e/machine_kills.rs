@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
+use instar_config::limits::REPLAYED_ENTRIES;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -15,7 +16,7 @@ use tests::case::{TestContext, Verdict};
 use tests::client::{Client, within};
 use tests::cluster::{Cluster, ClusterSpec, Fault};
 use tests::needs_instar;
-use tests::wait::Wait;
+use tests::wait::{Wait, eventually};
 use tonic::Status;
 
 use super::machines::twin;
@@ -183,6 +184,10 @@ pub async fn upgrade_survives_faults_at_every_step(ctx: TestContext) -> Result<V
                 .await
                 .with_context(context)?;
         }
+        // A dry run would refuse the next state machine while the trigger is among the last entries.
+        let (client, times) = (cluster.client(0), REPLAYED_ENTRIES as usize / MISSED_WRITERS + 1);
+        let write = async || Ok(client.put_concurrently("filler/", MISSED_WRITERS, times).await?);
+        eventually("later entries are written", write).await?;
     }
     concurrent_activations(&cluster, &components).await?;
     catch_up_across_switch(&mut cluster, &mut random).await?;

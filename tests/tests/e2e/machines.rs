@@ -29,6 +29,8 @@ use crate::raw;
 pub const DEPLOY_CASES: &[tests::case::Case] = &tests::cases![
     deploys::deploy_plans_asks_and_can_be_repeated: slow,
     deploys::archive_shows_what_a_machine_would_have_done: slow,
+    deploys::archive_has_the_entry_that_caused_a_rollback: slow,
+    deploys::restored_cluster_replays_the_entries_that_it_has: slow,
     deploys::automatic_rollback_is_reported,
     deploys::invalid_row_is_reported_and_repaired,
     deploys::migration_needs_a_dry_run_that_has_passed,

@@ -3,11 +3,14 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use instar_config::logging::one_line;
 use instar_doctor::{Finding, not_checked};
 
 use super::finding;
+use crate::commands::support::child_process::server_program;
 
 /// The number of fsyncs in the disk check. Each follows a write of `SYNC_BYTES`.
 const SYNCS: usize = 50;
@@ -23,10 +26,32 @@ pub fn check(directory: &Path) -> Vec<Finding> {
     };
     let place = directory.display().to_string();
     let space = match instar_storage::free_bytes(directory) {
-        Ok(free) => finding::disk_space(&place, free, 0),
+        Ok(Some(free)) => finding::disk_space(&place, free, 0),
+        Ok(None) => {
+            not_checked(&format!("the free space in {place}"), "its file system reports no size")
+        }
         Err(error) => not_checked(&format!("the free space in {place}"), error),
     };
-    vec![open_files, latency, space]
+    vec![open_files, latency, space, compiled_code()]
+}
+
+/// Asks the server's binary, because only it has the engine.
+fn compiled_code() -> Finding {
+    const SUBJECT: &str = "whether this host can run compiled code";
+    let Ok(server) = server_program("") else {
+        return not_checked(SUBJECT, "instar was not found");
+    };
+    match Command::new(server).arg("--check-host").stdin(Stdio::null()).output() {
+        Ok(output) if output.status.success() => {
+            Finding::Ok("a process of this shell can run compiled code".to_owned())
+        }
+        Ok(output) if output.status.code() == Some(1) => Finding::Problem(
+            one_line(String::from_utf8_lossy(&output.stderr).trim()).to_string(),
+            "a member would exit at its start",
+        ),
+        Ok(_) => not_checked(SUBJECT, "the instar binary is older than instarctl"),
+        Err(error) => not_checked(SUBJECT, format!("cannot run instar: {error}")),
+    }
 }
 
 /// Returns the second slowest of `SYNCS` writes with fsync.

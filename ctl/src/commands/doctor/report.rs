@@ -46,7 +46,11 @@ impl Report {
         skipped.iter().try_for_each(|summary| line(format!("skip  {}", one_line(summary))))?;
         passed.iter().try_for_each(|summary| line(format!("ok    {}", one_line(summary))))?;
         if problems.is_empty() {
-            return line("nothing to mend");
+            return line(if skipped.is_empty() {
+                "nothing to mend"
+            } else {
+                "nothing to mend in what was checked"
+            });
         }
         line(format!("{} to mend", problems.len()))?;
         Err(Failure::silent(failure::ERROR))

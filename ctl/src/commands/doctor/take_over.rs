@@ -98,7 +98,7 @@ pub async fn check(
     let in_use = statuses.iter().map(|status| status.db_size_in_use).max().unwrap_or(0);
     let in_use = u64::try_from(in_use).unwrap_or(0);
     // The disk check has already reported a directory that cannot be used.
-    let free = instar_storage::free_bytes(Path::new(&directory)).ok();
+    let free = instar_storage::free_bytes(Path::new(&directory)).ok().flatten();
     found.extend([disk_space(in_use, &directory, free), pause(in_use)]);
     found
 }

@@ -13,12 +13,12 @@ use super::component::read_module;
 use super::{archived, conformance, is_built_in, project, steps, suggest_finalise};
 use crate::client::Client;
 use crate::command_line::Invocation;
+use crate::commands::rpc;
 use crate::commands::support::child_process::server_program;
 use crate::commands::support::confirm::confirm;
-use crate::commands::support::progress::connect_for_long_request;
-use crate::commands::{connect, rpc};
 use crate::failure::Failure;
 use crate::output::{Format, Output, Reply, deploy_plan, line, shadow};
+use crate::settings::Settings;
 
 /// The flags that need a file to test.
 const TEST_FLAGS: [&str; 3] = ["prefix", "from-backup", "from-archive"];
@@ -35,37 +35,44 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     }
     archived::check_flags(&invocation)?;
     // A wrong endpoint or password must not show only after the tests.
-    let (client, output) = connect(&mut invocation).await?;
+    let settings = Settings::read(&mut invocation)?;
+    let (timeout, output) = (invocation.duration("command-timeout"), &settings.output);
+    let client = Client::connect(&settings, Some(timeout)).await?;
     rpc!(client, Read, machine.list(pb::ListRequest {}))?;
-    let (component, mut comparisons) = tested(&invocation, &output, has_tests).await?;
+    let (component, mut comparisons) = tested(&invocation, output, has_tests).await?;
 
-    let (client, output) = connect_for_long_request(&mut invocation).await?;
-    let pb::PutResponse { digest, machines } = steps::upload(&client, &output, &component).await?;
+    // A token may have expired during the tests.
+    let client = Client::connect(&settings, Some(timeout)).await?;
+    let client =
+        if invocation.is_given("command-timeout") { client } else { client.without_deadline() };
+    let pb::PutResponse { digest, machines } = steps::upload(&client, output, &component).await?;
     let client = client.without_deadline();
     let mut machines = machines.unwrap_or_default();
     let finalises = invocation.flag("finalise");
     if machines.active == digest {
-        say(&output, &format!("{} is active already.", machines.title(&digest)))?;
+        say(output, &format!("{} is active already.", machines.title(&digest)))?;
         if finalises && machines.on_probation {
             ask(&invocation, "Finalise it? This cannot be undone.").await?;
         }
     } else {
-        let prepared = steps::prepare(&client, &output, &digest).await?;
-        let prepared = steps::wait_for_dry_runs(&client, &output, &digest, prepared).await?;
-        comparisons.extend(shadow_run(&invocation, &client, &output, &digest).await?);
-        say(&output, &deploy_plan(&prepared, &digest, &comparisons))?;
+        let prepared = steps::prepare(&client, output, &digest).await?;
+        let prepared = steps::wait_for_dry_runs(&client, output, &digest, prepared).await?;
+        comparisons.extend(shadow_run(&invocation, &client, output, &digest).await?);
+        say(output, &deploy_plan(&prepared, &digest, &comparisons))?;
         let question = if finalises { "Activate and finalise it?" } else { "Activate it?" };
         ask(&invocation, question).await?;
         let request =
             pb::ActivateRequest { digest: digest.clone(), expected_active: prepared.active };
         machines = rpc!(client, Never, machine.activate(request))?;
     }
-    if finalises && machines.on_probation {
+    // After an automatic rollback to it, this confirms that it stays.
+    let is_kept = machines.active == digest && machines.automatic_rollback().is_some();
+    if finalises && (machines.on_probation || is_kept) {
         let request = pb::FinaliseRequest { expected_active: digest.clone(), force: false };
-        machines = steps::finalise(&client, &output, request).await?;
+        machines = steps::finalise(&client, output, request).await?;
     }
     if finalises {
-        machines = steps::wait_for_migration(&client, &output, machines).await?;
+        machines = steps::wait_for_migration(&client, output, machines).await?;
     }
     let (is_active, is_on_probation) = (machines.active == digest, machines.on_probation);
     let rollback = machines.automatic_rollback();
@@ -75,7 +82,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             rollback.unwrap_or("another state machine is active".to_owned()),
         ));
     }
-    if is_on_probation { suggest_finalise(&output, &digest) } else { Ok(()) }
+    if is_on_probation { suggest_finalise(output, &digest) } else { Ok(()) }
 }
 
 /// Returns the component, which is empty for the built-in one.

@@ -36,9 +36,11 @@ pub async fn put(mut invocation: Invocation) -> Result<(), Failure> {
     let digest = response.digest.clone();
     // A new binary's built-in state machine is often the one that is already active.
     let is_active = response.machines.as_ref().is_some_and(|machines| machines.active == digest);
+    let is_on_probation = response.machines.as_ref().is_some_and(|machines| machines.on_probation);
     output.print(&Reply::PutMachine(response))?;
     if is_active && output.format == Format::Simple {
-        return line("This state machine is already active: nothing to do.");
+        let effect = if is_on_probation { "its dry run begins again" } else { "nothing to do" };
+        return line(format!("This state machine is already active: {effect}."));
     }
     suggest_next(&output, &format!("prepare {}", digest_name(&digest)))
 }

@@ -21,6 +21,8 @@ use crate::{go, logging};
 
 /// A snapshot contains all keys, so only its owner may read it.
 const FILE_MODE: u32 = 0o600;
+const ETCD_DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let [path]: [String; 1] = invocation
@@ -141,10 +143,27 @@ async fn receive(client: &Client, file: &mut impl Write) -> Result<(u64, String)
     if bytes % SECTOR_BYTES != CHECKSUM_BYTES as u64 {
         return Err(Failure::error(format!("sha256 checksum not found [bytes: {bytes}]")));
     }
-    if digest.finish().as_ref() == tail {
-        Ok((bytes, version))
-    } else {
-        Err(Failure::error("the snapshot was corrupted in transit: SHA-256 mismatch"))
+    if digest.finish().as_ref() != tail {
+        return Err(Failure::error("the snapshot was corrupted in transit: SHA-256 mismatch"));
+    }
+    warn_about_quota(client, bytes).await;
+    Ok((bytes, version))
+}
+
+/// etcd counts the whole file against its quota, and the file is larger than Instar's own.
+async fn warn_about_quota(client: &Client, bytes: u64) {
+    let status = async { rpc!(client, Never, maintenance.status(pb::StatusRequest {})) };
+    // The backup is complete, so a member that does not tell its quota is no reason to fail or wait.
+    let quota = match tokio::time::timeout(STATUS_TIMEOUT, status).await {
+        Ok(Ok(pb::StatusResponse { db_size_quota: quota @ 1.., .. })) => quota.unsigned_abs(),
+        _ => ETCD_DEFAULT_QUOTA_BYTES,
+    };
+    // A quarter more leaves room for the writes until its first compaction.
+    let needed = bytes + bytes / 4;
+    if needed > quota {
+        let message = "to restore this backup in etcd, raise its --quota-backend-bytes";
+        let [needed, quota] = [needed, quota].map(|it| it.to_string());
+        logging::log("warn", message, &[("needed", &needed), ("quota", &quota)]);
     }
 }
 

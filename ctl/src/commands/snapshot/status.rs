@@ -27,7 +27,11 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
         return extra_buckets::list(file, format);
     }
     let status = examine(file.try_clone()?).map_err(|error| Failure::error(error.to_string()))?;
-    check_restore(file).map_err(|error| Failure::error(error.to_string()))?;
+    check_restore(file).map_err(|error| match error {
+        BackupError::Row { .. } => Failure::error(error.to_string())
+            .with_hint("if a state machine of your own wrote it, run `instarctl machine repair`"),
+        other => Failure::error(other.to_string()),
+    })?;
     Output::new(format, false).print(&Reply::SnapshotStatus(status))
 }
 

@@ -16,7 +16,7 @@ fn failed(path: &Path) -> impl Fn(io::Error) -> StoreError {
 /// Creates the directory, which only its owner may read, and checks its free space.
 pub fn prepare(root: &Path, needed_bytes: u64) -> Result<(), StoreError> {
     instar_storage::create_private_directory(root).map_err(failed(root))?;
-    let free_bytes = instar_storage::free_bytes(root).map_err(failed(root))?;
+    let free_bytes = instar_storage::free_bytes(root).map_err(failed(root))?.unwrap_or(u64::MAX);
     if free_bytes >= needed_bytes + limits::ARCHIVE_RESERVE_BYTES {
         Ok(())
     } else {

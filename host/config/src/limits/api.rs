@@ -45,8 +45,9 @@ pub const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
 pub const UNSENT_SOCKET_BYTES: u32 = 128 << 10;
 /// The size of one message of the Snapshot RPC. Matches etcd.
 pub const CLIENT_SNAPSHOT_CHUNK_BYTES: usize = 32 << 10;
-/// The read size for the file that the Snapshot RPC sends.
-pub const CLIENT_SNAPSHOT_READ_BYTES: usize = 512 << 10;
+/// The size of a backup's writes, and how many of them wait for the client.
+pub const BACKUP_WRITE_BYTES: usize = 256 << 10;
+pub const BACKUP_QUEUED_WRITES: usize = 4;
 /// Concurrent calls on one connection. Further calls wait, and deadlock if the open calls (such as
 /// Lock) depend on them.
 pub const CONCURRENT_CALLS: u32 = 65_536;

@@ -10,6 +10,12 @@ use std::time::Duration;
 pub const STOP_CLIENTS: Duration = Duration::from_millis(200);
 /// How long a client may keep a connection open that has no call and no traffic.
 pub const STOP_IDLE: Duration = Duration::from_millis(300);
+/// The time that it gets before that to read its last responses: at this many bytes per second, and at
+/// most this long.
+pub const STOP_READ_RATE: u64 = 1 << 20;
+pub const STOP_READ: Duration = Duration::from_secs(5);
+/// How often each member measures its round trips for the metrics. Matches etcd.
+pub const ROUND_TRIP_INTERVAL: Duration = Duration::from_secs(30);
 /// The time for a leadership transfer.
 pub const STOP_TRANSFER: Duration = Duration::from_millis(900);
 /// The part of it in which the voter of the highest priority can confirm that it serves.
@@ -27,11 +33,11 @@ pub const STOP_UNSUPERVISED: Duration = Duration::from_secs(30);
 /// The time to export the remaining trace spans.
 pub const STOP_SPANS: Duration = Duration::from_millis(200);
 
-/// Concurrent Snapshot RPCs that write their file. Further ones wait.
+/// Concurrent Snapshot RPCs. Further ones wait.
 pub const CLIENT_SNAPSHOTS: usize = 4;
-/// The disk space that they leave free in the data directory. The log and the state keep growing,
-/// and a member that cannot write them stops.
-pub const CLIENT_SNAPSHOT_RESERVE_BYTES: u64 = 64 << 20;
+/// The disk space that temporary files leave free in the data directory. The log and the state keep
+/// growing, and a member that cannot write them stops.
+pub const DATA_DISK_RESERVE_BYTES: u64 = 64 << 20;
 
 /// The default of `--cache-bytes`. It is small, because the kernel's page cache holds the files.
 pub const CACHE_BYTES: usize = 48 << 20;

@@ -6,7 +6,7 @@ use proto::instar::v1::{ArchiveBaseResponse, RevisionTime, RoundTrips};
 use super::error::RequestError;
 use super::identity::IdentityBackend;
 use super::member::{MemberRecord, StatusBackend};
-pub use crate::backup::SnapshotFile;
+pub use crate::backup::BackupStream;
 use crate::node::StatusRequests;
 use crate::raft::MembershipChange;
 use crate::scheduler::Slot;
@@ -48,11 +48,11 @@ pub trait MaintenanceBackend: StatusBackend + IdentityBackend {
     /// Returns unused database space to the file system.
     fn defragment(&self) -> impl Future<Output = Result<(), RequestError>> + Send;
 
-    /// Writes this member's state to a file in etcd's database format.
+    /// Starts to write this member's state in etcd's database format.
     fn snapshot(
         &self,
         slot: Slot,
-    ) -> impl Future<Output = Result<SnapshotFile, RequestError>> + Send;
+    ) -> impl Future<Output = Result<BackupStream, RequestError>> + Send;
 }
 
 /// The outcome of asking another member for its status.

@@ -42,7 +42,11 @@ pub enum RequestError {
     BadLeaderTransferee,
     #[error("etcdserver: request timed out, leader transfer took too long")]
     TimeoutLeaderTransfer,
-    /// The request is valid, but this member cannot serve it. Another member may.
+    /// A failure that a retry would only repeat.
+    #[error("instar: {0}")]
+    Internal(String),
+    /// The request is valid, but this member cannot serve it now. Clients retry without a limit, so this
+    /// is only for what time or another member cures.
     #[error("instar: this member cannot serve the request: {0}")]
     Unavailable(String),
 }

@@ -19,7 +19,7 @@ mod watch;
 
 use std::sync::Arc;
 
-pub use cluster::{ClusterBackend, MaintenanceBackend, PeerStatus, SnapshotFile};
+pub use cluster::{BackupStream, ClusterBackend, MaintenanceBackend, PeerStatus};
 pub use components::{
     ComponentBackend, ComponentRequest, MachineBackend, MachineRequest, ModuleBackend,
     ModuleRequest, ProcedureBackend,

@@ -10,6 +10,7 @@ impl From<RequestError> for Status {
             RequestError::Rejected(rejection) => {
                 return Status { code: rejection.code, message: rejection.message };
             }
+            RequestError::Internal(_) => Code::Internal,
             RequestError::NotProposed => Code::DeadlineExceeded,
             // etcd's server returns the client-side form of this error, which gRPC does not
             // recognise.

@@ -5,6 +5,8 @@
 //!   connection reads until the client closes its side.
 //! - A client that ignores GOAWAY must not delay the shutdown. So the connection fails once it has
 //!   had no call and no traffic for `limits::STOP_IDLE`.
+//! - A client that is still receiving a response, from a proxy's buffer for example, may send nothing
+//!   for longer. So the connection is not idle until a slow client can have read what was written.
 //!
 //! Before `Shutdown::begin`, the wrapper changes nothing.
 
@@ -13,10 +15,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use instar_config::limits;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep};
 
 /// The size of the reads whose bytes are discarded.
 const DISCARDED_BYTES: usize = 1 << 10;
@@ -48,6 +51,8 @@ pub(crate) struct Draining<T> {
     is_idle: bool,
     is_write_blocked: bool,
     is_write_closed: bool,
+    /// When a client that reads at `limits::STOP_READ_RATE` has all that was written.
+    read_by: Instant,
 }
 
 impl<T> Draining<T> {
@@ -60,6 +65,7 @@ impl<T> Draining<T> {
             is_idle: false,
             is_write_blocked: false,
             is_write_closed: false,
+            read_by: Instant::now(),
         }
     }
 
@@ -69,11 +75,22 @@ impl<T> Draining<T> {
             let next = || Box::pin(sleep(limits::STOP_IDLE / 2));
             ready!(self.next_check.get_or_insert_with(next).as_mut().poll(cx));
             self.next_check = None;
-            let is_idle = self.calls.load(Ordering::Relaxed) == 0 && !self.is_write_blocked;
+            let is_idle = self.calls.load(Ordering::Relaxed) == 0
+                && !self.is_write_blocked
+                && self.read_by <= Instant::now();
             if std::mem::replace(&mut self.is_idle, is_idle) && is_idle {
                 return Poll::Ready(());
             }
         }
+    }
+
+    fn note_bytes(&mut self, polled: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        if let Poll::Ready(Ok(bytes)) = polled {
+            let now = Instant::now();
+            let reading = Duration::from_micros(bytes as u64 * 1_000_000 / limits::STOP_READ_RATE);
+            self.read_by = (self.read_by.max(now) + reading).min(now + limits::STOP_READ);
+        }
+        self.note_write(polled)
     }
 
     fn note_write<R>(&mut self, polled: Poll<R>) -> Poll<R> {
@@ -109,7 +126,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Draining<T> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.inner).poll_write(cx, bytes);
-        self.note_write(polled)
+        self.note_bytes(polled)
     }
 
     fn poll_write_vectored(
@@ -118,7 +135,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Draining<T> {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.inner).poll_write_vectored(cx, slices);
-        self.note_write(polled)
+        self.note_bytes(polled)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -179,6 +196,17 @@ mod tests {
         assert!(is_pending(server.read_u8()).await, "a response is not sent yet");
         client.read_u32().await.unwrap();
         server.write_all(b"onse").await.unwrap();
+        assert_eq!(server.read_u8().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_client_has_time_to_read_a_large_response() {
+        let bytes = 4 * limits::STOP_READ_RATE as usize;
+        let (near, _far) = duplex(bytes);
+        let mut server = Draining::new(near, Shutdown::default(), Arc::default());
+        server.write_all(&vec![0; bytes]).await.unwrap();
+        server.shutdown.begin();
+        assert!(is_pending(server.read_u8()).await);
         assert_eq!(server.read_u8().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 

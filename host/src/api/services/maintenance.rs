@@ -1,20 +1,16 @@
 //! The Maintenance service, except for hashes and alarms (`kv`) and MoveLeader (`cluster`).
 
-use std::fs::File;
-use std::io::Read;
 use std::pin::pin;
 
-use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
 use instar_config::{ETCD_CLUSTER_VERSION, ETCD_VERSION, limits};
-use instar_env::thread::spawn_blocking;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::{Alarm, etcdserverpb as pb};
 
 use super::checks::{check_metadata, check_stream_metadata};
 use super::quota::quota_bytes;
 use crate::api::admission;
-use crate::api::backend::{MaintenanceBackend, SnapshotFile, StatusBackend};
+use crate::api::backend::{BackupStream, MaintenanceBackend, StatusBackend};
 use crate::api::context::Service;
 use crate::api::grpc::call::{Disconnected, Responder, unless_disconnected};
 use crate::api::grpc::decode::{decode, decode_streamed};
@@ -111,7 +107,7 @@ pub(crate) async fn snapshot<C: MaintenanceBackend>(
         let (_, slot) = admission::admit(service, caller, Work::Backup).await?;
         Ok(service.backend.snapshot(slot).await?)
     };
-    let SnapshotFile { file, size_bytes } =
+    let BackupStream { size_bytes, mut chunks } =
         match unless_disconnected(responder, pin!(written)).await? {
             Ok(snapshot) => snapshot,
             Err(status) => return Ok(Err(status)),
@@ -119,18 +115,15 @@ pub(crate) async fn snapshot<C: MaintenanceBackend>(
     tracing::info!("total-bytes" = size_bytes, "sending database snapshot to client");
     let started = std::time::Instant::now();
     let mut remaining_bytes = size_bytes;
-    let mut reading = HashingReader { file, sum: Context::new(&SHA256) }.read(remaining_bytes);
-    loop {
-        let (reader, chunk) = match unless_disconnected(responder, pin!(reading)).await? {
-            Ok(read) => read,
-            Err(error) => {
-                let message = format!("instar: failed to read the snapshot: {error}");
-                return Ok(Err(Status::new(Code::Unavailable, message)));
-            }
+    let failure = loop {
+        let chunk = match unless_disconnected(responder, pin!(chunks.recv())).await? {
+            Some(Ok(chunk)) => chunk,
+            Some(Err(error)) => break error.to_string(),
+            None => break "its thread has ended".to_owned(),
         };
-        if chunk.is_empty() {
-            let sum = Bytes::copy_from_slice(reader.sum.finish().as_ref());
-            responder.message(snapshot_response(0, sum)).await?;
+        // The checksum follows the database.
+        if remaining_bytes == 0 {
+            responder.message(snapshot_response(0, chunk)).await?;
             tracing::info!(
                 "total-bytes" = size_bytes,
                 took = ?started.elapsed(),
@@ -138,35 +131,14 @@ pub(crate) async fn snapshot<C: MaintenanceBackend>(
             );
             return Ok(Ok(()));
         }
-        // Read and hash the next chunk while this one is sent.
-        reading = reader.read(remaining_bytes - chunk.len() as u64);
         for blob in chunk.chunks(limits::CLIENT_SNAPSHOT_CHUNK_BYTES) {
-            remaining_bytes -= blob.len() as u64;
+            remaining_bytes = remaining_bytes.saturating_sub(blob.len() as u64);
             let response = snapshot_response(remaining_bytes, chunk.slice_ref(blob));
             responder.message(response).await?;
         }
-    }
-}
-
-/// A file, and the SHA-256 of the bytes read so far.
-struct HashingReader {
-    file: File,
-    sum: Context,
-}
-
-impl HashingReader {
-    /// Starts reading the next chunk on a blocking thread. `left` is the number of unread bytes;
-    /// the chunk is empty if it is 0.
-    fn read(mut self, left: u64) -> impl Future<Output = std::io::Result<(Self, Bytes)>> {
-        let bytes = left.min(limits::CLIENT_SNAPSHOT_READ_BYTES as u64) as usize;
-        let reading = spawn_blocking(move || {
-            let mut chunk = vec![0; bytes];
-            self.file.read_exact(&mut chunk)?;
-            self.sum.update(&chunk);
-            Ok((self, chunk.into()))
-        });
-        async { reading.await? }
-    }
+    };
+    tracing::warn!(error = failure, "failed to send database snapshot to client");
+    Ok(Err(Status::new(Code::Internal, format!("instar: the snapshot has failed: {failure}"))))
 }
 
 fn snapshot_response(remaining_bytes: u64, blob: Bytes) -> Frame {

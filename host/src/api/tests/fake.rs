@@ -493,12 +493,14 @@ impl MaintenanceBackend for Fake {
         Ok(())
     }
 
-    async fn snapshot(&self, _: Slot) -> Result<SnapshotFile, RequestError> {
-        let mut file = tempfile::tempfile().unwrap();
-        let size_bytes = 1_300_000;
-        std::io::Write::write_all(&mut file, &vec![b's'; size_bytes]).unwrap();
-        std::io::Seek::rewind(&mut file).unwrap();
-        Ok(SnapshotFile { file, size_bytes: size_bytes as u64 })
+    async fn snapshot(&self, _: Slot) -> Result<BackupStream, RequestError> {
+        let database = Bytes::from(vec![b's'; 1_300_000]);
+        let sum = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &database);
+        let (size_bytes, (queue, chunks)) = (database.len() as u64, tokio::sync::mpsc::channel(2));
+        for chunk in [database, Bytes::copy_from_slice(sum.as_ref())] {
+            queue.try_send(Ok(chunk)).unwrap();
+        }
+        Ok(BackupStream { size_bytes, chunks })
     }
 }
 

@@ -169,7 +169,9 @@ impl DiskCopy {
     fn of(view: &View, tables: &[TableSpec], path: &Path) -> Result<Self, CopyError> {
         create_private_directory(path)?;
         let directory = TemporaryDirectory(path.to_owned());
-        if free_bytes(path)? < view.size().needed_bytes() + DRY_RUN_RESERVE_BYTES {
+        if free_bytes(path)?.unwrap_or(u64::MAX)
+            < view.size().needed_bytes() + DRY_RUN_RESERVE_BYTES
+        {
             return Err(CopyError::Full);
         }
         let rows = path.join("rows").with_extension(READ_ONCE_EXTENSION);
@@ -192,7 +194,8 @@ impl DiskCopy {
         if self.state.is_cache_filling() {
             self.state.persist()?;
         }
-        let has_room = free_bytes(&self.directory.0).is_ok_and(|it| it >= DRY_RUN_RESERVE_BYTES);
+        let has_room = free_bytes(&self.directory.0)
+            .is_ok_and(|it| it.is_none_or(|it| it >= DRY_RUN_RESERVE_BYTES));
         Ok(has_room.then(|| self.state.view()))
     }
 }

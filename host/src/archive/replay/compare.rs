@@ -18,6 +18,8 @@ use proto::instar::v1::ShadowReport;
 
 use super::replayer::{ReplayError, Replayer};
 use crate::apply::entries::{command_of, commands_of, kind_of};
+use crate::apply::machine::load;
+use crate::apply::machine::probation::Probation;
 use crate::apply::machine::schema::check_description;
 use crate::apply::machine::shadow::{Comparison, ShadowBatch};
 use crate::apply::{self, Replay};
@@ -42,12 +44,7 @@ pub fn run(
     replayer.expect(segments.clone().chain([base]));
     let mut loaded = replayer.load(base, Vec::new())?;
     let machine = loaded.replay.machines().compile(&fs::read(component)?)?;
-    let mut run = Run {
-        machine,
-        comparison: Comparison::default(),
-        report: Default::default(),
-        obstacle: None,
-    };
+    let mut run = Run { machine, comparison: Comparison::default(), report: Default::default() };
     let mut has_begun = false;
     for segment in segments {
         replayer.apply(segment, &mut loaded.replay, |_, replay, entry| {
@@ -65,9 +62,6 @@ pub fn run(
         }
     }
     let mut report = run.report;
-    if let Some(obstacle) = run.obstacle.filter(|_| report.entries == 0) {
-        report.aborted = format!("it cannot take over: {obstacle}");
-    }
     (report.finished, report.elapsed_ms) = (true, started.elapsed().as_millis() as u64);
     Ok(Compared { report: report.encode_to_vec(), late_start_ms })
 }
@@ -76,8 +70,6 @@ struct Run {
     machine: Machine,
     comparison: Comparison,
     report: ShadowReport,
-    /// Why the machine could not have taken over at some entry.
-    obstacle: Option<String>,
 }
 
 impl Run {
@@ -95,15 +87,30 @@ impl Run {
         if let Err(why) =
             check_description(&slots, active.description(), self.machine.description())
         {
-            self.obstacle = Some(why.to_string());
-            self.report.skipped_entries += 1;
+            self.report.aborted =
+                format!("it cannot take over at entry {}: {why}", entry.log_id.index);
             return Ok(());
         }
         let machine = apply::as_activated(&slots, active.description(), &self.machine);
         let state = view.applied_state();
         let commands = commands_of(slice::from_ref(entry), state.time_ms);
-        let applied = active.apply(Overlay::new(view.clone()), state.revision, &commands);
-        let applied = applied.map_err(io::Error::other)?;
+        let overlay = Overlay::new(view.clone());
+        let applied = if slots.on_probation {
+            // The cluster's result is the previous machine's if this entry caused a rollback.
+            let previous = || {
+                load::runnable(&slots, &load::obtain(&*view, replay.machines(), &slots.previous)?)
+            };
+            let checks_rows = active.environment().rules().guards_probation;
+            let probation = Probation {
+                machine: &active,
+                previous: &previous,
+                checks_rows,
+                observe: |_, _| {},
+            };
+            probation.apply(overlay, state.revision, &commands).map_err(io::Error::other)?.0
+        } else {
+            active.apply(overlay, state.revision, &commands).map_err(io::Error::other)?
+        };
         let (outcomes, writes) = (applied.outcomes, applied.overlay.into_writes());
         let batch = ShadowBatch { view, commands, outcomes, writes, cost: applied.cost };
         // After a break, the report says why.

@@ -2,18 +2,15 @@
 //!
 //! The replay goes on to the end of the point's segment, where the digests can be compared.
 
-use std::io::{self, Read, Write};
 use std::path::Path;
 
-use aws_lc_rs::digest::{Context, SHA256};
 use instar_archive::job::Exported;
 use instar_archive::{Catalog, Plan, Point, Target};
-use instar_config::limits;
 use instar_storage::create_private;
 
 use super::replayer::{ReplayError, Replayer};
 use super::search::Search;
-use crate::backup::write_backup;
+use crate::backup::Backup;
 
 pub fn run(
     replayer: &mut Replayer<'_>,
@@ -62,22 +59,11 @@ fn export(
         }
     }
     let view = search.found.map_or_else(|| loaded.replay.view(), Ok)?;
-    let backup = write_backup(&view, loaded.first_machine.as_deref(), replayer.directory)?;
-    copy_with_checksum(backup.file, file)?;
+    let backup = Backup::measure(view.clone(), loaded.first_machine.clone())?;
+    let mut file = create_private(file)?;
+    backup.write(&mut file)?;
+    file.sync_all()?;
     let state = view.applied_state();
     let (index, revision) = (state.applied_index(), state.revision.max(1));
     Ok((Point { index, revision, time_ms: search.time_ms }, search.is_doubtful))
-}
-
-/// Appends the SHA-256 that ends every backup file.
-fn copy_with_checksum(mut source: impl Read, path: &Path) -> io::Result<()> {
-    let mut file = create_private(path)?;
-    let mut sum = Context::new(&SHA256);
-    let mut buffer = vec![0; limits::FILE_WRITE_BYTES];
-    while let length @ 1.. = source.read(&mut buffer)? {
-        sum.update(&buffer[..length]);
-        file.write_all(&buffer[..length])?;
-    }
-    file.write_all(sum.finish().as_ref())?;
-    file.sync_all()
 }

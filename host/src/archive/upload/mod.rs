@@ -16,6 +16,7 @@ mod naming;
 mod progress;
 mod segments;
 mod source;
+mod temporary_file;
 
 use std::io;
 use std::sync::Arc;

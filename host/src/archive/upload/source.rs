@@ -13,8 +13,8 @@ use proto::instar::log::PutTokenKey;
 
 use super::naming;
 use super::progress::Progress;
+use super::temporary_file::SpaceCheckedFile;
 use crate::apply::{Handle, TokenKey};
-use crate::backup::SpaceCheckedFile;
 use crate::metrics::metrics;
 use crate::node::Node;
 use crate::raft::clock::wall_time_ms;
@@ -109,7 +109,7 @@ impl Uploader {
         object: &Object,
         content: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<File> {
-        let file = SpaceCheckedFile::create(&self.source.temporary_directory, 0)?;
+        let file = SpaceCheckedFile::create(&self.source.temporary_directory)?;
         let mut sink = BufWriter::with_capacity(limits::FILE_WRITE_BYTES, file);
         envelope::write(object, &self.recipients, &mut sink, content)?;
         sink.into_inner().map_err(io::IntoInnerError::into_error)?.rewound()

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use instar_config::limits::DRY_RUN_MEMORY_BYTES;
+use instar_env::thread::spawn_blocking;
 use instar_storage::{View, Views};
 use proto::instar::log as pb;
 use proto::instar::v1::dry_run::Status;
@@ -16,6 +17,7 @@ use tokio::task::JoinHandle;
 
 use super::dry_run::{self, Report, Subject};
 use super::refusal::Refusal;
+use super::replay::Recent;
 use crate::apply::machine::migration_trial::Room;
 use crate::apply::machine::upload_views::UploadViews;
 use crate::apply::machine::{load, schema};
@@ -73,7 +75,7 @@ impl Runner {
         self: &Arc<Self>,
         machine: Machine,
         (view, from_schema): (Arc<View>, u32),
-        commands: Vec<runtime::Entry>,
+        recent: Recent,
     ) -> Job {
         let (sender, latest) = watch::channel(None);
         let runner = self.clone();
@@ -95,10 +97,22 @@ impl Runner {
                     (turn().await, runner.views.latest())
                 }
             };
+            // The apply thread may come to wait for the same code, so it is not compiled at low priority.
+            let compiling = spawn_blocking(move || runner.subject(&machine, view, recent.commands));
+            let subject = match compiling.await.map_err(Refusal::aborted).flatten() {
+                Ok(subject) => subject,
+                Err(refusal) => return publish(Err(refusal)),
+            };
+            let publish = move |mut result: Result<Report, Refusal>| {
+                if let (Ok(report), false) = (&mut result, recent.is_whole) {
+                    // Other members have replayed other entries.
+                    report.rehearsal = report.rehearsal.filter(|it| it.entries == 0);
+                }
+                publish(result);
+            };
             let interim = publish.clone();
             let work = move |cancellation: &Cancellation| {
                 let _turn = turn;
-                let subject = runner.subject(&machine, view, commands)?;
                 let mut due = first_report;
                 let mut observer = |report: &Report| {
                     if Instant::now() >= due {
@@ -114,7 +128,7 @@ impl Runner {
         Job { latest, task }
     }
 
-    /// Blocks if the last finalised machine is not compiled yet.
+    /// Blocks until both machines are compiled for the state's environment.
     pub(super) fn subject(
         &self,
         machine: &Machine,
@@ -131,8 +145,10 @@ impl Runner {
         } else {
             active.clone()
         };
+        let machine = load::as_activated(&slots, active.description(), machine);
+        machine.compile()?;
         Ok(Subject {
-            machine: load::as_activated(&slots, active.description(), machine),
+            machine,
             trusted: load::runnable(&slots, &trusted).map_err(Refusal::aborted)?,
             slots,
             view,

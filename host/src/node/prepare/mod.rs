@@ -240,9 +240,11 @@ impl Preparer {
         results: Vec<pb::Ready>,
     ) -> Result<(pb::Ready, Stage), Refusal> {
         // Read the log first: it may be purged during compilation.
-        let commands = match &upload_view {
-            Some(state) => replay::read_commands(&self.log, state).await,
-            None => Vec::new(),
+        let recent = match &upload_view {
+            Some(state) => {
+                replay::read_commands(&self.log, self.status.indices.first(), state).await
+            }
+            None => replay::Recent::default(),
         };
         let registry = self.registry.clone();
         let compiling = move || {
@@ -267,26 +269,33 @@ impl Preparer {
         );
         let ready = pb::Ready { knows_authentication, ..described(description) };
         // A restart or a snapshot install is no reason to repeat a dry run that has ended.
-        let results = if upload_view.is_some() { Vec::new() } else { results };
+        let results = upload_view.is_none().then_some(results);
         let view = upload_view.unwrap_or_else(|| self.views.latest());
-        let stage = self.begin_dry_run(machine, &ready, view, commands, results);
+        let stage = self.begin_dry_run(machine, &ready, view, recent, results);
         Ok((ready, stage))
     }
 
+    /// `results` is `None` if the component has just been uploaded.
     fn begin_dry_run(
         &self,
         machine: Machine,
         ready: &pb::Ready,
         view: Arc<View>,
-        commands: Vec<crate::runtime::Entry>,
-        results: Vec<pb::Ready>,
+        recent: replay::Recent,
+        results: Option<Vec<pb::Ready>>,
     ) -> Stage {
         let skipped = Stage::Reported(Report::default());
         let Some((slots, active)) = slots_and_machine(&self.registry, &view) else {
             return skipped;
         };
         let trusted = if slots.on_probation { &slots.previous[..] } else { &active.digest() };
-        if trusted == machine.digest()
+        // Without reports of dry runs, every start would repeat that of the machine on probation.
+        let would_repeat = results.is_some()
+            && active.digest() == machine.digest()
+            && !environment::of(&slots).rules().guards_probation;
+        let results = results.unwrap_or_default();
+        if would_repeat
+            || trusted == machine.digest()
             || schema::check_successor(&slots, active.description(), ready).is_err()
         {
             return skipped;
@@ -300,7 +309,7 @@ impl Preparer {
             _ if results.iter().any(|it| it.member_id != self.own_id && it.refusal.is_empty()) => {
                 Stage::Reported(Report::new(Status::Skipped, &machine, from_schema))
             }
-            _ => Stage::Running(self.runner.start(machine, (view, from_schema), commands)),
+            _ => Stage::Running(self.runner.start(machine, (view, from_schema), recent)),
         }
     }
 }

@@ -36,31 +36,45 @@ use crate::raft::log::store::LogStore;
 use crate::raft::types::Entry;
 use crate::runtime::{self, LocalFailure, Machine, Outcome};
 
-/// The commands to replay on an upload view. Empty if the log cannot be read.
-pub(crate) async fn read_commands(log: &LogStore, upload_view: &View) -> Vec<runtime::Entry> {
+/// The commands to replay.
+#[derive(Default)]
+pub struct Recent {
+    pub commands: Vec<runtime::Entry>,
+    /// Whether the log has all of the last entries, so that the commands are the same on every member.
+    pub is_whole: bool,
+}
+
+/// The commands for an upload view, from a log that begins at `first`. Empty if it cannot be read.
+pub(crate) async fn read_commands(log: &LogStore, first: u64, upload_view: &View) -> Recent {
     let log = log.clone();
     let applied_state = upload_view.applied_state().clone();
-    let read = move || last_commands(|first, last| log.read_chunk(first, last), &applied_state);
+    let is_whole = first <= first_replayed(&applied_state);
+    let read = move || last_commands(|from, to| log.read_chunk(from, to), first, &applied_state);
     match spawn_blocking(read).await {
-        Ok(Ok(commands)) => commands,
+        Ok(Ok(commands)) => Recent { commands, is_whole },
         Ok(Err(error)) => {
             tracing::warn!(%error, "cannot read the last entries for a dry run");
-            Vec::new()
+            Recent::default()
         }
-        Err(_) => Vec::new(),
+        Err(_) => Recent::default(),
     }
 }
 
+fn first_replayed(applied_state: &AppliedState) -> u64 {
+    // Entry 0 is the first membership.
+    (applied_state.applied_index() + 1).saturating_sub(limits::REPLAYED_ENTRIES).max(1)
+}
+
 /// The commands of the last entries up to `applied_state`, renumbered to follow it. Empty if the
-/// log lacks any of them. `log` reads a range of entries, and may return only a non-empty prefix of
+/// log lacks any of them from `first` on. `log` reads a range of entries, and may return only a non-empty prefix of
 /// it.
 pub fn last_commands(
     log: impl Fn(u64, u64) -> io::Result<Vec<Entry>>,
+    first: u64,
     applied_state: &AppliedState,
 ) -> io::Result<Vec<runtime::Entry>> {
     let last = applied_state.applied_index();
-    // Entry 0 is the first membership.
-    let mut next = (last + 1).saturating_sub(limits::REPLAYED_ENTRIES).max(1);
+    let mut next = first_replayed(applied_state).max(first);
     let mut commands = Vec::new();
     let mut bytes = 0;
     while next <= last {

@@ -32,7 +32,7 @@ fn dry_run_of(
 ) -> Option<pb::Rehearsal> {
     let view = replica.view();
     let read = |from: u64, to: u64| Ok(log.entries(from.max(first), to.min(from + chunk_len - 1)));
-    let commands = last_commands(read, view.applied_state()).expect("a log");
+    let commands = last_commands(read, 0, view.applied_state()).expect("a log");
     let replayed =
         replay(machine, machine, &view, &commands, &mut |_, _| ControlFlow::Continue(()));
     replayed.expect("a dry run").rehearsal
@@ -149,7 +149,7 @@ fn report_of(
     };
     let view = replica.view();
     let read = |first, last| Ok(log.entries(first, last));
-    let commands = last_commands(read, view.applied_state()).expect("a log");
+    let commands = last_commands(read, 0, view.applied_state()).expect("a log");
     let machine = registry.compile(component).expect("a machine");
     let mut subject = runner.subject(&machine, view, commands).expect("it can take over");
     change(&mut subject);
@@ -289,7 +289,7 @@ fn replayed_commands_do_not_depend_on_read_size() {
     let applied_state = AppliedState { applied, ..AppliedState::default() };
     let indices = |chunk_len: u64| -> Vec<u64> {
         let read = |from: u64, to: u64| Ok(log.entries(from, to.min(from + chunk_len - 1)));
-        let commands = last_commands(read, &applied_state).expect("a log");
+        let commands = last_commands(read, 0, &applied_state).expect("a log");
         commands.iter().map(|command| command.index).collect()
     };
     assert_eq!(indices(1), [10, 11, 12, 13], "they are renumbered to follow the state");

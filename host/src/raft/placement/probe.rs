@@ -1,5 +1,6 @@
 //! Measures a member's round trips to the others, and whether it serves.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -8,6 +9,7 @@ use proto::instar::peer::ProbeResponse;
 use proto::instar::v1::{RoundTrip, RoundTrips};
 use tokio::time::{timeout, timeout_at};
 
+use crate::metrics::{member_label, metrics};
 use crate::raft::status::MemberStatus;
 use crate::raft::transport::client::Peers;
 
@@ -34,6 +36,14 @@ pub async fn own(peers: &Peers) -> ProbeResponse {
     ProbeResponse { round_trips, ..quick(status) }
 }
 
+/// Gives a follower round-trip times in its metrics. The leader has those of its heartbeats too.
+pub async fn measure_regularly(peers: Arc<Peers>) {
+    loop {
+        tokio::time::sleep(limits::ROUND_TRIP_INTERVAL).await;
+        own(&peers).await;
+    }
+}
+
 /// Without round trips.
 pub fn quick(status: &MemberStatus) -> ProbeResponse {
     ProbeResponse {
@@ -54,6 +64,9 @@ async fn round_trip(peers: &Peers, member_id: u64) -> Option<RoundTrip> {
             break;
         };
         fastest = fastest.min(sent.elapsed());
+        let seconds =
+            metrics().peers.round_trip_seconds.with_label_values(&[member_label(member_id)]);
+        seconds.observe(sent.elapsed().as_secs_f64());
     }
     Some(RoundTrip { member_id, microseconds: fastest.as_micros().try_into().ok()? })
 }

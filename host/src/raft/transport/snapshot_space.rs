@@ -15,10 +15,8 @@ pub fn check_room_to_install(file: &File, size_bytes: u64) -> Result<(), Snapsho
 }
 
 fn check_free(file: &File, needed_bytes: u64) -> Result<(), SnapshotError> {
-    let disk = rustix::fs::fstatvfs(file).map_err(std::io::Error::from)?;
-    let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
-    // Some file systems report no size at all.
-    if free_bytes >= needed_bytes || disk.f_blocks == 0 {
+    let free_bytes = instar_storage::free_bytes_of(file)?.unwrap_or(u64::MAX);
+    if free_bytes >= needed_bytes {
         return Ok(());
     }
     let needed_mib = needed_bytes.div_ceil(1 << 20);

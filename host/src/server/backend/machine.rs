@@ -1,7 +1,6 @@
 //! Admin requests for state machines: upload, download, prepare, activate, roll back, finalise and
 //! repair.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,7 +16,7 @@ use super::admin::{
 };
 use super::machine_list::{active_digest, list, list_with_probes};
 use super::shared::Shared;
-use super::upgrade;
+use super::{finalise, upgrade};
 use crate::api::backend::{MachineRequest, RequestError};
 use crate::apply::machine::repair::{derived_fault, invalid_rows};
 use crate::apply::machine::whole_state::Unproven;
@@ -57,77 +56,16 @@ pub async fn serve(
         MachineRequest::Finalise { expected_active, force } => {
             handle.read_index().await?;
             if expected_active.is_empty() {
-                check_not_rolled_back(&list(shared)?)?;
+                finalise::check_not_rolled_back(&list(shared)?)?;
             }
             let expected_active = or_active(shared, handle, expected_active).await?;
             if !force {
-                wait_for_proof(shared, &expected_active).await?;
+                finalise::wait_for_proof(shared, handle, &expected_active).await?;
             }
             propose(handle, Kind::Finalise(log_pb::Finalise { expected_active })).await?;
         }
     }
     list_with_probes(shared).await
-}
-
-/// The operator would believe that the new state machine is finalised.
-fn check_not_rolled_back(machines: &pb::Machines) -> Result<(), RequestError> {
-    let Some(rollback) = machines.automatic_rollback() else { return Ok(()) };
-    let (title, name) = (machines.title(&machines.active), digest_name(&machines.active));
-    let message = format!(
-        "{rollback}. Deploy a fixed one, or keep {title} with `instarctl machine finalise --expect \
-         {name}`"
-    );
-    Err(reject(FAILED_PRECONDITION, message))
-}
-
-/// Fails if a dry run of the state machine on probation has failed. Before a migration, it also waits
-/// until one is complete.
-async fn wait_for_proof(shared: &Shared, expected: &[u8]) -> Result<(), RequestError> {
-    let (mut deadline, mut seen) = (Instant::now() + PREPARE_TIMEOUT, BTreeMap::new());
-    loop {
-        let (view, active) = (shared.views.latest(), shared.machines.active());
-        let slots = apply::slots(&*view).map_err(unavailable)?;
-        if !slots.on_probation || active.digest() != expected {
-            return Ok(());
-        }
-        let reports = apply::readiness(&*view, &active.digest()).map_err(unavailable)?;
-        drop(view);
-        let members = shared.node.raft.members();
-        let is_member = |id: &u64| members.iter().any(|member| member.id == *id);
-        if let Some((id, ready)) =
-            reports.iter().find(|(id, it)| is_member(id) && !it.refusal.is_empty())
-        {
-            let reason = &ready.refusal;
-            let message = format!(
-                "member {id:x} has found a fault: {reason}. Roll it back, or finalise with --force"
-            );
-            return Err(reject(FAILED_PRECONDITION, message));
-        }
-        let is_proof = |it: log_pb::Rehearsal| {
-            it.is_whole && it.entries == 0 && it.from_schema == slots.schema_version
-        };
-        if active.description().schema_version <= slots.schema_version
-            || reports.values().any(|ready| ready.rehearsal.is_some_and(is_proof))
-        {
-            return Ok(());
-        }
-        if reports != seen {
-            (deadline, seen) = (Instant::now() + PREPARE_TIMEOUT, reports);
-        }
-        let mut dry_runs = seen.values().map(|ready| ready.dry_run.as_ref());
-        let may_run = dry_runs.clone().any(|it| it.is_none_or(|it| it.status() == Status::Running));
-        if !may_run || Instant::now() >= deadline {
-            let gap = dry_runs.find_map(|it| it.filter(|it| it.status() == Status::Incomplete));
-            let why = gap.map_or("no member has completed one", |it| &it.detail);
-            let message = format!(
-                "the migration cannot be undone, and it has no complete dry run: {why}. `instarctl \
-                 machine put` starts another; or try it with `machine test --from-backup`, and \
-                 finalise with --force"
-            );
-            return Err(reject(FAILED_PRECONDITION, message));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }
 
 /// Finds what a faulty state machine has left, and with `write` corrects it.

@@ -1,6 +1,7 @@
 //! Implements the API's backend on top of the node, the state machine and storage.
 
 mod admin;
+mod finalise;
 mod machine;
 mod machine_list;
 mod module;

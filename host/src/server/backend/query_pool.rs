@@ -88,7 +88,7 @@ impl QueryPool {
             }
         }));
         response.await.map_err(|_| {
-            RequestError::Unavailable("the query was aborted; see the server log".to_owned())
+            RequestError::Internal("the query was aborted; see the server log".to_owned())
         })
     }
 

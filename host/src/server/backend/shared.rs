@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::admin::reject;
 use crate::api::backend::RequestError;
+use crate::apply;
 use crate::archive::Progress;
 use crate::node::Node;
 use crate::runtime::{CallError, ComponentRegistry, Fault, LocalFailure, QueryError};
@@ -31,10 +32,18 @@ pub struct Shared {
     pub module_meter: Arc<ModuleMeter>,
     /// The directory with the member's data files.
     pub files: PathBuf,
-    /// Holds a client's snapshot while it is sent.
-    pub snapshot_directory: PathBuf,
+    pub dry_run_request: Arc<std::sync::Mutex<Option<DryRunRequest>>>,
     pub max_txn_ops: u32,
     pub request_timeout: Duration,
+}
+
+/// The last dry run that `finalise` has asked for on this member.
+#[derive(Clone, Copy)]
+pub struct DryRunRequest {
+    pub(super) digest: apply::MachineDigest,
+    /// Its state has this entry.
+    pub(super) index: u64,
+    pub(super) at: Instant,
 }
 
 /// The state of `module_usage`.
@@ -54,7 +63,15 @@ impl Shared {
             QueryError::Failed(CallError::Local(LocalFailure::Storage(error))) => {
                 self.storage_error(&error)
             }
-            QueryError::Failed(CallError::Fault(fault)) => fault_error(fault),
+            QueryError::Failed(CallError::Fault(fault)) => {
+                match apply::slots(&*self.views.latest()) {
+                    // The rollback that the fault causes may be applied already.
+                    Ok(slots) => {
+                        fault_error(fault, slots.on_probation || slots.rolled_back.is_some())
+                    }
+                    Err(error) => self.storage_error(&error),
+                }
+            }
             other => RequestError::Unavailable(other.to_string()),
         }
     }
@@ -69,15 +86,17 @@ impl Shared {
     }
 }
 
-/// A read that is too large is so on every member, and a retry would only repeat the work.
-fn fault_error(fault: Fault) -> RequestError {
+/// A fault is the same on every member, so a retry helps only if another state machine takes over.
+fn fault_error(fault: Fault, may_roll_back: bool) -> RequestError {
     let cause = if fault.is_answer_too_long() {
         format!("the response would exceed {} MiB", QUERY_RESPONSE_BYTES >> 20)
     } else if fault.is_out_of_memory() {
         // A transaction's response is built in the state machine's memory.
         "the read needs more memory than the state machine has".to_owned()
-    } else {
+    } else if may_roll_back {
         return RequestError::Unavailable(CallError::Fault(fault).to_string());
+    } else {
+        return RequestError::Internal(CallError::Fault(fault).to_string());
     };
     reject(
         RESOURCE_EXHAUSTED,
@@ -90,13 +109,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn oversized_response_is_rejected_and_other_faults_can_be_retried() {
-        let RequestError::Rejected(rejection) = fault_error(Fault::answer_too_long()) else {
+    fn fault_is_retried_only_if_a_rollback_may_cure_it() {
+        let RequestError::Rejected(rejection) = fault_error(Fault::answer_too_long(), true) else {
             panic!("clients would retry the read");
         };
         let message = "instar: the response would exceed 512 MiB; set a limit and read in pages, \
                        or use RangeStream";
         assert_eq!((rejection.code, rejection.message.as_str()), (8, message));
-        assert!(matches!(fault_error(Fault::new("another")), RequestError::Unavailable(_)));
+        assert!(matches!(fault_error(Fault::new("another"), true), RequestError::Unavailable(_)));
+        assert!(matches!(fault_error(Fault::new("another"), false), RequestError::Internal(_)));
     }
 }

@@ -77,7 +77,7 @@ impl Job {
 /// Prefers memory, where fsync is free. Members refuse snapshots if little space is left.
 fn scratch_directory() -> Result<tempfile::TempDir> {
     let has_room =
-        instar_storage::free_bytes(MEMORY_DIRECTORY.as_ref()).is_ok_and(|it| it >= 2 << 30);
+        instar_storage::free_bytes(MEMORY_DIRECTORY.as_ref()).is_ok_and(|it| it >= Some(2 << 30));
     let parent = if has_room { MEMORY_DIRECTORY.into() } else { env::temp_dir() };
     tempfile::tempdir_in(&parent).with_context(|| format!("create a directory in {parent:?}"))
 }

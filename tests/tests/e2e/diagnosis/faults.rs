@@ -23,6 +23,9 @@ pub async fn problems(ctl: &Ctl) -> Result<(Vec<String>, String)> {
     let problem = |pair: &[&str]| Some(format!("{}\n{}", pair[0].strip_prefix("MEND  ")?, pair[1]));
     let mut found = Vec::from_iter(lines.windows(2).filter_map(problem));
     let (last, code) = match found.len() {
+        0 if lines.iter().any(|it| it.starts_with("skip")) => {
+            ("nothing to mend in what was checked".to_owned(), 0)
+        }
         0 => ("nothing to mend".to_owned(), 0),
         count => (format!("{count} to mend"), 1),
     };

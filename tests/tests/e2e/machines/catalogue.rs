@@ -53,11 +53,12 @@ const CATALOGUE: [(&str, &[Step]); 22] = [
     ("row-future", &[Test, Probation, Replay]),
     // State in memory.
     ("hidden", &[Test, Replay]),
-    ("third-entry", &[Test]),
+    // The host repeats a failed entry in a fresh instance, so this one is only slow.
+    ("third-entry", &[]),
     // Late failures.
     ("late-rebuild", &[Backup, DryRun]),
     ("late-migrate", &[Backup, DryRun]),
-    ("late-compact", &[Test, Probation]),
+    ("late-compact", &[Test, Probation, Replay]),
     // Loops.
     ("loop", &[Test, Probation, Replay]),
     ("endless-rebuild", &[Test, Backup, DryRun]),

@@ -8,7 +8,7 @@ use tests::case::{TestContext, Verdict};
 use tests::cluster::{Cluster, ClusterSpec};
 use tests::ctl::Ctl;
 use tests::needs_instar;
-use tests::wait::{eventually, until};
+use tests::wait::until;
 
 use crate::raw;
 use crate::recovery::support::Archive;
@@ -54,13 +54,13 @@ pub async fn deploy_plans_asks_and_can_be_repeated(ctx: TestContext) -> Result<V
         &declined.stdout,
         &[
             "ok     data-migration      2 steps",
-            "Plan: replace kv 1.0.4 with kv 1.1.4",
+            "Plan: replace kv 1.0.5 with kv 1.1.5",
             "dry run covered the whole state; 99",
             "differences: none; the archive, only since ",
             ": 1213 entries and 0 reads compared",
             "differences: writes were not checked; the shadow run",
             "migration: from schema 1 to 2, at `machine finalise`",
-            "rollback: to kv 1.0.4 until `machine finalise`, and never after it",
+            "rollback: to kv 1.0.5 until `machine finalise`, and never after it",
         ],
     )?;
     ensure!(!client.machines().await?.on_probation);
@@ -70,9 +70,9 @@ pub async fn deploy_plans_asks_and_can_be_repeated(ctx: TestContext) -> Result<V
         &ctl.succeeds(deploy).await?,
         &["differences: not checked", "Next: instarctl machine finalise"],
     )?;
-    ctl.doctor_says("state machine kv 1.1.4 is on probation").await?;
+    ctl.doctor_says("state machine kv 1.1.5 is on probation").await?;
     ensure!(has_metric(&cluster, "instar_machine_on_probation 1").await?);
-    contains(&ctl.succeeds(deploy).await?, &["kv 1.1.4 is active already"])?;
+    contains(&ctl.succeeds(deploy).await?, &["kv 1.1.5 is active already"])?;
     let back = ctl.succeeds("machine deploy --built-in --shadow=0 --yes").await?;
     contains(&back, &["rollback: this is one", "previous: none"])?;
     for _ in 0..2 {
@@ -103,6 +103,40 @@ pub async fn archive_shows_what_a_machine_would_have_done(ctx: TestContext) -> R
     contains(&output.stdout, &["FAILED archive             nothing was compared"])?;
     ensure!(output.code == Some(1));
     Ok(Verdict::Passed)
+}
+
+/// The result to compare with is the one that the cluster committed, not that of the failed attempt.
+pub async fn archive_has_the_entry_that_caused_a_rollback(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let archive = Archive::new(&ctx)?;
+    let cluster = archive.unencrypted(1).start().await?;
+    let ctl = ctl_with(
+        &ctx,
+        &cluster,
+        &[("trap", &hostile::kv("trap")), ("fixed", &hostile::kv("none"))],
+    )?;
+    archive.wait_for(1).await?;
+    ctl.succeeds("machine deploy trap.wasm --skip-tests --shadow=0 --yes").await?;
+    archive.put(&cluster.client(0), "provoke", "").await?;
+    let test = |name| format!("machine test {name}.wasm --from-archive={}", archive.url);
+    contains(&ctl.run(&test("trap")).await?.stdout, &["FAILED archive", "different: 1 entries"])?;
+    contains(&ctl.succeeds(&test("fixed")).await?, &["ok     archive", "compared: 1 entries"])?;
+    Ok(Verdict::Passed)
+}
+
+/// The log of a restored cluster has fewer entries than a dry run replays.
+pub async fn restored_cluster_replays_the_entries_that_it_has(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let spec = |name| ClusterSpec::new(ctx.subject, 1, &ctx.directory.join(name));
+    let (original, backup) = (spec("original").start().await?, ctx.directory.join("backup.db"));
+    Ctl::instarctl()?.of(&original.members[0]).save(&backup).await?;
+    let mut cluster = spec("restored").prepare()?;
+    Ctl::instarctl()?.restore(&cluster, &backup, &[]).await?;
+    cluster.start_all().await?;
+    cluster.client(0).put("provoke", "").await?;
+    let ctl = ctl_with(&ctx, &cluster, &[("trap", &hostile::kv("trap"))])?;
+    let deploy = "machine deploy trap.wasm --skip-tests --shadow=0 --yes";
+    ctl.fails(deploy, "it fails on a recent request").await.map(|_| Verdict::Passed)
 }
 
 /// An automatic rollback shows everywhere, until the operator has decided.
@@ -168,10 +202,8 @@ pub async fn migration_needs_a_dry_run_that_has_passed(ctx: TestContext) -> Resu
     let ctl = ctl_with(&ctx, &cluster, &[("late", &hostile::kv("late-migrate"))])?;
     ctl.succeeds("machine deploy late.wasm --skip-tests --shadow=0 --yes").await?;
     cluster.client(0).fill("/keys/", 21, 10).await?;
-    ctl.succeeds("machine put late.wasm").await?;
-    eventually("doctor knows", async || ctl.doctor_says("the dry run of state machine").await)
-        .await?;
     ctl.fails("machine finalise", "Roll it back, or finalise with --force").await?;
+    ctl.doctor_says("the dry run of state machine").await?;
     ctl.fails("machine finalise --force --wait", "the migration has stopped: the last key").await?;
     ctl.doctor_says("the schema migration has stopped at step 1").await?;
     ensure!(has_metric(&cluster, "instar_machine_migration_stopped 1").await?);

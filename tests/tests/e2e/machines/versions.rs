@@ -69,7 +69,7 @@ pub async fn new_binary_keeps_the_active_machine(ctx: TestContext) -> Result<Ver
     let ctl = Ctl::instarctl()?.of(&cluster.members[0]);
     let suggestion = format!(
         "MEND  state machine kv 1.0.0 is active, and all members have kv {BUILT_IN_VERSION} built \
-         in\n      run `instarctl machine put --built-in`"
+         in\n      run `instarctl machine deploy --built-in`"
     );
     ctl.doctor_says(&suggestion).await?;
 

@@ -11,6 +11,9 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use instar_config::ARCHITECTURE;
+use instar_config::limits::{DIGESTS_COMPARED, DIGESTS_KEPT};
+use proto::instar::peer::peer_client::PeerClient;
+use proto::instar::peer::{DigestsRequest, Identity};
 use serde_json::Value;
 use tests::case::{Case, TestContext, Verdict};
 use tests::cluster::{Cluster, Member};
@@ -101,12 +104,33 @@ async fn digest(member: &Member) -> Result<String> {
 /// Starts and stops a member, whose log must lead to the digest that the release had.
 async fn must_replay(member: &mut Member, expected: &Value) -> Result<()> {
     ensure!(expected["digest"] != digest(member).await?, "there is nothing to replay");
-    // No client connects, so the member applies no command but those in the old log.
+    let first = applied_state_on_disk(member).await?.applied_index();
     member.start().await?;
-    member.terminate().await?;
-    let replayed = digest(member).await?;
-    ensure!(expected["digest"] == replayed, "the replay ended with the digest {replayed}");
-    Ok(())
+    // The member goes on with readiness reports of its own, so the last digest may be a later one.
+    let digests = digests_from(member, first).await?;
+    let is_reached = digests.iter().any(|digest| expected["digest"] == *digest);
+    ensure!(is_reached, "the replay led to other digests, last to {:?}", digests.last());
+    member.terminate().await.map(drop)
+}
+
+/// The digest after each entry that a running member has applied, as a peer gets them.
+async fn digests_from(member: &Member, first: u64) -> Result<Vec<String>> {
+    let log = member.log();
+    let start = log.lines().rfind(|line| line.contains(r#""msg":"starting""#));
+    let start: Value = serde_json::from_str(start.context("no start is logged")?)?;
+    let id = |field: &str| u64::from_str_radix(start[field].as_str().unwrap_or_default(), 16);
+    let identity =
+        Identity { cluster_id: id("cluster")?, to_member_id: id("member")?, ..Identity::default() };
+    let endpoint = tonic::transport::Endpoint::from_shared(member.peer_url())?;
+    let (mut peer, mut digests) = (PeerClient::new(endpoint.connect().await?), Vec::new());
+    for from in (first..first + DIGESTS_KEPT as u64).step_by(DIGESTS_COMPARED) {
+        let indices = (from..).take(DIGESTS_COMPARED).collect();
+        let request = DigestsRequest { identity: Some(identity.clone()), indices };
+        for found in peer.digests(request).await?.into_inner().digests {
+            digests.push(format!("{:032x}", u128::from_le_bytes(found.digest[..].try_into()?)));
+        }
+    }
+    Ok(digests)
 }
 
 async fn backups_restore(ctx: TestContext) -> Result<Verdict> {

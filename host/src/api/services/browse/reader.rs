@@ -88,7 +88,7 @@ fn ask<M: Message + Default>(
     let request = Request { kind: Some(kind) }.encode_to_vec();
     let response = query(&principal.attach(request.into()))?;
     let message = M::decode(response.body).map_err(|error| {
-        RequestError::Unavailable(format!("the state machine's response is malformed: {error}"))
+        RequestError::Internal(format!("the state machine's response is malformed: {error}"))
     })?;
     Ok((message, response.revision.cast_signed()))
 }

@@ -90,7 +90,7 @@ impl<T: Task> Scan<T> {
             let page = self.cursor.page(&mut reader, self.task.rows())?;
             let Some(last) = page.last() else {
                 let message = "the state machine counted more keys than it lists";
-                return Err(RequestError::Unavailable(message.to_owned()));
+                return Err(RequestError::Internal(message.to_owned()));
             };
             for row in &page {
                 self.visited_keys += 1;

@@ -1,20 +1,21 @@
 //! The operator's requests: membership, leadership and maintenance.
 
-use std::time::Duration;
+use std::time::Instant;
 
 use instar_env::thread::spawn_blocking;
 use proto::instar::v1::{ArchiveBaseResponse, RevisionTime, RoundTrips};
 
 use crate::api::backend::{
-    ClusterBackend, MaintenanceBackend, MemberRecord, PeerStatus, RequestError, SnapshotFile,
+    BackupStream, ClusterBackend, MaintenanceBackend, MemberRecord, PeerStatus, RequestError,
 };
 use crate::apply::revision_times::Run;
-use crate::backup;
+use crate::backup::{Backup, SnapshotError};
 use crate::metrics::metrics;
 use crate::node::StatusRequests;
+use crate::node::defragment::DefragmentError;
 use crate::raft::{ChangeError, MembershipChange};
 use crate::scheduler::Slot;
-use crate::server::backend::admin::{FAILED_PRECONDITION, reject};
+use crate::server::backend::admin::{FAILED_PRECONDITION, reject, unavailable};
 use crate::server::backend::node_backend::NodeBackend;
 use crate::server::backend::upgrade;
 
@@ -83,25 +84,27 @@ impl ClusterBackend for NodeBackend {
 
 impl MaintenanceBackend for NodeBackend {
     async fn defragment(&self) -> Result<(), RequestError> {
-        self.shared
-            .node
-            .defragment()
-            .await
-            .map_err(|error| RequestError::Unavailable(error.to_string()))
+        self.shared.node.defragment().await.map_err(|error| match error {
+            DefragmentError::Stopping => RequestError::Stopped,
+            other => RequestError::Internal(format!("cannot defragment: {other}")),
+        })
     }
 
-    async fn snapshot(&self, mut slot: Slot) -> Result<SnapshotFile, RequestError> {
+    async fn snapshot(&self, mut slot: Slot) -> Result<BackupStream, RequestError> {
         self.check_service()?;
-        let view = self.shared.views.latest();
-        let directory = self.shared.snapshot_directory.clone();
-        let first_machine = self.shared.machines.first();
-        let written = spawn_blocking(move || {
+        let (view, first_machine) = (self.shared.views.latest(), self.shared.machines.first());
+        let measured = spawn_blocking(move || {
             let timer = metrics().maintenance.snapshot_seconds.start_timer();
-            let written = backup::write_backup(&view, first_machine.as_deref(), &directory);
-            slot.charge(Duration::from_secs_f64(timer.stop_and_record()), 0);
-            written
+            let started = Instant::now();
+            let measured = Backup::measure(view, first_machine);
+            // The second pass is about as much work, but its time depends on the client.
+            slot.charge(2 * started.elapsed(), 0);
+            (measured, (slot, timer))
         });
-        let written = written.await.map_err(|_| RequestError::Stopped)?;
-        written.map_err(|error| RequestError::Unavailable(error.to_string()))
+        match measured.await.map_err(|_| RequestError::Stopped)? {
+            (Ok(backup), held) => backup.stream(held).map_err(unavailable),
+            (Err(SnapshotError::Storage(error)), _) => Err(self.shared.storage_error(&error)),
+            (Err(error), _) => Err(RequestError::Internal(error.to_string())),
+        }
     }
 }

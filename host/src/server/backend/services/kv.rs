@@ -206,7 +206,7 @@ impl NodeBackend {
         let reply = self.with_reader(|reader| reader.query(&view, &query));
         let body = reply.map_err(|error| self.shared.query_error(error))?.body;
         kv_requests::finished_compaction(&body).ok_or_else(|| {
-            RequestError::Unavailable("the state machine does not support compaction".to_owned())
+            RequestError::Internal("the state machine does not support compaction".to_owned())
         })
     }
 }

@@ -95,7 +95,7 @@ impl StatusBackend for NodeBackend {
 
 impl MetricsBackend for NodeBackend {
     fn disk_free_bytes(&self) -> Option<u64> {
-        free_bytes(&self.shared.files).ok()
+        free_bytes(&self.shared.files).ok().flatten()
     }
 
     fn machine_metrics(&self) -> Vec<MachineGauge> {

@@ -1,7 +1,7 @@
-//! Temporary files on the disk of the data directory, for backups and the archive's objects.
+//! Temporary files on the disk of the data directory, for the archive's objects.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
+use std::io::{self, ErrorKind, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,14 +16,12 @@ static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
 pub struct SpaceCheckedFile(File);
 
 impl SpaceCheckedFile {
-    /// Fails if there is no room for `expected_bytes`.
-    pub fn create(directory: &Path, expected_bytes: u64) -> io::Result<Self> {
+    pub fn create(directory: &Path) -> io::Result<Self> {
         let number = NEXT_FILE.fetch_add(1, Ordering::Relaxed);
-        let path = directory.join(format!("client-{number}.tmp"));
+        let path = directory.join(format!("archive-{number}.tmp"));
         let file =
             File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
         fs::remove_file(&path)?;
-        check_free_space(&file, expected_bytes)?;
         Ok(Self(file))
     }
 
@@ -46,22 +44,15 @@ impl Write for SpaceCheckedFile {
     }
 }
 
-impl Seek for SpaceCheckedFile {
-    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
-        self.0.seek(position)
-    }
-}
-
 fn check_free_space(file: &File, bytes: u64) -> io::Result<()> {
-    let disk = rustix::fs::fstatvfs(file)?;
-    let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
-    if free_bytes >= bytes.saturating_add(limits::CLIENT_SNAPSHOT_RESERVE_BYTES) {
+    let Some(free_bytes) = instar_storage::free_bytes_of(file)? else { return Ok(()) };
+    if free_bytes >= bytes.saturating_add(limits::DATA_DISK_RESERVE_BYTES) {
         return Ok(());
     }
     let free_mib = free_bytes >> 20;
     let reason = format!(
         "only {free_mib} MiB are free on the disk of this member's data directory, and the \
-         member needs a reserve; free some space, or save the snapshot from another member"
+         member needs a reserve; free some space"
     );
     Err(io::Error::new(ErrorKind::StorageFull, reason))
 }
@@ -73,10 +64,9 @@ mod tests {
     #[test]
     fn file_is_refused_without_enough_free_space() {
         let directory = tempfile::tempdir().expect("a directory");
-        let rejected = SpaceCheckedFile::create(directory.path(), u64::MAX).err();
-        let rejected = rejected.expect("no disk is that large");
+        let file = SpaceCheckedFile::create(directory.path()).expect("a file");
+        let rejected = check_free_space(&file.0, u64::MAX).expect_err("no disk is that large");
         assert!(rejected.kind() == ErrorKind::StorageFull, "{rejected}");
-        assert!(rejected.to_string().contains("from another member"), "{rejected}");
         assert_eq!(fs::read_dir(directory.path()).expect("a directory").count(), 0);
     }
 }
