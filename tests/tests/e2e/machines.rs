@@ -35,7 +35,9 @@ pub const DEPLOY_CASES: &[tests::case::Case] = &tests::cases![
     deploys::invalid_row_is_reported_and_repaired,
     deploys::migration_needs_a_dry_run_that_has_passed,
     catalogue::wrong_rows_do_not_outlive_a_rollback,
-    catalogue::each_wrong_machine_is_caught: slow,
+    catalogue::wrong_rows_and_events_are_caught: slow,
+    catalogue::wrong_revisions_memory_and_late_failures_are_caught: slow,
+    catalogue::loops_and_huge_outputs_are_caught: slow,
 ];
 
 const WRITERS: usize = 12;

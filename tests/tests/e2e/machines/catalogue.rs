@@ -67,15 +67,24 @@ const CATALOGUE: [(&str, &[Step]); 22] = [
     ("response", &[Test, Probation, Replay]),
     ("write-large", &[Test, Probation, Replay]),
 ];
-/// How many of them the quick case takes.
-const QUICK: usize = 2;
 
+// Each case takes a part, so that none comes near its timeout.
 pub async fn wrong_rows_do_not_outlive_a_rollback(ctx: TestContext) -> Result<Verdict> {
-    run(ctx, &CATALOGUE[..QUICK]).await
+    run(ctx, &CATALOGUE[..2]).await
 }
 
-pub async fn each_wrong_machine_is_caught(ctx: TestContext) -> Result<Verdict> {
-    run(ctx, &CATALOGUE[QUICK..]).await
+pub async fn wrong_rows_and_events_are_caught(ctx: TestContext) -> Result<Verdict> {
+    run(ctx, &CATALOGUE[2..9]).await
+}
+
+pub async fn wrong_revisions_memory_and_late_failures_are_caught(
+    ctx: TestContext,
+) -> Result<Verdict> {
+    run(ctx, &CATALOGUE[9..17]).await
+}
+
+pub async fn loops_and_huge_outputs_are_caught(ctx: TestContext) -> Result<Verdict> {
+    run(ctx, &CATALOGUE[17..]).await
 }
 
 async fn run(ctx: TestContext, catalogue: &[(&str, &[Step])]) -> Result<Verdict> {
