@@ -317,3 +317,19 @@ tests:
             exp_annotations:
               summary: >-
                 Gauges of the module m are missing on a. `instarctl module list` shows why.
+
+  - interval: 1m
+    input_series:
+      - series: instar_tenant_limit_used_percent{job="etcd", instance="a", tenant="red", limit="keys"}
+        values: 79 85x10
+      - series: instar_tenant_limit_used_percent{job="etcd", instance="a", tenant="red", limit="bytes"}
+        values: 79x11
+    alert_rule_test:
+      - { alertname: InstarTenantNearLimit, eval_time: 4m }
+      - alertname: InstarTenantNearLimit
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: { job: "etcd", tenant: "red", limit: "keys", severity: "warning" }
+            exp_annotations:
+              summary: >-
+                A tenant uses 85 % of its limit on keys. `instarctl tenant list` shows which.

@@ -12,6 +12,16 @@ declare namespace Api {
   type Header = { revision?: Int; member_id?: Int; cluster_id?: Int };
   type KeyRange = { key: Base64; range_end?: Base64 };
 
+  type TenantAmounts = { bytes?: Int; history_bytes?: Int; keys?: Int; leases?: Int };
+  type Tenant = {
+    name: string;
+    prefix: Base64;
+    limits?: TenantAmounts;
+    usage?: TenantAmounts;
+    is_counting?: boolean;
+    is_deleting?: boolean;
+  };
+
   type KeyValue = {
     key: Base64;
     value?: Base64;
@@ -355,6 +365,8 @@ declare namespace Api {
     "Module/Statistics": [Empty, { works?: ModuleWork[] }];
     "Module/Call": [Procedure, ProcedureResult];
     "Module/Query": [Procedure, ProcedureResult];
+
+    "Tenants/List": [Empty, { tenants?: Tenant[] }];
 
     "Auth/Authenticate": [{ name: string; password: string }, { token: string }];
     "Auth/AuthStatus": [Empty, { enabled?: boolean }];

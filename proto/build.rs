@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-const FILES: [&str; 16] = [
+const FILES: [&str; 17] = [
     "etcd/api/etcdserverpb/raft_internal.proto",
     "etcd/api/v3electionpb/v3election.proto",
     "etcd/api/v3lockpb/v3lock.proto",
@@ -18,6 +18,7 @@ const FILES: [&str; 16] = [
     "instar/module.proto",
     "instar/peer.proto",
     "instar/takeover.proto",
+    "instar/tenant.proto",
     "instar/upgrade.proto",
 ];
 

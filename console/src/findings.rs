@@ -28,12 +28,15 @@ pub(crate) async fn check(
         Err(why) => found.push(doctor::failed("the links between the members", why)),
     }
     if can_read_components(&cluster) {
-        let (upgrade, machines, modules) = tokio::join!(
+        let (upgrade, machines, modules, tenants) = tokio::join!(
             get(member, "instar.v1.Upgrade/Status", token),
             get(member, "instar.v1.Machine/List", token),
             get(member, "instar.v1.Module/List", token),
+            get(member, "instar.v1.Tenants/List", token),
         );
         found.extend(doctor::components(upgrade.map(Some), machines.map(Some), modules.map(Some)));
+        // What makes this fail also makes those fail, unless the state machine has no tenants.
+        found.extend(doctor::tenants(&tenants.unwrap_or_default(), quota_bytes(&cluster)));
     }
     found.extend(load(member, token, &cluster).await);
     let found = doctor::ranked(found, false).into_iter().map(|finding| {
@@ -56,11 +59,9 @@ async fn load(
     let top = |request: pb::TopRequest| {
         call(member, "instar.v1.Load/Top", token, request.encode_to_vec().into())
     };
-    let mut statuses = cluster.members.iter().filter_map(|it| it.status.as_ref());
-    let quota_bytes = statuses.next().map_or(0, |status| status.db_size_quota);
     match get(member, "instar.v1.Load/History", token).await {
         Ok(history) => {
-            let load = doctor::load(top, &history, quota_bytes).await;
+            let load = doctor::load(top, &history, quota_bytes(cluster)).await;
             doctor::disks(&history)
                 .into_iter()
                 .chain(doctor::archive(&history))
@@ -69,6 +70,11 @@ async fn load(
         }
         Err(why) => vec![doctor::failed("the load", why)],
     }
+}
+
+fn quota_bytes(cluster: &pb::ClusterStatus) -> i64 {
+    let mut statuses = cluster.members.iter().filter_map(|it| it.status.as_ref());
+    statuses.next().map_or(0, |status| status.db_size_quota)
 }
 
 /// Calls a unary method with an empty request.

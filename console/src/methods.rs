@@ -74,6 +74,7 @@ pub(crate) const METHODS: &[(&str, Access)] = &[
     ("instar.v1.Module/Disable", Write),
     ("instar.v1.Module/Remove", Write),
     ("instar.v1.Module/Call", Write),
+    ("instar.v1.Tenants/List", Read),
 ];
 
 pub(crate) async fn call(

@@ -25,6 +25,7 @@ use proto::instar::v1::cluster_client::ClusterClient as InstarClusterClient;
 use proto::instar::v1::load_client::LoadClient;
 use proto::instar::v1::machine_client::MachineClient;
 use proto::instar::v1::module_client::ModuleClient;
+use proto::instar::v1::tenants_client::TenantsClient;
 use proto::instar::v1::upgrade_client::UpgradeClient;
 use tokio::net::UnixStream;
 use tonic::body::Body;
@@ -240,6 +241,7 @@ impl Client {
         load: LoadClient,
         machine: MachineClient,
         module: ModuleClient,
+        tenants: TenantsClient,
         upgrade: UpgradeClient,
         auth: AuthClient,
     }

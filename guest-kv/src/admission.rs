@@ -69,6 +69,9 @@ pub fn check(request: &Request<'_>, operations: u32) -> Result<(), Rejection> {
         | Request::WatchStep(_)
         | Request::AuthQuery(_)
         | Request::AuthCheck(_)
+        | Request::MaintenanceStep
+        | Request::TenantChange(_)
+        | Request::TenantQuery(_)
         | Request::AuthUser(_) => Ok(()),
     }
 }
@@ -96,6 +99,7 @@ pub fn admission(request: &Request<'_>) -> Admission {
         // The member that received the request has already authenticated the caller.
         Request::AuthCheck(check) => (Route::LocalRead, matches!(check, AuthCheck::RenewLease(_))),
         Request::AuthUser(_) => (Route::LocalRead, false),
+        Request::TenantQuery(_) => (Route::Read, true),
         Request::Put(_)
         | Request::DeleteRange(_)
         | Request::Txn(_)
@@ -107,6 +111,8 @@ pub fn admission(request: &Request<'_>) -> Admission {
         | Request::LeaseExpiry(_)
         | Request::Alarm(_)
         | Request::AuthChange(_)
+        | Request::MaintenanceStep
+        | Request::TenantChange(_)
         | Request::Unknown => (Route::Write, false),
     };
     Admission { route, heavy }

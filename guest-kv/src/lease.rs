@@ -16,6 +16,7 @@ use crate::mvcc::state::State;
 use crate::mvcc::write::Writer;
 use crate::rejection::Rejection;
 use crate::tables::{ATTACHED, LEASE, LEASE_GRANT, Tables, corrupt, scan_all};
+use crate::tenant::owners;
 use crate::types::Row;
 use crate::wire::lease::{LeaseExpiry, LeaseGrant, LeaseTimeToLive};
 use crate::wire::{self, Content, Fields};
@@ -82,6 +83,7 @@ pub fn grant<T: Tables>(
     state: State,
     index: u64,
     grant: &LeaseGrant,
+    user: &str,
 ) -> Result<Applied, Rejection> {
     // If the client gives no ID, the host generates one before proposing.
     if grant.id == 0 {
@@ -94,6 +96,9 @@ pub fn grant<T: Tables>(
     let key = lease_key(lease.id);
     tables.put(LEASE, &key, &lease.encode());
     tables.put(LEASE_GRANT, &key, &index.to_be_bytes());
+    if state.has_tenants {
+        owners::set_owner(tables, lease.id, user);
+    }
     let mut body = Vec::new();
     wire::put_int64(&mut body, ID_FIELD, lease.id);
     wire::put_int64(&mut body, GRANT_TTL_FIELD, lease.ttl);
@@ -168,13 +173,25 @@ pub fn time_to_live<T: Tables>(
 pub fn list<T: Tables>(tables: &T) -> Vec<u8> {
     let mut body = Vec::new();
     let _ = scan_all(tables, LEASE, &[], &[], PAGE_ROWS, &mut |key, _| {
-        let mut status = Vec::new();
-        let id = key.try_into().map(i64::from_be_bytes);
-        wire::put_int64(&mut status, STATUS_ID_FIELD, id.unwrap_or_default());
-        wire::put_message(&mut body, LEASES_FIELD, &status);
+        put_listed(&mut body, key.try_into().map(i64::from_be_bytes).unwrap_or_default());
         ControlFlow::Continue(())
     });
     body
+}
+
+/// Like [`list`], for the leases that a tenant owns.
+pub fn list_owned<T: Tables>(tables: &T, tenant: &str) -> Vec<u8> {
+    let mut body = Vec::new();
+    for id in owners::leases_of(tables, tenant, usize::MAX) {
+        put_listed(&mut body, id);
+    }
+    body
+}
+
+fn put_listed(body: &mut Vec<u8>, id: i64) {
+    let mut status = Vec::new();
+    wire::put_int64(&mut status, STATUS_ID_FIELD, id);
+    wire::put_message(body, LEASES_FIELD, &status);
 }
 
 /// Checks that a row of `lease` is encoded exactly as etcd would encode it.
@@ -212,6 +229,9 @@ fn remove<T: Tables>(writer: &mut Writer<'_, T>, id: i64) -> u64 {
     let key = lease_key(id);
     writer.tables_mut().delete(LEASE, &key);
     writer.tables_mut().delete(LEASE_GRANT, &key);
+    if writer.view().has_tenants {
+        owners::disown(writer.tables_mut(), id);
+    }
     writer.note_lease(&key);
     removed
 }

@@ -5,14 +5,15 @@
 //! supply their own. `custom` builds other state machines on them.
 //!
 //! Each module in this list uses only those below it:
-//! - `admission`, `module_writes`: request validation and routing; writes that modules append
+//! - `admission`: request validation and routing
 //! - `maintenance`: alarms, hashes, metrics, consistency check, rebuild, backup validation
-//! - `auth`, `lease`: users, roles and permissions; leases
+//! - `lease`, `tenant`: leases; the limits of tenants, and the owners of leases
+//! - `auth`, `module_writes`: users, roles and permissions; writes that modules append
 //! - `mvcc`: revisions, the key index, ranges, writes, transactions, compaction
 //! - `wire`, `tables`, `rejection`: protobuf decoding, the storage traits, error responses
 //!
 //! ```text
-//! command -> wire -> admission -> alarm, permission
+//! command -> wire -> admission -> alarm, permission, tenant
 //!         -> { write, txn, compaction, lease, auth } -> index + rows -> outcome
 //! query   -> wire -> admission -> permission
 //!         -> { range, range_stream, txn, hash, lease, auth } -> response
@@ -38,6 +39,7 @@ mod module_writes;
 mod mvcc;
 mod rejection;
 pub mod tables;
+mod tenant;
 mod types;
 mod wire;
 
@@ -66,13 +68,14 @@ pub use rejection::Rejection;
 pub use types::{Progress, Row};
 
 use applied::Applied;
-use auth::permission;
+use auth::{permission, permitted};
 use maintenance::{alarm, hash};
 use module_writes::ModuleWrites;
 use mvcc::state::State;
 use mvcc::write::{Writer, check_put};
 use mvcc::{compaction, counters, deferred, range, range_stream, txn, watch};
 use tables::{Answer, DESCRIPTIONS, TableDescription, Tables};
+use tenant::{limits, owners, recount};
 use wire::auth::Caller;
 use wire::request::{AlarmAction, DeleteRange, Put, Request};
 
@@ -147,7 +150,7 @@ pub fn admit(request: &[u8], limits: RequestLimits) -> Result<Admission, Rejecti
 
 /// Applies one committed command.
 pub fn apply<T: Tables>(tables: &mut T, entry: Entry<'_>) -> Outcome {
-    let state = State::read(tables);
+    let state = State::read(tables).with_tenants(tables);
     let (response, state, events) = match run(tables, state, entry) {
         Ok(applied) => (Ok(applied.body), applied.state, applied.events),
         Err(rejection) => (Err(rejection), state, Vec::new()),
@@ -183,10 +186,28 @@ pub fn query<T: Tables>(
     if view.auth_enabled {
         (_, caller) = ModuleWrites::parse(message).map_err(|_| Rejection::malformed())?;
         permission::check_caller(tables, &caller, &request)?;
+        if let Request::LeaseLeases = request
+            && let Some(tenant) = owners::of_user(tables, permission::user_of(&caller))
+        {
+            answer.append(&lease::list_owned(tables, &tenant.name));
+            return Ok(Answered { revision: view.header_revision(), next: None });
+        }
+        limits::check_leases(tables, &caller, &request)?;
         permission::check_keys(tables, &caller, &request)?;
     }
+    serve(tables, answer, view, &caller, &request)
+}
+
+/// Serves a query that the caller may make.
+fn serve<T: Tables>(
+    tables: &T,
+    answer: &mut impl Answer,
+    view: State,
+    caller: &Caller<'_>,
+    request: &Request<'_>,
+) -> Result<Answered, Rejection> {
     let mut answered = Answered { revision: view.header_revision(), next: None };
-    match &request {
+    match request {
         Request::Range(range) => {
             range::range(tables, answer, &view, range, range::Purpose::Response)?.append_to(answer);
         }
@@ -211,7 +232,16 @@ pub fn query<T: Tables>(
         Request::AuthQuery(auth_query) => answer.append(&auth::query(tables, &view, auth_query)?),
         // The permission checks above are all that this request asks for.
         Request::AuthCheck(_) => {}
-        Request::AuthUser(name) => answer.append(&auth::identify(tables, &view, name)),
+        Request::AuthUser(user) => {
+            let mut body = auth::identify(tables, &view, user.name);
+            if user.has_details
+                && let Some(tenant) = owners::of_user(tables, user.name)
+            {
+                wire::put_message(&mut body, 7, &tenant.describe(0));
+            }
+            answer.append(&body);
+        }
+        Request::TenantQuery(query) => answer.append(&tenant::list(tables, &view, query)?),
         Request::Put(_)
         | Request::DeleteRange(_)
         | Request::Txn(_)
@@ -222,14 +252,25 @@ pub fn query<T: Tables>(
         | Request::LeaseExpiry(_)
         | Request::Alarm(_)
         | Request::AuthChange(_)
+        | Request::MaintenanceStep
+        | Request::TenantChange(_)
         | Request::Unknown => return Err(Rejection::not_a_query()),
     }
     Ok(answered)
 }
 
-/// Returns the command that the leader should propose next, if a compaction is in progress.
+/// Returns the command that the leader should propose next, if there is maintenance to do.
 pub fn next_task<T: Tables>(tables: &T) -> Option<Vec<u8>> {
-    compaction::next_task(tables, State::read(tables))
+    let state = State::read(tables).with_tenants(tables);
+    // Compactions come last, because they alone may follow each other without end.
+    if lacks_permission_index(tables, state) || state.has_tenants && recount::is_due(tables) {
+        return Some(wire::request::encode_maintenance_step());
+    }
+    compaction::next_task(tables, state)
+}
+
+fn lacks_permission_index<T: Tables>(tables: &T, state: State) -> bool {
+    state.auth_enabled && !permitted::is_current(tables, auth::revision(tables))
 }
 
 /// Runs one step of the migration from an older schema. Its progress is stored in the tables.
@@ -253,14 +294,32 @@ fn run<T: Tables>(tables: &mut T, state: State, entry: Entry<'_>) -> Result<Appl
         permission::check_caller(tables, &caller, &request)?;
     }
     alarm::check(&state, &request)?;
+    if state.has_tenants {
+        limits::check_leases(tables, &caller, &request)?;
+    }
     if state.auth_enabled {
         permission::check_keys(tables, &caller, &request)?;
     }
     module_writes.check(tables)?;
-    match &request {
-        Request::Put(put) => apply_put(tables, state, put, &module_writes),
+    if state.has_tenants {
+        limits::check(tables, &state, &caller, &request, &module_writes)?;
+    }
+    execute(tables, state, entry.index, &caller, &request, &module_writes)
+}
+
+/// Executes a command that the caller may give.
+fn execute<T: Tables>(
+    tables: &mut T,
+    state: State,
+    index: u64,
+    caller: &Caller<'_>,
+    request: &Request<'_>,
+    module_writes: &ModuleWrites<'_>,
+) -> Result<Applied, Rejection> {
+    match request {
+        Request::Put(put) => apply_put(tables, state, put, module_writes),
         Request::DeleteRange(delete) => {
-            Ok(apply_delete_range(tables, state, delete, &module_writes))
+            Ok(apply_delete_range(tables, state, delete, module_writes))
         }
         Request::Txn(txns) => {
             let mut writer = Writer::new(tables, state);
@@ -276,7 +335,9 @@ fn run<T: Tables>(tables: &mut T, state: State, entry: Entry<'_>) -> Result<Appl
             let state = compaction::step(tables, state, step);
             Ok(Applied { body: compaction::progress(tables), state, events: Vec::new() })
         }
-        Request::LeaseGrant(grant) => lease::grant(tables, state, entry.index, grant),
+        Request::LeaseGrant(grant) => {
+            lease::grant(tables, state, index, grant, permission::user_of(caller))
+        }
         Request::LeaseRevoke(id) => {
             let revoked = lease::revoke(tables, state, *id)?;
             Ok(module_writes.follow(tables, state, revoked))
@@ -291,7 +352,18 @@ fn run<T: Tables>(tables: &mut T, state: State, entry: Entry<'_>) -> Result<Appl
             Ok(Applied { body, state, events: Vec::new() })
         }
         Request::AuthChange(change) => {
-            let state = auth::change(tables, state, change)?;
+            let state = tenant::change_auth(tables, state, change)?;
+            Ok(Applied { body: Vec::new(), state, events: Vec::new() })
+        }
+        Request::TenantChange(change) => {
+            Ok(Applied { body: tenant::change(tables, state, change)?, state, events: Vec::new() })
+        }
+        Request::MaintenanceStep => {
+            if lacks_permission_index(tables, state) {
+                permitted::step(tables);
+            } else if state.has_tenants {
+                recount::step(tables);
+            }
             Ok(Applied { body: Vec::new(), state, events: Vec::new() })
         }
         Request::Range(_)
@@ -304,6 +376,7 @@ fn run<T: Tables>(tables: &mut T, state: State, entry: Entry<'_>) -> Result<Appl
         | Request::AuthQuery(_)
         | Request::AuthCheck(_)
         | Request::AuthUser(_)
+        | Request::TenantQuery(_)
         | Request::Unknown => Err(Rejection::not_a_command()),
     }
 }

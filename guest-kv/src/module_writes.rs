@@ -9,19 +9,14 @@ use crate::mvcc::write::{Writer, check_put};
 use crate::rejection::Rejection;
 use crate::tables::Tables;
 use crate::wire::auth::Caller;
-use crate::wire::request::{DeleteRange, Put};
+use crate::wire::request::{DeleteRange, Op, Put};
 use crate::wire::{Content, Fields, Malformed};
 
 /// The field number of `instar.kv.Also`, which follows the request's own fields.
 const FIELD: u32 = 17;
 
-enum Operation<'a> {
-    Put(Put<'a>),
-    Delete(DeleteRange<'a>),
-}
-
-/// The operations to run after a request.
-pub struct ModuleWrites<'a>(Vec<Operation<'a>>);
+/// The puts and deletes to run after a request.
+pub struct ModuleWrites<'a>(Vec<Op<'a>>);
 
 impl<'a> ModuleWrites<'a> {
     /// Decodes the fields that follow a request: the operations and the caller.
@@ -36,12 +31,12 @@ impl<'a> ModuleWrites<'a> {
                         (2, Content::Bytes(message)) => {
                             let mut put = Put::default();
                             put.merge(message)?;
-                            operations.push(Operation::Put(put));
+                            operations.push(Op::Put(put));
                         }
                         (3, Content::Bytes(message)) => {
                             let mut delete = DeleteRange::default();
                             delete.merge(message)?;
-                            operations.push(Operation::Delete(delete));
+                            operations.push(Op::DeleteRange(delete));
                         }
                         _ => {}
                     }
@@ -53,10 +48,14 @@ impl<'a> ModuleWrites<'a> {
         Ok((ModuleWrites(operations), caller))
     }
 
+    pub fn operations(&self) -> &[Op<'a>] {
+        &self.0
+    }
+
     /// Validates the operations against the current state, before anything is written.
     pub fn check<T: Tables>(&self, tables: &T) -> Result<(), Rejection> {
         for operation in &self.0 {
-            if let Operation::Put(put) = operation {
+            if let Op::Put(put) = operation {
                 if put.key.is_empty() {
                     return Err(Rejection::malformed());
                 }
@@ -74,8 +73,9 @@ impl<'a> ModuleWrites<'a> {
         let mut discarded_response = Vec::new();
         for operation in &self.0 {
             match operation {
-                Operation::Put(put) => writer.put(put, &mut discarded_response),
-                Operation::Delete(delete) => writer.delete_range(delete, &mut discarded_response),
+                Op::Put(put) => writer.put(put, &mut discarded_response),
+                Op::DeleteRange(delete) => writer.delete_range(delete, &mut discarded_response),
+                _ => {}
             }
         }
     }
@@ -91,9 +91,10 @@ impl<'a> ModuleWrites<'a> {
         for operation in &self.0 {
             match operation {
                 // The put may refer to a lease that has just been revoked.
-                Operation::Put(put) if check_put(writer.tables(), put).is_err() => {}
-                Operation::Put(put) => writer.put(put, &mut discarded_response),
-                Operation::Delete(delete) => writer.delete_range(delete, &mut discarded_response),
+                Op::Put(put) if check_put(writer.tables(), put).is_err() => {}
+                Op::Put(put) => writer.put(put, &mut discarded_response),
+                Op::DeleteRange(delete) => writer.delete_range(delete, &mut discarded_response),
+                _ => {}
             }
         }
         let (state, new_events) = writer.finish();

@@ -79,6 +79,16 @@ rejections! {
     not_base64 = UNKNOWN, "auth: authentication failed, password was given for no password user";
     plain_password = INVALID_ARGUMENT, "instar: a password has to be hashed before it is in a request";
     name_too_long = INVALID_ARGUMENT, "instar: the name of a user or role is too long";
+    tenants_need_auth = FAILED_PRECONDITION, "instar: tenants need authentication: run `instarctl auth enable`";
+    tenant_name = INVALID_ARGUMENT, "instar: a tenant's name has 1 to 64 letters, digits, dots, dashes and underscores, and is not root";
+    tenant_prefix = INVALID_ARGUMENT, "instar: a tenant's prefix has at most 1024 bytes, and not only 0xff";
+    tenant_exists = FAILED_PRECONDITION, "instar: the tenant already exists: change it with `instarctl tenant set`";
+    tenant_not_found = NOT_FOUND, "instar: there is no such tenant: see `instarctl tenant list`";
+    tenant_overlaps = FAILED_PRECONDITION, "instar: the prefix overlaps that of another tenant: see `instarctl tenant list`";
+    too_many_tenants = RESOURCE_EXHAUSTED, "instar: a cluster has at most 1000 tenants";
+    second_tenant = FAILED_PRECONDITION, "instar: a user would have the roles of two tenants: revoke one first";
+    tenant_deleting = FAILED_PRECONDITION, "instar: the tenant is being deleted";
+    tenant_not_empty = FAILED_PRECONDITION, "instar: the tenant still has keys or leases: run `instarctl tenant delete`";
     stream_sort = UNIMPLEMENTED, "RangeStream does not support custom sort orders";
     stream_filter = UNIMPLEMENTED, "RangeStream does not support revision filters";
     unknown_request = UNIMPLEMENTED, "instar: the state machine does not know this request";

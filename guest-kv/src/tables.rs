@@ -13,7 +13,8 @@ pub type Table = u32;
 /// etcd's `key` bucket: revision key -> marshalled mvccpb.KeyValue. See `mvcc::revision` and
 /// `mvcc::key_value`.
 pub const KEY: Table = 1;
-/// The compaction rows of etcd's `meta` bucket, and the auth store. See `mvcc::state` and `auth`.
+/// The compaction rows of etcd's `meta` bucket, the auth store and the tenants. See `mvcc::state`, `auth`
+/// and `tenant`.
 pub const META: Table = 2;
 /// Live key -> its newest revision. See `mvcc::index`.
 pub const CURRENT: Table = 3;
@@ -75,6 +76,16 @@ pub struct PastCount {
     pub rows: u64,
 }
 
+/// The CRC-32C of the keys and values with which a range begins.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Checksum {
+    pub crc: u32,
+    /// The size of those keys and values.
+    pub bytes: u64,
+    /// The key of the range's first row that it does not cover.
+    pub next: Option<Vec<u8>>,
+}
+
 /// A consistent view of all tables, in which a call reads its own writes.
 pub trait Tables {
     /// Calls `read` with the value of `key`. Returns `None` if there is no such row.
@@ -119,6 +130,19 @@ pub trait Tables {
         _end: &[u8],
         _revision: u64,
     ) -> Option<PastCount> {
+        None
+    }
+
+    /// Lets the host hash the rows from `start` to `end`, until it has `rows` of them or `bytes`. It
+    /// need not read their values for that. Returns `None` if the host cannot, on every member alike.
+    fn checksum(
+        &self,
+        _table: Table,
+        _start: &[u8],
+        _end: &[u8],
+        _rows: u32,
+        _bytes: u32,
+    ) -> Option<Checksum> {
         None
     }
 
@@ -168,6 +192,16 @@ pub fn scan_all<T: Tables>(
             _ => return flow,
         }
     }
+}
+
+/// The exclusive end of the keys with a prefix. Empty if there is no such key.
+pub(crate) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
+    let mut end = prefix.to_vec();
+    while end.pop_if(|last| *last == u8::MAX).is_some() {}
+    if let Some(last) = end.last_mut() {
+        *last += 1;
+    }
+    end
 }
 
 /// An append-only response body.

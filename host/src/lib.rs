@@ -3,7 +3,7 @@
 //! ```text
 //! server | module_test | machine_test > takeover | archive > api > load
 //!     > scheduler | watch | lease > node | backup | startup > apply > raft | runtime
-//!     > metrics | panics > instar-storage | instar-net > instar-env | instar-config
+//!     > metrics | memory | panics > instar-storage | instar-net > instar-env | instar-config
 //! ```
 //!
 //! A layer may use only the layers to its right. Layers separated by `|` do not use each other.
@@ -15,6 +15,7 @@ pub mod backup;
 pub mod lease;
 pub mod load;
 pub mod machine_test;
+pub mod memory;
 pub mod metrics;
 pub mod module_test;
 pub mod node;

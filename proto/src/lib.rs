@@ -6,6 +6,7 @@
 mod alarm;
 mod keys;
 pub mod leasepb;
+mod load;
 mod machines;
 mod upgrade;
 

@@ -29,8 +29,9 @@ const LONG_FUNCTIONS: [(&str, &str); 1] = [(
 /// ARCHITECTURE.md is a map, and must stay quick to read.
 const ARCHITECTURE_LINES_MAX: usize = 200;
 /// The files that may use `unsafe`.
-const UNSAFE_FILES: [(&str, &str); 11] = [
+const UNSAFE_FILES: [(&str, &str); 12] = [
     ("guest-kv/src/arena.rs", "an allocator"),
+    ("host/src/memory.rs", "it calls a C function of the allocator"),
     (
         "host/src/runtime/engine/cache.rs",
         "wasmtime cannot check a compiled artefact; its digest is checked",

@@ -19,7 +19,8 @@ pub fn run(arguments: &[String]) -> Result<(), String> {
     let files = setup::target_directory().join("console");
     let mut node = Command::new("node");
     node.current_dir(setup::workspace().join(CONSOLE));
-    setup::build_for_tests(&["--bin", "instar", "--bin", "machines", "--example", "hostile_kv"])?;
+    let programs = ["--bin=instar", "--bin=instarctl", "--bin=machines", "--example=hostile_kv"];
+    setup::build_for_tests(&programs)?;
     node.env("INSTAR_SERVER", setup::test_directory().join("instar"));
     node.env("INSTAR_CHROMIUM", browser);
     write_machines(&files)?;

@@ -48,3 +48,15 @@ export async function usersAndRolesAreManaged(tab, cluster) {
   await assert.rejects(permissions(), /role name not found/);
   await assert.rejects(cluster.post("auth/user/get", { name: user }), /user name not found/);
 }
+
+/** @type {Flow} */
+export async function tenantsAreListed(tab, cluster) {
+  if (!cluster.hasAuth) return;
+  cluster.instarctl("tenant", "create", "red", "--max-keys=2");
+  await cluster.put("/red/one", "1");
+  await tab.visit("access");
+  await tab.sees("/red/", tab.card("Tenants"));
+  await tab.sees("1 of 2", tab.card("Tenants"));
+  await tab.checkAccessible();
+  cluster.instarctl("tenant", "delete", "red", "--yes");
+}

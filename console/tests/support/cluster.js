@@ -1,7 +1,7 @@
 // A cluster of real members, each on a loopback address of its own, so that no port is ever taken.
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
 import { randomInt } from "node:crypto";
 import { once } from "node:events";
 import fs from "node:fs";
@@ -112,6 +112,13 @@ export class Cluster {
   async stop() {
     for (const member of this.members) await member.kill();
     fs.rmSync(this.directory, { recursive: true });
+  }
+
+  /** Runs a command as root. @param {...string} words */
+  instarctl(...words) {
+    const flags = [`--endpoints=${this.members[0].url}`, `--user=root:${PASSWORD}`];
+    const timeout = `--command-timeout=${TIMEOUT_MS}ms`;
+    execFileSync(`${provided("INSTAR_SERVER")}ctl`, [...flags, timeout, ...words], { stdio: "pipe" });
   }
 
   /**

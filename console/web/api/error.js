@@ -6,6 +6,7 @@ export const Code = {
   DeadlineExceeded: 4,
   PermissionDenied: 7,
   OutOfRange: 11,
+  Unimplemented: 12,
   Unavailable: 14,
   Unauthenticated: 16,
 };

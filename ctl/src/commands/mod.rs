@@ -18,6 +18,7 @@ pub mod offline;
 pub mod shell;
 pub mod snapshot;
 pub mod support;
+pub mod tenant;
 pub mod top;
 pub mod undo;
 

@@ -17,7 +17,7 @@ mod table;
 
 pub use deploy_plan::text as deploy_plan;
 pub use format::Format;
-pub use json_object::{Object, array};
+pub use json_object::{Object, array, string};
 pub use lines::{CLEAR_SCREEN, joined, line, write_out};
 pub use machines::{digest_name, dry_run_text, migrating};
 pub use modules::{policy_name, result_json};

@@ -3,6 +3,7 @@
 use super::machine::MACHINE;
 use super::module::MODULE;
 use super::recovery::{ARCHIVE, HISTORY, UNDO};
+use super::tenant::TENANT;
 use super::{etcdctl, etcdutl};
 use crate::command_line::{Command, Kind, flag};
 use crate::commands::cluster::upgrade;
@@ -81,7 +82,7 @@ const TOP: Command = Command::new(
     ("instarctl top --follow --cluster --prefix /app/", "print each request for these keys"),
 ])
 .flags(&[
-    flag("by", Kind::Text, "client", "what a row is: client, prefix, method, key or size"),
+    flag("by", Kind::Text, "client", "what a row is: client, tenant, prefix, method, key or size"),
     flag(
         "sort",
         Kind::Text,
@@ -118,9 +119,9 @@ const UPGRADE: Command =
             .run(|invocation| Box::pin(upgrade::finalise(invocation))),
         ]);
 
-static ALL: [Command; etcdctl::COMMANDS + 11] = {
+static ALL: [Command; etcdctl::COMMANDS + 12] = {
     let commands = etcdctl::commands(DEFRAG);
-    let mut all = [HASHKV; etcdctl::COMMANDS + 11];
+    let mut all = [HASHKV; etcdctl::COMMANDS + 12];
     all[etcdctl::COMMANDS + 1] = MIGRATE;
     all[etcdctl::COMMANDS + 2] = DOCTOR;
     all[etcdctl::COMMANDS + 3] = MACHINE;
@@ -131,6 +132,7 @@ static ALL: [Command; etcdctl::COMMANDS + 11] = {
     all[etcdctl::COMMANDS + 8] = UNDO;
     all[etcdctl::COMMANDS + 9] = ARCHIVE;
     all[etcdctl::COMMANDS + 10] = CONSOLE;
+    all[etcdctl::COMMANDS + 11] = TENANT;
     let mut at = 0;
     while at < commands.len() {
         all[at] = commands[at];

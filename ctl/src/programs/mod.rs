@@ -7,6 +7,7 @@ mod instarctl;
 mod machine;
 mod module;
 mod recovery;
+mod tenant;
 #[cfg(test)]
 mod tests;
 

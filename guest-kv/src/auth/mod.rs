@@ -9,19 +9,23 @@
 //! - `authUsers/<name>`: authpb.User.
 //! - `authRoles/<name>`: authpb.Role.
 //!
-//! Instar adds one row, `tokensEnded`: the auth revision (8 bytes) at which authentication was last
-//! disabled.
+//! Instar adds the index of `permitted`, and `tokensEnded`: the auth revision (8 bytes) at which
+//! authentication was last disabled.
 //!
 //! Permission checks are in `permission`.
 
 mod grants;
+mod intervals;
 pub mod permission;
+pub mod permitted;
 
+use std::convert::Infallible;
 use std::ops::ControlFlow;
 
+pub use self::intervals::{Access, READ_WRITE};
 use crate::mvcc::state::State;
 use crate::rejection::Rejection;
-use crate::tables::{META, Tables, corrupt, scan_all};
+use crate::tables::{META, Tables, corrupt, prefix_end, scan_all};
 use crate::wire::auth::{AuthChange, AuthQuery, NewPassword, Permission, utf8};
 use crate::wire::{self, Content, Fields, Malformed};
 
@@ -39,9 +43,8 @@ const ROLES: &[u8] = b"authRoles/";
 
 /// The name of the user that must exist while authentication is enabled, and of the role that has
 /// every permission.
-const ROOT: &str = "root";
+pub const ROOT: &str = "root";
 
-const READ_WRITE: i32 = 2;
 /// The permission reported for the root role, regardless of its grants.
 const ROOT_PERMISSION: Permission<'static> =
     Permission { kind: READ_WRITE, key: &[], range_end: &[0] };
@@ -178,31 +181,6 @@ pub fn role_row<T: Tables>(tables: &T, name: &str) -> Option<Vec<u8>> {
     tables.get(META, &row_key(ROLES, name), <[u8]>::to_vec)
 }
 
-/// Visits a role's permissions in its row, until `visit` breaks. Panics if the row is corrupt.
-fn visit_permissions<T: Tables>(
-    tables: &T,
-    role: &str,
-    visit: &mut impl FnMut(&Permission<'_>) -> ControlFlow<()>,
-) -> ControlFlow<()> {
-    let visit_row = |row: &[u8]| -> Result<ControlFlow<()>, Malformed> {
-        let mut fields = Fields::new(row);
-        while let Some(field) = fields.next()? {
-            let (2, Content::Bytes(message)) = field else { continue };
-            let mut permission = Permission::default();
-            permission.merge(message)?;
-            if visit(&permission).is_break() {
-                return Ok(ControlFlow::Break(()));
-            }
-        }
-        Ok(ControlFlow::Continue(()))
-    };
-    match tables.get(META, &row_key(ROLES, role), visit_row) {
-        None => ControlFlow::Continue(()),
-        Some(Ok(flow)) => flow,
-        Some(Err(_)) => corrupt("invalid role in the meta table"),
-    }
-}
-
 /// Applies a change, validating it in etcd's order. Returns the new state; the response has only a
 /// header.
 pub fn change<T: Tables>(
@@ -210,17 +188,40 @@ pub fn change<T: Tables>(
     state: State,
     change: &AuthChange<'_>,
 ) -> Result<State, Rejection> {
+    let role = match change {
+        AuthChange::DeleteRole(role)
+        | AuthChange::GrantPermission { role, .. }
+        | AuthChange::RevokePermission { role, .. } => Some(*role),
+        _ => None,
+    };
+    permitted::keep_current(tables, role, |tables| change_rows(tables, state, change))?;
+    Ok(match change {
+        AuthChange::Enable if !state.auth_enabled => set_enabled(tables, state, true),
+        AuthChange::Disable if state.auth_enabled => set_enabled(tables, state, false),
+        _ => state,
+    })
+}
+
+/// Increments the auth revision, so that the hosts look up each user again.
+pub fn announce_change<T: Tables>(tables: &mut T) {
+    let Ok(()) = permitted::keep_current(tables, None, |tables| {
+        bump_revision(tables);
+        Ok::<_, Infallible>(())
+    });
+}
+
+fn change_rows<T: Tables>(
+    tables: &mut T,
+    state: State,
+    change: &AuthChange<'_>,
+) -> Result<(), Rejection> {
     match change {
         AuthChange::Enable if state.auth_enabled => {}
-        AuthChange::Enable => {
-            check_root(tables)?;
-            return Ok(set_enabled(tables, state, true));
-        }
+        AuthChange::Enable => check_root(tables)?,
         AuthChange::Disable if !state.auth_enabled => {}
         AuthChange::Disable => {
             bump_revision(tables);
             tables.put(META, TOKENS_ENDED_KEY, &revision(tables).to_be_bytes());
-            return Ok(set_enabled(tables, state, false));
         }
         AuthChange::DeleteUser(ROOT)
         | AuthChange::DeleteRole(ROOT)
@@ -245,7 +246,7 @@ pub fn change<T: Tables>(
             revoke_permission(tables, role, key, range_end)?;
         }
     }
-    Ok(state)
+    Ok(())
 }
 
 /// Serves an auth query. Returns the response body.
@@ -480,6 +481,10 @@ fn revoke_permission<T: Tables>(
     Ok(())
 }
 
+pub fn visit_users<T: Tables>(tables: &T, visitor: &mut dyn FnMut(&User<'_>)) {
+    visit(tables, USERS, &mut |_, row| visitor(&User::expect(row)));
+}
+
 /// Appends the names of all users or all roles.
 fn list<T: Tables>(tables: &T, prefix: &[u8], body: &mut Vec<u8>) {
     visit(tables, prefix, &mut |name, _| wire::put_message(body, LISTED_FIELD, name));
@@ -487,11 +492,7 @@ fn list<T: Tables>(tables: &T, prefix: &[u8], body: &mut Vec<u8>) {
 
 /// Calls `visitor` with the name and row of each user or role.
 fn visit<T: Tables>(tables: &T, prefix: &[u8], visitor: &mut dyn FnMut(&[u8], &[u8])) {
-    let mut end = prefix.to_vec();
-    if let Some(last) = end.last_mut() {
-        *last += 1;
-    }
-    let _ = scan_all(tables, META, prefix, &end, PAGE_ROWS, &mut |key, row| {
+    let _ = scan_all(tables, META, prefix, &prefix_end(prefix), PAGE_ROWS, &mut |key, row| {
         visitor(&key[prefix.len()..], row);
         ControlFlow::Continue(())
     });

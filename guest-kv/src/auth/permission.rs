@@ -9,8 +9,8 @@
 //! An empty range requires the same permission as its start key. etcd rejects some ranges that end
 //! before they start, depending on how its permission tree happens to be balanced.
 
-use crate::auth::grants::{Access, Grants};
-use crate::auth::{self, User};
+use crate::auth::grants::Grants;
+use crate::auth::{self, Access, User};
 use crate::mvcc::attachments;
 use crate::rejection::Rejection;
 use crate::tables::Tables;
@@ -31,6 +31,8 @@ pub fn check_caller<T: Tables>(
         | Request::HashKv(_)
         | Request::Hash
         | Request::AuthChange(_)
+        | Request::TenantChange(_)
+        | Request::TenantQuery(_)
         | Request::AuthQuery(AuthQuery::Users | AuthQuery::Roles)
         | Request::AuthCheck(AuthCheck::Admin) => check_root(tables, caller),
         Request::Alarm(alarm) if alarm.action != AlarmAction::Get => check_root(tables, caller),
@@ -63,6 +65,7 @@ pub fn check_caller<T: Tables>(
         | Request::AuthQuery(AuthQuery::Status) => Ok(()),
         // Only the host can issue these.
         Request::CompactionStep(_)
+        | Request::MaintenanceStep
         | Request::LeaseCheckpoint(_)
         | Request::LeaseExpiry(_)
         | Request::WatchStep(_)
@@ -98,7 +101,7 @@ pub fn check_keys<T: Tables>(
 }
 
 /// Requires the root role. The auth revision of the caller's identity is not checked.
-fn check_root<T: Tables>(tables: &T, caller: &Caller<'_>) -> Result<(), Rejection> {
+pub fn check_root<T: Tables>(tables: &T, caller: &Caller<'_>) -> Result<(), Rejection> {
     let name = user_of(caller);
     if name.is_empty() {
         return Err(Rejection::user_empty());
@@ -107,7 +110,7 @@ fn check_root<T: Tables>(tables: &T, caller: &Caller<'_>) -> Result<(), Rejectio
     if User::expect(&row).is_root() { Ok(()) } else { Err(Rejection::permission_denied()) }
 }
 
-fn user_of<'a>(caller: &Caller<'a>) -> &'a str {
+pub fn user_of<'a>(caller: &Caller<'a>) -> &'a str {
     caller.identity.map_or("", |identity| identity.user)
 }
 

@@ -5,7 +5,8 @@
 //!    index row: in `current` if it is the key's newest revision, otherwise in `history`.
 //! 3. The index has no other rows: the row counts are equal.
 //! 4. Exactly the live keys that have a lease are attached to it, and every lease is well formed.
-//! 5. Users and roles are well formed and stored under their own names.
+//! 5. Users, roles and tenants are well formed and stored under their own names, and the index of permissions
+//!    matches the roles.
 //! 6. The per-directory key counts are correct (see `counters`).
 //! 7. Every superseded revision in `history` has a successor, which is a tombstone or has the next
 //!    version.
@@ -21,6 +22,7 @@ use crate::mvcc::index::{self, Entry, HistoryRow};
 use crate::mvcc::key_value::KeyValue;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::state::State;
+use crate::mvcc::usage;
 use crate::tables::{ATTACHED, CURRENT, DIRECTORY, HISTORY, KEY, LEASE, META, Tables};
 use crate::types::Progress;
 
@@ -35,6 +37,7 @@ const ATTACHMENTS: u8 = 4;
 const DIRECTORIES: u8 = 5;
 const COUNTED: u8 = 6;
 const AUTHENTICATION: u8 = 7;
+const PERMISSIONS: u8 = 8;
 
 /// Runs one step of the check from `cursor` (empty to start). An error describes the first violated
 /// invariant.
@@ -54,12 +57,18 @@ pub fn check<T: Tables>(tables: &T, cursor: &[u8]) -> Result<Progress, String> {
             })
         }
         [AUTHENTICATION, start @ ..] => {
-            walk(tables, META, start, AUTHENTICATION, Some(ATTACHMENTS), |_, key, row| {
-                match auth::is_row(key, row) {
+            walk(tables, META, start, AUTHENTICATION, Some(PERMISSIONS), |_, key, row| {
+                match auth::is_row(key, row).or_else(|| usage::is_row(key, row)) {
                     Some(false) => Err(format!("the meta table has the malformed row {key:?}")),
                     _ => Ok(()),
                 }
             })
+        }
+        [PERMISSIONS, from @ ..] => {
+            Ok(Progress::More(match auth::permitted::check(tables, from)? {
+                Some(next) => [&[PERMISSIONS], &next[..]].concat(),
+                None => vec![ATTACHMENTS],
+            }))
         }
         [ATTACHMENTS, start @ ..] => {
             let after = counters::ENABLED.then_some(DIRECTORIES);

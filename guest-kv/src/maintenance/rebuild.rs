@@ -84,5 +84,6 @@ pub fn derive_state<T: Tables>(tables: &T) -> State {
         compaction_pending: scheduled > finished,
         raised: alarm::active(tables),
         auth_enabled: auth::is_enabled(tables),
+        has_tenants: false,
     }
 }

@@ -163,6 +163,7 @@ impl AuthStore {
                         .and_then(|user| user.options.as_ref())
                         .is_some_and(|options| options.no_password),
                     ended_revision: self.ended_revision,
+                    tenant: None,
                 };
                 Some(Ok(known.encode_to_vec()))
             }

@@ -23,8 +23,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use prost::Message;
 use proto::etcdserverpb::InternalRaftRequest;
-use proto::instar::kv::Request;
 use proto::instar::kv::request::Kind;
+use proto::instar::kv::{MaintenanceStep, Request};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -371,7 +371,12 @@ impl<S: Subject> Pair<S> {
     }
 
     fn take_task(&mut self) -> Result<(), String> {
-        let task = self.subject.next_task();
+        let mut task = self.subject.next_task();
+        let maintenance = Request { kind: Some(Kind::MaintenanceStep(MaintenanceStep {})) };
+        while let Some(command) = task.take_if(|task| *task == maintenance.encode_to_vec()) {
+            same("maintenance", self.apply_bytes(&command).response, Ok(Vec::new()))?;
+            task = self.subject.next_task();
+        }
         same("task", task.is_some(), self.pending)?;
         if let Some(command) = task {
             // A step must work with any row limit.
@@ -419,7 +424,13 @@ fn admit(request: &Request, operations: u32) -> Result<Route, ExpectedError> {
         Some(Kind::HashKv(_) | Kind::Hash(_) | Kind::WatchStep(_)) => Ok(Route::LocalRead),
         Some(Kind::LeaseTimeToLive(_) | Kind::LeaseLeases(_)) => Ok(Route::LocalRead),
         Some(Kind::AuthCheck(_) | Kind::AuthUser(_)) => Ok(Route::LocalRead),
-        Some(Kind::CompactionStep(_) | Kind::LeaseExpiry(_)) => Ok(Route::Write),
+        Some(
+            Kind::CompactionStep(_)
+            | Kind::LeaseExpiry(_)
+            | Kind::MaintenanceStep(_)
+            | Kind::ChangeTenant(_),
+        ) => Ok(Route::Write),
+        Some(Kind::ListTenants(_)) => Ok(Route::Read),
         None => Err((12, "instar: the state machine does not know this request")),
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! For the revision of a compaction, etcd returns the hash that the store had before it. That hash
 //! covers the live rows up to the previous compaction, which remain, and all rows after it, which
-//! may not. A compaction hashes only the latter, as it reads them to find the dead ones. The rest is
-//! hashed when a client asks.
+//! may not. A compaction hashes only the latter, before it removes any. The rest is hashed when a client
+//! asks.
 //!
 //! The `meta` row `compactionHash` holds the two revisions and the number of hashed bytes (8 bytes
 //! big-endian each), their CRC (4), and the key of `key` at which hashing resumes, if it is
@@ -14,17 +14,18 @@
 
 use std::ops::ControlFlow;
 
-use crc::{CRC_32_ISCSI, Crc, Digest, Table as CrcTable};
+use crc::{CRC_32_ISCSI, Crc, Table as CrcTable};
 
 use crate::mvcc::revision::{Revision, number};
 use crate::mvcc::state::{self, State};
-use crate::tables::{KEY, META, Tables, corrupt, scan_all};
+use crate::tables::{Checksum, KEY, META, Tables, corrupt, scan_all};
 
 pub static CASTAGNOLI: Crc<u32, CrcTable<16>> = Crc::<u32, CrcTable<16>>::new(&CRC_32_ISCSI);
 
 const ROW_KEY: &[u8] = b"compactionHash";
 /// Rows per scan.
 const PAGE_ROWS: u32 = 500;
+const PAGE_BYTES: u32 = 1 << 20;
 
 /// The hash of the rows after `previous`, up to and including `revision`.
 pub struct CompactionHash {
@@ -57,17 +58,23 @@ impl CompactionHash {
     }
 
     /// Hashes the rows that are left.
-    pub fn complete<T: Tables>(self, tables: &T) -> Self {
-        if self.is_finished() {
-            return self;
+    pub fn complete<T: Tables>(mut self, tables: &T) -> Self {
+        while !self.is_finished() {
+            self.advance(tables, PAGE_ROWS, PAGE_BYTES);
         }
-        let (start, end) = (self.next.clone(), Revision { main: self.revision, sub: i64::MAX });
-        let mut hasher = Hasher::new(self);
-        let _ = scan_all(tables, KEY, &start, &end.tombstone_key(), PAGE_ROWS, &mut |key, row| {
-            hasher.add(key, row);
-            ControlFlow::Continue(())
-        });
-        hasher.finish(None)
+        self
+    }
+
+    /// Hashes the next rows, until it has `rows` of them or `bytes`.
+    pub fn advance<T: Tables>(&mut self, tables: &T, rows: u32, bytes: u32) {
+        let end = Revision::end_of(self.revision).tombstone_key();
+        let part = match tables.checksum(KEY, &self.next, &end, rows, bytes) {
+            Some(part) => part,
+            None => checksum_by_scan(tables, &self.next, &end, rows, bytes),
+        };
+        self.crc = concatenate(self.crc, part.crc, part.bytes);
+        self.bytes += part.bytes;
+        self.next = part.next.unwrap_or_default();
     }
 
     /// The CRC of some bytes followed by the hashed rows, given the CRC of those bytes.
@@ -101,37 +108,27 @@ impl CompactionHash {
     }
 }
 
-/// Continues an unfinished hash with rows in their order.
-pub struct Hasher {
-    hash: CompactionHash,
-    digest: Digest<'static, u32, CrcTable<16>>,
-    bytes: u64,
-}
-
-impl Hasher {
-    pub fn new(hash: CompactionHash) -> Self {
-        Self { hash, digest: CASTAGNOLI.digest(), bytes: 0 }
-    }
-
-    /// Skips a row that is hashed already, or is from before the previous compaction.
-    pub fn add(&mut self, key: &[u8], row: &[u8]) {
-        if key >= &self.hash.next[..] {
-            self.digest.update(key);
-            self.digest.update(row);
-            self.bytes += (key.len() + row.len()) as u64;
+/// Like [`Tables::checksum`], for a host that lacks it.
+fn checksum_by_scan<T: Tables>(
+    tables: &T,
+    start: &[u8],
+    end: &[u8],
+    mut rows: u32,
+    max_bytes: u32,
+) -> Checksum {
+    let (mut digest, mut bytes, mut next) = (CASTAGNOLI.digest(), 0, None);
+    let _ = scan_all(tables, KEY, start, end, rows.saturating_add(1), &mut |key, row| {
+        if rows == 0 || bytes >= u64::from(max_bytes) {
+            next = Some(key.to_vec());
+            return ControlFlow::Break(());
         }
-    }
-
-    /// `next` is the key before which all rows were added, or `None` if none is left.
-    pub fn finish(self, next: Option<&[u8]>) -> CompactionHash {
-        let Self { hash, digest, bytes } = self;
-        CompactionHash {
-            crc: concatenate(hash.crc, digest.finalize(), bytes),
-            bytes: hash.bytes + bytes,
-            next: next.map_or(Vec::new(), |next| next.max(&hash.next).to_vec()),
-            ..hash
-        }
-    }
+        digest.update(key);
+        digest.update(row);
+        rows -= 1;
+        bytes += (key.len() + row.len()) as u64;
+        ControlFlow::Continue(())
+    });
+    Checksum { crc: digest.finalize(), bytes, next }
 }
 
 /// The CRC of two byte strings in sequence, from their CRCs.

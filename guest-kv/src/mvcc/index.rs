@@ -175,6 +175,11 @@ pub fn history_key(mut escaped_key: Vec<u8>, revision: Revision) -> Vec<u8> {
     escaped_key
 }
 
+/// The escaped user key in a key of `history` that [`HistoryRow::parse`] accepts.
+pub fn escaped_key_of(history_key: &[u8]) -> &[u8] {
+    &history_key[..history_key.len() - 16]
+}
+
 /// Records a superseded revision in `history`.
 pub fn put_superseded<T: Tables>(tables: &mut T, key: &[u8], entry: &Entry) {
     let mut value = [0; HISTORY_VALUE_LENGTH];

@@ -49,6 +49,13 @@ impl<'a> KeyValue<'a> {
         tables.put_written(KEY, row_key, self.bytes(), |row| self.append_to(row));
     }
 
+    pub fn encoded_len(&self) -> usize {
+        let field = |number: u64| if number == 0 { 0 } else { 1 + wire::varint_length(number) };
+        let numbers = [self.create_revision, self.mod_revision, self.version, self.lease];
+        let strings = [self.key, self.value].map(|bytes| field(bytes.len() as u64) + bytes.len());
+        strings.into_iter().chain(numbers.map(|number| field(number as u64))).sum()
+    }
+
     /// An upper bound on the encoded size: key and value, plus two lengths and four integers.
     fn bytes(&self) -> usize {
         self.key.len() + self.value.len() + 56

@@ -1,6 +1,6 @@
 //! The multi-version key-value store (etcd's server/storage/mvcc and server/etcdserver/txn).
 //!
-//! - Storage format: `revision`, `key_value`, `state`, `index`, `attachments`, `counters`.
+//! - Storage format: `revision`, `key_value`, `state`, `index`, `attachments`, `counters`, `usage`.
 //! - Reads: `listing`, `range`, `range_stream`, `deferred`, `watch`.
 //! - Writes: `write`, `txn`, `compaction`, `compaction_hash`.
 
@@ -17,5 +17,6 @@ pub mod range_stream;
 pub mod revision;
 pub mod state;
 pub mod txn;
+pub mod usage;
 pub mod watch;
 pub mod write;

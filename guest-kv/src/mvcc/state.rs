@@ -10,6 +10,7 @@
 //! other rows belong to `compaction`, `compaction_hash` and `auth`.
 
 use crate::mvcc::revision::{Revision, number};
+use crate::mvcc::usage;
 use crate::tables::{META, STATE, Tables, corrupt};
 
 /// The revision of an empty store.
@@ -55,6 +56,9 @@ pub struct State {
     pub raised: Raised,
     /// Whether requests are subject to permission checks.
     pub auth_enabled: bool,
+    /// Whether writes count for tenants. It is not in the row, where an earlier state machine would lose
+    /// it: see [`State::with_tenants`].
+    pub has_tenants: bool,
 }
 
 impl State {
@@ -67,15 +71,21 @@ impl State {
         compaction_pending: false,
         raised: Raised { no_space: false, corrupt: false },
         auth_enabled: false,
+        has_tenants: false,
     };
 
     pub fn read<T: Tables>(tables: &T) -> State {
         tables.get(STATE, STATE_KEY, State::parse).unwrap_or(State::EMPTY)
     }
 
+    /// Sets `has_tenants`, which takes a search while authentication is on.
+    pub fn with_tenants<T: Tables>(self, tables: &T) -> State {
+        State { has_tenants: self.auth_enabled && usage::has_tenants(tables), ..self }
+    }
+
     /// Writes the state row, or deletes it if the state equals that of an empty store.
     pub fn write<T: Tables>(self, tables: &mut T) {
-        if self == State::EMPTY {
+        if (State { has_tenants: false, ..self }) == State::EMPTY {
             tables.delete(STATE, STATE_KEY);
             return;
         }
@@ -112,6 +122,7 @@ impl State {
                 compaction_pending: *row.get(16)? == 1,
                 raised: Raised::from_byte(flags),
                 auth_enabled: flags & Self::AUTH_ENABLED != 0,
+                has_tenants: false,
             })
         };
         read().unwrap_or_else(|| corrupt("the state row is too short"))

@@ -301,7 +301,6 @@ fn put_response(out: &mut Vec<u8>, field: u32, response: &[u8]) {
 
 /// The operations that a transaction would execute, in order, with those of nested transactions in
 /// their place. Fails as [`execute`] would.
-#[cfg(not(all(target_arch = "wasm32", feature = "component")))]
 pub fn operations<'t, 'r, T: Tables>(
     tables: &T,
     view: &State,

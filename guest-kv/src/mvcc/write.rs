@@ -12,8 +12,9 @@ use crate::mvcc::deferred::{Read, Reads};
 use crate::mvcc::index::{self, Entry};
 use crate::mvcc::key_value::KeyValue;
 use crate::mvcc::range;
-use crate::mvcc::revision::Revision;
+use crate::mvcc::revision::{Revision, TOMBSTONE_KEY_LENGTH};
 use crate::mvcc::state::State;
+use crate::mvcc::usage;
 use crate::rejection::Rejection;
 use crate::tables::{CURRENT, KEY, LEASE, ROWS_WITH_PREFIX, Tables, corrupt};
 use crate::types::Row;
@@ -41,12 +42,23 @@ pub struct Writer<'t, T> {
     reads: Reads,
     /// Pending changes to the directory counts.
     counts: Option<Changes>,
+    usage: usage::Changes,
 }
 
 impl<'t, T: Tables> Writer<'t, T> {
     pub fn new(tables: &'t mut T, begin: State) -> Self {
         let (events, reads) = (Vec::new(), Reads::default());
-        Writer { tables, begin, changes: 0, events, lists_changes: true, reads, counts: None }
+        let usage = usage::Changes::default();
+        Writer {
+            tables,
+            begin,
+            changes: 0,
+            events,
+            lists_changes: true,
+            reads,
+            counts: None,
+            usage,
+        }
     }
 
     pub fn tables(&self) -> &T {
@@ -54,6 +66,7 @@ impl<'t, T: Tables> Writer<'t, T> {
     }
 
     pub fn tables_mut(&mut self) -> &mut T {
+        self.usage.write(self.tables);
         self.tables
     }
 
@@ -93,6 +106,7 @@ impl<'t, T: Tables> Writer<'t, T> {
     /// Ends the transaction. Returns the new state and the events for watchers.
     pub fn finish(mut self) -> (State, Vec<Row>) {
         self.flush_counts();
+        self.usage.write(self.tables);
         let state = self.view();
         if self.changes > 0 {
             state.write(self.tables);
@@ -171,6 +185,7 @@ impl<'t, T: Tables> Writer<'t, T> {
         let mod_revision = revision.main;
         let kv = KeyValue { create_revision, mod_revision, version, ..kv };
         let entry = Entry::new(revision, create_revision, version).with_lease(kv.lease);
+        self.charge(&kv, entry.row_key(), old.as_ref());
         self.tables.put(CURRENT, kv.key, entry.row());
         kv.put(self.tables, entry.row_key());
         attachments::reattach(self.tables, kv.key, old.map_or(0, |old| old.lease()), kv.lease);
@@ -206,7 +221,9 @@ impl<'t, T: Tables> Writer<'t, T> {
         index::put_tombstone(self.tables, key, revision);
         self.tables.delete(CURRENT, key);
         self.count(key, -1);
-        KeyValue { key, ..KeyValue::default() }.put(self.tables, &row_key);
+        let tombstone = KeyValue { key, ..KeyValue::default() };
+        self.charge(&tombstone, &row_key, Some(old));
+        tombstone.put(self.tables, &row_key);
         attachments::reattach(self.tables, key, old.lease(), 0);
         self.note_change(&row_key);
     }
@@ -226,6 +243,20 @@ impl<'t, T: Tables> Writer<'t, T> {
     fn count(&mut self, key: &[u8], change: i64) {
         if counters::ENABLED {
             self.counts.get_or_insert_default().note(self.tables, key, change);
+        }
+    }
+
+    /// Counts a new row for the tenant of its key.
+    fn charge(&mut self, kv: &KeyValue<'_>, row_key: &[u8], old: Option<&Entry>) {
+        if self.begin.has_tenants {
+            let change = usage::Change {
+                key: kv.key,
+                revision: self.begin.revision + 1,
+                replaced: old.map(Entry::row_key),
+                bytes: row_key.len() + kv.encoded_len(),
+                is_tombstone: row_key.len() == TOMBSTONE_KEY_LENGTH,
+            };
+            self.usage.note(self.tables, &change, self.begin.compacted);
         }
     }
 

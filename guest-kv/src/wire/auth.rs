@@ -204,11 +204,6 @@ impl<'a> AuthCheck<'a> {
     }
 }
 
-/// Decodes the user name from an instar.kv.AuthUserQuery.
-pub fn parse_user_query(message: &[u8]) -> Result<&str, Malformed> {
-    utf8(strings(message)?[0])
-}
-
 fn parse_add_user(message: &[u8]) -> Result<AuthChange<'_>, Malformed> {
     let (mut name, mut password, mut no_password) = ("", NewPassword::default(), false);
     let mut fields = Fields::new(message);

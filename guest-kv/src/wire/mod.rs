@@ -11,6 +11,7 @@
 pub mod auth;
 pub mod lease;
 pub mod request;
+pub mod tenant;
 
 /// The bytes are not a valid protobuf message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,14 +3,17 @@
 //! A field that occurs twice is merged by protobuf's rules: the last scalar wins, and messages are
 //! merged. Semantic errors, such as an empty key or an unknown sort order, are left to `admission`.
 
-use crate::wire::auth::{self, AuthChange, AuthCheck, AuthQuery};
+use crate::wire::auth::{AuthChange, AuthCheck, AuthQuery};
 use crate::wire::lease::{self, LeaseExpiry, LeaseGrant, LeaseTimeToLive};
+use crate::wire::tenant::{NameQuery, TenantChange};
 use crate::wire::{self, Content, Fields, Malformed};
 
 /// The maximum nesting depth below the outermost transaction. etcd's default limit of 128
 /// operations implies the same depth, since each level uses up at least one. It also bounds the
 /// stack use of all code that walks a transaction.
 pub const TXN_DEPTH_MAX: usize = 128;
+
+const MAINTENANCE_STEP_FIELD: u32 = 11;
 
 pub const SORT_ASCEND: i32 = 1;
 pub const SORT_DESCEND: i32 = 2;
@@ -267,8 +270,12 @@ impl<'a> Txns<'a> {
 
     /// Whether any branch puts a key.
     pub fn has_put(&self) -> bool {
-        let ops = self.all().flat_map(|txn| txn.success.iter().chain(&txn.failure));
-        ops.into_iter().any(|op| matches!(op, Op::Put(_)))
+        self.operations().any(|op| matches!(op, Op::Put(_)))
+    }
+
+    /// The operations of all branches, in unspecified order.
+    pub fn operations(&self) -> impl Iterator<Item = &Op<'a>> {
+        self.all().flat_map(|txn| txn.success.iter().chain(&txn.failure))
     }
 
     fn new() -> Self {
@@ -477,8 +484,11 @@ pub enum Request<'a> {
     AuthChange(AuthChange<'a>),
     AuthQuery(AuthQuery<'a>),
     AuthCheck(AuthCheck<'a>),
-    /// The name of a user that the host wants to authenticate.
-    AuthUser(&'a str),
+    /// For a user that the host wants to authenticate.
+    AuthUser(NameQuery<'a>),
+    MaintenanceStep,
+    TenantChange(TenantChange<'a>),
+    TenantQuery(NameQuery<'a>),
     /// An empty request, or an etcd request that this state machine does not support.
     Unknown,
 }
@@ -508,7 +518,10 @@ impl<'a> Request<'a> {
                     let check = AuthCheck::parse(message)?;
                     request = check.map_or(Request::Unknown, Request::AuthCheck);
                 }
-                10 => request = Request::AuthUser(auth::parse_user_query(message)?),
+                10 => request = Request::AuthUser(NameQuery::parse(message)?),
+                MAINTENANCE_STEP_FIELD => request = Request::MaintenanceStep,
+                12 => request = Request::TenantChange(TenantChange::parse(message)?),
+                13 => request = Request::TenantQuery(NameQuery::parse(message)?),
                 16 => request = Request::WatchStep(parse_watch_step(message)?),
                 _ => {}
             }
@@ -626,6 +639,12 @@ pub fn encode_compaction_step(step: &CompactionStep) -> Vec<u8> {
     wire::put_int64(&mut message, 2, i64::from(step.row_limit));
     let mut request = Vec::new();
     wire::put_message(&mut request, 2, &message);
+    request
+}
+
+pub fn encode_maintenance_step() -> Vec<u8> {
+    let mut request = Vec::new();
+    wire::put_message(&mut request, MAINTENANCE_STEP_FIELD, &[]);
     request
 }
 

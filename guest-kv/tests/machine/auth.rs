@@ -40,31 +40,31 @@ fn auth_matches_model_with_small_pages() {
     run_model(1 << 32, 3);
 }
 
-fn by_host() -> Asker {
+pub fn by_host() -> Asker {
     Asker { by_host: true, ..Default::default() }
 }
 
-fn user(name: &str, auth_revision: u64) -> Asker {
+pub fn user(name: &str, auth_revision: u64) -> Asker {
     Asker { identity: Some(Identity { user: name.to_owned(), auth_revision }), by_host: false }
 }
 
-fn encode_as(kind: Kind, caller: &Asker) -> Vec<u8> {
+pub fn encode_as(kind: Kind, caller: &Asker) -> Vec<u8> {
     [Request { kind: Some(kind) }.encode_to_vec(), caller.encode_to_vec()].concat()
 }
 
-fn apply(store: &mut Store, kind: Kind, caller: &Asker) -> Outcome {
+pub fn apply(store: &mut Store, kind: Kind, caller: &Asker) -> Outcome {
     store.apply_bytes(&encode_as(kind, caller))
 }
 
-fn rejection(outcome: Outcome) -> Option<(u32, String)> {
+pub fn rejection(outcome: Outcome) -> Option<(u32, String)> {
     outcome.response.err().map(|rejection| (rejection.code, rejection.message))
 }
 
-fn error(code: u32, message: &str) -> Option<(u32, String)> {
+pub fn error(code: u32, message: &str) -> Option<(u32, String)> {
     Some((code, message.to_owned()))
 }
 
-fn add_user(name: &str) -> Kind {
+pub fn add_user(name: &str) -> Kind {
     etcd(|r| {
         r.auth_user_add = Some(AuthUserAddRequest { name: name.to_owned(), ..Default::default() });
     })
@@ -72,7 +72,7 @@ fn add_user(name: &str) -> Kind {
 
 /// A store with authentication enabled and two users: root, and ann, who may read all keys and
 /// write those with the prefix `a`.
-fn store_with_auth() -> Store {
+pub fn store_with_auth() -> Store {
     let mut store = Store::default();
     let grant = |user: &str, role: &str| {
         let (user, role) = (user.to_owned(), role.to_owned());
@@ -103,8 +103,8 @@ fn store_with_auth() -> Store {
     store
 }
 
-fn auth_user(store: &Store, name: &str) -> AuthUser {
-    let query = Kind::AuthUser(AuthUserQuery { name: name.to_owned() });
+pub fn auth_user(store: &Store, name: &str) -> AuthUser {
+    let query = Kind::AuthUser(AuthUserQuery { name: name.to_owned(), with_tenant: false });
     let (_, body) = store.query(query).expect("AuthUser needs no permission");
     AuthUser::decode(&body[..]).expect("an AuthUser")
 }
@@ -215,4 +215,35 @@ fn auth_support_probe_is_admitted() {
     let query = Request { kind: Some(Kind::AuthUser(AuthUserQuery::default())) }.encode_to_vec();
     let admission = guest_kv::admit(&query, RequestLimits { operations: 128 });
     assert_eq!(admission.map(|it| it.route), Ok(Route::LocalRead));
+}
+
+#[test]
+fn reads_of_a_request_do_not_grow_with_the_permissions() {
+    let reads_with = |permissions: usize| {
+        let mut store = store_with_auth();
+        let mut change = |kind| assert_eq!(rejection(apply(&mut store, kind, &by_host())), None);
+        for number in 0..10 {
+            let name = format!("role{number}");
+            change(etcd(|r| r.auth_role_add = Some(AuthRoleAddRequest { name: name.clone() })));
+            for suffix in 0..permissions {
+                let key = format!("c/{number}/{suffix}").into();
+                let perm =
+                    Some(proto::authpb::Permission { perm_type: 2, key, ..Default::default() });
+                let grant = AuthRoleGrantPermissionRequest { name: name.clone(), perm };
+                change(etcd(|r| r.auth_role_grant_permission = Some(grant)));
+            }
+            let grant = AuthUserGrantRoleRequest { user: "ann".to_owned(), role: name };
+            change(etcd(|r| r.auth_user_grant_role = Some(grant)));
+        }
+        store.finish_compaction();
+        store.check().expect("invariants hold");
+        let ann = user("ann", auth_user(&store, "ann").auth_revision);
+        let before = store.tables.reads();
+        let mut write =
+            |key: &str| rejection(apply(&mut store, etcd(|r| r.put = Some(put(key, ""))), &ann));
+        assert_eq!(write(&format!("c/9/{}", permissions - 1)), None);
+        assert_eq!(write("c/0/w"), error(7, "etcdserver: permission denied"));
+        store.tables.reads() - before
+    };
+    assert_eq!(reads_with(300), reads_with(2));
 }

@@ -9,6 +9,7 @@ mod custom;
 mod model;
 mod rules;
 mod store;
+mod tenants;
 
 /// Reads a number from an environment variable.
 fn number(variable: &str, default: u64) -> u64 {

@@ -128,6 +128,8 @@ pub struct GuestRules {
     /// The events of one entry that may stand for all its rows under a prefix. With 0, state
     /// machines are not offered compact outcomes.
     pub prefix_events: usize,
+    /// Whether a state machine can ask for the checksum of a range.
+    pub has_checksums: bool,
 }
 
 /// What modules can do, and what they see of requests.
@@ -219,6 +221,8 @@ pub enum StateFormat {
     V2 = 2,
     /// Compresses the values in blocks. Those of format 2 stay valid.
     V3 = 3,
+    /// Adds the list of deleted rows that are still in the file, and the CRCs of values in blocks.
+    V4 = 4,
 }
 
 impl StateFormat {
@@ -247,6 +251,7 @@ const V3: Rules = Rules {
         removals_raise_limits: false,
         derived_key_bytes: ROW_KEY_BYTES,
         prefix_events: 0,
+        has_checksums: false,
     },
     modules: ModuleRules {
         interface_version: 1,
@@ -305,6 +310,7 @@ const V8: Rules = Rules {
         removals_raise_limits: true,
         derived_key_bytes: 2 * ROW_KEY_BYTES + REMOVAL_EXTRA_BYTES,
         prefix_events: ENTRY_PREFIX_EVENTS,
+        has_checksums: false,
     },
     modules: ModuleRules {
         reaction_pages: Some(ReactionPages {
@@ -340,7 +346,13 @@ const V9: Rules = Rules {
 };
 
 /// Not released yet.
-const V10: Rules = Rules { name: "instar/10", guards_probation: true, ..V9 };
+const V10: Rules = Rules {
+    name: "instar/10",
+    state_format: StateFormat::V4,
+    guards_probation: true,
+    guests: GuestRules { has_checksums: true, ..V9.guests },
+    ..V9
+};
 
 // Only builds between two releases created clusters in these. Each value is that of the release
 // before or after, so they need no code of their own.
@@ -424,7 +436,7 @@ mod tests {
             ],
         );
         since(Environment::V6, &[|it| it.state_format >= StateFormat::V2]);
-        since(Environment::V9, &[|it| it.state_format == StateFormat::V3]);
+        since(Environment::V9, &[|it| it.state_format >= StateFormat::V3]);
         since(
             Environment::V7,
             &[
@@ -449,7 +461,14 @@ mod tests {
         assert!(pinning.eq(Environment::ALL[1..6].iter().copied()), "environments 4 to 8");
         since(Environment::V8, &[|it| it.has_placement]);
         since(Environment::V9, &[|it| it.records_history]);
-        since(Environment::V10, &[|it| it.guards_probation]);
+        since(
+            Environment::V10,
+            &[
+                |it| it.guards_probation,
+                |it| it.state_format == StateFormat::V4,
+                |it| it.guests.has_checksums,
+            ],
+        );
         since(
             Environment::V9,
             &[

@@ -321,6 +321,7 @@ mod tests {
             start_flags: Some(pb::StartFlags {
                 forces_new_cluster,
                 unlisted_voters: unlisted.iter().map(ToString::to_string).collect(),
+                has_auto_compaction: false,
             }),
             ..Default::default()
         };

@@ -21,6 +21,7 @@ mod runtime;
 mod signals;
 pub mod simulator;
 pub mod thread;
+pub mod tick;
 
 pub use bugs::Bug;
 pub use monitor::Monitor;

@@ -47,7 +47,9 @@ pub(crate) async fn admit_as<C: IdentityBackend>(
         }
         None => scheduler.unauthenticated(caller.client_id(None)),
     };
-    let client = client.on(caller.backlog.map(|backlog| backlog.scheduled.clone()));
+    let client = client
+        .of(caller.account.notes().tenant.clone())
+        .on(caller.backlog.map(|backlog| backlog.scheduled.clone()));
     Ok(caller.account.time(Stage::Queue, pin!(scheduler.admit(client, work))).await?)
 }
 
@@ -77,14 +79,30 @@ pub(crate) async fn write<C: KvBackend>(
     caller: Caller<'_>,
     request: Bytes,
 ) -> Result<WriteResponse, Status> {
-    let (principal, slot) = admit(service, caller, Work::Write { bytes: request.len() }).await?;
-    let proposal = pin!(service.backend.propose(principal.attach(request), Some(slot)));
-    Ok(caller.account.time(Stage::Raft, proposal).await?)
+    let attempt = || async {
+        let (principal, slot) =
+            admit(service, caller, Work::Write { bytes: request.len() }).await?;
+        let proposal = pin!(service.backend.propose(principal.attach(request.clone()), Some(slot)));
+        Ok(caller.account.time(Stage::Raft, proposal).await?)
+    };
+    identity::until_current(service, caller, attempt).await
 }
 
 /// Runs a client's query when it is its turn, and its connection has room for the response. A query
 /// `is_heavy` if it may read many rows. It then keeps that room until the response is dropped.
 pub(crate) async fn read<C: KvBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    request: Bytes,
+    is_heavy: bool,
+) -> Result<ReadResponse, Status> {
+    identity::until_current(service, caller, || {
+        read_once(service, caller, request.clone(), is_heavy)
+    })
+    .await
+}
+
+async fn read_once<C: KvBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     request: Bytes,

@@ -32,7 +32,7 @@ use super::http::body::RequestBody;
 use super::http::client::Client;
 use super::http::loopback::Loopback;
 use super::http::{self as endpoints, http2};
-use super::identity::{Address, CertificateName};
+use super::identity::{Address, CertificateName, admits_certificate};
 use super::net::drain::{Draining, Shutdown};
 use super::net::listener::{Port, Protocols, Transport};
 use super::net::ping_policy::PingPolicy;
@@ -202,6 +202,15 @@ async fn has_stopped(stopping: &mut watch::Receiver<bool>) {
     let _ = stopping.wait_for(|stopping| *stopping).await;
 }
 
+/// Waits until the server stops, or the connection turns out to be one too many for its tenant.
+async fn must_close(stopping: &mut watch::Receiver<bool>, backlog: &SendBacklog) {
+    tokio::select! {
+        biased;
+        () = has_stopped(stopping) => {}
+        () = backlog.is_excess.notified() => {}
+    }
+}
+
 async fn serve_http1<C: Backend>(
     client: Arc<Client<C>>,
     io: Rewind<ServerStream<ClientStream>>,
@@ -270,6 +279,10 @@ async fn serve_http2<C: Backend>(
     if !is_open(service.open.clone(), &mut stopping).await {
         return;
     }
+    let backlog = Arc::new(SendBacklog::default());
+    if certificate_name.as_ref().is_some_and(|name| !admits_certificate(&service, &backlog, name)) {
+        return;
+    }
     let settings = service.settings.clone();
     let calls = Arc::new(AtomicUsize::new(0));
     let shutdown = Shutdown::default();
@@ -281,9 +294,8 @@ async fn serve_http2<C: Backend>(
         Err(_) => return,
     };
     let mut keepalive_timeout = pin!(keepalive_timeout(connection.ping_pong(), &settings));
-    let mut stopped = pin!(has_stopped(&mut stopping));
+    let mut stopped = pin!(must_close(&mut stopping, &backlog));
     let mut gate = PollGate::default();
-    let backlog = Arc::new(SendBacklog::default());
     let mut large_request = pin!(backlog.large_request.notified());
     loop {
         let interrupted = poll_fn(|cx| {

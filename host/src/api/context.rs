@@ -19,6 +19,7 @@ use super::grpc::wire::{Frame, ResponseHeader};
 use super::settings::Settings;
 use crate::load::{Leases, LineLimit, RequestLog, Samples, Tally};
 use crate::metrics::Calls;
+use crate::scheduler::Tenants;
 
 /// Asks a thread for its part of the load.
 pub(crate) type ThreadRequest = (TopRequest, oneshot::Sender<LoadResponse>);
@@ -65,6 +66,7 @@ pub(crate) struct Service<C> {
     /// Shared by the whole server.
     pub(crate) tokens: Arc<Tokens>,
     pub(crate) passwords: Arc<Passwords>,
+    pub(crate) tenants: Arc<Tenants>,
     pub(crate) console: Arc<Console>,
     /// The index of this thread.
     pub(crate) thread: usize,

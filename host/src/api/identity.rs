@@ -15,7 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, USER_AGENT};
 use http::{HeaderMap, HeaderName, HeaderValue, request};
-use instar_config::logging;
+use instar_config::{limits, logging};
 use prost::Message;
 use proto::instar::kv;
 use proto::instar::kv::auth_check::Right;
@@ -29,8 +29,9 @@ use super::grpc::status::{Code, Status};
 use crate::apply::{Standby, internal_identity, internal_request};
 use crate::load::{Account, Source};
 use crate::runtime::QueryError;
-use crate::scheduler::ClientId;
+use crate::scheduler::{ClientId, Tenant};
 
+const OLD_AUTH_REVISION: &str = "etcdserver: revision of auth store is old";
 const TOKEN: HeaderName = HeaderName::from_static("token");
 /// Marks a call that a gateway makes for someone else. As in etcd, the gateway's certificate then
 /// identifies no user.
@@ -121,18 +122,24 @@ pub(crate) struct Principal {
     encoded: Bytes,
     /// The user's name and auth revision.
     user: Option<(Arc<str>, u64)>,
+    /// The auth revision of the state that identified the user. A JWT names its own.
+    state_revision: u64,
 }
 
 impl Principal {
     /// The host itself, which needs no permission.
     pub(crate) fn host() -> Principal {
-        Principal { encoded: internal_identity().into(), user: None }
+        Principal { encoded: internal_identity().into(), ..Principal::default() }
     }
 
-    fn of_user(identity: kv::Identity) -> Principal {
+    fn of_user(identity: kv::Identity, record: &kv::AuthUser) -> Principal {
         let user = Some((identity.user.as_str().into(), identity.auth_revision));
         let principal = kv::Asker { identity: Some(identity), by_host: false };
-        Principal { encoded: principal.encode_to_vec().into(), user }
+        Principal {
+            encoded: principal.encode_to_vec().into(),
+            user,
+            state_revision: record.auth_revision,
+        }
     }
 
     /// The user's name and auth revision, if the client is authenticated.
@@ -185,12 +192,93 @@ impl Authority<'_> {
 /// Identifies the caller.
 ///
 /// # Errors
-/// The token is invalid or expired.
+/// The token is invalid or expired, or the caller's tenant has too many connections.
 pub(crate) async fn principal<C: IdentityBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
 ) -> Result<Principal, Status> {
-    principal_by(service, Authority::Active, caller).await
+    let principal = principal_by(service, Authority::Active, caller).await?;
+    if let Some((name, auth_revision)) = principal.user() {
+        let tenant = enter_tenant(service, caller.backlog, name, principal.state_revision)?;
+        let mut notes = caller.account.notes();
+        (notes.auth_revision, notes.tenant) = (auth_revision, tenant);
+    }
+    Ok(principal)
+}
+
+/// Finds a user's tenant, and counts the connection for it. A connection that is one too many is closed.
+pub(crate) fn enter_tenant<C: IdentityBackend>(
+    service: &Service<C>,
+    connection: Option<&SendBacklog>,
+    user: &Arc<str>,
+    auth_revision: u64,
+) -> Result<Option<Arc<Tenant>>, RequestError> {
+    let look_up = || record(service, Authority::Active, user, true).map(|record| record.tenant);
+    let tenant = service.tenants.of_user(user, auth_revision, look_up)?;
+    if let (Some(tenant), Some(connection)) = (&tenant, connection)
+        && connection.tenant_permits.get().is_none()
+    {
+        let Some(permits) = tenant.connect() else {
+            let advice = "find the client that leaks them, or raise `instarctl tenant set --max-connections`";
+            tracing::warn!(
+                tenant = tenant.name,
+                advice,
+                "rejected a tenant's client: too many connections"
+            );
+            connection.is_excess.notify_one();
+            return Err(RequestError::TooManyRequests);
+        };
+        connection.tenant_permits.get_or_init(|| permits);
+    }
+    Ok(tenant)
+}
+
+/// Whether a new connection with this certificate may stay open. One that is leaked may never make a call.
+pub(crate) fn admits_certificate<C: IdentityBackend>(
+    service: &Service<C>,
+    connection: &SendBacklog,
+    CertificateName(name): &CertificateName,
+) -> bool {
+    // Any other failure recurs in the first call, which reports it.
+    let Ok(kv::AuthUser { enabled: true, auth_revision, .. }) = user(service, "") else {
+        return true;
+    };
+    let entered = enter_tenant(service, Some(connection), name, auth_revision);
+    !matches!(entered, Err(RequestError::TooManyRequests))
+}
+
+/// Whether a request that has failed must be repeated, because users or roles changed after its caller was
+/// identified. It has had no effect. A JWT stays outdated, since that is how such a token is revoked.
+async fn is_outdated<C: IdentityBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    error: &Status,
+) -> bool {
+    if error.code != Code::InvalidArgument as u32 || error.message != OLD_AUTH_REVISION {
+        return false;
+    }
+    let used = caller.account.notes().auth_revision;
+    // Boxed, because it is rare and would enlarge every put's future.
+    let again = Box::pin(principal(service, caller)).await;
+    again.is_ok_and(|it| it.user().is_some_and(|(_, auth_revision)| auth_revision > used))
+}
+
+/// Makes an attempt, which identifies the caller, until it does not fail as [`is_outdated`].
+pub(crate) async fn until_current<C: IdentityBackend, T, F: Future<Output = Result<T, Status>>>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    attempt: impl Fn() -> F,
+) -> Result<T, Status> {
+    for _ in 1..limits::AUTH_ATTEMPTS {
+        let error = match attempt().await {
+            Ok(result) => return Ok(result),
+            Err(error) => error,
+        };
+        if !is_outdated(service, caller, &error).await {
+            return Err(error);
+        }
+    }
+    attempt().await
 }
 
 async fn principal_by<C: IdentityBackend>(
@@ -255,7 +343,7 @@ fn verify_token<C: IdentityBackend>(
     }
     let cluster = cluster(service)?;
     let identity = claim.and_then(|claim| service.tokens.identify(claim, &user, cluster));
-    Ok(identity.map(Principal::of_user))
+    Ok(identity.map(|identity| Principal::of_user(identity, &user)))
 }
 
 fn by_certificate<C: IdentityBackend>(
@@ -265,7 +353,7 @@ fn by_certificate<C: IdentityBackend>(
 ) -> Result<Principal, Status> {
     let known = user_by(service, by, name)?;
     let identity = kv::Identity { user: name.to_owned(), auth_revision: known.auth_revision };
-    Ok(if known.enabled { Principal::of_user(identity) } else { Principal::default() })
+    Ok(if known.enabled { Principal::of_user(identity, &known) } else { Principal::default() })
 }
 
 /// The record to check a password against. While a state machine is on probation, the previous one
@@ -278,7 +366,7 @@ pub(crate) async fn login_record<C: IdentityBackend>(
         let by = Authority::Standby(&previous);
         let known = user_by(service, by, name).ok().filter(|known| known.enabled)?;
         let identity = kv::Identity { user: name.to_owned(), auth_revision: known.auth_revision };
-        check(service, by, &Principal::of_user(identity), Right::Administer(true))
+        check(service, by, &Principal::of_user(identity, &known), Right::Administer(true))
             .ok()
             .map(|()| known)
     };
@@ -302,7 +390,17 @@ fn user_by<C: IdentityBackend>(
     by: Authority<'_>,
     name: &str,
 ) -> Result<kv::AuthUser, RequestError> {
-    let query = internal_request(Kind::AuthUser(kv::AuthUserQuery { name: name.to_owned() }));
+    record(service, by, name, false)
+}
+
+fn record<C: IdentityBackend>(
+    service: &Service<C>,
+    by: Authority<'_>,
+    name: &str,
+    with_tenant: bool,
+) -> Result<kv::AuthUser, RequestError> {
+    let query =
+        internal_request(Kind::AuthUser(kv::AuthUserQuery { name: name.to_owned(), with_tenant }));
     match by.query_local(service, &query) {
         Ok(body) => kv::AuthUser::decode(body).map_err(|error| {
             let message = format!("the state machine returned a malformed user record: {error}");
@@ -341,7 +439,10 @@ async fn check_with_machine<C: IdentityBackend>(
     caller: Caller<'_>,
     right: Right,
 ) -> Result<(), Status> {
-    Ok(check(service, Authority::Active, &principal(service, caller).await?, right)?)
+    let attempt = || async {
+        Ok(check(service, Authority::Active, &principal(service, caller).await?, right.clone())?)
+    };
+    until_current(service, caller, attempt).await
 }
 
 fn check<C: IdentityBackend>(
@@ -415,7 +516,7 @@ mod tests {
         for (principal, expected) in [
             (Principal::host(), kv::Asker { identity: None, by_host: true }),
             (
-                Principal::of_user(identity.clone()),
+                Principal::of_user(identity.clone(), &kv::AuthUser::default()),
                 kv::Asker { identity: Some(identity), by_host: false },
             ),
         ] {

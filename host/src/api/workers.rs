@@ -34,7 +34,8 @@ use super::services::{cluster_status, load};
 use super::settings::Settings;
 use crate::load::{RequestLogError, RequestLogWriter, Tally};
 use crate::metrics::Calls;
-use crate::panics;
+use crate::scheduler::Tenants;
+use crate::{memory, panics};
 
 /// A running server. Dropping it stops it without a grace period.
 pub struct Server {
@@ -97,6 +98,7 @@ pub fn serve<C: Backend>(
     let tokens = Arc::new(Tokens::new(&settings.auth)?);
     // Leave half of the CPUs for authenticated clients.
     let passwords = Arc::new(Passwords::new(settings.auth.bcrypt_cost, threads / 2));
+    let tenants = Arc::new(Tenants::new(ConnectionLimit::of_process().limit));
     let console = start_console(&listeners, &settings);
     let export = settings.grpc.tracing.as_ref().map(Export::start).transpose()?;
     let (to_threads, load_requests): (_, Vec<_>) =
@@ -125,6 +127,7 @@ pub fn serve<C: Backend>(
             spans: server.export.as_ref().map(Export::spans),
             tokens: tokens.clone(),
             passwords: passwords.clone(),
+            tenants: tenants.clone(),
             console: console.clone(),
             thread: number,
             acceptor: acceptor.clone(),
@@ -285,6 +288,7 @@ async fn serve_connections<C: Backend>(
 ) {
     tokio::spawn(panics::lasting(service.backend.clone().run()));
     tokio::spawn(panics::lasting(cluster_status::serve_peers(service.clone())));
+    tokio::spawn(memory::release_regularly());
     // Every connection holds a sender, so the channel closes when the last one ends.
     let (connection_alive, mut connections_ended) = mpsc::channel::<()>(1);
     while let Some((stream, port, permit)) = accepted.recv().await {

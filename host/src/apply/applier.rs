@@ -13,6 +13,8 @@
 //!   member that cannot run a component stalls until it can (`stall`). A member with a damaged
 //!   state waits until a peer's state is installed.
 
+mod upkeep;
+
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -23,11 +25,10 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use instar_env::{Bug, RarePath};
 use instar_storage::host_table::digest_name;
-use instar_storage::{
-    AppliedId, Defragmentation, State, StateFormat, StorageError, View, Writes, snapshot,
-};
+use instar_storage::{Defragmentation, State, StateFormat, View, Writes, snapshot};
 use proto::instar::log::Slots;
 
+use self::upkeep::Unpersisted;
 use super::active::{ActiveComponents, RecoveredState, load_derived};
 use super::change_log::ChangeLog;
 use super::digests::{Digest, RecentDigests};
@@ -56,19 +57,6 @@ use crate::raft::membership::AppliedMembership;
 use crate::raft::status::{MemberStatus, OutOfService};
 use crate::raft::types::Entry;
 use crate::runtime::{self, Applied, ComponentRegistry, Cost, Machine, Outcome};
-
-/// The longest time that applied entries stay unpersisted. Until then the log covers them.
-const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
-/// The number of applied entries that triggers a checkpoint.
-const CHECKPOINT_ENTRIES: u64 = 5_000;
-/// The number of scattered deletions that triggers one, because each can dirty a page.
-const CHECKPOINT_REMOVALS: u64 = 1_000;
-/// How often a due checkpoint is retried while the disk is busy.
-const BUSY_DISK_INTERVAL: Duration = Duration::from_millis(10);
-
-/// The pause between two slices of the derived tables that are saved. It limits their share of the
-/// apply thread to about a tenth.
-const SAVE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The parts of Raft that the `Applier` reads from and reports to.
 pub struct RaftLinks {
@@ -107,24 +95,12 @@ pub struct Applier {
     change_log: ChangeLog,
     unpersisted: Unpersisted,
     last_save: Instant,
+    /// Set while the removal of deleted rows waits for the state machine's task.
+    removals_wait_until: Option<Instant>,
     /// The last entry that was skipped while this member was out of service.
     skipped_index: Option<u64>,
     /// Set while this member cannot run the active components, or is replaying skipped entries.
     stall: Option<Stall>,
-}
-
-/// The entries that were applied since the last checkpoint.
-#[derive(Default)]
-struct Unpersisted {
-    entries: u64,
-    since: Option<Instant>,
-}
-
-impl Unpersisted {
-    fn add(&mut self, entries: u64) {
-        self.entries += entries;
-        self.since.get_or_insert_with(Instant::now);
-    }
 }
 
 impl Applier {
@@ -164,6 +140,7 @@ impl Applier {
             change_log: ChangeLog::default(),
             unpersisted: Unpersisted::default(),
             last_save: Instant::now(),
+            removals_wait_until: None,
             skipped_index: None,
             stall,
         }
@@ -177,111 +154,6 @@ impl Applier {
     pub(super) fn report_damage(&mut self) {
         let status = self.raft.status.clone();
         self.state.on_damage(move |damage| status.set_damaged(damage));
-    }
-
-    /// How long the thread may wait for a task before it must call `tick`.
-    pub(super) fn idle_timeout(&mut self) -> Duration {
-        if self.damage().is_some() {
-            // A damaged file is not written again. The log still has these entries.
-            self.unpersisted = Unpersisted::default();
-        }
-        let checkpoint = self
-            .unpersisted
-            .since
-            .map_or(Duration::MAX, |since| CHECKPOINT_INTERVAL.saturating_sub(since.elapsed()))
-            // Do not spin while a checkpoint is due and the disk is busy.
-            .max(BUSY_DISK_INTERVAL);
-        let resumption = self.until_resumption().unwrap_or(Duration::MAX);
-        let save = self.until_save().unwrap_or(Duration::MAX);
-        checkpoint.min(resumption).min(save).min(Duration::from_secs(3600))
-    }
-
-    /// The time until the next slice of the derived tables is due, if one is needed.
-    fn until_save(&self) -> Option<Duration> {
-        if !self.state.has_derived_to_save() {
-            return None;
-        }
-        Some(SAVE_INTERVAL.saturating_sub(self.last_save.elapsed()))
-    }
-
-    /// Does the work that is due between two tasks: stall recovery, saving the derived tables, and
-    /// checkpoints.
-    pub(super) fn tick(&mut self) {
-        // The caller of a failed task may only retry it, so report the failure here too.
-        if let Some(failure) = self.state.failure() {
-            self.raft.status.exit.storage_failed(failure);
-        }
-        if self.until_resumption() == Some(Duration::ZERO) {
-            let before = self.applied_index();
-            self.resume();
-            self.unpersisted.add(self.applied_index() - before);
-        }
-        if self.until_save() == Some(Duration::ZERO) {
-            match self.state.save_derived_step() {
-                Ok(()) => self.unpersisted.add(0),
-                Err(error) => self.raft.status.exit.storage_failed(&error),
-            }
-            self.last_save = Instant::now();
-        }
-        let is_due = self.unpersisted.entries >= CHECKPOINT_ENTRIES
-            || self.state.is_cache_filling()
-            || self.state.scattered_removals() >= CHECKPOINT_REMOVALS
-            || self.unpersisted.since.is_some_and(|since| since.elapsed() >= CHECKPOINT_INTERVAL);
-        if is_due
-            && !self.state.is_busy()
-            && let Err(error) = self.start_checkpoint()
-        {
-            if self.damage().is_none() {
-                self.raft.status.exit.fail(error.to_string());
-            }
-            // Do not retry: every later task fails with the same error.
-            self.unpersisted = Unpersisted::default();
-        }
-    }
-
-    /// Persists all applied entries and waits for the disk.
-    pub(super) fn shut_down(mut self) {
-        if self.damage().is_some() {
-            return;
-        }
-        let persisted = self
-            .complete_saved_derived()
-            .and_then(|()| self.start_checkpoint())
-            .and_then(|()| self.state.wait_for_disk().map_err(io::Error::other));
-        if let Err(error) = persisted {
-            tracing::error!(%error, "cannot persist the state at shutdown; the next start replays the log");
-        }
-    }
-
-    /// Completes the first copy of the derived tables, which is much faster than rebuilding them.
-    fn complete_saved_derived(&mut self) -> io::Result<()> {
-        while self.state.lacks_saved_derived() {
-            self.state.save_derived_step().map_err(io::Error::other)?;
-            self.unpersisted.add(0);
-        }
-        Ok(())
-    }
-
-    /// Starts a checkpoint, and calls `done` with its view once that is on disk, or with `None` if
-    /// the state is damaged.
-    pub(super) fn checkpoint(
-        &mut self,
-        done: impl FnOnce(io::Result<Option<Arc<View>>>) + Send + 'static,
-    ) {
-        match self.start_checkpoint() {
-            _ if self.damage().is_some() => done(Ok(None)),
-            Ok(()) => {
-                let view = Some(self.state.view());
-                if Bug::PurgeBeforeCheckpoint.is_planted() {
-                    self.raft.durable_applied_index.store(self.applied_index(), Ordering::Release);
-                    return done(Ok(view));
-                }
-                self.state.when_on_disk(move |on_disk| {
-                    done(on_disk.map(|()| view).map_err(io::Error::other));
-                });
-            }
-            Err(error) => done(Err(error)),
-        }
     }
 
     /// Applies committed entries, or skips them while this member is out of service. An error
@@ -447,7 +319,8 @@ impl Applier {
         self.raft.status.set_applied(applied_index, task_pending);
         self.respond(entries, outcomes, view);
         self.active.machine.keep_warm(used_instance, &self.state.view());
-        self.state.flush_if_half_full().map_err(io::Error::other)
+        task_pending.into_iter().for_each(|is_pending| self.delay_removals(is_pending));
+        self.state.flush_if_filling().map_err(io::Error::other)
     }
 
     /// Passes the outcomes to the clients that wait on this member. `view` has committed them.
@@ -522,36 +395,6 @@ impl Applier {
         let origins = entries.iter().filter_map(command_of).map(|command| command.origin);
         self.raft.handles.fail(origins, error.clone());
         self.raft.handles.fail(entries.iter().filter_map(out_of_term), ProposeError::TermOver);
-    }
-
-    fn start_checkpoint(&mut self) -> io::Result<()> {
-        if self.unpersisted.since.is_some() {
-            // Sync the log first. If a crash leaves it behind the state, openraft discards it, and
-            // lagging members then need a snapshot.
-            self.raft.sync_scheduler.flush_now();
-            let is_heavy = self.state.scattered_removals() >= CHECKPOINT_REMOVALS;
-            let (started, persisting) =
-                (Instant::now(), self.raft.status.checkpoints.begin(is_heavy));
-            let (durable_index, status) =
-                (self.raft.durable_applied_index.clone(), self.raft.status.clone());
-            let on_disk = move |applied: Result<Option<AppliedId>, StorageError>| {
-                drop(persisting);
-                metrics().backend_commit_seconds.observe(started.elapsed().as_secs_f64());
-                match applied {
-                    // A snapshot that was installed meanwhile may be ahead.
-                    Ok(applied) => {
-                        let index = applied.map_or(0, |applied| applied.index);
-                        durable_index.fetch_max(index, Ordering::AcqRel);
-                    }
-                    // Fail now instead of at the next entry, so that clients stop using this
-                    // member.
-                    Err(error) => status.exit.fail(error.to_string()),
-                }
-            };
-            self.state.persist_in_background(on_disk).map_err(io::Error::other)?;
-            self.unpersisted = Unpersisted::default();
-        }
-        Ok(())
     }
 
     /// Like `install`, but rejects a snapshot that is older than the applied state.

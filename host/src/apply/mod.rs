@@ -53,6 +53,7 @@ pub use digests::DigestComparison;
 pub use events::event::{REVISION_KEY_BYTES, WatchEvent};
 pub use events::feed::{EventBatch, EventFeed, KEYS as KEY_TABLE};
 pub use events::prefix_filter::PrefixFilter;
+pub use events::previous::previous_value;
 pub use fields::Fields;
 pub use handles::Handle;
 pub use host_table::{MachineDigest, blobs, component, readiness, slots};

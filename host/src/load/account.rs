@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use crate::scheduler::Tenant;
+
 /// What a call can wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
@@ -27,6 +29,9 @@ pub enum Stage {
 #[derive(Debug, Default)]
 pub struct Notes {
     pub user: Option<Arc<str>>,
+    /// The auth revision at which that user was identified, and its tenant.
+    pub auth_revision: u64,
+    pub tenant: Option<Arc<Tenant>>,
     /// It may be left empty if it names no keys.
     pub request: Bytes,
     pub request_bytes: usize,

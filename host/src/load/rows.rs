@@ -8,7 +8,7 @@ use std::hash::Hash;
 
 use instar_config::limits;
 use proto::instar::peer::LoadResponse as Part;
-use proto::instar::v1::top_request::{By, Sort};
+use proto::instar::v1::top_request::By;
 use proto::instar::v1::{TopRequest, TopRow, Usage};
 
 use super::prefixes::{directory, shorten};
@@ -34,7 +34,7 @@ impl Table {
         // Microseconds of work. A lagging watcher must not be missed.
         let weight = (usage.work * 1e6) as u64 + usage.watchers + usage.lag;
         let row = self.sketch.value(owner, key, weight, row);
-        add(row.map_or(&mut self.others, |row| row.usage.get_or_insert_default()), usage);
+        row.map_or(&mut self.others, |row| row.usage.get_or_insert_default()).add(usage);
     }
 
     /// The rows that a request asks for, as rates over `seconds`.
@@ -122,10 +122,10 @@ pub fn limit(requested: u32) -> usize {
 fn sorted(request: &TopRequest, rows: impl IntoIterator<Item = TopRow>) -> Vec<TopRow> {
     let mut sums = BTreeMap::<_, Usage>::new();
     for TopRow { client, user_agent, method, key, usage, .. } in rows {
-        add(sums.entry((client, user_agent, method, key)).or_default(), &usage.unwrap_or_default());
+        sums.entry((client, user_agent, method, key)).or_default().add(&usage.unwrap_or_default());
     }
     let mut sums = Vec::from_iter(sums);
-    let rank = |usage: &Usage| measure(usage, request.sort());
+    let rank = |usage: &Usage| usage.sorted_by(request.sort());
     sums.sort_by(|(_, a), (_, b)| rank(b).total_cmp(&rank(a)).then(b.work.total_cmp(&a.work)));
     let row = |((client, user_agent, method, key), usage)| TopRow {
         client,
@@ -138,38 +138,10 @@ fn sorted(request: &TopRequest, rows: impl IntoIterator<Item = TopRow>) -> Vec<T
     sums.into_iter().map(row).collect()
 }
 
-fn measure(usage: &Usage, sort: Sort) -> f64 {
-    match sort {
-        Sort::Work => usage.work,
-        Sort::Requests => usage.requests,
-        Sort::BytesIn => usage.bytes_in,
-        Sort::BytesOut => usage.bytes_out,
-        Sort::ServerTime => usage.server_time,
-        Sort::QueueTime => usage.queue_time,
-        Sort::Refused => usage.refused,
-        Sort::Watchers => usage.watchers as f64,
-        Sort::Lag => usage.lag as f64,
-        Sort::Leases => usage.leases as f64,
-    }
-}
-
 fn total(rows: &[TopRow]) -> Usage {
     let mut total = Usage::default();
-    rows.iter().flat_map(|row| &row.usage).for_each(|usage| add(&mut total, usage));
+    rows.iter().flat_map(|row| &row.usage).for_each(|usage| total.add(usage));
     total
-}
-
-fn add(sum: &mut Usage, more: &Usage) {
-    sum.requests += more.requests;
-    sum.bytes_in += more.bytes_in;
-    sum.bytes_out += more.bytes_out;
-    sum.refused += more.refused;
-    sum.work += more.work;
-    sum.server_time += more.server_time;
-    sum.queue_time += more.queue_time;
-    sum.watchers = sum.watchers.saturating_add(more.watchers);
-    sum.lag = sum.lag.max(more.lag);
-    sum.leases = sum.leases.saturating_add(more.leases);
 }
 
 /// Turns sums into rates.

@@ -245,7 +245,7 @@ pub fn auth(script: &mut Script, keys: Keys<'_>) {
     const CURRENT: u64 = 100;
     let check = |right| Kind::AuthCheck(kv::AuthCheck { right: Some(right) });
     enable_auth(script, keys);
-    script.query(Kind::AuthUser(kv::AuthUserQuery { name: "alice".into() }));
+    script.query(Kind::AuthUser(kv::AuthUserQuery { name: "alice".into(), with_tenant: false }));
     script.reject(keys.put("a", "unauthenticated"));
     script.reject(keys.all());
     script.log_in("alice", 1);
@@ -285,7 +285,7 @@ pub fn auth(script: &mut Script, keys: Keys<'_>) {
     script.accept(pb::AuthUserRevokeRoleRequest { name: "alice".into(), role: "app".into() });
     script.accept(pb::AuthRoleDeleteRequest { role: "app".into() });
     script.accept(pb::AuthDisableRequest {});
-    script.query(Kind::AuthUser(kv::AuthUserQuery { name: "alice".into() }));
+    script.query(Kind::AuthUser(kv::AuthUserQuery { name: "alice".into(), with_tenant: false }));
     script.caller = Asker::default();
     script.accept(keys.put("b", "open"));
 }

@@ -43,6 +43,15 @@ pub struct Gauges {
     pub machine: Vec<MachineGauge>,
     pub machine_status: MachineStatus,
     pub modules: BTreeMap<String, ModuleUsage>,
+    pub tenants: Vec<TenantGauge>,
+}
+
+/// How much a tenant uses of one limit. Of several with the same names, the highest is shown.
+#[derive(Debug, Clone)]
+pub struct TenantGauge {
+    pub tenant: String,
+    pub limit: &'static str,
+    pub percent: u64,
 }
 
 /// The steps of a state machine's life cycle that need an operator.
@@ -96,6 +105,7 @@ pub(super) struct SampledGauges {
     known_peers: IntGaugeVec,
     alarms: IntGaugeVec,
     certificate_expiry: IntGaugeVec,
+    tenant_use: IntGaugeVec,
     probation: IntGauge,
     rolled_back: IntGauge,
     migration_stopped: IntGauge,
@@ -129,6 +139,7 @@ impl SampledGauges {
             known_peers: to.gauges("etcd_network_known_peers", "The current number of known peers.", &["Local", "Remote"]),
             alarms: to.gauges("instar_alarms", "Number of members for which the alarm is active. An alarm that is not active is left out.", &["alarm"]),
             certificate_expiry: to.gauges("instar_certificate_expiry_timestamp_seconds", "When the file of a TLS flag expires, in seconds since 1970: the first certificate of a chain to do so, or the last of the trusted CAs. 0 if the file is unreadable.", &["file"]),
+            tenant_use: to.gauges("instar_tenant_limit_used_percent", "How much a tenant uses of a limit. Without --metrics-tenant-names, `tenant` is empty and the value is the highest of all tenants.", &["tenant", "limit"]),
             probation: to.gauge("instar_machine_on_probation", "1 while the active state machine is not finalised."),
             rolled_back: to.gauge("instar_machine_rolled_back", "1 after an automatic rollback, until the next `machine activate` or `machine finalise`."),
             migration_stopped: to.gauge("instar_machine_migration_stopped", "1 while a schema migration has failed, and waits for another state machine."),
@@ -173,6 +184,11 @@ impl SampledGauges {
         }
         for (file, expiry) in &sample.certificate_expiries {
             self.certificate_expiry.with_label_values(&[file]).set(*expiry);
+        }
+        self.tenant_use.reset();
+        for used in &sample.tenants {
+            let gauge = self.tenant_use.with_label_values(&[&used.tenant[..], used.limit]);
+            gauge.set(gauge.get().max(number(used.percent)));
         }
         self.probation.set(sample.machine_status.is_on_probation.into());
         self.rolled_back.set(sample.machine_status.was_rolled_back.into());

@@ -33,7 +33,7 @@ use prometheus::{
 
 pub use calls::{Call, Calls, METHOD_CODES, Method, MethodKind, MethodTable, SentMessages, Shape};
 use gauges::SampledGauges;
-pub use gauges::{Gauges, MachineGauge, MachineStatus};
+pub use gauges::{Gauges, MachineGauge, MachineStatus, TenantGauge};
 use guest::Guest;
 pub use guest::GuestClock;
 pub use missing::MISSING;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use instar_config::limits;
+use instar_env::tick;
 use instar_storage::{StateFormat, View, Views, free_bytes};
 
 use super::Node;
@@ -28,7 +29,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(300);
 pub async fn run(node: Arc<Node>, views: Views, directory: PathBuf) {
     let mut policy = Policy::default();
     loop {
-        tokio::time::sleep(SAMPLE_INTERVAL).await;
+        tick::sleep(SAMPLE_INTERVAL).await;
         let sample = Sample::of(&views.latest());
         let is_busy = node.status.service.out_of_service().is_some()
             || node.defragmenting.try_lock().is_err();
@@ -134,8 +135,8 @@ impl Policy {
             StateFormat::V1 => 2.0,
             StateFormat::V2 => self.measured_factor.max(1.0),
             // Only the copy shows how well the earlier values compress.
-            StateFormat::V3 if sample.has_unpacked_rows => return true,
-            StateFormat::V3 => self.measured_factor.max(1.0),
+            StateFormat::V3 | StateFormat::V4 if sample.has_unpacked_rows => return true,
+            StateFormat::V3 | StateFormat::V4 => self.measured_factor.max(1.0),
         };
         let copied = (highest as f64 * factor) as u64;
         let (kept, least_freed) = if sample.has_unpacked_rows {

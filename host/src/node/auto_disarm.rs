@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use instar_env::tick;
 use instar_storage::Views;
 use proto::{Alarm, AlarmKind};
 
@@ -33,7 +34,7 @@ impl AutoDisarm {
     pub async fn run(self, node: Arc<Node>, views: Views, mut reader: ActiveQuerier) {
         let mut failed_at_peak = None;
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            tick::sleep(INTERVAL).await;
             if node.status.service.out_of_service().is_some() {
                 continue;
             }

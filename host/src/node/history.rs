@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use instar_config::logging;
+use instar_env::tick;
 use instar_storage::Views;
 
 use super::Node;
@@ -23,7 +24,7 @@ pub async fn begin(node: Arc<Node>, views: Views) {
                 logging::debug!(%error, "the history has not begun yet");
             }
         }
-        tokio::time::sleep(INTERVAL).await;
+        tick::sleep(INTERVAL).await;
     }
 }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use instar_config::logging;
-use instar_env::Bug;
+use instar_env::{Bug, tick};
 use instar_storage::{StorageError, View, Views};
 use proto::instar::log::host_command::Kind;
 
@@ -80,7 +80,7 @@ impl LeaderTasks {
             }
             tokio::select! {
                 changed = pending.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(IDLE_INTERVAL) => {}
+                () = tick::sleep(IDLE_INTERVAL) => {}
             }
         }
     }

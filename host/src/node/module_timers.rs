@@ -14,6 +14,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use instar_config::limits::MODULE_TIMERS_AT_ONCE;
+use instar_env::tick;
 use instar_storage::{StorageError, View, Views};
 use proto::instar::log::FireTimer;
 use proto::instar::log::host_command::Kind;
@@ -99,13 +100,19 @@ impl ModuleTimers {
             };
             let idle_modules = fire.into_iter().filter(|module| busy.insert(module.clone()));
             firing.extend(idle_modules.map(|module| self.fire_due(module)));
-            let wait = wait_ms.map_or(MAX_INTERVAL, Duration::from_millis).min(MAX_INTERVAL);
+            let wait = Duration::from_millis(wait_ms.unwrap_or(0)).min(2 * MAX_INTERVAL);
+            let looked_at = tokio::time::Instant::now();
             let next_look = async {
-                let pause = if leads { MIN_INTERVAL.min(wait) } else { wait };
-                tokio::time::sleep(pause).await;
                 // Any entry may have set an earlier timer.
-                let changed = self.status.indices.wait_applied(applied_index + 1);
-                drop(tokio::time::timeout(wait - pause, changed).await);
+                let changed = async {
+                    self.status.indices.wait_applied(applied_index + 1).await;
+                    tokio::time::sleep_until(looked_at + MIN_INTERVAL).await;
+                };
+                tokio::select! {
+                    () = changed, if leads => {}
+                    () = tick::sleep(MAX_INTERVAL) => {}
+                    () = tokio::time::sleep(wait), if wait_ms.is_some() => {}
+                }
             };
             tokio::select! {
                 Some(module) = firing.next() => busy.retain(|name| *name != module),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use instar_config::logging;
+use instar_env::tick;
 use instar_storage::Views;
 use proto::instar::log as pb;
 use proto::instar::log::host_command::Kind;
@@ -34,7 +35,7 @@ pub async fn run(
         if !status.leader.leads() && leadership.changed().await.is_err() {
             return;
         }
-        tokio::time::sleep(INTERVAL).await;
+        tick::sleep(INTERVAL).await;
         let view = views.latest();
         let slots = match crate::apply::slots(&*view) {
             Ok(slots) => slots,

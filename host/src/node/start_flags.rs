@@ -8,6 +8,7 @@ use crate::raft::MemberRecord;
 #[derive(Debug, Clone, Default)]
 pub struct StartFlags {
     pub forces_new_cluster: bool,
+    pub has_auto_compaction: bool,
     /// `--initial-cluster`, if the member runs with `--auto-join`. Otherwise it is never read again.
     pub listed_members: Option<Vec<InitialMember>>,
 }
@@ -24,6 +25,7 @@ impl StartFlags {
         let voters = members.iter().filter(|member| !member.is_learner && !member.name.is_empty());
         pb::StartFlags {
             forces_new_cluster: self.forces_new_cluster,
+            has_auto_compaction: self.has_auto_compaction,
             unlisted_voters: voters.filter(|it| !is_listed(it)).map(|it| it.name.clone()).collect(),
         }
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use instar_config::{ARCHITECTURE, Environment, PRODUCT_VERSION, limits, logging};
-use instar_env::simulator;
+use instar_env::{simulator, tick};
 use instar_storage::{LogState, Views};
 use proto::instar::log::Slots;
 use proto::instar::log::host_command::Kind;
@@ -156,7 +156,7 @@ impl Upgrade {
                 Ok(slots) => slots,
                 Err(error) => {
                     logging::debug!(%error, "the execution environment cannot be read yet");
-                    tokio::time::sleep(IDLE_INTERVAL).await;
+                    tick::sleep(IDLE_INTERVAL).await;
                     continue;
                 }
             };
@@ -168,7 +168,7 @@ impl Upgrade {
                 membership.stored.get_node(&self.peers.own_id()).is_some_and(is_published);
             if is_shared && environment::due(&slots, &membership.stored, is_founder).is_none() {
                 self.started.notify_one();
-                tokio::time::sleep(IDLE_INTERVAL).await;
+                tick::sleep(IDLE_INTERVAL).await;
                 continue;
             }
             if is_shared && status.leader.leads() {
@@ -194,7 +194,7 @@ impl Upgrade {
         let Some(settle) = environment::due(slots, &membership.stored, is_new) else { return };
         if let Err(error) = handle.propose_for_host(Kind::Settle(settle)).await {
             logging::debug!(%error, "the execution environment is not settled yet");
-            tokio::time::sleep(IDLE_INTERVAL).await;
+            tick::sleep(IDLE_INTERVAL).await;
         }
     }
 

@@ -74,6 +74,10 @@ impl Publisher {
 
     /// Times out, because the leader may change, and this member is not ready until one responds.
     async fn send(&self, leader_id: Option<u64>, own: MemberAttributes) {
+        // A change of the membership restarts replication, and the leader would send the snapshot again.
+        if self.peers.is_installing() {
+            return;
+        }
         let own_id = self.peers.own_id();
         let own = Member::new(own);
         let publishing = async {

@@ -176,7 +176,7 @@ impl StartRepair {
         // the repair runs again.
         align_log(log, log_state, last)?;
         *log_state = log.state();
-        State::replace(directory, file.path())?;
+        State::replace_with_received(directory, file.path())?;
         Ok(last.index)
     }
 

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use instar_config::limits;
-use instar_env::{Bug, RarePath, tunable};
+use instar_env::{Bug, RarePath, tick, tunable};
 use instar_storage::Views;
 use openraft::async_runtime::watch::WatchReceiver;
 
@@ -33,6 +33,9 @@ use super::transport::peer_state::SentSnapshot;
 
 const TOO_FAR_BEHIND: &str = "cannot keep more of the log for a member that is catching up, so it \
     will need another snapshot; free disk space, write less, or give it a faster link or disk";
+
+/// While the log does not grow, it is reviewed that much less often.
+const IDLE_FACTOR: u32 = 5;
 
 /// The progress of one follower.
 #[derive(Debug)]
@@ -114,8 +117,11 @@ impl Retention {
     /// Runs on the Raft runtime until Raft stops.
     pub async fn run(mut self) {
         let mut logged = self.snapshot_and_purged();
+        let mut last_log_id = None;
         loop {
-            tokio::time::sleep(limits::LOG_PURGE_INTERVAL).await;
+            let latest = self.log.last_log_id();
+            let is_idle = std::mem::replace(&mut last_log_id, latest) == latest;
+            tick::sleep(limits::LOG_PURGE_INTERVAL * if is_idle { IDLE_FACTOR } else { 1 }).await;
             let (snapshot, purged) = self.snapshot_and_purged();
             if snapshot > logged.0 {
                 tracing::info!("snapshot-index" = snapshot, "saved snapshot");

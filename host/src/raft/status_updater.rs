@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use instar_env::tick;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 
@@ -22,7 +23,6 @@ pub async fn follow_metrics(
     elections: Arc<Elections>,
 ) {
     let mut changes = raft.server_metrics();
-    let mut ticks = tokio::time::interval(peers.election_timeout() / 10);
     let metrics = raft.metrics();
     let mut last = None;
     loop {
@@ -55,6 +55,8 @@ pub async fn follow_metrics(
                 peers.status().indices.set_committed(committed.index);
             }
         }
+        // A follower's server metrics change with each message from its leader.
+        let period = peers.election_timeout() / if leads { 10 } else { 2 };
         tokio::select! {
             // The server metrics close without a reason. The full metrics have it, unless Raft
             // panicked.
@@ -63,7 +65,7 @@ pub async fn follow_metrics(
                 let reason = running.err().map(|fatal| fatal.to_string());
                 return peers.status().exit.fail(reason.unwrap_or("raft has stopped".to_owned()));
             },
-            _ = ticks.tick() => {}
+            () = tick::sleep(period) => {}
         }
     }
 }

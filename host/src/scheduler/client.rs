@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use instar_config::{ClientLimit, ClientSetting, DEFAULT_WEIGHT, Subject};
+use instar_config::{ClientLimit, ClientSetting, DEFAULT_WEIGHT, Subject, limits};
 
 use super::connection::{Connection, Reservation};
 use super::rate_limit::RateLimit;
+use super::tenants::Tenant;
 use super::work::Work;
 
 /// The identity that shares are given to. It is the same on all of a client's connections.
@@ -28,6 +29,7 @@ pub struct Client {
     pub(super) id: ClientId,
     pub(super) weight: u32,
     rate_limit: Option<Arc<RateLimit>>,
+    tenant: Option<Arc<Tenant>>,
     /// `None` if its responses stay in the server.
     connection: Option<Arc<Connection>>,
 }
@@ -35,7 +37,7 @@ pub struct Client {
 impl Client {
     /// A client with the default weight and no rate limit.
     pub fn new(id: ClientId) -> Client {
-        Client { id, weight: DEFAULT_WEIGHT, rate_limit: None, connection: None }
+        Client { id, weight: DEFAULT_WEIGHT, rate_limit: None, tenant: None, connection: None }
     }
 
     /// The member itself.
@@ -62,8 +64,20 @@ impl Client {
         }
     }
 
-    pub(super) fn rate_limit(&self) -> Option<&RateLimit> {
-        self.rate_limit.as_deref()
+    /// The client, as a user of a tenant.
+    pub fn of(self, tenant: Option<Arc<Tenant>>) -> Client {
+        Client { tenant, ..self }
+    }
+
+    /// The rate limits that apply to some work, each with the units that the work takes.
+    pub(super) fn rate_limits(&self, work: Work) -> impl Iterator<Item = (&RateLimit, usize)> {
+        let of_tenant = match (&self.tenant, work) {
+            (Some(tenant), Work::Write { bytes }) => {
+                Some((&tenant.writes, bytes + limits::WRITE_OVERHEAD_BYTES))
+            }
+            _ => None,
+        };
+        self.rate_limit.as_deref().map(|limit| (limit, 1)).into_iter().chain(of_tenant)
     }
 }
 
@@ -150,6 +164,7 @@ impl Users {
             id: ClientId::User(name),
             weight: weight.map_or(DEFAULT_WEIGHT, |(_, weight)| weight),
             rate_limit: rate.map(|(_, rate)| Arc::new(RateLimit::new(rate))),
+            tenant: None,
             connection: None,
         }
     }

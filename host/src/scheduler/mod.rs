@@ -2,7 +2,7 @@
 //! only itself.
 //!
 //! ```text
-//! request ─> Client (identity, weight, rate limit) ─> the Gate for its Work ─> Slot ─> it runs
+//! request ─> Client (identity, weight, rate limits) ─> the Gate for its Work ─> Slot ─> it runs
 //! ```
 //!
 //! | Class | Work | How it is scheduled |
@@ -30,6 +30,7 @@ mod gate;
 mod rate_limit;
 mod read;
 mod refused;
+mod tenants;
 #[cfg(test)]
 mod tests;
 mod work;
@@ -52,6 +53,7 @@ pub use self::gate::Slot;
 use self::read::ReadGates;
 pub use self::read::{Interrupted, Read, Unsent};
 pub use self::refused::Refused;
+pub use self::tenants::{Permit, Tenant, Tenants};
 pub use self::work::Work;
 use self::write_window::WriteWindow;
 use crate::metrics::{QueueMetrics, metrics};
@@ -153,14 +155,21 @@ impl Scheduler {
         self.users.other(id)
     }
 
-    /// Waits until a new request may run. It counts towards the client's rate limit.
+    /// Waits until a new request may run. It counts towards the rate limits of the client and its tenant.
     ///
     /// # Errors
     /// The queue is full, or a write has waited until the request timeout.
     pub async fn admit(&self, client: Client, work: Work) -> Result<Slot, Refused> {
-        let Some(rate_limit) = client.rate_limit() else { return self.resume(client, work).await };
+        if client.rate_limits(work).next().is_none() {
+            return self.resume(client, work).await;
+        }
         let limited = async {
-            let waited = rate_limit.wait(&self.rate_metrics).await?;
+            let mut waited = None;
+            for (limit, units) in client.rate_limits(work) {
+                if let Some(time) = limit.wait(units, &self.rate_metrics).await? {
+                    *waited.get_or_insert_default() += time;
+                }
+            }
             let mut slot = self.resume(client.clone(), work).await?;
             slot.add_queue_time(waited);
             Ok(slot)

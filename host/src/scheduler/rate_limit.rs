@@ -1,5 +1,7 @@
-//! A limit on one client's requests per second. Requests above it wait, in order of arrival.
+//! A limit on a client's requests, or a tenant's bytes, per second. Requests above it wait, in order of
+//! arrival.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use instar_config::limits;
@@ -12,10 +14,12 @@ use crate::metrics::QueueMetrics;
 
 /// A client that was idle may make this much time's worth of requests at once.
 const BURST: Duration = Duration::from_secs(1);
+/// One write under a limit that was set far too low must not block its tenant after that is corrected.
+const LONGEST_COST: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(super) struct RateLimit {
-    interval: Duration,
+    per_second: AtomicU64,
     /// When the requests so far would have ended at exactly the limit. A request holds the lock
     /// while it waits, so one that is dropped uses none of the rate.
     paid_until: Mutex<Instant>,
@@ -25,15 +29,26 @@ pub(super) struct RateLimit {
 impl RateLimit {
     pub(super) fn new(per_second: u32) -> RateLimit {
         RateLimit {
-            interval: Duration::from_secs(1) / per_second.max(1),
+            per_second: AtomicU64::new(per_second.into()),
             paid_until: Mutex::new(Instant::now()),
             queue: Semaphore::new(tunable!(limits::WAITING_REQUESTS)),
         }
     }
 
-    /// Waits until another request is allowed. Returns how long that took, if it had to wait.
-    pub(super) async fn wait(&self, metrics: &QueueMetrics) -> Result<Option<Duration>, Refused> {
-        if self.paid_until.try_lock().is_ok_and(|mut until| self.try_pay(&mut until)) {
+    pub(super) fn set(&self, per_second: u64) {
+        self.per_second.store(per_second, Ordering::Relaxed);
+    }
+
+    /// Waits until a request of so many units is allowed. Returns how long that took, if it had to wait.
+    pub(super) async fn wait(
+        &self,
+        units: usize,
+        metrics: &QueueMetrics,
+    ) -> Result<Option<Duration>, Refused> {
+        let nanos = (units as u64).saturating_mul(1_000_000_000);
+        let cost = Duration::from_nanos(nanos / self.per_second.load(Ordering::Relaxed).max(1))
+            .min(LONGEST_COST);
+        if self.paid_until.try_lock().is_ok_and(|mut until| try_pay(&mut until, cost)) {
             return Ok(None);
         }
         let Ok(_place) = self.queue.try_acquire() else {
@@ -42,19 +57,20 @@ impl RateLimit {
         };
         let waiting = metrics.begin_wait();
         let mut until = self.paid_until.lock().await;
-        while !self.try_pay(&mut until) {
-            sleep_until(*until + self.interval - BURST).await;
+        while !try_pay(&mut until, cost) {
+            sleep_until(*until + cost.min(BURST) - BURST).await;
         }
         Ok(Some(waiting.end()))
     }
+}
 
-    fn try_pay(&self, paid_until: &mut Instant) -> bool {
-        let now = Instant::now();
-        let next = now.max(*paid_until) + self.interval;
-        let is_allowed = next <= now + BURST;
-        if is_allowed {
-            *paid_until = next;
-        }
-        is_allowed
+/// A request that costs more than a burst passes once all earlier ones are paid for.
+fn try_pay(paid_until: &mut Instant, cost: Duration) -> bool {
+    let now = Instant::now();
+    let start = now.max(*paid_until);
+    let is_allowed = start + cost.min(BURST) <= now + BURST;
+    if is_allowed {
+        *paid_until = start + cost;
     }
+    is_allowed
 }

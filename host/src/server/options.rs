@@ -102,6 +102,7 @@ pub(super) fn node_options(
     };
     let start_flags = StartFlags {
         forces_new_cluster: config.force_new_cluster,
+        has_auto_compaction: config.auto_compaction.is_some(),
         listed_members: config.auto_join.as_ref().map(|_| config.initial_cluster.members.clone()),
     };
     NodeOptions {

@@ -124,7 +124,7 @@ impl Replay {
             return Err(refused(reason));
         }
         state.commit(applied.overlay.into_writes(), AppliedState { revision, digest, ..before })?;
-        Ok(state.flush_if_half_full()?)
+        Ok(state.flush_if_filling()?)
     }
 }
 

@@ -235,6 +235,7 @@ fn random_request(random: &mut StdRng, revision: i64) -> WatchRequest {
         no_delete: random.random_range(0..8) == 0,
         fragment: false,
         progress_notify: random.random(),
+        guard: None,
     }
 }
 

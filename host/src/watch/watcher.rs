@@ -1,5 +1,6 @@
 //! One watcher: its request and its position.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -26,6 +27,8 @@ pub struct WatchRequest {
     pub no_delete: bool,
     pub fragment: bool,
     pub progress_notify: bool,
+    /// Kept for as long as the watcher exists.
+    pub guard: Option<Arc<dyn Debug + Send + Sync>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,6 +72,7 @@ pub struct Watcher {
     pub quiet: bool,
     no_put: bool,
     no_delete: bool,
+    _guard: Option<Arc<dyn Debug + Send + Sync>>,
 }
 
 impl Watcher {
@@ -97,6 +101,7 @@ impl Watcher {
             quiet: true,
             no_put: request.no_put,
             no_delete: request.no_delete,
+            _guard: request.guard.clone(),
         })
     }
 

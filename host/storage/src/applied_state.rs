@@ -59,7 +59,7 @@ impl AppliedState {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (fixed, membership) = bytes.split_at_checked(FIXED_BYTES)?;
         let number = |at: usize| fixed.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes);
-        let format = [StateFormat::V1, StateFormat::V2, StateFormat::V3]
+        let format = [StateFormat::V1, StateFormat::V2, StateFormat::V3, StateFormat::V4]
             .into_iter()
             .find(|it| *it as u8 == fixed[0])?;
         if fixed[1] > 1 {

@@ -6,7 +6,7 @@
 //! DATA_DIR/member/log.wal      the raft log, or a link to it (--wal-dir)
 //! DATA_DIR/member/state.redb   the state machine's tables
 //! DATA_DIR/member/state.restored  rows from a backup; converted to state.redb at the first start
-//! DATA_DIR/member/state.new    a state being built from a snapshot; removed at each start
+//! DATA_DIR/member/state.new    a state being built from a restore; removed at each start
 //! DATA_DIR/member/state.defragmented  the target of a defragmentation; removed at each start
 //! DATA_DIR/member/snapshot/    snapshots in transit; emptied at each start
 //! DATA_DIR/member/machine/     cache of compiled components

@@ -59,4 +59,6 @@ pub use state::{
     Defragmentation, Overlay, Rebuild, Savepoint, Scrub, Scrubbed, Size, State, View, Views,
     Writes, snapshot,
 };
-pub use tables::{PastCount, TableId, TableKind, TableSpec, Tables, VisitValue};
+pub use tables::{
+    Checksum, ChecksumRequest, PastCount, TableId, TableKind, TableSpec, Tables, VisitValue,
+};

@@ -30,6 +30,81 @@ pub struct PastCount {
     pub rows: u64,
 }
 
+/// Asks for the CRC-32C of the keys and values with which a range begins. No further row is added once
+/// either limit is reached.
+#[derive(Debug, Clone, Copy)]
+pub struct ChecksumRequest<'a> {
+    pub start: &'a [u8],
+    pub end: &'a [u8],
+    pub rows: u32,
+    pub bytes: u32,
+}
+
+impl ChecksumRequest<'_> {
+    /// Serves it by reading each value.
+    pub(crate) fn by_scan(
+        &self,
+        tables: &(impl Tables + ?Sized),
+        table: TableId,
+    ) -> Result<Checksum, StorageError> {
+        let mut checksum = Checksum::default();
+        tables.scan(table, self.start, self.end, false, &mut |key, value| {
+            checksum.begin_row(key, self)?;
+            checksum.add(value);
+            ControlFlow::Continue(())
+        })?;
+        Ok(checksum)
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Checksum {
+    pub crc: u32,
+    pub rows: u32,
+    pub bytes: u64,
+    /// The key of the range's first row that it does not cover.
+    pub next: Option<Vec<u8>>,
+}
+
+impl Checksum {
+    /// Adds a row's key, or breaks if the row is beyond the limits.
+    pub(crate) fn begin_row(
+        &mut self,
+        key: &[u8],
+        limits: &ChecksumRequest<'_>,
+    ) -> ControlFlow<()> {
+        if self.rows >= limits.rows || self.bytes >= u64::from(limits.bytes) {
+            self.next = Some(key.to_vec());
+            return ControlFlow::Break(());
+        }
+        self.rows += 1;
+        self.add(key);
+        ControlFlow::Continue(())
+    }
+
+    pub(crate) fn add(&mut self, bytes: &[u8]) {
+        self.crc = crc32c::crc32c_append(self.crc, bytes);
+        self.bytes += bytes.len() as u64;
+    }
+
+    /// What some bytes contribute to a CRC, compared with as many zeros.
+    pub(crate) fn part_of(bytes: &[u8]) -> u32 {
+        !crc32c::crc32c_append(u32::MAX, bytes)
+    }
+
+    /// Like `add`, for bytes of which only the length and `part_of` are known. A CRC is linear, and the
+    /// CPU hashes zeros faster than the library combines two CRCs.
+    pub(crate) fn add_part(&mut self, part: u32, mut length: usize) {
+        static ZEROS: [u8; 8 << 10] = [0; _];
+        while length > 0 {
+            let zeros = length.min(ZEROS.len());
+            self.add(&ZEROS[..zeros]);
+            length -= zeros;
+        }
+        self.crc ^= part;
+    }
+}
+
 /// The bounds of a range as the WIT interface defines it; `None` if the range is empty or inverted.
 pub fn bounds<'a>(start: &'a [u8], end: &'a [u8]) -> Option<(Bound<&'a [u8]>, Bound<&'a [u8]>)> {
     if end.is_empty() {
@@ -81,6 +156,14 @@ pub trait Tables {
             if count > limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
         Ok(count)
+    }
+
+    fn checksum(
+        &self,
+        table: TableId,
+        request: &ChecksumRequest<'_>,
+    ) -> Result<Checksum, StorageError> {
+        request.by_scan(self, table)
     }
 
     /// Counts a range of a derived table as it was at `revision`. If that revision is inside a

@@ -49,6 +49,7 @@ pub const FIRST_MATCH: &str = "first search result, ms";
 
 pub const WATCHERS_COST: &str = "voters' CPU with watchers / without";
 
+pub const TENANT_COST: &str = "CPU per update, a tenant's / another user's";
 pub const LOST_LEASES: &str = "victim's lost leases";
 pub const VICTIM_FAILURES: &str = "victim's failed requests";
 pub const ELECTIONS: &str = "elections";

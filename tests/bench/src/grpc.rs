@@ -21,8 +21,10 @@ use tokio::net::TcpStream;
 pub const PUT: &str = "/etcdserverpb.KV/Put";
 pub const RANGE: &str = "/etcdserverpb.KV/Range";
 pub const TXN: &str = "/etcdserverpb.KV/Txn";
+pub const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
 pub const WATCH: &str = "/etcdserverpb.Watch/Watch";
 pub const LEASE_GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
+pub const LEASE_REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
 pub const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 pub const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 
@@ -34,7 +36,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
 /// An error status from the server. Unlike after any other error, the run can go on.
 #[derive(Debug, thiserror::Error)]
-#[error("gRPC code {code}: {message}")]
+#[error("code {code}: {message}")]
 pub struct Rejected {
     code: String,
     pub message: String,
@@ -150,6 +152,29 @@ impl Api {
     /// Calls a method that has one request and a stream of responses.
     pub async fn download(&self, path: &str, request: &impl Message) -> Result<Stream> {
         self.method(path)?.start(framed(request), true).await
+    }
+
+    /// Sends a request to a server that is not gRPC. Any status but a success is `Rejected`.
+    pub async fn send_json(
+        &self,
+        method: http::Method,
+        path: &str,
+        body: &serde_json::Value,
+    ) -> Result<()> {
+        let head = Request::builder().method(method).uri(format!("{}{path}", self.address));
+        let head = head.header("content-type", "application/json").body(())?;
+        let (response, mut sender) =
+            self.sender.clone().ready().await?.send_request(head, false)?;
+        // The server may respond before it has read the request.
+        _ = sender.send_data(body.to_string().into(), true);
+        let (head, mut body) = response.await?.into_parts();
+        let mut message = String::new();
+        while let Some(Ok(chunk)) = body.data().await {
+            body.flow_control().release_capacity(chunk.len())?;
+            message += &String::from_utf8_lossy(&chunk);
+        }
+        ensure!(head.status.is_success(), Rejected { code: head.status.to_string(), message });
+        Ok(())
     }
 
     pub async fn range(&self, request: &RangeRequest) -> Result<RangeResponse> {

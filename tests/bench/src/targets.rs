@@ -96,6 +96,10 @@ const TARGETS: &[Target] = &[
     ratio("neighbours", VICTIM_P99, AtMost(0.5)).except(&["neighbours-module"]),
     // Every later request waits for an atomic write.
     own("neighbours", VICTIM_P99, AtMost(100.0)).except(&["neighbours-lease", "neighbours-delete"]),
+    own("tenants", LOST_LEASES, AtMost(0.0)),
+    own("tenants", VICTIM_FAILURES, AtMost(0.0)),
+    own("tenants", VICTIM_P99, AtMost(100.0)),
+    own("tenants", TENANT_COST, AtMost(1.1)),
     ratio("put-1000", CPU, AtMost(0.4)),
     ratio("put-1000", RATE, AtLeast(2.0)),
     ratio("put-1", MEAN, AtMost(1.0)),

@@ -10,7 +10,7 @@ use tests::certificates::{Authority, Identity};
 
 const AUTHORITY: &str = "authority";
 /// One certificate serves all members and clients.
-const NAME: &str = "bench";
+pub const NAME: &str = "bench";
 
 pub struct Certificates {
     pub authority: Authority,
@@ -23,18 +23,25 @@ impl Certificates {
     pub fn create(directory: &Path) -> Result<&'static Self> {
         let authority = Authority::new(directory, AUTHORITY)?;
         let identity = authority.sign(NAME, |_| {})?;
-        let connector = Connector::new(&security(directory))?;
+        let connector = Connector::new(&security(directory, NAME))?;
         Ok(Box::leak(Box::new(Self { authority, identity, connector })))
+    }
+
+    /// Issues a certificate with another name.
+    pub fn issue(&self, name: &str) -> Result<(Identity, &'static Connector)> {
+        let identity = self.authority.sign(name, |_| {})?;
+        let connector = Connector::new(&security(&self.authority.directory, name))?;
+        Ok((identity, Box::leak(Box::new(connector))))
     }
 }
 
 /// The server's side, for the files that `Certificates::create` wrote.
 pub fn acceptor(directory: &Path) -> Result<Arc<Acceptor>> {
-    Acceptor::new(&security(directory), "client")?.context("no certificate")
+    Acceptor::new(&security(directory, NAME), "client")?.context("no certificate")
 }
 
-fn security(directory: &Path) -> TransportSecurity {
-    let [cert, key] = ["cert", "key"].map(|kind| directory.join(format!("{NAME}.{kind}")));
+fn security(directory: &Path, name: &str) -> TransportSecurity {
+    let [cert, key] = ["cert", "key"].map(|kind| directory.join(format!("{name}.{kind}")));
     TransportSecurity {
         certificate: OwnCertificate::Files(CertificateFiles { cert, key }),
         trusted_ca_file: Some(directory.join(format!("{AUTHORITY}.pem"))),

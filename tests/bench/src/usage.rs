@@ -5,9 +5,11 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use rustix::process::{Pid, Signal, kill_process};
 
 /// The unit of `/proc/PID/stat`: USER_HZ is 100 on every supported architecture. The kernel scales
 /// user and system time to the scheduler's exact total, so the error is at most one tick.
@@ -73,6 +75,45 @@ pub fn wake_ups(pids: &[u32]) -> Result<u64> {
         }
     }
     Ok(sum)
+}
+
+/// The TCP segments that the whole host has sent, bare acknowledgements included.
+pub fn tcp_segments() -> Result<u64> {
+    read("/proc/net/snmp", |text| {
+        let mut lines = text.lines().filter(|line| line.starts_with("Tcp:"));
+        let at = lines.next()?.split_ascii_whitespace().position(|name| name == "OutSegs")?;
+        columns(lines.next()?, &[at])
+    })
+}
+
+/// The bytes that these processes have read with system calls. A mapped file, such as etcd's, needs none.
+pub fn bytes_read(pids: &[u32]) -> Result<u64> {
+    sum_of(pids, "io", "rchar:")
+}
+
+/// Counts the system calls of these processes while `work` runs, if `strace` is installed and may trace
+/// them. That slows them, so nothing else may be measured meanwhile.
+pub async fn system_calls<T>(
+    pids: &[u32],
+    work: impl Future<Output = Result<T>>,
+) -> Result<(T, Option<u64>)> {
+    let mut command = tokio::process::Command::new("strace");
+    command.args([
+        "--follow-forks",
+        "--summary-only",
+        "--summary-columns=calls,name",
+        "--quiet=all",
+    ]);
+    command.args(pids.iter().map(|pid| format!("--attach={pid}")));
+    let strace = command.stderr(Stdio::piped()).kill_on_drop(true).spawn();
+    let result = work.await?;
+    let Ok(strace) = strace else { return Ok((result, None)) };
+    if let Some(pid) = strace.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
+        kill_process(pid, Signal::INT)?;
+    }
+    let summary = String::from_utf8(strace.wait_with_output().await?.stderr)?;
+    let total = summary.lines().find(|line| line.ends_with(" total"));
+    Ok((result, total.and_then(|line| columns(line, &[0]))))
 }
 
 pub fn memory_of(pids: &[u32]) -> Result<Memory> {

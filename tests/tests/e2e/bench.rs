@@ -68,6 +68,13 @@ pub async fn neighbours_run_to_completion(ctx: TestContext) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
+pub async fn tenants_run_to_completion(ctx: TestContext) -> Result<Verdict> {
+    let run = &run(&ctx, &["tenants"], &["--keys", "100000"]).await?[0];
+    let harm = [&run["victim's lost leases"], &run["victim's failed requests"]];
+    ensure!(harm.iter().all(|count| **count == 0.0) == ctx.is_instar(), "{run}");
+    Ok(Verdict::Passed)
+}
+
 pub async fn faults_run_to_completion(ctx: TestContext) -> Result<Verdict> {
     // Each workload, with its figure and the least that the delays of its links allow.
     let expected = [

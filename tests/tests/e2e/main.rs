@@ -66,6 +66,7 @@ mod slow_clients;
 mod startup;
 mod state_file;
 mod takeover;
+mod tenants;
 mod terminal;
 mod tls;
 mod track_record;
@@ -302,6 +303,7 @@ const CASES: &[Case] = &tests::cases![
     bench::faults_run_to_completion: alone slow,
     bench::neighbours_run_to_completion: alone slow,
     bench::scenarios_run_to_completion: alone slow,
+    bench::tenants_run_to_completion: alone slow,
     bench::workloads_run_to_completion: alone slow,
 ];
 
@@ -342,6 +344,7 @@ fn main() -> ExitCode {
         sites::CASES,
         slow::CASES,
         takeover::CASES,
+        tenants::CASES,
     ]
     .concat();
     tests::case::run(match () {

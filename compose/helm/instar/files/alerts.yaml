@@ -195,3 +195,13 @@ groups:
           summary: >-
             Gauges of the module {{ $labels.module }} are missing on {{ $labels.instance }}.
             `instarctl module list` shows why.
+
+      - alert: InstarTenantNearLimit
+        expr: max by (job, tenant, limit) (instar_tenant_limit_used_percent) >= 80
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            A tenant uses {{ $value }} % of its limit on {{ $labels.limit }}. `instarctl tenant list`
+            shows which.

@@ -8,6 +8,7 @@ import { button, loaded } from "../../ui/feedback.js";
 import { ask, confirmDanger } from "../../ui/form.js";
 import { heading, notice } from "../../ui/parts.js";
 import { rolesCard } from "./roles.js";
+import { tenantsCard } from "./tenants.js";
 import { usersCard } from "./users.js";
 
 /** @import { Visit } from "../../lib/route.js" */
@@ -71,7 +72,8 @@ async function load(pages, signal) {
       "",
       button("Show more", () => go(`#/access?pages=${pages + 1}`)),
     );
-  return [usersCard(users, roleNames), rolesCard(roles), more];
+  const tenants = session.isRoot && (await tenantsCard(signal));
+  return [tenants, usersCard(users, roleNames), rolesCard(roles), more];
 }
 
 /** @param {Visit} visit */

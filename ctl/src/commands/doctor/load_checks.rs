@@ -46,6 +46,13 @@ async fn causes(
     let mut found = instar_doctor::disks(history);
     found.extend(instar_doctor::archive(history));
     found.extend(instar_doctor::load(top, history, quota_bytes).await);
+    client.restart_timeout(timeout);
+    match rpc!(client, Read, tenants.list(pb::ListTenantsRequest::default())) {
+        Ok(listed) => found.extend(instar_doctor::tenants(&listed, quota_bytes)),
+        // Such a member or state machine has none.
+        Err(why) if why.has_code(Code::Unimplemented) => {}
+        Err(why) => found.push(failed("the tenants", why)),
+    }
     if statuses.iter().any(|status| instar_doctor::lacks_space(status)) {
         let request = pb::SizesRequest { limit: 1, ..Default::default() };
         let sizes = tokio::time::timeout(SCAN_TIMEOUT, top::measure(client, request, drop));

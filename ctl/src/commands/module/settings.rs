@@ -8,11 +8,10 @@ use super::config_files::ConfigFiles;
 use crate::client::Client;
 use crate::command_line::Invocation;
 use crate::commands::rpc;
+use crate::commands::support::size::parse_size;
 use crate::failure::Failure;
 use crate::output::policy_name;
 
-/// The units of `--memory`, as powers of two.
-const UNITS: [(&str, u32); 5] = [("", 0), ("B", 0), ("KiB", 10), ("MiB", 20), ("GiB", 30)];
 pub(super) const UPGRADE: &str = "upgrade all members, then run `instarctl upgrade finalise`";
 
 /// The key prefixes of `--grant`. An empty value is more likely an unset shell variable than a
@@ -49,7 +48,7 @@ pub(super) fn changes(invocation: &Invocation) -> Result<Option<pb::ModuleSettin
         config: ConfigFiles::of(invocation)?.map(|files| files.read()).transpose()?,
         fuel: number("fuel"),
         query_fuel: number("query-fuel"),
-        memory_bytes: text("memory").map(|size| parse_size(&size)).transpose()?,
+        memory_bytes: text("memory").map(|size| parse_size("memory", &size)).transpose()?,
         warn_only: switch("warn-only"),
         unrestricted_queries: switch("unrestricted-queries"),
         permissions: permissions(&invocation.list("allow-role"), invocation.flag("root-only"))?,
@@ -67,17 +66,6 @@ fn mount(prefix: Option<String>, unmounts: bool) -> Result<Option<String>, Failu
         Some(prefix) => Err(Failure::arguments(format!("invalid --mount {prefix:?}"))
             .with_hint("name a prefix that ends with a slash, such as /rpc/queue/")),
     }
-}
-
-fn parse_size(text: &str) -> Result<u64, Failure> {
-    let (digits, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
-    let unit = UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit.trim_start()));
-    let bytes = || digits.parse::<u64>().ok()?.checked_mul(1 << unit?.1);
-    bytes().ok_or_else(|| {
-        Failure::arguments(format!(
-            "invalid --memory {text:?}: expected a size in KiB, MiB or GiB, such as 128MiB"
-        ))
-    })
 }
 
 /// Combines the values of `--allow-role` into one permission per role.
@@ -163,10 +151,10 @@ mod tests {
     #[test]
     fn sizes_have_binary_units() {
         for (text, bytes) in [("0", 0), ("4096", 4096), ("128MiB", 128 << 20), ("1 gib", 1 << 30)] {
-            assert_eq!(parse_size(text), Ok(bytes), "{text}");
+            assert_eq!(parse_size("memory", text), Ok(bytes), "{text}");
         }
         for text in ["", "MiB", "128MB", "-1", "1.5GiB", "99999999999GiB", "1é"] {
-            assert!(parse_size(text).is_err(), "{text}");
+            assert!(parse_size("memory", text).is_err(), "{text}");
         }
     }
 

@@ -4,6 +4,7 @@ mod advice;
 mod follow;
 mod sizes;
 mod source;
+mod tenants;
 mod terminal;
 mod text;
 mod traffic;
@@ -20,8 +21,13 @@ use crate::failure::Failure;
 use crate::output::Format;
 use crate::settings::Settings;
 
-const VIEWS: [(&str, By); 4] =
-    [("client", By::Client), ("prefix", By::Prefix), ("method", By::Method), ("key", By::Key)];
+const VIEWS: [(&str, By); 5] = [
+    ("client", By::Client),
+    ("tenant", By::Client),
+    ("prefix", By::Prefix),
+    ("method", By::Method),
+    ("key", By::Key),
+];
 const ORDERS: [(&str, Sort); 10] = [
     ("load", Sort::Work),
     ("requests", Sort::Requests),

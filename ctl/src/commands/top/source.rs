@@ -7,8 +7,9 @@ use std::time::Duration;
 use proto::etcdserverpb::MemberListRequest;
 use proto::instar::v1 as pb;
 
+use super::tenants;
 use crate::client::Client;
-use crate::commands::rpc;
+use crate::commands::{rpc, tenant};
 use crate::failure::Failure;
 use crate::settings::Settings;
 
@@ -43,6 +44,25 @@ impl<'a> Source<'a> {
         }
         self.cluster_id = cluster_id;
         self.client = Some(client);
+        Ok(top)
+    }
+
+    /// Like `top`, for a request by client, with a row for each tenant.
+    pub async fn top_of_tenants(
+        &mut self,
+        request: &pb::TopRequest,
+    ) -> Result<pb::TopResponse, Failure> {
+        let mut top =
+            self.top(&pb::TopRequest { limit: tenants::CLIENT_ROWS, ..request.clone() }).await?;
+        if let Some(client) = &self.client {
+            let listed = tenant::find(client, "").await?;
+            tenants::group(
+                &mut top,
+                &listed.tenants,
+                request.sort(),
+                request.limit.max(1) as usize,
+            );
+        }
         Ok(top)
     }
 

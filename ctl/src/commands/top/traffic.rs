@@ -1,4 +1,4 @@
-//! `top --by client`, `prefix`, `method` and `key`: the requests of the last seconds.
+//! `top --by client`, `tenant`, `prefix`, `method` and `key`: the requests of the last seconds.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use instar_config::logging::{one_line, printable};
 use instar_doctor::member_name;
 use proto::instar::v1 as pb;
-use proto::instar::v1::top_request::By;
+use proto::instar::v1::top_request;
 use unicode_width::UnicodeWidthStr as _;
 
 use super::advice::explain;
@@ -25,6 +25,16 @@ const COLUMNS: [&str; 10] =
 const FIRST_OPTIONAL_COLUMN: usize = 6;
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(100);
 
+/// What a row is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum By {
+    Client,
+    Tenant,
+    Prefix,
+    Method,
+    Key,
+}
+
 pub async fn run(
     invocation: &Invocation,
     settings: &Settings,
@@ -34,7 +44,18 @@ pub async fn run(
     let is_json = settings.output.format == Format::Json;
     let is_screen = !once && !is_json && std::io::stdout().is_terminal();
     let mut source = Source::connect(settings, invocation.duration("command-timeout")).await?;
-    let mut response = Ok(source.top(&request).await?);
+    let by = match request.by() {
+        top_request::By::Client if invocation.text("by") == "tenant" => By::Tenant,
+        top_request::By::Client => By::Client,
+        top_request::By::Prefix => By::Prefix,
+        top_request::By::Method => By::Method,
+        top_request::By::Key => By::Key,
+    };
+    let ask = async |source: &mut Source<'_>| match by {
+        By::Tenant => source.top_of_tenants(&request).await,
+        _ => source.top(&request).await,
+    };
+    let mut response = Ok(ask(&mut source).await?);
     if !once && let Err(failure) = source.learn_members().await {
         eprintln!("Only --endpoints will be used, because the members are unknown: {failure}");
     }
@@ -42,9 +63,9 @@ pub async fn run(
     loop {
         let size = if is_screen { Size::of_terminal() } else { Size::UNLIMITED };
         match response {
-            Ok(top) if is_json => line(json(request.by(), &top))?,
-            Ok(top) if is_screen => draw(&size.fit(&screen(request.by(), &top, size.columns)))?,
-            Ok(top) => line(screen(request.by(), &top, size.columns))?,
+            Ok(top) if is_json => line(json(by, &top))?,
+            Ok(top) if is_screen => draw(&size.fit(&screen(by, &top, size.columns)))?,
+            Ok(top) => line(screen(by, &top, size.columns))?,
             Err(failure) if is_screen => draw(&reconnecting(failure))?,
             Err(failure) => eprintln!("{}", reconnecting(failure)),
         }
@@ -52,7 +73,7 @@ pub async fn run(
             return Ok(());
         }
         tokio::time::sleep(invocation.duration("interval").max(SHORTEST_INTERVAL)).await;
-        response = source.top(&request).await;
+        response = ask(&mut source).await;
     }
 }
 
@@ -79,6 +100,7 @@ fn screen(by: By, top: &pb::TopResponse, width: usize) -> String {
     }
     let (first, last): (_, &[_]) = match by {
         By::Client => ("CLIENT", &["USER AGENT"]),
+        By::Tenant => ("TENANT", &[]),
         By::Prefix => ("PREFIX", &[]),
         By::Method => ("METHOD", &[]),
         By::Key => ("KEY", &[]),
@@ -109,9 +131,9 @@ fn table(mut header: Vec<&str>, mut rows: Vec<Vec<String>>, width: usize) -> Str
 fn cells(by: By, row: &pb::TopRow, total: &pb::Usage, name_width: usize) -> Vec<String> {
     let usage = row.usage.unwrap_or_default();
     let name = match by {
-        By::Client if !row.client.is_empty() => row.client.clone(),
+        By::Client | By::Tenant if !row.client.is_empty() => row.client.clone(),
         By::Method if !row.method.is_empty() => row.method.clone(),
-        By::Client | By::Method => "(others)".to_owned(),
+        By::Client | By::Tenant | By::Method => "(others)".to_owned(),
         By::Prefix | By::Key => text::key(&row.key),
     };
     let share = |part: f64, whole: f64| if whole > 0.0 { part / whole } else { 0.0 };
@@ -140,6 +162,7 @@ fn json(by: By, top: &pb::TopResponse) -> String {
             By::Client => {
                 Object::new().quoted("client", &row.client).quoted("user_agent", &row.user_agent)
             }
+            By::Tenant => Object::new().quoted("tenant", &row.client),
             By::Prefix => Object::new().quoted("prefix", &printable(&row.key)),
             By::Method => Object::new().quoted("method", &row.method),
             By::Key => Object::new().quoted("key", &printable(&row.key)),

@@ -36,7 +36,7 @@ pub fn read(file: File, spans: &[Span]) -> Result<BackupKeys, Failure> {
 
 fn open(directory: &Path) -> Result<State, instar_storage::StorageError> {
     let table = TableSpec { id: TABLE, name: "keys".to_owned(), kind: TableKind::Durable };
-    State::open_with_cache(directory, &unsynced_files(), &[table], CACHE_BYTES)
+    State::open_with_cache(directory, &unsynced_files(), &[table], CACHE_BYTES..=CACHE_BYTES)
 }
 
 fn copy(backup: File, spans: &[Span], state: &mut State) -> Result<(), BoxError> {

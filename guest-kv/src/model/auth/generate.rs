@@ -154,7 +154,7 @@ fn query(rng: &mut StdRng) -> Kind {
 
 fn check(rng: &mut StdRng) -> Kind {
     let right = match rng.random_range(0..5) {
-        0 => return Kind::AuthUser(AuthUserQuery { name: user(rng) }),
+        0 => return Kind::AuthUser(AuthUserQuery { name: user(rng), with_tenant: false }),
         1 => Right::BeKnown(true),
         2 => Right::Administer(true),
         3 => Right::Read(KeyRange { key: key(rng), range_end: range_end(rng) }),

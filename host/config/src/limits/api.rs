@@ -103,3 +103,7 @@ pub const TOKENS_IN_USE: usize = 100_000;
 pub const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
 /// The largest message that gRPC's length prefix and its clients support.
 pub const RESPONSE_MESSAGE_BYTES: usize = i32::MAX as usize;
+
+/// Attempts of a request that users or roles change under. Each further one needs another change while it is
+/// in flight.
+pub const AUTH_ATTEMPTS: u32 = 1_000;

@@ -131,7 +131,7 @@ pub const SNAPSHOT_CHUNKS: usize = 32;
 pub const SNAPSHOT_DIRECT_RATE: u64 = 32 << 20;
 /// How far a peer may fall behind that rate first.
 pub const SNAPSHOT_DIRECT_SLACK: Duration = Duration::from_secs(2);
-/// The unit in which a received snapshot's disk space is released while it is installed.
+/// The unit in which the disk space of a temporary snapshot is released while it is read.
 pub const SNAPSHOT_RELEASE_BYTES: u64 = 16 << 20;
 /// The disk space that a snapshot file leaves free for the log and the state. Free space is checked
 /// each time the file has grown by a quarter of this.

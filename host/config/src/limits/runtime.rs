@@ -49,6 +49,9 @@ pub const QUERY_RESPONSE_BYTES: usize = 512 << 20;
 pub const CONTINUATION_BYTES: usize = 16 << 20;
 /// The size at which a page of a scan ends, as the WIT interface specifies.
 pub const PAGE_BYTES: usize = 1 << 20;
+/// The rows of one checksum, and their size, not counting the last.
+pub const CHECKSUM_ROWS: u32 = 1 << 16;
+pub const CHECKSUM_BYTES: u32 = 16 << 20;
 
 // Limits of modules. They also determine the results of entries.
 

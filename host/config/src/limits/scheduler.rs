@@ -13,6 +13,8 @@ pub const WAITING_REQUESTS: usize = 65_536;
 pub const WAITING_WRITES_BYTES: usize = 512 << 20;
 /// Clients without requests whose past cost one queue remembers.
 pub const IDLE_CLIENTS: usize = 1_024;
+/// Users whose tenant is remembered. Beyond this, all are looked up again.
+pub const KNOWN_USERS: usize = 65_536;
 
 /// Added to the size of each write, for the work that does not depend on its bytes.
 pub const WRITE_OVERHEAD_BYTES: usize = 1 << 10;

@@ -41,6 +41,8 @@ pub const DATA_DISK_RESERVE_BYTES: u64 = 64 << 20;
 
 /// The default of `--cache-bytes`. It is small, because the kernel's page cache holds the files.
 pub const CACHE_BYTES: usize = 48 << 20;
+/// The part of that default which a small store uses.
+pub const INITIAL_CACHE_BYTES: usize = 12 << 20;
 /// The default is at most the container's memory limit divided by this. The rest is for the key
 /// index, requests in flight and the page cache.
 pub const CACHE_MEMORY_DIVISOR: u64 = 8;

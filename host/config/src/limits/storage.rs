@@ -5,6 +5,8 @@ use std::time::Duration;
 /// redb's page cache for a state that is opened without a size. At most half of it holds dirty
 /// pages.
 pub const STATE_CACHE_BYTES: usize = 48 << 20;
+/// Within its bounds, that cache is the size of the file divided by this: enough for all branch pages.
+pub const STATE_CACHE_DIVISOR: u64 = 64;
 /// The index pages that are cached for lists of large values, at up to 5 KiB each. They cover about
 /// a gigabyte of values.
 pub const DIRECT_READ_BRANCHES: usize = 1_024;
@@ -12,11 +14,26 @@ pub const DIRECT_READ_BRANCHES: usize = 1_024;
 pub const DIRECT_READ_LOCATIONS: usize = 1 << 16;
 /// A read bypasses redb's cache once it has read this much of large values.
 pub const DIRECT_READ_FROM_BYTES: usize = 128 << 10;
+/// The longest time that applied entries stay unpersisted. Until then the log covers them. Many entries or
+/// bytes cause a checkpoint earlier, and so bound the replay after a crash.
+pub const CHECKPOINT_INTERVAL_MS: u64 = 3_000;
 /// A batch with at most this many rows goes to the write buffer instead of the file.
 pub const SMALL_BATCH_ROWS: usize = 64;
 /// The capacity of the write buffer, in rows and in bytes of keys and values.
 pub const WRITE_BUFFER_ROWS: usize = 1_024;
 pub const WRITE_BUFFER_BYTES: usize = 4 << 20;
+/// The size from which it is flushed after a batch. Compressing that much takes about a millisecond.
+pub const WRITE_BUFFER_FLUSH_BYTES: usize = 256 << 10;
+/// The keys of deleted rows that wait to be removed from the file: about two million. Further rows are
+/// removed when they are deleted.
+pub const REMOVALS_BYTES: usize = 32 << 20;
+/// The longest sorted list of those keys. Merging two into one takes a few milliseconds.
+pub const REMOVALS_RUN_ROWS: usize = 1 << 16;
+/// The rows and pages that one slice of their removal reads or writes, unless many rows were put since
+/// the slice before.
+pub const REMOVAL_SLICE_BYTES: usize = 512 << 10;
+/// That size for each of those rows: more than removing it will take.
+pub const REMOVAL_BYTES_PER_PUT: usize = 2 << 10;
 /// The size of an overlay's arena blocks. A larger row gets its own allocation.
 pub const OVERLAY_ARENA_BYTES: usize = 64 << 10;
 /// The size of the first arena block. Most batches are one small entry, and small allocations are
@@ -32,7 +49,7 @@ pub const LOG_BUFFER_BYTES: usize = 1 << 20;
 pub const ROW_CHUNK_BYTES: usize = 4 << 20;
 /// The recently inserted and removed keys that each derived table remembers, for counts at earlier
 /// revisions.
-pub const RECENT_KEY_BYTES: usize = 4 << 20;
+pub const RECENT_KEY_BYTES: usize = 1 << 20;
 /// The size of a record of the saved derived tables, before compression.
 pub const DERIVED_RECORD_BYTES: usize = 256 << 10;
 /// A new copy of the derived tables is saved when the changes since the last exceed both this size

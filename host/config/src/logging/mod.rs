@@ -187,8 +187,8 @@ fn is_per_message_failure(metadata: &Metadata<'_>) -> bool {
 }
 
 fn is_ours(metadata: &Metadata<'_>) -> bool {
-    let krate = metadata.target().split("::").next();
-    matches!(krate, Some("host" | "instar" | "instar_config" | "instar_net" | "instar_storage"))
+    let krate = metadata.target().split("::").next().unwrap_or_default();
+    krate == "host" || krate.starts_with("instar")
 }
 
 impl Subscriber for Log {

@@ -3,6 +3,7 @@
 //!
 //! These sizes affect only speed, never the result of an entry, so members may differ in them.
 
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use super::error::ConfigError;
@@ -13,13 +14,19 @@ use crate::limits;
 pub struct Caches {
     /// The bound on all of them together.
     pub total_bytes: usize,
+    /// What they have together while the store is small. With the flag, that is all of it.
+    pub initial_bytes: usize,
     /// `--memory-limit-bytes`, or else the limit of the control group, if it has one.
     pub memory_limit_bytes: Option<u64>,
 }
 
 impl Default for Caches {
     fn default() -> Caches {
-        Caches { total_bytes: limits::CACHE_BYTES, memory_limit_bytes: None }
+        Caches {
+            total_bytes: limits::CACHE_BYTES,
+            initial_bytes: limits::INITIAL_CACHE_BYTES,
+            memory_limit_bytes: None,
+        }
     }
 }
 
@@ -36,22 +43,26 @@ impl Caches {
             }
             (bytes, _) => bytes,
         };
-        Ok(Caches { total_bytes: usize::try_from(bytes).unwrap_or(usize::MAX), memory_limit_bytes })
+        let total_bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        let initial_bytes =
+            if given == 0 { total_bytes.min(limits::INITIAL_CACHE_BYTES) } else { total_bytes };
+        Ok(Caches { total_bytes, initial_bytes, memory_limit_bytes })
     }
 
-    /// The cache of the state file: half. Its write-behind queue takes another quarter.
-    pub fn state_bytes(&self) -> usize {
-        self.total_bytes / 2
+    /// The cache of the state file: half, by the size of the file. Its write-behind queue takes another
+    /// quarter.
+    pub fn state_bytes(&self) -> RangeInclusive<usize> {
+        self.initial_bytes / 2..=self.total_bytes / 2
     }
 
     /// The newest entries of the Raft log: an eighth.
     pub fn log_bytes(&self) -> usize {
-        self.total_bytes / 8
+        self.initial_bytes / 8
     }
 
     /// Recent watch events and their previous values: an eighth.
     pub fn watch_bytes(&self) -> usize {
-        self.total_bytes / 8
+        self.initial_bytes / 8
     }
 
     /// The budget for large requests in flight, and that for large responses.

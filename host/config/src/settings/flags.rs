@@ -164,7 +164,8 @@ pub(super) static FLAGS: &[Flag] = &[
         Unsigned64,
         "0",
         "Total size (in bytes) of the caches for the database, the Raft log and watch events. At \
-         least 8 MiB. 0 means 48 MiB, or an eighth of the memory limit if that is less.",
+         least 8 MiB. 0 means 12 MiB for a small store, and for a large one 48 MiB or an \
+         eighth of the memory limit if that is less.",
     ),
     flag(
         "memory-limit-bytes",
@@ -511,6 +512,13 @@ pub(super) static FLAGS: &[Flag] = &[
         Text,
         "basic",
         "Level of detail of the metrics. 'extensive' adds a latency histogram per gRPC method.",
+    ),
+    flag(
+        "metrics-tenant-names",
+        Monitoring,
+        Boolean,
+        "false",
+        "Name each tenant in the metrics, which need no token. Otherwise they show the fullest one.",
     ),
     flag(
         "listen-metrics-urls",

@@ -214,6 +214,8 @@ pub struct GrpcConfig {
     pub keepalive_timeout: Duration,
     /// Whether to record a latency histogram per method.
     pub extensive_metrics: bool,
+    /// Whether the metrics have a series for each tenant.
+    pub names_tenants: bool,
     /// A unary request that takes longer is logged.
     pub warning_duration: Duration,
     /// `None` disables it.
@@ -476,6 +478,7 @@ fn grpc_config(given: &FlagValues) -> Result<GrpcConfig, ConfigError> {
         keepalive_interval: or("grpc-keepalive-interval", 7_200),
         keepalive_timeout: or("grpc-keepalive-timeout", 20),
         extensive_metrics: text(given, "metrics") == "extensive",
+        names_tenants: boolean(given, "metrics-tenant-names"),
         warning_duration: duration(given, "warning-unary-request-duration"),
         request_log: RequestLogConfig::read(given)?,
         watch_progress_notify_interval: or("watch-progress-notify-interval", 600)

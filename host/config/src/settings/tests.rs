@@ -65,8 +65,9 @@ fn defaults_match_etcd() {
 #[test]
 fn cache_size_is_validated() {
     let caches = config(&["--cache-bytes=16777216"]).caches;
-    let shares = [caches.state_bytes(), caches.log_bytes(), caches.watch_bytes()];
-    assert_eq!(shares, [8 << 20, 2 << 20, 2 << 20]);
+    let shares = |it: crate::Caches| (it.state_bytes(), it.log_bytes(), it.watch_bytes());
+    assert_eq!(shares(caches), (8 << 20..=8 << 20, 2 << 20, 2 << 20));
+    assert_eq!(shares(crate::Caches::default()), (6 << 20..=24 << 20, 3 << 19, 3 << 19));
     let too_small = "--cache-bytes[512] is too small; write at least 8388608, or 0 for the default";
     assert_eq!(rejection(&["--cache-bytes=512"]), (too_small.to_owned(), 1));
     assert_eq!(rejection(&["--cache-bytes=1GiB"]).1, 2);

@@ -7,10 +7,11 @@
 use std::slice;
 
 use bolt::{Database, Rows, Source};
-use guest_kv::tables::{DESCRIPTIONS, LEASE_GRANT, Table, TableKind};
+use guest_kv::tables::{DESCRIPTIONS, LEASE_GRANT, META, Table, TableKind};
 use instar_storage::backup::extra_buckets::{
     self, BUCKET, FIRST_MACHINE, FORMAT, MANIFEST, Manifest, TableRecord,
 };
+use instar_storage::backup::{Place, place_of_meta_row};
 use instar_storage::host_table::{HOST_TABLE, SLOTS_ROW, digest_name, with_host_tables};
 use instar_storage::{TableSpec, component_digest};
 use prost::Message;
@@ -202,6 +203,7 @@ impl<'a, S: Source> ExtraRows<'a, S> {
                 // may refer to a deleted lease.
                 Ok(self.leases.binary_search(&id).is_ok().then_some(value))
             }
+            META if place_of_meta_row(key) == Place::Nowhere => Ok(None),
             HOST_TABLE if key == SLOTS_ROW => {
                 let slots = Slots::decode(&*value);
                 let slots = slots.map_err(|_| ExtraFault::Unreadable("the machine slots"))?;
@@ -236,7 +238,8 @@ impl<'a, S: Source> OpenTable<'a, S> {
             return if number == record.rows { Ok(None) } else { Err(failed(record, fault)) };
         };
         let ascends = |key: &[u8]| self.last_key.as_deref().is_none_or(|last| last < key);
-        let row = extra_buckets::unpack(packed).filter(|row| ascends(row.0) && record.holds(row.0));
+        let row =
+            extra_buckets::unpack(packed).filter(|row| ascends(row.0) && record.may_hold(row.0));
         let (key, value) = row.ok_or_else(|| failed(record, ExtraFault::Row(number)))?;
         self.count += 1;
         self.last_key = Some(key.to_vec());

@@ -26,7 +26,8 @@ const TABLES: [(TableId, &str); 5] = [
 ];
 
 /// The rows of `meta` that a compaction reads and etcd does not have, and their least lengths.
-const PROGRESS_ROWS: [(&[u8], usize); 2] = [(b"compactionSweep", 8), (b"compactionHash", 28)];
+const PROGRESS_ROWS: [(&[u8], usize); 3] =
+    [(b"compactionScan", 8), (b"compactionSweep", 8), (b"compactionHash", 28)];
 
 /// Whether a table has the rows that this module knows.
 pub fn is_known(table: &TableSpec) -> bool {

@@ -76,6 +76,8 @@ pub(crate) enum Method {
     LoadSizes,
     LoadFollow,
     LoadHistory,
+    ChangeTenant,
+    ListTenants,
     HealthCheck,
     HealthList,
     HealthWatch,
@@ -166,6 +168,8 @@ impl Method {
             "/instar.v1.Cluster/RoundTrips" => Method::RoundTrips,
             "/instar.v1.Cluster/ArchiveBase" => Method::ArchiveBase,
             "/instar.v1.Cluster/RevisionTimes" => Method::RevisionTimes,
+            "/instar.v1.Tenants/Change" => Method::ChangeTenant,
+            "/instar.v1.Tenants/List" => Method::ListTenants,
             "/instar.v1.Load/Top" => Method::LoadTop,
             "/instar.v1.Load/Sizes" => Method::LoadSizes,
             "/instar.v1.Load/Follow" => Method::LoadFollow,
@@ -213,7 +217,7 @@ impl Method {
             Lock | Unlock | Campaign | Proclaim | Resign | ModuleCall => true,
             MemberAdd | MemberRemove | MemberUpdate | MemberPromote | AddReplica => true,
             MoveLeader | TransferLeader | Defragment | Downgrade | UpgradeFinalise => true,
-            ArchiveBase | MachineRepair => true,
+            ArchiveBase | MachineRepair | ChangeTenant => true,
             MachinePut | MachinePrepare | MachineActivate | MachineRollback | MachineFinalise => {
                 true
             }
@@ -251,13 +255,14 @@ impl Method {
 }
 
 /// The services that have at least one implemented method.
-pub(crate) const SERVICES: [&str; 17] = [
+pub(crate) const SERVICES: [&str; 18] = [
     AUTH_SERVICE,
     "instar.v1.Browse",
     "instar.v1.Cluster",
     "instar.v1.Load",
     "instar.v1.Machine",
     "instar.v1.Module",
+    "instar.v1.Tenants",
     "instar.v1.Upgrade",
     "etcdserverpb.Watch",
     "v3lockpb.Lock",

@@ -46,6 +46,8 @@ pub(crate) enum InternalRequest {
     Hash = 5,
     LeaseTimeToLive = 7,
     LeaseLeases = 8,
+    ChangeTenant = 12,
+    ListTenants = 13,
 }
 
 const REQUEST_ETCD: u32 = 1;

@@ -10,6 +10,7 @@ use crate::api::backend::{IdentityBackend, MetricsBackend};
 use crate::api::context::Service;
 use crate::api::identity;
 use crate::api::services::quota::quota_bytes;
+use crate::api::services::tenants;
 use crate::metrics::{self, Gauges};
 
 /// The content type that promhttp uses unless the client asks for OpenMetrics.
@@ -67,6 +68,7 @@ async fn gauges<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> Ga
         machine: backend.machine_metrics(),
         machine_status: backend.machine_status(),
         modules,
+        tenants: tenants::gauges(service),
     }
 }
 

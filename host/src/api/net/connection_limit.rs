@@ -10,7 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::listener::Protocols;
 
 pub(crate) struct ConnectionLimit {
-    limit: usize,
+    pub(crate) limit: usize,
     clients: Arc<Semaphore>,
     /// For the metrics ports, once `clients` is used up.
     probes: Arc<Semaphore>,

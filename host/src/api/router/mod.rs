@@ -32,7 +32,7 @@ use super::services::checks::check_stream_metadata;
 use super::services::interruption::interrupted;
 use super::services::{
     auth, browse, cluster, cluster_status, election, health, kv, lease, load, lock, machine,
-    maintenance, module, procedure, reflection, watch,
+    maintenance, module, procedure, reflection, tenants, watch,
 };
 use crate::load::{Account, Stage};
 use crate::metrics::Call;
@@ -380,6 +380,8 @@ async fn dispatch_rare<C: Backend>(
         Method::BrowseLevel => browse::level(service, caller, message).await,
         Method::LoadTop => load::top(service, caller, message).await,
         Method::LoadHistory => load::history(service, caller, message).await,
+        Method::ChangeTenant => tenants::change(service, caller, message).await,
+        Method::ListTenants => tenants::list(service, caller, message).await,
         Method::MemberList => cluster::member_list(service, caller, message).await,
         Method::MemberAdd
         | Method::MemberRemove

@@ -102,6 +102,7 @@ async fn authenticate<C: AuthBackend>(
     if !user.exists || !service.passwords.verify(password, user.password_hash.clone()).await? {
         return rejected(Status::wrong_password());
     }
+    identity::enter_tenant(service, caller.backlog, &name.as_str().into(), user.auth_revision)?;
     if service.tokens.need_key() && service.backend.token_key()?.is_none() {
         service.backend.make_token_key().await?;
     }

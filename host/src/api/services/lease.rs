@@ -236,8 +236,12 @@ async fn renew<C: LeaseBackend>(
     // revoked.
     let header = service.header(service.backend.revision());
     // As in etcd, this uses the local state, even on a follower.
-    identity::require(service, caller, Right::RenewLease(id)).await?;
-    let seconds = service.backend.renew_lease(id).await?;
+    let seconds = match identity::require(service, caller, Right::RenewLease(id)).await {
+        Ok(()) => service.backend.renew_lease(id).await?,
+        // It belongs to another tenant.
+        Err(status) if status.code == Code::NotFound as u32 => None,
+        Err(status) => return Err(status),
+    };
     let response =
         pb::LeaseKeepAliveResponse { header: None, id, ttl: seconds.unwrap_or_default() };
     Ok(Frame::response(&header, &response.encode_to_vec().into()))

@@ -21,5 +21,6 @@ mod mount;
 pub(crate) mod procedure;
 pub(crate) mod quota;
 pub(crate) mod reflection;
+pub(crate) mod tenants;
 mod waiting;
 pub(crate) mod watch;

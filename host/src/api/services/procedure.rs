@@ -47,7 +47,8 @@ pub(crate) async fn call<C: ProcedureBackend>(
     caller: Caller<'_>,
     request: pb::CallModuleRequest,
 ) -> Result<pb::CallModuleResponse, Status> {
-    let propose = || propose(service, caller, request.clone());
+    let propose =
+        || identity::until_current(service, caller, || propose(service, caller, request.clone()));
     let call = Call { service, caller, request: &request, needs: Needs::Role, propose };
     Ok(match call.run().await? {
         Ended::Applied(response) => response,
@@ -74,9 +75,20 @@ async fn propose<C: ProcedureBackend>(
     Ok(response)
 }
 
-/// Computes one page of a query. The caller is identified only once the state is recent enough,
-/// because users and permissions may just have changed.
+/// Computes one page of a query.
 pub(crate) async fn query<C: ProcedureBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    request: pb::QueryModuleRequest,
+    via: Via,
+) -> Result<pb::QueryModuleResponse, Status> {
+    identity::until_current(service, caller, || query_once(service, caller, request.clone(), via))
+        .await
+}
+
+/// The caller is identified only once the state is recent enough, because users and permissions may just
+/// have changed.
+async fn query_once<C: ProcedureBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     request: pb::QueryModuleRequest,

@@ -14,7 +14,7 @@ use proto::instar::kv::auth_check::Right;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use crate::api::accounting::{self, Ended};
-use crate::api::backend::WatchBackend;
+use crate::api::backend::{RequestError, WatchBackend};
 use crate::api::context::Service;
 use crate::api::grpc::call::Disconnected;
 use crate::api::grpc::decode::decode_streamed;
@@ -29,6 +29,7 @@ use crate::api::identity::{self, Caller};
 use crate::apply::WatchEvent;
 use crate::metrics::metrics;
 use crate::panics;
+use crate::scheduler::Permit;
 use crate::watch::{Shortcut, WatchMessage, WatchRequest, WatchStream};
 
 /// The ID reported for a watcher that was not created (etcd's InvalidWatchID).
@@ -42,7 +43,7 @@ const EVENTS: u32 = 11;
 /// `prev_kv` of an Event.
 const EVENT_PREV_KV: u32 = 3;
 /// The number of previous values to look up before yielding to the runtime: about 0.5 ms of work.
-const LOOKUPS_PER_YIELD: usize = 16;
+const LOOKUPS_PER_YIELD: usize = 64;
 
 /// Serves a stream until the client cancels it. After a half-close, the client still receives
 /// events.
@@ -72,7 +73,7 @@ pub(crate) async fn serve<C: WatchBackend>(
                         // Boxed, because requests are rare on a watch stream.
                         let check = Box::pin(check(service, caller, &stream, &request, message));
                         match responses.drive_until(check).await? {
-                            Ok(()) => handle_request(&stream, request),
+                            Ok(permit) => handle_request(&stream, request, permit),
                             Err(status) => stream.reject(reason(&status)),
                         }
                         if stream.wants_progress() != wants_progress {
@@ -150,19 +151,28 @@ struct Direct<C> {
 
 impl<C: WatchBackend> Shortcut for Direct<C> {
     fn send(&mut self, message: &WatchMessage) -> bool {
-        // Previous values need queries, which are too slow for the hub. A response that needs
-        // fragments exceeds the direct-send limit.
-        let WatchMessage::Events { id, revision, events, prev_kv: false, .. } = message else {
+        // A response that needs fragments exceeds the direct-send limit.
+        let WatchMessage::Events { id, revision, events, prev_kv, .. } = message else {
             return false;
         };
-        if events.iter().map(|event| event.encoded.len()).sum::<usize>() > self.sender.left_bytes()
-        {
+        // The stream's task makes several lookups, and finds out why one has failed.
+        let previous = match &events[..] {
+            _ if !prev_kv => None,
+            [event] if event.is_create => None,
+            [event] => match self.backend.previous(event) {
+                None => return false,
+                value => value,
+            },
+            _ => return false,
+        };
+        let changes = Changes { events, previous: &[previous] };
+        let bytes: usize = (0..events.len()).map(|number| changes.content_bytes(number)).sum();
+        if bytes > self.sender.left_bytes() {
             return false;
         }
         let raft_term = self.backend.raft_term();
         let header = ResponseHeader { revision: *revision as u64, raft_term, ..self.header };
-        let frame =
-            Changes { events, previous: &[] }.response(&header, *id as u64, 0..events.len());
+        let frame = changes.response(&header, *id as u64, 0..events.len());
         // After one panic on a connection, h2 panics for every user of that connection.
         let is_sent = panics::contained(|| self.sender.send(frame)) == Some(true);
         if is_sent {
@@ -180,7 +190,7 @@ struct PreviousValues {
 }
 
 impl PreviousValues {
-    /// Returns the KeyValue before each event, if any. Each may take a query, and one deletion
+    /// Returns the KeyValue before each event, if any. Each may take a read, and one deletion
     /// may have 100,000 events, so this yields regularly.
     async fn of(
         &mut self,
@@ -221,23 +231,27 @@ fn with_jitter(interval: Duration) -> Duration {
     interval + interval.mul_f64(rand::random_range(0.0..0.1))
 }
 
-/// Checks that the caller may create a watcher, and records the request.
+/// Checks that the caller may create a watcher, and records the request. A tenant's watcher gets a permit.
 async fn check<C: WatchBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     stream: &WatchStream<'_>,
     request: &pb::WatchRequest,
     message: Bytes,
-) -> Result<(), Status> {
-    let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return Ok(()) };
+) -> Result<Option<Permit>, Status> {
+    let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return Ok(None) };
     // The watch hub rejects a negative revision.
     if create.start_revision < 0 {
-        return Ok(());
+        return Ok(None);
     }
     let started = std::time::Instant::now();
     let key = if create.key.is_empty() { FIRST_KEY } else { create.key.clone() };
     let keys = KeyRange { key, range_end: create.range_end.clone() };
     let checked = identity::require(service, caller, Right::Read(keys)).await;
+    let checked = checked.and_then(|()| match caller.account.notes().tenant.take() {
+        Some(tenant) => tenant.watch().map(Some).ok_or(RequestError::TooManyRequests.into()),
+        None => Ok(None),
+    });
     caller.account.received(message);
     let error = checked.as_ref().err();
     let took = started.elapsed();
@@ -259,6 +273,8 @@ fn reason(status: &Status) -> &'static str {
         "rpc error: code = InvalidArgument desc = etcdserver: revision of auth store is old"
     } else if is(Code::InvalidArgument, "user name is empty") {
         "rpc error: code = InvalidArgument desc = etcdserver: user name is empty"
+    } else if is(Code::ResourceExhausted, "too many requests") {
+        "etcdserver: too many requests"
     } else {
         if status.code != Code::PermissionDenied as u32 {
             tracing::error!(error = status.message, "unexpected error code");
@@ -267,7 +283,7 @@ fn reason(status: &Status) -> &'static str {
     }
 }
 
-fn handle_request(stream: &WatchStream<'_>, request: pb::WatchRequest) {
+fn handle_request(stream: &WatchStream<'_>, request: pb::WatchRequest, permit: Option<Permit>) {
     match request.request_union {
         Some(RequestUnion::CreateRequest(create)) => stream.create(&WatchRequest {
             id: create.watch_id,
@@ -279,6 +295,7 @@ fn handle_request(stream: &WatchStream<'_>, request: pb::WatchRequest) {
             prev_kv: create.prev_kv,
             fragment: create.fragment,
             progress_notify: create.progress_notify,
+            guard: permit.map(|permit| Arc::new(permit) as _),
         }),
         Some(RequestUnion::CancelRequest(cancel)) => stream.cancel(cancel.watch_id),
         Some(RequestUnion::ProgressRequest(_)) => stream.request_progress(),

@@ -66,7 +66,7 @@ fn decision(route: Route, has_gateway: bool) -> (&'static [Role], Guard, &'stati
 }
 
 /// Instar's own methods, and whether each needs `--machine-upgrades` on a public address.
-const METHODS: [(&str, bool); 35] = [
+const METHODS: [(&str, bool); 37] = [
     ("Browse/Level", false),
     ("Browse/Measure", false),
     ("Browse/Search", false),
@@ -102,6 +102,8 @@ const METHODS: [(&str, bool); 35] = [
     ("Module/Query", false),
     ("Module/Remove", true),
     ("Module/Statistics", false),
+    ("Tenants/Change", false),
+    ("Tenants/List", false),
     ("Upgrade/Finalise", false),
     ("Upgrade/Status", false),
 ];

@@ -64,6 +64,7 @@ pub(super) const SETTINGS: Settings = Settings {
         keepalive_interval: Duration::from_secs(7_200),
         keepalive_timeout: Duration::from_secs(20),
         extensive_metrics: true,
+        names_tenants: false,
         warning_duration: Duration::from_millis(300),
         request_log: None,
         watch_progress_notify_interval: Duration::from_secs(600),

@@ -3,3 +3,4 @@
 pub(crate) mod event;
 pub(crate) mod feed;
 pub(crate) mod prefix_filter;
+pub(crate) mod previous;

@@ -181,7 +181,12 @@ impl DiskCopy {
         let derived =
             Vec::from_iter(tables.iter().filter(|it| it.kind == TableKind::Derived).cloned());
         let files = unsynced_files();
-        let mut state = State::open_with_cache(path, &files, &derived, FRESH_STATE_CACHE_BYTES)?;
+        let mut state = State::open_with_cache(
+            path,
+            &files,
+            &derived,
+            FRESH_STATE_CACHE_BYTES..=FRESH_STATE_CACHE_BYTES,
+        )?;
         state.declare(tables)?;
         state.rebuild(|_| Ok::<_, StorageError>(Rebuild::copied(view)))?;
         Ok(Self { state, directory })

@@ -311,7 +311,8 @@ mod tests {
         };
         let add = InternalRaftRequest { auth_user_add: Some(add), ..Default::default() };
         let add = encoded(Kind::Etcd(add));
-        let query = encoded(Kind::AuthUser(AuthUserQuery { name: "bob".to_owned() }));
+        let query =
+            encoded(Kind::AuthUser(AuthUserQuery { name: "bob".to_owned(), with_tenant: false }));
         let found = AuthUser { password_hash: secret().into(), ..Default::default() };
         let user = proto::authpb::User { password: secret().into(), ..Default::default() };
         for text in [

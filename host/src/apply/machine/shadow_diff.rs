@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use instar_config::limits;
 use instar_storage::{TableId, Tables, View, Writes};
-use proto::instar::v1 as pb;
+use prost::Message;
+use proto::instar::kv::request::Kind;
+use proto::instar::{kv, v1 as pb};
 
 use super::readable;
 use super::shadow::ShadowBatch;
@@ -35,11 +37,17 @@ pub struct Differences {
 pub fn compare(machine: &Description, batch: &ShadowBatch, applied: Applied) -> Differences {
     let mut found = Differences::default();
     let mut is_equal = true;
+    let mut has_other_step = false;
     let sides = batch.outcomes.iter().zip(&applied.outcomes);
     for (entry, (active, shadow)) in batch.commands.iter().zip(sides) {
         found.compared += 1;
         // The digest covers all effects of an entry, so most entries need no other check.
         if active.digest == shadow.digest {
+            continue;
+        }
+        // Each version divides its maintenance into steps in its own way.
+        if is_step(&entry.command) && shadow.fault.is_none() && active.revision == shadow.revision {
+            has_other_step = true;
             continue;
         }
         is_equal = false;
@@ -62,7 +70,7 @@ pub fn compare(machine: &Description, batch: &ShadowBatch, applied: Applied) -> 
             break;
         }
     }
-    if is_equal {
+    if is_equal || has_other_step {
         return found;
     }
     let shadow = applied.overlay.into_writes();
@@ -80,6 +88,11 @@ pub fn compare(machine: &Description, batch: &ShadowBatch, applied: Applied) -> 
         });
     }
     found
+}
+
+fn is_step(command: &[u8]) -> bool {
+    let kind = kv::Request::decode(command).ok().and_then(|request| request.kind);
+    matches!(kind, Some(Kind::CompactionStep(_) | Kind::MaintenanceStep(_)))
 }
 
 impl Differences {

@@ -256,7 +256,8 @@ impl Replica {
     fn install(&mut self, from: &Replica) {
         let path = self.directory.path().join("snapshot");
         snapshot::write(&from.view(), &path).expect("a snapshot");
-        self.applier().install(&path).expect("it is installed");
+        let received = instar_storage::testing::receive(&path, &instar_storage::files());
+        self.applier().install(&received.expect("it is valid")).expect("it is installed");
         self.persist();
     }
 

@@ -14,11 +14,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use instar_config::limits;
+use instar_env::tick;
 use instar_storage::Views;
 use proto::{Alarm, AlarmKind};
 use tokio::time::Instant;
 
 use crate::apply::DigestComparison;
+use crate::memory;
 use crate::node::peer_queries::{has_peer_applied, query_leader};
 use crate::node::{Node, kv_requests, stall_alarm};
 use crate::raft::OutOfService;
@@ -26,6 +28,9 @@ use crate::runtime::ActiveQuerier;
 
 /// How often digests are compared and alarms are checked.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Without new entries, digests that agreed are compared again after this many intervals. A peer may have
+/// lacked the newest.
+const IDLE_INTERVALS: u32 = 3;
 /// The poll interval while this member waits for the alarm that it proposed.
 const RAISING_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -94,10 +99,10 @@ pub async fn watch(node: Arc<Node>, views: Views, mut reader: ActiveQuerier, has
     let mut stage = Stage::ToBeRaised;
     let mut next_reinstall = Instant::now();
     let mut watchdog = ApplyWatchdog::default();
-    let mut interval = tokio::time::interval(INTERVAL);
-    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let (mut compared_index, mut skipped) = (None, 0);
     loop {
-        interval.tick().await;
+        tick::sleep(INTERVAL).await;
+        memory::release_freed();
         let why = node.status.service.out_of_service();
         let is_replica = node.status.members.is_replica();
         if why == Some(OutOfService::Corrupt) && is_replica {
@@ -131,13 +136,19 @@ pub async fn watch(node: Arc<Node>, views: Views, mut reader: ActiveQuerier, has
             Some(_) if is_replica => {}
             Some(_) => stall_alarm::raise(&node).await,
         }
-        check_digests(&node).await;
+        skipped += 1;
+        if compared_index != Some(applied) || skipped >= IDLE_INTERVALS {
+            let agrees = check_digests(&node).await;
+            (compared_index, skipped) = (agrees.then_some(applied), 0);
+        }
     }
 }
 
-async fn check_digests(node: &Node) {
+/// Returns whether a quorum agrees with this member.
+async fn check_digests(node: &Node) -> bool {
     let is_replica = node.status.members.is_replica();
-    match node.compare_digests().await {
+    let comparison = node.compare_digests().await;
+    match comparison {
         DigestComparison::Differs { index } if is_replica => {
             tracing::error!(
                 index,
@@ -160,6 +171,7 @@ async fn check_digests(node: &Node) {
         }
         DigestComparison::Split { .. } | DigestComparison::Agrees | DigestComparison::Unknown => {}
     }
+    comparison == DigestComparison::Agrees
 }
 
 /// Installs the leader's state, unless it is earlier than `not_before`. A replica that keeps

@@ -15,13 +15,14 @@ use crate::raft::transport::client::Network;
 /// A log of small entries is never purged by fewer than `LOG_PURGE_ENTRIES`.
 const MISSED_PUTS: u64 = 2 * limits::LOG_PURGE_ENTRIES;
 
-/// Real files, except that a snapshot install blocks after creating `state.new` while `gate` is
-/// locked.
+/// Real files, except that a snapshot install creates `member/installing`, and blocks while `gate`
+/// is locked.
 pub(super) fn gated_files(gate: &Arc<Mutex<()>>) -> FileOpener {
     let (gate, files) = (gate.clone(), files());
     Arc::new(move |path| {
         let file = files(path);
-        if path.ends_with("state.new") {
+        if path.extension().is_some_and(|it| it == "received") {
+            std::fs::write(path.with_file_name("../installing"), "")?;
             drop(gate.lock());
         }
         file
@@ -81,7 +82,7 @@ fn snapshot_arrives_during_another_install_18055() {
     let held = gate.lock().expect("the lock is not poisoned");
     cluster.start(lagging, &gated_files(&gate));
     let directory = cluster.members[lagging].directory.path().join("member");
-    wait_until("the first install begins", || directory.join("state.new").exists());
+    wait_until("the first install begins", || directory.join("installing").exists());
 
     // As if the leader had lost the connection and retried.
     let leader = cluster.leader();

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use instar_config::limits;
-use instar_env::RarePath;
+use instar_env::{RarePath, tick};
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{Fatal, RaftError};
@@ -263,7 +263,7 @@ impl Elections {
                 }
             }
             let deadline = self.timer().deadline(self.voted_at());
-            let wake_at = deadline.min(now + self.timing.election_timeout / 2);
+            let wake_at = deadline.min(tick::next(self.timing.election_timeout / 2));
             tokio::select! {
                 () = tokio::time::sleep_until(wake_at.into()) => {}
                 () = self.deadline_moved.notified() => {}
@@ -302,7 +302,7 @@ impl Elections {
                 LeaderAction::Continue => {}
             }
             self.raft.trigger().heartbeat().await?;
-            let wake_at = now + heartbeat_interval;
+            let wake_at = tick::next(heartbeat_interval);
             tokio::select! {
                 () = tokio::time::sleep_until(wake_at.into()) => {}
                 changed = changes.changed() => changed.map_err(|_| Fatal::Stopped)?,

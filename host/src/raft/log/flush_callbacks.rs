@@ -7,7 +7,7 @@
 //! Invariants:
 //! - Callbacks are only delayed, never completed early, reordered or dropped. To Raft this looks
 //!   like a slow disk. No quorum is counted here.
-//! - A callback is held at most until the next `release`, which `status_updater` calls
+//! - A callback is held at most until the next `release`, which a leader's `status_updater` calls
 //!   ten times per election timeout.
 //!
 //! Without it, the benchmark `put-1` on three members uses 5 to 8 % more CPU per put.

@@ -274,6 +274,7 @@ impl PeerService {
         vote: Vote,
         snapshot: Snapshot,
     ) -> Result<Response<pb::SnapshotResponse>, Status> {
+        let _installing = self.peers.begin_install();
         let vote = match self.elections.heard_leader(vote) {
             Ok(()) => self.raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?.vote,
             Err(higher) => higher,

@@ -153,6 +153,8 @@ impl MembershipChanger {
     pub async fn run(self: Arc<Self>) {
         let mut changes = self.raft.server_metrics();
         loop {
+            // A follower's server metrics would wake this task for each append.
+            self.status.leader.wait_for(|id| id == Some(self.own_id)).await;
             let has_work = {
                 let current = changes.borrow_and_update();
                 current.state == ServerState::Leader && is_incomplete(&current.membership_config)

@@ -109,6 +109,8 @@ pub struct Peers {
     read_indexes: StreamPool<pb::ReadIndexRequest, pb::ReadIndexResponse>,
     lazy_permits: Arc<LazyPermits>,
     states: Mutex<BTreeMap<u64, Arc<PeerState>>>,
+    /// Each install of a snapshot holds a clone.
+    installs: Arc<()>,
 }
 
 impl Peers {
@@ -132,6 +134,7 @@ impl Peers {
             proposals: StreamPool::default(),
             read_indexes: StreamPool::default(),
             states: Mutex::default(),
+            installs: Arc::default(),
         }
     }
 
@@ -148,6 +151,15 @@ impl Peers {
         let mut states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
         let new = || Arc::new(PeerState::new(self.own.member_id, member_id));
         states.entry(member_id).or_insert_with(new).clone()
+    }
+
+    /// Marks that a leader waits for this member to install a snapshot, until the result is dropped.
+    pub fn begin_install(&self) -> Arc<()> {
+        self.installs.clone()
+    }
+
+    pub fn is_installing(&self) -> bool {
+        Arc::strong_count(&self.installs) > 1
     }
 
     pub fn status(&self) -> &Arc<MemberStatus> {

@@ -1,9 +1,9 @@
 //! Streams a snapshot between members in chunks.
 //!
 //! The sender encodes its view straight into the stream, and needs a file only for a slow peer
-//! (`snapshot_sink`). The receiver verifies the chunks as it writes them to a temporary file, and
-//! passes only a complete and valid file to openraft. That file is not synced: a restart deletes
-//! it. A transfer has no time limit as long as chunks keep arriving.
+//! (`snapshot_sink`). The receiver builds a state file from the chunks as they arrive, and passes
+//! only a complete and valid one to openraft. A restart deletes that file. A transfer has no time
+//! limit as long as chunks keep arriving.
 
 use std::io::{self, BufWriter, Read};
 use std::path::{Path, PathBuf};
@@ -15,14 +15,14 @@ use futures_util::{Stream, StreamExt, stream};
 use instar_config::limits;
 use instar_env::thread::{spawn_blocking, wait};
 use instar_env::tunable;
-use instar_storage::{AppliedState, View, snapshot};
+use instar_storage::{AppliedState, View, files, snapshot};
 use proto::instar::peer as pb;
 use tokio::sync::mpsc;
 
 use super::error::SnapshotError;
 use super::snapshot_progress::{Direction, TransferReport};
 use super::snapshot_sink::ChunkSink;
-use super::snapshot_space::{SpaceCheckedFile, check_room_to_install};
+use super::snapshot_space::Space;
 use crate::raft::state_machine::{Snapshot, SnapshotData, SnapshotMeta, applied_state};
 use crate::raft::temporary_file::TemporaryFile;
 use crate::raft::types::{self, Vote};
@@ -107,7 +107,7 @@ pub struct Received {
     pub snapshot: Snapshot,
 }
 
-/// Verifies the chunks that follow the header, and writes them to a file.
+/// Verifies the chunks that follow the header, and builds a state file from them.
 ///
 /// Fails if the disk lacks space, the stream breaks or stalls, or the snapshot is invalid or does
 /// not match the header.
@@ -144,12 +144,12 @@ where
     let vote = types::vote_from_pb(header.vote)?;
     let last_log_id = types::optional_log_id_from_pb(header.last_log_id)?;
 
-    let file = TemporaryFile::new(new_file(directory, snapshot::READ_ONCE_EXTENSION));
+    let file = TemporaryFile::new(new_file(directory, "received"));
     let (chunks, queue) = mpsc::channel(tunable!(limits::SNAPSHOT_CHUNKS));
     let size_bytes = header.size_bytes;
     // The thread owns the file, so that it is deleted even if the transfer ends before the thread
     // creates it.
-    let writing = blocking(move || Ok((write_chunks(file.path(), queue, size_bytes)?, file)));
+    let writing = blocking(move || Ok((build_state(file.path(), queue, size_bytes)?, file)));
     let feeding = async move {
         while let Some(part) = with_stall_timeout(parts.next()).await? {
             let part = part.map_err(|error| SnapshotError::Stream(Box::new(error)))?;
@@ -174,27 +174,25 @@ where
 }
 
 /// Returns the snapshot's applied state.
-fn write_chunks(
+fn build_state(
     path: &Path,
     queue: mpsc::Receiver<Bytes>,
     size_bytes: u64,
 ) -> Result<AppliedState, SnapshotError> {
-    let file = instar_storage::create_private(path)?;
-    check_room_to_install(&file, size_bytes)?;
-    let file = SpaceCheckedFile::new(file);
+    let space = Space::to_install(path.parent().unwrap_or(path), size_bytes)?;
     let mut chunks =
-        SavedChunks { queue, file, size_bytes, received: 0, unread: Bytes::new(), failure: None };
-    let verified = snapshot::verify_stream(&mut chunks, size_bytes, path);
-    // A failed transfer is the cause of the error that the verification reports.
-    let state = chunks.failure.take().map_or_else(|| Ok(verified?), Err)?;
-    while chunks.save_next()? {}
+        Chunks { queue, space, size_bytes, received: 0, unread: Bytes::new(), failure: None };
+    let built = snapshot::receive(&mut chunks, size_bytes, path, &files());
+    // A failed transfer is the cause of the error that the reader reports.
+    let state = chunks.failure.take().map_or_else(|| Ok(built?), Err)?;
+    while chunks.take_next()? {}
     Ok(state)
 }
 
-/// Reads the chunks of a transfer, and saves each to a file first.
-struct SavedChunks {
+/// Reads the chunks of a transfer.
+struct Chunks {
     queue: mpsc::Receiver<Bytes>,
-    file: SpaceCheckedFile,
+    space: Space,
     /// The size that the header announced.
     size_bytes: u64,
     received: u64,
@@ -203,16 +201,16 @@ struct SavedChunks {
     failure: Option<SnapshotError>,
 }
 
-impl SavedChunks {
+impl Chunks {
     /// Returns false at the end of the stream.
-    fn save_next(&mut self) -> Result<bool, SnapshotError> {
+    fn take_next(&mut self) -> Result<bool, SnapshotError> {
         let chunk = wait(self.queue.recv());
         self.received += chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
         let received = self.received;
         let expected = self.size_bytes;
         match chunk {
             Some(chunk) if received <= expected => {
-                self.file.append(&chunk)?;
+                self.space.take(chunk.len())?;
                 self.unread = chunk;
                 Ok(true)
             }
@@ -222,10 +220,10 @@ impl SavedChunks {
     }
 }
 
-impl Read for SavedChunks {
+impl Read for Chunks {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         while self.unread.is_empty() {
-            match self.save_next() {
+            match self.take_next() {
                 Ok(true) => {}
                 ended => {
                     self.failure = ended.err();
@@ -258,7 +256,7 @@ mod tests {
     }
 
     /// Receives `bytes` in small chunks with empty ones in between. Returns the revision and the
-    /// file's content.
+    /// snapshot of the state that was built.
     fn received(bytes: &[u8], announced: u64) -> Result<(u64, Vec<u8>), SnapshotError> {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("snapshot");
@@ -267,8 +265,11 @@ mod tests {
             chunks.try_send(Bytes::copy_from_slice(chunk)).expect("there is room");
         }
         drop(chunks);
-        let state = write_chunks(&path, queue, announced)?;
-        Ok((state.revision, std::fs::read(path).expect("a file")))
+        let state = build_state(&path, queue, announced)?;
+        State::replace_with_received(directory.path(), &path)?;
+        let (built, mut again) = (State::open(directory.path(), &files(), &[])?, Vec::new());
+        snapshot::write_to(&built.view(), &mut again).expect("a snapshot");
+        Ok((state.revision, again))
     }
 
     #[test]

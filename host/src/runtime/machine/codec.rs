@@ -1,6 +1,8 @@
 //! The packed byte lists of `wit/machine.wit`: row changes, entries, outcomes and count requests.
 
 use instar_config::limits::ENTRY_EVENTS;
+use instar_config::limits::{CHECKSUM_BYTES, CHECKSUM_ROWS};
+use instar_storage::ChecksumRequest;
 
 use super::outcome::UncheckedOutcome;
 use crate::runtime::{Entry, Rejection};
@@ -128,6 +130,29 @@ impl<'a> CountAt<'a> {
         let (start, end) = rest.split_at_checked(u32::from_le_bytes(*start_length) as usize)?;
         Some(CountAt { revision: u64::from_le_bytes(*revision), start, end })
     }
+}
+
+/// Decodes the arguments of a `scan` that asks for a checksum. Like [`CountAt`], that is an inverted
+/// range.
+pub fn checksum_request<'a>(
+    start: &'a [u8],
+    end: &[u8],
+    limit: u32,
+) -> Option<ChecksumRequest<'a>> {
+    if limit != 0 || end != [0] {
+        return None;
+    }
+    let (rows, rest) = start.strip_prefix(b"instar:checksum")?.split_first_chunk()?;
+    let (bytes, rest) = rest.split_first_chunk()?;
+    let (start_length, rest) = rest.split_first_chunk()?;
+    let (start, end) = rest.split_at_checked(u32::from_le_bytes(*start_length) as usize)?;
+    let rows = u32::from_le_bytes(*rows).min(CHECKSUM_ROWS);
+    Some(ChecksumRequest {
+        start,
+        end,
+        rows,
+        bytes: u32::from_le_bytes(*bytes).min(CHECKSUM_BYTES),
+    })
 }
 
 /// Whether the arguments of `scan` ask if an outcome may be compact. Like [`CountAt`], that is an

@@ -8,13 +8,13 @@ use std::ops::ControlFlow;
 
 use instar_config::limits::{MACHINE_LOG_LINE_BYTES, PAGE_BYTES};
 use instar_config::logging;
-use instar_storage::TableKind;
+use instar_storage::{Checksum, ChecksumRequest, TableKind};
 use wasmtime::component::{Linker, WasmList, WasmStr};
 use wasmtime::{Engine, StoreContextMut};
 
 use super::abi;
 use super::apply_instance::next_batch;
-use super::codec::{Change, CountAt, Decoder, asks_for_compact_outcomes};
+use super::codec::{Change, CountAt, Decoder, asks_for_compact_outcomes, checksum_request};
 use super::host_state::{HostState, Source, Writable, check_value};
 use super::outcome::UncheckedOutcome;
 use super::wit_version::WitVersion;
@@ -109,6 +109,14 @@ fn scan(
     (table, start, end, limit, reverse): (u32, List, List, u32, bool),
 ) -> wasmtime::Result<(abi::Page,)> {
     charge_search(&mut cx, start.len() + end.len())?;
+    if cx.data().rules().has_checksums
+        && let Some(request) = checksum_request(start.as_le_slice(&cx), end.as_le_slice(&cx), limit)
+    {
+        let found = checksum(cx.data(), table, &request);
+        let (page, units) = or_abort(&mut cx, found)?;
+        charge(&mut cx, units)?;
+        return Ok((page,));
+    }
     let page = (|| {
         let host = cx.data();
         let start = start.as_le_slice(&cx);
@@ -164,6 +172,21 @@ fn count_at(host: &HostState, table: u32, asked: &CountAt<'_>) -> Result<(abi::P
         push_row(&mut rows, &past.revision.to_le_bytes(), &past.rows.to_le_bytes());
     }
     Ok((abi::Page { rows, more: false }, past.is_some().into()))
+}
+
+/// Serves the form of `scan` that asks for a checksum. Returns the page and its cost in fuel.
+fn checksum(
+    host: &HostState,
+    table: u32,
+    request: &ChecksumRequest<'_>,
+) -> Result<(abi::Page, u64), Abort> {
+    host.kind(table)?;
+    let Checksum { crc, rows: count, bytes, next } = host.tables()?.checksum(table, request)?;
+    let numbers = [&crc.to_le_bytes()[..], &bytes.to_le_bytes()].concat();
+    let mut rows = Vec::new();
+    push_row(&mut rows, &numbers, &next.unwrap_or_default());
+    let units = u64::from(count) * PER_ROW_READ + bytes + rows.len() as u64;
+    Ok((abi::Page { rows, more: false }, units))
 }
 
 fn count(mut cx: Cx, (table, start, end): (u32, List, List)) -> wasmtime::Result<(u64,)> {

@@ -9,13 +9,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use instar_env::thread;
+use instar_env::{mpsc, thread};
 use tokio::sync::oneshot;
 
 use crate::api::backend::{Priority, RequestError};
-use crate::panics;
 use crate::runtime::{ActiveQuerier, ComponentRegistry};
 use crate::scheduler::Slot;
+use crate::{memory, panics};
 
 /// Added to the nice value of a low-priority thread. On a busy core it gets a tenth of another
 /// thread's time, which is enough to release a lock that the apply thread waits for.
@@ -34,7 +34,7 @@ pub struct QueryPool {
 struct State {
     jobs: VecDeque<Job>,
     /// The thread that ended a job last gets the next one, so few threads need a warm instance.
-    idle: Vec<oneshot::Sender<Job>>,
+    idle: Vec<mpsc::SyncSender<Job>>,
     is_closed: bool,
 }
 
@@ -128,10 +128,14 @@ fn next_job(state: &Mutex<State>) -> Option<Job> {
     if state.is_closed || !state.jobs.is_empty() {
         return state.jobs.pop_front();
     }
-    let (sender, job) = oneshot::channel();
+    let (sender, job) = mpsc::sync_channel(1);
     state.idle.push(sender);
     drop(state);
-    thread::wait(job).ok()
+    if let Ok(job) = job.recv_timeout(memory::RELEASE_INTERVAL) {
+        return Some(job);
+    }
+    memory::release_freed();
+    job.recv().ok()
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {

@@ -1,6 +1,9 @@
 //! Finds the inactive state machines that are consulted for permission checks ([`Standby`]).
 
 use instar_env::thread::spawn_blocking;
+use prost::Message;
+use proto::instar::kv::request::Kind;
+use proto::instar::v1::{ListTenantsRequest, ListTenantsResponse};
 
 use super::admin::{FAILED_PRECONDITION, digest_of, reject, unavailable};
 use super::machine::check_successor;
@@ -24,7 +27,23 @@ pub async fn candidate(shared: &Shared, digest: &[u8]) -> Result<Option<Standby>
     check_successor(shared, &digest)?;
     let Some(machine) = compiled(shared, digest).await? else { return Ok(None) };
     let knows_users = apply::knows_authentication(&machine).map_err(unavailable)?;
-    Ok(knows_users.then(|| Standby { machine, views: shared.views.clone() }))
+    let candidate = Standby { machine, views: shared.views.clone() };
+    check_keeps_tenants(shared, &candidate)?;
+    Ok(knows_users.then_some(candidate))
+}
+
+/// Rejects a state machine that would neither count nor limit the tenants that the cluster has.
+fn check_keeps_tenants(shared: &Shared, candidate: &Standby) -> Result<(), RequestError> {
+    let list = apply::internal_request(Kind::ListTenants(ListTenantsRequest::default()));
+    let listed = shared.machines.reader().query(&shared.views.latest(), &list).ok();
+    // An active machine that fails here must be replaceable.
+    let listed = listed.and_then(|reply| ListTenantsResponse::decode(reply.body).ok());
+    if listed.is_none_or(|it| it.tenants.is_empty()) || candidate.query_local(&list).is_ok() {
+        return Ok(());
+    }
+    let message = "this machine knows no tenants, and would end their limits: build it with a newer library, or \
+                   run `instarctl tenant delete --keep-keys` for each first";
+    Err(reject(FAILED_PRECONDITION, message))
 }
 
 /// Returns a state machine, compiling it first if this member has just started. `None` if the state

@@ -6,9 +6,18 @@ use super::auth_buckets::bucket_of;
 pub const TABLE_BUCKETS: [&str; 4] = ["key", META, "lease", "alarm"];
 /// The rows of the `meta` table that belong in etcd's `meta` bucket.
 pub const COMPACTIONS: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCompactRev"];
-/// Instar's own `meta` rows, which are not backed up: the cursor of an unfinished compaction (etcd
-/// restarts it), and the record of invalidated tokens (a restored cluster has no tokens).
-const NOT_SAVED: [&[u8]; 3] = [b"compactionCursor", b"compactionSweep", b"tokensEnded"];
+/// How the keys of the `meta` rows begin that are not backed up: the progress of a compaction (etcd restarts
+/// it), the record of invalidated tokens (a restored cluster has no tokens), the index of permissions, and
+/// the mark that the tenants are counted. A restored cluster makes the last two again.
+const NOT_SAVED: [&[u8]; 7] = [
+    b"compactionCursor",
+    b"compactionScan",
+    b"compactionSweep",
+    b"permitted/",
+    b"permittedAt",
+    b"tenantsChecked",
+    b"tokensEnded",
+];
 pub const META: &str = "meta";
 
 /// Where a backup stores a row of the `meta` table.
@@ -16,7 +25,7 @@ pub const META: &str = "meta";
 pub enum Place<'k> {
     /// An etcd bucket, and the key in it.
     Etcd(&'static str, &'k [u8]),
-    /// An extra bucket: the row belongs to a custom state machine.
+    /// An extra bucket: the row belongs to a tenant, or to a custom state machine.
     Extra,
     Nowhere,
 }
@@ -25,7 +34,7 @@ pub fn place_of_meta_row(key: &[u8]) -> Place<'_> {
     match bucket_of(key) {
         Some((bucket, key)) => Place::Etcd(bucket, key),
         None if COMPACTIONS.contains(&key) => Place::Etcd(META, key),
-        None if NOT_SAVED.contains(&key) => Place::Nowhere,
+        None if NOT_SAVED.iter().any(|start| key.starts_with(start)) => Place::Nowhere,
         None => Place::Extra,
     }
 }

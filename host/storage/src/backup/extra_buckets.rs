@@ -70,6 +70,12 @@ impl TableRecord {
             _ => true,
         }
     }
+
+    /// Like `holds`, for reading. An earlier release saves the rows of a newer state machine that this one
+    /// leaves out.
+    pub fn may_hold(&self, key: &[u8]) -> bool {
+        self.holds(key) || self.name == META && place_of_meta_row(key) == Place::Nowhere
+    }
 }
 
 /// Whether a table with this name has rows that etcd's buckets do not hold.

@@ -11,6 +11,9 @@
 //! From format 3 on, each value is compressed by itself (`value`). Compressing whole blocks would save
 //! more, but a list reads scattered values, and would decompress a block for each.
 //!
+//! From format 4 on, a pointer also has its value's CRC, so that a compaction can hash the value without
+//! reading it. A value that was copied in compressed form has none.
+//!
 //! Invariants:
 //! - A stored value is a pointer if it has a length of a pointer and begins with the file's marker.
 //!   The marker is random, and is chosen after all rows of format 1 were written. A later value
@@ -28,7 +31,7 @@ use redb::{
 use super::database::{FILE, failed};
 use super::pages::{DirectReader, VerifiedFile};
 use super::value::{self, Value};
-use crate::StorageError;
+use crate::{Checksum, StorageError};
 
 /// A block number, big-endian because the scrub expects keys in byte order.
 type Number = &'static [u8; 8];
@@ -49,7 +52,7 @@ const SHARED_BYTES: usize = (8 << 10) - PAGE_OVERHEAD_BYTES;
 const LARGEST_PAGE_BYTES: usize = 64 << 10;
 
 pub(super) type Marker = [u8; 8];
-/// A pointer to a compressed value has four more.
+/// A pointer to a compressed value has four more, and one with a CRC eight.
 const POINTER_BYTES: usize = 22;
 
 /// The location of a value.
@@ -61,6 +64,8 @@ struct Pointer {
     length: u32,
     /// The length of the value, if those bytes are compressed.
     plain_length: Option<u32>,
+    /// `Checksum::part_of` the value.
+    crc: Option<u32>,
 }
 
 /// The part of a value that is in one block.
@@ -73,14 +78,15 @@ struct Piece {
 
 impl Pointer {
     fn encode(self, marker: &Marker) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(POINTER_BYTES + size_of::<u32>());
+        let mut bytes = Vec::with_capacity(POINTER_BYTES + 2 * size_of::<u32>());
         bytes.extend_from_slice(marker);
         bytes.extend_from_slice(&self.block.to_le_bytes());
         bytes.extend_from_slice(&self.offset.to_le_bytes());
         bytes.extend_from_slice(&self.length.to_le_bytes());
-        if let Some(plain_length) = self.plain_length {
-            bytes.extend_from_slice(&plain_length.to_le_bytes());
+        if self.plain_length.is_some() || self.crc.is_some() {
+            bytes.extend_from_slice(&self.plain_length.unwrap_or(0).to_le_bytes());
         }
+        bytes.extend(self.crc.into_iter().flat_map(u32::to_le_bytes));
         bytes
     }
 
@@ -89,13 +95,21 @@ impl Pointer {
         let (block, rest) = stored.strip_prefix(marker)?.split_first_chunk()?;
         let (offset, rest) = rest.split_first_chunk()?;
         let (length, rest) = rest.split_first_chunk()?;
-        let plain_length =
-            if rest.is_empty() { None } else { Some(u32::from_le_bytes(rest.try_into().ok()?)) };
+        let (plain_length, crc) = match rest.as_chunks() {
+            ([], []) => (None, None),
+            ([length], []) => (Some(u32::from_le_bytes(*length)), None),
+            ([[0, 0, 0, 0], crc], []) => (None, Some(u32::from_le_bytes(*crc))),
+            ([length, crc], []) => {
+                (Some(u32::from_le_bytes(*length)), Some(u32::from_le_bytes(*crc)))
+            }
+            _ => return None,
+        };
         Some(Self {
             block: u64::from_le_bytes(*block),
             offset: u16::from_le_bytes(*offset),
             length: u32::from_le_bytes(*length),
             plain_length,
+            crc,
         })
     }
 
@@ -192,6 +206,7 @@ impl Packing {
 pub(super) struct BlockWriter<'t> {
     transaction: &'t WriteTransaction,
     packing: Packing,
+    has_crcs: bool,
     /// Opened on first use, because small values never need it.
     blocks: Option<Table<'t, Number, &'static [u8]>>,
     /// The used part of the open block, if this transaction has added to it.
@@ -203,9 +218,9 @@ pub(super) struct BlockWriter<'t> {
 }
 
 impl<'t> BlockWriter<'t> {
-    pub(super) fn new(transaction: &'t WriteTransaction, packing: Packing) -> Self {
+    pub(super) fn new(transaction: &'t WriteTransaction, packing: Packing, has_crcs: bool) -> Self {
         let (open, freed, compressed) = Default::default();
-        Self { transaction, packing, blocks: None, open, freed, compressed }
+        Self { transaction, packing, has_crcs, blocks: None, open, freed, compressed }
     }
 
     /// Stores a value in blocks and returns its pointer, or `None` if it belongs in its row.
@@ -215,7 +230,8 @@ impl<'t> BlockWriter<'t> {
             return self.add_unchanged(value);
         }
         let mut buffer = std::mem::take(&mut self.compressed);
-        let pointer = self.add_unchanged(Value::compress(value.bytes, &mut buffer));
+        let crc = self.has_crcs.then(|| Checksum::part_of(value.bytes));
+        let pointer = self.store(Value::compress(value.bytes, &mut buffer), crc);
         self.compressed = buffer;
         pointer
     }
@@ -225,13 +241,21 @@ impl<'t> BlockWriter<'t> {
         &mut self,
         value: Value<'_>,
     ) -> Result<Option<Vec<u8>>, StorageError> {
+        self.store(value, None)
+    }
+
+    fn store(
+        &mut self,
+        value: Value<'_>,
+        crc: Option<u32>,
+    ) -> Result<Option<Vec<u8>>, StorageError> {
         let marker = self.packing.marker;
         let Value { bytes, plain_length } = value;
         let fits_row = plain_length.is_none() && bytes.len() < PACKED_FROM_BYTES;
         if fits_row && Pointer::decode(bytes, &marker).is_none() {
             return Ok(None);
         }
-        let pointer = Pointer { plain_length, ..self.append(bytes)? };
+        let pointer = Pointer { plain_length, crc, ..self.append(bytes)? };
         match &mut self.packing.saved_bytes {
             Some(saved_bytes) => *saved_bytes += pointer.saved_bytes(),
             None => assert!(plain_length.is_none(), "a compressed value before format 3"),
@@ -241,7 +265,8 @@ impl<'t> BlockWriter<'t> {
 
     fn append(&mut self, value: &[u8]) -> Result<Pointer, StorageError> {
         let Packing { block, offset, .. } = self.packing;
-        let pointer = Pointer { block, offset, length: value.len() as u32, plain_length: None };
+        let pointer =
+            Pointer { block, offset, length: value.len() as u32, plain_length: None, crc: None };
         let mut open = std::mem::take(&mut self.open);
         let blocks = self.blocks()?;
         if open.len() < usize::from(offset) {
@@ -385,6 +410,21 @@ impl<'a> BlockReader<'a> {
         let Some(pointer) = self.pointer(stored) else { return Ok(Value::plain(stored)) };
         self.join(pointer)?;
         Ok(Value { bytes: &self.joined, plain_length: pointer.plain_length })
+    }
+
+    /// Adds the value of a row to a checksum.
+    pub(super) fn add_to(
+        &mut self,
+        checksum: &mut Checksum,
+        stored: &[u8],
+    ) -> Result<(), StorageError> {
+        match self.pointer(stored) {
+            Some(pointer @ Pointer { crc: Some(crc), .. }) => {
+                checksum.add_part(crc, pointer.value_bytes());
+            }
+            _ => checksum.add(self.value(stored)?),
+        }
+        Ok(())
     }
 
     fn pointer(&self, stored: &[u8]) -> Option<Pointer> {

@@ -3,7 +3,7 @@
 //! A state machine that is activated at run time can add tables that the next caller of
 //! `State::open` does not know. An empty table is equivalent to a missing one, so it gives way to
 //! another with its ID or name: that happens after a rollback. A table with rows is never dropped.
-//! The list is not recorded while the file has only the tables that it was opened with.
+//! The list is not recorded while a new file has only the tables that it was opened with.
 
 use instar_config::limits;
 use redb::{ReadableTable, ReadableTableMetadata, Table, TableDefinition, WriteTransaction};

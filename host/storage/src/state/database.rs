@@ -5,6 +5,7 @@
 
 use std::convert::Infallible;
 use std::fs;
+use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -17,6 +18,7 @@ use super::catalog;
 use super::catch_panic::{GuardedDatabase, guarded, without_report};
 use super::chunk::Chunk;
 use super::pages::VerifiedFile;
+use super::removals::Removals;
 use super::row_writer::{Contents, PACKING, ROWS_BYTES, RowWriter};
 use super::size::Totals;
 use super::snapshot::SnapshotReader;
@@ -201,39 +203,37 @@ pub(super) fn write_applied_state(
     meta.insert(APPLIED_STATE, applied_state.encode().as_slice()).map(drop).map_err(failed)
 }
 
-/// Starts a read transaction on the file's current content.
+/// Starts a read transaction on the file's current content. `removals` is `None` if they are not known yet.
 pub(super) fn read(
     database: &GuardedDatabase,
     specs: &[TableSpec],
     contents: &Contents,
+    removals: Option<Removals>,
     in_use: &SyncSender<Infallible>,
 ) -> Result<Arc<Stored>, StorageError> {
     let transaction = database.begin_read().map_err(failed)?;
     let file = database.pages().clone();
-    Stored::new(transaction, specs, contents, file, in_use.clone()).map(Arc::new)
+    Stored::new(transaction, specs, contents, removals, file, in_use.clone()).map(Arc::new)
 }
 
-/// Fills a new file from a snapshot, and syncs it. The table list is recorded if the old file
-/// recorded it, or if the snapshot adds tables. The snapshot's checksum is verified before the last
-/// transaction, which alone writes the applied state. Every chunk is synced, because one large
-/// fsync would delay those of the log.
-pub(super) fn fill(
-    database: &GuardedDatabase,
-    reader: &mut SnapshotReader,
-    specs: &[TableSpec],
-    are_recorded: bool,
+/// Builds a new state file from a snapshot. The snapshot's checksum is verified before the last
+/// transaction, which alone writes the applied state. Every chunk is synced, because one large fsync
+/// would delay those of the log.
+pub(super) fn build(
+    reader: &mut SnapshotReader<impl Read>,
+    path: &Path,
+    opener: &FileOpener,
 ) -> Result<(), StorageError> {
-    guarded("state.new", || fill_tables(database, reader, specs, are_recorded))
+    let database = open_fresh(path, opener)?;
+    guarded("state.new", || fill(&database, reader))
 }
 
-fn fill_tables(
+fn fill(
     database: &GuardedDatabase,
-    reader: &mut SnapshotReader,
-    specs: &[TableSpec],
-    are_recorded: bool,
+    reader: &mut SnapshotReader<impl Read>,
 ) -> Result<(), StorageError> {
     let tables = reader.tables().iter().map(|(id, name)| catalog::spec(*id, name));
-    let joined = catalog::joined(specs, tables).map_err(|error| match error {
+    let tables = catalog::joined(&[], tables).map_err(|error| match error {
         // The header's checksum is not verified yet, so this may be damage to the snapshot.
         StorageError::Corrupt { reason, .. } => reader.bad(&reason),
         error => error,
@@ -250,9 +250,9 @@ fn fill_tables(
         contents = writer.finish()?;
         if last {
             transaction.set_quick_repair(true);
-            if are_recorded || joined.len() > specs.len() {
-                catalog::record(&transaction, &joined)?;
-            }
+            // It may have tables that the initial state machine lacks. Without the list, a snapshot or a
+            // defragmentation could omit them.
+            catalog::record(&transaction, &tables)?;
             write_applied_state(&transaction, reader.applied_state())?;
         }
         transaction.commit().map_err(failed)?;
@@ -275,14 +275,7 @@ pub(crate) fn replace_from(snapshot: &Path, state: &Path) -> Result<(), StorageE
 }
 
 fn fill_from(snapshot: &Path, fresh: &Path) -> Result<(), StorageError> {
-    let mut reader = SnapshotReader::open(snapshot)?;
-    let tables = reader.tables().iter().map(|(id, name)| catalog::spec(*id, name));
-    let tables: Vec<TableSpec> = tables.collect();
-    let database = open_fresh(fresh, &unsynced_files())?;
-    let file = fs::File::open(fresh).map_err(|error| StorageError::path(fresh, error))?;
-    // A backup may hold tables that the initial state machine lacks. Record them, or a snapshot or
-    // a defragmentation could omit them.
-    fill(&database, &mut reader, &tables, true)?;
-    drop(database);
-    instar_env::file::sync_all(&file).map_err(|error| StorageError::path(fresh, error))
+    build(&mut SnapshotReader::open(snapshot)?, fresh, &unsynced_files())?;
+    let synced = fs::File::open(fresh).and_then(|file| instar_env::file::sync_all(&file));
+    synced.map_err(|error| StorageError::path(fresh, error))
 }

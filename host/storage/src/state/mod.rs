@@ -25,10 +25,13 @@ pub(crate) mod chunk;
 pub(crate) mod database;
 mod defragment;
 mod derived;
+mod file_rows;
+mod file_writes;
 mod layers;
 mod overlay;
 pub(crate) mod pages;
 mod rebuild;
+mod removals;
 mod replace;
 mod row_writer;
 mod saved_derived;
@@ -42,6 +45,7 @@ mod write_behind;
 mod write_buffer;
 
 use std::convert::Infallible;
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -52,17 +56,15 @@ use instar_env::{Bug, tunable};
 use redb::Durability;
 
 use self::catch_panic::{GuardedDatabase, guarded};
-use self::database::{
-    FILE, META, PEAK_BYTES, Prepared, check_database, failed, open_state, prepare, read,
-    write_applied_state,
-};
+use self::database::{FILE, Prepared, check_database, failed, open_state, prepare, read};
 pub use self::defragment::Defragmentation;
 use self::defragment::DirtyKeys;
 use self::derived::{DerivedTable, RowSet};
+use self::file_writes::Write;
 pub use self::overlay::{Overlay, Savepoint, Writes};
 use self::pages::DamageListener;
 pub use self::rebuild::Rebuild;
-use self::row_writer::{Contents, RowWriter};
+use self::row_writer::Contents;
 use self::saved_derived::Saver;
 pub use self::scrub::{Scrub, Scrubbed};
 pub use self::size::Size;
@@ -78,6 +80,8 @@ pub struct State {
     path: Arc<Path>,
     opener: FileOpener,
     database: GuardedDatabase,
+    /// The bounds on the size of the page cache, and its size for this file.
+    cache_bounds: RangeInclusive<usize>,
     cache_bytes: usize,
     usage: Usage,
     /// The keys written during a defragmentation.
@@ -97,6 +101,8 @@ pub struct State {
     /// Committed rows that are not in the file yet.
     buffer: WriteBuffer,
     scattered_removals: u64,
+    /// The value of `put` at the last slice of a pass over the removals.
+    put_at_slice: Totals,
     /// The size of the durable rows written since then.
     written_bytes: usize,
     disk_usage: DiskUsage,
@@ -137,20 +143,26 @@ impl State {
         opener: &FileOpener,
         specs: &[TableSpec],
     ) -> Result<Self, StorageError> {
-        Self::open_with_cache(directory, opener, specs, limits::STATE_CACHE_BYTES)
+        Self::open_with_cache(
+            directory,
+            opener,
+            specs,
+            limits::STATE_CACHE_BYTES..=limits::STATE_CACHE_BYTES,
+        )
     }
 
-    /// Like `open`, with the size of the page cache. Queued writes take up to half as much again.
+    /// Like `open`, with bounds on the size of the page cache. redb fixes that size when it opens a file,
+    /// so it follows the store only at a start, a snapshot install or a defragmentation. Queued writes take up to half as much again.
     pub fn open_with_cache(
         directory: &Path,
         opener: &FileOpener,
         specs: &[TableSpec],
-        cache_bytes: usize,
+        cache_bounds: RangeInclusive<usize>,
     ) -> Result<Self, StorageError> {
         let path: Arc<Path> = directory.join(FILE).into();
-        let database = open_state(&path, opener, cache_bytes)?;
+        let database = open_state(&path, opener, cache_bytes(&path, &cache_bounds))?;
         let file = database.pages().clone();
-        guarded(FILE, || Self::with_database(path, opener.clone(), database, specs, cache_bytes))
+        guarded(FILE, || Self::with_database(path, opener.clone(), database, specs, cache_bounds))
             .map_err(|error| file.explain(error))
     }
 
@@ -159,14 +171,15 @@ impl State {
         opener: FileOpener,
         database: GuardedDatabase,
         specs: &[TableSpec],
-        cache_bytes: usize,
+        cache_bounds: RangeInclusive<usize>,
     ) -> Result<Self, StorageError> {
+        let cache_bytes = cache_bytes(&path, &cache_bounds);
         let Prepared { applied_state, contents, peak_bytes, specs, are_recorded } =
             prepare(&database, specs)?;
         let derived = empty_derived(specs.iter(), applied_state.revision);
         let usage = Usage::new();
         let disk_usage = DiskUsage::new(&path);
-        let stored = read(&database, &specs, &contents, &usage.in_use)?;
+        let stored = read(&database, &specs, &contents, None, &usage.in_use)?;
         let buffer = WriteBuffer::default();
         let size = size(&contents, peak_bytes, &buffer, &derived, &disk_usage);
         let latest = Arc::new(View::new(applied_state, &specs, &stored, &buffer, &derived, size));
@@ -174,6 +187,7 @@ impl State {
             path,
             opener,
             database,
+            cache_bounds,
             cache_bytes,
             usage,
             written: None,
@@ -187,6 +201,7 @@ impl State {
             put: Totals::default(),
             buffer,
             scattered_removals: 0,
+            put_at_slice: Totals::default(),
             written_bytes: 0,
             disk_usage,
             views: Views::new(latest.clone()),
@@ -259,7 +274,7 @@ impl State {
                 written.note(&writes, |table| !state.is_derived(table));
             }
             if state.saver.is_full() {
-                state.flush_buffer(Durability::None)?;
+                state.flush(Write::Buffer)?;
             }
             Ok(state.view())
         })?;
@@ -354,7 +369,7 @@ impl State {
             return self.check_writable();
         }
         self.saver.prepare_slice(&self.derived);
-        self.flush_buffer(Durability::None)
+        self.flush(Write::Buffer)
     }
 
     fn can_save_derived(&self) -> bool {
@@ -380,8 +395,7 @@ impl State {
             state.derived.extend(empty_derived(specs.iter().filter(is_new), revision));
             state.specs = specs.into();
             state.are_recorded = true;
-            state.stored =
-                read(&state.database, &state.specs, &state.contents, &state.usage.in_use)?;
+            state.read_file(state.stored.removals().clone())?;
             state.refresh(state.latest.applied_state().clone());
             Ok(())
         })
@@ -393,19 +407,39 @@ impl State {
         self.scattered_removals
     }
 
+    /// Whether deleted rows are still in the file, and count in its size: see `removals`.
+    pub fn has_removals(&self) -> bool {
+        !self.stored.removals().is_empty() && self.failure().is_none()
+    }
+
+    /// Whether `remove_slice` gains nothing by waiting for more deletions.
+    pub fn are_removals_due(&self) -> bool {
+        self.stored.removals().is_due()
+    }
+
+    /// Removes some of those rows, which takes a few milliseconds. It removes more if much was put since
+    /// the slice before, so that no rate of writes outruns it.
+    pub fn remove_slice(&mut self) -> Result<(), StorageError> {
+        let before = std::mem::replace(&mut self.put_at_slice, self.put);
+        let put_rows = if self.are_removals_due() { self.put.rows - before.rows } else { 0 };
+        let work_bytes = (put_rows as usize).saturating_mul(limits::REMOVAL_BYTES_PER_PUT);
+        self.flush(Write::Removals(work_bytes.max(tunable!(limits::REMOVAL_SLICE_BYTES))))
+    }
+
+    /// Whether the disk is so far behind that work which can wait should.
+    pub fn is_queue_filling(&self) -> bool {
+        self.database.file().is_half_full()
+    }
+
     /// Whether the rows written since the last persist approach the cache's room for dirty pages.
     /// Beyond that, redb writes pages out one by one, in an order that cannot be combined.
     pub fn is_cache_filling(&self) -> bool {
         self.written_bytes >= self.cache_bytes / 4
     }
 
-    /// Flushes the write buffer to the file if it is at least half full. Call it when idle.
-    pub fn flush_if_half_full(&mut self) -> Result<(), StorageError> {
-        if self.buffer.rows() < tunable!(limits::WRITE_BUFFER_ROWS) / 2 {
-            Ok(())
-        } else {
-            self.flush_buffer(Durability::None)
-        }
+    /// Flushes the write buffer to the file if it is filling. Call it when idle.
+    pub fn flush_if_filling(&mut self) -> Result<(), StorageError> {
+        if self.buffer.is_filling() { self.flush(Write::Buffer) } else { Ok(()) }
     }
 
     /// Makes all commits durable. Returns the last entry that is now on disk.
@@ -436,7 +470,7 @@ impl State {
         &mut self,
         on_disk: impl FnOnce(Result<Option<AppliedId>, StorageError>) + Send + 'static,
     ) -> Result<(), StorageError> {
-        self.flush_buffer(Durability::Immediate)?;
+        self.flush(Write::Checkpoint)?;
         assert_eq!(self.buffer.rows(), 0, "a checkpoint would lack committed rows");
         assert!(!self.saver.has_unwritten(), "a checkpoint would lack changes to derived tables");
         self.unless_failed(|state| {
@@ -473,105 +507,6 @@ impl State {
         self.derived.iter().any(|(id, _)| *id == table)
     }
 
-    /// Buffers a batch's durable rows, or writes them and the buffer to the file.
-    fn write_durable(
-        &mut self,
-        writes: &Writes,
-        applied_state: &AppliedState,
-    ) -> Result<(), StorageError> {
-        let mut rows = 0;
-        let mut bytes = 0;
-        let mut removed = 0;
-        let mut put = self.put;
-        for (table, key, value) in writes.rows().filter(|(table, ..)| !self.is_derived(*table)) {
-            if !self.specs.iter().any(|spec| spec.id == table) {
-                return Err(StorageError::NoTable(table));
-            }
-            rows += 1;
-            bytes += key.len() + value.map_or(0, Bytes::len);
-            match value {
-                Some(value) => put.add(key.len() + value.len()),
-                None => removed += 1,
-            }
-        }
-        self.put = put;
-        self.written_bytes += bytes;
-        if self.buffer.has_room(rows, bytes) {
-            self.scattered_removals += removed;
-            // The quota must see at once what a compaction has freed.
-            let mut deleted_bytes = 0;
-            for (table, key, value) in writes.rows() {
-                if value.is_none()
-                    && !self.is_derived(table)
-                    && let Some(value_bytes) = self.latest.value_bytes(table, key)?
-                {
-                    deleted_bytes += key.len() + value_bytes;
-                }
-            }
-            let derived = &self.derived;
-            self.buffer
-                .add(writes, deleted_bytes, |table| derived.iter().all(|(id, _)| *id != table));
-            return Ok(());
-        }
-        self.write_file(Some(writes), applied_state, Durability::None)
-    }
-
-    fn flush_buffer(&mut self, durability: Durability) -> Result<(), StorageError> {
-        self.unless_failed(|state| {
-            let is_published = Arc::ptr_eq(&state.views.latest(), &state.latest);
-            let applied_state = state.latest.applied_state().clone();
-            state.write_file(None, &applied_state, durability)?;
-            state.refresh(applied_state);
-            // An idle member's readers would otherwise keep old pages in use, and an old size.
-            if is_published {
-                state.views.publish(state.view());
-            }
-            Ok(())
-        })
-    }
-
-    /// Writes the buffered rows to the file in one transaction, and then either the batch that is
-    /// being committed or, between batches, what has changed in the derived tables.
-    fn write_file(
-        &mut self,
-        batch: Option<&Writes>,
-        applied_state: &AppliedState,
-        durability: Durability,
-    ) -> Result<(), StorageError> {
-        let mut transaction = self.database.begin_write().map_err(failed)?;
-        transaction.set_durability(durability).map_err(failed)?;
-        let is_durable = matches!(durability, Durability::Immediate);
-        // Reopening then takes milliseconds, regardless of size.
-        transaction.set_quick_repair(is_durable);
-        let mut writer = RowWriter::new(&transaction, self.contents, applied_state.format)?;
-        for (table, rows) in self.buffer.tables() {
-            writer.write(*table, rows.rows())?;
-        }
-        for (table, rows) in batch.iter().flat_map(|writes| &writes.tables) {
-            if !rows.is_empty() && !self.is_derived(*table) {
-                writer.write_sorted(*table, rows)?;
-            }
-        }
-        if !self.saver.is_started() {
-            self.saver.invalidate(&transaction)?;
-        } else if batch.is_none() {
-            self.saver.write(&transaction, &mut writer, applied_state)?;
-        }
-        self.scattered_removals += writer.scattered_removals;
-        let contents = writer.finish()?;
-        self.peak_bytes = self.peak_bytes.max(contents.totals.bytes);
-        if is_durable {
-            let mut meta = transaction.open_table(META).map_err(failed)?;
-            meta.insert(PEAK_BYTES, self.peak_bytes.to_le_bytes().as_slice()).map_err(failed)?;
-        }
-        write_applied_state(&transaction, applied_state)?;
-        transaction.commit().map_err(failed)?;
-        self.contents = contents;
-        self.buffer = WriteBuffer::default();
-        self.stored = read(&self.database, &self.specs, &contents, &self.usage.in_use)?;
-        Ok(())
-    }
-
     fn write_derived(&mut self, writes: &Writes, revision: u64) {
         let revision_before = self.latest.applied_state().revision;
         let tables = writes.tables.iter().filter(|(table, _)| self.is_derived(*table));
@@ -606,6 +541,11 @@ impl State {
         let size = Size { put: self.put, ..size };
         View::new(applied_state, &self.specs, &self.stored, &self.buffer, derived, size)
     }
+}
+
+fn cache_bytes(path: &Path, bounds: &RangeInclusive<usize>) -> usize {
+    let wanted = DiskUsage::new(path).bytes() / limits::STATE_CACHE_DIVISOR;
+    usize::try_from(wanted).unwrap_or(usize::MAX).clamp(*bounds.start(), *bounds.end())
 }
 
 fn empty_derived<'a>(

@@ -12,7 +12,9 @@ use instar_config::limits;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::table_writes::{TableWrites, Written};
-use crate::tables::{TableId, TableKind, Tables, Visit, VisitValue, bounds, get_each};
+use crate::tables::{
+    Checksum, ChecksumRequest, TableId, TableKind, Tables, Visit, VisitValue, bounds, get_each,
+};
 use crate::{StorageError, View};
 
 /// A batch in progress.
@@ -338,6 +340,18 @@ impl Tables for Overlay {
         let enough = limit.saturating_add(replaced);
         let stored = self.base.count_up_to(table, start, end, enough)?;
         Ok(stored + added - replaced)
+    }
+
+    fn checksum(
+        &self,
+        table: TableId,
+        request: &ChecksumRequest<'_>,
+    ) -> Result<Checksum, StorageError> {
+        let writes = self.writes(table)?;
+        match bounds(request.start, request.end) {
+            Some(range) if writes.range(range).next().is_some() => request.by_scan(self, table),
+            _ => self.base.checksum(table, request),
+        }
     }
 
     fn get_many(

@@ -6,33 +6,30 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use instar_config::limits;
 use instar_env::{RarePath, mpsc, thread};
-use redb::Durability;
 
 use super::catch_panic::{GuardedDatabase, guarded};
-use super::database::{FILE, failed, fill, open_fresh, open_state, replace_from};
-use super::snapshot::SnapshotReader;
-use super::{Defragmentation, State, Usage, View, catalog};
-use crate::file::{remove_if_exists, sync_directory};
+use super::database::{FILE, META, failed, open_state, replace_from};
+use super::file_writes::Write;
+use super::{Defragmentation, State, Usage, View, cache_bytes, catalog};
+use crate::file::sync_directory;
 use crate::{StorageError, TableSpec};
 
 impl State {
-    /// Replaces the state with a snapshot file. Derived tables are empty afterwards, and readers
-    /// see the old state until `rebuild` or the next commit.
+    /// Replaces the state with the file that `snapshot::receive` has built on the same file system.
+    /// Derived tables are empty afterwards, and readers see the old state until `rebuild` or the next
+    /// commit.
     ///
-    /// The new state is built in a separate file, so a crash leaves either the old state or the new
-    /// one. A damaged snapshot changes nothing, and the state remains usable. Views of the old
-    /// state remain valid. The old file is not read, so it may be damaged.
-    pub fn install_snapshot(&mut self, snapshot: &Path) -> Result<Arc<View>, StorageError> {
+    /// A crash leaves either the old state or the new one. A file whose tables do not fit changes
+    /// nothing, and the state remains usable. Views of the old state remain valid. The old file is not
+    /// read, so it may be damaged.
+    pub fn install_snapshot(&mut self, received: &Path) -> Result<Arc<View>, StorageError> {
         if self.damage().is_none() {
             self.check_writable()?;
         }
-        let fresh = self.path.with_extension("new");
-        let specs = self.build_from_snapshot(&fresh, snapshot).inspect_err(|_| {
-            // If this fails, the file is removed when the directory is next opened.
-            drop(remove_if_exists(&fresh));
-        })?;
-        if let Err(error) = guarded(FILE, || self.put_in_place(&fresh, &specs)) {
+        let specs = guarded("state.new", || self.join_tables(received))?;
+        if let Err(error) = guarded(FILE, || self.put_in_place(received, &specs)) {
             // Never report `Damaged` here: the old file is unlinked, and the new one is not open.
             return Err(self.failure.insert(failed(error)).clone());
         }
@@ -44,6 +41,13 @@ impl State {
         let path = directory.join(FILE);
         replace_from(snapshot, &path)?;
         sync_directory(&path).map_err(|error| StorageError::path(&path, error))
+    }
+
+    /// Like `replace`, with the file that `snapshot::receive` has built.
+    pub fn replace_with_received(directory: &Path, received: &Path) -> Result<(), StorageError> {
+        let path = directory.join(FILE);
+        let renamed = fs::rename(received, &path).and_then(|()| sync_directory(&path));
+        renamed.map_err(|error| StorageError::path(&path, error))
     }
 
     /// Starts a defragmentation. This invalidates any earlier one, and installing a snapshot
@@ -71,7 +75,7 @@ impl State {
             let reason = "the state was replaced during the defragmentation; defragment again";
             return Err(StorageError::io(FILE, reason));
         }
-        self.flush_buffer(Durability::None)?;
+        self.flush(Write::Buffer)?;
         let fresh = work.seal(&self.latest, &self.specs, self.are_recorded)?.to_owned();
         self.unless_failed(|state| {
             let derived = state.derived.clone();
@@ -86,16 +90,18 @@ impl State {
         })
     }
 
-    /// Returns this state's tables that the new file has too.
-    fn build_from_snapshot(
-        &self,
-        fresh: &Path,
-        snapshot: &Path,
-    ) -> Result<Vec<TableSpec>, StorageError> {
-        let mut reader = SnapshotReader::open(snapshot)?;
-        let sent = reader.tables().iter().map(|(id, name)| catalog::spec(*id, name));
-        let specs = catalog::with_room_for(&self.specs, &Vec::from_iter(sent), &self.latest);
-        fill(&open_fresh(fresh, &self.opener)?, &mut reader, &specs, self.are_recorded)?;
+    /// Adds this state's tables to the list of a received file, and returns those that it could keep.
+    fn join_tables(&self, received: &Path) -> Result<Vec<TableSpec>, StorageError> {
+        // Opening would create it.
+        fs::metadata(received).map_err(|error| StorageError::path(received, error))?;
+        let database = open_state(received, &self.opener, limits::FRESH_STATE_CACHE_BYTES)?;
+        let mut transaction = database.begin_write().map_err(failed)?;
+        transaction.set_quick_repair(true);
+        let sent = catalog::recorded(&transaction.open_table(META).map_err(failed)?)?;
+        let specs = catalog::with_room_for(&self.specs, &sent, &self.latest);
+        catalog::record(&transaction, &catalog::joined(&specs, sent)?)?;
+        transaction.commit().map_err(failed)?;
+        database.file().wait_until_done().map_err(failed)?;
         Ok(specs)
     }
 
@@ -103,7 +109,8 @@ impl State {
         let database = self.rename(fresh)?;
         let path = self.path.clone();
         let opener = self.opener.clone();
-        let renewed = Self::with_database(path, opener, database, specs, self.cache_bytes)?;
+        let renewed =
+            Self::with_database(path, opener, database, specs, self.cache_bounds.clone())?;
         let old = std::mem::replace(self, renewed);
         self.views = old.views;
         self.listener = old.listener;
@@ -115,7 +122,8 @@ impl State {
         fs::rename(fresh, &self.path)
             .and_then(|()| sync_directory(&self.path))
             .map_err(|error| StorageError::path(&self.path, error))?;
-        let database = open_state(&self.path, &self.opener, self.cache_bytes).map_err(failed)?;
+        let cache_bytes = cache_bytes(&self.path, &self.cache_bounds);
+        let database = open_state(&self.path, &self.opener, cache_bytes).map_err(failed)?;
         // Damage that old views find in the old file no longer affects this state.
         self.database.pages().set_listener(None);
         database.pages().set_listener(self.listener.clone());

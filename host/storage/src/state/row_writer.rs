@@ -1,11 +1,10 @@
 //! Writes rows to a state file, and keeps its totals and its blocks consistent with them.
 
-use std::cmp::Ordering;
 use std::ops::Bound;
 
 use bytes::Bytes;
 use instar_config::limits;
-use redb::{ReadableTable, Table, TableDefinition, WriteTransaction};
+use redb::{ReadableTable, TableDefinition, WriteTransaction};
 
 use super::blocks::{BlockWriter, Marker, Packing};
 use super::database::{META, failed, table_name};
@@ -20,6 +19,12 @@ pub(super) const PACKING: &str = "blocks";
 /// The rows that a cursor passes to reach the next deletion, before it searches instead. They are
 /// about as many as share a page.
 const NEARBY_ROWS: usize = 16;
+/// The work of a search for a deletion, in bytes: it rewrites a page.
+const SEARCH_WORK_BYTES: usize = 4 << 10;
+/// The work of passing or removing a row, apart from its bytes.
+const ROW_WORK_BYTES: usize = 128;
+/// Freeing a value's blocks reads them, and writes nothing.
+const FREED_BYTES_PER_WORK_BYTE: usize = 8;
 
 /// `BlockWriter::add`, or its variant that does not compress.
 type AddToBlocks<'t> = fn(&mut BlockWriter<'t>, Value<'_>) -> Result<Option<Vec<u8>>, StorageError>;
@@ -54,7 +59,7 @@ pub(super) struct RowWriter<'t> {
     before: Contents,
     totals: Totals,
     blocks: Option<BlockWriter<'t>>,
-    /// The deletions of `write_sorted` that were not near the one before.
+    /// The deletions of `remove` that were not near the one before.
     pub(super) scattered_removals: u64,
 }
 
@@ -77,7 +82,8 @@ impl<'t> RowWriter<'t> {
             packing.saved_bytes = Some(0);
             packing.has_unpacked_rows = is_large;
         }
-        let blocks = packing.map(|packing| BlockWriter::new(transaction, packing));
+        let has_crcs = format >= StateFormat::V4;
+        let blocks = packing.map(|packing| BlockWriter::new(transaction, packing, has_crcs));
         Ok(Self { transaction, before, totals: before.totals, blocks, scattered_removals: 0 })
     }
 
@@ -109,14 +115,14 @@ impl<'t> RowWriter<'t> {
     ) -> Result<(), StorageError> {
         let name = table_name(table);
         let definition = TableDefinition::<&[u8], &[u8]>::new(&name);
-        let mut stored = self.transaction.open_table(definition).map_err(failed)?;
+        let stored = self.transaction.open_table(definition).map_err(failed)?;
         let last = stored.last().map_err(failed)?;
         let within =
             last.map_or(0, |(last, _)| rows.partition_point(|(key, _)| key <= last.value()));
         let (within, after) = rows.split_at(within);
         let deleted = within.iter().filter(|(_, value)| value.is_none());
-        self.remove_sorted(&mut stored, deleted.map(|(key, _)| &key[..]))?;
         drop(stored);
+        self.remove(table, deleted.map(|(key, _)| &key[..]), usize::MAX)?;
         let put = within.iter().filter(|(_, value)| value.is_some());
         self.write(table, put.map(|(key, value)| (&key[..], value.as_deref())))?;
         if after.is_empty() {
@@ -126,40 +132,53 @@ impl<'t> RowWriter<'t> {
         self.append(table, put.map(|(key, value)| (&key[..], Value::plain(value))))
     }
 
-    fn remove_sorted<'a>(
+    /// Deletes the rows of keys that ascend, until that has read or written about `work_bytes`. Returns
+    /// the first key that is left.
+    pub(super) fn remove<'a>(
         &mut self,
-        table: &mut Table<'_, &[u8], &[u8]>,
+        table: TableId,
         keys: impl Iterator<Item = &'a [u8]>,
-    ) -> Result<(), StorageError> {
+        work_bytes: usize,
+    ) -> Result<Option<&'a [u8]>, StorageError> {
+        let name = table_name(table);
+        let definition = TableDefinition::<&[u8], &[u8]>::new(&name);
+        let mut table = self.transaction.open_table(definition).map_err(failed)?;
         let mut keys = keys.peekable();
-        while let Some(&first) = keys.peek() {
+        let mut work = 0;
+        while work < work_bytes
+            && let Some(&first) = keys.peek()
+        {
             self.scattered_removals += 1;
-            let mut cursor = table.lower_bound_mut(Bound::Included(first)).map_err(failed)?;
+            let mut found = Vec::new();
+            let mut rows = table.range::<&[u8]>(first..).map_err(failed)?;
             let mut passed = 0;
-            while passed < NEARBY_ROWS
-                && let Some(&key) = keys.peek()
-            {
-                let next = cursor.peek_next().map_err(failed)?;
-                match next.map_or(Ordering::Greater, |(next, _)| next.value().cmp(key)) {
-                    Ordering::Less => {
-                        cursor.next().map_err(failed)?;
-                        passed += 1;
-                        continue;
+            while passed < NEARBY_ROWS && work < work_bytes && keys.peek().is_some() {
+                let Some((key, stored)) = rows.next().transpose().map_err(failed)? else {
+                    keys.by_ref().for_each(drop);
+                    break;
+                };
+                work += ROW_WORK_BYTES + stored.value().len();
+                passed += 1;
+                while let Some(wanted) = keys.next_if(|wanted| *wanted <= key.value()) {
+                    passed = 0;
+                    if wanted == key.value() {
+                        let value_bytes = self.free(stored.value());
+                        self.totals.remove(wanted.len() + value_bytes);
+                        work += value_bytes / FREED_BYTES_PER_WORK_BYTE;
+                        found.push(wanted);
                     }
-                    Ordering::Equal => {
-                        if let Some((_, before)) = cursor.remove_next().map_err(failed)? {
-                            let value_bytes = self.free(before.value());
-                            self.totals.remove(key.len() + value_bytes);
-                        }
-                    }
-                    Ordering::Greater => {}
                 }
-                keys.next();
-                passed = 0;
             }
-            cursor.close().map_err(failed)?;
+            drop(rows);
+            // Unlike a removal of each row, this rewrites a page only once.
+            if let (Some(&first), Some(&last)) = (found.first(), found.last()) {
+                let mut found = found.into_iter().peekable();
+                let keeps = |key: &[u8], _: &[u8]| found.next_if(|it| *it == key).is_none();
+                table.retain_in::<&[u8], _>(first..=last, keeps).map_err(failed)?;
+            }
+            work += SEARCH_WORK_BYTES;
         }
-        Ok(())
+        Ok(keys.next())
     }
 
     /// Frees the blocks of a row that was overwritten or deleted. Returns the length of its value.

@@ -62,7 +62,7 @@ impl Size {
 
     /// The disk space that the state file occupies, as of the last checkpoint.
     pub fn file_bytes(&self) -> u64 {
-        self.disk_usage.bytes.load(Ordering::Relaxed)
+        self.disk_usage.bytes()
     }
 
     /// An estimate of `file_bytes` after a defragmentation, from format 2 on. The saved derived tables
@@ -103,6 +103,10 @@ impl DiskUsage {
         let disk_usage = Self { bytes: Arc::default() };
         disk_usage.read(path);
         disk_usage
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
     }
 
     /// Updates the value; call it after a write. It counts allocated blocks, because redb doubles

@@ -14,12 +14,13 @@ use rustix::fs::{FallocateFlags, fallocate};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::chunk::{COMPRESSED, Chunk, ROW_HEAD_BYTES, encode_row, fields};
+use super::database;
 use super::value::Value;
 use super::view::View;
 use crate::file::sync_directory;
 use crate::private::create_private;
 use crate::tables::{TableId, TableSpec, Tables};
-use crate::{AppliedState, StateFormat, StorageError};
+use crate::{AppliedState, FileOpener, StateFormat, StorageError};
 
 const MAGIC: &[u8; 8] = b"INSTARSN";
 /// The table ID that marks the end of the rows.
@@ -42,7 +43,7 @@ impl Version {
 
 /// The extension of a file that is read only once. Its disk space is released as it is read, so
 /// that it and the state that is built from it need little more room than one of them.
-pub const READ_ONCE_EXTENSION: &str = "received";
+pub const READ_ONCE_EXTENSION: &str = "once";
 
 /// Writes a view to a new file, and syncs the file and its directory.
 pub fn write(view: &View, path: &Path) -> Result<(), StorageError> {
@@ -207,6 +208,19 @@ pub fn verify_stream(
     let mut reader = SnapshotReader::new(source, size, path)?;
     let mut chunk = Chunk::default();
     while reader.next_rows(&mut chunk, limits::COPY_BYTES)? {}
+    Ok(reader.applied_state)
+}
+
+/// Builds a state file from the first `size` bytes of `source`, while they arrive. Returns its applied
+/// state. After a failure, the caller must remove the file.
+pub fn receive(
+    source: impl Read,
+    size: u64,
+    path: &Path,
+    opener: &FileOpener,
+) -> Result<AppliedState, StorageError> {
+    let mut reader = SnapshotReader::new(source, size, path)?;
+    database::build(&mut reader, path, opener)?;
     Ok(reader.applied_state)
 }
 

@@ -6,26 +6,26 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use instar_env::mpsc::SyncSender;
-use redb::{ReadOnlyTable, ReadTransaction, ReadableTable, ReadableTableMetadata, TableDefinition};
+use redb::{ReadTransaction, TableDefinition};
 
 use super::blocks::{BlockReader, Blocks, Marker, open_blocks};
 use super::catch_panic::guarded;
 use super::database::{FILE, failed, table_name};
 use super::derived::{DerivedTable, RowSet};
+use super::file_rows::{FileRows, Rows};
 use super::layers;
 use super::overlay::Writes;
 use super::pages::VerifiedFile;
+use super::removals::{self, Removals};
 use super::row_writer::Contents;
 use super::size::{Size, Totals};
 use super::value::Value;
 use super::write_buffer::{BufferedRows, WriteBuffer};
 use crate::tables::{
-    PastCount, TableId, TableKind, TableSpec, Tables, Visit, VisitValue, bounds, get_each,
+    Checksum, ChecksumRequest, PastCount, TableId, TableKind, TableSpec, Tables, Visit, VisitValue,
+    bounds, get_each,
 };
 use crate::{AppliedState, StorageError};
-
-/// A durable table in redb: byte keys and byte values.
-pub type Rows = ReadOnlyTable<&'static [u8], &'static [u8]>;
 
 /// A read transaction on the state file. All views until the next flush of the write buffer share
 /// it.
@@ -35,6 +35,9 @@ pub(super) struct Stored {
     tables: Vec<(TableId, OnceLock<Rows>)>,
     /// `None` in a file of format 1.
     blocks: Option<(Marker, Blocks)>,
+    /// The table that `removals` is of.
+    keys: Option<TableId>,
+    removals: Removals,
     /// Those of the values as they are stored, whether plain or compressed.
     totals: Totals,
     file: VerifiedFile,
@@ -43,10 +46,12 @@ pub(super) struct Stored {
 }
 
 impl Stored {
+    /// Reads `removals` from the file if they are not given.
     pub(super) fn new(
         transaction: ReadTransaction,
         specs: &[TableSpec],
         contents: &Contents,
+        removals: Option<Removals>,
         file: VerifiedFile,
         in_use: SyncSender<Infallible>,
     ) -> Result<Self, StorageError> {
@@ -55,7 +60,16 @@ impl Stored {
         let marker = contents.marker();
         let totals = contents.stored_totals();
         let blocks = marker.map(|marker| Ok((marker, open_blocks(&transaction)?))).transpose()?;
-        Ok(Self { transaction, tables, blocks, totals, file, _in_use: in_use })
+        let removals = match removals {
+            Some(removals) => removals,
+            None => Removals::load(&transaction, BlockReader::new(blocks.as_ref(), &file))?,
+        };
+        let keys = removals::table_of(specs);
+        Ok(Self { transaction, tables, blocks, keys, removals, totals, file, _in_use: in_use })
+    }
+
+    pub(super) fn removals(&self) -> &Removals {
+        &self.removals
     }
 
     pub(super) fn transaction(&self) -> &ReadTransaction {
@@ -70,7 +84,12 @@ impl Stored {
         guarded(FILE, work).map_err(|error| self.file.explain(error))
     }
 
-    fn table(&self, table: TableId) -> Result<&Rows, StorageError> {
+    fn table(&self, table: TableId) -> Result<FileRows<'_>, StorageError> {
+        let has_removals = self.keys == Some(table) && !self.removals.is_empty();
+        Ok(FileRows { rows: self.open(table)?, removals: has_removals.then_some(&self.removals) })
+    }
+
+    fn open(&self, table: TableId) -> Result<&Rows, StorageError> {
         let found = self.tables.iter().find(|(id, _)| *id == table);
         let (_, rows) = found.ok_or(StorageError::NoTable(table))?;
         if let Some(rows) = rows.get() {
@@ -95,7 +114,7 @@ enum TableView {
 
 /// An open table.
 enum Open<'a> {
-    Durable(&'a Rows, &'a BufferedRows),
+    Durable(FileRows<'a>, &'a BufferedRows),
     Derived(&'a DerivedTable),
 }
 
@@ -143,6 +162,11 @@ impl View {
 
     pub fn size(&self) -> &Size {
         &self.size
+    }
+
+    /// Whether the rows that were deleted up to this applied index have left the file, and so the size.
+    pub fn has_freed(&self, index: u64) -> bool {
+        self.stored.removals.first_index().is_none_or(|first| first > index)
     }
 
     /// Looks up a durable table by name.
@@ -220,9 +244,17 @@ impl View {
         for (table, view) in &self.tables {
             let TableView::Durable(buffer) = view else { continue };
             let rows = self.stored.table(*table)?;
+            for key in rows.removals.into_iter().flat_map(Removals::keys) {
+                self.stored.read(|| {
+                    if let Some(hidden) = (FileRows { removals: None, ..rows }).get(key)? {
+                        totals.remove(key.len() + values.encoded_bytes(hidden.value()));
+                    }
+                    Ok(())
+                })?;
+            }
             for (key, written) in buffer.rows() {
                 self.stored.read(|| {
-                    if let Some(hidden) = rows.get(key).map_err(failed)? {
+                    if let Some(hidden) = rows.get(key)? {
                         totals.remove(key.len() + values.encoded_bytes(hidden.value()));
                     }
                     Ok(())
@@ -244,7 +276,7 @@ impl View {
             Open::Durable(rows, buffer) => match buffer.get(key) {
                 Some(written) => Ok(written.map(<[u8]>::len)),
                 None => self.stored.read(|| {
-                    let stored = rows.get(key).map_err(failed)?;
+                    let stored = rows.get(key)?;
                     Ok(stored.map(|stored| self.stored.values().value_bytes(stored.value())))
                 }),
             },
@@ -263,7 +295,7 @@ impl View {
         };
         let bounds = (Bound::Included(start), Bound::Unbounded);
         let unresolved = BlockReader::new(None, &self.stored.file);
-        let below = |visit: Visit<'_>| scan_file(rows, unresolved, bounds, false, visit);
+        let below = |visit: Visit<'_>| rows.scan(unresolved, bounds, false, visit);
         let mut values = self.stored.values();
         self.stored.read(|| {
             let mut result = Ok(());
@@ -332,7 +364,7 @@ impl Tables for View {
                     written.into_iter().for_each(visit);
                     return Ok(written.is_some());
                 }
-                return self.stored.read(|| match rows.get(key).map_err(failed)? {
+                return self.stored.read(|| match rows.get(key)? {
                     Some(value) => {
                         visit(self.stored.values().value(value.value())?);
                         Ok(true)
@@ -365,7 +397,7 @@ impl Tables for View {
             Open::Durable(rows, buffer) => {
                 let below = |visit: Visit<'_>| {
                     let values = self.stored.values();
-                    self.stored.read(|| scan_file(rows, values, bounds, reverse, visit))
+                    self.stored.read(|| rows.scan(values, bounds, reverse, visit))
                 };
                 if buffer.is_empty() {
                     below(visit)
@@ -386,11 +418,41 @@ impl Tables for View {
     ) -> Result<u64, StorageError> {
         let Some(bounds) = bounds(start, end) else { return Ok(0) };
         match self.table(table)? {
-            Open::Durable(rows, buffer) => {
-                self.stored.read(|| count_stored(rows, buffer, bounds, limit).map_err(failed))
-            }
+            Open::Durable(rows, buffer) => self.stored.read(|| rows.count(buffer, bounds, limit)),
             Open::Derived(derived) => Ok(derived.rows.count(start, end)),
         }
+    }
+
+    /// Reads no value whose pointer has its CRC.
+    fn checksum(
+        &self,
+        table: TableId,
+        request: &ChecksumRequest<'_>,
+    ) -> Result<Checksum, StorageError> {
+        let (Open::Durable(rows, buffer), Some(bounds)) =
+            (self.table(table)?, bounds(request.start, request.end))
+        else {
+            return request.by_scan(self, table);
+        };
+        let unresolved = BlockReader::new(None, &self.stored.file);
+        let below = |visit: Visit<'_>| rows.scan(unresolved, bounds, false, visit);
+        let first_buffered = buffer.range(bounds).next().map(|(key, _)| key);
+        let mut values = self.stored.values();
+        let mut checksum = Checksum::default();
+        self.stored.read(|| {
+            let mut result = Ok(());
+            layers::scan(buffer.range(bounds), false, below, &mut |key, bytes| {
+                checksum.begin_row(key, request)?;
+                if first_buffered.is_some_and(|first| first <= key) && buffer.get(key).is_some() {
+                    checksum.add(bytes);
+                } else {
+                    result = values.add_to(&mut checksum, bytes);
+                }
+                if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })?;
+            result
+        })?;
+        Ok(checksum)
     }
 
     fn count_at(
@@ -420,7 +482,7 @@ impl Tables for View {
         let keys = keys.chunks_exact(key_length.max(1));
         match self.table(table)? {
             Open::Durable(rows, buffer) => {
-                self.stored.read(|| get_stepping(rows, self.stored.values(), buffer, keys, visit))
+                self.stored.read(|| rows.get_stepping(self.stored.values(), buffer, keys, visit))
             }
             Open::Derived(_) => get_each(self, table, keys, visit),
         }
@@ -432,108 +494,6 @@ impl Tables for View {
             TableView::Derived(_) => TableKind::Derived,
         })
     }
-}
-
-fn scan_file(
-    rows: &Rows,
-    mut values: BlockReader<'_>,
-    bounds: (Bound<&[u8]>, Bound<&[u8]>),
-    reverse: bool,
-    visit: Visit<'_>,
-) -> Result<(), StorageError> {
-    let mut range = ReadableTable::range::<&[u8]>(rows, bounds).map_err(failed)?;
-    loop {
-        let Some(row) = (if reverse { range.next_back() } else { range.next() }) else {
-            return Ok(());
-        };
-        let (key, value) = row.map_err(failed)?;
-        if let ControlFlow::Break(()) = visit(key.value(), values.value(value.value())?) {
-            return Ok(());
-        }
-    }
-}
-
-fn count_stored(
-    rows: &Rows,
-    buffer: &BufferedRows,
-    bounds: (Bound<&[u8]>, Bound<&[u8]>),
-    limit: u64,
-) -> Result<u64, redb::StorageError> {
-    let mut added = 0;
-    let mut replaced = 0;
-    for (key, written) in buffer.range(bounds) {
-        added += u64::from(written.is_some());
-        replaced += u64::from(rows.get(key)?.is_some());
-    }
-    let enough = usize::try_from(limit.saturating_add(replaced + 1)).unwrap_or(usize::MAX);
-    let stored = match bounds {
-        (Bound::Included([]), Bound::Unbounded) => rows.len()?,
-        _ => ReadableTable::range::<&[u8]>(rows, bounds)?
-            .take(enough)
-            .try_fold(0, |count, row| row.map(|_| count + 1))?,
-    };
-    Ok(stored + added - replaced)
-}
-
-/// The maximum number of searches before the cursor is tried again.
-const MAX_SEARCHES: u32 = 64;
-
-/// Looks up keys by advancing a cursor if the next row matches, and by searching otherwise. Opening
-/// a cursor costs two searches, so misses back off exponentially.
-fn get_stepping<'a>(
-    rows: &Rows,
-    mut values: BlockReader<'_>,
-    buffer: &BufferedRows,
-    keys: impl Iterator<Item = &'a [u8]>,
-    visit: VisitValue<'_>,
-) -> Result<bool, StorageError> {
-    let mut cursor: Option<redb::Range<'_, &[u8], &[u8]>> = None;
-    let mut backoff = 0;
-    let mut searches = 0;
-    let first_buffered = buffer.first();
-    let mut flow = ControlFlow::Continue(());
-    for key in keys {
-        if flow.is_break() {
-            break;
-        }
-        if first_buffered.is_some_and(|first| first <= key)
-            && let Some(written) = buffer.get(key)
-        {
-            let Some(value) = written else { return Ok(false) };
-            flow = visit(value);
-            continue;
-        }
-        if let Some(mut range) = cursor.take() {
-            if let Some(next) = range.next()
-                && let (found, value) = next.map_err(failed)?
-                && found.value() == key
-            {
-                flow = visit(values.value(value.value())?);
-                cursor = Some(range);
-                backoff = 0;
-                continue;
-            }
-            backoff = (2 * backoff + 1).min(MAX_SEARCHES);
-            searches = backoff;
-        }
-        if searches > 0 {
-            searches -= 1;
-            match rows.get(key).map_err(failed)? {
-                Some(value) => flow = visit(values.value(value.value())?),
-                None => return Ok(false),
-            }
-            continue;
-        }
-        let mut range = ReadableTable::range::<&[u8]>(rows, key..).map_err(failed)?;
-        let Some(first) = range.next() else { return Ok(false) };
-        let (found, value) = first.map_err(failed)?;
-        if found.value() != key {
-            return Ok(false);
-        }
-        flow = visit(values.value(value.value())?);
-        cursor = Some(range);
-    }
-    Ok(true)
 }
 
 /// A lock-free handle to the latest view.

@@ -243,6 +243,17 @@ impl WriteBehindFile {
         Ok(())
     }
 
+    /// Whether the queue has less than half of its room left.
+    pub fn is_half_full(&self) -> bool {
+        let mut queue_state = self.0.lock();
+        let is_half_full =
+            matches!(queue_state.mode, Mode::Behind(most) if queue_state.bytes > most / 2);
+        if is_half_full {
+            self.0.submit(&mut queue_state);
+        }
+        is_half_full
+    }
+
     /// Whether the background thread has work.
     pub fn is_busy(&self) -> bool {
         self.0.is_holding.load(Ordering::Acquire) && !self.0.lock().operations.is_empty()

@@ -149,6 +149,12 @@ impl WriteBuffer {
         self.growth_bytes
     }
 
+    /// Whether it is time to flush. A write waits for the flush before it, so that must be short.
+    pub(super) fn is_filling(&self) -> bool {
+        self.rows >= tunable!(limits::WRITE_BUFFER_ROWS) / 2
+            || self.bytes >= limits::WRITE_BUFFER_FLUSH_BYTES
+    }
+
     /// Whether a batch fits in the buffer. A batch that is large enough to justify its own
     /// transaction never does.
     pub(super) fn has_room(&self, rows: usize, bytes: usize) -> bool {

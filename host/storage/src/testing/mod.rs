@@ -3,15 +3,31 @@
 
 pub mod disk;
 
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
 /// The trait that a test implements to simulate a file.
 pub use redb::StorageBackend;
 
 pub use crate::log::layout::{Extent, FILE_HEADER_BYTES, FileHeader, SECTOR_BYTES};
 pub use crate::log::record::Record;
+use crate::{FileOpener, State, StorageError, View, files, snapshot};
 
 /// A temporary directory, in memory if possible: fsyncs on a real disk would dominate the test
 /// time.
 pub fn scratch() -> tempfile::TempDir {
     let memory = tempfile::tempdir_in("/dev/shm");
     memory.or_else(|_| tempfile::tempdir()).expect("create a temporary directory")
+}
+
+/// Installs a snapshot file as if a peer had sent it.
+pub fn install(state: &mut State, snapshot: &Path) -> Result<Arc<View>, StorageError> {
+    state.install_snapshot(&receive(snapshot, &files())?)
+}
+
+/// Builds the state file of a snapshot file, beside it.
+pub fn receive(snapshot: &Path, opener: &FileOpener) -> Result<PathBuf, StorageError> {
+    let bytes = std::fs::read(snapshot).map_err(|error| StorageError::path(snapshot, error))?;
+    let path = snapshot.with_extension("received");
+    snapshot::receive(&bytes[..], bytes.len() as u64, &path, opener).map(|_| path)
 }

@@ -19,6 +19,7 @@ use super::pages::{flip, scrub_pass};
 use super::power_loss_log::{LogModel, random_batch};
 use super::{INDEX, OTHER, ROWS, applied_state, scratch, seed, specs};
 use crate::restore::builder::create_data_dir;
+use crate::testing::install;
 use crate::{
     DataDir, Identity, Log, LogBatch, State, TableId, TableKind, Tables, View, files, snapshot,
 };
@@ -174,7 +175,7 @@ impl Member {
 fn receive(snapshot: &Path) -> Outcome<Rows> {
     let directory = scratch();
     let mut state = State::open(directory.path(), &files(), &specs())?;
-    rows_of(&*state.install_snapshot(snapshot)?)
+    rows_of(&*install(&mut state, snapshot)?)
 }
 
 /// Creates a restored directory, and writes to it if `is_used`. Returns its model, and the rows in

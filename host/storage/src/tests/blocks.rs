@@ -70,6 +70,7 @@ fn compression_shrinks_the_file_but_not_what_the_quota_counts() {
     let values = rows_of(&*view, ROWS).into_iter().map(|(_, _, value)| Some(value));
     assert!(values.eq(rows(1_000).chain(rows(3_000)).map(|(_, value)| value)));
     commit(&mut state, (3_000..5_000).map(|key| (key, None)));
+    super::finish_removals(&mut state).unwrap();
     assert!((24_000_000..24_200_000).contains(&state.view().size().needed_bytes()));
 }
 

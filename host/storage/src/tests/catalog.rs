@@ -1,6 +1,7 @@
 //! Tables that are added while the state is open survive reopening, snapshots and defragmentation.
 
 use super::{INDEX, ROWS, applied_state, rows_of, specs};
+use crate::testing::install;
 use crate::{State, TableId, TableKind, TableSpec, Tables, files, snapshot};
 
 const NEW: TableId = 13;
@@ -52,13 +53,13 @@ fn snapshot_adds_tables_unknown_to_the_receiver() {
     let sender = grown(here.path());
     snapshot::write(&sender.view(), &path).unwrap();
     let mut receiver = State::open(there.path(), &files(), &specs()).unwrap();
-    let view = receiver.install_snapshot(&path).unwrap();
+    let view = install(&mut receiver, &path).unwrap();
     assert_eq!(rows_of(&*view, NEW), rows_of(&*sender.view(), NEW));
     receiver.declare(&more_specs()).unwrap();
     put(&mut receiver, NEW, 4);
     // Install again, now that the receiver knows the table.
     snapshot::write(&sender.view(), &path).unwrap();
-    receiver.install_snapshot(&path).unwrap();
+    install(&mut receiver, &path).unwrap();
     drop(receiver);
     let reopened = State::open(there.path(), &files(), &specs()).unwrap();
     assert_eq!(reopened.view().kind(NEW), Some(TableKind::Durable));
@@ -114,7 +115,7 @@ fn empty_table_gives_way_to_a_declared_or_received_one() {
         let mut state = State::open(directory.path(), &files(), &specs()).unwrap();
         state.declare(&[TableSpec { id, name: name.to_owned(), ..new_table() }]).unwrap();
         if is_received {
-            state.install_snapshot(&path).unwrap();
+            install(&mut state, &path).unwrap();
         } else {
             state.declare(&more_specs()).unwrap();
             put(&mut state, NEW, 2);

@@ -10,6 +10,7 @@ use rand::{Rng, SeedableRng};
 
 use super::{INDEX, OTHER, ROWS, applied_state, durable_rows, seed, specs};
 use crate::testing::disk::Disk;
+use crate::testing::install;
 use crate::{FileOpener, State, Tables, files, snapshot};
 
 fn key(number: u32) -> [u8; 4] {
@@ -146,7 +147,7 @@ fn abandoned_defragmentation_removes_its_file() {
     let file = directory.path().join("a.snapshot");
     snapshot::write(&state.view(), &file).unwrap();
     let mut work = state.begin_defragment().unwrap();
-    state.install_snapshot(&file).unwrap();
+    install(&mut state, &file).unwrap();
     work.copy().unwrap();
     assert!(state.finish_defragment(work).is_err());
     assert!(!path.exists());

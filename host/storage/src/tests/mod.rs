@@ -13,6 +13,7 @@ mod pages;
 mod power_loss;
 mod power_loss_log;
 mod power_loss_state;
+mod removals;
 mod saved_derived;
 mod snapshot;
 mod takeover;
@@ -22,7 +23,10 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::testing::scratch;
-use crate::{AppliedId, AppliedState, StateFormat, TableId, TableKind, TableSpec, Tables};
+use crate::{
+    AppliedId, AppliedState, State, StateFormat, StorageError, TableId, TableKind, TableSpec,
+    Tables,
+};
 
 const ROWS: TableId = 1;
 const INDEX: TableId = 2;
@@ -32,7 +36,7 @@ const OTHER: TableId = 7;
 fn specs() -> Vec<TableSpec> {
     let spec = |id, name: &str, kind| TableSpec { id, name: name.to_owned(), kind };
     vec![
-        spec(ROWS, "rows", TableKind::Durable),
+        spec(ROWS, "key", TableKind::Durable),
         spec(INDEX, "index", TableKind::Derived),
         spec(OTHER, "other", TableKind::Durable),
     ]
@@ -50,9 +54,18 @@ fn applied_state(index: u64) -> AppliedState {
         format: match index {
             ..3 => StateFormat::V1,
             3..6 => StateFormat::V2,
-            _ => StateFormat::V3,
+            6..9 => StateFormat::V3,
+            _ => StateFormat::V4,
         },
     }
+}
+
+/// Frees the space of all deleted rows.
+fn finish_removals(state: &mut State) -> Result<(), StorageError> {
+    while state.has_removals() {
+        state.remove_slice()?;
+    }
+    Ok(())
 }
 
 /// All rows of the durable tables.

@@ -9,6 +9,7 @@ use redb::{ReadableDatabase, TableDefinition};
 
 use super::{OTHER, ROWS, applied_state, durable_rows, scratch, specs};
 use crate::state::database::open_database;
+use crate::testing::install;
 use crate::{Scrub, State, StorageError, Tables, files, snapshot};
 
 pub fn flip(path: &Path, offset: u64, bit: u8) {
@@ -90,7 +91,7 @@ fn damaged_page_is_detected_on_read_and_replaced_by_a_snapshot() {
     assert_eq!(put(&mut state, 0..1).as_ref(), Err(&damage));
     assert_eq!(state.begin_defragment().err().as_ref(), Some(&damage));
 
-    state.install_snapshot(&healthy).unwrap();
+    install(&mut state, &healthy).unwrap();
     state.rebuild(Ok::<_, StorageError>).unwrap();
     assert_eq!(state.damage(), None);
     assert!(durable_rows(&*state.view()) == rows);

@@ -66,16 +66,21 @@ impl Expectation for StateExpected {
         if sum_of_view(&view) != *expected {
             return Err(format!("rows of commit {found} are lost or wrong"));
         }
-        let bytes = durable_rows(&*view).into_iter().map(|(_, key, value)| key.len() + value.len());
-        if bytes.sum::<usize>() as u64 != state.contents.totals.bytes {
-            return Err("it reports the wrong total row size".to_owned());
-        }
         // The derived table has the keys of `ROWS`.
         if state.load_derived().map_err(|error| error.to_string())? {
             let keys = |table| rows_of(&*state.view(), table).into_iter().map(|(_, key, _)| key);
             if !keys(INDEX).eq(keys(ROWS)) {
                 return Err(format!("the saved derived table is not that of commit {found}"));
             }
+        }
+        super::finish_removals(&mut state).map_err(|error| error.to_string())?;
+        let bytes =
+            durable_rows(&*state.view()).into_iter().map(|(_, key, value)| key.len() + value.len());
+        if sum_of_view(&state.view()) != *expected {
+            return Err("removing the deleted rows changes others".to_owned());
+        }
+        if bytes.sum::<usize>() as u64 != state.contents.totals.bytes {
+            return Err("it reports the wrong total row size".to_owned());
         }
         if !write_on {
             return Ok(());
@@ -115,6 +120,9 @@ impl Work for StateWork {
     }
 
     fn step(&mut self, random: &mut StdRng) {
+        if self.state.has_removals() && random.random() {
+            self.state.remove_slice().expect("the disk works");
+        }
         for _ in 0..random.random_range(0..6) {
             self.commit(random);
         }

@@ -6,6 +6,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::{INDEX, ROWS, applied_state, rows_of, scratch, seed, specs};
+use crate::testing::install;
 use crate::{State, StorageError, TableKind, TableSpec, files, snapshot};
 
 const SECOND: u32 = 3;
@@ -139,7 +140,7 @@ fn empty_tables_of_an_installed_snapshot_are_not_saved() {
     let mut state = saved(directory.path(), &mut random);
     let file = directory.path().join("a.snapshot");
     snapshot::write(&state.view(), &file).unwrap();
-    state.install_snapshot(&file).unwrap();
+    install(&mut state, &file).unwrap();
     state.publish_without_derived();
     save(&mut state);
     assert!(!loads(state, directory.path()));

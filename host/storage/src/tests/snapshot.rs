@@ -9,6 +9,7 @@ use super::{INDEX, OTHER, ROWS, applied_state, durable_rows, specs};
 use crate::state::chunk::{Chunk, ROW_HEAD_BYTES};
 use crate::state::snapshot::{self, SnapshotReader};
 use crate::testing::disk::{Disk, Faults};
+use crate::testing::{self, install};
 use crate::{FileOpener, State, StorageError, TableKind, TableSpec, Tables, files};
 
 /// A state with some rows, at the commit with this number.
@@ -40,7 +41,7 @@ fn installed_snapshot_equals_its_source() {
     let mut target = state(there.path(), 5);
     let (views, old) = (target.views(), target.view());
     let old_rows = durable_rows(&*old);
-    let view = target.install_snapshot(&path).unwrap();
+    let view = install(&mut target, &path).unwrap();
     assert_eq!(*view.applied_state(), applied_state(30));
     assert_eq!(durable_rows(&*view), durable_rows(&*source.view()));
     assert_eq!(target.contents.totals, source.contents.totals);
@@ -72,7 +73,7 @@ fn consecutive_snapshots_install_18055() {
         let source = state(source_directory.path(), number);
         let path = here.path().join("a.snapshot");
         snapshot::write(&source.view(), &path).unwrap();
-        let view = target.install_snapshot(&path).unwrap();
+        let view = install(&mut target, &path).unwrap();
         assert_eq!(durable_rows(&*view), durable_rows(&*source.view()));
         held.push(view);
     }
@@ -94,7 +95,7 @@ fn empty_state_round_trips() {
     let mut state = State::open(directory.path(), &files(), &specs()).unwrap();
     let path = directory.path().join("a.snapshot");
     snapshot::write(&state.view(), &path).unwrap();
-    assert_eq!(state.install_snapshot(&path).unwrap().applied_state().applied, None);
+    assert_eq!(install(&mut state, &path).unwrap().applied_state().applied, None);
 }
 
 /// A snapshot that is truncated or changed at any byte is rejected, with the offset and the reason.
@@ -146,7 +147,7 @@ fn malformed_snapshot_with_a_valid_checksum_is_rejected() {
         file.extend([rows.concat(), end, sum.to_le_bytes().to_vec()].concat());
         fs::write(&path, file).unwrap();
     };
-    let tables = [(ROWS, "rows"), (OTHER, "other")];
+    let tables = [(ROWS, "key"), (OTHER, "other")];
     make(&tables, &[row(ROWS, b"a", b""), row(ROWS, b"b", b""), row(OTHER, b"a", b"")]);
     assert_eq!(snapshot::verify(&path), Ok(applied_state(3)));
 
@@ -162,7 +163,7 @@ fn malformed_snapshot_with_a_valid_checksum_is_rejected() {
     assert_rejected("out of order");
     make(&tables, &[row(INDEX, b"a", b"")]);
     assert_rejected("undeclared table");
-    make(&[(OTHER, "other"), (ROWS, "rows")], &[]);
+    make(&[(OTHER, "other"), (ROWS, "key")], &[]);
     assert_rejected("out of order");
     make(&[(u32::MAX, "end")], &[]);
     assert_rejected("out of order");
@@ -175,10 +176,10 @@ fn malformed_snapshot_with_a_valid_checksum_is_rejected() {
 
     // A valid snapshot of an incompatible state machine.
     let mut state = state(directory.path(), 2);
-    make(&[(ROWS, "rows"), (OTHER, "of another machine")], &[]);
-    assert!(state.install_snapshot(&path).is_err());
+    make(&[(ROWS, "key"), (OTHER, "of another machine")], &[]);
+    assert!(install(&mut state, &path).is_err());
     make(&[(INDEX, "index")], &[]);
-    assert!(state.install_snapshot(&path).is_err());
+    assert!(install(&mut state, &path).is_err());
     assert_eq!(*state.view().applied_state(), applied_state(2));
 }
 
@@ -207,37 +208,26 @@ fn failed_installation_changes_nothing() {
     let mut damaged = whole.clone();
     damaged[whole.len() - 20] ^= 1;
 
-    let full = Disk::default();
-    let opener: FileOpener = {
-        let (files, full) = (files(), full.opener());
-        std::sync::Arc::new(move |path| {
-            if path.extension().is_some_and(|end| end == "new") { full(path) } else { files(path) }
-        })
-    };
-    let mut state = state_over(there.path(), 4, &opener);
+    let mut state = state(there.path(), 4);
     let rows = durable_rows(&*state.view());
     fs::write(&path, damaged).unwrap();
-    assert!(state.install_snapshot(&path).is_err());
+    assert!(install(&mut state, &path).is_err());
     fs::write(&path, &whole).unwrap();
-    for operations in 0..1_000 {
+    let full = Disk::default();
+    let is_received = |operations: &u64| {
         full.clear();
-        full.set_faults(Faults { operations_left: Some(operations), ..Faults::default() });
-        let error = state.install_snapshot(&path).expect_err("there is no such file to rename");
-        if error.to_string().contains("No such file") {
-            assert!(operations > 5, "{error}");
-            assert_eq!(state.persist(), Err(error), "what is on disk is uncertain");
-            break;
-        }
-        assert!(operations < 999, "it never succeeds: {error}");
-        assert!(!there.path().join("state.new").exists());
-        // The state is still usable.
-        let overlay = state.overlay();
-        let view = state.commit(overlay.into_writes(), applied_state(5)).unwrap();
-        assert_eq!(durable_rows(&*view), rows);
-        assert_eq!(view.count(INDEX, b"", b"").unwrap(), 4);
-        state.persist().unwrap();
-    }
-    drop(state);
+        full.set_faults(Faults { operations_left: Some(*operations), ..Faults::default() });
+        testing::receive(&path, &full.opener()).is_ok()
+    };
+    assert!((0..1_000).find(is_received) > Some(5));
+    assert!(state.install_snapshot(&there.path().join("missing")).is_err());
+
+    let overlay = state.overlay();
+    let view = state.commit(overlay.into_writes(), applied_state(5)).unwrap();
+    assert_eq!(durable_rows(&*view), rows);
+    assert_eq!(view.count(INDEX, b"", b"").unwrap(), 4);
+    state.persist().unwrap();
+    drop((view, state));
     let reopened = State::open(there.path(), &files(), &specs()).unwrap();
     assert_eq!(durable_rows(&*reopened.view()), rows);
 }
@@ -249,8 +239,8 @@ fn leftover_of_an_interrupted_installation_is_ignored() {
     let path = here.path().join("a.snapshot");
     snapshot::write(&state(here.path(), 40).view(), &path).unwrap();
     let mut target = state(there.path(), 4);
-    fs::write(there.path().join("state.new"), b"half a file").unwrap();
-    assert_eq!(*target.install_snapshot(&path).unwrap().applied_state(), applied_state(40));
+    fs::write(path.with_extension("received"), b"half a file").unwrap();
+    assert_eq!(*install(&mut target, &path).unwrap().applied_state(), applied_state(40));
 }
 
 #[test]
@@ -261,7 +251,7 @@ fn snapshot_may_lack_tables_of_the_receiver() {
     let mut tables = specs();
     tables.push(TableSpec { id: 20, name: "new".to_owned(), kind: TableKind::Durable });
     let mut target = State::open(there.path(), &files(), &tables).unwrap();
-    let view = target.install_snapshot(&path).unwrap();
+    let view = install(&mut target, &path).unwrap();
     assert_eq!(view.count(20, b"", b""), Ok(0));
     assert_eq!(view.count(ROWS, b"", b""), Ok(3));
 }

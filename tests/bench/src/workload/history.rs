@@ -77,7 +77,7 @@ pub async fn bulk(cluster: &mut Cluster, config: &Config, bulk: Bulk) -> Result<
 
     let (disk, meter) = (DiskMeter::start(cluster)?, Meter::start(&cluster.pids())?);
     let (mut latencies, mut sample) = (Histogram::default(), Sample::default());
-    let is_done = Cell::new(false);
+    let (is_done, read_before) = (Cell::new(false), usage::bytes_read(&cluster.pids())?);
     let operation = async {
         let result = operate(&api, bulk).await;
         is_done.set(true);
@@ -102,6 +102,8 @@ pub async fn bulk(cluster: &mut Cluster, config: &Config, bulk: Bulk) -> Result<
     sample.requests = latencies.count() + 1;
     sample.add("time, s", cost.elapsed.as_secs_f64());
     sample.add("CPU per row, µs", cost.cpu_us_per(rows as u64));
+    let read = usage::bytes_read(&cluster.pids())? - read_before;
+    sample.add("bytes read from files per row", read as f64 / rows as f64);
     sample.add("the longest other put, ms", latencies.quantile_ms(1.0));
     let bytes = (rows * VALUE_BYTES) as u64;
     sample.add("disk bytes per byte of the rows", disk.per_byte(cluster, bytes)?);
@@ -116,15 +118,11 @@ async fn operate(api: &Api, bulk: Bulk) -> Result<Option<anyhow::Error>> {
         Bulk::Delete(_) => {
             let (key, range_end) = (all.key.clone(), all.range_end.clone());
             let delete = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
-            api.call::<pb::DeleteRangeResponse>("/etcdserverpb.KV/DeleteRange", &delete)
-                .await
-                .map(drop)
+            api.call::<pb::DeleteRangeResponse>(grpc::DELETE, &delete).await.map(drop)
         }
         Bulk::LeaseEnd(_) => {
             let revoke = pb::LeaseRevokeRequest { id: LEASE_ID };
-            api.call::<pb::LeaseRevokeResponse>("/etcdserverpb.Lease/LeaseRevoke", &revoke)
-                .await
-                .map(drop)
+            api.call::<pb::LeaseRevokeResponse>(grpc::LEASE_REVOKE, &revoke).await.map(drop)
         }
     };
     let Err(error) = result else { return Ok(None) };
@@ -168,6 +166,7 @@ pub async fn full_rate(cluster: &mut Cluster, config: &Config) -> Result<Sample>
     let cost = meter.cost(&cluster.pids())?;
     let mut sample = Sample { requests: (puts / PUTS_PER_TRANSACTION) as u64, ..Sample::default() };
     sample.add("time of the puts, s", is_written.get().unwrap_or_default().as_secs_f64());
+    sample.add("CPU, s", cost.cpu.as_secs_f64());
     sample.add("the longest compaction, s", longest.get().as_secs_f64());
     sample.add(figure::UPDATE_CPU, cost.cpu_us_per(puts as u64));
     sample.add(figure::UPDATE_DISK, disk.per_byte(cluster, (puts * VALUE_BYTES) as u64)?);

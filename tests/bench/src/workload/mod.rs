@@ -19,6 +19,7 @@ mod scale;
 mod sites;
 mod sizes;
 mod steady;
+mod tenants;
 mod tools;
 mod watches;
 
@@ -64,6 +65,7 @@ pub enum Shape {
     Browse,
     Tools,
     Neighbours(Aggressor, User),
+    Tenants,
     Calls(Action, Group, Target),
     Load,
     Watch {
@@ -162,6 +164,7 @@ pub static WORKLOADS: &[Workload] = {
         on(&[3], "neighbours-watchers-same-user", Neighbours(Aggressor::Watchers, User::Same)),
         on(&[3], "neighbours-module", Neighbours(Aggressor::Module, User::Other)),
         on(&[3], "neighbours-module-same-user", Neighbours(Aggressor::Module, User::Same)),
+        on(&[3], "tenants", Tenants),
         on(&[1, 3], "put-1", Calls(Action::Put, Group::ONE, Leader)),
         on(&[3], "put-1-follower", Calls(Action::Put, Group::ONE, Follower)),
         on(&[1, 3], "put-16", Calls(Action::Put, Group(16, 1), All)),
@@ -246,7 +249,10 @@ impl Workload {
 
     /// Whether it stands for Kubernetes, which uses mutual TLS.
     pub fn has_tls(&self) -> bool {
-        matches!(self.shape, Shape::Kubernetes(..) | Shape::Pods(_) | Shape::Steady)
+        matches!(
+            self.shape,
+            Shape::Kubernetes(..) | Shape::Pods(_) | Shape::Steady | Shape::Tenants
+        )
     }
 
     pub fn has_victim(&self) -> bool {
@@ -256,7 +262,8 @@ impl Workload {
     /// Whether `--all` leaves it out: it takes very long, or measures more than the server.
     pub fn runs_only_by_name(&self) -> bool {
         use Shape::*;
-        matches!(self.shape, Scale | Tools | Neighbours(..) | Removal(_)) || self.has_fault()
+        matches!(self.shape, Scale | Tools | Neighbours(..) | Tenants | Removal(_))
+            || self.has_fault()
     }
 
     pub fn reason_to_skip(&self) -> Option<String> {
@@ -275,6 +282,7 @@ impl Workload {
             Shape::Sites(voters, replicas) => return sites::layout(setup, voters, replicas).await,
             Shape::SlowLinks => return faults::slow_links(setup).await,
             Shape::Tools => return tools::run(setup).await,
+            Shape::Tenants => return tenants::run(setup).await,
             Shape::Scale => setup.prepare()?.with_flag("quota-backend-bytes", scale::QUOTA_BYTES),
             // Compiling a module takes longer than a run, so the runs share the compiled code.
             Shape::Module(_) | Shape::Neighbours(Aggressor::Module, _)
@@ -323,7 +331,7 @@ impl Workload {
             Prepare => machines::prepare(cluster, config.keys).await,
             WithModules(count) => modules::version_1(cluster, config, count).await,
             Module(load) => modules::run(cluster, config, load, has_modules).await,
-            Sizes | Start | Tools | Sites(..) | SlowLinks => {
+            Sizes | Start | Tools | Tenants | Sites(..) | SlowLinks => {
                 unreachable!("they start their own clusters")
             }
         }

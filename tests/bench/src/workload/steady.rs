@@ -16,6 +16,8 @@ use crate::{figure, usage};
 const PODS: usize = 1_000;
 /// Low enough that an update is finished before the next one is due.
 const UPDATES_PER_S: f64 = 200.0;
+/// The same, for members whose system calls are traced.
+const TRACED_PER_S: f64 = 50.0;
 const PHASE_TIME: Duration = Duration::from_secs(5);
 
 pub async fn run(cluster: &mut Cluster, config: &Config) -> Result<Sample> {
@@ -24,26 +26,43 @@ pub async fn run(cluster: &mut Cluster, config: &Config) -> Result<Sample> {
     tokio::time::sleep(config.flush_time).await;
     let (pids, time) = (cluster.pids(), config.steady.unwrap_or(PHASE_TIME));
 
-    let (meter, before) = (Meter::start(&pids)?, usage::wake_ups(&pids)?);
-    tokio::time::sleep(time).await;
-    let (idle, after_idle) = (meter.cost(&pids)?, usage::wake_ups(&pids)?);
-
-    let traffic = Traffic { watches: &[true], ..Traffic::updates(cluster, &pods, UPDATES_PER_S) };
-    let (meter, wait) = (Meter::start(&pids)?, async {
+    let wait = async || {
         tokio::time::sleep(time).await;
         Ok(())
-    });
-    let ((), latencies) = traffic.during(&cluster.members(), wait).await?;
+    };
+    let counts = || anyhow::Ok([usage::wake_ups(&pids)?, usage::tcp_segments()?]);
+    let since =
+        |before: [u64; 2], after: [u64; 2]| [0, 1].map(|at| after[at].saturating_sub(before[at]));
+
+    let (meter, before) = (Meter::start(&pids)?, counts()?);
+    wait().await?;
+    let (idle, after_idle) = (meter.cost(&pids)?, counts()?);
+
+    let traffic = Traffic { watches: &[true], ..Traffic::updates(cluster, &pods, UPDATES_PER_S) };
+    let meter = Meter::start(&pids)?;
+    let ((), latencies) = traffic.during(&cluster.members(), wait()).await?;
     let (cost, writes) = (meter.cost(&pids)?, latencies.writes.take());
-    let wake_ups = usage::wake_ups(&pids)?.saturating_sub(after_idle);
+    let [wake_ups, segments] = since(after_idle, counts()?);
 
     let mut sample = cost.sample(&writes);
     sample.add(figure::UPDATE_CPU, cost.cpu_us_per(writes.count()));
     sample.add("wake-ups per update", wake_ups as f64 / writes.count() as f64);
+    sample.add("TCP segments per update", segments as f64 / writes.count() as f64);
     sample.add(figure::WRITE_P50, writes.quantile_ms(0.5));
     sample.add(figure::EVENT_P50, latencies.events.take().quantile_ms(0.5));
+    let [wake_ups, segments] = since(before, after_idle);
     sample.add("idle: CPU, ms per s", ms(idle.cpu) / idle.elapsed.as_secs_f64());
-    sample.add("idle: wake-ups per s", idle.per_s(after_idle.saturating_sub(before)));
+    sample.add("idle: wake-ups per s", idle.per_s(wake_ups));
+    sample.add("idle: TCP segments per s", idle.per_s(segments));
+
+    let (members, slow) = (
+        cluster.members(),
+        Traffic { watches: &[true], ..Traffic::updates(cluster, &pods, TRACED_PER_S) },
+    );
+    let (((), traced), calls) = usage::system_calls(&pids, slow.during(&members, wait())).await?;
+    if let Some(calls) = calls {
+        sample.add("system calls per update", calls as f64 / traced.writes.take().count() as f64);
+    }
     sample.failures.merge(pods.failures.take());
     Ok(sample)
 }

@@ -27,10 +27,11 @@ pub const MAX_MEMBERS: usize = 5;
 pub const MEMBER_HOSTS: usize = MAX_MEMBERS + 1;
 
 /// The limits that a seed may lower, each with its choices. The names are those of `tunable!`.
-const LOW_LIMITS: [(&str, &[u64]); 25] = [
+const LOW_LIMITS: [(&str, &[u64]); 27] = [
     ("APPEND_REQUEST_BYTES", &[1, 4_096]),
     ("APPEND_REQUEST_ENTRIES", &[2, 16]),
     ("APPLY_BATCH_ENTRIES", &[1, 3]),
+    ("CHECKPOINT_INTERVAL_MS", &[50, 500]),
     ("FORWARDED_BATCHES", &[1, 4]),
     ("LEASES_PER_EXPIRY", &[1]),
     ("LOG_DEFERRED_APPENDS", &[2, 8]),
@@ -39,6 +40,7 @@ const LOW_LIMITS: [(&str, &[u64]); 25] = [
     ("PROPOSALS_PER_WORKER", &[32]),
     ("READ_INDEX_BATCHES", &[1]),
     ("READ_SLICE_WORK", &[1, 8_192]),
+    ("REMOVAL_SLICE_BYTES", &[1, 8_192]),
     ("RESPONSES_SHARE_BYTES", &[1]),
     ("SEND_BUFFER_BYTES", &[512]),
     ("SMALL_READ_WORK", &[1, 16_384]),

@@ -17,9 +17,9 @@ use tests::{needs_instar, needs_program};
 
 use super::list::{DATA, PROBATION_ARCHIVE, PROBATION_EXPECTED, Release};
 use super::{LARGE, contents, digest, files, finalise, must_replay};
-use crate::state_file;
 use crate::upgrades::version::Version::Released;
 use crate::upgrades::version::{applied_state_on_disk, plan, release, released};
+use crate::{state_file, tenants};
 
 /// Uncompressed, these would be most of the state file.
 const VALUES: usize = 300;
@@ -125,5 +125,20 @@ async fn must_roll_back(member: &mut Member, expected: &Value) -> Result<()> {
     state_file::must_hold(&client, LARGE, VALUES, state_file::repeated).await?;
     member.terminate().await?;
     ensure!(history(member).await? == expected["history"], "the history has changed");
+    member.start().await?;
+    must_gain_tenants(member).await
+}
+
+/// Tenants arrive with the built-in state machine, and adopt the release's keys.
+async fn must_gain_tenants(member: &Member) -> Result<()> {
+    let ctl = tenants::enable_auth(member).await?;
+    let create = format!("tenant create large --prefix {LARGE}");
+    ctl.fails(&create, "machine deploy --built-in").await?;
+    ctl.succeeds("machine deploy --built-in --shadow=0 --yes").await?;
+    ctl.fails(&create, "machine finalise").await?;
+    ctl.succeeds("machine finalise").await?;
+    ctl.succeeds(&create).await?;
+    let tenants = tenants::list(&ctl).await?;
+    ensure!(tenants[0]["usage"]["keys"] == VALUES, "{tenants}");
     Ok(())
 }

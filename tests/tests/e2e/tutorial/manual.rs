@@ -28,7 +28,7 @@ macro_rules! page {
     };
 }
 
-const PAGES: [(&str, &str); 11] = [
+const PAGES: [(&str, &str); 12] = [
     page!("README.md"),
     page!("CONTRIBUTING.md"),
     page!("docs/archive.md"),
@@ -38,6 +38,7 @@ const PAGES: [(&str, &str); 11] = [
     page!("docs/overload.md"),
     page!("docs/security.md"),
     page!("docs/sites.md"),
+    page!("docs/tenants.md"),
     page!("docs/tls.md"),
     page!("docs/undo.md"),
 ];

@@ -81,8 +81,8 @@ pub(super) static FLAGS: &[Flag] = &[
         Text,
         "cn",
         "The part of a client certificate that names the user: 'cn' for the common name, or 'uri' \
-         or 'dns' for the first subject alternative name of that kind. With a comma-separated \
-         list, the first that the certificate has counts.",
+         or 'dns' for the first subject alternative name of that kind, or the first one that a \
+         list of allowed names has. With several parts, the first that the certificate has counts.",
     ),
     security(
         "auto-tls",

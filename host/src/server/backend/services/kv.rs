@@ -1,6 +1,7 @@
 //! The services whose data is in the state machine: KV, Browse, Lease and Auth.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use instar_storage::View;
@@ -19,6 +20,8 @@ use crate::runtime::{Admission, PinnedView, QueryError, QueryResponse};
 use crate::scheduler::{Client, Interrupted, Slot, Work, hold_until_sent};
 use crate::server::backend::node_backend::NodeBackend;
 use crate::server::backend::{admin, paced_view};
+
+const FREED_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl KvBackend for NodeBackend {
     fn admit(&self, request: &[u8]) -> Result<Admission, RequestError> {
@@ -88,7 +91,7 @@ impl KvBackend for NodeBackend {
         loop {
             let applied_index = self.shared.node.status.indices.applied();
             if self.finished_compaction()? >= revision {
-                return Ok(());
+                return self.freed().await;
             }
             self.check_service()?;
             let next = self.shared.node.status.indices.wait_applied(applied_index + 1);
@@ -197,6 +200,16 @@ impl NodeBackend {
         let reply = reply.map_err(|error| self.shared.query_error(error))?;
         apply::count_query(request, &reply.body);
         Ok(read_response(reply))
+    }
+
+    /// Waits until the rows that are deleted now no longer count in this member's size.
+    async fn freed(&self) -> Result<(), RequestError> {
+        let index = self.shared.views.latest().applied_state().applied_index();
+        while !self.shared.views.latest().has_freed(index) {
+            self.check_service()?;
+            tokio::time::sleep(FREED_POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// The revision of the last compaction that has removed all its rows.

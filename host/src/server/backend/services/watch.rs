@@ -1,13 +1,9 @@
 //! The events of keys, and the past events that a lagging watcher reads.
 
 use bytes::Bytes;
-use prost::Message;
-use proto::etcdserverpb::{InternalRaftRequest, RangeRequest, RangeResponse};
-use proto::instar::kv;
 
 use crate::api::backend::{RequestError, WatchBackend};
 use crate::apply::{self, WatchEvent};
-use crate::runtime::QueryError;
 use crate::scheduler::{Client, Work};
 use crate::server::backend::node_backend::NodeBackend;
 use crate::watch::{self, Hub, PastEvents, ReadError};
@@ -18,34 +14,11 @@ impl WatchBackend for NodeBackend {
     }
 
     fn previous(&self, event: &WatchEvent) -> Option<Bytes> {
-        self.previous_values.get(event, || self.read_previous(event))
-    }
-}
-
-impl NodeBackend {
-    /// The key's value at the revision before the event.
-    fn read_previous(&self, event: &WatchEvent) -> Option<Bytes> {
-        let range = RangeRequest {
-            key: Bytes::copy_from_slice(event.key()),
-            revision: event.revision - 1,
-            ..RangeRequest::default()
-        };
-        let etcd = InternalRaftRequest { range: Some(range), ..InternalRaftRequest::default() };
-        // The watcher's permission was checked when the watch was created.
-        let request = apply::internal_request(kv::request::Kind::Etcd(etcd));
-        let view = self.shared.views.latest();
-        match self.with_reader(|reader| reader.query(&view, &request)) {
-            Ok(reply) => {
-                let response = RangeResponse::decode(reply.body).ok()?;
-                Some(response.kvs.into_iter().next()?.encode_to_vec().into())
-            }
-            // The revision has been compacted.
-            Err(QueryError::Rejected(_)) => None,
-            Err(error) => {
-                tracing::warn!(%error, "cannot read the previous value; sending the watch event without it");
-                None
-            }
-        }
+        self.previous_values.get(event, || {
+            // Damage takes the member out of service, which ends the stream.
+            let value = apply::previous_value(&*self.shared.views.latest(), event);
+            value.map_err(|error| self.shared.storage_error(&error)).ok()?
+        })
     }
 }
 

@@ -1,4 +1,4 @@
-//! A short, immutable, sorted list of rows in one allocation.
+//! An immutable, sorted list of rows in one allocation.
 //!
 //! The layout is the row count, then the end of each key and of each value, then the keys and
 //! values in turn. Numbers are `u32`, and an end is relative to the first key. A change makes a

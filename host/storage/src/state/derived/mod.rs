@@ -14,6 +14,7 @@ use instar_config::limits;
 
 pub use self::builder::RowSetBuilder;
 use self::key_changes::{Batch, KeyChanges};
+pub use self::leaf::{Leaf, Part};
 pub use self::row_set::RowSet;
 use crate::tables::PastCount;
 

@@ -18,8 +18,6 @@ use crate::meter::Failures;
 use crate::workload::modules;
 
 const COMPACT: &str = "/etcdserverpb.KV/Compact";
-const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
-const REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
 const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 const CALL: &str = "/instar.v1.Module/Call";
 
@@ -226,10 +224,15 @@ impl Work {
                 Aggressor::LargePuts => {
                     (grpc::PUT, framed(&message::put(key(task), random_bytes(HUGE_VALUE_BYTES))))
                 }
-                Aggressor::LeaseEnd => (REVOKE, framed(&pb::LeaseRevokeRequest { id: LEASE })),
+                Aggressor::LeaseEnd => {
+                    (grpc::LEASE_REVOKE, framed(&pb::LeaseRevokeRequest { id: LEASE }))
+                }
                 Aggressor::Delete => {
                     let pb::RangeRequest { key, range_end, .. } = all.clone();
-                    (DELETE, framed(&pb::DeleteRangeRequest { key, range_end, prev_kv: false }))
+                    (
+                        grpc::DELETE,
+                        framed(&pb::DeleteRangeRequest { key, range_end, prev_kv: false }),
+                    )
                 }
                 Aggressor::Compaction => {
                     (COMPACT, framed(&pb::CompactionRequest { revision, physical: true }))

@@ -1,0 +1,121 @@
+//! `tenant delete`. The keys and leases go in ordinary requests, so that watchers and modules see them, and
+//! other clients wait for at most one page.
+//!
+//! Invariant: every step can be repeated, so running the command again resumes it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use proto::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, RangeRequest};
+use proto::instar::v1::change_tenant_request::Action;
+use proto::prefix_end;
+use tonic::Code;
+
+use super::{change, connect_for_tenants, find, name, request};
+use crate::client::Client;
+use crate::command_line::Invocation;
+use crate::commands::rpc;
+use crate::commands::support::confirm::confirm;
+use crate::commands::support::size::size_text;
+use crate::failure::Failure;
+use crate::go;
+use crate::output::{Format, Object, line};
+
+/// The keys of one delete, which takes a few milliseconds.
+const PAGE_KEYS: i64 = 500;
+const CONCURRENT_REVOCATIONS: usize = 32;
+
+pub async fn delete(mut invocation: Invocation) -> Result<(), Failure> {
+    let name = name(&invocation)?;
+    let timeout = invocation.duration("command-timeout");
+    let (client, format) = connect_for_tenants(&mut invocation).await?;
+    let tenant = find(&client, &name).await?.tenants.pop().unwrap_or_default();
+    let keeps_keys = invocation.flag("keep-keys");
+    let (mut keys, mut leases) = (0, 0);
+    if keeps_keys {
+        while change(&client, request(Action::Release, &name)).await?.more {
+            client.restart_timeout(timeout);
+        }
+    } else {
+        if !invocation.flag("yes") {
+            let usage = tenant.usage.unwrap_or_default();
+            let question = format!(
+                "Delete all keys under {} ({} keys, {}), {} leases, and the role {name}?",
+                go::quote(&tenant.prefix),
+                usage.keys,
+                size_text(usage.bytes),
+                usage.leases
+            );
+            confirm(&question, "nothing was deleted").await?;
+        }
+        client.restart_timeout(timeout);
+        change(&client, request(Action::BeginDeletion, &name)).await?;
+        let steps = async {
+            keys = delete_keys(&client, &tenant.prefix, timeout).await?;
+            leases = revoke_leases(&client, &name, timeout).await?;
+            change(&client, request(Action::FinishDeletion, &name)).await
+        };
+        let resume = format!(
+            "the tenant's writes stay refused: `instarctl tenant delete {name}` resumes the deletion"
+        );
+        steps.await.map_err(|failure| failure.with_hint(resume))?;
+    }
+    line(match format {
+        Format::Json => Object::new()
+            .quoted("name", &name)
+            .raw("deleted_keys", keys)
+            .raw("revoked_leases", leases)
+            .end(),
+        _ if keeps_keys => {
+            format!("Tenant {name} deleted. Its keys, leases and role stay, without limits.")
+        }
+        _ => format!("Tenant {name} deleted, with {keys} keys, {leases} leases and its role."),
+    })
+}
+
+/// Returns the number of deleted keys.
+async fn delete_keys(client: &Client, prefix: &Bytes, timeout: Duration) -> Result<i64, Failure> {
+    let (mut key, end) = (prefix.clone(), prefix_end(prefix));
+    let mut deleted = 0;
+    while key != end {
+        client.restart_timeout(timeout);
+        let page = RangeRequest {
+            key: key.clone(),
+            range_end: end.clone(),
+            limit: PAGE_KEYS + 1,
+            keys_only: true,
+            ..Default::default()
+        };
+        let kvs = rpc!(client, Read, kv.range(page))?.kvs;
+        let next = kvs.get(PAGE_KEYS as usize).map_or(&end, |first_left| &first_left.key).clone();
+        let delete = DeleteRangeRequest { key, range_end: next.clone(), prev_kv: false };
+        deleted += rpc!(client, Idempotent, kv.delete_range(delete))?.deleted;
+        key = next;
+    }
+    Ok(deleted)
+}
+
+/// Returns the number of revoked leases.
+async fn revoke_leases(client: &Client, name: &str, timeout: Duration) -> Result<usize, Failure> {
+    let revoke = |id| async move {
+        client.restart_timeout(timeout);
+        match rpc!(client, Idempotent, lease.lease_revoke(LeaseRevokeRequest { id })) {
+            Ok(_) => Ok(1),
+            Err(failure) if failure.has_code(Code::NotFound) => Ok(0),
+            Err(failure) => Err(failure),
+        }
+    };
+    let (mut revoked, mut before) = (0, Vec::new());
+    loop {
+        let ids = find(client, name).await?.lease_ids;
+        // While authentication is off, a lease that has ended stays in the list.
+        if ids.is_empty() || ids == before {
+            return Ok(revoked);
+        }
+        let results =
+            stream::iter(ids.clone()).map(revoke).buffer_unordered(CONCURRENT_REVOCATIONS);
+        revoked += results.try_collect::<Vec<usize>>().await?.iter().sum::<usize>();
+        before = ids;
+    }
+}

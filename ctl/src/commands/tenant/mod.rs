@@ -1,0 +1,195 @@
+//! `tenant`: creates, changes, lists and deletes tenants.
+
+mod delete;
+mod report;
+
+use instar_doctor::Finding;
+use proto::etcdserverpb::{AuthRoleGetRequest, StatusRequest};
+use proto::instar::v1 as pb;
+use proto::instar::v1::change_tenant_request::Action;
+use proto::prefix_end;
+use tonic::Code;
+
+pub use self::delete::delete;
+use super::support::size::parse_size;
+use super::{connect, rpc};
+use crate::client::Client;
+use crate::command_line::Invocation;
+use crate::command_line::bytes::to_bytes;
+use crate::failure::Failure;
+use crate::go;
+use crate::output::Format;
+
+/// The value of `Permission.permType` that allows no write.
+const READ: i32 = 0;
+
+pub async fn create(mut invocation: Invocation) -> Result<(), Failure> {
+    let (name, limits) = (name(&invocation)?, limits(&invocation)?);
+    let prefix = to_bytes(&invocation.text("prefix"));
+    // An empty value may be an unset shell variable.
+    if prefix.is_empty() && invocation.is_given("prefix") {
+        return Err(Failure::arguments("--prefix is empty"));
+    }
+    let (client, format) = connect_for_tenants(&mut invocation).await?;
+    let action = Action::Create.into();
+    change(
+        &client,
+        pb::ChangeTenantRequest { action, name: name.clone(), prefix, limits: Some(limits) },
+    )
+    .await?;
+    report_change(&client, format, &name, true).await
+}
+
+pub async fn set(mut invocation: Invocation) -> Result<(), Failure> {
+    let (name, limits) = (name(&invocation)?, limits(&invocation)?);
+    if limits == pb::TenantLimits::default() {
+        return Err(Failure::arguments("give at least one limit, such as --max-bytes 400MiB"));
+    }
+    let (client, format) = connect_for_tenants(&mut invocation).await?;
+    change(
+        &client,
+        pb::ChangeTenantRequest { limits: Some(limits), ..request(Action::SetLimits, &name) },
+    )
+    .await?;
+    report_change(&client, format, &name, false).await
+}
+
+pub async fn list(mut invocation: Invocation) -> Result<(), Failure> {
+    let name = if invocation.arguments.is_empty() { String::new() } else { name(&invocation)? };
+    let (client, format) = connect_for_tenants(&mut invocation).await?;
+    let listed = find(&client, &name).await?;
+    if !listed.is_enforced && !listed.tenants.is_empty() {
+        eprintln!(
+            "Warning: authentication is off, so nothing is counted or limited: run `instarctl auth enable`."
+        );
+    }
+    report::print(format, &listed.tenants, !name.is_empty())
+}
+
+/// One tenant with some of its leases, or all tenants if `name` is empty.
+pub async fn find(client: &Client, name: &str) -> Result<pb::ListTenantsResponse, Failure> {
+    let request = pb::ListTenantsRequest { name: name.to_owned(), with_users: true };
+    rpc!(client, Read, tenants.list(request)).map_err(explain)
+}
+
+async fn connect_for_tenants(invocation: &mut Invocation) -> Result<(Client, Format), Failure> {
+    let (client, output) = connect(invocation).await?;
+    match output.format {
+        format @ (Format::Fields | Format::Protobuf) => Err(format.unsupported()),
+        format => Ok((client, format)),
+    }
+}
+
+fn request(action: Action, name: &str) -> pb::ChangeTenantRequest {
+    pb::ChangeTenantRequest { action: action.into(), name: name.to_owned(), ..Default::default() }
+}
+
+async fn change(
+    client: &Client,
+    request: pb::ChangeTenantRequest,
+) -> Result<pb::ChangeTenantResponse, Failure> {
+    rpc!(client, Never, tenants.change(request)).map_err(explain)
+}
+
+fn explain(failure: Failure) -> Failure {
+    if failure.has_code(Code::Unimplemented) {
+        failure.with_hint("tenants need Instar 0.5.0 and its state machine: upgrade the members, then run `instarctl machine deploy --built-in`")
+    } else {
+        failure
+    }
+}
+
+fn name(invocation: &Invocation) -> Result<String, Failure> {
+    match &invocation.arguments[..] {
+        [name] if !name.is_empty() => Ok(name.clone()),
+        _ => Err(Failure::arguments(format!(
+            "tenant {} takes one argument: the tenant's name",
+            invocation.name()
+        ))),
+    }
+}
+
+/// A limit that is not given is 0.
+fn limits(invocation: &Invocation) -> Result<pb::TenantLimits, Failure> {
+    let positive = |flag: &str, value: u64| match value {
+        0 => Err(Failure::arguments(format!(
+            "--{flag} must be above 0; for no limit, give a large value"
+        ))),
+        value => Ok(value),
+    };
+    let size = |flag| {
+        if invocation.is_given(flag) {
+            positive(flag, parse_size(flag, &invocation.text(flag))?)
+        } else {
+            Ok(0)
+        }
+    };
+    let number = |flag| {
+        if invocation.is_given(flag) { positive(flag, invocation.unsigned(flag)) } else { Ok(0) }
+    };
+    Ok(pb::TenantLimits {
+        bytes: size("max-bytes")?,
+        history_bytes: size("max-history")?,
+        keys: number("max-keys")?,
+        leases: number("max-leases")?,
+        connections: number("max-connections")?,
+        watchers: number("max-watchers")?,
+        write_bytes_per_second: size("max-write-rate")?,
+    })
+}
+
+/// Prints a tenant that has changed, and warns of what its limits do not protect against.
+async fn report_change(
+    client: &Client,
+    format: Format,
+    name: &str,
+    is_new: bool,
+) -> Result<(), Failure> {
+    let was_changed = |failure: Failure| {
+        failure.map(|why| format!("the tenant {name} is changed, but cannot be shown: {why}"))
+    };
+    let listed = find(client, "").await.map_err(was_changed)?;
+    let own = Vec::from_iter(listed.tenants.iter().filter(|it| it.name == name).cloned());
+    report::print(format, &own, true)?;
+    let status = rpc!(client, Read, maintenance.status(StatusRequest {})).map_err(was_changed)?;
+    if let Some(Finding::Problem(summary, advice)) =
+        instar_doctor::tenants_exceed_quota(&listed, status.db_size_quota)
+    {
+        eprintln!("Warning: {summary}; {advice}.");
+    }
+    let Some(tenant) = own.first().filter(|_| is_new) else { return Ok(()) };
+    if listed.compacted_revision == 0 && !compacts_itself(client).await {
+        eprintln!(
+            "Warning: nothing has compacted this cluster, and a tenant whose history is full cannot write until \
+             something does; start the members with --auto-compaction-retention=5m."
+        );
+    }
+    let role = rpc!(client, Read, auth.role_get(AuthRoleGetRequest { role: name.to_owned() }))
+        .map_err(was_changed)?;
+    let end = prefix_end(&tenant.prefix);
+    for permission in role.perm.iter().filter(|it| it.perm_type != READ) {
+        let is_inside = permission.key.starts_with(&tenant.prefix)
+            && permission.range_end != [0][..]
+            && permission.range_end <= end;
+        if !is_inside {
+            eprintln!(
+                "Warning: its role may also write at {}, where its limits do not hold.",
+                go::quote(&permission.key)
+            );
+        }
+    }
+    if tenant.users.is_empty() {
+        eprintln!(
+            "It has no user yet: run `instarctl user add {name}` and `instarctl user grant-role {name} {name}`."
+        );
+    }
+    Ok(())
+}
+
+/// Whether the members say that they compact. One that cannot say counts as not doing it.
+async fn compacts_itself(client: &Client) -> bool {
+    let status = rpc!(client, Read, upgrade.status(pb::UpgradeStatusRequest::default()));
+    status.is_ok_and(|status| {
+        status.members.iter().flat_map(|it| &it.start_flags).any(|it| it.has_auto_compaction)
+    })
+}

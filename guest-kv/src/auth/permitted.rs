@@ -1,0 +1,144 @@
+//! An index of the roles' permissions, in which one search finds whether a role permits a key.
+//!
+//! It is in `meta`, because a state machine that is activated in a running cluster cannot add a derived
+//! table:
+//! - `permitted/`, a role's escaped name, a kind of access (one byte) and the first key of an interval
+//!   -> the interval's end, or nothing if it has none.
+//! - `permittedAt`: the auth revision that the index is for (8 bytes big-endian). While it is being built,
+//!   a slash and the name of the next role follow.
+//!
+//! Invariant: the index is used only at its auth revision. An earlier state machine or etcd changes roles
+//! without it, and the leader then has it built again in steps.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use crate::auth::intervals::{Access, Intervals, is_before};
+use crate::auth::{self, ROLES, Role};
+use crate::mvcc::index;
+use crate::tables::{META, Tables, prefix_end, scan_all};
+
+const ROWS: &[u8] = b"permitted/";
+const PROGRESS_KEY: &[u8] = b"permittedAt";
+/// The roles and permissions of one step, not counting those of its last role.
+const STEP_ITEMS: usize = 500;
+const PAGE_ROWS: u32 = 1000;
+
+type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
+
+pub fn is_current<T: Tables>(tables: &T, auth_revision: u64) -> bool {
+    tables.get(META, PROGRESS_KEY, |row| row == auth_revision.to_be_bytes()).unwrap_or(false)
+}
+
+/// The start and the end of the role's interval that has `key`.
+pub fn around<T: Tables>(
+    tables: &T,
+    role: &str,
+    access: Access,
+    key: &[u8],
+) -> Option<(Vec<u8>, Vec<u8>)> {
+    let first = first_key(role.as_bytes(), access);
+    let found = tables.last(META, &first, &[&first, key, &[0]].concat(), |row_key, end| {
+        is_before(key, end).then(|| (row_key[first.len()..].to_vec(), end.to_vec()))
+    });
+    found.flatten()
+}
+
+/// Runs a change of the auth store, and keeps the index current if it was. `role` is the one whose
+/// permissions may change.
+pub fn keep_current<T: Tables, E>(
+    tables: &mut T,
+    role: Option<&str>,
+    change: impl FnOnce(&mut T) -> Result<(), E>,
+) -> Result<(), E> {
+    let before = auth::revision(tables);
+    change(tables)?;
+    let after = auth::revision(tables);
+    if after != before && is_current(tables, before) {
+        if let Some(role) = role {
+            let end = [role.as_bytes(), &[0]].concat();
+            let (wanted, _) = wanted(tables, role.as_bytes(), Some(&end));
+            replace(tables, stored(tables, role.as_bytes(), Some(&end)), wanted);
+        }
+        tables.put(META, PROGRESS_KEY, &after.to_be_bytes());
+    }
+    Ok(())
+}
+
+/// Brings the rows of the next roles up to date.
+pub fn step<T: Tables>(tables: &mut T) {
+    let revision = auth::revision(tables).to_be_bytes();
+    let building = [&revision[..], b"/"].concat();
+    let from =
+        tables.get(META, PROGRESS_KEY, |row| row.strip_prefix(&building[..]).map(<[u8]>::to_vec));
+    let from = from.flatten().unwrap_or_default();
+    let (wanted, next) = wanted(tables, &from, None);
+    replace(tables, stored(tables, &from, next.as_deref()), wanted);
+    match next {
+        Some(next) => tables.put(META, PROGRESS_KEY, &[building, next].concat()),
+        None => tables.put(META, PROGRESS_KEY, &revision),
+    }
+}
+
+/// Compares the index with the roles from the name `from` on. Returns the next name, if any are left.
+pub fn check<T: Tables>(tables: &T, from: &[u8]) -> Result<Option<Vec<u8>>, String> {
+    if !is_current(tables, auth::revision(tables)) {
+        return Ok(None);
+    }
+    let (wanted, next) = wanted(tables, from, None);
+    if stored(tables, from, next.as_deref()) == wanted {
+        Ok(next)
+    } else {
+        Err(format!("the index of permissions differs from the roles after {from:?}"))
+    }
+}
+
+fn first_key(role: &[u8], access: Access) -> Vec<u8> {
+    [ROWS, &index::escaped(role), &[access as u8]].concat()
+}
+
+/// The rows for one step's worth of the roles with names from `from` up to `end`, and the next name.
+fn wanted<T: Tables>(tables: &T, from: &[u8], end: Option<&[u8]>) -> (Rows, Option<Vec<u8>>) {
+    let end = end.map_or_else(|| prefix_end(ROLES), |end| [ROLES, end].concat());
+    let (mut rows, mut items, mut next) = (Rows::new(), 0, None);
+    let _ = scan_all(tables, META, &[ROLES, from].concat(), &end, PAGE_ROWS, &mut |key, row| {
+        let name = &key[ROLES.len()..];
+        if items >= STEP_ITEMS {
+            next = Some(name.to_vec());
+            return ControlFlow::Break(());
+        }
+        let permissions = Role::expect(row).permissions;
+        items += 1 + permissions.len();
+        for access in [Access::Read, Access::Write] {
+            let mut intervals = Intervals::default();
+            permissions.iter().for_each(|permission| intervals.permit(permission, access));
+            let first = first_key(name, access);
+            rows.extend(
+                intervals.into_pairs().map(|(start, end)| ([&first[..], &start].concat(), end)),
+            );
+        }
+        ControlFlow::Continue(())
+    });
+    (rows, next)
+}
+
+/// The rows that the index has for those names.
+fn stored<T: Tables>(tables: &T, from: &[u8], end: Option<&[u8]>) -> Rows {
+    let end = end.map_or_else(|| prefix_end(ROWS), |end| first_key(end, Access::Read));
+    let mut rows = Rows::new();
+    let _ =
+        scan_all(tables, META, &first_key(from, Access::Read), &end, PAGE_ROWS, &mut |key, end| {
+            rows.insert(key.to_vec(), end.to_vec());
+            ControlFlow::Continue(())
+        });
+    rows
+}
+
+fn replace<T: Tables>(tables: &mut T, stored: Rows, wanted: Rows) {
+    for key in stored.keys().filter(|key| !wanted.contains_key(*key)) {
+        tables.delete(META, key);
+    }
+    for (key, end) in wanted.iter().filter(|(key, end)| stored.get(*key) != Some(end)) {
+        tables.put(META, key, end);
+    }
+}

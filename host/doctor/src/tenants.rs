@@ -1,0 +1,115 @@
+//! The checks of tenants: whether their limits protect the cluster, and whether one is about to reach its own.
+
+use proto::instar::v1 as pb;
+
+use crate::Finding;
+
+/// The part of a limit from which a tenant counts as nearly full, as in the alert.
+const FULL_PERCENT: u64 = 80;
+/// The tenants that one finding names.
+const NAMED_TENANTS: usize = 5;
+
+/// Returns nothing for a cluster without tenants. A quota that is not positive is no limit.
+pub fn tenants(listed: &pb::ListTenantsResponse, quota_bytes: i64) -> Vec<Finding> {
+    if listed.tenants.is_empty() {
+        return Vec::new();
+    }
+    let mut found = Vec::from_iter(tenants_exceed_quota(listed, quota_bytes));
+    if !listed.is_enforced {
+        let summary = "authentication is off, so the limits of the tenants do not hold".to_owned();
+        found.push(Finding::Problem(summary, "run `instarctl auth enable`"));
+    }
+    let full = Vec::from_iter(listed.tenants.iter().filter_map(nearly_full));
+    if !full.is_empty() {
+        let mut summary =
+            format!("tenants near a limit: {}", full[..full.len().min(NAMED_TENANTS)].join(", "));
+        if full.len() > NAMED_TENANTS {
+            summary += &format!(" and {} more", full.len() - NAMED_TENANTS);
+        }
+        let advice = "see `instarctl tenant list`: a compaction frees history, and `tenant set` raises a limit";
+        found.push(Finding::Problem(summary, advice));
+    }
+    if let Some(tenant) = listed.tenants.iter().find(|it| it.is_deleting) {
+        let summary = format!("the deletion of the tenant {} has not ended", tenant.name);
+        found.push(Finding::Problem(
+            summary,
+            "unless it is still running, repeat `instarctl tenant delete`",
+        ));
+    }
+    if found.is_empty() {
+        let summary = format!(
+            "all tenants ({}) are within their limits, and those within the quota",
+            listed.tenants.len()
+        );
+        found.push(Finding::Ok(summary));
+    }
+    found
+}
+
+/// Reports limits that together allow more than the cluster's quota.
+pub fn tenants_exceed_quota(listed: &pb::ListTenantsResponse, quota_bytes: i64) -> Option<Finding> {
+    let limits = listed.tenants.iter().flat_map(|tenant| tenant.limits);
+    let sum: u128 = limits.map(|it| u128::from(it.bytes) + u128::from(it.history_bytes)).sum();
+    // Updates may exceed both limits by a tenth.
+    let most = sum + sum / 10;
+    let quota = u128::try_from(quota_bytes).ok().filter(|quota| (1..most).contains(quota))?;
+    Some(Finding::Problem(
+        format!(
+            "the tenants may use {} MiB together, but the quota is {} MiB: if they fill it, nobody can write",
+            most >> 20,
+            quota >> 20
+        ),
+        "lower --max-bytes and --max-history with `instarctl tenant set`, or raise --quota-backend-bytes",
+    ))
+}
+
+fn nearly_full(tenant: &pb::Tenant) -> Option<String> {
+    let (limits, usage) = (tenant.limits?, tenant.usage?);
+    let all = [
+        ("bytes", usage.bytes, limits.bytes),
+        ("history", usage.history_bytes, limits.history_bytes),
+        ("keys", usage.keys, limits.keys),
+        ("leases", usage.leases, limits.leases),
+    ];
+    let percents = all.map(|(name, used, most)| (used.saturating_mul(100) / most.max(1), name));
+    let (percent, limit) = percents.into_iter().max()?;
+    (percent >= FULL_PERCENT).then(|| format!("{} ({percent} % of its {limit})", tenant.name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lines(keys: u64, quota_mib: i64, is_enforced: bool) -> Vec<String> {
+        let limits = pb::TenantLimits {
+            bytes: 60 << 20,
+            history_bytes: 40 << 20,
+            keys: 10,
+            leases: 1,
+            ..Default::default()
+        };
+        let usage = Some(pb::TenantUsage { keys, ..Default::default() });
+        let red = pb::Tenant {
+            name: "red".to_owned(),
+            limits: Some(limits),
+            usage,
+            ..Default::default()
+        };
+        let listed =
+            pb::ListTenantsResponse { tenants: vec![red], is_enforced, ..Default::default() };
+        tenants(&listed, quota_mib << 20).iter().map(Finding::line).collect()
+    }
+
+    #[test]
+    fn reports_limits_above_the_quota_full_tenants_and_missing_authentication() {
+        for quota_mib in [110, -1] {
+            assert!(
+                matches!(&lines(7, quota_mib, true)[..], [line] if line.starts_with("ok all tenants (1)"))
+            );
+        }
+        assert!(lines(7, 109, true)[0].starts_with("MEND the tenants may use 110 MiB together"));
+        assert_eq!(lines(8, 110, true), ["MEND tenants near a limit: red (80 % of its keys)"]);
+        assert!(lines(7, 110, false)[0].starts_with("MEND authentication is off"));
+        assert_eq!(tenants(&pb::ListTenantsResponse::default(), 1), []);
+    }
+}

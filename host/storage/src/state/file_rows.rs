@@ -1,0 +1,161 @@
+//! Reads the rows of one durable table in the state file, without those that `removals` hides.
+
+use std::ops::{Bound, ControlFlow};
+
+use redb::{AccessGuard, ReadOnlyTable, ReadableTable, ReadableTableMetadata};
+
+use super::blocks::BlockReader;
+use super::database::failed;
+use super::removals::Removals;
+use super::write_buffer::BufferedRows;
+use crate::StorageError;
+use crate::tables::{Visit, VisitValue};
+
+/// The maximum number of searches before the cursor is tried again.
+const MAX_SEARCHES: u32 = 64;
+
+/// A durable table in redb: byte keys and byte values.
+pub(super) type Rows = ReadOnlyTable<&'static [u8], &'static [u8]>;
+type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
+
+#[derive(Clone, Copy)]
+pub(super) struct FileRows<'a> {
+    pub(super) rows: &'a Rows,
+    /// `None` if the table has no deleted rows.
+    pub(super) removals: Option<&'a Removals>,
+}
+
+impl<'a> FileRows<'a> {
+    /// The bytes that a row stores.
+    pub(super) fn get(
+        self,
+        key: &[u8],
+    ) -> Result<Option<AccessGuard<'a, &'static [u8]>>, StorageError> {
+        if self.hides(key) { Ok(None) } else { ReadableTable::get(self.rows, key).map_err(failed) }
+    }
+
+    fn hides(self, key: &[u8]) -> bool {
+        self.removals.is_some_and(|removals| removals.contains(key))
+    }
+
+    /// The same rows, for reading only this range.
+    fn within(self, (start, _): Bounds<'_>) -> Self {
+        match start {
+            Bound::Included(start) | Bound::Excluded(start) => {
+                Self { removals: self.removals.filter(|it| it.reach(start)), ..self }
+            }
+            Bound::Unbounded => self,
+        }
+    }
+
+    pub(super) fn scan(
+        self,
+        mut values: BlockReader<'_>,
+        bounds: Bounds<'_>,
+        reverse: bool,
+        visit: Visit<'_>,
+    ) -> Result<(), StorageError> {
+        let table = self.within(bounds);
+        let mut range = ReadableTable::range::<&[u8]>(self.rows, bounds).map_err(failed)?;
+        loop {
+            let Some(row) = (if reverse { range.next_back() } else { range.next() }) else {
+                return Ok(());
+            };
+            let (key, value) = row.map_err(failed)?;
+            if !table.hides(key.value())
+                && visit(key.value(), values.value(value.value())?).is_break()
+            {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Counts a range with the writes of `buffer`. It may stop above `limit`.
+    pub(super) fn count(
+        self,
+        buffer: &BufferedRows,
+        bounds: Bounds<'_>,
+        limit: u64,
+    ) -> Result<u64, StorageError> {
+        let table = self.within(bounds);
+        let mut added = 0;
+        let mut replaced = 0;
+        for (key, written) in buffer.range(bounds) {
+            added += u64::from(written.is_some());
+            replaced += u64::from(table.get(key)?.is_some());
+        }
+        if table.removals.is_none() && matches!(bounds, (Bound::Included([]), Bound::Unbounded)) {
+            return Ok(self.rows.len().map_err(failed)? + added - replaced);
+        }
+        let mut stored = 0;
+        for row in ReadableTable::range::<&[u8]>(self.rows, bounds).map_err(failed)? {
+            stored += u64::from(!table.hides(row.map_err(failed)?.0.value()));
+            if stored > limit.saturating_add(replaced) {
+                break;
+            }
+        }
+        Ok(stored + added - replaced)
+    }
+
+    /// Looks up keys by advancing a cursor if the next row matches, and by searching otherwise. Opening
+    /// a cursor costs two searches, so misses back off exponentially.
+    pub(super) fn get_stepping<'k>(
+        self,
+        mut values: BlockReader<'_>,
+        buffer: &BufferedRows,
+        keys: impl Iterator<Item = &'k [u8]>,
+        visit: VisitValue<'_>,
+    ) -> Result<bool, StorageError> {
+        let rows = self.rows;
+        let mut cursor: Option<redb::Range<'_, &[u8], &[u8]>> = None;
+        let mut backoff = 0;
+        let mut searches = 0;
+        let first_buffered = buffer.first();
+        let mut flow = ControlFlow::Continue(());
+        for key in keys {
+            if flow.is_break() {
+                break;
+            }
+            if first_buffered.is_some_and(|first| first <= key)
+                && let Some(written) = buffer.get(key)
+            {
+                let Some(value) = written else { return Ok(false) };
+                flow = visit(value);
+                continue;
+            }
+            if self.hides(key) {
+                return Ok(false);
+            }
+            if let Some(mut range) = cursor.take() {
+                if let Some(next) = range.next()
+                    && let (found, value) = next.map_err(failed)?
+                    && found.value() == key
+                {
+                    flow = visit(values.value(value.value())?);
+                    cursor = Some(range);
+                    backoff = 0;
+                    continue;
+                }
+                backoff = (2 * backoff + 1).min(MAX_SEARCHES);
+                searches = backoff;
+            }
+            if searches > 0 {
+                searches -= 1;
+                match rows.get(key).map_err(failed)? {
+                    Some(value) => flow = visit(values.value(value.value())?),
+                    None => return Ok(false),
+                }
+                continue;
+            }
+            let mut range = ReadableTable::range::<&[u8]>(rows, key..).map_err(failed)?;
+            let Some(first) = range.next() else { return Ok(false) };
+            let (found, value) = first.map_err(failed)?;
+            if found.value() != key {
+                return Ok(false);
+            }
+            flow = visit(values.value(value.value())?);
+            cursor = Some(range);
+        }
+        Ok(true)
+    }
+}
