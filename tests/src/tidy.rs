@@ -138,10 +138,10 @@ fn expect_none(rule: &str, broken: &[String]) {
     assert!(broken.is_empty(), "{rule}:\n  {}", broken.join("\n  "));
 }
 
-/// docs/track-record.md names, for each of etcd's known bugs, the test that would catch it here.
+/// docs/etcd-known-bugs.md names, for each of etcd's known bugs, the test that would catch it here.
 #[test]
 fn track_record_names_existing_tests() {
-    let record = fs::read_to_string(root().join("docs/track-record.md")).expect("the record");
+    let record = fs::read_to_string(root().join("docs/etcd-known-bugs.md")).expect("the record");
     let rows = record.lines().filter(|line| line.starts_with("| ")).skip(1);
     let sources = sources();
     let mut missing = Vec::new();

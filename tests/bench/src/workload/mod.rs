@@ -51,6 +51,7 @@ pub enum Shape {
     /// The number of nodes.
     Cycles(usize),
     FullRate,
+    NewMember,
     Removal(Bulk),
     /// The zones of the voters, and those of the replicas.
     Sites(&'static [&'static str], &'static [&'static str]),
@@ -131,6 +132,7 @@ pub static WORKLOADS: &[Workload] = {
         on(&[1], "history-delete-10x", Removal(Bulk::Delete(5_000_000))),
         on(&[1], "history-lease", Removal(Bulk::LeaseEnd(100_000))),
         on(&[1], "history-lease-10x", Removal(Bulk::LeaseEnd(1_000_000))),
+        on(&[1], "history-new-member", NewMember),
         on(&[1], "sizes", Sizes),
         on(&[1], "start", Start),
         on(&[1], "delay", Delay),
@@ -236,7 +238,7 @@ impl Workload {
 
     pub fn is_scenario(&self) -> bool {
         use Shape::*;
-        matches!(self.shape, Sizes | Start | Delay | Scale | Browse | Tools)
+        matches!(self.shape, Sizes | Start | Delay | NewMember | Scale | Browse | Tools)
             || matches!(self.shape, Sites(..) | ReplicaWatchers | Cycles(_) | FullRate | Removal(_))
             || self.has_fault()
             || self.has_tls()
@@ -262,7 +264,7 @@ impl Workload {
     /// Whether `--all` leaves it out: it takes very long, or measures more than the server.
     pub fn runs_only_by_name(&self) -> bool {
         use Shape::*;
-        matches!(self.shape, Scale | Tools | Neighbours(..) | Tenants | Removal(_))
+        matches!(self.shape, Scale | Tools | Neighbours(..) | Tenants | NewMember | Removal(_))
             || self.has_fault()
     }
 
@@ -283,6 +285,10 @@ impl Workload {
             Shape::SlowLinks => return faults::slow_links(setup).await,
             Shape::Tools => return tools::run(setup).await,
             Shape::Tenants => return tenants::run(setup).await,
+            Shape::NewMember => setup
+                .prepare()?
+                .with_flag("snapshot-count", 20)
+                .with_flag("snapshot-catchup-entries", 10),
             Shape::Scale => setup.prepare()?.with_flag("quota-backend-bytes", scale::QUOTA_BYTES),
             // Compiling a module takes longer than a run, so the runs share the compiled code.
             Shape::Module(_) | Shape::Neighbours(Aggressor::Module, _)
@@ -310,6 +316,7 @@ impl Workload {
             Steady => steady::run(cluster, config).await,
             Cycles(nodes) => kubernetes::cycles(cluster, config, nodes).await,
             FullRate => history::full_rate(cluster, config).await,
+            NewMember => history::new_member(cluster, config).await,
             Removal(bulk) => history::bulk(cluster, config, bulk).await,
             ReplicaWatchers => sites::watchers(cluster, config).await,
             Failover(fault) => faults::failover(cluster, fault).await,

@@ -29,6 +29,7 @@ pub const CASES: &[Case] = &tests::cases![
     disks::stale_data_directory_is_rejected,
     snapshots::one_snapshot_suffices_on_slow_link: early slow,
     snapshots::slow_source_is_replaced,
+    snapshots::new_member_receives_one_snapshot,
     outages::leases_outlive_a_lost_quorum,
     outages::lease_expires_across_leader_changes,
     outages::cancelled_put_is_not_applied,

@@ -41,6 +41,20 @@ pub async fn slow_source_is_replaced(ctx: TestContext) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
+/// It publishes its name as soon as it knows the leader's address, which the snapshot tells it.
+pub async fn new_member_receives_one_snapshot(ctx: TestContext) -> Result<Verdict> {
+    let mut cluster = with_short_log(&ctx).start().await?;
+    let leader = cluster.leader().await?;
+    let client = cluster.client(leader);
+    client.fill("key/", 200, 100).await?;
+    write_until_purged(&cluster, leader, client.status().await?.raft_index).await?;
+    let added = cluster.grow(leader, true).await?;
+    cluster.wait_equal().await?;
+    let transfers = cluster.members[added].log().matches("finished receiving the snapshot").count();
+    ensure!(transfers == 1, "{transfers} transfers");
+    Ok(Verdict::Passed)
+}
+
 pub async fn one_snapshot_suffices_on_slow_link(ctx: TestContext) -> Result<Verdict> {
     let (mut cluster, [leader, behind, other]) = with_member_behind(&ctx).await?;
     let client = cluster.client(leader);
