@@ -28,15 +28,22 @@ pub(crate) async fn check(
         Err(why) => found.push(doctor::failed("the links between the members", why)),
     }
     if can_read_components(&cluster) {
+        let with_users = pb::ListTenantsRequest { with_users: true, ..Default::default() };
         let (upgrade, machines, modules, tenants) = tokio::join!(
             get(member, "instar.v1.Upgrade/Status", token),
             get(member, "instar.v1.Machine/List", token),
             get(member, "instar.v1.Module/List", token),
-            get(member, "instar.v1.Tenants/List", token),
+            call(member, "instar.v1.Tenants/List", token, with_users.encode_to_vec().into()),
         );
+        let statuses =
+            modules.as_ref().map(|it: &pb::Modules| it.modules.clone()).unwrap_or_default();
         found.extend(doctor::components(upgrade.map(Some), machines.map(Some), modules.map(Some)));
         // What makes this fail also makes those fail, unless the state machine has no tenants.
-        found.extend(doctor::tenants(&tenants.unwrap_or_default(), quota_bytes(&cluster)));
+        found.extend(doctor::tenants(
+            &tenants.unwrap_or_default(),
+            &statuses,
+            quota_bytes(&cluster),
+        ));
     }
     found.extend(load(member, token, &cluster).await);
     let found = doctor::ranked(found, false).into_iter().map(|finding| {

@@ -86,9 +86,9 @@ rejections! {
     tenant_not_found = NOT_FOUND, "instar: there is no such tenant: see `instarctl tenant list`";
     tenant_overlaps = FAILED_PRECONDITION, "instar: the prefix overlaps that of another tenant: see `instarctl tenant list`";
     too_many_tenants = RESOURCE_EXHAUSTED, "instar: a cluster has at most 1000 tenants";
-    second_tenant = FAILED_PRECONDITION, "instar: a user would have the roles of two tenants: revoke one first";
+    second_tenant = FAILED_PRECONDITION, "instar: a user would have the roles of two tenants: see `instarctl tenant list NAME` for their users, and revoke one role first";
     tenant_deleting = FAILED_PRECONDITION, "instar: the tenant is being deleted";
-    tenant_not_empty = FAILED_PRECONDITION, "instar: the tenant still has keys or leases: run `instarctl tenant delete`";
+    tenant_not_empty = FAILED_PRECONDITION, "instar: the tenant still has keys or leases";
     stream_sort = UNIMPLEMENTED, "RangeStream does not support custom sort orders";
     stream_filter = UNIMPLEMENTED, "RangeStream does not support revision filters";
     unknown_request = UNIMPLEMENTED, "instar: the state machine does not know this request";

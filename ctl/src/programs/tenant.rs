@@ -4,25 +4,39 @@ use super::etcdctl;
 use crate::command_line::{Command, Flag, Kind, flag};
 use crate::commands::tenant;
 
-const BYTES: Flag =
-    flag("max-bytes", Kind::Text, "", "size of its live keys and values; at first 256MiB");
+const BYTES: Flag = flag(
+    "max-bytes",
+    Kind::Text,
+    "",
+    "size of its live keys and values (a new tenant gets 256MiB)",
+);
 const HISTORY: Flag = flag(
     "max-history",
     Kind::Text,
     "",
-    "size of its versions that await a compaction; at first 256MiB",
+    "size of its versions that await a compaction (a new tenant gets 256MiB)",
 );
-const KEYS: Flag = flag("max-keys", Kind::Unsigned, "", "number of its keys; at first 100000");
-const LEASES: Flag = flag("max-leases", Kind::Unsigned, "", "number of its leases; at first 10000");
-const CONNECTIONS: Flag =
-    flag("max-connections", Kind::Unsigned, "", "its connections to each member; at first 500");
-const WATCHERS: Flag =
-    flag("max-watchers", Kind::Unsigned, "", "its watchers on each member; at first 2000");
+const KEYS: Flag =
+    flag("max-keys", Kind::Unsigned, "", "number of its keys (a new tenant gets 100000)");
+const LEASES: Flag =
+    flag("max-leases", Kind::Unsigned, "", "number of its leases (a new tenant gets 10000)");
+const CONNECTIONS: Flag = flag(
+    "max-connections",
+    Kind::Unsigned,
+    "",
+    "its connections to each member (a new tenant gets 500)",
+);
+const WATCHERS: Flag = flag(
+    "max-watchers",
+    Kind::Unsigned,
+    "",
+    "its watchers on each member (a new tenant gets 2000)",
+);
 const RATE: Flag = flag(
     "max-write-rate",
     Kind::Text,
     "",
-    "size of its writes per second through each member; at first 8MiB",
+    "size of its writes per second through each member (a new tenant gets 8MiB)",
 );
 const PREFIX: Flag = flag("prefix", Kind::Text, "", "the prefix of its keys; /NAME/ unless given");
 

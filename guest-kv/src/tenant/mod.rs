@@ -49,6 +49,9 @@ pub fn change<T: Tables>(
     let mut body = Vec::new();
     match change.action {
         Action::Unknown => return Err(Rejection::unknown_request()),
+        Action::Create | Action::SetLimits if existing.as_ref().is_ok_and(|it| it.is_deleting) => {
+            return Err(Rejection::tenant_deleting());
+        }
         Action::Create if existing.is_ok() => return Err(Rejection::tenant_exists()),
         Action::Create => create(tables, state, change)?,
         Action::SetLimits => {
@@ -209,6 +212,9 @@ pub fn list<T: Tables>(
     };
     let describe = |it: &Tenant| it.describe(it.history_bytes(state.compacted));
     let mut messages = Vec::from_iter(tenants.iter().map(describe));
+    if state.auth_enabled && recount::is_requested(tables) {
+        messages.iter_mut().for_each(|message| wire::put_bool(message, 5, true));
+    }
     if query.has_details {
         auth::visit_users(tables, &mut |user| {
             if let Some(at) = tenants.iter().position(|tenant| user.has_role(&tenant.name))

@@ -29,6 +29,11 @@ pub fn request<T: Tables>(tables: &mut T) {
     }
 }
 
+/// Whether all tenants are yet to be counted again.
+pub fn is_requested<T: Tables>(tables: &T) -> bool {
+    tables.get(META, CHECKED_KEY, |_| ()).is_none()
+}
+
 /// Leaves no row behind after the last tenant.
 pub fn forget_if_unused<T: Tables>(tables: &mut T) {
     if !usage::has_tenants(tables) {

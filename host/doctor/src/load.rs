@@ -11,7 +11,7 @@ use crate::{Finding, failed};
 pub const NO_LOAD_SERVICE: &str =
     "the server does not report its load: it runs etcd or an older release of Instar";
 /// The most requests that [`load`] makes.
-pub const LOAD_REQUESTS: u32 = 6;
+pub const LOAD_REQUESTS: u32 = 8;
 /// A cluster is overloaded if requests wait this long on average, and at least one is always waiting.
 const QUEUE_SECONDS: f64 = 0.01;
 /// The revisions by which a watcher may lag.
@@ -38,7 +38,14 @@ pub async fn load<E: Display, F: Future<Output = Result<pb::TopResponse, E>>>(
         let unreported =
             |it: &pb::LoadMember| failed(&format!("the load of {}", member_name(it)), &it.error);
         let mut found = Vec::from_iter(missing.map(unreported));
-        found.push(overload(&total, &culprit(&top, Sort::Work, clients).await?));
+        let heaviest = culprit(&top, Sort::Work, clients).await?;
+        let mut finding = overload(&total, &heaviest);
+        if matches!(finding, Finding::Problem(..)) {
+            let sort = if total.refused > 0.0 { Sort::Refused } else { Sort::QueueTime };
+            let held_back = culprit(&top, sort, top(first(By::Client, sort)).await?).await?;
+            finding = own_limit(&total, &heaviest.0, &held_back).unwrap_or(finding);
+        }
+        found.push(finding);
         if total.lag >= LAG {
             let clients = top(first(By::Client, Sort::Lag)).await?;
             let (_, names) = culprit(&top, Sort::Lag, clients).await?;
@@ -111,6 +118,22 @@ fn overload(total: &pb::Usage, (usage, names): &(pb::Usage, String)) -> Finding 
         "see `top` and `top --follow --client NAME`; fix that client, or limit it with \
          --client-limits",
     )
+}
+
+/// An overloaded member holds back its heaviest client. If only a lighter one waits, its own limit is why.
+fn own_limit(
+    total: &pb::Usage,
+    heaviest: &pb::Usage,
+    (usage, names): &(pb::Usage, String),
+) -> Option<Finding> {
+    let is_alone = total.refused <= usage.refused && total.queue_time - usage.queue_time < 1.0;
+    let is_held_back = |usage: &pb::Usage| usage.refused > 0.0 || usage.queue_time >= 1.0;
+    (is_alone && !is_held_back(heaviest)).then(|| {
+        Finding::Problem(
+            format!("requests of {names} wait or are refused, and those of other clients do not"),
+            "that client has reached a limit: see `instarctl tenant list NAME` and --client-limits",
+        )
+    })
 }
 
 /// If a member's data grows fast, returns the bytes per second and the seconds until the quota.
@@ -243,6 +266,15 @@ mod tests {
         };
         assert!(remedy(3_000_000, 2_000).contains("`purge`"));
         assert!(remedy(2_000, 3_000_000).contains("expire"));
+    }
+
+    #[test]
+    fn light_client_that_alone_waits_has_reached_its_own_limit() {
+        let usage = |queue_time| pb::Usage { queue_time, ..Default::default() };
+        let is_own = |total, heaviest| {
+            own_limit(&usage(total), &usage(heaviest), &(usage(5.0), "red".to_owned())).is_some()
+        };
+        assert_eq!([is_own(5.1, 0.1), is_own(5.0, 5.0), is_own(9.0, 0.1)], [true, false, false]);
     }
 
     #[test]

@@ -9,8 +9,13 @@ const FULL_PERCENT: u64 = 80;
 /// The tenants that one finding names.
 const NAMED_TENANTS: usize = 5;
 
-/// Returns nothing for a cluster without tenants. A quota that is not positive is no limit.
-pub fn tenants(listed: &pb::ListTenantsResponse, quota_bytes: i64) -> Vec<Finding> {
+/// Returns nothing for a cluster without tenants. A quota that is not positive is no limit. `listed`
+/// must have the users.
+pub fn tenants(
+    listed: &pb::ListTenantsResponse,
+    modules: &[pb::ModuleStatus],
+    quota_bytes: i64,
+) -> Vec<Finding> {
     if listed.tenants.is_empty() {
         return Vec::new();
     }
@@ -36,6 +41,19 @@ pub fn tenants(listed: &pb::ListTenantsResponse, quota_bytes: i64) -> Vec<Findin
             "unless it is still running, repeat `instarctl tenant delete`",
         ));
     }
+    if let Some(tenant) = listed.tenants.iter().find(|it| it.users.is_empty() && !it.is_deleting) {
+        found.push(Finding::Problem(
+            format!("the tenant {} has no user", tenant.name),
+            "grant its role to a user; if the role was deleted, run `instarctl tenant delete --keep-keys` and `tenant create`",
+        ));
+    }
+    let with_module = |tenant| Some((tenant, modules_of_tenant(tenant, modules).next()?));
+    if let Some((tenant, module)) = listed.tenants.iter().find_map(with_module) {
+        found.push(Finding::Problem(
+            format!("the tenant {} can call the module {}, whose private rows can fill the store", tenant.name, module.name),
+            "limit them in the module's configuration and watch them in `instarctl module list`, or remove its mount and that role",
+        ));
+    }
     if found.is_empty() {
         let summary = format!(
             "all tenants ({}) are within their limits, and those within the quota",
@@ -44,6 +62,21 @@ pub fn tenants(listed: &pb::ListTenantsResponse, quota_bytes: i64) -> Vec<Findin
         found.push(Finding::Ok(summary));
     }
     found
+}
+
+/// The modules that a tenant's users can call: under their prefix, or by their role.
+pub fn modules_of_tenant<'m>(
+    tenant: &'m pb::Tenant,
+    modules: &'m [pb::ModuleStatus],
+) -> impl Iterator<Item = &'m pb::ModuleStatus> {
+    modules.iter().filter(|module| {
+        let Some(settings) = &module.settings else { return false };
+        let mount = settings.mount().as_bytes();
+        let is_mounted = !mount.is_empty()
+            && (mount.starts_with(&tenant.prefix) || tenant.prefix.starts_with(mount));
+        is_mounted
+            || settings.permissions.iter().flat_map(|it| &it.roles).any(|it| it.role == tenant.name)
+    })
 }
 
 /// Reports limits that together allow more than the cluster's quota.
@@ -55,7 +88,7 @@ pub fn tenants_exceed_quota(listed: &pb::ListTenantsResponse, quota_bytes: i64) 
     let quota = u128::try_from(quota_bytes).ok().filter(|quota| (1..most).contains(quota))?;
     Some(Finding::Problem(
         format!(
-            "the tenants may use {} MiB together, but the quota is {} MiB: if they fill it, nobody can write",
+            "the tenants may use {} MiB together, with the tenth for updates, but the quota is {} MiB: if they fill it, nobody can write",
             most >> 20,
             quota >> 20
         ),
@@ -93,11 +126,12 @@ mod tests {
             name: "red".to_owned(),
             limits: Some(limits),
             usage,
+            users: vec!["alice".to_owned()],
             ..Default::default()
         };
         let listed =
             pb::ListTenantsResponse { tenants: vec![red], is_enforced, ..Default::default() };
-        tenants(&listed, quota_mib << 20).iter().map(Finding::line).collect()
+        tenants(&listed, &[], quota_mib << 20).iter().map(Finding::line).collect()
     }
 
     #[test]
@@ -110,6 +144,6 @@ mod tests {
         assert!(lines(7, 109, true)[0].starts_with("MEND the tenants may use 110 MiB together"));
         assert_eq!(lines(8, 110, true), ["MEND tenants near a limit: red (80 % of its keys)"]);
         assert!(lines(7, 110, false)[0].starts_with("MEND authentication is off"));
-        assert_eq!(tenants(&pb::ListTenantsResponse::default(), 1), []);
+        assert_eq!(tenants(&pb::ListTenantsResponse::default(), &[], 1), []);
     }
 }

@@ -25,7 +25,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use instar_env::{Bug, RarePath};
 use instar_storage::host_table::digest_name;
-use instar_storage::{Defragmentation, State, StateFormat, View, Writes, snapshot};
+use instar_storage::{Defragmentation, State, StateFormat, View, Writes};
 use proto::instar::log::Slots;
 
 use self::upkeep::Unpersisted;
@@ -397,12 +397,8 @@ impl Applier {
         self.raft.handles.fail(entries.iter().filter_map(out_of_term), ProposeError::TermOver);
     }
 
-    /// Like `install`, but rejects a snapshot that is older than the applied state.
-    pub(super) fn reinstall(&mut self, path: &Path) -> io::Result<()> {
-        let index = snapshot::SnapshotReader::open(path)
-            .map_err(io::Error::other)?
-            .applied_state()
-            .applied_index();
+    /// Like `install`, but rejects a snapshot whose `index` is older than the applied state.
+    pub(super) fn reinstall(&mut self, path: &Path, index: u64) -> io::Result<()> {
         let applied_index = self.raft.status.indices.applied();
         // The log may no longer have the entries in between.
         if index < applied_index {

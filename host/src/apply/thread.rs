@@ -35,6 +35,7 @@ enum ApplyTask {
     /// Like `Install`, for a member that took itself out of service. Skipped entries that the
     /// snapshot lacks are then replayed from the local log.
     Reinstall {
+        index: u64,
         file: TemporaryFile,
         done: oneshot::Sender<io::Result<()>>,
     },
@@ -62,8 +63,8 @@ impl ApplyThread {
         Ok((Self { tasks: sender }, handle))
     }
 
-    pub async fn reinstall(&self, file: TemporaryFile) -> io::Result<()> {
-        self.request(|done| ApplyTask::Reinstall { file, done }).await
+    pub async fn reinstall(&self, file: TemporaryFile, index: u64) -> io::Result<()> {
+        self.request(|done| ApplyTask::Reinstall { file, index, done }).await
     }
 
     pub async fn begin_defragment(&self) -> io::Result<Defragmentation> {
@@ -131,7 +132,9 @@ fn handle(applier: &mut Applier, task: ApplyTask) {
         ApplyTask::Apply { entries, done } => drop(done.send(applier.apply(entries))),
         ApplyTask::Checkpoint { done } => applier.checkpoint(move |view| drop(done.send(view))),
         ApplyTask::Install { file, done } => drop(done.send(applier.install(file.path()))),
-        ApplyTask::Reinstall { file, done } => drop(done.send(applier.reinstall(file.path()))),
+        ApplyTask::Reinstall { file, index, done } => {
+            drop(done.send(applier.reinstall(file.path(), index)))
+        }
         ApplyTask::BeginDefragment { done } => drop(done.send(applier.begin_defragment())),
         ApplyTask::FinishDefragment { work, done } => {
             drop(done.send(applier.finish_defragment(work)))

@@ -241,13 +241,14 @@ impl Node {
         let leader_id = self.status.leader.id().filter(|id| *id != self.member_id());
         let leader_id = leader_id.ok_or(PeerError::NoLeader)?;
         let received = self.raft.peers().fetch_snapshot(leader_id, 0).await?;
+        let index = received.snapshot.meta.last_log_id.map_or(0, |last| last.index);
         let SnapshotData::File(file) = received.snapshot.snapshot else {
             return Err(PeerError::Snapshot(io::Error::new(
                 io::ErrorKind::InvalidData,
                 "the received snapshot is not a file",
             )));
         };
-        Ok(self.apply()?.reinstall(file).await?)
+        Ok(self.apply()?.reinstall(file, index).await?)
     }
 
     /// Replaces this member's damaged state with a peer's.
@@ -255,8 +256,8 @@ impl Node {
     /// # Errors
     /// All but `Alone` are worth a retry.
     pub async fn repair(&self) -> Result<(), RepairError> {
-        let file = self.raft.fetch_replacement().await?;
-        Ok(self.apply()?.reinstall(file).await?)
+        let (file, index) = self.raft.fetch_replacement().await?;
+        Ok(self.apply()?.reinstall(file, index).await?)
     }
 
     /// Returns unused space in the state file to the file system, while the member keeps serving.

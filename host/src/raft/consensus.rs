@@ -86,7 +86,7 @@ impl Consensus {
     ///
     /// # Errors
     /// Every error except `Alone` can be retried.
-    pub async fn fetch_replacement(&self) -> Result<TemporaryFile, RepairError> {
+    pub async fn fetch_replacement(&self) -> Result<(TemporaryFile, u64), RepairError> {
         repair::fetch_replacement(&self.peers).await
     }
 

@@ -78,8 +78,9 @@ async fn fetch(peers: &Peers, ids: &[u64], min_index: u64) -> Result<Fetched, Re
     }
 }
 
-/// Fetches a peer's state for a running member, and waits until Raft has committed all of it.
-pub(super) async fn fetch_replacement(peers: &Peers) -> Result<TemporaryFile, RepairError> {
+/// Fetches a peer's state for a running member, and waits until Raft has committed all of it. Also
+/// returns its applied index.
+pub(super) async fn fetch_replacement(peers: &Peers) -> Result<(TemporaryFile, u64), RepairError> {
     let membership = peers.status().members.latest();
     let leader_id = peers.status().leader.id();
     let others = sources::of_member(peers.own_id(), membership.membership(), leader_id);
@@ -94,7 +95,7 @@ pub(super) async fn fetch_replacement(peers: &Peers) -> Result<TemporaryFile, Re
     if tokio::time::timeout(limits::REPAIR_LOG_WAIT, log_catches_up).await.is_err() {
         return Err(RepairError::NoPeer(format!("no leader has sent entry {}", last.index)));
     }
-    Ok(file)
+    Ok((file, last.index))
 }
 
 /// Repairs a member before Raft starts.

@@ -213,6 +213,7 @@ fn open_state(
         member = format!("{:x}", identity.member_id),
         cluster = format!("{:x}", identity.cluster_id),
         data_dir = %repair.config.data_dir.display(),
+        initial_cache_bytes = repair.config.caches.initial_bytes,
         cache_bytes = repair.config.caches.total_bytes,
         memory_limit_bytes = repair.config.caches.memory_limit_bytes,
         "starting"

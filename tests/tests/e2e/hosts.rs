@@ -16,7 +16,7 @@ use crate::hosts;
 use crate::upgrades::version::must_end_equal;
 
 pub const CASES: &[Case] = &tests::cases![
-    hosts::member_without_executable_memory_stops_at_once,
+    hosts::member_on_an_unfit_host_stops_at_once,
     hosts::member_with_little_address_space_agrees_with_the_others,
 ];
 
@@ -32,15 +32,22 @@ fn restrict(member: &mut Member, setting: &str) -> Result<()> {
     Ok(())
 }
 
-pub async fn member_without_executable_memory_stops_at_once(ctx: TestContext) -> Result<Verdict> {
+pub async fn member_on_an_unfit_host_stops_at_once(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
-    let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).prepare()?;
-    let member = &mut cluster.members[0];
-    restrict(member, "MemoryDenyWriteExecute=yes")?;
-    member.spawn()?;
-    ensure!(member.wait_exit(Duration::from_secs(60)).await?.status.code() == Some(1));
-    ensure!(member.log().contains("remove MemoryDenyWriteExecute=yes"), "{}", member.log());
-    ensure!(!member.data_directory.exists(), "it has touched the data directory");
+    let settings = [
+        ("MemoryDenyWriteExecute=yes", "remove MemoryDenyWriteExecute=yes"),
+        ("LimitAS=2147483648", "only 2048 MiB of address space"),
+    ];
+    for (at, (setting, message)) in settings.into_iter().enumerate() {
+        let mut cluster =
+            ClusterSpec::new(ctx.subject, 1, &ctx.directory.join(at.to_string())).prepare()?;
+        let member = &mut cluster.members[0];
+        restrict(member, setting)?;
+        member.spawn()?;
+        ensure!(member.wait_exit(Duration::from_secs(60)).await?.status.code() == Some(1));
+        ensure!(member.log().contains(message), "{}", member.log());
+        ensure!(!member.data_directory.exists(), "it has touched the data directory");
+    }
     Ok(Verdict::Passed)
 }
 

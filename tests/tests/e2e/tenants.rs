@@ -20,6 +20,7 @@ use crate::tenants;
 
 pub const CASES: &[Case] = &tests::cases![
     tenants::full_tenant_recovers_and_stops_nobody_else,
+    tenants::operator_is_told_what_limits_do_not_cover,
     tenants::connections_and_watchers_are_limited,
     tenants::changes_of_users_fail_no_request,
     tenants::usage_survives_restarts_snapshots_and_the_archive,
@@ -103,6 +104,27 @@ async fn full_tenant_recovers_and_stops_nobody_else(ctx: TestContext) -> Result<
     Ok(Verdict::Passed)
 }
 
+async fn operator_is_told_what_limits_do_not_cover(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let cluster = spec(&ctx, 1).start().await?;
+    let ctl = enable_auth(&cluster.members[0]).await?;
+    let red = create(&ctl, &cluster.members[0], "red", "").await?;
+    ctl.fails("tenant create dark --prefix /red/dark/", r#"red has the prefix "/red/""#).await?;
+    ctl.succeeds("module install counter --mount /red/count/").await?;
+    ctl.doctor_says("the tenant red can call the module counter").await?;
+
+    ctl.succeeds("auth disable").await?;
+    red.without_token().put("/red/unseen", "").await?;
+    let open = Ctl::instarctl()?.at(&cluster.members[0].address).with_long_timeouts();
+    open.succeeds("auth enable").await?;
+    ensure!(list(&ctl).await?[0]["usage"]["keys"] == 1);
+    ctl.succeeds("role delete red").await?;
+    ctl.doctor_says("the tenant red has no user").await?;
+    let deleted = ctl.run("tenant delete red --yes").await?;
+    ensure!(deleted.succeeded() && deleted.stderr.contains("counter"), "{deleted:?}");
+    Ok(Verdict::Passed)
+}
+
 async fn connections_and_watchers_are_limited(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
     let cluster = spec(&ctx, 1).start().await?;
@@ -116,6 +138,8 @@ async fn connections_and_watchers_are_limited(ctx: TestContext) -> Result<Verdic
     watch.wait("three responses", |log| log.created.len() == 3).await?;
     let rejected = watch.log(|log| Vec::from_iter(log.created.iter().map(|it| it.1)));
     ensure!(rejected == [false, false, true], "{rejected:?}");
+    let updates = watch.log(|log| format!("{:?}", log.updates));
+    ensure!(updates.contains("etcdserver: too many requests"), "{updates}");
     watch.cancel(0).await?;
     watch.create(create()).await?;
     watch.wait("a fourth response", |log| log.created.len() == 4).await?;

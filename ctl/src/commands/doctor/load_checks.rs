@@ -10,6 +10,7 @@ use tonic::Code;
 
 use crate::client::Client;
 use crate::commands::{rpc, top};
+use crate::failure::Failure;
 
 /// How long the scan for the largest prefix may take.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,8 +48,14 @@ async fn causes(
     found.extend(instar_doctor::archive(history));
     found.extend(instar_doctor::load(top, history, quota_bytes).await);
     client.restart_timeout(timeout);
-    match rpc!(client, Read, tenants.list(pb::ListTenantsRequest::default())) {
-        Ok(listed) => found.extend(instar_doctor::tenants(&listed, quota_bytes)),
+    let tenants = async {
+        let request = pb::ListTenantsRequest { with_users: true, ..Default::default() };
+        let listed = rpc!(client, Read, tenants.list(request))?;
+        let modules = rpc!(client, Read, module.list(pb::ListModulesRequest {}))?.modules;
+        Ok::<_, Failure>(instar_doctor::tenants(&listed, &modules, quota_bytes))
+    };
+    match tenants.await {
+        Ok(findings) => found.extend(findings),
         // Such a member or state machine has none.
         Err(why) if why.has_code(Code::Unimplemented) => {}
         Err(why) => found.push(failed("the tenants", why)),

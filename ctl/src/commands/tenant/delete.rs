@@ -12,7 +12,7 @@ use proto::instar::v1::change_tenant_request::Action;
 use proto::prefix_end;
 use tonic::Code;
 
-use super::{change, connect_for_tenants, find, name, request};
+use super::{change, connect_for_tenants, find, modules_of, name, request};
 use crate::client::Client;
 use crate::command_line::Invocation;
 use crate::commands::rpc;
@@ -38,10 +38,15 @@ pub async fn delete(mut invocation: Invocation) -> Result<(), Failure> {
             client.restart_timeout(timeout);
         }
     } else {
+        for module in modules_of(&client, &tenant).await? {
+            eprintln!(
+                "Warning: the module {module} keeps what the tenant has stored in it: see `instarctl module list`."
+            );
+        }
         if !invocation.flag("yes") {
             let usage = tenant.usage.unwrap_or_default();
             let question = format!(
-                "Delete all keys under {} ({} keys, {}), {} leases, and the role {name}?",
+                "Delete the role {name}, all keys under {} (keys: {}, size: {}) and its leases ({})?",
                 go::quote(&tenant.prefix),
                 usage.keys,
                 size_text(usage.bytes),
@@ -54,6 +59,7 @@ pub async fn delete(mut invocation: Invocation) -> Result<(), Failure> {
         let steps = async {
             keys = delete_keys(&client, &tenant.prefix, timeout).await?;
             leases = revoke_leases(&client, &name, timeout).await?;
+            check_empty(&client, &tenant.prefix).await?;
             change(&client, request(Action::FinishDeletion, &name)).await
         };
         let resume = format!(
@@ -70,7 +76,7 @@ pub async fn delete(mut invocation: Invocation) -> Result<(), Failure> {
         _ if keeps_keys => {
             format!("Tenant {name} deleted. Its keys, leases and role stay, without limits.")
         }
-        _ => format!("Tenant {name} deleted, with {keys} keys, {leases} leases and its role."),
+        _ => format!("Tenant {name} deleted, with its role, keys ({keys}) and leases ({leases})."),
     })
 }
 
@@ -94,6 +100,19 @@ async fn delete_keys(client: &Client, prefix: &Bytes, timeout: Duration) -> Resu
         key = next;
     }
     Ok(deleted)
+}
+
+/// Root and modules can still write under the prefix, and repeating the deletion would not stop them.
+async fn check_empty(client: &Client, prefix: &Bytes) -> Result<(), Failure> {
+    let (key, range_end) = (prefix.clone(), prefix_end(prefix));
+    let first = RangeRequest { key, range_end, limit: 1, keys_only: true, ..Default::default() };
+    match rpc!(client, Read, kv.range(first))?.kvs.first() {
+        None => Ok(()),
+        Some(left) => Err(Failure::error(format!(
+            "root or a module has written {} during the deletion: stop that client or disable that module first",
+            go::quote(&left.key)
+        ))),
+    }
 }
 
 /// Returns the number of revoked leases.

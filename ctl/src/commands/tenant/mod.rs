@@ -31,13 +31,42 @@ pub async fn create(mut invocation: Invocation) -> Result<(), Failure> {
         return Err(Failure::arguments("--prefix is empty"));
     }
     let (client, format) = connect_for_tenants(&mut invocation).await?;
-    let action = Action::Create.into();
-    change(
-        &client,
-        pb::ChangeTenantRequest { action, name: name.clone(), prefix, limits: Some(limits) },
-    )
-    .await?;
+    let create =
+        pb::ChangeTenantRequest { prefix, limits: Some(limits), ..request(Action::Create, &name) };
+    if let Err(failure) = change(&client, create.clone()).await {
+        return Err(name_overlap(&client, &create, failure).await);
+    }
     report_change(&client, format, &name, true).await
+}
+
+/// Adds the tenant whose prefix is in the way, if that is why a creation has failed.
+async fn name_overlap(
+    client: &Client,
+    create: &pb::ChangeTenantRequest,
+    failure: Failure,
+) -> Failure {
+    let default = format!("/{}/", create.name);
+    let prefix = if create.prefix.is_empty() { default.as_bytes() } else { &create.prefix };
+    if !failure.has_code(Code::FailedPrecondition) {
+        return failure;
+    }
+    let Ok(listed) = find(client, "").await else { return failure };
+    let overlaps =
+        |it: &&pb::Tenant| it.prefix.starts_with(prefix) || prefix.starts_with(&it.prefix);
+    match listed.tenants.iter().filter(|it| it.name != create.name).find(overlaps) {
+        Some(other) => failure.with_hint(format!(
+            "the tenant {} has the prefix {}",
+            other.name,
+            go::quote(&other.prefix)
+        )),
+        None => failure,
+    }
+}
+
+/// The enabled modules whose private rows a tenant's users can write.
+async fn modules_of(client: &Client, tenant: &pb::Tenant) -> Result<Vec<String>, Failure> {
+    let modules = rpc!(client, Read, module.list(pb::ListModulesRequest {}))?.modules;
+    Ok(instar_doctor::modules_of_tenant(tenant, &modules).map(|it| it.name.clone()).collect())
 }
 
 pub async fn set(mut invocation: Invocation) -> Result<(), Failure> {
@@ -93,7 +122,7 @@ async fn change(
 
 fn explain(failure: Failure) -> Failure {
     if failure.has_code(Code::Unimplemented) {
-        failure.with_hint("tenants need Instar 0.5.0 and its state machine: upgrade the members, then run `instarctl machine deploy --built-in`")
+        failure.with_hint("tenants need Instar 0.5.0 and its state machine: upgrade the members, then run `instarctl machine deploy --built-in` and `instarctl machine finalise`")
     } else {
         failure
     }
@@ -103,7 +132,7 @@ fn name(invocation: &Invocation) -> Result<String, Failure> {
     match &invocation.arguments[..] {
         [name] if !name.is_empty() => Ok(name.clone()),
         _ => Err(Failure::arguments(format!(
-            "tenant {} takes one argument: the tenant's name",
+            "{} takes one argument: the tenant's name",
             invocation.name()
         ))),
     }
@@ -178,9 +207,14 @@ async fn report_change(
             );
         }
     }
+    for module in modules_of(client, tenant).await.map_err(was_changed)? {
+        eprintln!(
+            "Warning: its users can call the module {module}, whose private rows its limits do not cover."
+        );
+    }
     if tenant.users.is_empty() {
         eprintln!(
-            "It has no user yet: run `instarctl user add {name}` and `instarctl user grant-role {name} {name}`."
+            "It has no user yet: give one its role with `instarctl user grant-role USER {name}`."
         );
     }
     Ok(())

@@ -19,6 +19,9 @@ use crate::api::grpc::wire::Frame;
 use crate::api::identity::{self, Caller};
 use crate::scheduler::Work;
 
+/// A backup that waits longer for its turn is logged.
+const BACKUP_WAIT_LOGGED: std::time::Duration = std::time::Duration::from_secs(2);
+
 /// Maintenance.Status: this member's local view, which needs no leader.
 pub(crate) async fn status<C: MaintenanceBackend>(
     service: &Service<C>,
@@ -104,16 +107,44 @@ pub(crate) async fn snapshot<C: MaintenanceBackend>(
         return Ok(Err(status));
     }
     let written = async {
-        let (_, slot) = admission::admit(service, caller, Work::Backup).await?;
+        let mut admitted = pin!(admission::admit(service, caller, Work::Backup));
+        let (_, slot) = match tokio::time::timeout(BACKUP_WAIT_LOGGED, &mut admitted).await {
+            Ok(admitted) => admitted?,
+            Err(_) => {
+                tracing::warn!("a backup waits until an earlier one has ended");
+                admitted.await?
+            }
+        };
         Ok(service.backend.snapshot(slot).await?)
     };
-    let BackupStream { size_bytes, mut chunks } =
-        match unless_disconnected(responder, pin!(written)).await? {
-            Ok(snapshot) => snapshot,
-            Err(status) => return Ok(Err(status)),
-        };
+    let backup = match unless_disconnected(responder, pin!(written)).await? {
+        Ok(backup) => backup,
+        Err(status) => return Ok(Err(status)),
+    };
+    let (size_bytes, started) = (backup.size_bytes, std::time::Instant::now());
     tracing::info!("total-bytes" = size_bytes, "sending database snapshot to client");
-    let started = std::time::Instant::now();
+    let sent = send_backup(backup, responder).await;
+    let error = match &sent {
+        Ok(Ok(())) => {
+            let took = started.elapsed();
+            tracing::info!(
+                "total-bytes" = size_bytes,
+                ?took,
+                "successfully sent database snapshot to client"
+            );
+            return sent;
+        }
+        Ok(Err(status)) => &status.message[..],
+        Err(_) => "the client has cancelled it, or has read nothing for a minute",
+    };
+    tracing::warn!(error, "failed to send database snapshot to client");
+    sent
+}
+
+async fn send_backup(
+    BackupStream { size_bytes, mut chunks }: BackupStream,
+    responder: &mut Responder<'_>,
+) -> Result<Result<(), Status>, Disconnected> {
     let mut remaining_bytes = size_bytes;
     let failure = loop {
         let chunk = match unless_disconnected(responder, pin!(chunks.recv())).await? {
@@ -123,13 +154,7 @@ pub(crate) async fn snapshot<C: MaintenanceBackend>(
         };
         // The checksum follows the database.
         if remaining_bytes == 0 {
-            responder.message(snapshot_response(0, chunk)).await?;
-            tracing::info!(
-                "total-bytes" = size_bytes,
-                took = ?started.elapsed(),
-                "successfully sent database snapshot to client"
-            );
-            return Ok(Ok(()));
+            return responder.message(snapshot_response(0, chunk)).await.map(Ok);
         }
         for blob in chunk.chunks(limits::CLIENT_SNAPSHOT_CHUNK_BYTES) {
             remaining_bytes = remaining_bytes.saturating_sub(blob.len() as u64);
@@ -137,7 +162,6 @@ pub(crate) async fn snapshot<C: MaintenanceBackend>(
             responder.message(response).await?;
         }
     };
-    tracing::warn!(error = failure, "failed to send database snapshot to client");
     Ok(Err(Status::new(Code::Internal, format!("instar: the snapshot has failed: {failure}"))))
 }
 

@@ -29,7 +29,7 @@ use crate::api::identity::{self, Caller};
 use crate::apply::WatchEvent;
 use crate::metrics::metrics;
 use crate::panics;
-use crate::scheduler::Permit;
+use crate::scheduler::{Permit, Tenant};
 use crate::watch::{Shortcut, WatchMessage, WatchRequest, WatchStream};
 
 /// The ID reported for a watcher that was not created (etcd's InvalidWatchID).
@@ -249,7 +249,7 @@ async fn check<C: WatchBackend>(
     let keys = KeyRange { key, range_end: create.range_end.clone() };
     let checked = identity::require(service, caller, Right::Read(keys)).await;
     let checked = checked.and_then(|()| match caller.account.notes().tenant.take() {
-        Some(tenant) => tenant.watch().map(Some).ok_or(RequestError::TooManyRequests.into()),
+        Some(tenant) => watcher_permit(&tenant).map(Some),
         None => Ok(None),
     });
     caller.account.received(message);
@@ -263,6 +263,20 @@ async fn check<C: WatchBackend>(
     checked
 }
 
+fn watcher_permit(tenant: &Tenant) -> Result<Permit, Status> {
+    let Some(permit) = tenant.watch() else {
+        let advice =
+            "find the client that leaks them, or raise `instarctl tenant set --max-watchers`";
+        tracing::warn!(
+            tenant = tenant.name,
+            advice,
+            "rejected a tenant's watcher: too many watchers"
+        );
+        return Err(RequestError::TooManyRequests.into());
+    };
+    Ok(permit)
+}
+
 /// Why a watcher is not created, in the form that etcd's clients match on. For the first two they
 /// get a new token and retry.
 fn reason(status: &Status) -> &'static str {
@@ -273,7 +287,7 @@ fn reason(status: &Status) -> &'static str {
         "rpc error: code = InvalidArgument desc = etcdserver: revision of auth store is old"
     } else if is(Code::InvalidArgument, "user name is empty") {
         "rpc error: code = InvalidArgument desc = etcdserver: user name is empty"
-    } else if is(Code::ResourceExhausted, "too many requests") {
+    } else if *status == Status::from(RequestError::TooManyRequests) {
         "etcdserver: too many requests"
     } else {
         if status.code != Code::PermissionDenied as u32 {

@@ -86,6 +86,7 @@ impl FakeUsers {
                 Ok(user.encode_to_vec().into())
             }
             Some(Kind::AuthCheck(check)) => check_permission(caller, check.right.unwrap()),
+            Some(Kind::ListTenants(_)) => Ok(Bytes::new()),
             other => panic!("{other:?}"),
         }
     }

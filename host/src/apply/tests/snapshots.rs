@@ -51,7 +51,14 @@ fn skipped_entries_are_replayed_after_an_older_snapshot() {
     leader.apply_to(&log, last);
     diverged.apply_to(&log, last);
 
-    diverged.applier().reinstall(&path).expect("it is installed");
+    diverged
+        .applier()
+        .reinstall(
+            &instar_storage::testing::receive(&path, &instar_storage::files())
+                .expect("it is valid"),
+            sent,
+        )
+        .expect("it is installed");
     let why = diverged.applier().status().service.out_of_service();
     assert_eq!(why, Some(OutOfService::CatchingUp), "it lacks an entry");
     diverged.applier().resume();
@@ -72,7 +79,14 @@ fn replay_into_an_empty_state_starts_at_index_zero() {
     replica.applier().status().set_corrupt(true);
     replica.applier().apply(vec![first]).expect("the entry is skipped");
 
-    replica.applier().reinstall(&path).expect("the snapshot is installed");
+    replica
+        .applier()
+        .reinstall(
+            &instar_storage::testing::receive(&path, &instar_storage::files())
+                .expect("it is valid"),
+            0,
+        )
+        .expect("the snapshot is installed");
     replica.applier().resume();
     assert_eq!(replica.applier().status().service.out_of_service(), None);
     assert_eq!(replica.view().applied_state().applied.map(|applied| applied.index), Some(0));

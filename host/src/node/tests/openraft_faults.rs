@@ -138,8 +138,11 @@ fn apply_does_not_overtake_a_second_snapshot() {
     let second_end = last(&second);
     let held = gate.lock().expect("the lock is not poisoned");
     let first = follower.install(vote, first);
-    let directory = follower.cluster.members[follower.number].directory.path();
-    wait_until("the first install begins", || directory.join("member/installing").exists());
+    // The snapshot is in the directory of the member that has fetched it.
+    let directories = || follower.cluster.members.iter().map(|member| member.directory.path());
+    wait_until("the first install begins", || {
+        directories().any(|it| it.join("member/installing").exists())
+    });
 
     follower.send(append(vote, first_end, after(first_end, 3), None));
     let next_vote = Vote::new_committed(vote.leader_id.term + 1, vote.leader_id.node_id);

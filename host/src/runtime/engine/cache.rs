@@ -34,7 +34,9 @@ pub(crate) enum ReadError {
     Io(#[from] io::Error),
     #[error("the file is truncated")]
     Truncated,
-    #[error("the file is damaged, or holds other code")]
+    #[error(
+        "the file is damaged, or holds code for another version or another limit on address space"
+    )]
     Checksum,
     #[error("{0:#}")]
     Incompatible(wasmtime::Error),

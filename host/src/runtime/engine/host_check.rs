@@ -1,6 +1,7 @@
 //! Checks that the host lets this process run compiled code, before anything depends on it.
 
 use rustix::io::Errno;
+use rustix::process::{Resource, getrlimit};
 use wasm_encoder::{
     CodeSection, ExportKind, ExportSection, Function, FunctionSection, MemorySection, MemoryType,
     TypeSection,
@@ -10,6 +11,9 @@ use wasmtime::{Instance, Module, Store};
 use super::ruleset::Ruleset;
 use super::stack::GuestStack;
 use super::{GuestKind, engine};
+
+/// With less, a member starts but may fail under load. One with all standard modules uses about 5 GiB.
+const LEAST_ADDRESS_BYTES: u64 = 8 << 30;
 
 /// What the host forbids.
 #[derive(Debug, thiserror::Error)]
@@ -24,10 +28,18 @@ pub enum HostError {
          address space (LimitAS, ulimit -v)"
     )]
     Resources(String),
+    #[error(
+        "this process may use only {0} MiB of address space, and Instar needs at least 8 GiB; allow \
+        16 GiB or more (LimitAS, ulimit -v)"
+    )]
+    AddressSpace(u64),
 }
 
 /// Reserves what a state machine's engine reserves, and compiles and runs a function with it.
 pub fn check_host() -> Result<(), HostError> {
+    if let Some(bytes) = getrlimit(Resource::As).current.filter(|it| *it < LEAST_ADDRESS_BYTES) {
+        return Err(HostError::AddressSpace(bytes >> 20));
+    }
     run().map_err(|error| match error.downcast_ref::<Errno>() {
         Some(&Errno::ACCESS | &Errno::PERM) => HostError::ExecutableMemory,
         _ => HostError::Resources(format!("{error:#}")),

@@ -31,7 +31,8 @@ use crate::{AppliedState, FileOpener, StorageError};
 pub(crate) const FILE: &str = "state.redb";
 pub(super) const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("instar");
 const APPLIED_STATE: &str = "mark";
-const UNSUPPORTED: &str = "its applied state has an unsupported version";
+const UNSUPPORTED: &str = "its applied state has an unsupported version (if a later release has \
+    run on this directory, nothing is damaged: start that release again)";
 pub(super) const PEAK_BYTES: &str = "peak_bytes";
 
 pub(super) fn failed(error: impl std::fmt::Display) -> StorageError {
