@@ -269,6 +269,14 @@ pub fn next_task<T: Tables>(tables: &T) -> Option<Vec<u8>> {
     compaction::next_task(tables, state)
 }
 
+fn maintain<T: Tables>(tables: &mut T, state: State) {
+    if lacks_permission_index(tables, state) {
+        permitted::step(tables);
+    } else if state.has_tenants {
+        recount::step(tables);
+    }
+}
+
 fn lacks_permission_index<T: Tables>(tables: &T, state: State) -> bool {
     state.auth_enabled && !permitted::is_current(tables, auth::revision(tables))
 }
@@ -359,11 +367,7 @@ fn execute<T: Tables>(
             Ok(Applied { body: tenant::change(tables, state, change)?, state, events: Vec::new() })
         }
         Request::MaintenanceStep => {
-            if lacks_permission_index(tables, state) {
-                permitted::step(tables);
-            } else if state.has_tenants {
-                recount::step(tables);
-            }
+            maintain(tables, state);
             Ok(Applied { body: Vec::new(), state, events: Vec::new() })
         }
         Request::Range(_)

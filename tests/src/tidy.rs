@@ -71,7 +71,8 @@ const UNSCHEDULED_FILES: [(&str, &str); 4] = [
 /// Ways to read the wall clock, in `std` and in the crate `time`.
 const WALL_CLOCKS: [&str; 3] = ["SystemTime", "UtcDateTime", "now_utc"];
 /// The server's files that may read it.
-const WALL_CLOCK_FILES: [(&str, &str); 9] = [
+const WALL_CLOCK_FILES: [(&str, &str); 10] = [
+    ("host/env/src/tick.rs", "only the phase of periodic work, so that timers expire together"),
     ("host/archive/src/clock.rs", "a time in an archive that is in the future is wrong"),
     ("console/src/backup.rs", "the name of a downloaded backup"),
     ("host/src/raft/clock.rs", "the leader stamps entries with it, for modules"),

@@ -1066,6 +1066,14 @@ pub mod instar {
             /// - Members know different revisions. A machine may use the result to save work, but its
             ///   response must be the same whatever the result.
             ///
+            /// Checksums. From the environment `instar/10` on, `start` may be the ASCII text `instar:checksum`, a
+            /// number of rows, a number of bytes, the length of a range's start (a little-endian u32 each), the
+            /// start and the end, with `limit` 0 and `end` one zero byte. The host hashes the keys and values of
+            /// the range's first rows with CRC-32C, until it has that many rows or bytes; at most 65,536 rows and
+            /// 16 MiB. The page has one row. Its key is the CRC (u32) and the number of hashed bytes (u64), and
+            /// its value is the next key of the range, or empty. It costs as much fuel as scanning those rows, but
+            /// the host need not read large values. In earlier environments the page is empty.
+            ///
             /// Compact outcomes. With `limit` 0, `end` one zero byte and `start` the ASCII text
             /// `instar:compact-outcomes`, the page has a row if the current entry's outcome may be compact,
             /// as `README.md` specifies. The result is the same on every member.

@@ -461,14 +461,8 @@ mod tests {
         assert!(pinning.eq(Environment::ALL[1..6].iter().copied()), "environments 4 to 8");
         since(Environment::V8, &[|it| it.has_placement]);
         since(Environment::V9, &[|it| it.records_history]);
-        since(
-            Environment::V10,
-            &[
-                |it| it.guards_probation,
-                |it| it.state_format == StateFormat::V4,
-                |it| it.guests.has_checksums,
-            ],
-        );
+        since(Environment::V10, &[|it| it.guards_probation, |it| it.guests.has_checksums]);
+        since(Environment::V10, &[|it| it.state_format == StateFormat::V4]);
         since(
             Environment::V9,
             &[

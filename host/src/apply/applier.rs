@@ -275,8 +275,7 @@ impl Applier {
         applied_state.machine = machine.digest();
         // Declare the tables first: the new machine's queries read the view that this commit
         // publishes.
-        let tables = &machine.description().tables;
-        self.state.declare(tables).map_err(io::Error::other)?;
+        self.state.declare(&machine.description().tables).map_err(io::Error::other)?;
         let task_pending = outcomes.last().map(|outcome| outcome.task_pending);
         let applied_index = applied_state.applied_index();
         let events = self.outputs.feed.collect(&overlay, keys, &outcomes);
@@ -319,7 +318,7 @@ impl Applier {
         self.raft.status.set_applied(applied_index, task_pending);
         self.respond(entries, outcomes, view);
         self.active.machine.keep_warm(used_instance, &self.state.view());
-        task_pending.into_iter().for_each(|is_pending| self.delay_removals(is_pending));
+        self.delay_removals(task_pending);
         self.state.flush_if_filling().map_err(io::Error::other)
     }
 

@@ -17,7 +17,7 @@ const LAYERS: [&[&str]; 10] = [
     &["node", "backup", "startup"],
     &["apply"],
     &["raft", "runtime"],
-    &["metrics", "panics"],
+    &["metrics", "memory", "panics"],
 ];
 
 /// Foreign crates, and the modules of the host that may name them. Those that only

@@ -65,8 +65,9 @@ impl Applier {
         checkpoint.min(resumption).min(save).min(removal).min(Duration::from_secs(3600))
     }
 
-    /// Records whether the state machine has a task after a batch.
-    pub(super) fn delay_removals(&mut self, task_pending: bool) {
+    /// Records whether the state machine has a task after a batch, if the batch says so.
+    pub(super) fn delay_removals(&mut self, task_pending: Option<bool>) {
+        let Some(task_pending) = task_pending else { return };
         if task_pending && self.state.has_removals() {
             self.removals_wait_until.get_or_insert_with(|| Instant::now() + REMOVAL_DELAY);
         } else {

@@ -31,6 +31,8 @@ const OTHER_IDENTITY: Identity = Identity { cluster_id: 9, ..IDENTITY };
 const MACHINE: &[u8] = b"a component";
 /// A snapshot file next to the data directory.
 const SENT: &str = "sent.snapshot";
+/// The state file that is built from it, which its errors name.
+const RECEIVED: &str = "sent.received";
 
 type Rows = BTreeMap<(TableId, Vec<u8>), Vec<u8>>;
 /// An `Err` is damage that the storage reported. Wrong data panics.
@@ -264,7 +266,8 @@ fn trial(
     reported.extend(restarted.err());
     reported.extend(receive(&root.join(SENT)).map(|rows| assert!(rows == *sent)).err());
     for text in reported.iter().map(ToString::to_string) {
-        assert!(text.contains(&format!("{file} is damaged")), "{text}");
+        let named = if file == SENT { RECEIVED } else { &file };
+        assert!(text.contains(&format!("{named} is damaged")), "{text}");
     }
     (file, was_running, !reported.is_empty())
 }
@@ -306,7 +309,7 @@ fn damaged_snapshot_header_names_the_snapshot() {
     for offset in 0..140 {
         flip(&sent, offset, 5);
         let error = receive(&sent).expect_err("a bit is flipped").to_string();
-        assert!(error.contains(&format!("{SENT} is damaged")), "byte {offset}: {error}");
+        assert!(error.contains(&format!("{RECEIVED} is damaged")), "byte {offset}: {error}");
         flip(&sent, offset, 5);
     }
 }
