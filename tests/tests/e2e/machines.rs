@@ -33,6 +33,7 @@ pub const DEPLOY_CASES: &[tests::case::Case] = &tests::cases![
     deploys::restored_cluster_replays_the_entries_that_it_has: slow,
     deploys::automatic_rollback_is_reported,
     deploys::invalid_row_is_reported_and_repaired,
+    deploys::failing_compaction_is_reported_until_a_fix_is_deployed,
     deploys::migration_needs_a_dry_run_that_has_passed,
     catalogue::wrong_rows_do_not_outlive_a_rollback,
     catalogue::wrong_rows_and_events_are_caught: slow,

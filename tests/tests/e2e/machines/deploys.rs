@@ -174,11 +174,8 @@ pub async fn invalid_row_is_reported_and_repaired(ctx: TestContext) -> Result<Ve
     ctl.fails("machine repair --yes", "roll it back or finalise it first").await?;
     ctl.succeeds("machine finalise").await?;
 
-    client.kv.compact(CompactionRequest { revision, physical: false }).await?;
-    ctl.doctor_says("fails on a maintenance step: compaction_step").await?;
-    let is_counted =
-        async || Ok(!has_metric(&cluster, "instar_machine_maintenance_failures_total 0").await?);
-    until("the failure is counted", is_counted).await?;
+    // A compaction decodes no row.
+    client.kv.compact(CompactionRequest { revision, physical: true }).await?;
     ctl.succeeds("snapshot save bad.db").await?;
     ctl.fails("snapshot status bad.db", "invalid key-value encoding").await?;
 
@@ -190,9 +187,30 @@ pub async fn invalid_row_is_reported_and_repaired(ctx: TestContext) -> Result<Ve
     ensure!(client.get("provoke").await?.kvs[0].value == "value");
     let revision = client.put("later", "").await?.header.unwrap_or_default().revision;
     client.kv.compact(CompactionRequest { revision, physical: true }).await?;
-    ensure!(client.machines().await?.maintenance_failure.is_empty());
     ctl.succeeds("snapshot save good.db").await?;
     ctl.succeeds("snapshot status good.db").await.map(|_| Verdict::Passed)
+}
+
+pub async fn failing_compaction_is_reported_until_a_fix_is_deployed(
+    ctx: TestContext,
+) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
+    let ctl = ctl_with(&ctx, &cluster, &[("wrong", &hostile::kv("late-compact"))])?;
+    ctl.succeeds("machine deploy wrong.wasm --skip-tests --shadow=0 --yes --finalise").await?;
+    let mut client = cluster.client(0);
+    let revision = client.put("key", "").await?.header.unwrap_or_default().revision;
+    client.kv.compact(CompactionRequest { revision, physical: false }).await?;
+    let is_counted =
+        async || Ok(!has_metric(&cluster, "instar_machine_maintenance_failures_total 0").await?);
+    until("the failure is counted", is_counted).await?;
+    ctl.doctor_says("fails on a maintenance step: compaction_step").await?;
+
+    ctl.succeeds("machine deploy --built-in --shadow=0 --yes --finalise").await?;
+    let revision = client.put("key", "").await?.header.unwrap_or_default().revision;
+    client.kv.compact(CompactionRequest { revision, physical: true }).await?;
+    ensure!(client.machines().await?.maintenance_failure.is_empty());
+    Ok(Verdict::Passed)
 }
 
 /// The fault shows only after the activation, so that only `finalise` can stop it.

@@ -48,7 +48,7 @@ pub async fn new_member_receives_one_snapshot(ctx: TestContext) -> Result<Verdic
     let client = cluster.client(leader);
     client.fill("key/", 200, 100).await?;
     write_until_purged(&cluster, leader, client.status().await?.raft_index).await?;
-    let added = cluster.grow(leader, true).await?;
+    let added = cluster.grow(leader, false).await?;
     cluster.wait_equal().await?;
     let transfers = cluster.members[added].log().matches("finished receiving the snapshot").count();
     ensure!(transfers == 1, "{transfers} transfers");
