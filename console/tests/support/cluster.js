@@ -118,7 +118,9 @@ export class Cluster {
   instarctl(...words) {
     const flags = [`--endpoints=${this.members[0].url}`, `--user=root:${PASSWORD}`];
     const timeout = `--command-timeout=${TIMEOUT_MS}ms`;
-    execFileSync(`${provided("INSTAR_SERVER")}ctl`, [...flags, timeout, ...words], { stdio: "pipe" });
+    execFileSync(`${provided("INSTAR_SERVER")}ctl`, [...flags, timeout, ...words], {
+      stdio: "pipe",
+    });
   }
 
   /**

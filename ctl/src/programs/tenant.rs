@@ -14,7 +14,7 @@ const HISTORY: Flag = flag(
     "max-history",
     Kind::Text,
     "",
-    "size of its versions that await a compaction (a new tenant gets 256MiB)",
+    "size of its versions that await a compaction (a new tenant gets its --max-bytes)",
 );
 const KEYS: Flag =
     flag("max-keys", Kind::Unsigned, "", "number of its keys (a new tenant gets 100000)");

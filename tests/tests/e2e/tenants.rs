@@ -73,7 +73,7 @@ async fn full_tenant_recovers_and_stops_nobody_else(ctx: TestContext) -> Result<
     needs_instar!(ctx);
     let cluster = spec(&ctx, 3).flag("metrics-tenant-names", true).start().await?;
     let ctl = enable_auth(&cluster.members[0]).await?;
-    let red = create(&ctl, &cluster.members[1], "red", "--max-history 1MiB").await?;
+    let red = create(&ctl, &cluster.members[1], "red", "--max-bytes 1MiB").await?;
     let blue = create(&ctl, &cluster.members[2], "blue", "").await?;
     let value = "v".repeat(100_000);
     for _ in 0..13 {

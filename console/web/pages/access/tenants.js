@@ -18,7 +18,10 @@ const NEARLY_FULL = 0.8;
 function used(tenant, name, format) {
   const [amount, limit] = [Number(tenant.usage?.[name] ?? 0), Number(tenant.limits?.[name] ?? 0)];
   const text = format(amount);
-  return [amount >= NEARLY_FULL * limit ? badge("warn", text) : text, muted(` of ${format(limit)}`)];
+  return [
+    amount >= NEARLY_FULL * limit ? badge("warn", text) : text,
+    muted(` of ${format(limit)}`),
+  ];
 }
 
 /** Returns nothing if the cluster has no tenants. @param {AbortSignal} signal */

@@ -24,7 +24,11 @@ use crate::output::Format;
 const READ: i32 = 0;
 
 pub async fn create(mut invocation: Invocation) -> Result<(), Failure> {
-    let (name, limits) = (name(&invocation)?, limits(&invocation)?);
+    let (name, mut limits) = (name(&invocation)?, limits(&invocation)?);
+    // Otherwise a small tenant could still fill a small store with its history.
+    if limits.history_bytes == 0 {
+        limits.history_bytes = limits.bytes;
+    }
     let prefix = to_bytes(&invocation.text("prefix"));
     // An empty value may be an unset shell variable.
     if prefix.is_empty() && invocation.is_given("prefix") {
