@@ -183,7 +183,8 @@ pub fn space(sizes: &pb::SizesResponse, modules: &[pb::ModuleStatus]) -> Finding
         b"" => "the keys without a prefix".to_owned(),
         prefix => printable(prefix),
     };
-    let keys = largest.keys;
+    let keys =
+        if largest.keys == 1 { "1 key".to_owned() } else { format!("{} keys", largest.keys) };
     let live = largest.live_bytes;
     let history = largest.history_bytes;
     let percent = 100.0 * (live + history) as f64 / (in_keys + in_modules) as f64;
@@ -191,7 +192,7 @@ pub fn space(sizes: &pb::SizesResponse, modules: &[pb::ModuleStatus]) -> Finding
     let history = size(history as f64);
     Finding::Problem(
         format!(
-            "{percent:.0} % of the data is in {name}: {keys} keys with {live}, and {history} of \
+            "{percent:.0} % of the data is in {name}: {keys} with {live}, and {history} of \
              history"
         ),
         if total.history_bytes > total.live_bytes {

@@ -102,9 +102,10 @@ fn modules_table(modules: &[pb::ModuleStatus]) -> String {
 fn screen(sizes: &pb::SizesResponse, modules: &[pb::ModuleStatus], rows: usize) -> String {
     let total = sizes.total.clone().unwrap_or_default();
     let summary = format!(
-        "revision {}: {} keys with {}, and {} of history",
+        "revision {}: {} {} with {}, and {} of history",
         sizes.revision,
         total.keys,
+        if total.keys == 1 { "key" } else { "keys" },
         size(total.live_bytes),
         size(total.history_bytes)
     );

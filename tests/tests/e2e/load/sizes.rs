@@ -49,7 +49,7 @@ pub async fn sizes_are_exact_and_follow_compaction(ctx: TestContext) -> Result<V
             == json!([{ "id": 7, "keys": 2, "key": "/r/a/00000", "is_estimate": false }])
     );
     let printed = ctl.succeeds(&["top", "--by", "size", "--prefix", "/r/c/"]).await?;
-    ensure!(printed.contains("1 keys with 1.0 kB") && !printed.contains('\x1b'), "{printed}");
+    ensure!(printed.contains("1 key with 1.0 kB") && !printed.contains('\x1b'), "{printed}");
 
     client.compact(revision).await?;
     eventually("the history is gone", async || {
