@@ -30,15 +30,15 @@ use crate::wire::request::{self, CompactionStep};
 const SWEEP_KEY: &[u8] = b"compactionScan";
 /// The progress of version 1.0.4, which reads `key` instead.
 const EARLIER_SWEEP_KEY: &[u8] = b"compactionSweep";
-/// Rows of `history` per step, which then takes about two milliseconds. The host rebuilds each part of
-/// its index once for that many.
-const STEP_ROWS: u32 = 2_500;
+/// Rows of `history` per step, which then takes about two milliseconds. Other writes wait for a step, and
+/// smaller steps take more time per row.
+const STEP_ROWS: u32 = 1_000;
 /// For a host without checksums. It also removes each row from its file at once.
 const EARLIER_HOST_STEP_ROWS: u32 = 250;
 /// The keys of `history` that a step reads, not counting the last two.
 const STEP_KEY_BYTES: usize = 1 << 20;
 /// What a step hashes, for each row that it could read of `history`.
-const HASHED_ROWS_PER_ROW: u32 = 2;
+const HASHED_ROWS_PER_ROW: u32 = 4;
 const HASHED_BYTES_PER_ROW: u32 = 4 << 10;
 
 /// Starts a compaction and returns the new state.

@@ -57,7 +57,7 @@ pub const APPLY_COMMANDS: u64 = 65_536;
 /// Notifications that Raft's tasks queue for it before they wait.
 pub const RAFT_NOTIFICATIONS: u64 = 65_536;
 /// Steps of one background task, such as a compaction, that are in flight at once. With a round trip
-/// of 100 ms, they remove 48,000 revisions per second.
+/// of 100 ms, they remove up to 320,000 revisions per second.
 pub const BACKGROUND_STEPS: usize = 32;
 /// Entries in one state machine call and one storage transaction.
 pub const APPLY_BATCH_ENTRIES: usize = 1_024;

@@ -62,6 +62,8 @@ pub const DERIVED_CHANGES_DIVISOR: u64 = 4;
 pub const DERIVED_BATCH_BYTES: usize = 32 << 20;
 /// From this many rows of one table on, a batch is written in one pass instead of row by row.
 pub const BULK_ROWS: usize = 2_000;
+/// The same for deletions from a derived table. Those of a compaction are adjacent.
+pub const BULK_DELETIONS: usize = 250;
 /// The threads that load the saved derived tables, if there are as many cores.
 pub const DERIVED_LOAD_THREADS: usize = 8;
 /// Obsolete records that one transaction deletes.

@@ -9,7 +9,9 @@
 //! - Steps are spaced by twice the time that applying the last one took. They then use about half of
 //!   the apply thread's time, so a slower follower keeps up, and a client's write seldom waits for more
 //!   than one. A member without followers does not wait while no step is in flight.
-//! - Writes override the spacing: a step is due after half as much was written as a step of a
+//! - No more steps are in flight than that spacing needs over the shortest round trip. More would pile up
+//!   while the CPU or a disk is busy, and a client's write would then wait for all of them.
+//! - Writes override both: a step is due after a quarter as much was written as a step of a
 //!   compaction removes. No rate of writes can therefore outrun a compaction.
 //! - Steps that dirty many pages wait for the disk, so that applying never blocks on those.
 
@@ -77,22 +79,24 @@ where
         if current.as_ref() != Some(&step) {
             current = Some(step.clone());
             window = 1;
+            pace.round_trip = Duration::MAX;
         }
         pace.observe(activity());
-        if in_flight.len() < window && pace.is_due(in_flight.len()) {
+        if in_flight.len() < window.min(pace.most_in_flight()) && pace.is_due(in_flight.len()) {
             throttle.step(checkpoints).await;
             if !in_flight.is_empty() {
                 RarePath::StepsOverlapped.reached();
             }
-            in_flight.push(submit(step.clone()).map(move |result| (step, result)));
+            let sent_at = Instant::now();
+            in_flight.push(submit(step.clone()).map(move |result| (step, sent_at, result)));
             pace.sent();
         }
-        let has_room = in_flight.len() < window;
+        let has_room = in_flight.len() < window.min(pace.most_in_flight());
         tokio::select! {
             biased;
-            Some((step, result)) = in_flight.next() => match result {
+            Some((step, sent_at, result)) = in_flight.next() => match result {
                 Ok(apply_time) => {
-                    pace.interval = (apply_time * 2).max(MIN_INTERVAL);
+                    pace.applied(sent_at.elapsed(), apply_time);
                     if current == Some(step) {
                         window = (window + 1).min(limits::BACKGROUND_STEPS);
                     }
@@ -114,13 +118,15 @@ struct Pace {
     /// `None` before the first step.
     sent_at: Option<Instant>,
     interval: Duration,
+    /// The shortest time in which the current step was committed.
+    round_trip: Duration,
 }
 
 impl Pace {
     const STEP: u64 = STEP_PUT_ROWS * STEP_PUT_BYTES;
 
     fn new(seen: Activity) -> Self {
-        Self { seen, owed: 0, sent_at: None, interval: MIN_INTERVAL }
+        Self { seen, owed: 0, sent_at: None, interval: MIN_INTERVAL, round_trip: Duration::MAX }
     }
 
     fn observe(&mut self, now: Activity) {
@@ -130,6 +136,19 @@ impl Pace {
         let most = limits::BACKGROUND_STEPS as u64 * Self::STEP;
         self.owed = self.owed.saturating_add(added).min(most);
         self.seen = now;
+    }
+
+    fn applied(&mut self, latency: Duration, apply_time: Duration) {
+        self.interval = (apply_time * 2).max(MIN_INTERVAL);
+        self.round_trip = self.round_trip.min(latency.saturating_sub(apply_time));
+    }
+
+    fn most_in_flight(&self) -> usize {
+        if self.owed >= Self::STEP {
+            return usize::MAX;
+        }
+        // Applying a step takes half an interval.
+        (self.round_trip.div_duration_f64(self.interval) + 0.5).ceil() as usize
     }
 
     fn next_at(&self) -> Instant {
@@ -204,6 +223,16 @@ mod tests {
         apply_time: Duration,
         command: fn(u32) -> u32,
     ) -> Run {
+        simulate_commits(|| Instant::now() + ROUND_TRIP, activity, apply_time, command).await
+    }
+
+    /// `commit` returns when a step that is proposed now is committed.
+    async fn simulate_commits(
+        commit: impl Fn() -> Instant,
+        activity: impl Fn() -> Activity,
+        apply_time: Duration,
+        command: fn(u32) -> u32,
+    ) -> Run {
         let began = Instant::now();
         let (ends, longest_wait) = (RefCell::new(Vec::new()), Cell::new(Duration::ZERO));
         let next = || {
@@ -211,7 +240,7 @@ mod tests {
             (applied < STEPS).then(|| command(applied))
         };
         let submit = |_| {
-            let (mut ends, committed) = (ends.borrow_mut(), Instant::now() + ROUND_TRIP);
+            let (mut ends, committed) = (ends.borrow_mut(), commit());
             let start = ends.last().map_or(committed, |end| committed.max(*end));
             longest_wait.set(longest_wait.get().max(start - committed));
             ends.push(start + apply_time);
@@ -240,6 +269,21 @@ mod tests {
             assert_eq!(run.longest_wait, Duration::ZERO);
             assert!(run.proposed < STEPS + limits::BACKGROUND_STEPS as u32);
         }
+    }
+
+    /// On a busy host, a client's write waited for a dozen steps that were committed together.
+    #[tokio::test(start_paused = true)]
+    async fn steps_do_not_pile_up_while_commits_stall() {
+        let [round_trip, apply_time, stall] = [1, 3, 300].map(Duration::from_millis);
+        let stalled = Instant::now() + stall..Instant::now() + stall * 2;
+        let commit = || {
+            let now = Instant::now();
+            if stalled.contains(&now) { stalled.end } else { now + round_trip }
+        };
+        let followed = || Activity { has_followers: true, ..Activity::default() };
+        let run = simulate_commits(commit, followed, apply_time, |_| 0).await;
+        assert_eq!(run.longest_wait, Duration::ZERO);
+        assert!(run.took <= apply_time * 2 * STEPS + stall, "{:?}", run.took);
     }
 
     #[tokio::test(start_paused = true)]

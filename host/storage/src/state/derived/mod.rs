@@ -35,12 +35,13 @@ impl DerivedTable {
     /// keys must ascend.
     pub fn write<'a>(
         &mut self,
-        writes: impl ExactSizeIterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+        writes: impl ExactSizeIterator<Item = (&'a [u8], Option<&'a [u8]>)> + Clone,
         revision_before: u64,
         revision_after: u64,
     ) {
         let mut batch = Batch::new(revision_before, revision_after);
-        if writes.len() >= limits::BULK_ROWS {
+        let deletions = writes.clone().filter(|(_, value)| value.is_none()).count();
+        if writes.len() >= limits::BULK_ROWS || deletions >= limits::BULK_DELETIONS {
             let changes: Vec<_> = writes.collect();
             merge::merge(&mut self.rows, &changes, |key, is_new| batch.push(key, is_new));
             return self.changes.push(batch);
