@@ -9,7 +9,8 @@ use crate::setup;
 const MODULES: [&str; 4] =
     ["sdk/go", "ctl/templates/go", "examples/limiter-go", "tests/modules/probe-go"];
 /// Native code, which other tests run.
-const NATIVE: [&str; 2] = ["examples/workers", "tests/kubernetes-suites/server"];
+const NATIVE: [&str; 3] = ["examples/workers", "tests/kubernetes-suites/server", ROBUSTNESS];
+pub const ROBUSTNESS: &str = "tests/robustness";
 pub const KUBERNETES_SUITES: &str = "tests/kubernetes-suites";
 
 /// Whether Go is installed. If not, reports a skip.

@@ -22,6 +22,7 @@ mod pulley;
 mod python;
 mod release;
 mod released;
+mod robustness;
 mod setup;
 mod shipped;
 mod sim;

@@ -9,7 +9,7 @@ use self::Phase::{Background, Compile, Test};
 use self::Tier::{Default, Full};
 use crate::{
     aarch64, alerts, compat, console, e2e, fuzz, go, kubeadm, kubernetes, library, licenses,
-    manifests, pulley, python, setup, sim, typescript,
+    manifests, pulley, python, robustness, setup, sim, typescript,
 };
 
 pub struct Step {
@@ -98,6 +98,7 @@ pub const STEPS: &[Step] = &[
     step("compat", (Full, Test), "a mixed cluster with the newest release", || {
         compat::run(&["--short".to_owned()])
     }),
+    step("robustness", (Full, Test), "etcd's robustness suite", robustness::test),
     step("kubernetes", (Full, Test), "a Kubernetes control plane", || kubernetes::run(&[])),
     step("k8s-suites", (Full, Test), "Kubernetes' storage tests, and envtest", kubernetes::suites),
     step("kubeadm", (Full, Test), "kubeadm and the chart, on a real node", || kubeadm::run(&[])),
