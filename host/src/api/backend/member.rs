@@ -23,6 +23,10 @@ pub trait MemberBackend: Send + Sync + 'static {
     /// The size that the quota limits. Called for every write, so it must be cheap.
     fn db_size_in_use_bytes(&self) -> u64;
 
+    /// The alarms in this member's state, plus its own if it is out of service and so cannot apply
+    /// that alarm.
+    fn alarms(&self) -> Vec<Alarm>;
+
     /// Waits until this member has applied everything that was committed when the call began.
     fn read_index(&self) -> impl Future<Output = Result<(), RequestError>> + Send;
 

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request as Op;
+use proto::{Alarm, AlarmKind};
 
 use crate::api::backend::{KvBackend, MemberBackend};
 use crate::api::context::Service;
@@ -96,6 +97,11 @@ fn has_room<C: MemberBackend>(service: &Service<C>, cost: u64) -> bool {
 }
 
 async fn raise_alarm<C: KvBackend>(service: &Service<C>) {
+    // Otherwise each rejected request would add an entry to the log, and a warning on every member.
+    let own = Alarm { member_id: service.settings.member_id, kind: AlarmKind::NoSpace };
+    if service.backend.alarms().contains(&own) {
+        return;
+    }
     let alarm = pb::AlarmRequest {
         action: pb::alarm_request::AlarmAction::Activate.into(),
         member_id: service.settings.member_id,

@@ -178,6 +178,10 @@ impl MemberBackend for Fake {
         self.status().revision
     }
 
+    fn alarms(&self) -> Vec<Alarm> {
+        self.alarm.lock().unwrap().iter().copied().collect()
+    }
+
     fn db_size_in_use_bytes(&self) -> u64 {
         self.db_size_bytes.load(Ordering::SeqCst)
     }
@@ -212,7 +216,7 @@ impl StatusBackend for Fake {
             db_size_bytes: 4096,
             db_size_in_use_bytes: 2048,
             state_file_bytes: 0,
-            alarms: self.alarm.lock().unwrap().iter().copied().collect(),
+            alarms: self.alarms(),
             errors: Vec::new(),
         }
     }

@@ -140,6 +140,13 @@ async fn requests_over_the_quota_are_rejected() {
     let component = PutRequest { data: "component".into() };
     let reply = call(running.address, "/instar.v1.Machine/Put", &component).await;
     assert_eq!((reply.grpc().0, raised()), (8, 0), "{reply:?}");
+    // Only its own alarm keeps a member from raising one.
+    for (member_id, expected) in [(5, 1), (0xa1, 0)] {
+        let alarm = Alarm { member_id, kind: proto::AlarmKind::NoSpace };
+        *running.fake.alarm.lock().unwrap() = Some(alarm);
+        let reply = call(running.address, PUT, &put("k", 1)).await;
+        assert_eq!((reply.grpc(), raised()), (full, expected));
+    }
     running.server.stop(Duration::ZERO);
 }
 

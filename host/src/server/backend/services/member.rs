@@ -58,6 +58,30 @@ impl MemberBackend for NodeBackend {
         RequestError::Unavailable(why.to_string())
     }
 
+    fn alarms(&self) -> Vec<Alarm> {
+        let view = self.shared.views.latest();
+        let query = kv_requests::list_alarms();
+        let reply = self.with_reader(|reader| reader.query(&view, &query));
+        let mut alarms = match reply.map_err(|error| self.shared.query_error(error)) {
+            Ok(reply) => kv_requests::alarms(&reply.body),
+            Err(error) => {
+                tracing::warn!(error = %error, "cannot read the alarms");
+                Vec::new()
+            }
+        };
+        let own = self.shared.node.status.service.out_of_service().map(|why| Alarm {
+            member_id: self.shared.node.member_id(),
+            kind: match why {
+                OutOfService::Corrupt => AlarmKind::Corrupt,
+                OutOfService::Damaged(_) | OutOfService::Stalled(_) | OutOfService::CatchingUp => {
+                    AlarmKind::Stalled
+                }
+            },
+        });
+        alarms.extend(own.filter(|own| !alarms.contains(own)));
+        alarms
+    }
+
     async fn in_service(&self) {
         self.shared.node.status.service.wait_in_service().await;
     }
@@ -144,31 +168,5 @@ impl NodeBackend {
             "{error}. This member's earlier files are in member.set-aside in its data directory: \
              if the other members are healthy, delete it"
         ))
-    }
-
-    /// The alarms in this member's state, plus its own if it is out of service and so cannot apply
-    /// that alarm.
-    fn alarms(&self) -> Vec<Alarm> {
-        let view = self.shared.views.latest();
-        let query = kv_requests::list_alarms();
-        let reply = self.with_reader(|reader| reader.query(&view, &query));
-        let mut alarms = match reply.map_err(|error| self.shared.query_error(error)) {
-            Ok(reply) => kv_requests::alarms(&reply.body),
-            Err(error) => {
-                tracing::warn!(error = %error, "cannot read the alarms");
-                Vec::new()
-            }
-        };
-        let own = self.shared.node.status.service.out_of_service().map(|why| Alarm {
-            member_id: self.shared.node.member_id(),
-            kind: match why {
-                OutOfService::Corrupt => AlarmKind::Corrupt,
-                OutOfService::Damaged(_) | OutOfService::Stalled(_) | OutOfService::CatchingUp => {
-                    AlarmKind::Stalled
-                }
-            },
-        });
-        alarms.extend(own.filter(|own| !alarms.contains(own)));
-        alarms
     }
 }
