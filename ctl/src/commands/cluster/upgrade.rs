@@ -15,7 +15,12 @@ pub async fn status(mut invocation: Invocation) -> Result<(), Failure> {
     no_arguments(&invocation)?;
     let (client, output) = connect(&mut invocation).await?;
     let render = renderer(output.format)?;
-    print(&rpc!(client, Read, upgrade.status(pb::UpgradeStatusRequest {}))?, render)
+    let status = rpc!(client, Read, upgrade.status(pb::UpgradeStatusRequest {}))?;
+    line(render(&status))?;
+    if let Some(warning) = warning(&status) {
+        eprintln!("Warning: {warning}");
+    }
+    Ok(())
 }
 
 pub async fn finalise(mut invocation: Invocation) -> Result<(), Failure> {
@@ -23,15 +28,11 @@ pub async fn finalise(mut invocation: Invocation) -> Result<(), Failure> {
     let (client, output) = connect(&mut invocation).await?;
     // Validate the format first, because the request cannot be undone.
     let render = renderer(output.format)?;
-    print(&rpc!(client, Never, upgrade.finalise(pb::FinaliseUpgradeRequest {}))?, render)
-}
-
-fn print(status: &pb::UpgradeStatus, render: Renderer) -> Result<(), Failure> {
-    line(render(status))?;
-    if let Some(warning) = warning(status) {
-        eprintln!("{warning}");
+    let status = rpc!(client, Never, upgrade.finalise(pb::FinaliseUpgradeRequest {}))?;
+    if let Some(warning) = warning(&status) {
+        return Err(Failure::error(format!("the upgrade is not finalised: {warning}")));
     }
-    Ok(())
+    line(render(&status))
 }
 
 /// A member of an old release reports the cluster as finalised, in the newest environment it knows.
@@ -42,8 +43,8 @@ fn warning(status: &pb::UpgradeStatus) -> Option<String> {
     };
     let newer = member_label(status.members.iter().find(is_newer)?);
     Some(format!(
-        "Warning: {newer} runs a newer release than the member that answered. Upgrade all members, \
-         and then finalise."
+        "{newer} runs a newer release than the member that answered. Upgrade all members, and then \
+         finalise."
     ))
 }
 

@@ -121,8 +121,11 @@ async fn roll(
     load.progress(ctx.scale).await.context("one member replaced")?;
     let current = if to == Current { first } else { second };
     if release()?.needs_finalising() {
-        let early = Current.ctl(&cluster.members[current])?.run("upgrade finalise").await?;
-        ensure!(!early.succeeded(), "an upgrade was finalised with a released member");
+        // A released member knows no newer environment, and reports success.
+        for member in [first, second] {
+            let early = Current.ctl(&cluster.members[member])?.run("upgrade finalise").await?;
+            ensure!(!early.succeeded(), "an upgrade was finalised with a released member");
+        }
     }
     let doctor = Current.ctl(&cluster.members[current])?.run("doctor").await?.stdout;
     let version = format!("runs Instar {}", env!("CARGO_PKG_VERSION"));
