@@ -92,9 +92,15 @@ fn details(machines: &Machines, component: &Component) -> Vec<String> {
         return lines;
     }
     match component.dry_run() {
-        Some(dry_run) => lines.push(dry_run_text(dry_run)),
+        Some(dry_run) => {
+            lines.push(dry_run_text(dry_run));
+            if dry_run.status() == Status::Skipped {
+                return lines;
+            }
+        }
         None if is_candidate && voters.iter().any(|voter| voter.dry_run.is_some()) => {
             lines.push("dry run: none was made; `machine put` starts one".to_owned());
+            return lines;
         }
         None => {}
     }

@@ -64,7 +64,7 @@ fn suggest_finalise(output: &Output, digest: &[u8]) -> Result<(), Failure> {
     let name = digest_name(digest);
     suggest_next(
         output,
-        &format!("finalise --expect {name}  # when you are sure: this cannot be undone"),
+        &format!("finalise --expect {name}  # when you are sure: it ends `machine rollback`"),
     )
 }
 
