@@ -262,7 +262,7 @@ mod tests {
 
     /// The rows that it hashes, and for each of the others: itself, its live revision and two deletes. A
     /// few more are in `meta`.
-    const ROWS_MAX: u64 = 6 * EARLIER_HOST_STEP_ROWS as u64 + 20;
+    const ROWS_MAX: u64 = ((HASHED_ROWS_PER_ROW + 4) * EARLIER_HOST_STEP_ROWS) as u64 + 20;
 
     /// A step blocks the apply loop, so its cost must not grow with the number of dead rows.
     #[test]
