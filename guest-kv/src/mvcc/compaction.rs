@@ -38,8 +38,10 @@ const EARLIER_HOST_STEP_ROWS: u32 = 250;
 /// The keys of `history` that a step reads, not counting the last two.
 const STEP_KEY_BYTES: usize = 1 << 20;
 /// What a step hashes, for each row that it could read of `history`.
-const HASHED_ROWS_PER_ROW: u32 = 4;
+const HASHED_ROWS_PER_ROW: u32 = 2;
 const HASHED_BYTES_PER_ROW: u32 = 4 << 10;
+/// The rows that a step of `STEP_ROWS` hashes. Its host has checksums, and so passes no row to the machine.
+const HASHED_ROWS_BY_HOST: u32 = 4_000;
 
 /// Starts a compaction and returns the new state.
 pub fn begin<T: Tables>(tables: &mut T, state: State, revision: i64) -> Result<State, Rejection> {
@@ -131,7 +133,9 @@ impl Sweep {
 fn finish_hash<T: Tables>(tables: &mut T, state: &State, rows: u32) -> bool {
     match CompactionHash::current(tables, state) {
         Some(mut hash) if !hash.is_finished() => {
-            hash.advance(tables, rows * HASHED_ROWS_PER_ROW, rows * HASHED_BYTES_PER_ROW);
+            let hashed_rows =
+                if rows == STEP_ROWS { HASHED_ROWS_BY_HOST } else { rows * HASHED_ROWS_PER_ROW };
+            hash.advance(tables, hashed_rows, rows * HASHED_BYTES_PER_ROW);
             hash.write(tables);
             hash.is_finished()
         }
@@ -262,7 +266,7 @@ mod tests {
 
     /// The rows that it hashes, and for each of the others: itself, its live revision and two deletes. A
     /// few more are in `meta`.
-    const ROWS_MAX: u64 = ((HASHED_ROWS_PER_ROW + 4) * EARLIER_HOST_STEP_ROWS) as u64 + 20;
+    const ROWS_MAX: u64 = 6 * EARLIER_HOST_STEP_ROWS as u64 + 20;
 
     /// A step blocks the apply loop, so its cost must not grow with the number of dead rows.
     #[test]

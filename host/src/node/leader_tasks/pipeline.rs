@@ -271,7 +271,7 @@ mod tests {
         }
     }
 
-    /// On a busy host, a client's write waited for a dozen steps that were committed together.
+    /// A client's write would wait for all steps that are committed together.
     #[tokio::test(start_paused = true)]
     async fn steps_do_not_pile_up_while_commits_stall() {
         let [round_trip, apply_time, stall] = [1, 3, 300].map(Duration::from_millis);
