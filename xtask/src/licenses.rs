@@ -52,9 +52,6 @@ pub fn check() -> Result<(), String> {
         deny
     };
     let fetched = setup::output(deny(".", "fetch").arg("db"));
-    if let Err(why) = &fetched {
-        eprintln!("advisories are not checked, as their database cannot be reached: {why}");
-    }
     for (workspace, _) in BUNDLED {
         let mut check = deny(workspace, "check");
         check.args(["--allow=license-not-encountered", "licenses", "sources"]);
@@ -63,7 +60,12 @@ pub fn check() -> Result<(), String> {
         }
         setup::run(&mut check)?;
     }
-    Ok(())
+    match fetched {
+        Ok(_) => Ok(()),
+        Err(why) => setup::skip(&format!(
+            "only licences and sources were checked; advisories need RustSec's database: {why}"
+        )),
+    }
 }
 
 /// Writes Instar's licence, and those of the bundled code, to a directory.
