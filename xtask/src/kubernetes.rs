@@ -60,10 +60,12 @@ pub fn suites() -> Result<(), String> {
     if !as_etcd.is_symlink() {
         symlink("instar", &as_etcd).map_err(at(&as_etcd))?;
     }
+    let module = setup::workspace().join(go::KUBERNETES_SUITES);
     let mut test = Command::new("go");
-    test.current_dir(setup::workspace().join(go::KUBERNETES_SUITES)).env("CGO_ENABLED", "0");
+    test.current_dir(&module).env("CGO_ENABLED", "0");
     test.env("INSTAR_BINARY", &instar).env("TEST_ASSET_ETCD", as_etcd);
     test.env("KUBEBUILDER_ASSETS", programs);
+    test.env("TEST_ASSET_KUBE_APISERVER", module.join(API_SERVER));
     // One package at a time, because the tests have timeouts.
     setup::run(test.args(["test", "-vet=off", "-count=1", "-p=1", "-timeout=30m"]).args(SUITES))
 }
