@@ -112,7 +112,9 @@ impl Node {
         let status = shared.status.clone();
         let handles = shared.handles.clone();
         let module_timers = module_timers::ModuleTimers::new(shared, views.clone());
-        let upgrade = Upgrade::start(builder.options(), shared, &views, &log_state, options.about);
+        let first_machine = machines.first().unwrap_or_default();
+        let is_new = upgrade::is_new_cluster(builder.options(), shared, &log_state, &first_machine);
+        let upgrade = Upgrade::start(shared, &views, is_new, options.about);
         let applier = Applier::new(replica, raft_links(shared), observers, options.slow_apply);
         let outputs = applier.outputs().clone();
         let ApplyOutputs { digests, feed, shadows, upload_views, mounts, waiters, times } = outputs;
@@ -130,7 +132,7 @@ impl Node {
             ttl_batches: peer_lease_sender,
             status_requests: status_sender,
             load_requests: load_sender,
-            first_machine: machines.first().unwrap_or_default(),
+            first_machine,
             upgrade: upgrade.clone(),
         };
         let raft =

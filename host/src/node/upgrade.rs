@@ -30,7 +30,7 @@ use crate::raft::RaftOptions;
 use crate::raft::builder::Shared;
 use crate::raft::transport::client::Peers;
 use crate::raft::types::{Member, MemberAttributes};
-use crate::runtime::{BUILT_IN_VERSION, Outcome};
+use crate::runtime::{BUILT_IN, BUILT_IN_VERSION, Outcome};
 
 /// How often the state is checked while this member waits for the cluster's first environment.
 const STARTING_INTERVAL: Duration = Duration::from_millis(50);
@@ -62,22 +62,13 @@ pub struct Upgrade {
 }
 
 impl Upgrade {
-    /// Starts the tasks. Call it on the Raft runtime, before Raft writes to the log.
+    /// Starts the tasks. Call it on the Raft runtime.
     pub(crate) fn start(
-        options: &RaftOptions,
         shared: &Shared<Outcome>,
         views: &Views,
-        log: &LogState,
+        is_new: bool,
         about: About,
     ) -> Arc<Self> {
-        let membership = shared.status.members.applied();
-        // A restored member has a record already. One that joins has neither a record nor initial
-        // members.
-        let is_initial = match membership.stored.get_node(&options.own.member_id) {
-            Some(own) => !is_published(own),
-            None => !options.initial_members.is_empty(),
-        };
-        let is_founder = is_initial && log.last_index.unwrap_or(0) == 0;
         let upgrade = Arc::new(Self {
             peers: shared.peers.clone(),
             runtime: tokio::runtime::Handle::current(),
@@ -85,7 +76,7 @@ impl Upgrade {
             about,
             started: Notify::new(),
         });
-        tokio::spawn(upgrade.clone().settle(views.clone(), shared.handles.own(), is_founder));
+        tokio::spawn(upgrade.clone().settle(views.clone(), shared.handles.own(), is_new));
         tokio::spawn(upgrade.clone().compare_uploads());
         upgrade
     }
@@ -147,7 +138,7 @@ impl Upgrade {
     }
 
     /// While the state has no environment, proposes one whenever this member is the leader.
-    async fn settle(self: Arc<Self>, views: Views, handle: Arc<Handle>, is_founder: bool) {
+    async fn settle(self: Arc<Self>, views: Views, handle: Arc<Handle>, is_new: bool) {
         let status = self.peers.status();
         loop {
             let applied_index = status.indices.applied();
@@ -166,13 +157,13 @@ impl Upgrade {
             // that all members check a `Settle` against the same one.
             let is_shared =
                 membership.stored.get_node(&self.peers.own_id()).is_some_and(is_published);
-            if is_shared && environment::due(&slots, &membership.stored, is_founder).is_none() {
+            if is_shared && environment::due(&slots, &membership.stored, is_new).is_none() {
                 self.started.notify_one();
                 tick::sleep(IDLE_INTERVAL).await;
                 continue;
             }
             if is_shared && status.leader.leads() {
-                self.propose_due(&slots, &handle, is_founder).await;
+                self.propose_due(&slots, &handle, is_new).await;
             }
             // The timeout covers a change of leadership, which need not coincide with an entry.
             drop(
@@ -185,13 +176,15 @@ impl Upgrade {
         }
     }
 
-    async fn propose_due(self: &Arc<Self>, slots: &Slots, handle: &Handle, is_founder: bool) {
+    async fn propose_due(self: &Arc<Self>, slots: &Slots, handle: &Handle, is_new: bool) {
         let is_older = |member: &UpgradeMember| member.reachable && !has_newest(member);
         // A simulation has no older binary, and still needs an upgrade to finalise.
         let stays_old = simulator::limit("OLDEST_ENVIRONMENT", 0_u8) != 0;
-        let is_new = is_founder && !stays_old && !self.survey().await.iter().any(is_older);
+        let wants_newest = is_new && !stays_old && !self.survey().await.iter().any(is_older);
         let membership = self.peers.status().members.applied();
-        let Some(settle) = environment::due(slots, &membership.stored, is_new) else { return };
+        let Some(settle) = environment::due(slots, &membership.stored, wants_newest) else {
+            return;
+        };
         if let Err(error) = handle.propose_for_host(Kind::Settle(settle)).await {
             logging::debug!(%error, "the execution environment is not settled yet");
             tick::sleep(IDLE_INTERVAL).await;
@@ -215,6 +208,27 @@ impl Upgrade {
             reported = disagreement;
         }
     }
+}
+
+/// Whether this binary has created the cluster. Call it before Raft writes to the log.
+/// `first_machine` is the component that the cluster's log starts with.
+pub(super) fn is_new_cluster(
+    options: &RaftOptions,
+    shared: &Shared<Outcome>,
+    log: &LogState,
+    first_machine: &[u8],
+) -> bool {
+    let membership = shared.status.members.applied();
+    // A restored member has a record already. One that joins has neither a record nor initial
+    // members.
+    let is_initial = match membership.stored.get_node(&options.own.member_id) {
+        Some(own) => !is_published(own),
+        None => !options.initial_members.is_empty(),
+    };
+    let is_first_start = is_initial && log.last_index.unwrap_or(0) == 0;
+    // All members may restart before the first environment is committed. No earlier release can
+    // have created a cluster with this binary's state machine.
+    is_first_start || first_machine == BUILT_IN
 }
 
 /// A member's response to `describe`.

@@ -1,5 +1,5 @@
 //! The checks of a cluster without faults: every member serves, all have the same state, their
-//! logs are short, and the right one leads.
+//! logs are short, the environment is the newest, and the right one leads.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::try_join_all;
 use instar_config::limits;
 use proto::etcdserverpb as pb;
+use proto::instar::v1::UpgradeStatusRequest;
 use tests::client::{Client, everything, within};
 use tests::watching::WatchStream;
 use tokio::time::sleep;
@@ -141,6 +142,16 @@ pub async fn check_logs(actor: &Actor) -> Result<()> {
             sleep(Duration::from_secs(1)).await;
         }
     }
+    Ok(())
+}
+
+/// A cluster is either new, or its operator has finalised the upgrade.
+pub async fn check_environment(actor: &mut Actor) -> Result<()> {
+    let host = actor.any_host();
+    let client = actor.upgrade_client(host);
+    let ask = async |_| client.clone().status(UpgradeStatusRequest {}).await;
+    let status = actor.retry_on(&[host], "read the environment", ask).await?.into_inner();
+    ensure!(status.finalised, "the cluster has the environment {:?}", status.environment);
     Ok(())
 }
 

@@ -106,6 +106,7 @@ async fn check_idle_cluster(actor: &mut Actor, deployment: &mut Deployment) -> R
     recovery::wait_for_service(actor, deployment, actor.now()).await?;
     recovery::check_states(actor).await?;
     recovery::check_logs(actor).await?;
+    recovery::check_environment(actor).await?;
     recovery::check_leader(actor).await?;
     if world().plan.operator.is_some() {
         repair::check_full_size(actor).await?;
