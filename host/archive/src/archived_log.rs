@@ -105,14 +105,17 @@ impl ArchivedLog {
     pub fn ranges(&self) -> Vec<Range> {
         let mut ranges =
             Vec::from_iter(self.chains.values().flat_map(|it| ranges_of(it, &self.damaged)));
-        // A chain without a base has no range, so the range before it reports it. One that is older
-        // than that range is what an interrupted expiry has left.
-        for (chain, objects) in self.chains.iter().filter(|(_, it)| is_without_base(it)) {
-            let summaries = ranges.iter_mut().map(|range| &mut range.summary);
-            if let Some(before) = summaries.max_by_key(|it| it.end.time_ms)
-                && objects.iter().any(|it| it.end.time_ms > before.end.time_ms)
-            {
-                before.missing.get_or_insert_with(|| format!("{chain}/base lacks a base snapshot"));
+        let Some(last) = newest(&ranges) else { return ranges };
+        // A chain without a base has no range, so the newest range reports it. An earlier one is
+        // what an interrupted expiry has left, or the cluster has replaced it after a gap.
+        let lacks_base = |objects: &[Object]| {
+            is_without_base(objects) && objects.iter().any(|object| is_after(object, last))
+        };
+        if let Some((chain, _)) = self.chains.iter().find(|(_, objects)| lacks_base(objects)) {
+            let first_base = last.bases[0].clone();
+            for range in ranges.iter_mut().filter(|range| range.bases[0] == first_base) {
+                let missing = &mut range.summary.missing;
+                missing.get_or_insert_with(|| format!("{chain}/base lacks a base snapshot"));
             }
         }
         ranges
@@ -195,6 +198,18 @@ fn newest(ranges: &[Range]) -> Option<&Range> {
         let follows = after.start.time_ms > before.end.time_ms;
         if after.end.index >= before.end.index || follows { next } else { newest }
     })
+}
+
+/// Whether the cluster wrote an object after a range of another chain. Two of three signs decide,
+/// because each can mislead: a clock steps back, a cluster loses entries, and two members choose
+/// the same number for their chains.
+fn is_after(object: &Object, range: &Range) -> bool {
+    let signs = [
+        object.end.time_ms > range.summary.end.time_ms,
+        object.end.index > range.summary.end.index,
+        object.chain.number > range.bases[0].chain.number,
+    ];
+    signs.into_iter().filter(|is_later| *is_later).count() >= 2
 }
 
 /// Whether each segment adds entries to the objects before it, and leaves none out.

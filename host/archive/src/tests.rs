@@ -215,6 +215,18 @@ fn newest_chain_without_a_base_is_reported() {
     assert_eq!(missing(vec![segment(1, 11, 20), base(2, 30), segment(2, 31, 40)]), None);
 }
 
+#[test]
+fn clock_that_stepped_back_does_not_decide_which_chain_is_the_newest() {
+    let early = |object: Object| Object { end: Point { time_ms: 500, ..object.end }, ..object };
+    let replaced = [base(1, 10), segment(2, 21, 30), early(base(3, 40)), early(segment(3, 41, 50))];
+    let catalog = Catalog::new(replaced.to_vec(), "");
+    assert!(catalog.ranges().iter().all(|range| range.summary.missing.is_none()));
+    assert_eq!(catalog.plan(Target::Latest).unwrap().base.end.index, 40);
+
+    let error = planned(&[base(1, 10), early(segment(2, 21, 30))], Target::Latest).unwrap_err();
+    assert!(error.contains("000002-0000000000000007/base lacks"), "{error}");
+}
+
 /// The history `0a-ID`, with the entries `first` to `last`, whose times are `delay_s` later.
 fn history(
     id: u64,
