@@ -177,6 +177,8 @@ pub async fn old_cluster_returns_after_a_mistaken_forced_cluster(
     let [forced, removed, other] = &mut cluster.members[..] else { bail!("not three members") };
     let usual_flags = forced.flags.clone();
     forced.flags.retain(|flag| !flag.starts_with("--auto-join"));
+    // A founder that was late has joined under another ID than its flags describe.
+    forced.flags.push("--initial-cluster-state=existing".to_owned());
     forced.flags.push("--force-new-cluster".to_owned());
     forced.start().await?;
     removed.spawn()?;
