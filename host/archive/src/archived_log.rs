@@ -147,10 +147,15 @@ impl ArchivedLog {
     fn at_the_end<'r>(&self, ranges: &'r [Range], target: Target) -> Option<&'r Range> {
         let newest = newest(ranges)?;
         let Summary { end, missing, .. } = &newest.summary;
+        if matches!(target, Target::Revision(_)) || target.against(end).is_le() {
+            return None;
+        }
+        // Two members may write at once, with different clocks. So a readable object must be later
+        // in both respects, or an intact archive could be refused.
         let is_later = |it: &Object| it.end.time_ms > end.time_ms && it.end.index > end.index;
-        let is_after = !matches!(target, Target::Revision(_)) && target.against(end).is_gt();
-        let is_last = missing.is_none() && !self.objects().any(is_later);
-        (is_after && is_last).then_some(newest)
+        let has_later = self.chains.values().flatten().any(is_later)
+            || self.damaged.iter().any(|it| is_after(it, newest));
+        (missing.is_none() && !has_later).then_some(newest)
     }
 
     fn unreachable(&self, ranges: &[Range], target: Target) -> PlanError {

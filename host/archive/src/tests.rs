@@ -227,6 +227,20 @@ fn clock_that_stepped_back_does_not_decide_which_chain_is_the_newest() {
     assert!(error.contains("000002-0000000000000007/base lacks"), "{error}");
 }
 
+#[test]
+fn latest_point_is_refused_if_the_only_object_of_the_newest_chain_is_damaged() {
+    let at = |time_ms, object: Object| Object { end: Point { time_ms, ..object.end }, ..object };
+    // After an ordinary gap, after a clock stepped back, and after the cluster lost entries.
+    for damaged in [base(2, 30), at(500, base(2, 30)), at(30_000, base(2, 15))] {
+        let mut catalog = Catalog::new(vec![base(1, 10), segment(1, 11, 20), damaged.clone()], "");
+        assert_eq!(catalog.plan(Target::Latest).unwrap().base, damaged);
+        catalog.set_damaged(&damaged);
+        let error = catalog.plan(Target::Latest).unwrap_err().to_string();
+        assert!(error.contains("000002-0000000000000007/base lacks"), "{error}");
+        assert_eq!(catalog.plan(Target::Revision(200)).unwrap().base, base(1, 10));
+    }
+}
+
 /// The history `0a-ID`, with the entries `first` to `last`, whose times are `delay_s` later.
 fn history(
     id: u64,
