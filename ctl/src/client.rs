@@ -1,9 +1,8 @@
 //! The gRPC client: connects to one of the endpoints, authenticates and retries.
 //!
-//! The client starts at a random endpoint and uses the first that accepts the connection. If that
-//! connection is lost, reads and idempotent writes are retried on another endpoint until the
-//! command's deadline. Other writes are not retried. If the first request gets no answer, `probe`
-//! looks for the reason.
+//! The client starts at a random endpoint and uses the first that responds. If that connection is
+//! lost, reads and idempotent writes are retried on another endpoint until the command's deadline.
+//! Other writes are not retried. If the first request gets no answer, `probe` looks for the reason.
 
 use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
@@ -11,6 +10,7 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
+use futures_util::future::select_all;
 use hyper_util::rt::TokioIo;
 use instar_net::discovery::Tls;
 use prost::Message;
@@ -43,8 +43,10 @@ use crate::{logging, probe};
 /// Default request size limit, in bytes.
 const REQUEST_BYTES_MAX: usize = 2 << 20;
 const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
-/// Pause before a retry, and between rounds over unreachable endpoints.
+/// Pause before a retry.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long an endpoint has to respond before the next one is tried as well.
+const NEXT_ENDPOINT_DELAY: Duration = Duration::from_millis(100);
 /// etcd's errors for a token that is expired, older than the last auth change, or missing. The
 /// request was not executed.
 const TOKEN_ERRORS: [&str; 3] =
@@ -385,7 +387,8 @@ async fn with_deadline<T>(
     }
 }
 
-/// Connects to the first reachable endpoint before the deadline. `why` is the error that caused a
+/// Connects to the first endpoint that responds before the deadline. The attempts overlap, because
+/// a frozen member accepts connections and never fails them. `why` is the error that caused a
 /// reconnect.
 async fn dial(
     settings: &Settings,
@@ -400,31 +403,43 @@ async fn dial(
     if endpoints.is_empty() {
         return Err(Failure::new(failure::BAD_CONNECTION, "etcdclient: no available endpoints"));
     }
-    let mut last = why.unwrap_or_default();
-    let mut at = rand::random_range(0..endpoints.len());
-    let mut left = endpoints.len();
+    let first = rand::random_range(0..endpoints.len());
+    endpoints.rotate_left(first);
+    let last_error = &RefCell::new(why.unwrap_or_default());
+    let attempts = endpoints.into_iter().zip(0..).map(|(address, turn)| {
+        Box::pin(async move {
+            if turn > 0 {
+                tokio::time::sleep(NEXT_ENDPOINT_DELAY * turn).await;
+            }
+            connect_with_retries(address, settings, last_error).await
+        })
+    });
+    match with_deadline(deadline, select_all(attempts)).await {
+        Ok((connected, ..)) => connected,
+        Err(failure) => Err(failure.with_hint(unreachable_hint(&last_error.borrow(), settings))),
+    }
+}
+
+/// Fails only if the address is invalid.
+async fn connect_with_retries(
+    address: &str,
+    settings: &Settings,
+    last_error: &RefCell<String>,
+) -> Result<Channel, Failure> {
+    let endpoint = endpoint(address, settings)?;
     loop {
-        let address = endpoints[at];
-        let endpoint = endpoint(address, settings)?;
-        match with_deadline(deadline, connect(&endpoint, address, settings)).await {
-            Ok(Ok(channel)) => {
+        match connect(&endpoint, address, settings).await {
+            Ok(channel) => {
                 debug(settings, "connected", address, "");
                 return Ok(channel);
             }
-            Ok(Err(error)) => {
+            Err(error) => {
                 let why = innermost(&error);
                 debug(settings, "cannot connect", address, &why);
-                last = format!("{address}: {why}");
+                last_error.replace(format!("{address}: {why}"));
             }
-            Err(failure) => return Err(failure.with_hint(unreachable_hint(&last, settings))),
         }
-        at = (at + 1) % endpoints.len();
-        left -= 1;
-        if left == 0 {
-            left = endpoints.len();
-            let pause = with_deadline(deadline, tokio::time::sleep(RETRY_INTERVAL)).await;
-            pause.map_err(|failure| failure.with_hint(unreachable_hint(&last, settings)))?;
-        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -445,14 +460,29 @@ async fn connect(
         }
         _ => endpoint.connect().await?,
     };
-    if is_secure {
-        // With TLS 1.3, a client learns only after the handshake that its certificate was rejected,
-        // and a write could not be retried by then. So send an empty request first; any response
-        // will do.
-        poll_fn(|context| channel.poll_ready(context)).await?;
-        channel.call(http::Request::new(Body::empty())).await?;
-    }
+    // A write cannot be retried once it is sent, so another request goes first; any response will do.
+    let request = if is_secure {
+        // With TLS 1.3, a client learns only after the handshake that its certificate was rejected.
+        http::Request::new(Body::empty())
+    } else if settings.endpoints.len() > 1 {
+        // Without TLS, nothing has shown yet that the member is not frozen.
+        health_check()
+    } else {
+        return Ok(channel);
+    };
+    poll_fn(|context| channel.poll_ready(context)).await?;
+    channel.call(request).await?;
     Ok(channel)
+}
+
+/// Without TLS, etcd treats all HTTP/2 as gRPC, and some releases reset any other request.
+fn health_check() -> http::Request<Body> {
+    /// gRPC's frame of a message without fields.
+    const EMPTY_MESSAGE: &str = "\0\0\0\0\0";
+    let request = http::Request::post("/grpc.health.v1.Health/Check")
+        .header("content-type", "application/grpc")
+        .header("te", "trailers");
+    request.body(Body::new(EMPTY_MESSAGE.to_owned())).expect("the path and the headers are valid")
 }
 
 /// Logs a connection event if `--debug` is set.

@@ -16,7 +16,7 @@ pub use installed::{
     completions_and_man_pages_are_generated, only_instarctl_adds_to_etcds_version_lines,
 };
 pub use reconnecting::{
-    learner_endpoint_is_skipped, lock_exits_when_its_lease_expires,
+    frozen_endpoint_is_skipped, learner_endpoint_is_skipped, lock_exits_when_its_lease_expires,
     mirror_survives_restarts_and_token_loss, old_auth_revision_is_retried,
     unreachable_server_is_reported, watch_resumes_without_missing_events,
 };

@@ -98,6 +98,7 @@ const CASES: &[Case] = &tests::cases![
     ctl::lock_exits_when_its_lease_expires,
     ctl::old_auth_revision_is_retried,
     ctl::learner_endpoint_is_skipped,
+    ctl::frozen_endpoint_is_skipped,
     ctl::mirror_survives_restarts_and_token_loss,
     ctl::unreachable_server_is_reported,
     ctl::tls_flags_and_variables_match_etcdctl,

@@ -120,6 +120,21 @@ pub async fn learner_endpoint_is_skipped(ctx: TestContext) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
+/// Regression test: `instarctl` timed out whenever it chose the endpoint of a frozen member. etcdctl
+/// uses only endpoints that have responded.
+pub async fn frozen_endpoint_is_skipped(ctx: TestContext) -> Result<Verdict> {
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
+    // The kernel accepts connections, as it does for a frozen process.
+    let frozen = TcpListener::bind("127.0.0.1:0").await?;
+    let endpoints = format!("{},{}", frozen.local_addr()?, cluster.members[0].address);
+    // The first endpoint is chosen at random.
+    for _ in 0..10 {
+        let output = Ctl::instarctl()?.at(&endpoints).run("put a b").await?;
+        ensure!(output.stdout == "OK\n", "{output:?}");
+    }
+    Ok(Verdict::Passed)
+}
+
 /// Regression test: with a client certificate and no password there is no token to renew, and
 /// `instarctl` failed if users changed while its request was in flight. etcd's own test hits this
 /// only occasionally; this mock server always returns the error once.
