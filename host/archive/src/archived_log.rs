@@ -13,7 +13,7 @@ pub struct ArchivedLog {
     /// The objects of each chain, by their first index, and then by their last.
     pub(crate) chains: BTreeMap<Chain, Vec<Object>>,
     /// Objects that cannot be read. They still show that later points existed.
-    damaged: Vec<Object>,
+    pub(crate) damaged: Vec<Object>,
 }
 
 /// Points that follow each other without a hole, and can all be restored.
@@ -82,6 +82,14 @@ impl ArchivedLog {
         self.chains.entry(object.chain.clone()).or_default().retain(|it| it != object);
     }
 
+    /// Leaves out the objects that have lost their content, for a caller that does not find damage
+    /// by reading.
+    pub fn set_empty_damaged(&mut self) {
+        for objects in self.chains.values_mut() {
+            self.damaged.extend(objects.extract_if(.., |it| it.bytes == 0));
+        }
+    }
+
     /// Leaves out the objects that no point from `from` to `to` needs.
     pub(crate) fn restrict(&mut self, from: Option<Target>, to: Target) {
         self.chains.retain(|_, objects| {
@@ -108,10 +116,11 @@ impl ArchivedLog {
         let Some(last) = newest(&ranges) else { return ranges };
         // A chain without a base has no range, so the newest range reports it. An earlier one is
         // what an interrupted expiry has left, or the cluster has replaced it after a gap.
-        let lacks_base = |objects: &[Object]| {
-            is_without_base(objects) && objects.iter().any(|object| is_after(object, last))
+        let lacks_base = |(chain, objects): &(&Chain, &Vec<Object>)| {
+            let damaged = self.damaged.iter().filter(|it| it.chain == **chain);
+            is_without_base(objects) && objects.iter().chain(damaged).any(|it| is_after(it, last))
         };
-        if let Some((chain, _)) = self.chains.iter().find(|(_, objects)| lacks_base(objects)) {
+        if let Some((chain, _)) = self.chains.iter().find(lacks_base) {
             let first_base = last.bases[0].clone();
             for range in ranges.iter_mut().filter(|range| range.bases[0] == first_base) {
                 let missing = &mut range.summary.missing;

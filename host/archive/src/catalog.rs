@@ -192,6 +192,13 @@ impl Catalog {
         }
     }
 
+    /// See [`ArchivedLog::set_empty_damaged`].
+    pub fn set_empty_damaged(&mut self) {
+        for (_, log) in &mut self.histories {
+            log.set_empty_damaged();
+        }
+    }
+
     /// Leaves out the objects that no point from `from` to `to` needs.
     pub fn restrict(&mut self, from: Option<Target>, to: Target) {
         for (_, log) in &mut self.histories {

@@ -30,7 +30,7 @@ impl ArchivedLog {
         let Retention { period, base_interval, now_ms, idle } = retention;
         let as_ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let step_max_ms = as_ms(base_interval.min(period / limits::ARCHIVE_RETENTION_STEPS)).max(1);
-        let mut objects = Vec::from_iter(self.objects());
+        let mut objects = Vec::from_iter(self.chains.values().flatten());
         objects.sort_by_key(|it| std::cmp::Reverse(it.end.time_ms));
         let mut bases = objects.iter().filter(|it| it.kind == Kind::Base);
         let Some(oldest_kept) = bases.nth(limits::ARCHIVE_BASES_MIN - 1) else { return 0 };
@@ -65,8 +65,10 @@ impl ArchivedLog {
                 expired.extend(old.iter().filter(|it| supersedes(base, it)));
             }
         }
-        expired.sort_by_key(|object| object.kind != Kind::Base);
         self.assert_not_needed(&expired, current, cutoff_ms);
+        // They restore nothing, and would make every later verification fail.
+        expired.extend(self.damaged.iter().filter(|it| it.end.time_ms < cutoff_ms));
+        expired.sort_by_key(|object| object.kind != Kind::Base);
         expired.into_iter().cloned().collect()
     }
 

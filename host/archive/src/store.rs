@@ -35,6 +35,18 @@ pub trait Store: Send + Sync {
     /// The objects at any depth below `directory` whose names sort after `after`, in any order.
     fn list(&self, directory: &str, after: Option<&Object>) -> Result<Vec<Object>, StoreError>;
 
+    /// Like `list`, without the objects that are empty. A file system that has lost an object's
+    /// content leaves its name, which a member must not take for an upload.
+    fn list_nonempty(
+        &self,
+        directory: &str,
+        after: Option<&Object>,
+    ) -> Result<Vec<Object>, StoreError> {
+        let mut objects = self.list(directory, after)?;
+        objects.retain(|object| object.bytes > 0);
+        Ok(objects)
+    }
+
     /// Stores all of `content`. The object appears whole or not at all, also after an error.
     fn put(&self, object: &Object, content: &File) -> Result<(), StoreError>;
 

@@ -241,6 +241,32 @@ fn latest_point_is_refused_if_the_only_object_of_the_newest_chain_is_damaged() {
     }
 }
 
+#[test]
+fn empty_object_shows_that_a_later_point_existed() {
+    let whole = |object| Object { bytes: 1, ..object };
+    for (empty, part) in
+        [(segment(1, 21, 30), "the entries 21 to 30"), (base(2, 30), "base lacks a base snapshot")]
+    {
+        let mut catalog =
+            Catalog::new(vec![whole(base(1, 10)), whole(segment(1, 11, 20)), empty], "");
+        catalog.set_empty_damaged();
+        let [range] = &catalog.ranges()[..] else { panic!("{catalog:?}") };
+        assert_eq!(range.summary.end.index, 20);
+        assert!(range.summary.missing.as_ref().is_some_and(|it| it.contains(part)), "{range:?}");
+        assert!(catalog.plan(Target::Latest).is_err());
+    }
+}
+
+#[test]
+fn empty_base_expires_and_supersedes_nothing() {
+    let whole = [base(1, 5), segment(1, 6, 10), segment(1, 11, 20), base(1, 20)];
+    let whole = whole.map(|object| Object { bytes: 1, ..object });
+    let mut archived = ArchivedLog::new([&whole[..], &[base(1, 10)]].concat());
+    archived.set_empty_damaged();
+    assert_eq!(archived.expired(&whole[0].chain, 10_000), []);
+    assert_eq!(archived.expired(&whole[0].chain, 15_000), [base(1, 10)]);
+}
+
 /// The history `0a-ID`, with the entries `first` to `last`, whose times are `delay_s` later.
 fn history(
     id: u64,

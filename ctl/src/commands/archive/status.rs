@@ -21,7 +21,8 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
     let instance_credentials = invocation.flag("instance-credentials");
     let list = move || instar_archive::open_for_reading(&url, instance_credentials)?.list("", None);
     let objects = tokio::task::spawn_blocking(list).await.map_err(failed)?.map_err(failed)?;
-    let catalog = Catalog::new(objects, &invocation.text("cluster"));
+    let mut catalog = Catalog::new(objects, &invocation.text("cluster"));
+    catalog.set_empty_damaged();
     let ranges = Vec::from_iter(catalog.ranges().into_iter().map(|range| range.summary));
     if ranges.is_empty() {
         return Err(failed(catalog.plan(Target::Latest).err().unwrap_or(PlanError::Empty)));

@@ -185,7 +185,7 @@ impl Store for Backend {
     }
 
     fn list(&self, directory: &str, after: Option<&Object>) -> Result<Vec<Object>, StoreError> {
-        let mut objects = match &self.place {
+        match &self.place {
             Place::Directory(root) => directory::list(root, directory, after),
             Place::Bucket(bucket) if directory.is_empty() => self.runtime.block_on(async {
                 let mut objects = Vec::new();
@@ -195,10 +195,7 @@ impl Store for Backend {
                 Ok(objects)
             }),
             Place::Bucket(_) => self.runtime.block_on(self.list_bucket(directory, after)),
-        }?;
-        // A file system that has lost an object's content leaves its name.
-        objects.retain(|object| object.bytes > 0);
-        Ok(objects)
+        }
     }
 
     fn put(&self, object: &Object, content: &File) -> Result<(), StoreError> {

@@ -76,9 +76,11 @@ fn run_task(
             verify::run(replayer, catalog).map(Message::Verified)
         }
         Task::Compare { component, since_ms } => {
+            catalog.set_empty_damaged();
             compare::run(replayer, &catalog, component, *since_ms).map(Message::Compared)
         }
         Task::ListRevisions(filter) => {
+            catalog.set_empty_damaged();
             revisions::run(replayer, &catalog, filter).map(Message::Listed)
         }
     }

@@ -194,7 +194,8 @@ impl Bases {
     fn delete_expired(&self, chain: &Chain) -> Result<(), UploadError> {
         let Uploader { config, store, progress, .. } = &*self.uploader;
         let Some(period) = config.retention else { return Ok(()) };
-        let archived = ArchivedLog::new(store.list(&chain.cluster, None)?);
+        let mut archived = ArchivedLog::new(store.list(&chain.cluster, None)?);
+        archived.set_empty_damaged();
         let cutoff_ms = archived.cutoff_ms(Retention {
             period,
             base_interval: config.base_interval,

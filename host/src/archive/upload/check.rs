@@ -19,7 +19,7 @@ pub enum ChainState {
 pub fn chain(uploader: &Uploader, end: &Object, had_base: bool) -> Result<ChainState, UploadError> {
     let Uploader { store, source, .. } = uploader;
     let chain = &end.chain;
-    let bases = store.list(&format!("{chain}/base"), None)?;
+    let bases = store.list_nonempty(&format!("{chain}/base"), None)?;
     // Of two bases at one index, the one with this member's recipients counts.
     let own = uploader.name(chain, Kind::Base, &source.views.latest())?;
     let has_own_keys =
@@ -27,7 +27,7 @@ pub fn chain(uploader: &Uploader, end: &Object, had_base: bool) -> Result<ChainS
     let last = bases.into_iter().max_by_key(|it| (it.end.index, has_own_keys(it), it.end.time_ms));
     let Some(base) = last else {
         // The directory may also have the chains of a copy.
-        let catalog = Catalog::new(store.list(&chain.cluster, None)?, &chain.to_string());
+        let catalog = Catalog::new(store.list_nonempty(&chain.cluster, None)?, &chain.to_string());
         let restorable =
             catalog.history_with(Target::Latest).ok().and_then(|(_, it)| it.last_point());
         let loss = had_base.then(|| format!("{chain}/base has lost its base snapshots"));
@@ -37,7 +37,7 @@ pub fn chain(uploader: &Uploader, end: &Object, had_base: bool) -> Result<ChainS
     // No revision is 0, so this name precedes those of all segments from the base's index on.
     let start = Point { index: base.end.index, ..Point::default() };
     let start = Object::new(chain.clone(), Kind::Segment { first: 0, checksum: 0 }, start);
-    let mut objects = store.list(&format!("{chain}/log"), Some(&start))?;
+    let mut objects = store.list_nonempty(&format!("{chain}/log"), Some(&start))?;
     objects.push(base.clone());
     let range = ArchivedLog::new(objects).ranges().pop().expect("a base begins a range");
     // Before `upgrade finalise`, a name does not say who can decrypt its object.

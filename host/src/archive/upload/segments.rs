@@ -286,7 +286,7 @@ impl Segments {
             && let Some(chain) = chains.pop()
         {
             let known = self.ends.get(&chain);
-            let listed = store.list(&format!("{chain}/log"), known)?;
+            let listed = store.list_nonempty(&format!("{chain}/log"), known)?;
             let end = listed.into_iter().chain(known.cloned()).max_by_key(|it| it.end.index);
             ends.extend(end.map(|end| (chain, end)));
         }

@@ -44,6 +44,7 @@ pub async fn damaged_objects_are_named(ctx: TestContext) -> Result<Verdict> {
         let other = fs::read(find(&archive, "log", 2)?)?;
         for (bytes, error) in [
             (&whole[..whole.len() - 8], "is truncated"),
+            (&[], "is truncated"),
             (&altered, "is damaged"),
             (&other, "is damaged"),
         ] {
@@ -54,6 +55,10 @@ pub async fn damaged_objects_are_named(ctx: TestContext) -> Result<Verdict> {
         let stdout = ctl.fails(&archive.words("verify", &[]), &last).await?.stdout;
         ensure!(stdout.contains(&name(&file)), "{stdout}");
         archive.export(&[&format!("--to-rev={}", revision - 1)]).await?;
+        fs::write(&file, [])?;
+        ctl.fails(&archive.words("verify", &[]), &last).await?;
+        let stdout = ctl.succeeds(&archive.words("status", &[])).await?;
+        ensure!(stdout.contains(&format!("Missing after {last}")), "{stdout}");
         fs::write(&file, whole)?;
     }
     fs::remove_file(find(&archive, "log", 3)?)?;
