@@ -439,8 +439,11 @@ fn check_magic(member: &Path, name: &str, magic: &[u8]) -> Result<(), DataDirErr
     let path = member.join(name);
     let mut begin = vec![0; magic.len()];
     let read = File::open(&path).and_then(|mut file| file.read_exact(&mut begin));
+    let flipped_bits: u32 = begin.iter().zip(magic).map(|(a, b)| (a ^ b).count_ones()).sum();
+    // Opening the log corrects one bit of its header.
+    let correctable_bits = if name == LOG { 1 } else { 0 };
     let reason = match read {
-        Ok(()) if begin == magic => return Ok(()),
+        Ok(()) if flipped_bits <= correctable_bits => return Ok(()),
         Ok(()) => "it has the wrong magic number",
         // The link's target may be on an unmounted disk, so this is not data loss.
         Err(error) if error.kind() == io::ErrorKind::NotFound && path.is_symlink() => {

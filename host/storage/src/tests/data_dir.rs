@@ -159,6 +159,27 @@ fn missing_or_foreign_files_are_rejected() {
     }
 }
 
+#[test]
+fn one_flipped_bit_in_the_magic_number_of_the_log_is_corrected() {
+    let directory = tempfile::tempdir().unwrap();
+    drop(open(directory.path()).unwrap());
+    let path = directory.path().join("member/log.wal");
+    let whole = fs::read(&path).unwrap();
+    let flip = |at: usize, mask: u8| {
+        let mut damaged = whole.clone();
+        damaged[at] ^= mask;
+        fs::write(&path, damaged).unwrap();
+    };
+    for at in 0..8 {
+        flip(at, 1 << at);
+        let data = open(directory.path()).unwrap();
+        drop(Log::open(data.files(), &files()).unwrap());
+        assert_eq!(fs::read(&path).unwrap()[..8], whole[..8]);
+    }
+    flip(0, 0b11);
+    assert_rejected(directory.path(), OURS, "wrong magic number");
+}
+
 /// The restored rows become the state at the first open, regardless of leftovers from a crash.
 #[test]
 fn restored_directory_builds_its_state_on_first_open() {
