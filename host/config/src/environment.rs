@@ -345,7 +345,7 @@ const V9: Rules = Rules {
     ..V8
 };
 
-/// Not released yet.
+/// Released in 0.5.0.
 const V10: Rules = Rules {
     name: "instar/10",
     state_format: StateFormat::V4,

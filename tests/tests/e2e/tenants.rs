@@ -27,8 +27,8 @@ pub const CASES: &[Case] = &tests::cases![
     tenants::backup_restores_in_etcd,
 ];
 
-const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
-const PASSWORD: &str = "word";
+pub const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
+pub const PASSWORD: &str = "word";
 
 /// Enables authentication, and returns root's `instarctl`.
 pub async fn enable_auth(member: &Member) -> Result<Ctl> {
@@ -65,7 +65,7 @@ fn root_of(member: &Member) -> Result<Ctl> {
     Ok(Ctl::instarctl()?.at(&member.address).with_long_timeouts().as_user(ROOT.0, ROOT.1))
 }
 
-fn refusal<T>(result: Result<T, Status>) -> String {
+pub fn refusal<T>(result: Result<T, Status>) -> String {
     result.err().map_or_else(|| "accepted".to_owned(), |status| status.message().to_owned())
 }
 

@@ -22,6 +22,9 @@ pub const SERVICES_EXPECTED: &str = "services.json";
 /// on probation: see `probation`.
 pub const PROBATION_ARCHIVE: &str = "probation.tar.xz";
 pub const PROBATION_EXPECTED: &str = "probation.json";
+/// And for a member with tenants, an own table and hidden rows: see `tenancy`.
+pub const TENANTS_ARCHIVE: &str = "tenants.tar.xz";
+pub const TENANTS_EXPECTED: &str = "tenants.json";
 /// A release's folder is named after this many digits of its commit.
 const FOLDER_DIGITS: usize = 8;
 
@@ -71,6 +74,11 @@ impl Release {
     /// Whether it records a history and the times of revisions, and compresses values.
     pub fn has_history(&self) -> bool {
         self.environment >= Environment::V9
+    }
+
+    /// Whether it has tenants, hides deleted rows, and lets a state machine add tables.
+    pub fn has_tenants(&self) -> bool {
+        self.environment >= Environment::V10
     }
 
     /// What the release itself reported about its data.

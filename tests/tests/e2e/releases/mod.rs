@@ -5,6 +5,7 @@ pub mod list;
 mod probation;
 mod record;
 mod services;
+mod tenancy;
 
 use std::fs;
 use std::path::Path;
@@ -31,6 +32,7 @@ pub const CASES: &[Case] = &tests::cases![
     releases::backups_restore,
     services::replica_mounts_and_archives_of_a_release_work,
     probation::probation_history_and_times_of_a_release_are_kept,
+    tenancy::tenants_own_tables_and_hidden_rows_of_a_release_are_kept,
     releases::values_are_packed_after_finalising: slow,
 ];
 /// Selects `RECORD_CASES`.
@@ -39,6 +41,7 @@ pub const RECORD_CASES: &[Case] = &tests::cases![
     record::release_writes_its_data,
     services::release_writes_its_services,
     probation::release_writes_its_probation,
+    tenancy::release_writes_its_tenants: compiling,
 ];
 
 /// The prefix and number of the values that each release stores outside redb's leaf pages.

@@ -100,6 +100,10 @@ pub async fn probation_history_and_times_of_a_release_are_kept(
         release.unpack(PROBATION_ARCHIVE, files(member)).await?;
         fs::rename(files(member).join(DATA), &member.data_directory)?;
         must_roll_back(member, &expected).await.with_context(|| release.name().to_owned())?;
+        if !release.has_tenants() {
+            member.start().await?;
+            must_gain_tenants(member).await.with_context(|| release.name().to_owned())?;
+        }
     }
     Ok(Verdict::Passed)
 }
@@ -125,8 +129,7 @@ async fn must_roll_back(member: &mut Member, expected: &Value) -> Result<()> {
     state_file::must_hold(&client, LARGE, VALUES, state_file::repeated).await?;
     member.terminate().await?;
     ensure!(history(member).await? == expected["history"], "the history has changed");
-    member.start().await?;
-    must_gain_tenants(member).await
+    Ok(())
 }
 
 /// Tenants arrive with the built-in state machine, and adopt the release's keys.

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
-use instar_storage::{AppliedState, OfflineState};
+use instar_storage::{AppliedState, OfflineState, View};
 use tests::case::TestContext;
 use tests::cluster::{Cluster, ClusterSpec, Member, Program, instarctl};
 use tests::ctl::{Ctl, text};
@@ -145,14 +145,18 @@ pub async fn must_be_healthy(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Reads the applied state of a stopped member from disk. It opens a copy, so that the current code
-/// cannot modify the original.
-pub async fn applied_state_on_disk(member: &Member) -> Result<AppliedState> {
+/// Reads the state of a stopped member from disk. It opens a copy, so that the current code cannot
+/// modify the original.
+pub async fn read_on_disk<T>(member: &Member, read: impl FnOnce(&View) -> T) -> Result<T> {
     let copy = member.data_directory.with_extension("copy");
     copy_directory(&member.data_directory, &copy).await?;
-    let applied_state = OfflineState::open(&copy, &[])?.view().applied_state().clone();
+    let found = read(&OfflineState::open(&copy, &[])?.view());
     fs::remove_dir_all(&copy)?;
-    Ok(applied_state)
+    Ok(found)
+}
+
+pub async fn applied_state_on_disk(member: &Member) -> Result<AppliedState> {
+    read_on_disk(member, |view| view.applied_state().clone()).await
 }
 
 pub async fn copy_directory(from: &Path, to: &Path) -> Result<()> {
