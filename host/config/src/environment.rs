@@ -34,12 +34,22 @@ pub enum Environment {
     V8,
     V9,
     V10,
+    V11,
 }
 
 impl Environment {
     /// Ordered from oldest to newest.
-    pub const ALL: [Self; 8] =
-        [Self::V3, Self::V4, Self::V5, Self::V6, Self::V7, Self::V8, Self::V9, Self::V10];
+    pub const ALL: [Self; 9] = [
+        Self::V3,
+        Self::V4,
+        Self::V5,
+        Self::V6,
+        Self::V7,
+        Self::V8,
+        Self::V9,
+        Self::V10,
+        Self::V11,
+    ];
     /// Also the environment of a state that names none.
     pub const OLDEST: Self = Self::ALL[0];
     pub const NEWEST: Self = Self::ALL[Self::ALL.len() - 1];
@@ -54,6 +64,7 @@ impl Environment {
             Self::V8 => &V8,
             Self::V9 => &V9,
             Self::V10 => &V10,
+            Self::V11 => &V11,
         }
     }
 
@@ -354,6 +365,9 @@ const V10: Rules = Rules {
     ..V9
 };
 
+/// Not released yet.
+const V11: Rules = Rules { name: "instar/11", ..V10 };
+
 // Only builds between two releases created clusters in these. Each value is that of the release
 // before or after, so they need no code of their own.
 const V4: Rules = Rules {
@@ -400,7 +414,8 @@ mod tests {
     #[test]
     fn environments_keep_their_names_and_order() {
         let earlier = (3..=8).map(|number| format!("wasmtime-48/{number}"));
-        let names: Vec<_> = earlier.chain(["instar/9", "instar/10"].map(str::to_owned)).collect();
+        let names: Vec<_> =
+            earlier.chain((9..=11).map(|number| format!("instar/{number}"))).collect();
         assert_eq!(Environment::supported_names(), names);
         let parsed: Vec<_> = names.iter().filter_map(|name| Environment::parse(name)).collect();
         assert_eq!(parsed, Environment::ALL);
