@@ -12,19 +12,14 @@
 //! The runtime never commits or proposes, and treats requests and rows as opaque bytes.
 //!
 //! ```text
-//! registry > loader, native > machine | module > sandbox > engine > types > error
+//! registry > loader > machine | module > sandbox > engine > types > error
 //! ```
-
-#![cfg_attr(feature = "native-guest", allow(dead_code, reason = "the component is not run"))]
 
 mod engine;
 mod error;
 mod loader;
 mod machine;
 mod module;
-#[cfg(any(feature = "native-guest", test))]
-#[cfg_attr(not(feature = "native-guest"), allow(dead_code, reason = "tests use only part of it"))]
-mod native;
 pub mod parsers;
 mod registry;
 mod sandbox;
@@ -39,12 +34,9 @@ pub use error::{
     ApplyError, CallError, Fault, LocalFailure, OUT_OF_FUEL, QueryError, Rejection, RuntimeError,
     StepError,
 };
-#[cfg(not(feature = "native-guest"))]
 pub use loader::Runtime;
-#[cfg(not(feature = "native-guest"))]
 pub use machine::Machine;
 pub use machine::apply::{Applied, ReusableInstance};
-#[cfg(not(feature = "native-guest"))]
 pub use machine::query::Querier;
 pub use machine::steps::{AfterStep, Migrated, MigrationStep};
 pub use module::{
@@ -52,8 +44,6 @@ pub use module::{
     ModuleDescription, Moment, Operation, Page, Read, Reply, StateReader, Telemetry, Timer,
     TouchedKey, Usage, WAIT_MARK, Written, split_path,
 };
-#[cfg(feature = "native-guest")]
-pub use native::{Machine, Querier, Runtime};
 pub use registry::{ActiveQuerier, ComponentRegistry};
 pub use types::{
     Admission, Cost, Description, Entry, Outcome, PinnedView, QueryResponse, Route, RowRef,

@@ -130,16 +130,16 @@ const TARGETS: &[Target] = &[
     ratio("module-counter", RATE, AtLeast(10.0)),
 ];
 
-/// With `--against`, the second subject is the same server with the state machine linked natively.
-const WASM_TARGETS: &[Target] = &[ratio("put-1000", CPU, AtMost(1.1))];
+/// With `--against`, the second subject is another build of Instar.
+const AGAINST_TARGETS: &[Target] = &[ratio("put-1000", CPU, AtMost(1.1))];
 
 pub fn has_targets(workload: &Workload) -> bool {
     TARGETS.iter().any(|target| target.applies_to(workload))
 }
 
 /// Whether each target of the measured workloads was met, with a description.
-pub fn evaluate(comparisons: &[Comparison], is_against_native: bool) -> Vec<(bool, String)> {
-    let targets = if is_against_native { WASM_TARGETS } else { TARGETS };
+pub fn evaluate(comparisons: &[Comparison], is_against_instar: bool) -> Vec<(bool, String)> {
+    let targets = if is_against_instar { AGAINST_TARGETS } else { TARGETS };
     let pairs = comparisons.iter().flat_map(|it| targets.iter().map(move |target| (it, target)));
     let applicable = pairs.filter(|(it, target)| target.applies_to(it.workload));
     applicable.map(|(comparison, target)| verdict(comparison, target)).collect()
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn every_target_names_a_workload() {
-        for target in TARGETS.iter().chain(WASM_TARGETS) {
+        for target in TARGETS.iter().chain(AGAINST_TARGETS) {
             assert!(WORKLOADS.iter().any(|workload| workload.is_named(target.workload)));
         }
     }

@@ -105,7 +105,6 @@ pub const STEPS: &[Step] = &[
     step("memory", (Full, Test), "Kubernetes' traffic and heavy clients in 512 MiB", memory),
     step("deny", (Full, Background), "licences, sources and advisories", licenses::check),
     step("s3", (Full, Test), "the archive on a real S3 server", s3),
-    step("native", (Full, Test), "clippy for the features of `host`", native_lints),
     step(
         "e2e-release",
         (Full, Test),
@@ -132,14 +131,6 @@ fn lints() -> Result<(), String> {
     // The glue between the SDK and the host exists only on this target.
     clippy(&["--package", "instar-sdk", "--target", "wasm32-unknown-unknown"])?;
     library::lint()
-}
-
-/// This build measures the overhead of Wasm. The default lints cover its code, which the server's
-/// unit tests include, but not the few lines that select it.
-fn native_lints() -> Result<(), String> {
-    // With one small test, the dependencies keep the features of `lints`.
-    clippy(&["--workspace", "--lib", "--test", "machine", "--features", "host/native-guest"])?;
-    clippy(&["--workspace", "--all-targets", "--features", "host/benchmarks"])
 }
 
 fn build() -> Result<(), String> {

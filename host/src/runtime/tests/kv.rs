@@ -1,5 +1,4 @@
-//! The KV component matches the reference model of etcd and the native build of the same code,
-//! regardless of batching.
+//! The KV component matches the reference model of etcd, regardless of batching.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -13,7 +12,6 @@ use rand::{Rng, SeedableRng};
 use super::requests::put_of;
 use super::{Replica, kv, runtime};
 use crate::runtime::machine::query::Querier;
-use crate::runtime::native;
 use crate::runtime::{self, Machine, Migrated, QueryError};
 
 /// `INSTAR_SEED`, or a random seed. It is printed so that a run can be reproduced.
@@ -32,37 +30,19 @@ fn operations() -> u64 {
     number("INSTAR_OPERATIONS").unwrap_or(default)
 }
 
-/// One in this many episodes also runs the native build.
-const LINKED_EVERY: u64 = 10;
-
 /// The commands of an episode and their outcomes.
 type Log = Rc<RefCell<Vec<(Vec<u8>, runtime::Outcome)>>>;
 
-/// The component, optionally with the native build. If both are present, they apply every command
-/// and must agree.
 struct Component {
     replica: Replica<'static>,
     reader: Querier,
-    linked: Option<Library>,
     log: Log,
-}
-
-struct Library {
-    machine: native::Machine,
-    reader: native::Querier,
 }
 
 impl Component {
     fn new(log: Log) -> Self {
         log.borrow_mut().clear();
-        Component { replica: Replica::new(kv()), reader: kv().reader(), linked: None, log }
-    }
-
-    fn with_library() -> Self {
-        let runtime = native::Runtime::new(None).expect("a runtime");
-        let machine = runtime.load(runtime::BUILT_IN).expect("a machine");
-        let linked = Some(Library { reader: machine.reader(), machine });
-        Component { linked, ..Component::new(Log::default()) }
+        Component { replica: Replica::new(kv()), reader: kv().reader(), log }
     }
 }
 
@@ -80,15 +60,8 @@ impl Subject for Component {
     }
 
     fn apply(&mut self, entry: Entry<'_>) -> Outcome {
-        let (overlay, before) = (self.replica.state.overlay(), self.replica.revision);
         self.replica.index = entry.index - 1;
         let outcome = self.replica.apply(&[entry.command]).remove(0);
-        if let Some(library) = &self.linked {
-            let entry = self.replica.entry(entry.index, entry.command);
-            let applied = library.machine.apply(overlay, before, std::slice::from_ref(&entry));
-            let expected = applied.expect("an outcome").outcomes.remove(0);
-            assert_eq!(outcome, expected, "the component and the library disagree");
-        }
         self.log.borrow_mut().push((entry.command.to_vec(), outcome.clone()));
 
         let response = outcome.response.map(|body| body.to_vec());
@@ -104,18 +77,7 @@ impl Subject for Component {
     }
 
     fn query(&mut self, request: &[u8]) -> Result<(Answered, Vec<u8>), Rejection> {
-        let view = self.replica.view();
-        let reply = self.reader.query(&view, request);
-        if let Some(library) = &mut self.linked {
-            match (&reply, &library.reader.query(&view, request)) {
-                (Ok(reply), Ok(expected)) => assert_eq!(reply, expected),
-                (Err(reply), Err(expected)) => {
-                    assert_eq!(reply.to_string(), expected.to_string());
-                }
-                (_, expected) => panic!("the component says {reply:?}, the library {expected:?}"),
-            }
-        }
-        let reply = reply.map_err(rejection)?;
+        let reply = self.reader.query(&self.replica.view(), request).map_err(rejection)?;
         let next = reply.next.map(|next| next.to_vec());
         Ok((Answered { revision: reply.revision, next }, reply.body.to_vec()))
     }
@@ -152,14 +114,8 @@ fn rejection(error: QueryError) -> Rejection {
 }
 
 #[test]
-fn component_matches_model_and_native_build() {
-    let new = |seed: u64| {
-        if seed.is_multiple_of(LINKED_EVERY) {
-            Component::with_library()
-        } else {
-            Component::new(Log::default())
-        }
-    };
+fn component_matches_model() {
+    let new = |_| Component::new(Log::default());
     if let Err(difference) = model::run_on_all_cores(seed(), operations(), new) {
         panic!("{difference}");
     }

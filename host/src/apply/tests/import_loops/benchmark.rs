@@ -13,6 +13,7 @@ fn cpu_time() -> Duration {
 }
 
 #[test]
+#[ignore = "a benchmark"]
 fn time_per_unit_of_fuel() {
     for interface in INTERFACES {
         let (mut subject, mut slowest) = (subject(interface, KEYS, 100_000_000), 0.0_f64);

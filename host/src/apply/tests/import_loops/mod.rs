@@ -1,6 +1,5 @@
 //! A loop over every import, which runs until its fuel ends.
 
-#[cfg(feature = "benchmarks")]
 mod benchmark;
 mod cases;
 mod guest;

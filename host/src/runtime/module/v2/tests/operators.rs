@@ -1,7 +1,6 @@
 //! A loop for every instruction that a guest may use. In each, a step needs the result of the one
 //! before, so the CPU cannot overlap them.
 
-#[cfg(feature = "benchmarks")]
 mod benchmark;
 
 use std::collections::BTreeSet;

@@ -36,6 +36,7 @@ fn measure(plain: &mut Plain, number: usize, [a, b]: [u64; 2]) -> Option<(f64, f
 }
 
 #[test]
+#[ignore = "a benchmark"]
 fn time_of_every_operator() {
     let mut all = Vec::new();
     for loops in loops() {
