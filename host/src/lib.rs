@@ -1,29 +1,9 @@
-//! The Instar server.
+//! Starts and stops a member. What runs in between is in the crates beside this folder.
 //!
 //! ```text
-//! server | module_test | machine_test > takeover | archive > api > load
-//!     > scheduler | watch | lease > node | backup | startup > apply > raft | runtime
-//!     > metrics | memory | panics > instar-storage | instar-net > instar-env | instar-config
+//! server > takeover > startup
 //! ```
-//!
-//! A layer may use only the layers to its right. Layers separated by `|` do not use each other.
 
-pub mod api;
-pub mod apply;
-pub mod archive;
-pub mod backup;
-pub mod lease;
-pub mod load;
-pub mod machine_test;
-pub mod memory;
-pub mod metrics;
-pub mod module_test;
-pub mod node;
-pub mod panics;
-pub mod raft;
-pub mod runtime;
-pub mod scheduler;
 pub mod server;
 pub mod startup;
 pub mod takeover;
-pub mod watch;

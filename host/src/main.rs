@@ -4,11 +4,13 @@ use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
-use host::api::{Build, ConsoleFile};
-use host::runtime::{BUILT_IN, BuiltInCode};
-use host::{archive, machine_test, module_test, panics, server};
+use host::server;
 use include_dir::{Dir, include_dir};
+use instar_api::{Build, ConsoleFile};
 use instar_config::{Config, Invocation, LogConfig, LogFormat, LogLevel, LogOutput, logging};
+use instar_env::panics;
+use instar_offline::{machine_test, module_test, replay};
+use instar_runtime::{BUILT_IN, BuiltInCode};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -44,7 +46,8 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    panics::install_hook(log.clone());
+    let flusher = log.clone();
+    panics::install_hook(move || flusher.flush());
     logging::announce(&config);
     let build = Build { commit: COMMIT, console_files: files_in(&CONSOLE) };
     let result = server::run(*config, build, instar_archive::open);
@@ -94,7 +97,7 @@ fn test_machine(component: &Path) -> ExitCode {
 
 /// The exit code reports whether the job's result was written. Logging is not set up.
 fn replay_archive() -> ExitCode {
-    match archive::run_archive_job(io::stdin().lock(), io::stdout().lock()) {
+    match replay::run_archive_job(io::stdin().lock(), io::stdout().lock()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             print_error(&error);
@@ -114,7 +117,7 @@ fn precompile() -> ExitCode {
 }
 
 fn check_host() -> ExitCode {
-    match host::runtime::check_host() {
+    match instar_runtime::check_host() {
         Ok(()) => print("this host can run compiled code\n"),
         Err(error) => {
             print_error(&error);

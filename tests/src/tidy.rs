@@ -1,12 +1,10 @@
-//! Source rules that the compiler does not check: layers, import cycles, foreign crates, lengths,
-//! and generated files. Every exception is listed with its reason.
+//! Source rules that the compiler does not check: import cycles, lengths, and generated files.
+//! Every exception is listed with its reason.
 
 mod bindings;
 mod deployment;
 mod functions;
 mod imports;
-mod layers;
-mod limits;
 mod picture;
 mod source;
 
@@ -23,7 +21,7 @@ const LONG_FILES: [(&str, &str); 0] = [];
 /// A function must fit a screen.
 const FUNCTION_LINES_MAX: usize = 70;
 const LONG_FUNCTIONS: [(&str, &str); 1] = [(
-    "host/src/api/tests/grpc.rs::invalid_grpc_errors_match_grpc_go",
+    "host/api/src/tests/grpc.rs::invalid_grpc_errors_match_grpc_go",
     "one table of requests and responses",
 )];
 /// ARCHITECTURE.md is a map, and must stay quick to read.
@@ -31,13 +29,13 @@ const ARCHITECTURE_LINES_MAX: usize = 200;
 /// The files that may use `unsafe`.
 const UNSAFE_FILES: [(&str, &str); 12] = [
     ("guest-kv/src/arena.rs", "an allocator"),
-    ("host/src/memory.rs", "it calls a C function of the allocator"),
+    ("host/env/src/memory.rs", "it calls a C function of the allocator"),
     (
-        "host/src/runtime/engine/cache.rs",
+        "host/runtime/src/engine/cache.rs",
         "wasmtime cannot check a compiled artefact; its digest is checked",
     ),
-    ("host/src/runtime/engine/mod.rs", "added code accesses the fuel counter in the host"),
-    ("host/src/runtime/module/v2/memory.rs", "it protects the pages beyond `memory.size`"),
+    ("host/runtime/src/engine/mod.rs", "added code accesses the fuel counter in the host"),
+    ("host/runtime/src/module/v2/memory.rs", "it protects the pages beyond `memory.size`"),
     ("modules/common/src/heap.rs", "an allocator"),
     ("sdk/src/component/getrandom.rs", "the getrandom crate passes its backend a raw pointer"),
     ("tests/fuzz/src/libfuzzer.rs", "it calls a C interface, and wraps the allocator"),
@@ -58,11 +56,13 @@ const UNSCHEDULED: [&str; 9] = [
     "runtime::Builder",
     "thread::scope",
 ];
-/// The files of the server and of storage that may use them.
-const UNSCHEDULED_FILES: [(&str, &str); 4] = [
-    ("host/src/panics.rs", "it only names the thread"),
+/// The folders of `host` whose threads the simulator schedules.
+const SIMULATED: [&str; 9] =
+    ["api", "apply", "metrics", "node", "offline", "raft", "runtime", "src", "storage"];
+/// Their files that may use those ways.
+const UNSCHEDULED_FILES: [(&str, &str); 3] = [
     (
-        "host/src/runtime/engine/cache.rs",
+        "host/runtime/src/engine/cache.rs",
         "it waits for another process, and only if it has to compile",
     ),
     ("host/storage/src/restore/file.rs", "a restore runs outside a server"),
@@ -75,10 +75,10 @@ const WALL_CLOCK_FILES: [(&str, &str); 10] = [
     ("host/env/src/tick.rs", "only the phase of periodic work, so that timers expire together"),
     ("host/archive/src/clock.rs", "a time in an archive that is in the future is wrong"),
     ("console/src/backup.rs", "the name of a downloaded backup"),
-    ("host/src/raft/clock.rs", "the leader stamps entries with it, for modules"),
-    ("host/src/api/services/cluster.rs", "etcd derives a new member's ID from the time"),
-    ("host/src/api/grpc/otel.rs", "span timestamps"),
-    ("host/src/api/auth/tokens/jwt.rs", "a JWT has an absolute expiry time"),
+    ("host/raft/src/clock.rs", "the leader stamps entries with it, for modules"),
+    ("host/api/src/services/cluster.rs", "etcd derives a new member's ID from the time"),
+    ("host/api/src/grpc/otel.rs", "span timestamps"),
+    ("host/api/src/auth/tokens/jwt.rs", "a JWT has an absolute expiry time"),
     ("host/config/src/logging/mod.rs", "log timestamps"),
     ("host/config/src/logging/rotation.rs", "the names of rotated log files"),
     ("host/net/src/tls/self_signed.rs", "a certificate's validity period"),
@@ -115,6 +115,7 @@ fn walked() -> Vec<PathBuf> {
             }
         }
     }
+    files.sort();
     files
 }
 
@@ -166,11 +167,6 @@ fn track_record_names_existing_tests() {
 }
 
 #[test]
-fn modules_use_only_lower_layers() {
-    expect_none("a module uses one that is not below it", &layers::wrong_uses(&sources()));
-}
-
-#[test]
 fn no_import_cycle_includes_a_subfolder() {
     expect_none("import cycles", &imports::cycles(&sources()));
 }
@@ -191,11 +187,13 @@ fn dependencies(package: &str) -> Vec<String> {
 }
 
 #[test]
-fn client_does_not_depend_on_the_server() {
-    let reached = dependencies("ctl");
-    let reaches = |name: &str| reached.iter().any(|it| it == name);
-    assert!(reaches("redb"), "the lock file was not understood");
-    assert!(!reaches("host") && !reaches("wasmtime") && !reaches("instar-console"));
+fn client_and_end_to_end_tests_do_not_depend_on_the_server() {
+    for package in ["ctl", "tests"] {
+        let reached = dependencies(package);
+        let reaches = |name: &str| reached.iter().any(|it| it == name);
+        assert!(reaches("redb"), "the lock file was not understood");
+        assert!(!["openraft", "wasmtime", "instar-console"].into_iter().any(reaches), "{package}");
+    }
 }
 
 /// The console has no way around the API.
@@ -205,14 +203,6 @@ fn console_does_not_depend_on_the_server_or_its_storage() {
     let reaches = |name: &str| reached.iter().any(|it| it == name);
     assert!(reaches("similar"), "the lock file was not understood");
     assert!(!reaches("host") && !reaches("instar-storage"));
-}
-
-#[test]
-fn foreign_crates_stay_in_their_modules() {
-    expect_none(
-        "a crate is named outside the modules that may use it",
-        &layers::named_outside(&sources()),
-    );
 }
 
 #[test]
@@ -275,7 +265,8 @@ fn wall_clock_is_only_read_in_listed_files() {
 
 fn unscheduled_files() -> Vec<String> {
     let is_simulated = |source: &Source| {
-        ["host/src/", "host/storage/"].iter().any(|it| source.path.starts_with(it))
+        let folder = source.path.strip_prefix("host/").and_then(|path| path.split('/').next());
+        folder.is_some_and(|it| SIMULATED.contains(&it))
     };
     let is_unscheduled =
         |source: &Source| UNSCHEDULED.iter().any(|name| source.product_code().contains(name));
@@ -459,22 +450,6 @@ fn unit_tests_that_xtask_selects_exist() {
     for name in ["crashes_at_every_step()", "fuel_of_wasmtime_48()", "mod fuel_corpus;"] {
         let has_it = |it: &Source| it.path.starts_with("host/") && it.code.contains(name);
         assert!(sources.iter().any(has_it), "xtask selects tests by {name}");
-    }
-}
-
-/// The author of a guest in another language has only the WIT files.
-#[test]
-fn wit_files_state_the_limits() {
-    for (path, phrases) in [
-        ("wit/machine.wit", limits::of_machines()),
-        ("wit/module/module.wit", limits::of_modules()),
-        ("wit/module/2/module.wit", limits::of_modules_2()),
-    ] {
-        let wit = fs::read_to_string(root().join(path)).expect(path);
-        let preface = limits::preface(&wit);
-        let missing: Vec<String> =
-            phrases.into_iter().filter(|phrase| !preface.contains(phrase.as_str())).collect();
-        expect_none(&format!("{path} does not state the host's limits"), &missing);
     }
 }
 

@@ -23,7 +23,7 @@ pub fn test() -> Result<(), String> {
     let mut releases = e2e::on_test_build()?;
     copy(&native.join("instarctl"), &interpreted.join("instarctl"))?;
 
-    releases.args(["releases::", "services::replica_mounts", "probation::probation"]);
+    releases.args(["releases::", "services::replica_mounts", "probation::probation", "tenancy::"]);
     setup::run(releases.env("INSTAR_BINARY", interpreted.join("instar")))?;
     for seed in SEEDS {
         let (expected, found) = (simulate(&native, seed)?, simulate(&interpreted, seed)?);

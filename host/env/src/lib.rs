@@ -1,4 +1,4 @@
-//! The environment of a member: threads, blocking, signals, sockets and data files.
+//! The environment of a member: threads and their panics, blocking, memory, signals, sockets and data files.
 //!
 //! In production each function calls the operating system. With the feature `simulation`, a
 //! [`Simulator`] can take its place, and then runs all threads of several members on one. Without
@@ -14,8 +14,10 @@
 
 mod bugs;
 pub mod file;
+pub mod memory;
 mod monitor;
 pub mod mpsc;
+pub mod panics;
 mod rare_paths;
 mod runtime;
 mod signals;

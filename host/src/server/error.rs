@@ -1,16 +1,16 @@
 //! The errors that end the server process.
 
+use instar_api::{BindError, ServeError, TokenError};
 use instar_net::discovery::DiscoveryError;
 use instar_net::tls::CertificateError;
+use instar_node::archive::SettingsError;
+use instar_node::integrity::hash_checks::InconsistentHash;
+use instar_raft::RepairError;
+use instar_raft::error::StartError;
 use instar_storage::{REPLACE_MEMBER, StorageError};
 use thiserror::Error;
 
 use super::refusals::{JoinError, Refused};
-use crate::api::{BindError, ServeError, TokenError};
-use crate::archive::SettingsError;
-use crate::node::integrity::hash_checks::InconsistentHash;
-use crate::raft::RepairError;
-use crate::raft::error::StartError;
 use crate::startup::StartupError;
 use crate::takeover::TakeoverError;
 

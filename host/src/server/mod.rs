@@ -5,7 +5,6 @@
 //! over first. Then come the state machine, the state, Raft, and finally the client API. Shutdown
 //! runs in reverse order. With `--auto-join`, a member that finds its data unusable then starts again.
 
-mod backend;
 mod discovery;
 mod ephemeral;
 mod error;
@@ -21,12 +20,19 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use instar_api::{Build, NodeBackend, Shared};
+use instar_apply::RecoveredState;
 use instar_archive::OpenStore;
 use instar_config::{Config, PRODUCT_VERSION, limits};
 use instar_env::{Runtime, StopSignals, thread};
+use instar_node::Node;
+use instar_node::archive::{Archive, Source};
+use instar_node::lease::{LeaseClient, Lessor, LessorLinks};
+use instar_node::revision_times::TimesFile;
+use instar_node::scheduler::Scheduler;
+use instar_raft::error::{ExitReason, StartError};
 use instar_storage::{DataDir, Log, LogState, State, Views};
 
-use self::backend::{NodeBackend, Shared};
 use self::discovery::discover;
 use self::ephemeral::TemporaryDirectory;
 pub use self::error::ServerError;
@@ -36,18 +42,10 @@ use self::raft_thread::{RaftStart, RaftThread};
 pub use self::refusals::Refused;
 use self::repair::Repair;
 use self::start::{Eviction, Files, Start, Started};
-use crate::api::{self, Build};
-use crate::apply::RecoveredState;
-use crate::archive::{Archive, Source};
-use crate::lease::{LeaseClient, Lessor, LessorLinks};
-use crate::node::Node;
-use crate::node::revision_times::TimesFile;
-use crate::raft;
-use crate::raft::error::{ExitReason, StartError};
-use crate::scheduler::Scheduler;
+use crate::startup::StartupError;
 use crate::startup::checks::check_name_among;
 use crate::startup::settings::urls;
-use crate::startup::{StartupError, process, systemd};
+use crate::startup::{process, systemd};
 use crate::takeover;
 
 /// How long a removed member keeps running, so that it can respond to the client that removed it.
@@ -57,8 +55,8 @@ const REMOVAL_GRACE: Duration = Duration::from_millis(250);
 pub fn run(mut config: Config, build: Build, open_store: OpenStore) -> Result<(), ServerError> {
     process::raise_file_limit();
     // Before a take-over begins, so that etcd can still be started again.
-    crate::runtime::check_host()?;
-    api::check_tokens(&config.auth)?;
+    instar_runtime::check_host()?;
+    instar_api::check_tokens(&config.auth)?;
     let _temporary = TemporaryDirectory::create(&config)?;
     let mut signals = StopSignals::default();
     let mut eviction = None;
@@ -171,7 +169,7 @@ fn serve(
     let backends = NodeBackend::for_all_workers(&shared, config.caches.watch_bytes(), leases)?;
     let settings = api_settings(config, &identity, build.clone());
     raft.node().upgrade.set_uploads(uploads(config));
-    let server = api::serve(clients, backends, settings)?;
+    let server = instar_api::serve(clients, backends, settings)?;
 
     let end = wait_for_exit(raft.node(), &server, config, signals)?;
     let _watchdog =
@@ -190,7 +188,7 @@ fn serve(
 
 /// Checks `--name` against the members of a state.
 fn check_name(config: &Config, own_id: u64, state: &State) -> Result<(), ServerError> {
-    let members = raft::recorded_members(state.view().applied_state())?;
+    let members = instar_raft::recorded_members(state.view().applied_state())?;
     let names: Vec<_> = members.iter().map(|member| (member.id, &*member.name)).collect();
     if let Some(was) = check_name_among(config, own_id, &names)? {
         tracing::warn!(was, name = config.name, "renaming the member of this data directory");
@@ -259,7 +257,7 @@ impl Exit {
 /// fatal error.
 fn wait_for_exit(
     node: &Arc<Node>,
-    server: &api::Server,
+    server: &instar_api::Server,
     config: &Config,
     signals: &mut StopSignals,
 ) -> Result<Exit, ServerError> {

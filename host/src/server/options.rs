@@ -7,25 +7,24 @@ use std::time::Duration;
 use instar_config::{ClusterState, Config, Discovery};
 use instar_env::thread;
 use instar_net::tls::CertificateFile;
+use instar_node::NodeOptions;
+use instar_node::lease::Lessor;
+use instar_node::start_flags::StartFlags;
+use instar_node::upgrade::About;
+use instar_raft::{ChangePolicy, PeerConnector, RaftOptions};
+use instar_runtime::Machine;
 use instar_storage::{DataDir, Identity};
 use proto::instar::v1::Uploads;
 
-use crate::api;
-use crate::lease::Lessor;
-use crate::node::NodeOptions;
-use crate::node::start_flags::StartFlags;
-use crate::node::upgrade::About;
-use crate::raft::{ChangePolicy, PeerConnector, RaftOptions};
-use crate::runtime::Machine;
 use crate::startup::settings::{local_identity, minimum_lease_ttl_s, urls};
 
 pub(super) fn api_settings(
     config: &Config,
     identity: &Identity,
-    build: api::Build,
-) -> api::Settings {
+    build: instar_api::Build,
+) -> instar_api::Settings {
     let sides = [&config.security.clients, &config.security.peers];
-    api::Settings {
+    instar_api::Settings {
         certificate_files: sides.into_iter().flat_map(CertificateFile::all_of).collect(),
         cluster_id: identity.cluster_id,
         member_id: identity.member_id,
@@ -128,8 +127,9 @@ pub(super) fn new_lessor(config: &Config, machine: &Machine) -> Lessor {
 mod tests {
     use std::ffi::OsString;
 
-    use super::*;
     use instar_config::Invocation;
+
+    use super::*;
 
     #[test]
     fn uploads_on_public_addresses_need_the_flag() {
@@ -138,7 +138,7 @@ mod tests {
             let identity = Identity { cluster_id: 1, member_id: 2, incarnation: [3; 16] };
             match Config::from_args_and_environment(arguments, []) {
                 Ok(Invocation::Serve(config)) => {
-                    api_settings(&config, &identity, api::Build::default()).machine_upgrades
+                    api_settings(&config, &identity, instar_api::Build::default()).machine_upgrades
                 }
                 other => panic!("{other:?}"),
             }

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use instar_api::Listeners;
 use instar_config::Config;
+use instar_raft::PeerConnector;
 
 use super::error::ServerError;
-use crate::api::Listeners;
-use crate::raft::PeerConnector;
 
 pub(super) struct Ports {
     pub clients: Listeners,

@@ -3,26 +3,26 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use instar_api::Listeners;
+use instar_apply::RecoveredState;
 use instar_config::{AutoCompaction, Config, HashChecksConfig, limits};
+use instar_env::panics;
 use instar_env::thread::{self, JoinHandle};
 use instar_env::{Runtime, RuntimeHandle, mpsc};
+use instar_node::auto_disarm::AutoDisarm;
+use instar_node::integrity::hash_checks::HashChecks;
+use instar_node::integrity::{monitor, scrub};
+use instar_node::lease::Lessor;
+use instar_node::{LocalQueries, Node, NodeOptions};
+use instar_node::{auto_compaction, auto_defragment, history};
+use instar_raft::error::StartError;
+use instar_runtime::ComponentRegistry;
 use instar_storage::{DataDir, Log, LogState, Scrub, Views};
 use tokio::sync::oneshot;
 
 use super::error::ServerError;
 use super::repair;
-use crate::api::{EtcdPeers, Listeners};
-use crate::apply::RecoveredState;
-use crate::lease::Lessor;
-use crate::node::auto_disarm::AutoDisarm;
-use crate::node::integrity::hash_checks::HashChecks;
-use crate::node::integrity::{monitor, scrub};
-use crate::node::{LocalQueries, Node, NodeOptions};
-use crate::node::{auto_compaction, auto_defragment, history};
-use crate::panics;
-use crate::raft::error::StartError;
-use crate::runtime::ComponentRegistry;
-use crate::takeover;
+use crate::takeover::{self, EtcdPeers};
 
 /// The inputs of the Raft thread.
 pub(super) struct RaftStart {

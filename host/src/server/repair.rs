@@ -8,17 +8,17 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use instar_apply::RecoveredState;
 use instar_config::{Config, limits};
 use instar_env::{RarePath, Runtime, StopSignals};
+use instar_metrics::metrics;
+use instar_node::Node;
+use instar_node::open_state::{self, OpenError};
+use instar_raft::{PeerConnector, RepairError, StartRepair};
 use instar_storage::{AppliedState, DataDir, Log, LogState, State, StorageError, files};
 
 use super::error::ServerError;
-use crate::apply::RecoveredState;
-use crate::metrics::metrics;
-use crate::node::Node;
-use crate::raft::{PeerConnector, RepairError, StartRepair};
 use crate::startup::settings::local_identity;
-use crate::startup::{StartupError, open_state};
 
 const DETECTED: &str = "the state is damaged; this member serves nothing until it has a peer's";
 const FAILED: &str = "the damaged state is not repaired yet; retrying";
@@ -86,7 +86,7 @@ impl Repair<'_> {
         log: &mut (Log, LogState),
     ) -> Result<Option<RecoveredState>, ServerError> {
         let damage = match self.load(&log.1) {
-            Err(StartupError::Storage(damage)) if damage.is_damage() => damage,
+            Err(OpenError::Storage(damage)) if damage.is_damage() => damage,
             loaded => return Ok(Some(loaded?)),
         };
         // Opened only for the peers' addresses. The log or the flags may also have them.
@@ -100,7 +100,7 @@ impl Repair<'_> {
         Ok(Some(self.load(&log.1)?))
     }
 
-    fn load(&self, log: &LogState) -> Result<RecoveredState, StartupError> {
+    fn load(&self, log: &LogState) -> Result<RecoveredState, OpenError> {
         let Config { machine_cache_dir, caches, .. } = self.config;
         let replica = open_state::open(self.data, machine_cache_dir.clone(), caches)?;
         let applied = replica.state.view().applied_state().applied.map(|applied| applied.index);

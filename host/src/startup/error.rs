@@ -1,8 +1,8 @@
 //! The errors of a start that come from the data directory or from the operating system.
 
-use instar_storage::{DataDirError, REPLACE_MEMBER, StorageError};
-
-use crate::runtime::{HostError, RuntimeError};
+use instar_node::open_state::OpenError;
+use instar_runtime::{HostError, RuntimeError};
+use instar_storage::{DataDirError, StorageError};
 
 /// Each message says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -13,20 +13,12 @@ pub enum StartupError {
     )]
     LockMemory(std::io::Error),
     #[error(transparent)]
-    DataDir(#[from] DataDirError),
+    Open(#[from] OpenError),
     #[error(
         "the data directory {directory} belongs to member {found:?}, but {name:?} is a different \
          member of that cluster; check --name and --data-dir"
     )]
     OtherName { directory: String, found: String, name: String },
-    #[error("{0}; check the disk; if it is healthy, {REPLACE_MEMBER}")]
-    Storage(#[from] StorageError),
-    #[error("cannot load the state: {0}; check the disk; if it is healthy, {REPLACE_MEMBER}")]
-    State(std::io::Error),
-    #[error(
-        "cannot run the state machine: {0}; check the system's limits on memory and address space"
-    )]
-    Machine(#[from] RuntimeError),
     #[error(transparent)]
     Host(#[from] HostError),
     #[error(
@@ -34,4 +26,22 @@ pub enum StartupError {
          threads and open files"
     )]
     System(#[from] std::io::Error),
+}
+
+impl From<DataDirError> for StartupError {
+    fn from(error: DataDirError) -> Self {
+        Self::Open(error.into())
+    }
+}
+
+impl From<RuntimeError> for StartupError {
+    fn from(error: RuntimeError) -> Self {
+        Self::Open(error.into())
+    }
+}
+
+impl From<StorageError> for StartupError {
+    fn from(error: StorageError) -> Self {
+        Self::Open(error.into())
+    }
 }

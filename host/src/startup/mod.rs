@@ -1,8 +1,7 @@
-//! The steps of a start that the server shares with the take-over and with the archive's replay.
+//! The steps of a start that the server shares with the take-over.
 
 pub(crate) mod checks;
 mod error;
-pub(crate) mod open_state;
 pub(crate) mod process;
 pub(crate) mod settings;
 pub(crate) mod systemd;

@@ -1,9 +1,8 @@
 //! Values that follow from the flags and the data directory.
 
 use instar_config::{Config, Url};
+use instar_raft::LocalIdentity;
 use instar_storage::{DataDir, Identity};
-
-use crate::raft::LocalIdentity;
 
 pub fn local_identity(data: &DataDir) -> LocalIdentity {
     let Identity { cluster_id, member_id, incarnation } = *data.identity();

@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
+use instar_api::ServeError;
 use instar_config::Unsupported;
 use instar_etcd::member::MemberError;
+use instar_raft::RepairError;
 
-use crate::api::ServeError;
-use crate::raft::RepairError;
 use crate::startup::StartupError;
 
 #[derive(Debug, thiserror::Error)]

@@ -4,10 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use instar_api::Listeners;
 use instar_config::{Config, Environment, check_support, limits};
 use instar_env::thread::spawn_blocking;
 use instar_etcd::majority::{Count, label};
 use instar_etcd::member::{EtcdMember, MemberError};
+use instar_raft::log::begin::begin_log;
+use instar_raft::{PeerConnector, RepairError, StartRepair};
 use instar_storage::takeover::TakeoverDir;
 use instar_storage::{DataDir, Identity, Log, files};
 use proto::instar::peer::takeover_status::Phase;
@@ -16,15 +19,14 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::error::TakeoverError;
+use super::forward::{EtcdCluster, EtcdPeers, Forwarder};
 use super::notice::Notice;
 use super::replay::Replay;
 use super::survey::{Survey, client_urls};
-use crate::api::{EtcdCluster, EtcdPeers, Forwarder, Listeners};
-use crate::raft::takeover::{self, Exchange, RunningPeer, Step, TransferError};
-use crate::raft::{PeerConnector, RepairError, StartRepair};
 use crate::startup::checks::check_name_among;
 use crate::startup::settings::{local_identity, minimum_lease_ttl_s, urls};
 use crate::startup::systemd;
+use crate::takeover::agreement::{Exchange, RunningPeer, Step, TransferError, next_step};
 
 pub struct Member<'a> {
     config: &'a Config,
@@ -144,7 +146,7 @@ impl<'a> Member<'a> {
 
     fn next_step(&mut self, own: &TakeoverStatus) -> Step {
         let peers = self.exchange.peers();
-        let step = takeover::next_step(own, &peers);
+        let step = next_step(own, &peers);
         let (reached, others): (Vec<_>, Vec<_>) =
             peers.into_iter().partition(|peer| self.exchange.reaches(peer));
         let urls =
@@ -158,7 +160,7 @@ impl<'a> Member<'a> {
         }
         match step {
             // Otherwise this member could be fenced, and then be unable to copy the winner's state.
-            Step::DryRun | Step::Fence if takeover::next_step(own, &reached) != step => Step::Wait,
+            Step::DryRun | Step::Fence if next_step(own, &reached) != step => Step::Wait,
             step => step,
         }
     }
@@ -296,7 +298,7 @@ impl<'a> Member<'a> {
 
     async fn finish(&mut self) -> Result<(), TakeoverError> {
         let state = self.record.accepted.as_ref().expect("only an accepted state is chosen");
-        takeover::begin_log(&self.directory.staged(self.record.directory).files(), state)?;
+        begin_log(&self.directory.staged(self.record.directory).files(), state)?;
         self.save(TakeoverRecord { is_chosen: true, ..self.record.clone() })?;
         self.publish();
         self.exchange.announce().await;

@@ -1,22 +1,28 @@
 //! Takes over etcd's data directory in place, before the member starts as usual.
 //!
 //! ```text
-//! waiting   etcd's files are read and checked; clients are forwarded to etcd
+//! waiting   etcd's files are read and checked; clients are forwarded to etcd (`forward`)
 //!    │ a majority of the voters runs Instar
 //! checked   the dry run has built a state from this member's files
 //!    │ a majority has passed the dry run, and no member that runs etcd contradicts it
-//! fenced    etcd cannot run here; the members agree on one state (`raft::takeover`)
+//! fenced    etcd cannot run here; the members agree on one state (`agreement`)
 //! ```
 //!
 //! A member that finds a peer already running copies that peer's state, and is fenced afterwards.
+//!
+//! `instarctl` reads the same files, so their formats are below the server: etcd's in `instar-etcd`,
+//! and the directory with its record in `instar-storage`.
 //!
 //! Invariants:
 //! - A waiting member changes no file, and a refusal before the fence leaves nothing behind.
 //! - The record is on disk before a peer learns of it, and names only a complete directory.
 
+mod agreement;
 mod error;
+mod forward;
 mod member;
 mod notice;
+pub mod parsers;
 mod preflight;
 mod remaining;
 mod replay;
@@ -28,17 +34,18 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Instant;
 
+use instar_api::Listeners;
 use instar_config::Config;
 use instar_env::{Runtime, StopSignals};
 use instar_etcd::member::{EtcdMember, Flags};
+use instar_raft::PeerConnector;
 use instar_storage::takeover::TakeoverDir;
 
 pub use self::error::TakeoverError;
+pub(crate) use self::forward::EtcdPeers;
 use self::member::Member;
 use self::preflight::FreeBytes;
 pub(crate) use self::remaining::watch as watch_remaining;
-use crate::api::Listeners;
-use crate::raft::PeerConnector;
 
 /// Does nothing unless the data directory is etcd's. Returns `Break` on a stop signal.
 pub(crate) fn run(

@@ -8,14 +8,14 @@
 use std::io;
 use std::path::Path;
 
+use instar_api::ServeError;
 use instar_config::{Config, limits};
 use instar_etcd::member::EtcdMember;
+use instar_runtime::Runtime;
 use instar_storage::Identity;
 use instar_storage::takeover::TakeoverDir;
 
 use super::error::TakeoverError;
-use crate::api::{self, ServeError};
-use crate::runtime::Runtime;
 use crate::startup::StartupError;
 use crate::startup::checks::{check_cluster, check_name_among};
 use crate::startup::process::lock_memory;
@@ -34,7 +34,7 @@ pub fn check(
     let names: Vec<_> = etcd.members.present.values().map(|it| (it.id, &*it.name)).collect();
     check_name_among(config, member_id, &names)?;
     if let Some(tracing) = &config.grpc.tracing {
-        api::check_tracing(tracing).map_err(ServeError::from)?;
+        instar_api::check_tracing(tracing).map_err(ServeError::from)?;
     }
     check_memory(config)?;
     check_rows_and_space(config, directory, etcd, free_bytes)

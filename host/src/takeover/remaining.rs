@@ -10,13 +10,13 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use instar_config::limits;
 use instar_etcd::majority::label;
+use instar_raft::{MemberRecord, MemberStatus, MembershipStatus};
 use instar_storage::host_table::{HOST_TABLE, TAKEN_OVER_ROW};
 use instar_storage::{Tables, Views};
 use tokio::time::{Instant, sleep};
 
+use super::forward::EtcdPeers;
 use super::notice::Notice;
-use crate::api::EtcdPeers;
-use crate::raft::{MemberRecord, MemberStatus, MembershipStatus};
 
 /// Ends once every member has run Instar, and at once in a cluster that was not taken over.
 pub async fn watch(status: Arc<MemberStatus>, views: Views, peers: EtcdPeers) {

@@ -6,8 +6,11 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use instar_apply::{RecoveredState, internal_request};
 use instar_config::{ARCHITECTURE, Caches, Environment};
 use instar_etcd::member::{EtcdMember, MemberError, Replayed, Write};
+use instar_node::open_state;
+use instar_runtime::{Entry, Machine};
 use instar_storage::host_table::{HOST_TABLE, SLOTS_ROW, TAKEN_OVER_ROW, with_host_tables};
 use instar_storage::takeover::Staged;
 use instar_storage::{
@@ -20,9 +23,6 @@ use proto::instar::kv::{AuthUser, AuthUserQuery};
 use proto::instar::log as pb;
 
 use super::error::TakeoverError;
-use crate::apply::{RecoveredState, internal_request};
-use crate::runtime::{Entry, Machine};
-use crate::startup::open_state;
 
 /// What a replay needs, so that it can run on another thread.
 #[derive(Clone)]

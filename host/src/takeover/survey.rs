@@ -14,8 +14,8 @@ use instar_etcd::member::Members;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::api::{EtcdCluster, EtcdPeers};
-use crate::raft::takeover::Exchange;
+use super::forward::{EtcdCluster, EtcdPeers};
+use crate::takeover::agreement::Exchange;
 
 pub struct Survey {
     pub peers: EtcdPeers,

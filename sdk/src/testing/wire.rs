@@ -1,5 +1,5 @@
 //! The messages that the test host exchanges with the engine. The other end is
-//! `host/src/module_test/wire.rs`.
+//! `host/offline/src/module_test/wire.rs`.
 
 use serde::{Deserialize, Serialize};
 

@@ -109,12 +109,3 @@ fn build() -> Result<PathBuf> {
 pub fn timing_flags() -> [String; 2] {
     ["--heartbeat-interval=50".into(), "--election-timeout=500".into()]
 }
-
-#[cfg(test)]
-mod tests {
-    /// `cargo xtask machines` writes this copy.
-    #[test]
-    fn separately_built_machine_is_the_built_in_one() {
-        assert!(machines::KV_1_0 == host::runtime::BUILT_IN);
-    }
-}

@@ -9,20 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::source::Source;
 
 /// A module: the crate's source folder, then the names below it.
-pub type ModulePath = Vec<String>;
+type ModulePath = Vec<String>;
 
-const CRATES: [&str; 10] = [
-    "console/src",
-    "host/src",
-    "host/archive/src",
-    "host/config/src",
-    "host/doctor/src",
-    "host/etcd/src",
-    "host/net/src",
-    "host/storage/src",
-    "ctl/src",
-    "guest-kv/src",
-];
+/// The folders that hold the product's crates.
+const PRODUCT: [&str; 4] = ["console/", "ctl/", "guest-kv/", "host/"];
 /// The crates in which not even the files of one folder may form a cycle.
 const ACYCLIC_CRATES: [&str; 1] = ["ctl/src"];
 /// No chain of re-exports is longer.
@@ -36,7 +26,7 @@ struct Import {
 }
 
 /// Each module, with the other modules of its crate that it uses.
-pub fn graph(sources: &[Source]) -> BTreeMap<ModulePath, BTreeSet<ModulePath>> {
+fn graph(sources: &[Source]) -> BTreeMap<ModulePath, BTreeSet<ModulePath>> {
     let code: BTreeMap<ModulePath, &str> = sources
         .iter()
         .filter(|source| !source.is_test())
@@ -54,11 +44,14 @@ pub fn graph(sources: &[Source]) -> BTreeMap<ModulePath, BTreeSet<ModulePath>> {
 }
 
 fn module_of(path: &str) -> Option<ModulePath> {
-    let root = CRATES.iter().find(|root| path.starts_with(&format!("{root}/")))?;
+    if !PRODUCT.iter().any(|folder| path.starts_with(folder)) {
+        return None;
+    }
+    let root = &path[..path.find("/src/")? + "/src".len()];
     let names = path[root.len() + 1..].strip_suffix(".rs")?.split('/');
-    let is_root_file = |name: &str| name == "lib" || (name == "main" && *root == "ctl/src");
+    let is_root_file = |name: &str| name == "lib" || (name == "main" && root == "ctl/src");
     let names = names.filter(|name| *name != "mod" && !is_root_file(name));
-    Some([*root].into_iter().chain(names).map(str::to_owned).collect())
+    Some([root].into_iter().chain(names).map(str::to_owned).collect())
 }
 
 struct Scopes(BTreeMap<ModulePath, Vec<Import>>);

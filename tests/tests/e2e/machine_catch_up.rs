@@ -25,7 +25,7 @@ fn padded(padding: &[u8]) -> Bytes {
     let section = [b"\x07padding", padding].concat();
     // The length as LEB128, padded to the maximum of five bytes.
     let length = (0..5).map(|at| (section.len() >> (7 * at)) as u8 & 0x7f | u8::from(at < 4) << 7);
-    let mut component = host::runtime::BUILT_IN.to_vec();
+    let mut component = machines::KV_1_0.to_vec();
     component.push(0);
     component.extend(length);
     component.extend(section);

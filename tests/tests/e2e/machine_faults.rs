@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use host::runtime::BUILT_IN;
+use machines::KV_1_0;
 use proto::instar::v1 as pb;
 use tests::case::{TestContext, Verdict};
 use tests::cluster::{Cluster, ClusterSpec};
@@ -17,13 +17,13 @@ const MIB: usize = 1 << 20;
 /// Components that are rejected before they reach the log: description, bytes, and a fragment of
 /// the expected error.
 fn rejected_at_upload() -> Vec<(&'static str, Vec<u8>, &'static str)> {
-    let import = |from: &str, to: &str| hostile::replaced(BUILT_IN, from.as_bytes(), to.as_bytes());
-    let mut damaged = BUILT_IN.to_vec();
+    let import = |from: &str, to: &str| hostile::replaced(KV_1_0, from.as_bytes(), to.as_bytes());
+    let mut damaged = KV_1_0.to_vec();
     let middle = damaged.len() / 2;
     damaged[middle..middle + 64].fill(0xff);
     vec![
         ("garbage", b"no component, but a text".to_vec(), "invalid component"),
-        ("a truncated file", BUILT_IN[..BUILT_IN.len() / 2].to_vec(), "invalid component"),
+        ("a truncated file", KV_1_0[..KV_1_0.len() / 2].to_vec(), "invalid component"),
         ("a damaged file", damaged, "invalid component"),
         ("a core module", b"\0asm\x01\0\0\0".to_vec(), "invalid component"),
         (

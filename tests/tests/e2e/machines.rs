@@ -51,7 +51,7 @@ const PREFIX: &[u8] = b"machines/";
 /// Returns the built-in state machine with an ignored custom section: the same behaviour under a
 /// different digest.
 pub(super) fn twin() -> Bytes {
-    let mut component = host::runtime::BUILT_IN.to_vec();
+    let mut component = machines::KV_1_0.to_vec();
     component.extend_from_slice(&[0, 6, 4, b't', b'w', b'i', b'n', 1]);
     component.into()
 }

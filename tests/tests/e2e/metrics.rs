@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use host::metrics::MISSING;
+use instar_metrics::MISSING;
 use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
 use tests::cluster::{Cluster, ClusterSpec, Program};

@@ -132,7 +132,7 @@ pub async fn components_can_be_downloaded(ctx: TestContext) -> Result<Verdict> {
     fails(&ctl, "module get probe", &["probe.wasm already exists"]).await?;
     // The state of a new cluster does not hold its state machine.
     let machine = ctl.json("machine get -w json").await?;
-    ensure!(read("machine.wasm")? == host::runtime::BUILT_IN, "the download differs");
+    ensure!(read("machine.wasm")? == machines::KV_1_0, "the download differs");
 
     let digest = |saved: &Value| saved["digest"].as_str().map(str::to_owned).context("a digest");
     let (module, machine) = (digest(&module)?, digest(&machine)?);

@@ -3,7 +3,11 @@
 use std::os::unix::fs::MetadataExt;
 
 use anyhow::{Context, Result, ensure};
+use instar_storage::host_table::{HOST_TABLE, TOKEN_KEY_ROW};
+use instar_storage::{OfflineState, Tables};
+use prost::Message;
 use proto::etcdserverpb as pb;
+use proto::instar::log::PutTokenKey;
 use rand::SeedableRng;
 use rand::distr::{Alphanumeric, SampleString};
 use rand::rngs::StdRng;
@@ -107,4 +111,14 @@ pub async fn restart_loads_the_saved_index(ctx: TestContext) -> Result<Verdict> 
         ensure!(member.log().contains("loaded the saved key index"), "{}", member.log());
     }
     Ok(Verdict::Passed)
+}
+
+/// The key with which a stopped member signs tokens.
+pub fn token_key(member: &Member) -> Result<Vec<u8>> {
+    let state = OfflineState::open(&member.data_directory, &[])?;
+    let mut row = Vec::new();
+    state.view().get(HOST_TABLE, TOKEN_KEY_ROW, &mut |value| row = value.to_vec())?;
+    let key = PutTokenKey::decode(&row[..])?.key;
+    ensure!(!key.is_empty(), "the member has no token key");
+    Ok(key.to_vec())
 }

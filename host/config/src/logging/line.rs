@@ -172,8 +172,10 @@ fn truncated(text: &str) -> &str {
     &text[..text.floor_char_boundary(limits::LOG_LINE_BYTES / 4)]
 }
 
-/// Keeps the last directory and the file name, as zap does.
+/// Keeps the last directory and the file name, as zap does. Every crate has a `src`, so the crate's
+/// directory stands for that.
 fn caller(file: &str, line: u32) -> String {
+    let file = file.replace("/src/", "/");
     let start = file.rmatch_indices(['/', '\\']).nth(1).map_or(0, |(at, _)| at + 1);
     format!("{}:{line}", &file[start..])
 }
@@ -205,7 +207,7 @@ mod tests {
 
     fn line() -> Line {
         Line {
-            caller: caller("host/src/api/serve.rs", 7),
+            caller: caller("host/api/src/serve.rs", 7),
             message: "said \"so\"".to_owned(),
             fields: String::new(),
             is_fatal: false,

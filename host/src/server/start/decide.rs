@@ -12,16 +12,16 @@ use std::time::Duration;
 
 use instar_config::{AutoJoin, ClusterState};
 use instar_env::Bug;
+use instar_raft::history::{are_foreign, descends_from};
+use instar_raft::joining::place::{has_url, predecessor};
+use instar_raft::joining::record::Record;
+use instar_raft::joining::survey::Answer;
 use instar_storage::Earlier;
 use proto::instar::log::Member;
 use proto::instar::log::history::Origin;
 use proto::instar::peer::MembersResponse;
 
 use super::facts::{Action, Archive, Disk, Exit, Facts, Fault, Join, OldFiles, Sign, Wait};
-use crate::raft::history::{are_foreign, descends_from};
-use crate::raft::joining::place::{has_url, predecessor};
-use crate::raft::joining::record::Record;
-use crate::raft::joining::survey::Answer;
 use crate::server::refusals::{JoinError, Refused};
 
 /// Without `--auto-join`: how long a new member waits for a peer to say that it has run before. It is

@@ -1,15 +1,16 @@
 //! Finds out what is in the data directory, and opens it if it is usable.
 
 use instar_config::Config;
+use instar_metrics::metrics;
+use instar_node::open_state::OpenError;
+use instar_raft::StartError;
+use instar_raft::joining::record::Record;
 use instar_storage::{
     DataDir, DataDirError, Identity, Log, LogState, Remains, files, has_lost_identity,
     unsynced_files,
 };
 
 use super::facts::{Disk, Fault};
-use crate::metrics::metrics;
-use crate::raft::StartError;
-use crate::raft::joining::record::Record;
 use crate::server::error::ServerError;
 use crate::server::options::bootstraps_cluster;
 use crate::server::refusals::Refused;
@@ -100,7 +101,9 @@ pub fn inspect(config: &Config, eviction: Option<Eviction>) -> Result<Found, Ser
     let recorded = if config.force_new_cluster { record(config) } else { Record::default() };
     let log = match open_log(config, &data) {
         Ok(log) => log,
-        Err(ServerError::Startup(StartupError::Storage(error))) if error.is_lost_data() => {
+        Err(ServerError::Startup(StartupError::Open(OpenError::Storage(error))))
+            if error.is_lost_data() =>
+        {
             return Ok(Found::unusable(config, Fault::Damaged, error.into()));
         }
         Err(error) => return Err(error),

@@ -3,15 +3,15 @@
 //! Invariant: only a member that reaches peers with data, and no leader, mentions
 //! `--force-new-cluster` as a remedy. No advice is to shorten `--initial-cluster`.
 
+use instar_raft::awaited::{Absent, Awaited};
+use instar_raft::history;
+use instar_raft::joining::survey::Answer;
+use instar_raft::quorum_watch::QUORUM_ADVICE;
 use proto::instar::peer::JoinResponse;
 use proto::instar::peer::join_response::Outcome;
 
 use super::decide::own_obstacle;
 use super::facts::{Archive, Disk, Facts, Peer, Sign, Wait};
-use crate::raft::awaited::{Absent, Awaited};
-use crate::raft::history;
-use crate::raft::joining::survey::Answer;
-use crate::raft::quorum_watch::QUORUM_ADVICE;
 
 const INITIAL_MEMBERS: &str = "A new cluster is founded only when all initial members answer and \
     none has data. Start the missing members, and check that their volumes are mounted. If the \

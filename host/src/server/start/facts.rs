@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use instar_config::{AutoJoin, ClusterState, Url};
+use instar_raft::joining::place::NoPlace;
+use instar_raft::joining::record::Record;
+use instar_raft::joining::survey::Answer;
 use instar_storage::Earlier;
 
-use crate::raft::joining::place::NoPlace;
-use crate::raft::joining::record::Record;
-use crate::raft::joining::survey::Answer;
 use crate::server::refusals::{JoinError, Refused};
 
 #[derive(Debug, Clone)]

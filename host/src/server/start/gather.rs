@@ -8,14 +8,14 @@ use futures_util::stream::{self, LocalBoxStream, StreamExt};
 use instar_archive::StoreError;
 use instar_config::{ClusterState, Config, Url};
 use instar_env::thread;
+use instar_raft::joining::record::Record;
+use instar_raft::joining::survey::{Answer, Survey};
 use instar_storage::Fingerprint;
 use tokio::time::{Instant, sleep};
 
 use super::added;
 use super::facts::{Archive, Disk, Facts, Peer};
-use crate::api::EtcdPeers;
-use crate::raft::joining::record::Record;
-use crate::raft::joining::survey::{Answer, Survey};
+use crate::takeover::EtcdPeers;
 
 /// The pause between two requests to one member, and between two looks at the directory.
 pub const INTERVAL: Duration = Duration::from_millis(100);

@@ -24,6 +24,10 @@ use std::time::Duration;
 
 use instar_config::Config;
 use instar_env::{RarePath, Runtime, StopSignals};
+use instar_node::archive::Archive;
+use instar_raft::joining::record::Record;
+use instar_raft::joining::survey::Answer;
+use instar_runtime::BUILT_IN;
 use instar_storage::{DataDir, Fingerprint, Identity, Remains, has_earlier_log, has_set_aside};
 
 use self::decide::decide;
@@ -33,10 +37,6 @@ use self::facts::{Action, Disk, Exit, Facts, Flags, Joined, OldFiles};
 use self::waiting::{End, Waiting};
 use super::error::ServerError;
 use super::ports::Ports;
-use crate::archive::Archive;
-use crate::raft::joining::record::Record;
-use crate::raft::joining::survey::Answer;
-use crate::runtime::BUILT_IN;
 use crate::startup::settings::urls;
 
 pub(super) struct Start<'a> {

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use instar_config::{AutoJoin, ClusterState};
+use instar_raft::joining::record::Record;
+use instar_raft::joining::survey::{Answer, Running};
 use instar_storage::{Earlier, Identity};
 use proto::instar::log::history::Origin;
 use proto::instar::log::{History, Member};
@@ -13,8 +15,6 @@ use proto::instar::peer::MembersResponse;
 use super::decide::decide;
 use super::explain;
 use super::facts::{Action, Archive, Disk, Facts, Fault, Flags, Joined, OldFiles, Peer, Wait};
-use crate::raft::joining::record::Record;
-use crate::raft::joining::survey::{Answer, Running};
 use crate::server::refusals::JoinError;
 
 const CLUSTER: u64 = 7;

@@ -6,6 +6,10 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use instar_config::{ARCHITECTURE, Config, Environment, limits};
+use instar_node::archive::Archive;
+use instar_raft::awaited::Awaited;
+use instar_raft::joining::responder;
+use instar_raft::joining::survey::{Answer, Survey};
 use instar_storage::Fingerprint;
 use proto::instar::log::Member;
 use proto::instar::peer::join_response::Outcome;
@@ -17,11 +21,6 @@ use super::decide::{BOOTSTRAP_CHECK, decide};
 use super::explain;
 use super::facts::{Action, Disk, Facts, Join, Joined, OldFiles};
 use super::gather::{self, INTERVAL, Update, Updates};
-use crate::api;
-use crate::archive::Archive;
-use crate::raft::awaited::Awaited;
-use crate::raft::joining::responder;
-use crate::raft::joining::survey::{Answer, Survey};
 use crate::server::ports::Ports;
 use crate::server::refusals::Refused;
 
@@ -74,7 +73,7 @@ impl Waiting<'_> {
             // During a short wait, clients' connections stay in the backlog until the member serves.
             if for_clients.is_none() && self.facts.waited > BOOTSTRAP_CHECK * 2 {
                 let (sender, receiver) = watch::channel(String::new());
-                api::serve_waiting(
+                instar_api::serve_waiting(
                     self.ports.clients.try_clone()?,
                     self.config.http.clone(),
                     receiver,

@@ -11,9 +11,9 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use h2::RecvStream;
-use host::api::parsers::{self, Code, Encoding, LargeMessages, Requests, SendBacklog, Status};
-use host::metrics::Calls;
+use instar_api::parsers::{self, Code, Encoding, LargeMessages, Requests, SendBacklog, Status};
 use instar_config::limits::{CALL_WINDOW_BYTES, CONNECTION_WINDOW_BYTES, RECEIVE_STALL};
+use instar_metrics::Calls;
 use tokio::io::DuplexStream;
 use tokio::sync::Semaphore;
 

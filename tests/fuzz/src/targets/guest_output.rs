@@ -6,9 +6,9 @@
 use std::path::Path;
 use std::sync::LazyLock;
 
-use host::runtime::parsers::{Change, CountAt, Decoder, EndedEntry, UncheckedOutcome, accept};
-use host::runtime::{Description, Rejection};
 use instar_config::Environment;
+use instar_runtime::parsers::{Change, CountAt, Decoder, EndedEntry, UncheckedOutcome, accept};
+use instar_runtime::{Description, Rejection};
 use instar_storage::{Overlay, State, TableKind, TableSpec, in_memory};
 
 use super::Target;

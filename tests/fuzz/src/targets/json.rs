@@ -5,7 +5,7 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use host::api::parsers::{Values, decode_json, encode_json};
+use instar_api::parsers::{Values, decode_json, encode_json};
 use prost_reflect::DescriptorPool;
 use serde_json::{Deserializer, Value};
 

@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use host::runtime::parsers::BareEngines;
+use instar_runtime::parsers::BareEngines;
 
 use super::Target;
 

@@ -1,8 +1,8 @@
 //! The functions that read a few fields of a message without decoding it. Each must agree with
 //! prost.
 
-use host::api::parsers::is_plain_put;
-use host::apply::{Fields, REVISION_KEY_BYTES, WatchEvent};
+use instar_api::parsers::is_plain_put;
+use instar_apply::{Fields, REVISION_KEY_BYTES, WatchEvent};
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use proto::etcdserverpb::PutRequest;

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Result, anyhow};
-use host::runtime::{BUILT_IN, Runtime, RuntimeError};
 use instar_config::Environment;
+use instar_runtime::{BUILT_IN, Runtime, RuntimeError};
 
 use crate::work::machines::FAULTY;
 

@@ -104,7 +104,8 @@ fn replay(actor: &mut Actor, task: Task) -> Result<Message> {
     let seed = actor.random.random();
     let replaying = std::thread::spawn(move || {
         libc_calls::simulate_entropy(seed);
-        let replayed = host::archive::replay_archive(&job, bucket, Some(cache), &mut |_| Ok(()));
+        let replayed =
+            instar_offline::replay::replay_archive(&job, bucket, Some(cache), &mut |_| Ok(()));
         replayed.map_err(|error| anyhow::anyhow!("{error}"))
     });
     replaying.join().expect("the replay does not panic").context("replay the archive")

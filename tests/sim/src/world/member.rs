@@ -12,6 +12,7 @@ use std::{fs, io};
 use host::server::{self, ServerError};
 use host::startup::StartupError;
 use instar_config::{Config, Invocation};
+use instar_node::open_state::OpenError;
 use tokio::sync::Notify;
 
 use super::disk::MemberDisk;
@@ -336,7 +337,7 @@ impl Member {
             Err(ServerError::Join(_)) => true,
             Err(ServerError::Unrepaired { .. }) => self.may_be_damaged.get(),
             // A start repairs the state only once.
-            Err(ServerError::Startup(StartupError::Storage(error)))
+            Err(ServerError::Startup(StartupError::Open(OpenError::Storage(error))))
                 if error.is_damage() && self.may_be_damaged.get() =>
             {
                 true

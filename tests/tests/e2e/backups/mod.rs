@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use instar_storage::OfflineState;
 use serde_json::json;
 use tests::case::{Case, TestContext, Verdict};
 use tests::cluster::{Cluster, ClusterSpec, Program, instarctl};
@@ -80,8 +79,7 @@ async fn restored_cluster_behaves_like_the_original(ctx: TestContext) -> Result<
     let expected = Contents::of(&original.members[0]).await?;
     let old_token = original.members[0].token.clone().context("no token")?;
     original.members[0].terminate().await?;
-    let state = OfflineState::open(&original.members[0].data_directory, &[])?;
-    let key = host::apply::token_key(&*state.view())?.context("no token key")?;
+    let key = crate::state_file::token_key(&original.members[0])?;
     ensure!(!fs::read(&backup)?.windows(key.len()).any(|it| it == key), "the key is in the backup");
 
     let (mut cluster, log) = restore(plan(&ctx, 3, "restored"), &backup, &[]).await?;

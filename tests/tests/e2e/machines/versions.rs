@@ -3,9 +3,9 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use host::runtime::{BUILT_IN, BUILT_IN_VERSION};
 use instar_config::InitialCluster;
 use instar_storage::{DataDir, Identity};
+use machines::{KV_1_0, KV_1_0_VERSION};
 use proto::etcdserverpb::AlarmMember;
 use sha2::{Digest, Sha256};
 use tests::case::{TestContext, Verdict};
@@ -49,7 +49,7 @@ async fn expect_active(cluster: &Cluster, machine: &[u8]) -> Result<()> {
 pub async fn new_binary_keeps_the_active_machine(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
     let mut cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).prepare()?;
-    let older = hostile::replaced(BUILT_IN, BUILT_IN_VERSION.as_bytes(), b"1.0.0");
+    let older = hostile::replaced(KV_1_0, KV_1_0_VERSION.as_bytes(), b"1.0.0");
     init_data_dirs(&cluster.members, &older)?;
     cluster.start_all().await?;
     cluster.client(0).put("versions/a", "1").await?;
@@ -68,7 +68,7 @@ pub async fn new_binary_keeps_the_active_machine(ctx: TestContext) -> Result<Ver
 
     let ctl = Ctl::instarctl()?.of(&cluster.members[0]);
     let suggestion = format!(
-        "MEND  state machine kv 1.0.0 is active, and all members have kv {BUILT_IN_VERSION} built \
+        "MEND  state machine kv 1.0.0 is active, and all members have kv {KV_1_0_VERSION} built \
          in\n      run `instarctl machine deploy --built-in`"
     );
     ctl.doctor_says(&suggestion).await?;
@@ -79,8 +79,8 @@ pub async fn new_binary_keeps_the_active_machine(ctx: TestContext) -> Result<Ver
     client.prepare_machine(&digest).await?;
     client.activate_machine(&digest, None).await?;
     cluster.client(2).put("versions/c", "1").await?;
-    expect_active(&cluster, BUILT_IN).await?;
-    ctl.doctor_says(&format!("ok    state machine kv {BUILT_IN_VERSION} is active")).await?;
+    expect_active(&cluster, KV_1_0).await?;
+    ctl.doctor_says(&format!("ok    state machine kv {KV_1_0_VERSION} is active")).await?;
     Ok(Verdict::Passed)
 }
 

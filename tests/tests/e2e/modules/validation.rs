@@ -1,8 +1,8 @@
 //! Uploading components that are not valid modules.
 
 use anyhow::{Context, Result, ensure};
-use host::runtime::BUILT_IN;
 use instar_config::limits::COMPONENT_BYTES;
+use machines::KV_1_0;
 use proto::instar::v1 as module_pb;
 use tests::case::{TestContext, Verdict};
 use tests::cluster::ClusterSpec;
@@ -25,7 +25,7 @@ fn invalid_components() -> [(&'static str, Vec<u8>, &'static str); 7] {
             with("instar:module/log@1.0.0", "wasi:cli/stderr-i@1.0.0"),
             "imports `wasi:cli/stderr-i@1.0.0`; a module may import only kv, store and log",
         ),
-        ("a machine", BUILT_IN.to_vec(), "a module may import only kv, store and log"),
+        ("a machine", KV_1_0.to_vec(), "a module may import only kv, store and log"),
         (
             "a component without exports",
             b"\0asm\x0d\0\x01\0".to_vec(),

@@ -3,7 +3,6 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use instar_storage::OfflineState;
 use tests::case::{TestContext, Verdict};
 use tests::cluster::instarctl;
 use tests::ctl::{Ctl, text};
@@ -101,15 +100,13 @@ async fn restored_cluster_keeps_its_ancestor(
     cluster.kill_all();
     let old_files = files(&archive.path().join(&ancestor))?;
     for member in &mut cluster.members {
-        let state = OfflineState::open(&member.data_directory, &[])?;
-        let key = host::apply::token_key(&*state.view())?.context("no token key")?;
+        let key = crate::state_file::token_key(member)?;
         for file in &old_files {
             ensure!(
                 !fs::read(file)?.windows(key.len()).any(|it| it == key),
                 "{file:?} has the key"
             );
         }
-        drop(state);
         fs::remove_dir_all(&member.data_directory)?;
         fs::create_dir_all(member.data_directory.join("lost+found"))?;
         member.flags.push("--archive-retention=1ms".to_owned());

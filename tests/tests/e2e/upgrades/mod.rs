@@ -309,11 +309,11 @@ async fn built_in_machine_runs_on_the_released_binary(ctx: TestContext) -> Resul
     let mut cluster = Released.prepare(&plan(&ctx, 1, "cluster"))?;
     cluster.start_all().await?;
     let file = ctx.directory.join("built-in.wasm");
-    fs::write(&file, host::runtime::BUILT_IN)?;
+    fs::write(&file, machines::KV_1_0)?;
     let ctl = Released.ctl(&cluster.members[0])?;
     let client = cluster.client(0);
     // The release may have the same one built in.
-    let uploaded = client.put_machine(host::runtime::BUILT_IN).await?;
+    let uploaded = client.put_machine(machines::KV_1_0).await?;
     if uploaded.digest != client.machines().await?.active {
         ctl.activate_machine(&file).await?;
         // After this, the previous state machine cannot answer in its place.

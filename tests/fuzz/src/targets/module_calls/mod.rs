@@ -10,8 +10,8 @@ mod state;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use host::runtime::parsers::{BareEngines, BareModule};
-use host::runtime::{CallError, Hook, Operation, TouchedKey, Written};
+use instar_runtime::parsers::{BareEngines, BareModule};
+use instar_runtime::{CallError, Hook, Operation, TouchedKey, Written};
 
 use self::guest::{CALL_WORDS, CALLS, IMPORTS, MEMORY_BYTES};
 use super::Target;

@@ -4,8 +4,8 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use host::runtime::{Access, Actor, Budget, KeyValue, QueryError, Read, StateReader};
 use instar_config::Environment;
+use instar_runtime::{Access, Actor, Budget, KeyValue, QueryError, Read, StateReader};
 use instar_storage::{StorageError, TableId, TableKind, Tables};
 
 /// The prefix of the module's keys, and of its rows.

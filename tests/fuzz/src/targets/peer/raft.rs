@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::stream;
-use host::raft::parsers::*;
+use instar_raft::parsers::*;
 use instar_storage::testing::scratch;
 use instar_storage::{AppliedId, AppliedState};
 use prost::Message;

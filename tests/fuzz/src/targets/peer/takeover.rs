@@ -4,7 +4,7 @@
 use std::fs;
 
 use futures_util::stream;
-use host::raft::parsers::{Step, next_step, receive_state};
+use host::takeover::parsers::{Step, next_step, receive_state};
 use instar_storage::Identity;
 use instar_storage::takeover::TakeoverDir;
 use instar_storage::testing::scratch;

@@ -1,0 +1,105 @@
+//! The state of this member.
+
+use std::collections::BTreeMap;
+
+use instar_metrics::{MachineGauge, MachineStatus};
+pub use instar_raft::MemberRecord;
+use proto::Alarm;
+use proto::instar::v1::ModuleUsage;
+
+use super::error::RequestError;
+
+/// What every service needs: response headers, the checks of a call, and linearizable reads.
+pub trait MemberBackend: Send + Sync + 'static {
+    /// This member's term, leader and role. Called for every call, so it must be cheap.
+    fn raft_status(&self) -> RaftStatus;
+
+    /// The term alone, for every response header. Cheaper than `raft_status`, which reads a clock.
+    fn raft_term(&self) -> u64;
+
+    /// The revision of the latest view. Cheaper than `status`.
+    fn revision(&self) -> u64;
+
+    /// The size that the quota limits. Called for every write, so it must be cheap.
+    fn db_size_in_use_bytes(&self) -> u64;
+
+    /// The alarms in this member's state, plus its own if it is out of service and so cannot apply
+    /// that alarm.
+    fn alarms(&self) -> Vec<Alarm>;
+
+    /// Waits until this member has applied everything that was committed when the call began.
+    fn read_index(&self) -> impl Future<Output = Result<(), RequestError>> + Send;
+
+    /// Waits until this member is out of service. Returns the error that ends client streams, so
+    /// that the clients fail over to another member.
+    fn out_of_service(&self) -> impl Future<Output = RequestError> + Send;
+
+    /// Waits until this member is in service.
+    fn in_service(&self) -> impl Future<Output = ()> + Send;
+}
+
+/// For the health checks, and the services that report on this member.
+pub trait StatusBackend: MemberBackend {
+    fn status(&self) -> NodeStatus;
+
+    /// The members of the cluster, sorted by ID.
+    fn members(&self) -> Vec<MemberRecord>;
+}
+
+/// For `/metrics`.
+pub trait MetricsBackend: StatusBackend {
+    /// Free space on the database's disk, if known.
+    fn disk_free_bytes(&self) -> Option<u64>;
+
+    /// The metrics that the state machine reports.
+    fn machine_metrics(&self) -> Vec<MachineGauge>;
+
+    fn machine_status(&self) -> MachineStatus;
+
+    /// What each module holds and does, by name.
+    fn module_usage(&self) -> impl Future<Output = BTreeMap<String, ModuleUsage>> + Send;
+
+    /// The number of this member's proposals that await their outcome.
+    fn pending_proposals(&self) -> u64;
+
+    /// The range reads that wait for their turn or for a thread.
+    fn waiting_queries(&self) -> u64;
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RaftStatus {
+    pub raft_term: u64,
+    /// 0 if no leader is known.
+    pub leader: u64,
+    /// Whether no leader is known only because a leadership transfer is in progress.
+    pub is_transferring: bool,
+    pub is_learner: bool,
+    /// Whether it is a learner that serves the whole API.
+    pub is_replica: bool,
+}
+
+impl RaftStatus {
+    /// Whether this member serves only what etcd's learners serve.
+    pub fn is_restricted(self) -> bool {
+        self.is_learner && !self.is_replica
+    }
+}
+
+/// The data behind `Maintenance.Status` and the health checks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeStatus {
+    pub raft_status: RaftStatus,
+    /// The key-value store's revision.
+    pub revision: u64,
+    /// The commit index.
+    pub raft_index: u64,
+    pub raft_applied_index: u64,
+    pub db_size_bytes: u64,
+    pub db_size_in_use_bytes: u64,
+    pub state_file_bytes: u64,
+    pub alarms: Vec<Alarm>,
+    /// Other problems of this member, as messages for the operator.
+    pub errors: Vec<String>,
+    /// What this member waits for before it can be ready, such as a quorum.
+    pub awaited: Option<String>,
+}

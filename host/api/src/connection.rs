@@ -1,0 +1,398 @@
+//! Serves one client connection.
+//!
+//! As in etcd, plaintext HTTP/2 carries only gRPC, and HTTP/1.1 carries the HTTP endpoints. With
+//! TLS, HTTP/2 carries both. The client's first bytes determine the protocol.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Poll;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt;
+use h2::server::SendResponse;
+use h2::{Ping, PingPong, RecvStream};
+use http::Request;
+use http::header::CONTENT_LENGTH;
+use hyper::body::Incoming;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use instar_config::{limits, logging};
+use instar_env::tunable;
+use instar_net::tls::{Acceptor, ServerStream};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::sync::{oneshot, watch};
+use tokio::time::{sleep, timeout};
+
+use super::backend::Backend;
+use super::context::Service;
+use super::grpc::backpressure::SendBacklog;
+use super::grpc::poll_gate::PollGate;
+use super::http::body::RequestBody;
+use super::http::client::Client;
+use super::http::loopback::Loopback;
+use super::http::{self as endpoints, http2};
+use super::identity::{Address, CertificateName, admits_certificate};
+use super::net::drain::{Draining, Shutdown};
+use super::net::listener::{Port, Protocols, Transport};
+use super::net::ping_policy::PingPolicy;
+use super::net::rewind::Rewind;
+use super::net::socket::{ClientStream, begins_handshake, remote};
+use super::net::window::Windows;
+use super::net::write_coalescing::CoalescingWriter;
+use super::router;
+use super::settings::Settings;
+
+/// The first bytes of every HTTP/2 connection.
+pub(crate) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+/// Counts a call as in flight, on its connection and on its thread, until dropped.
+struct InFlightCall<C> {
+    calls: Arc<AtomicUsize>,
+    service: Arc<Service<C>>,
+}
+
+impl<C> InFlightCall<C> {
+    /// Returns `None` if the connection has reached its share of calls.
+    fn new(calls: &Arc<AtomicUsize>, service: &Arc<Service<C>>) -> Option<InFlightCall<C>> {
+        let own = calls.load(Ordering::Relaxed);
+        let others = service.open_calls.load(Ordering::Relaxed) - own;
+        if own >= limits::fair_share(limits::OPEN_CALLS, others, limits::MIN_CALLS) {
+            return None;
+        }
+        calls.fetch_add(1, Ordering::Relaxed);
+        service.open_calls.fetch_add(1, Ordering::Relaxed);
+        Some(InFlightCall { calls: calls.clone(), service: service.clone() })
+    }
+}
+
+impl<C> Drop for InFlightCall<C> {
+    fn drop(&mut self) {
+        self.calls.fetch_sub(1, Ordering::Relaxed);
+        self.service.open_calls.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Serves a connection until it closes. Errors concern only that client, and are logged at debug
+/// level.
+pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientStream, port: Port) {
+    let mut stopping = service.stopping.clone();
+    let address = remote(&stream);
+    let secured = tokio::select! {
+        biased;
+        secured = secure(service.acceptor.as_ref(), stream, port.transport) => secured,
+        () = has_stopped(&mut stopping) => None,
+    };
+    let Some(mut stream) = secured else { return };
+    let Some((prefix, is_http2)) = first_bytes(&mut stream, stopping.clone()).await else { return };
+    let is_secure = stream.is_secured();
+    let user_name = service.acceptor.as_ref().and_then(|it| it.user_name(&stream));
+    let certificate_name = user_name.map(|name| CertificateName(name.into()));
+    let io = Rewind::new(prefix, stream);
+    let (open, closed) = oneshot::channel();
+    let client = || {
+        Arc::new(Client {
+            _open: open,
+            service: service.clone(),
+            protocols: port.protocols,
+            has_console: port.has_console(service.settings.http.console.mode),
+            is_secure,
+            certificate_name: certificate_name.clone(),
+            address,
+            loopback: loopback(service.clone(), None, address),
+            console_loopback: loopback(service.clone(), certificate_name.clone(), address),
+        })
+    };
+    match (is_http2, port.protocols) {
+        // As in etcd, a client that uses the wrong protocol is disconnected.
+        (true, Protocols::HttpOnly | Protocols::MetricsOnly) if !is_secure => {}
+        (false, Protocols::GrpcOnly) => {}
+        (true, _) => {
+            let http_client = is_secure.then(client);
+            let windows = Windows::new(Some(service.wide_connections.clone()));
+            let client = Http2Client { certificate_name, address, http_client };
+            serve_http2(service, io, client, windows, stopping).await;
+        }
+        (false, _) => {
+            serve_http1(client(), io, stopping).await;
+            // A WebSocket continues in a task of its own, which holds the client.
+            let Err(_) = closed.await;
+        }
+    }
+}
+
+/// A connection to the gRPC server on this thread, whose client has this certificate name and
+/// address.
+fn loopback<C: Backend>(
+    service: Arc<Service<C>>,
+    certificate_name: Option<CertificateName>,
+    address: Address,
+) -> Loopback {
+    Loopback::new(move |io| {
+        let client =
+            Http2Client { certificate_name: certificate_name.clone(), address, http_client: None };
+        let stopping = service.stopping.clone();
+        tokio::spawn(serve_http2(service.clone(), io, client, Windows::new(None), stopping));
+    })
+}
+
+/// Performs the TLS handshake if the port calls for one. Returns `None` if that fails.
+pub async fn secure(
+    acceptor: Option<&Arc<Acceptor>>,
+    stream: ClientStream,
+    transport: Transport,
+) -> Option<ServerStream<ClientStream>> {
+    let is_secure = match transport {
+        Transport::Plain => false,
+        Transport::Secure => true,
+        Transport::Either => {
+            timeout(limits::FIRST_BYTES_TIMEOUT, begins_handshake(&stream)).await.ok()?.ok()?
+        }
+    };
+    if !is_secure {
+        return Some(ServerStream::Plain(stream));
+    }
+    let remote = remote(&stream);
+    // Boxed, to keep the future small for plaintext connections.
+    Box::pin(acceptor?.accept(stream, remote)).await
+}
+
+/// Reads enough to tell whether this is HTTP/2. Returns `None` on EOF, error, timeout or shutdown.
+async fn first_bytes(
+    stream: &mut ServerStream<ClientStream>,
+    mut stopping: watch::Receiver<bool>,
+) -> Option<(Bytes, bool)> {
+    let read = async {
+        let mut prefix = BytesMut::with_capacity(HTTP2_PREFACE.len());
+        loop {
+            let bytes = prefix.len();
+            if prefix != HTTP2_PREFACE[..bytes.min(HTTP2_PREFACE.len())] {
+                return Some((prefix.freeze(), false));
+            }
+            if bytes == HTTP2_PREFACE.len() {
+                return Some((prefix.freeze(), true));
+            }
+            let mut missing = [0; HTTP2_PREFACE.len()];
+            match stream.read(&mut missing[bytes..]).await {
+                Ok(0) | Err(_) => return None,
+                Ok(count) => prefix.extend_from_slice(&missing[bytes..bytes + count]),
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        read = timeout(limits::FIRST_BYTES_TIMEOUT, read) => read.ok().flatten(),
+        () = has_stopped(&mut stopping) => None,
+    }
+}
+
+/// Waits until the server accepts calls. Returns false on timeout or shutdown.
+async fn is_open(mut open: watch::Receiver<bool>, stopping: &mut watch::Receiver<bool>) -> bool {
+    tokio::select! {
+        biased;
+        opened = timeout(limits::FIRST_BYTES_TIMEOUT, open.wait_for(|open| *open)) => {
+            matches!(opened, Ok(Ok(_)))
+        }
+        () = has_stopped(stopping) => false,
+    }
+}
+
+/// Waits until the server stops or is dropped.
+async fn has_stopped(stopping: &mut watch::Receiver<bool>) {
+    let _ = stopping.wait_for(|stopping| *stopping).await;
+}
+
+/// Waits until the server stops, or the connection turns out to be one too many for its tenant.
+async fn must_close(stopping: &mut watch::Receiver<bool>, backlog: &SendBacklog) {
+    tokio::select! {
+        biased;
+        () = has_stopped(stopping) => {}
+        () = backlog.is_excess.notified() => {}
+    }
+}
+
+async fn serve_http1<C: Backend>(
+    client: Arc<Client<C>>,
+    io: Rewind<ServerStream<ClientStream>>,
+    mut stopping: watch::Receiver<bool>,
+) {
+    let handler = hyper::service::service_fn(move |request: Request<Incoming>| {
+        endpoints::serve(client.clone(), request.map(RequestBody::Http1))
+    });
+    let connection = hyper::server::conn::http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(limits::FIRST_BYTES_TIMEOUT)
+        .max_buf_size(limits::HTTP1_BUFFER_BYTES)
+        .title_case_headers(true)
+        .serve_connection(TokioIo::new(io), handler)
+        .with_upgrades();
+    let mut connection = pin!(connection);
+    let ended = tokio::select! {
+        biased;
+        ended = &mut connection => ended,
+        () = has_stopped(&mut stopping) => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
+    if let Err(error) = ended {
+        logging::debug!(%error, "HTTP/1.1 connection failed");
+    }
+}
+
+/// Events of an HTTP/2 connection other than a new call.
+enum Interruption {
+    KeepaliveTimeout,
+    LargeRequest,
+    Stopping,
+}
+
+/// The client of an HTTP/2 connection.
+struct Http2Client<C> {
+    certificate_name: Option<CertificateName>,
+    address: Address,
+    http_client: Option<Arc<Client<C>>>,
+}
+
+/// Wraps a connection to drain it at shutdown, to limit pings and to combine small writes.
+fn wrap_http2<T: AsyncRead + AsyncWrite + Unpin>(
+    io: T,
+    settings: &Settings,
+    shutdown: &Shutdown,
+    calls: &Arc<AtomicUsize>,
+) -> PingPolicy<CoalescingWriter<Draining<T>>> {
+    let io = CoalescingWriter::new(Draining::new(io, shutdown.clone(), calls.clone()));
+    PingPolicy::new(io, HTTP2_PREFACE.len(), settings.grpc.keepalive_min_time, calls.clone())
+}
+
+/// Serves gRPC on a client's or a loopback connection, and the HTTP endpoints too if
+/// `http_client` is set. `certificate_name` comes from the client's certificate.
+async fn serve_http2<C: Backend>(
+    service: Arc<Service<C>>,
+    io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    Http2Client { certificate_name, address, http_client }: Http2Client<C>,
+    mut windows: Windows,
+    mut stopping: watch::Receiver<bool>,
+) {
+    // Until a client receives SETTINGS it considers the connection not ready, and uses another
+    // member.
+    if !is_open(service.open.clone(), &mut stopping).await {
+        return;
+    }
+    let backlog = Arc::new(SendBacklog::default());
+    if certificate_name.as_ref().is_some_and(|name| !admits_certificate(&service, &backlog, name)) {
+        return;
+    }
+    let settings = service.settings.clone();
+    let calls = Arc::new(AtomicUsize::new(0));
+    let shutdown = Shutdown::default();
+    let io = wrap_http2(io, &settings, &shutdown, &calls);
+    let handshake = http2_settings(&settings).handshake::<_, Bytes>(io);
+    let mut connection = match timeout(limits::FIRST_BYTES_TIMEOUT, handshake).await {
+        Ok(Ok(connection)) => connection,
+        Ok(Err(error)) => return logging::debug!(%error, "HTTP/2 handshake failed"),
+        Err(_) => return,
+    };
+    let mut keepalive_timeout = pin!(keepalive_timeout(connection.ping_pong(), &settings));
+    let mut stopped = pin!(must_close(&mut stopping, &backlog));
+    let mut gate = PollGate::default();
+    let mut large_request = pin!(backlog.large_request.notified());
+    loop {
+        let interrupted = poll_fn(|cx| {
+            gate.poll(cx, |cx| match keepalive_timeout.as_mut().poll(cx) {
+                Poll::Ready(()) => Poll::Ready(Interruption::KeepaliveTimeout),
+                Poll::Pending if large_request.as_mut().poll(cx).is_ready() => {
+                    Poll::Ready(Interruption::LargeRequest)
+                }
+                Poll::Pending if shutdown.has_begun() => Poll::Pending,
+                Poll::Pending => stopped.as_mut().poll(cx).map(|()| Interruption::Stopping),
+            })
+        });
+        tokio::select! {
+            biased;
+            accepted = connection.accept() => match accepted {
+                Some(Ok((request, response))) => {
+                    let request = with_name(request, &certificate_name);
+                    let Some(open) = InFlightCall::new(&calls, &service) else {
+                        router::reject(&service, &backlog, address, request, response);
+                        continue;
+                    };
+                    spawn_call(open, &backlog, address, &http_client, request, response);
+                }
+                Some(Err(error)) => return logging::debug!(%error, "HTTP/2 connection failed"),
+                None => return,
+            },
+            interruption = interrupted => match interruption {
+                Interruption::KeepaliveTimeout => {
+                    return logging::debug!("client keepalive timed out");
+                }
+                Interruption::LargeRequest => {
+                    large_request.set(backlog.large_request.notified());
+                    windows.widen(&mut connection);
+                }
+                Interruption::Stopping => {
+                    shutdown.begin();
+                    connection.graceful_shutdown();
+                }
+            },
+        }
+    }
+}
+
+fn with_name<B>(mut request: Request<B>, certificate_name: &Option<CertificateName>) -> Request<B> {
+    if let Some(name) = certificate_name {
+        request.extensions_mut().insert(name.clone());
+    }
+    request
+}
+
+/// Serves a gRPC or plain HTTP request in a new task.
+fn spawn_call<C: Backend>(
+    open: InFlightCall<C>,
+    backlog: &Arc<SendBacklog>,
+    address: Address,
+    http_client: &Option<Arc<Client<C>>>,
+    request: Request<RecvStream>,
+    response: SendResponse<Bytes>,
+) {
+    if let Some(client) = http_client
+        && http2::is_plain_http(client, &request)
+    {
+        let length = request.headers().get(CONTENT_LENGTH).and_then(|value| value.to_str().ok());
+        let length = length.and_then(|length| length.parse::<u64>().ok());
+        if length.is_some_and(|length| length > limits::CALL_WINDOW_BYTES.into()) {
+            backlog.large_request.notify_one();
+        }
+        let served = http2::serve(client.clone(), request, response).boxed();
+        tokio::spawn(served.map(move |()| drop(open)));
+        return;
+    }
+    let call = router::serve(open.service.clone(), backlog.clone(), address, request, response);
+    // An `async` block would reserve space for the call's future twice, and copy it.
+    tokio::spawn(call.map(move |()| drop(open)));
+}
+
+fn http2_settings(settings: &Settings) -> h2::server::Builder {
+    let mut builder = h2::server::Builder::new();
+    builder
+        .initial_window_size(limits::CALL_WINDOW_BYTES)
+        .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES)
+        .max_concurrent_streams(limits::CONCURRENT_CALLS.min(settings.grpc.max_concurrent_streams))
+        .max_header_list_size(limits::HEADER_LIST_BYTES)
+        .max_send_buffer_size(tunable!(limits::SEND_BUFFER_BYTES))
+        .max_pending_accept_reset_streams(limits::CONCURRENT_CALLS as usize)
+        .data_frame_budget(limits::SMALL_FRAMES_BYTES);
+    builder
+}
+
+/// Returns when the client fails to acknowledge a ping in time.
+async fn keepalive_timeout(ping_pong: Option<PingPong>, settings: &Settings) {
+    let Some(mut ping_pong) = ping_pong else { return std::future::pending().await };
+    loop {
+        sleep(settings.grpc.keepalive_interval).await;
+        match timeout(settings.grpc.keepalive_timeout, ping_pong.ping(Ping::opaque())).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(_)) | Err(_) => return,
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Checks the host and origin of an HTTP request, and passes it to its endpoint.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use http::header::ALLOW;
+use http::request::Parts;
+use http::{HeaderValue, Method, Request, StatusCode};
+use instar_config::{Cors, versions};
+
+use super::body::RequestBody;
+use super::client::Client;
+use super::cors::{
+    add_cors, allowed_origin, check_host, check_no_origin, check_origin, check_own_route,
+    is_browser,
+};
+use super::health::{self, Check};
+use super::query::Query;
+use super::response::{HttpResponse, JSON, error, redirect, reply};
+use super::routes::{Guard, Route};
+use super::{console, gateway, metrics, module};
+use crate::backend::Backend;
+use crate::net::listener::Protocols;
+
+/// Serves one request.
+pub(crate) async fn serve<C: Backend>(
+    client: Arc<Client<C>>,
+    request: Request<RequestBody>,
+) -> Result<HttpResponse, Infallible> {
+    let http = &client.service.settings.http;
+    let uri = request.uri().clone();
+    let (route, rest) = Route::find(uri.path(), client.protocols, http.gateway);
+    let (head, body) = request.into_parts();
+    if let Some(rejection) = check(&client, route.guard(), &head) {
+        return Ok(rejection);
+    }
+    let has_cors = client.protocols != Protocols::MetricsOnly
+        && match route.guard() {
+            Guard::Etcd => true,
+            Guard::Instar => http.cors != Cors::Unset,
+            Guard::Console | Guard::NoPages => false,
+        };
+    let origin = if has_cors { allowed_origin(http, &head.headers) } else { None };
+    let mut reply = if has_cors && head.method == Method::OPTIONS {
+        // A CORS preflight request.
+        HttpResponse::default()
+    } else {
+        dispatch(&client, route, rest, Request::from_parts(head, body)).await
+    };
+    if let Some(origin) = origin {
+        add_cors(reply.headers_mut(), origin);
+    }
+    Ok(reply)
+}
+
+/// Returns the rejection, if the request must not be served.
+fn check<C>(client: &Client<C>, guard: Guard, head: &Parts) -> Option<HttpResponse> {
+    let http = &client.service.settings.http;
+    let headers = &head.headers;
+    // DNS rebinding cannot defeat TLS. Probes and scrapers may address a metrics port by any name,
+    // as in etcd.
+    let checks_host =
+        !client.is_secure && (client.protocols != Protocols::MetricsOnly || is_browser(headers));
+    let host = || if checks_host { check_host(http, headers) } else { None };
+    match guard {
+        Guard::Console => None,
+        Guard::Instar => host().or_else(|| check_own_route(http, head, client.is_secure)),
+        Guard::Etcd => host().or_else(|| check_origin(http, &head.method, headers)),
+        Guard::NoPages => host().or_else(|| check_no_origin(headers)),
+    }
+}
+
+/// `rest` is the path after the route's prefix.
+async fn dispatch<C: Backend>(
+    client: &Arc<Client<C>>,
+    route: Route,
+    rest: &str,
+    request: Request<RequestBody>,
+) -> HttpResponse {
+    let service = &client.service;
+    let not_found = || error(StatusCode::NOT_FOUND, "404 page not found");
+    let query = Query::parse(request.uri().query().unwrap_or_default());
+    let checks = Check::under(request.uri().path());
+    match route {
+        Route::Console => console::serve(client, request).await,
+        Route::GatewayRoot => redirect(request.method(), "/v3/"),
+        Route::Gateway => gateway::serve(client, &format!("/v3/{rest}"), request).await,
+        Route::ModuleCall => module::call(service, &client.address, rest, request).await,
+        Route::ModuleQuery => module::query(service, &client.address, rest, request).await,
+        Route::Metrics => metrics::metrics(service).await,
+        Route::Vars => metrics::vars(service),
+        Route::Grpc | Route::Unknown => not_found(),
+        Route::Checks if checks.is_empty() => not_found(),
+        Route::Version | Route::Health | Route::Checks if request.method() != Method::GET => {
+            let mut reply = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
+            reply.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
+            reply
+        }
+        Route::Version => {
+            reply(StatusCode::OK, JSON, versions(service.backend.status().raft_applied_index))
+        }
+        Route::Health => health::health(service, &query).await,
+        Route::Checks => {
+            let path = request.uri().path().to_owned();
+            health::run_checks(service, &path, checks, &query).await
+        }
+    }
+}

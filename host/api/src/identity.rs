@@ -1,0 +1,538 @@
+//! Identifies the caller from its token or certificate, and attaches that identity to each request
+//! for the state machine.
+//!
+//! ```text
+//! token ─> Tokens: read the user name ─> state machine: look the user up ─> Tokens: verify
+//! ```
+//!
+//! - The host only authenticates. The state machine authorises.
+//! - A call without credentials costs one header lookup, and nothing is appended to its requests.
+//! - The host's internal requests are flagged (`Principal::host`). A client's request never is.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, USER_AGENT};
+use http::{HeaderMap, HeaderName, HeaderValue, request};
+use instar_apply::{Standby, internal_identity, internal_request};
+use instar_config::{limits, logging};
+use instar_node::load::{Account, Source};
+use instar_node::scheduler::{ClientId, Tenant};
+use instar_runtime::QueryError;
+use prost::Message;
+use proto::instar::kv;
+use proto::instar::kv::auth_check::Right;
+use proto::instar::kv::request::Kind;
+
+use super::auth::tokens::Cluster;
+use super::backend::{IdentityBackend, ProcedureBackend, RequestError};
+use super::context::Service;
+use super::grpc::backpressure::SendBacklog;
+use super::grpc::status::{Code, Status};
+
+const OLD_AUTH_REVISION: &str = "etcdserver: revision of auth store is old";
+const TOKEN: HeaderName = HeaderName::from_static("token");
+/// Marks a call that a gateway makes for someone else. As in etcd, the gateway's certificate then
+/// identifies no user.
+pub const FROM_GATEWAY: HeaderName = HeaderName::from_static("grpcgateway-accept");
+
+/// The name in a client certificate that identifies the user (`--client-cert-user-from`). The
+/// connection adds it to the extensions of each request. The gateway's loopback connection has
+/// none, and the console's has that of its client.
+#[derive(Debug, Clone)]
+pub(crate) struct CertificateName(pub(crate) Arc<str>);
+
+/// The address of a client. `None` for a Unix socket.
+pub(crate) type Address = Option<SocketAddr>;
+
+/// The metadata and credentials of a call.
+#[derive(Clone, Copy)]
+pub(crate) struct Caller<'a> {
+    pub(crate) headers: &'a HeaderMap,
+    certificate_name: Option<&'a CertificateName>,
+    /// A reference, because a caller is copied into many futures.
+    address: &'a Address,
+    pub(crate) account: &'a Account,
+    /// That of the HTTP/2 connection on which the response is sent, if there is one.
+    pub(crate) backlog: Option<&'a SendBacklog>,
+}
+
+impl<'a> Caller<'a> {
+    pub(crate) fn of(head: &'a request::Parts, address: &'a Address, account: &'a Account) -> Self {
+        let is_from_gateway = head.headers.contains_key(FROM_GATEWAY);
+        let certificate_name = if is_from_gateway { None } else { head.extensions.get() };
+        Caller { headers: &head.headers, certificate_name, address, account, backlog: None }
+    }
+
+    /// An HTTP/1.1 client, which can authenticate only with a token.
+    pub(crate) fn of_http1(
+        headers: &'a HeaderMap,
+        address: &'a Address,
+        account: &'a Account,
+    ) -> Self {
+        Caller { headers, certificate_name: None, address, account, backlog: None }
+    }
+
+    pub(crate) fn on(self, backlog: &'a SendBacklog) -> Self {
+        Caller { backlog: Some(backlog), ..self }
+    }
+
+    /// For a read that takes no room on the connection.
+    pub(crate) fn without_connection(self) -> Self {
+        Caller { backlog: None, ..self }
+    }
+
+    pub(crate) fn address(&self) -> Address {
+        *self.address
+    }
+
+    /// A client is its user, else the name in its certificate, else its IP address.
+    pub(crate) fn client_id(&self, user: Option<Arc<str>>) -> ClientId {
+        match (user, self.certificate_name) {
+            (Some(name), _) => ClientId::User(name),
+            (None, Some(CertificateName(name))) => ClientId::Certificate(name.clone()),
+            (None, None) => ClientId::Address(self.address.map(|address| address.ip())),
+        }
+    }
+
+    pub(crate) fn source(&self, user: Option<Arc<str>>) -> Source<'a> {
+        let user_agent = self.headers.get(USER_AGENT).map_or(&[][..], HeaderValue::as_bytes);
+        Source { client: self.client_id(user), user_agent }
+    }
+
+    /// The source, with the user as whom the call was last authenticated.
+    pub(crate) fn known_source(&self) -> Source<'a> {
+        self.source(self.account.notes().user.clone())
+    }
+
+    pub(crate) fn token(&self) -> Option<&'a HeaderValue> {
+        token(self.headers)
+    }
+}
+
+pub fn token(headers: &HeaderMap) -> Option<&HeaderValue> {
+    headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION))
+}
+
+/// The identity that is appended to each request for the state machine.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Principal {
+    /// An encoded `instar.kv.Asker`. Empty for an unauthenticated client.
+    encoded: Bytes,
+    /// The user's name and auth revision.
+    user: Option<(Arc<str>, u64)>,
+    /// The auth revision of the state that identified the user. A JWT names its own.
+    state_revision: u64,
+}
+
+impl Principal {
+    /// The host itself, which needs no permission.
+    pub(crate) fn host() -> Principal {
+        Principal { encoded: internal_identity().into(), ..Principal::default() }
+    }
+
+    fn of_user(identity: kv::Identity, record: &kv::AuthUser) -> Principal {
+        let user = Some((identity.user.as_str().into(), identity.auth_revision));
+        let principal = kv::Asker { identity: Some(identity), by_host: false };
+        Principal {
+            encoded: principal.encode_to_vec().into(),
+            user,
+            state_revision: record.auth_revision,
+        }
+    }
+
+    /// The user's name and auth revision, if the client is authenticated.
+    pub(crate) fn user(&self) -> Option<(&Arc<str>, u64)> {
+        self.user.as_ref().map(|(name, auth_revision)| (name, *auth_revision))
+    }
+
+    /// The user, if the client is authenticated.
+    pub(crate) fn identity(&self) -> Option<kv::Identity> {
+        self.user()
+            .map(|(name, auth_revision)| kv::Identity { user: name.to_string(), auth_revision })
+    }
+
+    /// Appends this identity to a request.
+    pub(crate) fn attach(&self, request: Bytes) -> Bytes {
+        if self.encoded.is_empty() {
+            request
+        } else {
+            // Protobuf fields may come in any order.
+            [request, self.encoded.clone()].concat().into()
+        }
+    }
+}
+
+/// The state machine to query about users and permissions.
+#[derive(Clone, Copy)]
+enum Authority<'a> {
+    Active,
+    Standby(&'a Standby),
+}
+
+impl Authority<'_> {
+    fn query_local<C: IdentityBackend>(
+        self,
+        service: &Service<C>,
+        request: &[u8],
+    ) -> Result<Bytes, RequestError> {
+        match self {
+            Authority::Active => service.backend.query_local(request),
+            Authority::Standby(standby) => {
+                standby.query_local(request).map_err(|error| match error {
+                    QueryError::Rejected(rejection) => RequestError::Rejected(rejection),
+                    QueryError::Failed(error) => RequestError::Unavailable(error.to_string()),
+                })
+            }
+        }
+    }
+}
+
+/// Identifies the caller.
+///
+/// # Errors
+/// The token is invalid or expired, or the caller's tenant has too many connections.
+pub(crate) async fn principal<C: IdentityBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+) -> Result<Principal, Status> {
+    let principal = principal_by(service, Authority::Active, caller).await?;
+    if let Some((name, auth_revision)) = principal.user() {
+        let tenant = enter_tenant(service, caller.backlog, name, principal.state_revision)?;
+        let mut notes = caller.account.notes();
+        (notes.auth_revision, notes.tenant) = (auth_revision, tenant);
+    }
+    Ok(principal)
+}
+
+/// Finds a user's tenant, and counts the connection for it. A connection that is one too many is closed.
+pub(crate) fn enter_tenant<C: IdentityBackend>(
+    service: &Service<C>,
+    connection: Option<&SendBacklog>,
+    user: &Arc<str>,
+    auth_revision: u64,
+) -> Result<Option<Arc<Tenant>>, RequestError> {
+    let look_up = || record(service, Authority::Active, user, true).map(|record| record.tenant);
+    let tenant = service.tenants.of_user(user, auth_revision, look_up)?;
+    if let (Some(tenant), Some(connection)) = (&tenant, connection)
+        && connection.tenant_permits.get().is_none()
+    {
+        let Some(permits) = tenant.connect() else {
+            let advice = "find the client that leaks them, or raise `instarctl tenant set --max-connections`";
+            tracing::warn!(
+                tenant = tenant.name,
+                advice,
+                "rejected a tenant's client: too many connections"
+            );
+            connection.is_excess.notify_one();
+            return Err(RequestError::TooManyRequests);
+        };
+        connection.tenant_permits.get_or_init(|| permits);
+    }
+    Ok(tenant)
+}
+
+/// Whether a new connection with this certificate may stay open. One that is leaked may never make a call.
+pub(crate) fn admits_certificate<C: IdentityBackend>(
+    service: &Service<C>,
+    connection: &SendBacklog,
+    CertificateName(name): &CertificateName,
+) -> bool {
+    // Any other failure recurs in the first call, which reports it.
+    let Ok(kv::AuthUser { enabled: true, auth_revision, .. }) = user(service, "") else {
+        return true;
+    };
+    let entered = enter_tenant(service, Some(connection), name, auth_revision);
+    !matches!(entered, Err(RequestError::TooManyRequests))
+}
+
+/// Whether a request that has failed must be repeated, because users or roles changed after its caller was
+/// identified. It has had no effect. A JWT stays outdated, since that is how such a token is revoked.
+async fn is_outdated<C: IdentityBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    error: &Status,
+) -> bool {
+    if error.code != Code::InvalidArgument as u32 || error.message != OLD_AUTH_REVISION {
+        return false;
+    }
+    let used = caller.account.notes().auth_revision;
+    // Boxed, because it is rare and would enlarge every put's future.
+    let again = Box::pin(principal(service, caller)).await;
+    again.is_ok_and(|it| it.user().is_some_and(|(_, auth_revision)| auth_revision > used))
+}
+
+/// Makes an attempt, which identifies the caller, until it does not fail as [`is_outdated`].
+pub(crate) async fn until_current<C: IdentityBackend, T, F: Future<Output = Result<T, Status>>>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    attempt: impl Fn() -> F,
+) -> Result<T, Status> {
+    for _ in 1..limits::AUTH_ATTEMPTS {
+        let error = match attempt().await {
+            Ok(result) => return Ok(result),
+            Err(error) => error,
+        };
+        if !is_outdated(service, caller, &error).await {
+            return Err(error);
+        }
+    }
+    attempt().await
+}
+
+async fn principal_by<C: IdentityBackend>(
+    service: &Service<C>,
+    by: Authority<'_>,
+    caller: Caller<'_>,
+) -> Result<Principal, Status> {
+    let principal = match (caller.token(), caller.certificate_name) {
+        // Boxed, to keep the future small for calls without a token.
+        (Some(token), _) => Box::pin(by_token(service, by, token)).await?,
+        (None, Some(CertificateName(name))) => by_certificate(service, by, name)?,
+        (None, None) => return Ok(Principal::default()),
+    };
+    caller.account.notes().user = principal.user().map(|(name, _)| name.clone());
+    Ok(principal)
+}
+
+/// Notes the user of a call that failed before it was authenticated, if that needs no waiting.
+pub(crate) fn note_user<C: IdentityBackend>(service: &Service<C>, caller: Caller<'_>) {
+    if caller.account.notes().user.is_some() {
+        return;
+    }
+    let principal = match (caller.token(), caller.certificate_name) {
+        (Some(token), _) => verify_token(service, Authority::Active, token).ok().flatten(),
+        (None, Some(CertificateName(name))) => {
+            by_certificate(service, Authority::Active, name).ok()
+        }
+        (None, None) => None,
+    };
+    caller.account.notes().user = principal.and_then(|it| it.user).map(|(name, _)| name);
+}
+
+async fn by_token<C: IdentityBackend>(
+    service: &Service<C>,
+    by: Authority<'_>,
+    token: &HeaderValue,
+) -> Result<Principal, Status> {
+    let mut principal = verify_token(service, by, token)?;
+    // As in etcd, a token is valid on all members once issued. This member may not have applied its
+    // user yet, so catch up and retry.
+    if principal.is_none() && service.backend.read_index().await.is_ok() {
+        principal = verify_token(service, by, token)?;
+    }
+    principal.ok_or_else(|| {
+        // Debug level: expired tokens are routine, and any client could flood the log.
+        logging::debug!("invalid auth token");
+        Status::new(Code::Unauthenticated, "etcdserver: invalid auth token")
+    })
+}
+
+/// Verifies a token against this member's state. Returns `None` if it is invalid.
+fn verify_token<C: IdentityBackend>(
+    service: &Service<C>,
+    by: Authority<'_>,
+    token: &HeaderValue,
+) -> Result<Option<Principal>, Status> {
+    let token = token.to_str().unwrap_or_default();
+    let claim = service.tokens.read(token.strip_prefix("Bearer ").unwrap_or(token));
+    let user = user_by(service, by, claim.as_ref().map_or("", |claim| claim.user()))?;
+    if !user.enabled {
+        return Ok(Some(Principal::default()));
+    }
+    let cluster = cluster(service)?;
+    let identity = claim.and_then(|claim| service.tokens.identify(claim, &user, cluster));
+    Ok(identity.map(|identity| Principal::of_user(identity, &user)))
+}
+
+fn by_certificate<C: IdentityBackend>(
+    service: &Service<C>,
+    by: Authority<'_>,
+    name: &str,
+) -> Result<Principal, Status> {
+    let known = user_by(service, by, name)?;
+    let identity = kv::Identity { user: name.to_owned(), auth_revision: known.auth_revision };
+    Ok(if known.enabled { Principal::of_user(identity, &known) } else { Principal::default() })
+}
+
+/// The record to check a password against. While a state machine is on probation, the previous one
+/// decides for its administrators, so that they can always log in to roll back.
+pub(crate) async fn login_record<C: IdentityBackend>(
+    service: &Service<C>,
+    name: &str,
+) -> Result<kv::AuthUser, RequestError> {
+    let administrator = |previous: Standby| {
+        let by = Authority::Standby(&previous);
+        let known = user_by(service, by, name).ok().filter(|known| known.enabled)?;
+        let identity = kv::Identity { user: name.to_owned(), auth_revision: known.auth_revision };
+        check(service, by, &Principal::of_user(identity, &known), Right::Administer(true))
+            .ok()
+            .map(|()| known)
+    };
+    let previous = service.backend.previous_machine().await.unwrap_or_else(|error| {
+        tracing::warn!(%error, "failed to look up a user in the previous state machine");
+        None
+    });
+    previous.and_then(administrator).map_or_else(|| user(service, name), Ok)
+}
+
+/// The active state machine's record of a user, which also says whether authentication is enabled.
+pub(crate) fn user<C: IdentityBackend>(
+    service: &Service<C>,
+    name: &str,
+) -> Result<kv::AuthUser, RequestError> {
+    user_by(service, Authority::Active, name)
+}
+
+fn user_by<C: IdentityBackend>(
+    service: &Service<C>,
+    by: Authority<'_>,
+    name: &str,
+) -> Result<kv::AuthUser, RequestError> {
+    record(service, by, name, false)
+}
+
+fn record<C: IdentityBackend>(
+    service: &Service<C>,
+    by: Authority<'_>,
+    name: &str,
+    with_tenant: bool,
+) -> Result<kv::AuthUser, RequestError> {
+    let query =
+        internal_request(Kind::AuthUser(kv::AuthUserQuery { name: name.to_owned(), with_tenant }));
+    match by.query_local(service, &query) {
+        Ok(body) => kv::AuthUser::decode(body).map_err(|error| {
+            let message = format!("the state machine returned a malformed user record: {error}");
+            RequestError::Internal(message)
+        }),
+        // The state machine predates authentication.
+        Err(RequestError::Rejected(rejection)) if rejection.code == Code::Unimplemented as u32 => {
+            Ok(kv::AuthUser { auth_revision: 1, ..kv::AuthUser::default() })
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// The cluster's signing key and clock, for issuing and verifying tokens.
+pub(crate) fn cluster<C: IdentityBackend>(service: &Service<C>) -> Result<Cluster, RequestError> {
+    let key = if service.tokens.need_key() { service.backend.token_key()? } else { None };
+    Ok(Cluster { key, time_ms: service.backend.time_ms() })
+}
+
+/// Checks that the caller has a permission. For calls that the host serves itself.
+pub(crate) async fn require<C: IdentityBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    right: Right,
+) -> Result<(), Status> {
+    if service.backend.is_authentication_on()? {
+        // Boxed, to keep the futures of thousands of streams small.
+        Box::pin(check_with_machine(service, caller, right)).await
+    } else {
+        Ok(())
+    }
+}
+
+async fn check_with_machine<C: IdentityBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    right: Right,
+) -> Result<(), Status> {
+    let attempt = || async {
+        Ok(check(service, Authority::Active, &principal(service, caller).await?, right.clone())?)
+    };
+    until_current(service, caller, attempt).await
+}
+
+fn check<C: IdentityBackend>(
+    service: &Service<C>,
+    by: Authority<'_>,
+    principal: &Principal,
+    right: Right,
+) -> Result<(), RequestError> {
+    let check = kv::AuthCheck { right: Some(right) };
+    let query = kv::Request { kind: Some(Kind::AuthCheck(check)) }.encode_to_vec();
+    by.query_local(service, &principal.attach(query.into())).map(drop)
+}
+
+/// Rejects a caller that an inactive state machine would not allow to administer the cluster.
+pub(crate) async fn require_root_by<C: IdentityBackend>(
+    service: &Service<C>,
+    machine: &Standby,
+    caller: Caller<'_>,
+) -> Result<(), Status> {
+    let by = Authority::Standby(machine);
+    Ok(check(service, by, &principal_by(service, by, caller).await?, Right::Administer(true))?)
+}
+
+/// [`require`] for the permission to administer the cluster.
+pub(crate) async fn require_root<C: IdentityBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+) -> Result<(), Status> {
+    require(service, caller, Right::Administer(true)).await
+}
+
+/// [`require`] for any authenticated user.
+pub(crate) async fn require_authenticated<C: IdentityBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+) -> Result<(), Status> {
+    require(service, caller, Right::BeKnown(true)).await
+}
+
+/// Identifies the caller of a module's procedure, which the module's permissions then admit or not.
+/// Rejects an unauthenticated client while authentication is on, so that it cannot fill the log.
+pub(crate) async fn of_module_caller<C: ProcedureBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+) -> Result<Principal, Status> {
+    let principal = principal(service, caller).await?;
+    if !service.backend.is_authentication_on()? {
+        return Ok(principal);
+    }
+    if !service.backend.has_module_permissions()? {
+        check(service, Authority::Active, &principal, Right::Administer(true))?;
+    } else if principal.user().is_none() {
+        check(service, Authority::Active, &principal, Right::BeKnown(true))?;
+    }
+    Ok(principal)
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::etcdserverpb as pb;
+
+    use super::*;
+    use crate::grpc::wire::{EtcdRequest, etcd_request};
+
+    #[test]
+    fn identity_is_appended_to_the_request() {
+        let put = pb::PutRequest { key: "k".into(), ..Default::default() };
+        let request = etcd_request(EtcdRequest::Put, &put.encode_to_vec());
+        assert_eq!(Principal::default().attach(request.clone()), request, "byte for byte");
+        let identity = kv::Identity { user: "alice".to_owned(), auth_revision: 3 };
+        for (principal, expected) in [
+            (Principal::host(), kv::Asker { identity: None, by_host: true }),
+            (
+                Principal::of_user(identity.clone(), &kv::AuthUser::default()),
+                kv::Asker { identity: Some(identity), by_host: false },
+            ),
+        ] {
+            let attached = principal.attach(request.clone());
+            assert_eq!(kv::Asker::decode(attached.clone()), Ok(expected));
+            assert_eq!(kv::Request::decode(attached), kv::Request::decode(request.clone()));
+        }
+    }
+
+    #[test]
+    fn token_is_read_from_etcd_headers() {
+        let header = |name, value| (name, HeaderValue::from_static(value));
+        let both = HeaderMap::from_iter([header(AUTHORIZATION, "Bearer a"), header(TOKEN, "b")]);
+        assert_eq!(token(&both), Some(&HeaderValue::from_static("b")));
+        let one = HeaderMap::from_iter([header(AUTHORIZATION, "a")]);
+        assert_eq!(token(&one), Some(&HeaderValue::from_static("a")));
+        assert_eq!(token(&HeaderMap::new()), None);
+    }
+}

@@ -1,0 +1,54 @@
+//! A client's TCP or Unix socket.
+
+use std::io;
+use std::net::TcpStream as StdTcpStream;
+use std::os::unix::net::UnixStream as StdUnixStream;
+
+use instar_config::limits;
+use instar_env::simulator::Connection;
+pub(crate) use instar_net::socket::{Stream as ClientStream, remote};
+use socket2::SockRef;
+use tokio::net::{TcpStream, UnixStream};
+
+/// A connection that is not registered with a runtime.
+#[derive(Debug)]
+pub enum Detached {
+    Tcp(StdTcpStream),
+    Unix(StdUnixStream),
+    Simulated(Box<dyn Connection>),
+}
+
+impl Detached {
+    /// Takes an accepted connection out of this thread's runtime.
+    pub(crate) fn new(stream: ClientStream) -> io::Result<Detached> {
+        Ok(match stream {
+            ClientStream::Tcp(tcp) => {
+                SockRef::from(&tcp).set_tcp_notsent_lowat(limits::UNSENT_SOCKET_BYTES)?;
+                Detached::Tcp(tcp.into_std()?)
+            }
+            ClientStream::Unix(unix) => Detached::Unix(unix.into_std()?),
+            ClientStream::Simulated(stream) => Detached::Simulated(stream),
+        })
+    }
+
+    /// Registers the connection. Call it on the thread that will serve it.
+    pub fn attach(self) -> io::Result<ClientStream> {
+        Ok(match self {
+            Detached::Tcp(stream) => ClientStream::Tcp(TcpStream::from_std(stream)?),
+            Detached::Unix(stream) => ClientStream::Unix(UnixStream::from_std(stream)?),
+            Detached::Simulated(stream) => ClientStream::Simulated(stream),
+        })
+    }
+}
+
+/// The first byte of a TLS handshake. Neither HTTP/1.1 nor HTTP/2 starts with it.
+const HANDSHAKE: u8 = 22;
+
+/// Peeks at the first byte to detect TLS. A Unix socket is bound once, so it never needs detection.
+pub(crate) async fn begins_handshake(stream: &ClientStream) -> io::Result<bool> {
+    let mut first = [0];
+    match stream {
+        ClientStream::Tcp(tcp) => Ok(tcp.peek(&mut first).await? == 1 && first == [HANDSHAKE]),
+        ClientStream::Unix(_) | ClientStream::Simulated(_) => Ok(false),
+    }
+}

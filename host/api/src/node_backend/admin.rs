@@ -1,0 +1,124 @@
+//! Helpers shared by the admin requests for state machines, modules and upgrades.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use instar_apply::{Handle, MachineDigest};
+use instar_config::limits;
+use instar_env::thread::spawn_blocking;
+use instar_runtime::{Rejection, RuntimeError};
+use proto::instar::log as log_pb;
+use proto::instar::log::host_command::Kind;
+
+use super::shared::Shared;
+use crate::backend::RequestError;
+
+/// The polling interval while waiting for voters to become ready.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long to wait for them: enough for a slow host to compile the component.
+pub(super) const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// gRPC status codes.
+pub(super) const INVALID_ARGUMENT: u32 = 3;
+pub(super) const DEADLINE_EXCEEDED: u32 = 4;
+pub(super) const NOT_FOUND: u32 = 5;
+pub(super) const PERMISSION_DENIED: u32 = 7;
+pub(super) const FAILED_PRECONDITION: u32 = 9;
+pub(super) const INTERNAL: u32 = 13;
+
+pub(super) fn reject(code: u32, message: impl std::fmt::Display) -> RequestError {
+    RequestError::Rejected(Rejection { code, message: format!("instar: {message}") })
+}
+
+pub(super) fn unavailable(error: impl std::fmt::Display) -> RequestError {
+    RequestError::Unavailable(error.to_string())
+}
+
+pub(super) fn digest_of(bytes: &[u8]) -> Result<MachineDigest, RequestError> {
+    bytes
+        .try_into()
+        .map_err(|_| reject(INVALID_ARGUMENT, "a component digest must be 32 bytes long"))
+}
+
+/// Runs slow work, such as compiling, off the client's runtime.
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, RequestError> {
+    spawn_blocking(work).await.map_err(|_| RequestError::Stopped)
+}
+
+/// Converts the error of compiling an upload. A failure of this member says nothing about the
+/// component.
+pub(super) fn compile_error(error: RuntimeError) -> RequestError {
+    if error.is_local() { unavailable(error) } else { reject(INVALID_ARGUMENT, error) }
+}
+
+/// Reads a fully uploaded module or state machine from the state.
+pub(super) async fn stored_component(
+    shared: &Shared,
+    digest: MachineDigest,
+    for_module: bool,
+) -> Result<Bytes, RequestError> {
+    let view = shared.views.latest();
+    let read = blocking(move || match instar_apply::blobs(&*view)?.get(&digest) {
+        Some(blob) if blob.for_module == for_module => instar_apply::component(&*view, &digest),
+        _ => Ok(None),
+    });
+    let component = read.await?.map_err(|error| shared.storage_error(&error))?;
+    component.map(Bytes::from).ok_or_else(|| {
+        let kind = if for_module { "module" } else { "machine" };
+        let name = instar_storage::host_table::digest_name(&digest);
+        let message = format!(
+            "the {kind} {name} is missing or not fully uploaded: `instarctl {kind} list` shows \
+             those there are"
+        );
+        reject(NOT_FOUND, message)
+    })
+}
+
+pub(super) async fn propose(handle: &Handle, kind: Kind) -> Result<(), RequestError> {
+    let outcome = handle.propose_for_host(kind).await?;
+    outcome.response.map(drop).map_err(RequestError::Rejected)
+}
+
+/// What is uploaded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Upload {
+    Module,
+    Machine,
+    /// It only has to be in the state, for a rollback.
+    ActiveMachine,
+}
+
+/// Proposes the chunks of a component that are not in the state yet.
+pub(super) async fn upload(
+    shared: &Shared,
+    handle: &Handle,
+    component: &Bytes,
+    kind: Upload,
+) -> Result<(), RequestError> {
+    let (digest, for_module) =
+        (instar_storage::component_digest(component), kind == Upload::Module);
+    let view = shared.views.latest();
+    let known = instar_apply::blobs(&*view).map_err(unavailable)?;
+    let mut offset = known.get(&digest).map_or(0, |blob| blob.received_bytes as usize);
+    drop(view);
+    if kind != Upload::ActiveMachine && offset == component.len() {
+        // Resending the last chunk makes this a module's newest component, which is the one that
+        // gets activated, and starts a new dry run of a state machine.
+        offset = offset.saturating_sub(limits::MACHINE_CHUNK_BYTES);
+    }
+    while offset < component.len() {
+        let end = component.len().min(offset + limits::MACHINE_CHUNK_BYTES);
+        let chunk = log_pb::PutChunk {
+            digest: Bytes::copy_from_slice(&digest),
+            size_bytes: component.len() as u64,
+            offset: offset as u64,
+            data: component.slice(offset..end),
+            for_module,
+        };
+        propose(handle, Kind::PutChunk(chunk)).await?;
+        offset = end;
+    }
+    Ok(())
+}

@@ -1,0 +1,227 @@
+//! Admin requests for state machines: upload, download, prepare, activate, roll back, finalise and
+//! repair.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use instar_apply::machine::repair::{derived_fault, invalid_rows};
+use instar_apply::machine::whole_state::Unproven;
+use instar_apply::{Handle, MachineDigest};
+use instar_node::background;
+use instar_storage::host_table::digest_name;
+use proto::instar::log::host_command::Kind;
+use proto::instar::v1::dry_run::Status;
+use proto::instar::{log as log_pb, v1 as pb};
+use tokio::time::Instant;
+
+use super::admin::{
+    DEADLINE_EXCEEDED, FAILED_PRECONDITION, NOT_FOUND, POLL_INTERVAL, PREPARE_TIMEOUT, Upload,
+    blocking, compile_error, digest_of, propose, reject, stored_component, unavailable, upload,
+};
+use super::machine_list::{active_digest, list, list_with_probes};
+use super::shared::Shared;
+use super::{finalise, upgrade};
+use crate::backend::{MachineRequest, RequestError};
+
+/// How long `Prepare` waits for dry runs once all voters are ready. A caller's deadline may date from
+/// when they ended after this time.
+const DRY_RUN_WAIT: Duration = Duration::from_secs(8);
+
+/// Serves one request. Every response lists the resulting state.
+pub async fn serve(
+    shared: &Shared,
+    handle: &Handle,
+    request: MachineRequest,
+) -> Result<pb::Machines, RequestError> {
+    if matches!(request, MachineRequest::Put(_) | MachineRequest::Activate { .. }) {
+        upgrade::check_upload(shared).await?;
+    }
+    match request {
+        MachineRequest::List => handle.read_index().await?,
+        MachineRequest::Put(component) => put(shared, handle, component).await?,
+        MachineRequest::Prepare(digest) => {
+            handle.read_index().await?;
+            prepare(shared, digest_of(&digest)?).await?;
+        }
+        MachineRequest::Activate { digest, expected_active } => {
+            let digest = Bytes::copy_from_slice(&digest_of(&digest)?);
+            let expected_active = or_active(shared, handle, expected_active).await?;
+            propose(handle, Kind::Activate(log_pb::Activate { digest, expected_active })).await?;
+        }
+        MachineRequest::Rollback { expected_active } => {
+            let expected_active = or_active(shared, handle, expected_active).await?;
+            propose(handle, Kind::Rollback(log_pb::Rollback { expected_active, for_query: false }))
+                .await?;
+        }
+        MachineRequest::Finalise { expected_active, force } => {
+            handle.read_index().await?;
+            if expected_active.is_empty() {
+                finalise::check_not_rolled_back(&list(shared)?)?;
+            }
+            let expected_active = or_active(shared, handle, expected_active).await?;
+            if !force {
+                finalise::wait_for_proof(shared, handle, &expected_active).await?;
+            }
+            propose(handle, Kind::Finalise(log_pb::Finalise { expected_active })).await?;
+        }
+    }
+    list_with_probes(shared).await
+}
+
+/// Finds what a faulty state machine has left, and with `write` corrects it.
+pub async fn repair(
+    shared: &Shared,
+    handle: &Handle,
+    write: bool,
+) -> Result<pb::RepairResponse, RequestError> {
+    handle.read_index().await?;
+    let (found, mut rows) = examine(shared).await?;
+    let mut left = found.clone();
+    if !write || left == pb::RepairResponse::default() {
+        return Ok(found);
+    }
+    let slots = instar_apply::slots(&*shared.views.latest()).map_err(unavailable)?;
+    if !instar_apply::environment_of(&slots).rules().guards_probation {
+        let message = "a repair needs a finalised upgrade: run `instarctl upgrade finalise`";
+        return Err(reject(FAILED_PRECONDITION, message));
+    }
+    loop {
+        let repair = log_pb::Repair { rows, rebuilds: true, rollback_index: 0 };
+        propose(handle, Kind::Repair(repair)).await?;
+        let before = left.invalid_rows;
+        (left, rows) = examine(shared).await?;
+        if left == pb::RepairResponse::default() {
+            return Ok(found);
+        }
+        if left.invalid_rows == 0 || left.invalid_rows >= before {
+            let fault = left.examples.first().unwrap_or(&left.derived_fault);
+            let message = format!(
+                "the active state machine causes a fault that a repair does not cure; deploy a \
+                 correct one, and repair again: {fault}"
+            );
+            return Err(reject(FAILED_PRECONDITION, message));
+        }
+    }
+}
+
+/// Also returns the first invalid rows.
+async fn examine(
+    shared: &Shared,
+) -> Result<(pb::RepairResponse, Vec<log_pb::repair::Row>), RequestError> {
+    let (view, machine) = (shared.views.latest(), shared.machines.active());
+    let examined = background::run("repair", move |cancellation| {
+        let invalid = invalid_rows(&view)?;
+        // A rebuild would only fail on those rows.
+        let derived_fault = match invalid.count {
+            0 => derived_fault(&machine, &view, &mut |_, _| cancellation.check())?,
+            _ => None,
+        };
+        let (invalid_rows, examples) = (invalid.count, invalid.examples);
+        let derived_fault = derived_fault.unwrap_or_default();
+        Ok::<_, Unproven>((
+            pb::RepairResponse { invalid_rows, examples, derived_fault },
+            invalid.first,
+        ))
+    });
+    examined.await.map_err(unavailable)?.map_err(unavailable)
+}
+
+async fn or_active(
+    shared: &Shared,
+    handle: &Handle,
+    expected: Bytes,
+) -> Result<Bytes, RequestError> {
+    if expected.is_empty() {
+        handle.read_index().await?;
+        return Ok(Bytes::copy_from_slice(&shared.machines.active().digest()));
+    }
+    Ok(expected)
+}
+
+/// Validates and compiles the component locally before uploading it through the log. The active
+/// state machine's component is uploaded first if it is missing, so that rollback is possible.
+async fn put(shared: &Shared, handle: &Handle, component: Bytes) -> Result<(), RequestError> {
+    let registry = shared.machines.clone();
+    let checked = component.clone();
+    blocking(move || registry.compile_untrusted(checked)).await?.map_err(compile_error)?;
+    handle.read_index().await?;
+    let active = shared.machines.active().digest();
+    if let Some(component) = shared.machines.component(&active) {
+        upload(shared, handle, &component, Upload::ActiveMachine).await?;
+    }
+    upload(shared, handle, &component, Upload::Machine).await
+}
+
+/// Returns a state machine's component. An empty digest means the active one.
+pub async fn component(
+    shared: &Shared,
+    digest: &[u8],
+) -> Result<(MachineDigest, Bytes), RequestError> {
+    let digest = if digest.is_empty() {
+        active_digest(shared, &instar_apply::slots(&*shared.views.latest()).map_err(unavailable)?)
+    } else {
+        digest_of(digest)?
+    };
+    match shared.machines.component(&digest) {
+        Some(bundled) => Ok((digest, bundled)),
+        None => Ok((digest, stored_component(shared, digest, false).await?)),
+    }
+}
+
+/// Waits until every voter has reported that it is ready, and a little for their dry runs.
+async fn prepare(shared: &Shared, digest: MachineDigest) -> Result<(), RequestError> {
+    let (deadline, mut ready_at) = (Instant::now() + PREPARE_TIMEOUT, None);
+    loop {
+        let machines = list(shared)?;
+        let component = machines.components.iter().find(|it| it.digest == digest.as_slice());
+        let Some(component) = component.filter(|it| it.received_bytes == it.size_bytes) else {
+            let name = digest_name(&digest);
+            return Err(reject(
+                NOT_FOUND,
+                format!("{name} is missing or not fully uploaded: put it first"),
+            ));
+        };
+        check_obstacle(component)?;
+        if let Some(voter) = component.voters.iter().find(|voter| !voter.refusal.is_empty()) {
+            let id = voter.member_id;
+            let reason = &voter.refusal;
+            let message = format!("member {id:x} cannot run this machine: {reason}");
+            return Err(reject(FAILED_PRECONDITION, message));
+        }
+        match component.voters.iter().find(|voter| !voter.ready) {
+            Some(late) if Instant::now() >= deadline => {
+                let message = format!(
+                    "member {:x} has not compiled the machine in time: check that it is running, \
+                     and prepare again",
+                    late.member_id
+                );
+                return Err(reject(DEADLINE_EXCEEDED, message));
+            }
+            Some(_) => {}
+            None => {
+                let is_running =
+                    component.dry_run().is_some_and(|it| it.status() == Status::Running);
+                if !is_running
+                    || ready_at.get_or_insert_with(Instant::now).elapsed() >= DRY_RUN_WAIT
+                {
+                    return Ok(());
+                }
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Rejects early a state machine that activation would reject.
+pub(super) fn check_successor(shared: &Shared, digest: &MachineDigest) -> Result<(), RequestError> {
+    list(shared)?.component(digest).map_or(Ok(()), check_obstacle)
+}
+
+fn check_obstacle(component: &pb::Component) -> Result<(), RequestError> {
+    match component.obstacle.as_str() {
+        "" => Ok(()),
+        reason => {
+            Err(reject(FAILED_PRECONDITION, format!("this machine cannot take over: {reason}")))
+        }
+    }
+}

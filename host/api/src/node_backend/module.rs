@@ -1,0 +1,370 @@
+//! Admin requests for modules: upload, download, activate, configure, disable and remove.
+
+use bytes::Bytes;
+use instar_apply::{Checked, Handle, HookState, MachineDigest};
+use instar_raft::MemberRecord;
+use instar_runtime::{Fault, Module};
+use instar_storage::component_digest;
+use proto::instar::log::host_command::Kind;
+use proto::instar::{log as log_pb, v1 as pb};
+
+use super::admin::{
+    DEADLINE_EXCEEDED, FAILED_PRECONDITION, NOT_FOUND, POLL_INTERVAL, PREPARE_TIMEOUT, Upload,
+    blocking, compile_error, digest_of, propose, reject, stored_component, unavailable, upload,
+};
+use super::shared::Shared;
+use super::{module_usage, upgrade};
+use crate::backend::{ModuleRequest, RequestError};
+
+/// Serves one request. Every response lists the resulting state.
+pub async fn serve(
+    shared: &Shared,
+    handle: &Handle,
+    request: ModuleRequest,
+) -> Result<pb::Modules, RequestError> {
+    handle.read_index().await?;
+    if matches!(request, ModuleRequest::Put { .. } | ModuleRequest::Activate { .. }) {
+        upgrade::check_upload(shared).await?;
+    }
+    match request {
+        ModuleRequest::List => return list_with_usage(shared).await,
+        ModuleRequest::Put { component, grants } => {
+            let digest = put(shared, handle, component).await?;
+            if !grants.is_empty() {
+                let grant = log_pb::GrantModule { digest, prefixes: grants };
+                propose(handle, Kind::GrantModule(grant)).await?;
+            }
+        }
+        ModuleRequest::Activate { name, digest, grants, policy, settings } => {
+            check_policy(shared, policy)?;
+            if settings.is_some() {
+                upgrade::require(shared, |rules| rules.modules.has_settings, "module settings")?;
+            }
+            let digest = if digest.is_empty() { newest(shared, &name).await? } else { digest };
+            prepare(shared, &digest).await?;
+            let prefixes =
+                if grants.is_empty() { default_grants(shared, &name, &digest)? } else { grants };
+            let checked =
+                check_settings(shared, &name, &digest, settings.clone(), prefixes.clone());
+            let activate = log_pb::ActivateModule {
+                has_activation_hook: checked.await?.has_activation_hook,
+                name,
+                digest,
+                prefixes,
+                failure_policy: policy.into(),
+                settings,
+            };
+            propose(handle, Kind::ActivateModule(activate)).await?;
+        }
+        ModuleRequest::Configure { name, settings } => {
+            configure(shared, handle, name, settings).await?;
+        }
+        ModuleRequest::Disable { name } => {
+            propose(handle, Kind::DisableModule(log_pb::DisableModule { name })).await?;
+        }
+        ModuleRequest::Remove { name } => {
+            // Wait until a component that was just uploaded has a name.
+            wait_named(shared).await?;
+            propose(handle, Kind::RemoveModule(log_pb::RemoveModule { name: name.clone() }))
+                .await?;
+            wait_removed(shared, &name).await?;
+        }
+    }
+    list(shared)
+}
+
+/// Rejects a failure policy that the cluster's environment does not support.
+fn check_policy(shared: &Shared, policy: pb::FailurePolicy) -> Result<(), RequestError> {
+    let is_new = matches!(policy, pb::FailurePolicy::Reject | pb::FailurePolicy::Ignore);
+    if is_new && !upgrade::environment(shared)?.rules().modules.has_failure_policies {
+        let message = "the failure policies `reject` and `ignore` need a finalised upgrade: run `instarctl upgrade finalise`";
+        return Err(reject(FAILED_PRECONDITION, message));
+    }
+    Ok(())
+}
+
+/// Changes the settings of a module that has been activated.
+async fn configure(
+    shared: &Shared,
+    handle: &Handle,
+    name: String,
+    settings: pb::ModuleSettings,
+) -> Result<(), RequestError> {
+    upgrade::require(shared, |rules| rules.modules.has_settings, "module settings")?;
+    let Some(slot) = slot(shared, &name)? else {
+        let message = format!(
+            "there is no activated module {name:?}: `instarctl module activate` takes the same \
+             settings"
+        );
+        return Err(reject(NOT_FOUND, message));
+    };
+    if slot.removing {
+        return Err(reject(FAILED_PRECONDITION, format!("the module {name:?} is being removed")));
+    }
+    let settings = Some(settings);
+    check_settings(shared, &name, &slot.digest, settings.clone(), slot.prefixes).await?;
+    propose(handle, Kind::ConfigureModule(log_pb::ConfigureModule { name, settings })).await
+}
+
+/// Validates the settings that the module would have and runs its `init`, so that an `init` that
+/// fails or does not end never blocks the apply thread.
+async fn check_settings(
+    shared: &Shared,
+    name: &str,
+    digest: &[u8],
+    changes: Option<pb::ModuleSettings>,
+    grants: Vec<Bytes>,
+) -> Result<Checked, RequestError> {
+    if !upgrade::environment(shared)?.rules().modules.has_settings {
+        return Ok(Checked::default());
+    }
+    let digest = digest_of(digest)?;
+    let module = match shared.machines.compiled_module(&digest) {
+        Some(module) => module,
+        None => compile(shared, stored_component(shared, digest, true).await?).await?,
+    };
+    if module.description().name != name {
+        // Applying the command rejects it with that reason.
+        return Ok(Checked::default());
+    }
+    let view = shared.views.latest();
+    let registry = shared.machines.clone();
+    let checked = blocking(move || {
+        instar_apply::check_module_settings(&view, &registry, &module, changes.as_ref(), &grants)
+    });
+    checked.await?.map_err(|error| shared.query_error(error))
+}
+
+/// Returns a component of the module: the given one, else the current one, else the newest upload.
+pub async fn component(
+    shared: &Shared,
+    name: &str,
+    digest: Bytes,
+) -> Result<(MachineDigest, Bytes), RequestError> {
+    let digest = match (digest.is_empty(), slot(shared, name)?) {
+        (true, Some(slot)) => slot.digest,
+        (true, None) => newest(shared, name).await?,
+        (false, _) => digest,
+    };
+    let digest = digest_of(&digest)?;
+    let listed = list(shared)?.components.into_iter().find(|it| it.digest == digest.as_slice());
+    // A component has no name until a voter has compiled it.
+    if let Some(other) = listed.filter(|it| !it.name.is_empty() && it.name != name) {
+        let message = format!("that component is the module {:?}, not {name:?}", other.name);
+        return Err(reject(NOT_FOUND, message));
+    }
+    Ok((digest, stored_component(shared, digest, true).await?))
+}
+
+/// The record of a module that has been activated.
+pub(super) fn slot(
+    shared: &Shared,
+    name: &str,
+) -> Result<Option<log_pb::ModuleSlot>, RequestError> {
+    let slots = instar_apply::module_slots(&*shared.views.latest()).map_err(unavailable)?;
+    Ok(slots.into_iter().find(|slot| slot.name == name))
+}
+
+pub(super) fn is_uploaded(shared: &Shared, name: &str) -> Result<bool, RequestError> {
+    Ok(list(shared)?.components.iter().any(|it| it.name == name))
+}
+
+/// If the module is being removed, waits until its name is free.
+async fn wait_removed(shared: &Shared, name: &str) -> Result<(), RequestError> {
+    let deadline = tokio::time::Instant::now() + PREPARE_TIMEOUT;
+    loop {
+        let slots = instar_apply::module_slots(&*shared.views.latest()).map_err(unavailable)?;
+        if !slots.iter().any(|slot| slot.removing && slot.name == name) {
+            return Ok(());
+        }
+        if tokio::time::Instant::now() >= deadline {
+            let message = format!(
+                "the module {name:?} is still being removed: it has many rows, and removal \
+                 continues in the background; `instarctl module list` shows it until it is gone"
+            );
+            return Err(reject(DEADLINE_EXCEEDED, message));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The default grants for an activation: those uploaded with the component, or else the module's
+/// current ones.
+fn default_grants(shared: &Shared, name: &str, digest: &Bytes) -> Result<Vec<Bytes>, RequestError> {
+    let view = shared.views.latest();
+    let mut blobs = instar_apply::blobs(&*view).map_err(unavailable)?;
+    let put_with = blobs.remove(&digest_of(digest)?).map(|blob| blob.prefixes);
+    if let Some(prefixes) = put_with.filter(|prefixes| !prefixes.is_empty()) {
+        return Ok(prefixes);
+    }
+    Ok(slot(shared, name)?.map(|slot| slot.prefixes).unwrap_or_default())
+}
+
+/// Validates and compiles the component locally, uploads it through the log, and returns its
+/// digest.
+async fn put(shared: &Shared, handle: &Handle, component: Bytes) -> Result<Bytes, RequestError> {
+    let digest = component_digest(&component);
+    let module = match shared.machines.compiled_module(&digest) {
+        Some(module) => module,
+        None => compile(shared, component.clone()).await?,
+    };
+    handle.read_index().await?;
+    if module.description().interface > 1 {
+        upgrade::require(
+            shared,
+            |rules| rules.modules.has_version_2(),
+            "modules for version 2 of the interface",
+        )?;
+    }
+    // A removal in progress would delete the new component too.
+    wait_removed(shared, &module.description().name).await?;
+    upload(shared, handle, &component, Upload::Module).await?;
+    Ok(Bytes::copy_from_slice(&digest))
+}
+
+async fn compile(shared: &Shared, component: Bytes) -> Result<Module, RequestError> {
+    let registry = shared.machines.clone();
+    blocking(move || registry.compile_untrusted_module(component)).await?.map_err(compile_error)
+}
+
+/// The most recently uploaded component with this name.
+async fn newest(shared: &Shared, name: &str) -> Result<Bytes, RequestError> {
+    let components = wait_named(shared).await?;
+    // The component without a name may be the version that the operator means.
+    if components.iter().any(is_unnamed) {
+        let message = "no voter has compiled the module in time: try again, or name its digest";
+        return Err(reject(DEADLINE_EXCEEDED, message));
+    }
+    let found = components.into_iter().rfind(|it| it.name == name);
+    let message = format!("no component has been uploaded for module {name:?}: put one first");
+    found.map(|it| it.digest).ok_or_else(|| reject(NOT_FOUND, message))
+}
+
+/// Lists the components once all fully uploaded ones have been compiled by a voter. Before that,
+/// they have no names.
+async fn wait_named(shared: &Shared) -> Result<Vec<pb::ModuleComponent>, RequestError> {
+    let deadline = tokio::time::Instant::now() + PREPARE_TIMEOUT;
+    loop {
+        let components = list(shared)?.components;
+        if !components.iter().any(is_unnamed) || tokio::time::Instant::now() >= deadline {
+            return Ok(components);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn is_unnamed(component: &pb::ModuleComponent) -> bool {
+    let is_uploaded = component.received_bytes == component.size_bytes;
+    is_uploaded && component.name.is_empty() && component.refusal.is_empty()
+}
+
+/// Waits until every voter has reported that it can run the module.
+async fn prepare(shared: &Shared, digest: &Bytes) -> Result<(), RequestError> {
+    let deadline = tokio::time::Instant::now() + PREPARE_TIMEOUT;
+    loop {
+        let modules = list(shared)?;
+        let component = modules.components.iter().find(|it| it.digest == *digest);
+        let Some(component) = component.filter(|it| it.received_bytes == it.size_bytes) else {
+            let name = instar_storage::host_table::digest_name(digest);
+            let message =
+                format!("the module {name} is missing or not fully uploaded: put it first");
+            return Err(reject(NOT_FOUND, message));
+        };
+        if !component.refusal.is_empty() {
+            return Err(reject(FAILED_PRECONDITION, &component.refusal));
+        }
+        if component.ready_voters == component.voters {
+            return Ok(());
+        }
+        if tokio::time::Instant::now() >= deadline {
+            let message = match late_voter(shared, digest)? {
+                Some(id) => format!(
+                    "member {id:x} has not compiled the module in time: check that it is running"
+                ),
+                None => "not all voters have compiled the module in time".to_owned(),
+            };
+            return Err(reject(DEADLINE_EXCEEDED, format!("{message}, and activate it again")));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// A voter that has not yet reported whether it can run the module.
+fn late_voter(shared: &Shared, digest: &Bytes) -> Result<Option<u64>, RequestError> {
+    let readiness = instar_apply::readiness(&*shared.views.latest(), &digest_of(digest)?)
+        .map_err(unavailable)?;
+    let members = shared.node.raft.members();
+    let is_late = |it: &&MemberRecord| !it.is_learner && !readiness.contains_key(&it.id);
+    Ok(members.iter().find(is_late).map(|member| member.id))
+}
+
+async fn list_with_usage(shared: &Shared) -> Result<pb::Modules, RequestError> {
+    let mut usage = module_usage::usage(shared).await?;
+    let mut listed = list(shared)?;
+    for module in &mut listed.modules {
+        module.usage = usage.remove(&module.name);
+    }
+    Ok(listed)
+}
+
+fn status(slot: log_pb::ModuleSlot, hook: HookState, has_settings: bool) -> pb::ModuleStatus {
+    pb::ModuleStatus {
+        disabled_by_failures: instar_apply::is_disabled_by_failures(&slot),
+        failure_policy: slot.failure_policy,
+        name: slot.name,
+        digest: slot.digest,
+        grants: slot.prefixes,
+        enabled: slot.enabled,
+        failures: slot.failures,
+        last_failure: Fault::explain(&slot.last_failure).to_owned(),
+        removing: slot.removing,
+        // Always set where there are settings, so that a client can recognise an older server.
+        settings: has_settings.then(|| slot.settings.unwrap_or_default()),
+        activating: hook == HookState::Running,
+        activation_failure: match hook {
+            HookState::Done | HookState::Running => String::new(),
+            HookState::Failed(reason) if reason.is_empty() => {
+                "a step failed, or its writes were rejected".to_owned()
+            }
+            HookState::Failed(reason) => reason,
+        },
+        usage: None,
+    }
+}
+
+fn list(shared: &Shared) -> Result<pb::Modules, RequestError> {
+    let view = shared.views.latest();
+    let has_settings = upgrade::environment(shared)?.rules().modules.has_settings;
+    let mut modules = Vec::new();
+    for slot in instar_apply::module_slots(&*view).map_err(unavailable)? {
+        let hook = instar_apply::hook_state(&*view, &slot.name).map_err(unavailable)?;
+        modules.push(status(slot, hook, has_settings));
+    }
+    let mut components = Vec::new();
+    let mut blobs: Vec<_> = instar_apply::blobs(&*view).map_err(unavailable)?.into_iter().collect();
+    blobs.sort_by_key(|(_, blob)| blob.number);
+    for (digest, blob) in blobs.into_iter().filter(|(_, blob)| blob.for_module) {
+        let readiness = instar_apply::readiness(&*view, &digest).map_err(unavailable)?;
+        let members = shared.node.raft.members();
+        let voters: Vec<u64> =
+            members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
+        let reports = || voters.iter().filter_map(|id| readiness.get(id));
+        let ready: Vec<_> = reports().filter(|ready| ready.refusal.is_empty()).collect();
+        let rejected = reports().find(|ready| !ready.refusal.is_empty());
+        components.push(pb::ModuleComponent {
+            digest: Bytes::copy_from_slice(&digest),
+            name: ready.first().map(|ready| ready.name.clone()).unwrap_or_default(),
+            version: ready.first().map(|ready| ready.version.clone()).unwrap_or_default(),
+            size_bytes: blob.size_bytes,
+            received_bytes: blob.received_bytes,
+            ready_voters: ready.len() as u32,
+            voters: voters.len() as u32,
+            refusal: rejected
+                .map(|it| {
+                    format!("member {:x} cannot run this module: {}", it.member_id, it.refusal)
+                })
+                .unwrap_or_default(),
+        });
+    }
+    Ok(pb::Modules { modules, components })
+}

@@ -1,0 +1,40 @@
+//! Authentication of callers.
+
+use bytes::Bytes;
+use instar_apply::{Standby, TokenKey};
+use instar_node::scheduler::Scheduler;
+
+use crate::backend::{IdentityBackend, RequestError};
+use crate::node_backend::standby;
+use crate::node_backend::worker::NodeBackend;
+
+impl IdentityBackend for NodeBackend {
+    fn scheduler(&self) -> &Scheduler {
+        &self.shared.scheduler
+    }
+
+    fn is_authentication_on(&self) -> Result<bool, RequestError> {
+        let view = self.shared.views.latest();
+        instar_apply::is_authentication_enabled(&view)
+            .map_err(|error| self.shared.storage_error(&error))
+    }
+
+    fn query_local(&self, request: &[u8]) -> Result<Bytes, RequestError> {
+        let view = self.shared.views.latest();
+        let reply = self.with_reader(|reader| reader.query(&view, request));
+        Ok(reply.map_err(|error| self.shared.query_error(error))?.body)
+    }
+
+    fn token_key(&self) -> Result<Option<TokenKey>, RequestError> {
+        let view = self.shared.views.latest();
+        instar_apply::token_key(&*view).map_err(|error| self.shared.storage_error(&error))
+    }
+
+    fn time_ms(&self) -> u64 {
+        self.shared.node.raft.time_ms()
+    }
+
+    async fn previous_machine(&self) -> Result<Option<Standby>, RequestError> {
+        standby::previous(&self.shared).await
+    }
+}

@@ -1,0 +1,172 @@
+//! The state of this member.
+
+use std::collections::BTreeMap;
+
+use instar_metrics::{MachineGauge, MachineStatus, metrics};
+use instar_node::kv_requests;
+use instar_raft::OutOfService;
+use instar_storage::free_bytes;
+use proto::instar::v1::ModuleUsage;
+use proto::{Alarm, AlarmKind};
+
+use crate::backend::{
+    MemberBackend, MemberRecord, MetricsBackend, NodeStatus, RaftStatus, RequestError,
+    StatusBackend,
+};
+use crate::node_backend::worker::NodeBackend;
+use crate::node_backend::{machine_list, module_usage};
+
+/// The revision of a store that has never been written to, as in etcd.
+const FIRST_REVISION: u64 = 1;
+
+impl MemberBackend for NodeBackend {
+    fn raft_status(&self) -> RaftStatus {
+        let leader = self.shared.node.raft.leader_id();
+        RaftStatus {
+            raft_term: self.raft_term(),
+            leader: leader.unwrap_or(0),
+            is_transferring: leader.is_none() && self.shared.node.status.leader.is_expected(),
+            // Read first: see `MembershipStatus::set_role`.
+            is_replica: self.shared.node.status.members.is_replica(),
+            is_learner: self.shared.node.raft.is_learner(),
+        }
+    }
+
+    fn raft_term(&self) -> u64 {
+        self.shared.node.status.leader.term()
+    }
+
+    fn revision(&self) -> u64 {
+        self.shared.views.latest().applied_state().revision.max(FIRST_REVISION)
+    }
+
+    fn db_size_in_use_bytes(&self) -> u64 {
+        self.shared.views.latest().size().in_use_bytes()
+    }
+
+    async fn read_index(&self) -> Result<(), RequestError> {
+        self.check_service()?;
+        let confirmed = self.handle.read_index().await;
+        if confirmed.is_err() {
+            metrics().read_indexes_failed.inc();
+        }
+        Ok(confirmed?)
+    }
+
+    async fn out_of_service(&self) -> RequestError {
+        let why = self.shared.node.status.service.wait_out_of_service().await;
+        RequestError::Unavailable(why.to_string())
+    }
+
+    fn alarms(&self) -> Vec<Alarm> {
+        let view = self.shared.views.latest();
+        let query = kv_requests::list_alarms();
+        let reply = self.with_reader(|reader| reader.query(&view, &query));
+        let mut alarms = match reply.map_err(|error| self.shared.query_error(error)) {
+            Ok(reply) => kv_requests::alarms(&reply.body),
+            Err(error) => {
+                tracing::warn!(error = %error, "cannot read the alarms");
+                Vec::new()
+            }
+        };
+        let own = self.shared.node.status.service.out_of_service().map(|why| Alarm {
+            member_id: self.shared.node.member_id(),
+            kind: match why {
+                OutOfService::Corrupt => AlarmKind::Corrupt,
+                OutOfService::Damaged(_) | OutOfService::Stalled(_) | OutOfService::CatchingUp => {
+                    AlarmKind::Stalled
+                }
+            },
+        });
+        alarms.extend(own.filter(|own| !alarms.contains(own)));
+        alarms
+    }
+
+    async fn in_service(&self) {
+        self.shared.node.status.service.wait_in_service().await;
+    }
+}
+
+impl StatusBackend for NodeBackend {
+    fn status(&self) -> NodeStatus {
+        let view = self.shared.views.latest();
+        let lack_of_space = self.lack_of_space();
+        let mut errors = match self.shared.node.status.service.out_of_service() {
+            None | Some(OutOfService::Corrupt) => {
+                self.shared.node.status.disk.stall().iter().map(ToString::to_string).collect()
+            }
+            Some(why) => vec![why.to_string()],
+        };
+        errors.extend(lack_of_space.clone());
+        NodeStatus {
+            raft_status: self.raft_status(),
+            revision: self.revision(),
+            raft_index: self.shared.node.status.indices.committed(),
+            raft_applied_index: self.shared.node.status.indices.applied(),
+            db_size_bytes: view.size().peak_bytes(),
+            db_size_in_use_bytes: view.size().in_use_bytes(),
+            state_file_bytes: view.size().file_bytes(),
+            alarms: self.alarms(),
+            awaited: lack_of_space.or_else(|| self.shared.node.raft.awaited()),
+            errors,
+        }
+    }
+
+    fn members(&self) -> Vec<MemberRecord> {
+        self.shared.node.raft.members()
+    }
+}
+
+impl MetricsBackend for NodeBackend {
+    fn disk_free_bytes(&self) -> Option<u64> {
+        free_bytes(&self.shared.files).ok().flatten()
+    }
+
+    fn machine_metrics(&self) -> Vec<MachineGauge> {
+        let view = self.shared.views.latest();
+        let figures = self.with_reader(|reader| reader.figures(&view));
+        figures.map_err(|error| self.shared.query_error(error)).unwrap_or_else(|error| {
+            tracing::warn!(error = %error, "cannot read the state machine's metrics");
+            Vec::new()
+        })
+    }
+
+    fn machine_status(&self) -> MachineStatus {
+        match instar_apply::slots(&*self.shared.views.latest()) {
+            Ok(slots) => machine_list::status(&slots),
+            Err(error) => {
+                tracing::warn!(%error, "cannot read the state machine's status");
+                MachineStatus::default()
+            }
+        }
+    }
+
+    async fn module_usage(&self) -> BTreeMap<String, ModuleUsage> {
+        module_usage::usage(&self.shared).await.unwrap_or_else(|error| {
+            tracing::warn!(error = %error, "cannot read the modules' usage");
+            BTreeMap::new()
+        })
+    }
+
+    fn waiting_queries(&self) -> u64 {
+        (self.shared.scheduler.waiting_reads() + self.query_pool.waiting()) as u64
+    }
+
+    fn pending_proposals(&self) -> u64 {
+        let handles = (0..).map_while(|number| self.shared.node.handle(number));
+        handles.map(|handle| handle.pending() as u64).sum()
+    }
+}
+
+impl NodeBackend {
+    fn lack_of_space(&self) -> Option<String> {
+        let error = self.shared.node.status.lack_of_space()?;
+        if !self.shared.files.parent().is_some_and(instar_storage::has_set_aside) {
+            return Some(error);
+        }
+        Some(format!(
+            "{error}. This member's earlier files are in member.set-aside in its data directory: \
+             if the other members are healthy, delete it"
+        ))
+    }
+}

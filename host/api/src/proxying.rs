@@ -1,0 +1,9 @@
+//! What the take-over needs to serve the client ports itself, with the same TLS and the same checks.
+
+pub use crate::connection::secure;
+pub use crate::http::cors::{check_host, check_origin};
+pub use crate::http::response::{HttpResponse, JSON, TEXT, error, reply};
+pub use crate::identity::{FROM_GATEWAY, token};
+pub use crate::net::listener::Port;
+pub use crate::net::socket::Detached;
+pub use crate::workers::serve_each;

@@ -1,0 +1,114 @@
+//! The Auth service: users, roles, permissions and tokens.
+//!
+//! The state machine stores the data and serves every method except Authenticate. Passwords never
+//! leave this module: the log, the state and backups contain only hashes.
+
+use bytes::Bytes;
+use prost::Message;
+use proto::etcdserverpb as pb;
+
+use super::checks::check_metadata;
+use super::kv;
+use crate::auth::passwords::Passwords;
+use crate::backend::AuthBackend;
+use crate::context::Service;
+use crate::grpc::decode::decode;
+use crate::grpc::method::AuthMethod;
+use crate::grpc::status::{Code, Status};
+use crate::grpc::wire::{self, EtcdRequest, Frame};
+use crate::identity::{self, Caller};
+
+pub(crate) async fn unary<C: AuthBackend>(
+    service: &Service<C>,
+    method: AuthMethod,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    let (kind, message) = match method {
+        AuthMethod::Authenticate => return authenticate(service, caller, message).await,
+        AuthMethod::AuthEnable => {
+            check_metadata(service, caller, false)?;
+            service.backend.read_index().await?;
+            service.backend.check_auth_survives_rollback()?;
+            (EtcdRequest::AuthEnable, message.clone())
+        }
+        AuthMethod::UserAdd => {
+            let mut request = decode::<pb::AuthUserAddRequest>(message)?;
+            check_metadata(service, caller, false)?;
+            let password = std::mem::take(&mut request.password);
+            let has_password = !request.options.as_ref().is_some_and(|options| options.no_password);
+            if has_password {
+                Passwords::check(&password)?;
+            }
+            check_root(service, caller).await?;
+            if has_password {
+                request.hashed_password = service.passwords.hash(password).await?;
+            }
+            (EtcdRequest::AuthUserAdd, request.encode_to_vec().into())
+        }
+        AuthMethod::UserChangePassword => {
+            let mut request = decode::<pb::AuthUserChangePasswordRequest>(message)?;
+            check_metadata(service, caller, false)?;
+            let password = std::mem::take(&mut request.password);
+            Passwords::check(&password)?;
+            check_root(service, caller).await?;
+            if !password.is_empty() {
+                request.hashed_password = service.passwords.hash(password).await?;
+            }
+            (EtcdRequest::AuthUserChangePassword, request.encode_to_vec().into())
+        }
+        AuthMethod::Other(kind) => {
+            check_metadata(service, caller, false)?;
+            (kind, message.clone())
+        }
+    };
+    let request = wire::etcd_request(kind, &message);
+    let admission = service.backend.admit(&request)?;
+    kv::serve(service, caller, kind, request, message.len(), admission).await
+}
+
+/// Rejects a non-root caller before spending CPU time on a hash. Catches up first, because the
+/// state machine would also decide on the latest state.
+async fn check_root<C: AuthBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+) -> Result<(), Status> {
+    service.backend.read_index().await?;
+    identity::require_root(service, caller).await
+}
+
+/// Issues a token for a valid password.
+async fn authenticate<C: AuthBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    let pb::AuthenticateRequest { name, password } = decode(message)?;
+    check_metadata(service, caller, false)?;
+    service.backend.read_index().await?;
+    let user = identity::login_record(service, &name).await?;
+    if !user.enabled {
+        let message = "etcdserver: authentication is not enabled";
+        return Err(Status::new(Code::FailedPrecondition, message));
+    }
+    let rejected = |status: Status| {
+        tracing::warn!(user = name, error = status.message, "invalid authentication was requested");
+        Err(status)
+    };
+    if user.no_password {
+        let message = "auth: authentication failed, password was given for no password user";
+        return rejected(Status::new(Code::Unknown, message));
+    }
+    if !user.exists || !service.passwords.verify(password, user.password_hash.clone()).await? {
+        return rejected(Status::wrong_password());
+    }
+    identity::enter_tenant(service, caller.backlog, &name.as_str().into(), user.auth_revision)?;
+    if service.tokens.need_key() && service.backend.token_key()?.is_none() {
+        service.backend.make_token_key().await?;
+    }
+    // The token is bound to the record that was checked, so a concurrent change to the user
+    // invalidates it.
+    let token = service.tokens.assign(&name, &user, identity::cluster(service)?)?;
+    let response = pb::AuthenticateResponse { header: None, token };
+    Ok(service.response(service.backend.revision(), &response))
+}

@@ -1,0 +1,120 @@
+//! The `instar.v1.Cluster` service: what Maintenance offers only on one particular member, served
+//! by any member.
+//!
+//! Status asks the peers directly and in parallel, so it needs neither a leader nor a quorum. A
+//! peer that does not respond is part of the result, and is not logged.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use instar_config::Placement;
+use proto::instar::v1::{
+    ArchiveBaseRequest, ClusterStatus, ClusterStatusRequest, MemberStatus, RevisionTimesRequest,
+    RevisionTimesResponse, RoundTripsRequest, RoundTripsResponse, TransferLeaderRequest,
+    TransferLeaderResponse,
+};
+
+use super::checks::check_metadata;
+use super::cluster;
+use super::maintenance::own_status;
+use crate::backend::{ClusterBackend, MemberRecord, PeerStatus};
+use crate::context::Service;
+use crate::grpc::decode::decode;
+use crate::grpc::status::Status;
+use crate::grpc::wire::Frame;
+use crate::identity::{self, Caller};
+
+const UNSUPPORTED: &str = "the member's binary does not report its status to peers: upgrade it";
+
+pub(crate) async fn status<C: ClusterBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    decode::<ClusterStatusRequest>(message)?;
+    check_metadata(service, caller, true)?;
+    identity::require_authenticated(service, caller).await?;
+    let members = service.backend.members().into_iter();
+    let members = join_all(members.map(|member| member_status(service, member))).await;
+    Ok(service.response(service.backend.revision(), &ClusterStatus { header: None, members }))
+}
+
+async fn member_status<C: ClusterBackend>(
+    service: &Service<C>,
+    member: MemberRecord,
+) -> MemberStatus {
+    let outcome = if member.id == service.settings.member_id {
+        PeerStatus::Reported(Box::new(own_status(service)))
+    } else {
+        service.backend.peer_status(member.id).await
+    };
+    let (status, reachable, error) = match outcome {
+        PeerStatus::Reported(status) => (Some(*status), true, String::new()),
+        PeerStatus::Unsupported => (None, true, UNSUPPORTED.to_owned()),
+        PeerStatus::Unreachable(reason) => (None, false, reason),
+    };
+    let (is_replica, Placement { zone, leader_priority }) =
+        (member.is_replica, member.placement.clone());
+    let member = Some(cluster::member(member));
+    MemberStatus { member, status, reachable, error, is_replica, zone, leader_priority }
+}
+
+pub(crate) async fn round_trips<C: ClusterBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    decode::<RoundTripsRequest>(message)?;
+    check_metadata(service, caller, true)?;
+    identity::require_authenticated(service, caller).await?;
+    let members = service.backend.members().into_iter();
+    let measured = join_all(members.map(|member| service.backend.round_trips(member.id))).await;
+    Ok(Frame::message(&RoundTripsResponse { members: measured.into_iter().flatten().collect() }))
+}
+
+pub(crate) async fn transfer_leader<C: ClusterBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    let request = decode::<TransferLeaderRequest>(message)?;
+    check_metadata(service, caller, true)?;
+    // The leader trusts this member's check, so the check must see the latest roles.
+    service.backend.read_index().await?;
+    identity::require_root(service, caller).await?;
+    service.backend.transfer_leader(request.target_id).await?;
+    Ok(Frame::message(&TransferLeaderResponse {}))
+}
+
+pub(crate) async fn archive_base<C: ClusterBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    decode::<ArchiveBaseRequest>(message)?;
+    check_metadata(service, caller, true)?;
+    service.backend.read_index().await?;
+    identity::require_root(service, caller).await?;
+    Ok(Frame::message(&service.backend.archive_base().await?))
+}
+
+pub(crate) async fn revision_times<C: ClusterBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    decode::<RevisionTimesRequest>(message)?;
+    check_metadata(service, caller, true)?;
+    identity::require_authenticated(service, caller).await?;
+    Ok(Frame::message(&RevisionTimesResponse { times: service.backend.revision_times() }))
+}
+
+/// Responds to the status requests of peers, if this thread's backend receives them.
+pub(crate) async fn serve_peers<C: ClusterBackend>(service: Arc<Service<C>>) {
+    let Some(mut requests) = service.backend.status_requests() else { return };
+    while let Some(reply) = requests.recv().await {
+        // Sending fails if the peer has stopped waiting.
+        drop(reply.send(own_status(&service)));
+    }
+}

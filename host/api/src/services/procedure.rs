@@ -1,0 +1,123 @@
+//! Module.Call and Module.Query, which run a module's procedures for any client that the module's
+//! permissions admit. The API only identifies the caller.
+
+use std::pin::pin;
+
+use bytes::Bytes;
+use instar_apply::{Target, Via};
+use instar_node::load::Stage;
+use instar_node::scheduler::{Slot, Work};
+use proto::instar::v1 as pb;
+
+use super::checks::check_metadata;
+use super::quota;
+use super::waiting::{Call, Ended, Needs};
+use crate::admission;
+use crate::backend::{ProcedureBackend, RequestError};
+use crate::context::Service;
+use crate::grpc::decode::decode;
+use crate::grpc::status::Status;
+use crate::grpc::wire::Frame;
+use crate::identity::{self, Caller, Principal};
+
+pub(crate) async fn unary_call<C: ProcedureBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    check_metadata(service, caller, false)?;
+    Ok(Frame::message(&call(service, caller, decode(message)?).await?))
+}
+
+pub(crate) async fn unary_query<C: ProcedureBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    message: &Bytes,
+) -> Result<Frame, Status> {
+    let request: pb::QueryModuleRequest = decode(message)?;
+    // Like a range, a serializable query is served by a learner too.
+    check_metadata(service, caller, request.serializable)?;
+    let room = admission::reserve_room(caller).await;
+    Ok(room.fill(Frame::message(&query(service, caller, request, Via::Service).await?)))
+}
+
+/// Calls a procedure, and waits if it says so.
+pub(crate) async fn call<C: ProcedureBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    request: pb::CallModuleRequest,
+) -> Result<pb::CallModuleResponse, Status> {
+    let propose =
+        || identity::until_current(service, caller, || propose(service, caller, request.clone()));
+    let call = Call { service, caller, request: &request, needs: Needs::Role, propose };
+    Ok(match call.run().await? {
+        Ended::Applied(response) => response,
+        Ended::TimedOut(result) => {
+            pb::CallModuleResponse { result, revision: service.backend.revision().cast_signed() }
+        }
+    })
+}
+
+async fn propose<C: ProcedureBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    request: pb::CallModuleRequest,
+) -> Result<pb::CallModuleResponse, Status> {
+    let principal = identity::of_module_caller(service, caller).await?;
+    check_name(&request.procedure)?;
+    quota::check_procedure(service, &request.argument).await?;
+    let work = Work::Write { bytes: request.argument.len() };
+    let (principal, slot) = admit(service, caller, principal, work).await?;
+    let call = pin!(service.backend.call_module(request, principal.identity()));
+    let response = caller.account.time(Stage::Raft, call).await?;
+    slot.applied(response.result.len());
+    caller.account.notes().revision = response.revision.cast_unsigned();
+    Ok(response)
+}
+
+/// Computes one page of a query.
+pub(crate) async fn query<C: ProcedureBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    request: pb::QueryModuleRequest,
+    via: Via,
+) -> Result<pb::QueryModuleResponse, Status> {
+    identity::until_current(service, caller, || query_once(service, caller, request.clone(), via))
+        .await
+}
+
+/// The caller is identified only once the state is recent enough, because users and permissions may just
+/// have changed.
+async fn query_once<C: ProcedureBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    request: pb::QueryModuleRequest,
+    via: Via,
+) -> Result<pb::QueryModuleResponse, Status> {
+    check_name(&request.procedure)?;
+    if !request.serializable {
+        service.backend.read_index().await?;
+    }
+    let principal = identity::of_module_caller(service, caller).await?;
+    let (principal, slot) = admit(service, caller, principal, Work::ModuleQuery).await?;
+    let query = pin!(service.backend.query_module(request, principal.identity(), via, slot));
+    Ok(caller.account.time(Stage::Read, query).await?)
+}
+
+/// Waits for a request's turn. If that takes any time, checks its caller again.
+async fn admit<C: ProcedureBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    principal: Principal,
+    work: Work,
+) -> Result<(Principal, Slot), Status> {
+    let slot = admission::admit_as(service, caller, &principal, work).await?;
+    match slot.queue_time() {
+        Some(_) => Ok((identity::of_module_caller(service, caller).await?, slot)),
+        None => Ok((principal, slot)),
+    }
+}
+
+fn check_name(procedure: &str) -> Result<(), RequestError> {
+    Target::parse(procedure.as_bytes()).map(drop).map_err(RequestError::Rejected)
+}

@@ -1,0 +1,500 @@
+//! The Watch service: many watchers multiplexed on one stream.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::FutureExt;
+use instar_apply::WatchEvent;
+use instar_env::panics;
+use instar_metrics::metrics;
+use instar_node::scheduler::{Permit, Tenant};
+use instar_node::watch::{Shortcut, WatchMessage, WatchRequest, WatchStream};
+use proto::etcdserverpb as pb;
+use proto::etcdserverpb::watch_create_request::FilterType;
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::instar::kv::KeyRange;
+use proto::instar::kv::auth_check::Right;
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
+
+use crate::accounting::{self, Ended};
+use crate::backend::{RequestError, WatchBackend};
+use crate::context::Service;
+use crate::grpc::call::Disconnected;
+use crate::grpc::decode::decode_streamed;
+use crate::grpc::direct_send::DirectSender;
+use crate::grpc::method::{Method, WATCH};
+use crate::grpc::status::{Code, Status};
+use crate::grpc::streaming::{Requests, Responses};
+use crate::grpc::wire::{Frame, ResponseHeader, field_bytes, number_bytes, put_number, put_prefix};
+use crate::identity::{self, Caller};
+
+/// The ID reported for a watcher that was not created (etcd's InvalidWatchID).
+const NO_WATCHER: i64 = -1;
+/// The key that an empty key stands for.
+const FIRST_KEY: Bytes = Bytes::from_static(&[0]);
+/// Fields of a WatchResponse.
+const WATCH_ID: u32 = 2;
+const FRAGMENT: u32 = 7;
+const EVENTS: u32 = 11;
+/// `prev_kv` of an Event.
+const EVENT_PREV_KV: u32 = 3;
+/// The number of previous values to look up before yielding to the runtime: about 0.5 ms of work.
+const LOOKUPS_PER_YIELD: usize = 64;
+
+/// Serves a stream until the client cancels it. After a half-close, the client still receives
+/// events.
+pub(crate) async fn serve<C: WatchBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    requests: &mut Requests<'_>,
+    responses: &mut Responses<'_, '_>,
+) -> Result<Result<(), Status>, Disconnected> {
+    let stream = service.backend.watches().open();
+    let mut progress_due = ticks(with_jitter(service.settings.grpc.watch_progress_notify_interval));
+    let mut is_open = true;
+    let mut wants_progress = false;
+    let mut previous_values = PreviousValues::default();
+    let mut recorded_bytes = 0;
+    loop {
+        let has_room = responses.has_room();
+        tokio::select! {
+            // Most wake-ups are for events, so send those first. Further events need another
+            // wake-up, so the other branches do not starve.
+            biased;
+            () = stream.ready(), if has_room => {}
+            room = responses.drive() => room?,
+            request = requests.next(), if is_open && has_room && stream.has_room() => match request {
+                Ok(Some(message)) => match decode_streamed(&message) {
+                    Ok(request) => {
+                        // Boxed, because requests are rare on a watch stream.
+                        let check = Box::pin(check(service, caller, &stream, &request, message));
+                        match responses.drive_until(check).await? {
+                            Ok(permit) => handle_request(&stream, request, permit),
+                            Err(status) => stream.reject(reason(&status)),
+                        }
+                        if stream.wants_progress() != wants_progress {
+                            wants_progress = !wants_progress;
+                            progress_due.reset();
+                        }
+                        // A client may have thousands of requests in flight.
+                        tokio::task::coop::consume_budget().await;
+                    }
+                    Err(status) => return Ok(Err(status)),
+                },
+                Ok(None) => is_open = false,
+                Err(status) => return Ok(Err(status)),
+            },
+            _ = progress_due.tick(), if wants_progress => stream.notify_progress(),
+        }
+        if !has_room {
+            stream.set_unread(unread_bytes(responses));
+        }
+        let last_event = match send_queued(service, &stream, &mut previous_values, responses).await
+        {
+            Ok(last_event) => last_event,
+            Err(status) => return Ok(Err(status)),
+        };
+        // This includes what the hub has sent directly since the last event that came here.
+        if let Some(event) = last_event {
+            let before = std::mem::replace(&mut recorded_bytes, responses.sent_bytes());
+            accounting::record_events(service, caller, event.key(), recorded_bytes - before);
+        }
+        if !responses.has_room() {
+            stream.set_unread(unread_bytes(responses));
+        } else if let Some(sender) = responses.direct_sender() {
+            let backend = service.backend.clone();
+            let header = service.header(0);
+            stream.set_shortcut(Box::new(Direct { sender, backend, header }));
+        }
+    }
+}
+
+/// Sends the stream's messages while the client has room. Returns the last event among them.
+async fn send_queued<C: WatchBackend>(
+    service: &Service<C>,
+    stream: &WatchStream<'_>,
+    previous_values: &mut PreviousValues,
+    responses: &mut Responses<'_, '_>,
+) -> Result<Option<Arc<WatchEvent>>, Status> {
+    let mut last_event = None;
+    while responses.has_room()
+        && let Some(message) = stream.pop()
+    {
+        let mut previous = Vec::new();
+        if let WatchMessage::Events { events, prev_kv, .. } = &message {
+            last_event = events.last().cloned();
+            if *prev_kv {
+                previous =
+                    previous_values.of(events, |event| service.backend.previous(event)).await;
+                // A value on a damaged page must not look like one that never existed.
+                if let Some(error) = service.backend.out_of_service().now_or_never() {
+                    return Err(error.into());
+                }
+            }
+        }
+        send(service, message, &previous, responses);
+    }
+    Ok(last_event)
+}
+
+/// Lets the hub send events without waking the stream's task.
+struct Direct<C> {
+    sender: DirectSender,
+    backend: Arc<C>,
+    /// The revision and the term are set per message.
+    header: ResponseHeader,
+}
+
+impl<C: WatchBackend> Shortcut for Direct<C> {
+    fn send(&mut self, message: &WatchMessage) -> bool {
+        // A response that needs fragments exceeds the direct-send limit.
+        let WatchMessage::Events { id, revision, events, prev_kv, .. } = message else {
+            return false;
+        };
+        // The stream's task makes several lookups, and finds out why one has failed.
+        let previous = match &events[..] {
+            _ if !prev_kv => None,
+            [event] if event.is_create => None,
+            [event] => match self.backend.previous(event) {
+                None => return false,
+                value => value,
+            },
+            _ => return false,
+        };
+        let changes = Changes { events, previous: &[previous] };
+        let bytes: usize = (0..events.len()).map(|number| changes.content_bytes(number)).sum();
+        if bytes > self.sender.left_bytes() {
+            return false;
+        }
+        let raft_term = self.backend.raft_term();
+        let header = ResponseHeader { revision: *revision as u64, raft_term, ..self.header };
+        let frame = changes.response(&header, *id as u64, 0..events.len());
+        // After one panic on a connection, h2 panics for every user of that connection.
+        let is_sent = panics::contained(|| self.sender.send(frame)) == Some(true);
+        if is_sent {
+            metrics().watches.events.inc_by(events.len() as u64);
+        }
+        is_sent
+    }
+}
+
+/// Looks up the values that keys had before events.
+#[derive(Default)]
+struct PreviousValues {
+    /// The number of lookups so far.
+    looked_up: usize,
+}
+
+impl PreviousValues {
+    /// Returns the KeyValue before each event, if any. Each may take a read, and one deletion
+    /// may have 100,000 events, so this yields regularly.
+    async fn of(
+        &mut self,
+        events: &[Arc<WatchEvent>],
+        previous: impl Fn(&WatchEvent) -> Option<Bytes>,
+    ) -> Vec<Option<Bytes>> {
+        let mut found = Vec::with_capacity(events.len());
+        for event in events {
+            if event.is_create {
+                found.push(None);
+                continue;
+            }
+            if !event.has_cached_previous() {
+                self.looked_up += 1;
+                if self.looked_up.is_multiple_of(LOOKUPS_PER_YIELD) {
+                    tokio::task::yield_now().await;
+                }
+            }
+            found.push(previous(event));
+        }
+        found
+    }
+}
+
+/// The queued bytes if the queue is full, otherwise 0.
+fn unread_bytes(responses: &Responses<'_, '_>) -> usize {
+    if responses.has_room() { 0 } else { responses.queued_bytes() }
+}
+
+fn ticks(period: Duration) -> tokio::time::Interval {
+    let mut ticks = interval_at(Instant::now() + period, period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}
+
+/// Adds up to 10 %, so that streams that started together are not notified together.
+fn with_jitter(interval: Duration) -> Duration {
+    interval + interval.mul_f64(rand::random_range(0.0..0.1))
+}
+
+/// Checks that the caller may create a watcher, and records the request. A tenant's watcher gets a permit.
+async fn check<C: WatchBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    stream: &WatchStream<'_>,
+    request: &pb::WatchRequest,
+    message: Bytes,
+) -> Result<Option<Permit>, Status> {
+    let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return Ok(None) };
+    // The watch hub rejects a negative revision.
+    if create.start_revision < 0 {
+        return Ok(None);
+    }
+    let started = std::time::Instant::now();
+    let key = if create.key.is_empty() { FIRST_KEY } else { create.key.clone() };
+    let keys = KeyRange { key, range_end: create.range_end.clone() };
+    let checked = identity::require(service, caller, Right::Read(keys)).await;
+    let checked = checked.and_then(|()| match caller.account.notes().tenant.take() {
+        Some(tenant) => watcher_permit(&tenant).map(Some),
+        None => Ok(None),
+    });
+    caller.account.received(message);
+    let error = checked.as_ref().err();
+    let took = started.elapsed();
+    let ended = Ended { method: Method::Watch, path: WATCH, error, sent_bytes: 0, started, took };
+    accounting::record(service, caller, &ended);
+    // The stream lives long, and must not keep the buffer of a request.
+    caller.account.received(Bytes::new());
+    stream.set_owner(caller.known_source().row(accounting::method_name(WATCH)));
+    checked
+}
+
+fn watcher_permit(tenant: &Tenant) -> Result<Permit, Status> {
+    let Some(permit) = tenant.watch() else {
+        let advice =
+            "find the client that leaks them, or raise `instarctl tenant set --max-watchers`";
+        tracing::warn!(
+            tenant = tenant.name,
+            advice,
+            "rejected a tenant's watcher: too many watchers"
+        );
+        return Err(RequestError::TooManyRequests.into());
+    };
+    Ok(permit)
+}
+
+/// Why a watcher is not created, in the form that etcd's clients match on. For the first two they
+/// get a new token and retry.
+fn reason(status: &Status) -> &'static str {
+    let is = |code: Code, text: &str| status.code == code as u32 && status.message.contains(text);
+    if is(Code::Unauthenticated, "") {
+        "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token"
+    } else if is(Code::InvalidArgument, "revision of auth store is old") {
+        "rpc error: code = InvalidArgument desc = etcdserver: revision of auth store is old"
+    } else if is(Code::InvalidArgument, "user name is empty") {
+        "rpc error: code = InvalidArgument desc = etcdserver: user name is empty"
+    } else if *status == Status::from(RequestError::TooManyRequests) {
+        "etcdserver: too many requests"
+    } else {
+        if status.code != Code::PermissionDenied as u32 {
+            tracing::error!(error = status.message, "unexpected error code");
+        }
+        "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
+    }
+}
+
+fn handle_request(stream: &WatchStream<'_>, request: pb::WatchRequest, permit: Option<Permit>) {
+    match request.request_union {
+        Some(RequestUnion::CreateRequest(create)) => stream.create(&WatchRequest {
+            id: create.watch_id,
+            no_put: create.filters.contains(&FilterType::Noput.into()),
+            no_delete: create.filters.contains(&FilterType::Nodelete.into()),
+            key: create.key,
+            range_end: create.range_end,
+            start_revision: create.start_revision,
+            prev_kv: create.prev_kv,
+            fragment: create.fragment,
+            progress_notify: create.progress_notify,
+            guard: permit.map(|permit| Arc::new(permit) as _),
+        }),
+        Some(RequestUnion::CancelRequest(cancel)) => stream.cancel(cancel.watch_id),
+        Some(RequestUnion::ProgressRequest(_)) => stream.request_progress(),
+        // etcd ignores it too.
+        None => {}
+    }
+}
+
+fn send<C: WatchBackend>(
+    service: &Service<C>,
+    message: WatchMessage,
+    previous: &[Option<Bytes>],
+    responses: &mut Responses<'_, '_>,
+) {
+    use pb::WatchResponse as Response;
+    let (revision, response) = match message {
+        WatchMessage::Created { id: watch_id, revision } => {
+            (revision, Response { watch_id, created: true, ..Response::default() })
+        }
+        WatchMessage::Rejected { revision, reason } => {
+            let response = Response {
+                watch_id: NO_WATCHER,
+                created: true,
+                canceled: true,
+                cancel_reason: reason.to_owned(),
+                ..Response::default()
+            };
+            (revision, response)
+        }
+        WatchMessage::Canceled { id: watch_id, revision } => {
+            (revision, Response { watch_id, canceled: true, ..Response::default() })
+        }
+        WatchMessage::Compacted { id: watch_id, compact_revision } => {
+            // The header has no revision, as in etcd.
+            (0, Response { watch_id, canceled: true, compact_revision, ..Response::default() })
+        }
+        WatchMessage::Progress { id: watch_id, revision } => {
+            (revision, Response { watch_id, ..Response::default() })
+        }
+        WatchMessage::Events { id, revision, events, fragment, .. } => {
+            let max_bytes = if fragment { service.max_message_bytes() } else { usize::MAX };
+            let changes = Changes { events: &events, previous };
+            let header = service.header(revision as u64);
+            return send_events(&header, id as u64, changes, max_bytes, responses);
+        }
+    };
+    responses.push_later(service.response(revision as u64, &response));
+}
+
+/// The events of one revision, and their previous values. `previous` is empty unless the watcher
+/// asked for them.
+#[derive(Clone, Copy)]
+struct Changes<'e> {
+    events: &'e [Arc<WatchEvent>],
+    previous: &'e [Option<Bytes>],
+}
+
+impl Changes<'_> {
+    fn previous(&self, number: usize) -> Option<&Bytes> {
+        self.previous.get(number).and_then(Option::as_ref)
+    }
+
+    /// The size of an event without its tag and length.
+    fn content_bytes(&self, number: usize) -> usize {
+        let previous = self.previous(number).map_or(0, |kv| field_bytes(EVENT_PREV_KV, kv.len()));
+        self.events[number].encoded.len() + previous
+    }
+
+    fn bytes(&self, number: usize) -> usize {
+        field_bytes(EVENTS, self.content_bytes(number))
+    }
+
+    fn put(&self, number: usize, out: &mut BytesMut) {
+        put_prefix(out, EVENTS, self.content_bytes(number));
+        out.put_slice(&self.events[number].encoded);
+        if let Some(previous) = self.previous(number) {
+            put_prefix(out, EVENT_PREV_KV, previous.len());
+            out.put_slice(previous);
+        }
+    }
+
+    /// A WatchResponse with a range of the events, marked as a fragment if more follow. Encoded by
+    /// hand in one pass, because this runs for every watcher.
+    fn response(&self, header: &ResponseHeader, watch_id: u64, numbers: Range<usize>) -> Frame {
+        let fragment = u64::from(numbers.end < self.events.len());
+        let events_bytes: usize = numbers.clone().map(|number| self.bytes(number)).sum();
+        let rest_bytes =
+            number_bytes(WATCH_ID, watch_id) + number_bytes(FRAGMENT, fragment) + events_bytes;
+        Frame::written(header, rest_bytes, |out| {
+            put_number(out, WATCH_ID, watch_id);
+            put_number(out, FRAGMENT, fragment);
+            numbers.for_each(|number| self.put(number, out));
+        })
+    }
+}
+
+/// Sends the events, in fragments if there are several and one response would reach `max_bytes`.
+fn send_events(
+    header: &ResponseHeader,
+    watch_id: u64,
+    changes: Changes<'_>,
+    max_bytes: usize,
+    responses: &mut Responses<'_, '_>,
+) {
+    let count = changes.events.len();
+    metrics().watches.events.inc_by(count as u64);
+    let overhead = header.bytes() + number_bytes(WATCH_ID, watch_id) + number_bytes(FRAGMENT, 1);
+    let mut end = 0;
+    while end < count {
+        let begin = end;
+        let mut bytes = overhead;
+        while end < count {
+            bytes += changes.bytes(end);
+            if end > begin && bytes >= max_bytes {
+                break;
+            }
+            end += 1;
+        }
+        responses.push_later(changes.response(header, watch_id, begin..end));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use prost::Message;
+    use proto::mvccpb::KeyValue;
+
+    use super::*;
+    use crate::grpc::wire::FRAME_PREFIX_BYTES;
+
+    fn deleted(revision: i64) -> Arc<WatchEvent> {
+        let row = KeyValue { key: "k".into(), ..KeyValue::default() }.encode_to_vec();
+        let row_key = [&revision.to_be_bytes()[..], b"_\0\0\0\0\0\0\0\0t"].concat();
+        Arc::new(WatchEvent::from_row(&row_key, &row).expect("a row"))
+    }
+
+    /// Looking up the previous values of 100,000 deleted keys without yielding blocks all clients
+    /// of the runtime for three seconds.
+    #[tokio::test]
+    async fn previous_value_lookups_yield() {
+        const EVENTS: usize = 100;
+        let (looked_up, turns) = (Cell::new(0), Cell::new(0));
+        let others = async {
+            while looked_up.get() < EVENTS {
+                turns.set(turns.get() + 1);
+                tokio::task::yield_now().await;
+            }
+        };
+        let looking_up = async {
+            let mut previous_values = PreviousValues::default();
+            // One message per event, as when single keys are deleted.
+            for revision in 1..=EVENTS as i64 {
+                let event = [deleted(revision)];
+                let found = previous_values.of(&event, |event| {
+                    looked_up.set(looked_up.get() + 1);
+                    Some(event.revision.to_string().into())
+                });
+                assert_eq!(found.await, [Some(Bytes::from(revision.to_string()))]);
+            }
+        };
+        tokio::join!(looking_up, others);
+        assert!(turns.get() >= EVENTS / LOOKUPS_PER_YIELD);
+    }
+
+    #[test]
+    fn response_encoding_matches_prost() {
+        let events = [deleted(300), deleted(301)];
+        let row = KeyValue { value: vec![7; 200].into(), ..KeyValue::default() };
+        let previous = [None, Some(Bytes::from(row.encode_to_vec()))];
+        let changes = Changes { events: &events, previous: &previous };
+        let header = ResponseHeader { cluster_id: 1, member_id: 2, revision: 300, raft_term: 0 };
+        let decoded = |watch_id, numbers| {
+            let frame = changes.response(&header, watch_id, numbers);
+            let message = &frame.head[FRAME_PREFIX_BYTES..];
+            let decoded = pb::WatchResponse::decode(message).expect("a response");
+            assert_eq!(decoded.encode_to_vec(), message);
+            decoded
+        };
+        let first = decoded(0, 0..1);
+        assert_eq!((first.watch_id, first.fragment, first.events.len()), (0, true, 1));
+        assert_eq!(first.header.expect("a header").revision, 300);
+        assert_eq!(first.events[0].prev_kv, None);
+        let second = decoded(-7i64 as u64, 1..2);
+        assert_eq!((second.watch_id, second.fragment, second.events.len()), (-7, false, 1));
+        assert_eq!(second.events[0].prev_kv.as_ref(), Some(&row));
+        assert_eq!(decoded(1 << 40, 0..2).events.len(), 2);
+    }
+}

@@ -1,0 +1,214 @@
+//! What the apply thread does between batches: checkpoints, saving the derived tables, and removing
+//! deleted rows from the file. None of it changes the replicated state.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use instar_config::limits;
+use instar_env::memory;
+use instar_env::{Bug, tunable};
+use instar_metrics::metrics;
+use instar_storage::{AppliedId, StorageError, View};
+
+use super::Applier;
+
+/// The number of applied entries that triggers a checkpoint.
+const CHECKPOINT_ENTRIES: u64 = 5_000;
+/// The number of scattered deletions that triggers one, because each can dirty a page.
+const CHECKPOINT_REMOVALS: u64 = 1_000;
+/// How often a due checkpoint is retried while the disk is busy.
+const BUSY_DISK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The pause between two slices of the derived tables that are saved. It limits their share of the
+/// apply thread to about a tenth.
+const SAVE_INTERVAL: Duration = Duration::from_millis(10);
+/// How long deleted rows wait for the end of the state machine's task, which may delete their neighbours.
+/// Compactions can follow each other without a pause.
+const REMOVAL_DELAY: Duration = Duration::from_secs(10);
+
+fn checkpoint_interval() -> Duration {
+    Duration::from_millis(tunable!(limits::CHECKPOINT_INTERVAL_MS))
+}
+
+/// The entries that were applied since the last checkpoint.
+#[derive(Default)]
+pub(super) struct Unpersisted {
+    entries: u64,
+    since: Option<Instant>,
+}
+
+impl Unpersisted {
+    pub(super) fn add(&mut self, entries: u64) {
+        self.entries += entries;
+        self.since.get_or_insert_with(Instant::now);
+    }
+}
+
+impl Applier {
+    /// How long the thread may wait for a task before it must call `tick`.
+    pub(crate) fn idle_timeout(&mut self) -> Duration {
+        if self.damage().is_some() {
+            // A damaged file is not written again. The log still has these entries.
+            self.unpersisted = Unpersisted::default();
+        }
+        let checkpoint = self
+            .unpersisted
+            .since
+            .map_or(Duration::MAX, |since| checkpoint_interval().saturating_sub(since.elapsed()))
+            // Do not spin while a checkpoint is due and the disk is busy.
+            .max(BUSY_DISK_INTERVAL);
+        let resumption = self.until_resumption().unwrap_or(Duration::MAX);
+        let save = self.until_save().unwrap_or(Duration::MAX);
+        let removal = self.until_removal().unwrap_or(Duration::MAX);
+        checkpoint.min(resumption).min(save).min(removal).min(Duration::from_secs(3600))
+    }
+
+    /// Records whether the state machine has a task after a batch, if the batch says so.
+    pub(super) fn delay_removals(&mut self, task_pending: Option<bool>) {
+        let Some(task_pending) = task_pending else { return };
+        if task_pending && self.state.has_removals() {
+            self.removals_wait_until.get_or_insert_with(|| Instant::now() + REMOVAL_DELAY);
+        } else {
+            self.removals_wait_until = None;
+        }
+    }
+
+    /// The time until the next slice of deleted rows is due, if there are any.
+    fn until_removal(&self) -> Option<Duration> {
+        if !self.state.has_removals() {
+            return None;
+        }
+        let mut wait = Duration::ZERO;
+        if let Some(until) = self.removals_wait_until.filter(|_| !self.state.are_removals_due()) {
+            wait = until.saturating_duration_since(Instant::now());
+        }
+        Some(if self.state.is_queue_filling() { wait.max(BUSY_DISK_INTERVAL) } else { wait })
+    }
+
+    /// The time until the next slice of the derived tables is due, if one is needed.
+    fn until_save(&self) -> Option<Duration> {
+        if !self.state.has_derived_to_save() {
+            return None;
+        }
+        Some(SAVE_INTERVAL.saturating_sub(self.last_save.elapsed()))
+    }
+
+    /// Does the work that is due between two tasks: this module's, and the recovery from a stall.
+    pub(crate) fn tick(&mut self) {
+        // The caller of a failed task may only retry it, so report the failure here too.
+        if let Some(failure) = self.state.failure() {
+            self.raft.status.exit.storage_failed(failure);
+        }
+        if self.until_resumption() == Some(Duration::ZERO) {
+            let before = self.applied_index();
+            self.resume();
+            self.unpersisted.add(self.applied_index() - before);
+        }
+        if self.until_save() == Some(Duration::ZERO) {
+            match self.state.save_derived_step() {
+                Ok(()) => self.unpersisted.add(0),
+                Err(error) => self.raft.status.exit.storage_failed(&error),
+            }
+            self.last_save = Instant::now();
+        }
+        if self.until_removal() == Some(Duration::ZERO) {
+            self.removals_wait_until = None;
+            match self.state.remove_slice() {
+                Ok(()) => self.unpersisted.add(0),
+                Err(error) => self.raft.status.exit.storage_failed(&error),
+            }
+        }
+        let is_due = self.unpersisted.entries >= CHECKPOINT_ENTRIES
+            || self.state.is_cache_filling()
+            || self.state.scattered_removals() >= CHECKPOINT_REMOVALS
+            || self.unpersisted.since.is_some_and(|since| since.elapsed() >= checkpoint_interval());
+        if is_due
+            && !self.state.is_busy()
+            && let Err(error) = self.start_checkpoint()
+        {
+            if self.damage().is_none() {
+                self.raft.status.exit.fail(error.to_string());
+            }
+            // Do not retry: every later task fails with the same error.
+            self.unpersisted = Unpersisted::default();
+        }
+    }
+
+    /// Persists all applied entries and waits for the disk.
+    pub(crate) fn shut_down(mut self) {
+        if self.damage().is_some() {
+            return;
+        }
+        let persisted = self
+            .complete_saved_derived()
+            .and_then(|()| self.start_checkpoint())
+            .and_then(|()| self.state.wait_for_disk().map_err(io::Error::other));
+        if let Err(error) = persisted {
+            tracing::error!(%error, "cannot persist the state at shutdown; the next start replays the log");
+        }
+    }
+
+    /// Completes the first copy of the derived tables, which is much faster than rebuilding them.
+    fn complete_saved_derived(&mut self) -> io::Result<()> {
+        while self.state.lacks_saved_derived() {
+            self.state.save_derived_step().map_err(io::Error::other)?;
+            self.unpersisted.add(0);
+        }
+        Ok(())
+    }
+
+    /// Starts a checkpoint, and calls `done` with its view once that is on disk, or with `None` if
+    /// the state is damaged.
+    pub(crate) fn checkpoint(
+        &mut self,
+        done: impl FnOnce(io::Result<Option<Arc<View>>>) + Send + 'static,
+    ) {
+        match self.start_checkpoint() {
+            _ if self.damage().is_some() => done(Ok(None)),
+            Ok(()) => {
+                let view = Some(self.state.view());
+                if Bug::PurgeBeforeCheckpoint.is_planted() {
+                    self.raft.durable_applied_index.store(self.applied_index(), Ordering::Release);
+                    return done(Ok(view));
+                }
+                self.state.when_on_disk(move |on_disk| {
+                    done(on_disk.map(|()| view).map_err(io::Error::other));
+                });
+            }
+            Err(error) => done(Err(error)),
+        }
+    }
+
+    fn start_checkpoint(&mut self) -> io::Result<()> {
+        if self.unpersisted.since.is_some() {
+            // Sync the log first. If a crash leaves it behind the state, openraft discards it, and
+            // lagging members then need a snapshot.
+            self.raft.sync_scheduler.flush_now();
+            let is_heavy = self.state.scattered_removals() >= CHECKPOINT_REMOVALS;
+            let (started, persisting) =
+                (Instant::now(), self.raft.status.checkpoints.begin(is_heavy));
+            let (durable_index, status) =
+                (self.raft.durable_applied_index.clone(), self.raft.status.clone());
+            let on_disk = move |applied: Result<Option<AppliedId>, StorageError>| {
+                drop(persisting);
+                metrics().backend_commit_seconds.observe(started.elapsed().as_secs_f64());
+                match applied {
+                    // A snapshot that was installed meanwhile may be ahead.
+                    Ok(applied) => {
+                        let index = applied.map_or(0, |applied| applied.index);
+                        durable_index.fetch_max(index, Ordering::AcqRel);
+                    }
+                    // Fail now instead of at the next entry, so that clients stop using this
+                    // member.
+                    Err(error) => status.exit.fail(error.to_string()),
+                }
+            };
+            self.state.persist_in_background(on_disk).map_err(io::Error::other)?;
+            self.unpersisted = Unpersisted::default();
+            memory::release_freed();
+        }
+        Ok(())
+    }
+}

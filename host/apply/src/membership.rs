@@ -1,0 +1,54 @@
+//! Follows the membership and the history through applied entries.
+//!
+//! Both are part of the applied state, not of the tables, and so not of the digest.
+
+use instar_raft::history;
+use instar_raft::membership::AppliedMembership;
+use instar_raft::status::{EvictionReason, MemberStatus, MembershipStatus};
+use instar_raft::types::{self, Entry, StoredMembership};
+use instar_runtime::Outcome;
+
+use super::change_log::log_membership;
+use super::entries::command_of;
+
+/// The membership and history after a batch that ends at `revision`, or `None` if it changes neither.
+pub(super) fn after(
+    members: &MembershipStatus,
+    entries: &[Entry],
+    outcomes: &[Outcome],
+    revision: u64,
+) -> Option<AppliedMembership> {
+    let mut changed = None;
+    let before = || (*members.applied()).clone();
+    for entry in entries {
+        if let Some(membership) = types::membership(entry) {
+            let next = StoredMembership::new(Some(entry.log_id), membership.clone());
+            changed.get_or_insert_with(before).advance(next);
+        } else if let Some(begin) = command_of(entry).and_then(history::as_begin) {
+            assert_eq!(outcomes.len(), 1, "a host command is applied alone");
+            if outcomes[0].response.is_ok() {
+                let membership = changed.get_or_insert_with(before);
+                // A store that has never been written to is at revision 1.
+                membership.history =
+                    Some(history::begun(membership.history, begin, revision.max(1)));
+            }
+        }
+    }
+    changed
+}
+
+/// Logs what has changed, and makes it visible to the rest of the member.
+pub(super) fn publish(status: &MemberStatus, own_id: u64, membership: AppliedMembership) {
+    let before = status.members.applied();
+    log_membership(own_id, &before.records(), &membership.records());
+    if let Some(begun) = &membership.history
+        && before.history != Some(*begun)
+    {
+        tracing::info!("the cluster has {}", history::describe(begun));
+    }
+    let is_removed = membership.removed.contains(&own_id);
+    status.members.set_applied(membership);
+    if is_removed {
+        status.exit.set_evicted(EvictionReason::Removed);
+    }
+}

@@ -1,0 +1,81 @@
+//! Decides whether a call or a timer may write its rows while an alarm is active.
+//!
+//! Private rows use space like keys. Writes that add data are therefore rejected if the machine would
+//! reject a put, and others if it would reject a delete. Reactions are exempt, because they may follow
+//! a deletion, which frees space.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use instar_runtime::Written;
+use instar_storage::Tables;
+use instar_storage::host_table::HOST_TABLE;
+
+use super::active::ActiveModule;
+use super::entry::{EntryContext, Stop};
+use super::reader::ReadMode;
+use super::{kv_access, timers};
+
+/// The machine's alarm table, as in etcd. It is empty unless an alarm is active.
+const ALARMS: &str = "alarm";
+/// What a deleted row frees besides its key and value. It lets a call move a row to a longer key.
+const DELETED_ROW_BYTES: usize = 128;
+
+pub(super) fn is_any_active(entry: &EntryContext<'_, '_>) -> Result<bool, Stop> {
+    let tables = entry.draft.tables()?;
+    let Some(alarms) = tables.base().table_named(ALARMS) else { return Ok(false) };
+    Ok(tables.count(alarms, b"", b"")? > 0)
+}
+
+/// `freed_bytes` is the size of a timer that has fired and does not repeat.
+pub(super) fn check(
+    entry: &mut EntryContext<'_, '_>,
+    module: &ActiveModule,
+    written: &Written,
+    freed_bytes: usize,
+) -> Result<(), Stop> {
+    let only_deletes =
+        written.rows.values().all(Option::is_none) && written.timers.values().all(Option::is_none);
+    if only_deletes || !is_any_active(entry)? {
+        return Ok(());
+    }
+    let grows =
+        !entry.rules().allows_shrinking_calls || grows(entry, module, written, freed_bytes)?;
+    let value = if grows { Some((Bytes::new(), 0)) } else { None };
+    let keys = BTreeMap::from([(Bytes::from_static(b"any"), value)]);
+    let before = entry.draft.checkpoint()?;
+    let probe = entry.run_machine(kv_access::txn(&Written { keys, ..Written::default() }));
+    entry.draft.roll_back(before)?;
+    probe.map(drop)
+}
+
+/// Whether the rows and timers add more than the writes free. The machine judges the puts of keys.
+fn grows(
+    entry: &EntryContext<'_, '_>,
+    module: &ActiveModule,
+    written: &Written,
+    mut freed: usize,
+) -> Result<bool, Stop> {
+    let tables = &**entry.draft.tables()?;
+    let mut added = 0;
+    for (key, value) in &written.rows {
+        let overhead = if value.is_none() { DELETED_ROW_BYTES } else { 0 };
+        tables.get(HOST_TABLE, &[&module.row_prefix[..], key].concat(), &mut |old| {
+            freed += key.len() + old.len() + overhead;
+        })?;
+        added += value.as_ref().map_or(0, |value| key.len() + value.len());
+    }
+    for (name, timer) in &written.timers {
+        let old = timers::read(tables, module.name(), name)?;
+        freed += old.map_or(0, |old| name.len() + old.payload.len());
+        added += timer.as_ref().map_or(0, |timer| name.len() + timer.payload.len());
+    }
+    let reader = entry.reader(ReadMode::Before(None))?;
+    for (key, _) in written.keys.iter().filter(|(_, value)| value.is_none()) {
+        if added <= freed {
+            break;
+        }
+        freed += reader.get(key)?.map_or(0, |old| key.len() + old.value.len());
+    }
+    Ok(added > freed)
+}

@@ -1,0 +1,38 @@
+//! Modules: their life cycle, their part in applying entries, and their queries.
+//!
+//! ```text
+//! batch > mounted > procedures > alarms, hooks > admit, react > changes > entry > draft
+//! batch, contents, validation > activation, query, waiters > active, former_mounts, permissions
+//!     > conventions, request_ids > timers > reader, commands, removal > kv_access, settings
+//!     > mounts, target, wait
+//! ```
+
+pub(crate) mod activation;
+pub(crate) mod active;
+mod admit;
+mod alarms;
+pub(crate) mod batch;
+mod changes;
+pub mod commands;
+pub(crate) mod contents;
+mod conventions;
+mod draft;
+mod entry;
+pub(crate) mod former_mounts;
+mod hooks;
+pub(crate) mod kv_access;
+pub(crate) mod mounted;
+pub(crate) mod mounts;
+mod permissions;
+mod procedures;
+pub(crate) mod query;
+mod react;
+pub(crate) mod reader;
+pub mod removal;
+pub(crate) mod request_ids;
+pub(crate) mod settings;
+pub(crate) mod target;
+pub mod timers;
+pub(crate) mod validation;
+pub(crate) mod wait;
+pub(crate) mod waiters;

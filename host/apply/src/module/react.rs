@@ -1,0 +1,345 @@
+//! Runs the modules' `react` hooks on a request's changes, and adds their writes to the request.
+//!
+//! To a module, each page of a large request looks like a request of its own: it has the full fuel,
+//! and reads see the earlier pages' changes and the module's reactions to them. All keys are
+//! nevertheless written in one revision. A module that fails on a page gets no further ones.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use instar_config::limits::{ENTRY_WRITE_BYTES, MODULE_REACTION_BYTES};
+use instar_runtime::{Fault, Hook, LocalFailure, Rejection, TouchedKey, Written};
+
+use super::active::ActiveModule;
+use super::changes::{Changed, Changes, Page};
+use super::draft::Checkpoint;
+use super::entry::{EntryContext, Stop};
+use super::kv_access::{self, KeyWrites, Touched, touched};
+use super::reader::{BeforePage, ReadMode};
+
+/// The keys and values that all modules write for one request. The machine applies them in one entry,
+/// together with the request.
+const KEY_BYTES: usize = ENTRY_WRITE_BYTES as usize / 2;
+
+/// The writes of all `react` hooks for one request.
+#[derive(Default)]
+pub(super) struct Reactions<'a> {
+    all: Vec<Reaction<'a>>,
+    /// Whether their rows and timers are in the draft already, for later pages to read.
+    are_stored: bool,
+}
+
+/// What one module has written for the pages so far.
+struct Reaction<'a> {
+    module: &'a ActiveModule,
+    keys: Arc<KeyWrites>,
+    granted: Vec<(i64, u32)>,
+    /// The rows and timers of each page.
+    stored: Vec<Written>,
+    bytes: usize,
+    /// The part of `bytes` that is in `keys`.
+    key_bytes: usize,
+    has_failed: bool,
+}
+
+/// The changes that a page is a part of.
+#[derive(Clone, Copy)]
+struct Whole<'a> {
+    changes: &'a Arc<Touched>,
+    /// The page's first key.
+    from: &'a Bytes,
+}
+
+/// Logs that leases end without a module's reaction, where a client request would be rejected.
+pub(super) fn log_missed_reaction(rejection: &Rejection) {
+    tracing::warn!(reason = rejection.message, "leases ended without a module's reaction");
+}
+
+impl<'a> Reactions<'a> {
+    /// `revision` is the one before the changes.
+    pub fn to(
+        entry: &mut EntryContext<'a, '_>,
+        changed: Changed,
+        revision: u64,
+    ) -> Result<Self, Stop> {
+        let mut reactions = Reactions::default();
+        match changed {
+            Changed::Nothing => {}
+            Changed::OnePage(page) => reactions.add_page(entry, &page, None, revision)?,
+            Changed::Pages { changes, keys_per_page } => {
+                match reactions.add_pages(entry, &changes, keys_per_page, revision) {
+                    Err(Stop::Rejected(it)) if entry.ends_leases => log_missed_reaction(&it),
+                    result => result?,
+                }
+            }
+        }
+        Ok(reactions)
+    }
+
+    fn add_pages(
+        &mut self,
+        entry: &mut EntryContext<'a, '_>,
+        changes: &Changes,
+        keys_per_page: usize,
+        revision: u64,
+    ) -> Result<(), Stop> {
+        self.are_stored = true;
+        let mut next = Some(Bytes::new());
+        while let Some(from) = next {
+            let page = changes.page(entry, &from, keys_per_page)?;
+            entry.renew_fuel();
+            self.add_page(
+                entry,
+                &page,
+                Some(Whole { changes: &changes.keys, from: &from }),
+                revision,
+            )?;
+            assert!(page.next.as_ref().is_none_or(|next| *next > from), "every page has a change");
+            next = page.next;
+        }
+        debug_assert!(
+            self.all
+                .iter()
+                .flat_map(|it| it.keys.keys())
+                .all(|key| !changes.keys.contains_key(key)),
+            "no reaction writes a key that the request changes"
+        );
+        Ok(())
+    }
+
+    /// `whole` is set if the page is one of several.
+    fn add_page(
+        &mut self,
+        entry: &mut EntryContext<'a, '_>,
+        page: &Page,
+        whole: Option<Whole<'_>>,
+        revision: u64,
+    ) -> Result<(), Stop> {
+        let modules = entry.modules;
+        for module in modules.reacting() {
+            let covered = page.events.values().filter(|change| module.covers(&change.key));
+            let visible: Vec<TouchedKey> = covered.cloned().collect();
+            if visible.is_empty() {
+                continue;
+            }
+            let at = self.position(module);
+            let own = &self.all[at];
+            if own.has_failed {
+                continue;
+            }
+            let mode = match whole {
+                None => ReadMode::Before(Some(page.events.clone())),
+                Some(Whole { changes, from }) => ReadMode::Page(BeforePage {
+                    changes: changes.clone(),
+                    from: from.clone(),
+                    revision,
+                    written: own.keys.clone(),
+                }),
+            };
+            let check = |written: &Written| self.check(own, page, written);
+            let result = entry.run_checked(module, Hook::React(&visible), revision, mode, check);
+            // `react` cannot reject, but the machine can reject one of its reads.
+            match result.and_then(|it| Ok(it.reply.map(|_| it.written)?)) {
+                Ok(written) => self.all[at].add(entry, written, whole.map(|it| &**it.changes))?,
+                Err(Stop::Rejected(rejection)) if entry.ends_leases => {
+                    log_missed_reaction(&rejection);
+                    self.all[at].has_failed = true;
+                }
+                Err(Stop::Rejected(_)) if module.is_optional() => self.all[at].has_failed = true,
+                Err(stop) => return Err(stop),
+            }
+        }
+        Ok(())
+    }
+
+    /// The position of a module's reaction, which is added if it has none.
+    fn position(&mut self, module: &'a ActiveModule) -> usize {
+        if let Some(position) = self.all.iter().position(|it| std::ptr::eq(it.module, module)) {
+            return position;
+        }
+        self.all.push(Reaction {
+            module,
+            keys: Arc::default(),
+            granted: Vec::new(),
+            stored: Vec::new(),
+            bytes: 0,
+            key_bytes: 0,
+            has_failed: false,
+        });
+        self.all.len() - 1
+    }
+
+    fn check(&self, own: &Reaction<'_>, page: &Page, written: &Written) -> Result<(), Fault> {
+        let others = || self.all.iter().filter(|it| !std::ptr::eq(it.module, own.module));
+        let is_taken = |key: &Bytes| {
+            page.events.contains_key(key) || others().any(|it| it.keys.contains_key(key))
+        };
+        if written.keys.keys().any(is_taken) {
+            return Err(Fault::new("it wrote a key that the entry itself writes"));
+        }
+        // Earlier environments have one page, and no such limit.
+        let earlier: usize = self.all.iter().map(|it| it.key_bytes).sum();
+        if self.are_stored && earlier + written.key_bytes() > KEY_BYTES {
+            let reason =
+                format!("modules wrote more than {KEY_BYTES} bytes of keys for one request");
+            return Err(Fault::new(reason));
+        }
+        if own.bytes + written.bytes() <= MODULE_REACTION_BYTES {
+            Ok(())
+        } else {
+            Err(Fault::new(format!(
+                "it wrote more than {MODULE_REACTION_BYTES} bytes for one request"
+            )))
+        }
+    }
+
+    /// Adds the writes to a request that began at `before`, and has given the response `body`.
+    pub fn apply(
+        self,
+        entry: &mut EntryContext<'_, '_>,
+        request: &Bytes,
+        before: Checkpoint,
+        body: Bytes,
+    ) -> Result<Bytes, Stop> {
+        if !self.all.iter().any(Reaction::needs_machine) {
+            if !self.are_stored {
+                for reaction in self.all {
+                    for written in reaction.stored {
+                        entry.store(reaction.module, written)?;
+                    }
+                }
+            }
+            return Ok(body);
+        }
+        let isolates_modules = entry.rules().isolates_reactions;
+        let mut attempt = |reactions: &[&Reaction<'_>]| {
+            entry.draft.roll_back(before)?;
+            match apply_with(entry, request, reactions) {
+                Err(Stop::RejectedByMachine(rejection)) if entry.ends_leases => {
+                    log_missed_reaction(&rejection);
+                    Ok(None)
+                }
+                result => result.map(Some),
+            }
+        };
+        if let Some(body) = attempt(&self.all.iter().collect::<Vec<_>>())? {
+            return Ok(body);
+        }
+        // The leases end regardless. One module's mistake must not cost the others their writes.
+        if isolates_modules && self.all.len() > 1 {
+            let mut accepted = Vec::new();
+            for reaction in &self.all {
+                if !reaction.needs_machine() || attempt(&[reaction])?.is_some() {
+                    accepted.push(reaction);
+                }
+            }
+            if let Some(body) = attempt(&accepted)? {
+                return Ok(body);
+            }
+        }
+        entry.draft.roll_back(before)?;
+        entry.run_machine(request.clone())
+    }
+}
+
+impl Reaction<'_> {
+    fn needs_machine(&self) -> bool {
+        !self.keys.is_empty() || !self.granted.is_empty()
+    }
+
+    /// Adds the writes for one page. If there are several, `changes` has the changes of all.
+    fn add(
+        &mut self,
+        entry: &mut EntryContext<'_, '_>,
+        mut written: Written,
+        changes: Option<&Touched>,
+    ) -> Result<(), Stop> {
+        self.bytes += written.bytes();
+        self.key_bytes += written.key_bytes();
+        self.granted.append(&mut written.granted);
+        let keys = Arc::make_mut(&mut self.keys);
+        let mut lost = None;
+        for (key, value) in std::mem::take(&mut written.keys) {
+            // The module cannot know the keys of other pages, so writing one is not its fault.
+            match changes.and_then(|changes| changes.get(&key)) {
+                None => drop(keys.insert(key, value)),
+                Some(None) if value.is_none() => {}
+                Some(_) => lost = Some(key),
+            }
+        }
+        if let Some(key) = lost {
+            let key = key.escape_ascii();
+            let text =
+                format!("dropped writes to keys that the request changes, such as \"{key}\"");
+            self.module.code.log_error(entry.index, &text);
+        }
+        if changes.is_some() {
+            entry.store(self.module, written.clone())?;
+        }
+        self.stored.push(written);
+        Ok(())
+    }
+
+    /// Grants the leases, and returns those that the machine rejected. Under `NOSPACE` it rejects
+    /// all, but the request may be a delete, which must succeed.
+    fn grant_leases(&self, entry: &mut EntryContext<'_, '_>) -> Result<BTreeSet<i64>, Stop> {
+        let mut rejected = BTreeSet::new();
+        for (id, ttl_s) in &self.granted {
+            let before = entry.draft.checkpoint()?;
+            match entry.run_machine(kv_access::lease_grant(*id, *ttl_s)) {
+                Err(Stop::RejectedByMachine(Rejection { message, .. }))
+                    if entry.rules().isolates_reactions =>
+                {
+                    entry.draft.roll_back(before)?;
+                    let text = format!("dropped a lease of `react`, and its keys: {message}");
+                    self.module.code.log_error(entry.index, &text);
+                    rejected.insert(*id);
+                }
+                result => drop(result?),
+            }
+        }
+        Ok(rejected)
+    }
+}
+
+/// Applies a request together with these reactions.
+fn apply_with(
+    entry: &mut EntryContext<'_, '_>,
+    request: &Bytes,
+    reactions: &[&Reaction<'_>],
+) -> Result<Bytes, Stop> {
+    let mut added = Written::default();
+    for reaction in reactions {
+        let rejected = reaction.grant_leases(entry)?;
+        let kept = reaction
+            .keys
+            .iter()
+            .filter(|(_, value)| value.as_ref().is_none_or(|(_, lease)| !rejected.contains(lease)));
+        added.keys.extend(kept.map(|(key, value)| (key.clone(), value.clone())));
+    }
+    let body = entry.run_machine(kv_access::with_also(request, &added))?;
+    if entry.ends_leases {
+        log_dropped_puts(entry, &added)?;
+    }
+    for reaction in reactions {
+        reaction.stored.iter().try_for_each(|it| entry.store(reaction.module, it.clone()))?;
+    }
+    Ok(body)
+}
+
+/// Logs the puts that the machine skipped, because their lease ended in this very entry.
+fn log_dropped_puts(entry: &EntryContext<'_, '_>, added: &Written) -> Result<(), Stop> {
+    let outcome = entry.draft.steps.last().ok_or(LocalFailure::Broken)?;
+    let written = touched(entry.draft.tables()?, outcome)?;
+    let is_written = |key: &Bytes| written.get(key).is_some_and(Option::is_some);
+    let mut dropped = added.keys.iter().filter_map(|(key, put)| Some((key, put.as_ref()?.1)));
+    if let Some((key, lease)) = dropped.find(|(key, lease)| *lease != 0 && !is_written(key)) {
+        tracing::warn!(
+            key = %key.escape_ascii(),
+            lease = format!("{lease:016x}"),
+            "dropped a module's put, and any others with an expired or revoked lease"
+        );
+    }
+    Ok(())
+}

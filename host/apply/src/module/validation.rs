@@ -1,0 +1,127 @@
+//! Checks a module's settings and grants before they are proposed.
+//!
+//! One member decides this, outside the log, so none of it is part of an execution environment.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use instar_config::limits::MODULE_DEFAULT_FUEL;
+use instar_runtime::{ComponentRegistry, Module, QueryError, Rejection};
+use instar_storage::View;
+use proto::instar::v1::ModuleSettings;
+use serde::Deserialize;
+
+use super::active::environment_of;
+use super::commands::module_slot;
+use super::query::ask;
+use super::settings::{self, Settings};
+use crate::command::{FAILED_PRECONDITION, INVALID_ARGUMENT, reject};
+
+/// The query in which a module lists the prefixes of its configuration. `init` cannot check them:
+/// it does not know the grants, and is not run again when they change.
+const PREFIXES_QUERY: &str = "instar.prefixes";
+
+/// The query in which a module lists its procedures and says whether it has an activation hook.
+const DESCRIBE_QUERY: &str = "instar.describe";
+
+/// What the activation of a module that has passed the checks must know.
+#[derive(Debug, Default, Deserialize)]
+pub struct Checked {
+    #[serde(default, rename = "on_activate")]
+    pub has_activation_hook: bool,
+}
+
+#[derive(Deserialize)]
+struct Prefix {
+    /// Its place in the configuration.
+    setting: String,
+    prefix: String,
+    /// Whether the module needs all keys under it. Otherwise some are enough.
+    #[serde(default)]
+    whole: bool,
+}
+
+/// Runs `init` on the changed settings, so that one that fails or never ends does not block every
+/// member, and checks the configuration against the grants. Blocks while the module runs.
+///
+/// # Errors
+/// [`QueryError::Rejected`] if the settings are invalid or the module rejects them.
+pub fn check_module_settings(
+    view: &Arc<View>,
+    registry: &ComponentRegistry,
+    module: &Module,
+    changes: Option<&ModuleSettings>,
+    grants: &[Bytes],
+) -> Result<Checked, QueryError> {
+    let description = module.description();
+    if description.interface == 1
+        && let Some(changes) = changes
+    {
+        settings::check_for_version_1(changes)?;
+    }
+    let environment = environment_of(&**view)?;
+    let rules = &environment.rules().modules;
+    if changes.is_some_and(|it| it.mount.is_some()) && !rules.has_mounts {
+        let message = "mounts need a finalised upgrade: run `instarctl upgrade finalise`";
+        return Err(reject(FAILED_PRECONDITION, message).into());
+    }
+    let stored = module_slot(&**view, &description.name)?.and_then(|slot| slot.settings);
+    let settings = Settings::of(settings::merge(stored, changes, environment)?.as_ref());
+    let code = module.configure(&settings.config, settings.memory_bytes, environment)?;
+
+    let prefixes: Vec<Prefix> =
+        ask(view, registry, &code, grants, PREFIXES_QUERY, 0, MODULE_DEFAULT_FUEL)?
+            .unwrap_or_default();
+    prefixes.iter().try_for_each(|prefix| check_prefix(&description.name, prefix, grants))?;
+    let checked: Checked =
+        ask(view, registry, &code, grants, DESCRIBE_QUERY, 0, MODULE_DEFAULT_FUEL)?
+            .unwrap_or_default();
+    if checked.has_activation_hook && !rules.has_activation_hooks {
+        let message = "this module has an activation hook, which needs a finalised upgrade: run \
+                       `instarctl upgrade finalise`";
+        return Err(reject(FAILED_PRECONDITION, message).into());
+    }
+    Ok(checked)
+}
+
+fn check_prefix(module: &str, needed: &Prefix, grants: &[Bytes]) -> Result<(), Rejection> {
+    let Prefix { setting, prefix, whole } = needed;
+    let suffices = |grant: &Bytes| {
+        prefix.as_bytes().starts_with(grant) || (!whole && grant.starts_with(prefix.as_bytes()))
+    };
+    if grants.iter().any(suffices) {
+        return Ok(());
+    }
+    let quoted = |text: &str| format!("{:?}", format!("{text:.100}"));
+    let grants: Vec<_> = grants.iter().map(|it| quoted(&String::from_utf8_lossy(it))).collect();
+    let grants = if grants.is_empty() { "no keys".to_owned() } else { grants.join(", ") };
+    let message = format!(
+        "{setting:.100}: the prefix {} is not under a grant, so it would have no effect; the \
+         module {module:?} is granted {grants}: correct the prefix, or add it with --grant",
+        quoted(prefix)
+    );
+    Err(reject(INVALID_ARGUMENT, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prefix_must_overlap_a_grant_or_lie_under_one() {
+        let grants = [Bytes::from_static(b"/a/"), Bytes::from_static(b"/config/")];
+        let check = |prefix: &str, whole| {
+            let needed = Prefix { setting: "rules[0]".into(), prefix: prefix.into(), whole };
+            check_prefix("m", &needed, &grants).is_ok()
+        };
+        for (prefix, expected) in [
+            ("/config/", [true, true]),
+            ("/config/x", [true, true]),
+            ("/config", [true, false]),
+            ("", [true, false]),
+            ("/confg/", [false, false]),
+        ] {
+            assert_eq!([false, true].map(|whole| check(prefix, whole)), expected, "{prefix}");
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Returns freed memory to the operating system.
+//!
+//! The allocator keeps each thread's freed pages until that thread allocates again, so a member would stay
+//! at its peak after large work. Returning them at once makes lists a third slower. Threads therefore do it
+//! every few seconds, or when they have become idle.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use crate::{simulator, tick};
+
+/// The least time between two releases by one thread.
+pub const RELEASE_INTERVAL: Duration = Duration::from_secs(2);
+
+thread_local! {
+    static RELEASED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Releases what this thread has freed, unless it has done so recently.
+#[allow(unsafe_code, reason = "the allocator has only a C function for it")]
+pub fn release_freed() {
+    if simulator::current().is_some()
+        || RELEASED_AT.get().is_some_and(|at| at.elapsed() < RELEASE_INTERVAL)
+    {
+        return;
+    }
+    RELEASED_AT.set(Some(Instant::now()));
+    // SAFETY: it takes no pointer, and any thread may call it at any time.
+    unsafe { libmimalloc_sys::mi_collect(true) };
+}
+
+/// For a runtime's thread.
+pub async fn release_regularly() {
+    loop {
+        tick::sleep(2 * RELEASE_INTERVAL).await;
+        release_freed();
+    }
+}

@@ -1,0 +1,36 @@
+//! Gives a new, restored or upgraded cluster its history (`raft::history`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use instar_apply::host_table;
+use instar_apply::machine::environment;
+use instar_config::logging;
+use instar_env::tick;
+use instar_raft::history;
+use instar_storage::Views;
+
+use super::Node;
+
+/// How often a member of a cluster without a history checks whether it can begin one.
+const INTERVAL: Duration = Duration::from_millis(100);
+
+/// Runs on the Raft runtime until the history has an ID.
+pub async fn begin(node: Arc<Node>, views: Views) {
+    while node.status.members.applied().history.is_none_or(|history| history.id == 0) {
+        if node.status.leader.leads() && is_recorded(&views) {
+            let command = history::begin_command(false);
+            if let Err(error) = node.own_handle().propose_for_host(command).await {
+                logging::debug!(%error, "the history has not begun yet");
+            }
+        }
+        tick::sleep(INTERVAL).await;
+    }
+}
+
+/// Whether the cluster's environment records a history. A state that cannot be read is being
+/// repaired, and is read again later.
+fn is_recorded(views: &Views) -> bool {
+    let slots = host_table::slots(&*views.latest());
+    slots.is_ok_and(|slots| environment::of(&slots).rules().records_history)
+}

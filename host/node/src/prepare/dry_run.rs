@@ -1,0 +1,189 @@
+//! The dry run of a machine: a replay of the last entries, `rebuild` and `check` on the whole state,
+//! and the migration followed by those two again. All writes are discarded.
+//!
+//! Invariants:
+//! - It is complete only if every part has covered the whole state.
+//! - A failure that the last finalised machine shares is the state's. It makes the dry run incomplete,
+//!   and is no reason to refuse the machine that may be its cure.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use instar_apply::machine::migration_trial::{self, Plan, Room};
+use instar_apply::machine::schema;
+use instar_apply::machine::whole_state::{self, Progress, Unproven};
+use instar_runtime::Machine;
+use instar_storage::View;
+use proto::instar::log as pb;
+use proto::instar::v1::DryRun;
+use proto::instar::v1::dry_run::Status;
+
+use super::replay::replay;
+
+/// What a dry run works on.
+pub struct Subject {
+    /// As it would run if it were activated.
+    pub machine: Machine,
+    /// The last finalised machine.
+    pub trusted: Machine,
+    pub slots: pb::Slots,
+    pub view: Arc<View>,
+    pub commands: Vec<instar_runtime::Entry>,
+    pub room: Room,
+}
+
+/// What a dry run has found so far.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Report {
+    pub dry_run: DryRun,
+    /// What members compare: the migration's result, or the replay's if the schema stays the same.
+    pub rehearsal: Option<pb::Rehearsal>,
+}
+
+impl Report {
+    /// The report of a member that has not begun, on rows of `from_schema`.
+    pub fn new(status: Status, machine: &Machine, from_schema: u32) -> Self {
+        let migrates = machine.description().schema_version > from_schema;
+        Self {
+            dry_run: DryRun { status: status.into(), ..DryRun::default() },
+            rehearsal: migrates.then(|| pb::Rehearsal { from_schema, ..Default::default() }),
+        }
+    }
+}
+
+/// Sees the report after each step, and decides whether to go on.
+pub type Observer<'a> = &'a mut dyn FnMut(&Report) -> ControlFlow<()>;
+
+type Check = fn(&Machine, &Arc<View>, Progress<'_>) -> Result<(), Unproven>;
+
+const CHECKS: [(&str, Check); 2] = [
+    ("`rebuild`", |machine, view, progress| whole_state::check_rebuild(machine, view, progress)),
+    ("`check`", whole_state::check),
+];
+
+/// Returns the final report.
+///
+/// # Errors
+/// It was cancelled, or this member has failed.
+pub fn run(subject: &Subject, observer: Observer<'_>) -> Result<Report, Unproven> {
+    let from_schema = schema::of_rows(&subject.slots, subject.trusted.description());
+    let report = Report::new(Status::Running, &subject.machine, from_schema);
+    let mut run = Run { subject, from_schema, report, observer, gap: None };
+    let (status, detail) = match (run.all_parts(), run.gap) {
+        (Ok(()), None) => (Status::Complete, String::new()),
+        (Ok(()), Some(gap)) | (Err(Unproven::Incomplete(gap)), _) => (Status::Incomplete, gap),
+        (Err(Unproven::Failed(reason)), _) => (Status::Failed, reason),
+        (Err(other), _) => return Err(other),
+    };
+    let Report { dry_run, mut rehearsal } = run.report;
+    if let Some(migration) = rehearsal.as_mut().filter(|it| it.entries == 0) {
+        migration.is_whole = status == Status::Complete;
+    }
+    let dry_run = DryRun { status: status.into(), detail, rows_read: 0, rows: 0, ..dry_run };
+    Ok(Report { dry_run, rehearsal })
+}
+
+struct Run<'a, 'o> {
+    subject: &'a Subject,
+    from_schema: u32,
+    report: Report,
+    observer: Observer<'o>,
+    /// The first thing that could not be checked.
+    gap: Option<String>,
+}
+
+impl Run<'_, '_> {
+    fn all_parts(&mut self) -> Result<(), Unproven> {
+        let Subject { machine, trusted, view, commands, .. } = self.subject;
+        let replayed = self.phase("replaying the last entries", |progress| {
+            replay(machine, trusted, view, commands, progress)
+        })?;
+        let DryRun { puts, transactions, deletes, .. } = &mut self.report.dry_run;
+        [*puts, *transactions, *deletes] = replayed.reached;
+        self.report.rehearsal = self.report.rehearsal.or(replayed.rehearsal);
+        for (name, check) in CHECKS {
+            let phase = format!("running {name}");
+            match self.phase(&phase, |progress| check(machine, &replayed.view, progress)) {
+                Err(Unproven::Failed(reason)) => self.blame(reason, name, check)?,
+                result => result?,
+            }
+        }
+        drop(replayed);
+        self.migrate()
+    }
+
+    /// Fails with `reason`, unless the last finalised machine fails this check too.
+    fn blame(&mut self, reason: String, name: &str, check: Check) -> Result<(), Unproven> {
+        let Subject { trusted, view, .. } = self.subject;
+        let phase = format!("running {name} of the finalised state machine");
+        match self.phase(&phase, |progress| check(trusted, view, progress)) {
+            Ok(()) => Err(Unproven::Failed(reason)),
+            Err(Unproven::Failed(shared)) => {
+                self.gap.get_or_insert(format!(
+                    "the finalised state machine fails {name} on this state too; `instarctl machine \
+                     repair` may find the cause: {shared}"
+                ));
+                Ok(())
+            }
+            Err(other) => Err(other),
+        }
+    }
+
+    /// Runs the migration that `finalise` would start, or the rest of the one in progress.
+    fn migrate(&mut self) -> Result<(), Unproven> {
+        let Subject { machine, slots, view, room, .. } = self.subject;
+        let machine = &machine.with_locked(Vec::new());
+        let plan = match &slots.migration {
+            Some(begun) => {
+                Plan { machine, from_schema: begun.from_schema, cursor: begun.cursor.clone() }
+            }
+            None if machine.description().schema_version == self.from_schema => return Ok(()),
+            None => Plan { machine, from_schema: self.from_schema, cursor: Bytes::new() },
+        };
+        let migrate = |progress: Progress<'_>| migration_trial::run(&plan, view, room, progress);
+        let trial = match self.phase("migrating", migrate) {
+            Err(Unproven::Failed(reason))
+                if slots.migration.as_ref().is_some_and(|it| !it.failure.is_empty()) =>
+            {
+                return Err(Unproven::Incomplete(format!(
+                    "it would not resume the migration: {reason}"
+                )));
+            }
+            result => result?,
+        };
+        let measured = trial.measured;
+        self.report.dry_run.growth_bytes = measured.growth_bytes;
+        if slots.migration.is_none() {
+            self.report.rehearsal = Some(pb::Rehearsal {
+                steps: measured.steps,
+                took_us: measured.took.as_micros() as u64,
+                longest_us: measured.longest.as_micros() as u64,
+                index: view.applied_state().applied_index(),
+                written: measured.digest,
+                from_schema: self.from_schema,
+                ..pb::Rehearsal::default()
+            });
+        }
+        for (name, check) in CHECKS {
+            let phase = format!("running {name} on the migrated rows");
+            match self.phase(&phase, |progress| check(machine, &trial.view, progress)) {
+                // It may be the fault that the state had before.
+                Err(Unproven::Failed(_)) if self.gap.is_some() => {}
+                Err(Unproven::Failed(reason)) => {
+                    return Err(Unproven::Failed(format!("after the migration, {reason}")));
+                }
+                result => result?,
+            }
+        }
+        Ok(())
+    }
+
+    fn phase<T>(&mut self, name: &str, work: impl FnOnce(Progress<'_>) -> T) -> T {
+        name.clone_into(&mut self.report.dry_run.detail);
+        work(&mut |rows_read, rows| {
+            (self.report.dry_run.rows_read, self.report.dry_run.rows) = (rows_read, rows);
+            (self.observer)(&self.report)
+        })
+    }
+}

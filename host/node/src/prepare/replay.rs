@@ -1,0 +1,243 @@
+//! Replays the last log entries with a machine that is being prepared, and discards its writes.
+//!
+//! Every member does this in parallel with the apply thread, on the view at which the upload
+//! completed, and reports a digest of the results through the log. If two digests differ, the
+//! machine behaves differently across members, for example because one miscompiled it, and it
+//! cannot be activated (`schema::compare_dry_runs`).
+//!
+//! - A member reports a digest only for the same entries on the same state. It has none if it has
+//!   restarted, installed a snapshot or purged those entries. An activation neither waits for such a
+//!   member's digest nor compares it.
+//! - Each entry runs as on probation. The machine fails if it would be rolled back.
+//! - The state is the one after those entries, so most of their comparisons no longer hold. Each
+//!   transaction therefore runs once more without them. Those runs are not part of the digest, which
+//!   members of earlier releases compute too.
+//! - Then one instance runs all the entries, as it would after `finalise`, when batch sizes differ
+//!   between members. A different result means that the machine wrongly keeps state in memory.
+
+use std::sync::Arc;
+use std::time::Instant;
+use std::{io, slice};
+
+use instar_apply::entries::command_of;
+use instar_apply::failure::ApplyFailure;
+use instar_apply::machine::probation::{Probation, Regression};
+use instar_apply::machine::readable;
+use instar_apply::machine::whole_state::{Progress, Unproven};
+use instar_config::limits;
+use instar_env::thread::spawn_blocking;
+use instar_raft::log::store::LogStore;
+use instar_raft::types::Entry;
+use instar_runtime::{LocalFailure, Machine, Outcome};
+use instar_storage::{AppliedState, Overlay, View};
+use prost::Message;
+use proto::etcdserverpb::{InternalRaftRequest, TxnRequest, request_op};
+use proto::instar::{kv, log as pb};
+use xxhash_rust::xxh3::Xxh3;
+
+/// The commands to replay.
+#[derive(Default)]
+pub struct Recent {
+    pub commands: Vec<instar_runtime::Entry>,
+    /// Whether the log has all of the last entries, so that the commands are the same on every member.
+    pub is_whole: bool,
+}
+
+/// The commands for an upload view, from a log that begins at `first`. Empty if it cannot be read.
+pub(crate) async fn read_commands(log: &LogStore, first: u64, upload_view: &View) -> Recent {
+    let log = log.clone();
+    let applied_state = upload_view.applied_state().clone();
+    let is_whole = first <= first_replayed(&applied_state);
+    let read = move || last_commands(|from, to| log.read_chunk(from, to), first, &applied_state);
+    match spawn_blocking(read).await {
+        Ok(Ok(commands)) => Recent { commands, is_whole },
+        Ok(Err(error)) => {
+            tracing::warn!(%error, "cannot read the last entries for a dry run");
+            Recent::default()
+        }
+        Err(_) => Recent::default(),
+    }
+}
+
+fn first_replayed(applied_state: &AppliedState) -> u64 {
+    // Entry 0 is the first membership.
+    (applied_state.applied_index() + 1).saturating_sub(limits::REPLAYED_ENTRIES).max(1)
+}
+
+/// The commands of the last entries up to `applied_state`, renumbered to follow it. Empty if the
+/// log lacks any of them from `first` on. `log` reads a range of entries, and may return only a non-empty prefix of
+/// it.
+pub fn last_commands(
+    log: impl Fn(u64, u64) -> io::Result<Vec<Entry>>,
+    first: u64,
+    applied_state: &AppliedState,
+) -> io::Result<Vec<instar_runtime::Entry>> {
+    let last = applied_state.applied_index();
+    let mut next = first_replayed(applied_state).max(first);
+    let mut commands = Vec::new();
+    let mut bytes = 0;
+    while next <= last {
+        let chunk = log(next, last)?;
+        if chunk.first().is_none_or(|first| first.log_id.index != next) {
+            return Ok(Vec::new());
+        }
+        next += chunk.len() as u64;
+        for command in chunk.iter().filter_map(command_of).filter(|command| !command.for_host) {
+            // The limit must not depend on chunk boundaries, which differ between members.
+            if bytes >= limits::REPLAYED_BYTES {
+                return Ok(commands);
+            }
+            bytes += command.request.len();
+            let index = last + 1 + commands.len() as u64;
+            let time_ms = applied_state.time_ms;
+            let command = command.request.clone();
+            commands.push(instar_runtime::Entry { index, time_ms, command });
+        }
+    }
+    Ok(commands)
+}
+
+/// The result of a replay.
+pub struct Replayed {
+    /// The state after it.
+    pub view: Arc<View>,
+    /// `None` if there is nothing that members can compare.
+    pub rehearsal: Option<pb::Rehearsal>,
+    /// The puts, transactions and deletes that the machine carried out.
+    pub reached: [u64; 3],
+}
+
+/// Replays `commands` on a view. `trusted` is the machine that a rollback would return to.
+pub fn replay(
+    machine: &Machine,
+    trusted: &Machine,
+    view: &Arc<View>,
+    commands: &[instar_runtime::Entry],
+    progress: Progress<'_>,
+) -> Result<Replayed, Unproven> {
+    let started = Instant::now();
+    let view = view.with_tables(&machine.description().tables);
+    let previous = || Ok(trusted.clone());
+    let probation =
+        Probation { machine, previous: &previous, checks_rows: true, observe: |_, _| {} };
+    let unconditional = commands.iter().enumerate().filter_map(|(at, command)| {
+        let index = command.index + commands.len() as u64;
+        let request = without_comparisons(&command.command)?;
+        Some((at, instar_runtime::Entry { index, command: request, ..*command }))
+    });
+    let all = Vec::from_iter(commands.iter().cloned().enumerate().chain(unconditional));
+    let (mut overlay, mut revision) = (Overlay::new(view.clone()), view.applied_state().revision);
+    let (mut alone, mut is_reached) = (Vec::new(), vec![false; commands.len()]);
+    let mut is_comparable = true;
+    for (at, command) in &all {
+        let (applied, regression) =
+            probation.apply(overlay, revision, slice::from_ref(command)).map_err(local)?;
+        if let Some(Regression { fault, .. }) = regression {
+            let request = readable::request(&command.command);
+            return Err(Unproven::Failed(format!(
+                "it fails on a recent request that the finalised state machine can apply: {fault}; \
+                 the request: {request}"
+            )));
+        }
+        let outcome = applied.outcomes.into_iter().next().ok_or(LocalFailure::Broken)?;
+        is_reached[*at] |= is_carried_out(&command.command, &outcome, revision);
+        // A member of an earlier release would stop here.
+        is_comparable &= outcome.fault.is_none() && applied.cost.fuel <= machine.probation_fuel();
+        (overlay, revision) = (applied.overlay, outcome.revision);
+        alone.push(outcome);
+        if progress(alone.len() as u64, all.len() as u64).is_break() {
+            return Err(Unproven::Cancelled);
+        }
+        if overlay.rows_written() >= limits::REPLAYED_ROWS {
+            break;
+        }
+    }
+    let hashed = &alone[..alone.len().min(commands.len())];
+    let mut hasher = Xxh3::new();
+    hashed.iter().for_each(|outcome| hasher.update(&outcome.digest.to_le_bytes()));
+    let rehearsal = pb::Rehearsal {
+        took_us: started.elapsed().as_micros() as u64,
+        is_whole: true,
+        index: view.applied_state().applied_index(),
+        written: hasher.digest(),
+        entries: hashed.len() as u64,
+        ..pb::Rehearsal::default()
+    };
+    let without_fault = alone.iter().take_while(|outcome| outcome.fault.is_none());
+    let (entries, digests): (Vec<_>, Vec<_>) =
+        all.into_iter().zip(without_fault).map(|((_, entry), it)| (entry, it.digest)).unzip();
+    check_stateless(machine, &view, &entries, &digests)?;
+    let reached = commands.iter().zip(is_reached).filter(|(_, is_reached)| *is_reached);
+    Ok(Replayed {
+        view: view.with_writes(&overlay.into_writes()),
+        rehearsal: (is_comparable && !commands.is_empty()).then_some(rehearsal),
+        reached: count_kinds(reached.map(|(entry, _)| &entry.command[..])),
+    })
+}
+
+fn local(failure: ApplyFailure) -> Unproven {
+    LocalFailure::Resources(failure.to_string()).into()
+}
+
+/// Checks that running all commands in one instance gives the same digests as `alone`, which come
+/// from a fresh instance per command.
+fn check_stateless(
+    machine: &Machine,
+    view: &Arc<View>,
+    commands: &[instar_runtime::Entry],
+    alone: &[u128],
+) -> Result<(), Unproven> {
+    let applied =
+        machine.apply(Overlay::new(view.clone()), view.applied_state().revision, commands);
+    let together = applied.map_err(|error| error.failure)?.outcomes;
+    if together.iter().map(|outcome| &outcome.digest).eq(alone) {
+        return Ok(());
+    }
+    let reason = "it keeps state in memory between entries, so members would diverge";
+    Err(Unproven::Failed(reason.to_owned()))
+}
+
+fn etcd_request(command: &[u8]) -> Option<InternalRaftRequest> {
+    match kv::Request::decode(command).ok()?.kind? {
+        kv::request::Kind::Etcd(request) => Some(request),
+        _ => None,
+    }
+}
+
+/// A transaction that takes its success branch on any state. `None` for a command that is none, or
+/// that does so already.
+fn without_comparisons(command: &[u8]) -> Option<bytes::Bytes> {
+    fn strip(txn: &mut TxnRequest) {
+        txn.compare.clear();
+        for operation in &mut txn.success {
+            if let Some(request_op::Request::RequestTxn(nested)) = &mut operation.request {
+                strip(nested);
+            }
+        }
+    }
+    let mut request = etcd_request(command)?;
+    let txn = request.txn.as_mut()?;
+    let before = txn.encoded_len();
+    strip(txn);
+    if txn.encoded_len() == before {
+        return None;
+    }
+    let mut stripped = kv::Request { kind: Some(kv::request::Kind::Etcd(request)) }.encode_to_vec();
+    stripped.extend(kv::Asker::decode(command).ok()?.encode_to_vec());
+    Some(stripped.into())
+}
+
+/// Whether a request has changed a key. A delete need only succeed: its keys are mostly gone.
+fn is_carried_out(command: &[u8], outcome: &Outcome, revision_before: u64) -> bool {
+    let is_delete = || etcd_request(command).is_some_and(|it| it.delete_range.is_some());
+    outcome.response.is_ok() && (outcome.revision > revision_before || is_delete())
+}
+
+fn count_kinds<'a>(commands: impl Iterator<Item = &'a [u8]>) -> [u64; 3] {
+    let mut counts = [0; 3];
+    for InternalRaftRequest { put, txn, delete_range, .. } in commands.filter_map(etcd_request) {
+        let kinds = [put.is_some(), txn.is_some(), delete_range.is_some()];
+        counts.iter_mut().zip(kinds).for_each(|(count, is_kind)| *count += u64::from(is_kind));
+    }
+    counts
+}

@@ -1,0 +1,296 @@
+//! Tests of the dry run: what it finds, and that all members get the same result.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use instar_apply::host_table;
+use instar_apply::machine::schema;
+use instar_apply::testing::fake_log::{Log, digest_of};
+use instar_apply::testing::{Replica, machines, twin};
+use instar_config::limits;
+use instar_runtime::{BUILT_IN, ComponentRegistry, Description, Machine};
+use instar_storage::{AppliedId, AppliedState};
+use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use proto::etcdserverpb::{
+    Compare, InternalRaftRequest, PutRequest, RequestOp, TxnRequest, request_op,
+};
+use proto::instar::log as pb;
+use proto::instar::v1::dry_run::Status;
+
+use super::dry_run::{self, Report, Subject};
+use super::job::{Runner, slots_and_machine};
+use super::replay::{last_commands, replay};
+
+/// The replay result of a member whose log starts at `first` and is read in chunks of `chunk_len`
+/// entries.
+fn dry_run_of(
+    replica: &Replica,
+    machine: &Machine,
+    log: &Log,
+    (first, chunk_len): (u64, u64),
+) -> Option<pb::Rehearsal> {
+    let view = replica.view();
+    let read = |from: u64, to: u64| Ok(log.entries(from.max(first), to.min(from + chunk_len - 1)));
+    let commands = last_commands(read, 0, view.applied_state()).expect("a log");
+    let replayed =
+        replay(machine, machine, &view, &commands, &mut |_, _| ControlFlow::Continue(()));
+    replayed.expect("a dry run").rehearsal
+}
+
+/// A log with every kind of entry, which ends with the upload of `component`.
+fn log_with(component: &[u8]) -> Log {
+    let mut log = Log::new();
+    log.put_component(BUILT_IN);
+    log.grant(7);
+    log.put_all(&["a", "b", "provoke"].map(str::to_owned), "leased", 7);
+    for number in 0..20 {
+        log.put(&format!("key/{}", number % 7), "value");
+    }
+    log.delete("key/1", "key/3");
+    log.expire(&[(7, 3)]);
+    log.put_component(component);
+    log
+}
+
+#[test]
+fn replay_digest_is_equal_or_absent() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let shared = machines(cache.path());
+    let machine = shared.compile(&twin()).expect("a machine");
+    let log = log_with(&twin());
+    let dry_runs = [(1, 1, 1), (2, 5, 3), (3, 1_000, 1_000)].map(|(id, batch, chunk_len)| {
+        let mut replica = Replica::new(id, shared.clone());
+        while replica.applied_index() < log.last_index() {
+            let index = replica.applied_index() + batch;
+            replica.apply_to(&log, index);
+        }
+        let before = replica.keys();
+        let rehearsal = dry_run_of(&replica, &machine, &log, (1, chunk_len)).expect("a digest");
+        assert_eq!(replica.keys(), before, "it has written something");
+        assert_eq!(dry_run_of(&replica, &machine, &log, (4, chunk_len)), None, "its log is purged");
+        pb::Rehearsal { took_us: 0, ..rehearsal }
+    });
+    // The membership entry and the two uploads are not replayed.
+    assert_eq!((dry_runs[0].index, dry_runs[0].entries), (log.last_index(), 24));
+    assert!(dry_runs.iter().all(|it| *it == dry_runs[0]), "{dry_runs:?}");
+}
+
+#[test]
+fn differing_replay_blocks_activation() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let shared = machines(cache.path());
+    let digest = digest_of(&twin());
+    let mut log = log_with(&twin());
+    let mut replica = Replica::new(1, shared.clone());
+    replica.apply_to(&log, log.last_index());
+    // Simulate a miscompilation on the third member.
+    let odd = ::hostile::kv("answer");
+    let arrived = [(1, twin()), (2, twin()), (3, odd)].map(|(id, component)| {
+        let machine = shared.compile(&component).expect("a machine");
+        (id, dry_run_of(&replica, &machine, &log, (1, 10)))
+    });
+    for (id, rehearsal) in arrived {
+        log.ready_after_dry_run(digest, id, rehearsal);
+    }
+    let rejected = log.activate(digest, digest_of(BUILT_IN));
+    replica.apply_to(&log, rejected);
+    let reason = replica.rejection(rejected).expect("it is rejected");
+    assert!(reason.contains("members 1 and 3 came to different answers or rows"), "{reason}");
+    assert_eq!(replica.active(), digest_of(BUILT_IN));
+
+    // A restarted member reports no digest, and does not block the activation.
+    log.ready(digest, 3);
+    log.activate(digest, digest_of(BUILT_IN));
+    replica.apply_to(&log, log.last_index());
+    assert_eq!(replica.active(), digest);
+}
+
+/// Regression test: if another machine was activated while a member was still compiling, the member
+/// used that machine's schema, and its dry run differed from the others'.
+#[test]
+fn dry_run_uses_the_machine_of_the_upload_view() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let shared = machines(cache.path());
+    let mut replica = Replica::new(1, shared.clone());
+    let next = shared.compile(::machines::KV_1_1).expect("a machine");
+    let mut log = Log::new();
+    log.put_component(BUILT_IN);
+    log.put_component(::machines::KV_1_1);
+    replica.apply_to(&log, log.last_index());
+    let upload_view = replica.view();
+    log.ready_as(next.digest(), next.description());
+    log.activate(next.digest(), digest_of(BUILT_IN));
+    replica.apply_to(&log, log.last_index());
+    assert_eq!(shared.active().digest(), next.digest());
+    let (slots, machine) =
+        slots_and_machine(&shared, &upload_view).expect("the machine is uploaded");
+    assert_eq!(machine.digest(), digest_of(BUILT_IN));
+    let from_schema = schema::of_rows(&slots, machine.description());
+    assert!(from_schema < next.description().schema_version, "{from_schema}");
+}
+
+/// The dry run of a component at the end of a log. `change` may alter what it works on.
+fn report_of(
+    registry: &Arc<ComponentRegistry>,
+    log: &Log,
+    component: &[u8],
+    change: impl FnOnce(&mut Subject),
+) -> Report {
+    let mut replica = Replica::new(1, registry.clone());
+    replica.apply_to(log, log.last_index());
+    let directory = tempfile::tempdir().expect("a directory");
+    let runner = Runner {
+        registry: registry.clone(),
+        views: replica.applier().state().views(),
+        upload_views: Arc::default(),
+        directory: directory.path().join("copy"),
+        turn: Arc::default(),
+    };
+    let view = replica.view();
+    let read = |first, last| Ok(log.entries(first, last));
+    let commands = last_commands(read, 0, view.applied_state()).expect("a log");
+    let machine = registry.compile(component).expect("a machine");
+    let mut subject = runner.subject(&machine, view, commands).expect("it can take over");
+    change(&mut subject);
+    let report = dry_run::run(&subject, &mut |_| ControlFlow::Continue(())).expect("a dry run");
+    assert!(!runner.directory.exists(), "the copy is left");
+    report
+}
+
+/// A log whose store has more keys than one step of `rebuild` reads.
+fn large_log() -> Log {
+    let mut log = log_with(&twin());
+    for part in 0..21 {
+        log.put_all(&Vec::from_iter((0..100).map(|it| format!("many/{part}/{it}"))), "value", 0);
+    }
+    log
+}
+
+#[test]
+fn faulty_machine_fails_wherever_its_fault_is() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let (shared, log) = (machines(cache.path()), large_log());
+    for (mode, part) in [
+        ("hidden", "it keeps state in memory between entries"),
+        ("trap", "can apply: it panicked; the request: txn"),
+        ("row-field", "it wrote an invalid row, key "),
+        ("index", "produces different rows in table current"),
+        ("late-rebuild", "`rebuild` fails"),
+        ("late-migrate", "its migration from schema 1 fails: the last key"),
+        ("endless-migrate", "its migration from schema 1 has not ended after"),
+    ] {
+        let Report { dry_run, .. } = report_of(&shared, &log, &::hostile::kv(mode), |_| ());
+        assert_eq!(dry_run.status(), Status::Failed, "{mode}: {dry_run:?}");
+        assert!(dry_run.detail.contains(part), "{mode}: {dry_run:?}");
+    }
+}
+
+#[test]
+fn migration_has_the_same_result_in_memory_and_on_disk() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let (shared, log) = (machines(cache.path()), large_log());
+    let [in_memory, on_disk] = [u64::MAX, 100].map(|bytes| {
+        let report =
+            report_of(&shared, &log, ::machines::KV_1_1, |it| it.room.memory_bytes = bytes);
+        let migration = report.rehearsal.expect("a migration");
+        (report.dry_run, migration.is_whole, migration.steps, migration.written)
+    });
+    assert_eq!(in_memory, on_disk);
+    let (dry_run, is_whole, steps, _) = on_disk;
+    assert_eq!((dry_run.status(), is_whole, steps), (Status::Complete, true, 3));
+    assert_eq!((dry_run.puts, dry_run.deletes, dry_run.growth_bytes > 0), (20, 1, true));
+
+    let report = report_of(&shared, &log, ::machines::KV_1_1, |it| {
+        (it.room.memory_bytes, it.room.directory) = (0, "/dev/null/copy".into());
+    });
+    assert_eq!(report.dry_run.status(), Status::Incomplete, "{report:?}");
+    assert!(report.rehearsal.is_some_and(|it| !it.is_whole));
+}
+
+/// The comparison held before the transaction, and no longer holds after it.
+#[test]
+fn compare_and_swap_reaches_the_new_code() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let shared = machines(cache.path());
+    let put = PutRequest { key: "provoke".into(), ..Default::default() };
+    let is_new = Compare {
+        key: put.key.clone(),
+        target: CompareTarget::Mod.into(),
+        target_union: Some(TargetUnion::ModRevision(0)),
+        ..Default::default()
+    };
+    let success = vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }];
+    let txn = Some(TxnRequest { compare: vec![is_new], success, failure: Vec::new() });
+    let mut log = Log::new();
+    log.etcd(InternalRaftRequest { txn, ..Default::default() });
+    let Report { dry_run, .. } = report_of(&shared, &log, &twin(), |_| ());
+    assert_eq!((dry_run.status(), dry_run.transactions), (Status::Complete, 1));
+    let Report { dry_run, .. } = report_of(&shared, &log, &::hostile::kv("row-field"), |_| ());
+    assert_eq!(dry_run.status(), Status::Failed);
+}
+
+/// Otherwise no machine could replace the one that has spoilt the state.
+#[test]
+fn fault_of_the_state_makes_a_dry_run_incomplete() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let shared = machines(cache.path());
+    let (mut log, faulty) = (Log::new(), ::hostile::kv("index"));
+    log.put_component(BUILT_IN);
+    log.put_component(&faulty);
+    log.ready_on_all(digest_of(&faulty));
+    log.activate(digest_of(&faulty), digest_of(BUILT_IN));
+    log.finalise(digest_of(&faulty));
+    log.put("provoke", "");
+    let Report { dry_run, .. } = report_of(&shared, &log, BUILT_IN, |it| it.commands.clear());
+    assert_eq!(dry_run.status(), Status::Incomplete, "{dry_run:?}");
+    assert!(dry_run.detail.contains("machine repair"), "{dry_run:?}");
+}
+
+/// Regression test: a machine that was prepared before the schema changed still counted as ready,
+/// so `finalise` started an untested migration.
+#[test]
+fn stale_dry_run_blocks_activation() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let shared = machines(cache.path());
+    let next = shared.compile(::machines::KV_1_1).expect("a machine");
+    let third = Description { schema_version: 3, ..next.description().clone() };
+    let mut log = Log::new();
+    for component in [BUILT_IN, ::machines::KV_1_1, &twin()[..]] {
+        log.put_component(component);
+    }
+    log.ready_as(next.digest(), next.description());
+    log.ready_as(digest_of(&twin()), &third);
+    log.activate(next.digest(), digest_of(BUILT_IN));
+    log.finalise(next.digest());
+    let mut replica = Replica::new(1, shared);
+    replica.apply_to(&log, log.last_index());
+    let slots = |replica: &Replica| host_table::slots(&*replica.view()).expect("slots");
+    while let Some(step) = schema::next_step(&slots(&replica)) {
+        log.migrate(step);
+        replica.apply_to(&log, log.last_index());
+    }
+    assert_eq!((slots(&replica).schema_version, slots(&replica).migration), (2, None));
+    let rejected = log.activate(digest_of(&twin()), next.digest());
+    replica.apply_to(&log, rejected);
+    let reason = replica.rejection(rejected).expect("it is rejected");
+    assert!(reason.contains("has not rehearsed this machine since"), "{reason}");
+}
+
+/// Only some large commands are replayed, and every member picks the same ones.
+#[test]
+fn replayed_commands_do_not_depend_on_read_size() {
+    let mut log = Log::new();
+    let value = "x".repeat(limits::REPLAYED_BYTES / 4);
+    for _ in 0..8 {
+        log.put("large", &value);
+    }
+    let applied = Some(AppliedId { term: 1, leader_id: 1, index: log.last_index() });
+    let applied_state = AppliedState { applied, ..AppliedState::default() };
+    let indices = |chunk_len: u64| -> Vec<u64> {
+        let read = |from: u64, to: u64| Ok(log.entries(from, to.min(from + chunk_len - 1)));
+        let commands = last_commands(read, 0, &applied_state).expect("a log");
+        commands.iter().map(|command| command.index).collect()
+    };
+    assert_eq!(indices(1), [10, 11, 12, 13], "they are renumbered to follow the state");
+    assert_eq!(indices(100), indices(1));
+}

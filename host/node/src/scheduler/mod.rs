@@ -1,0 +1,330 @@
+//! Decides in which order the requests of clients run, so that a client with a heavy load slows
+//! only itself.
+//!
+//! ```text
+//! request ─> Client (identity, weight, rate limits) ─> the Gate for its Work ─> Slot ─> it runs
+//! ```
+//!
+//! | Class | Work | How it is scheduled |
+//! |---|---|---|
+//! | Urgent | Raft, health checks, keep-alives, lease expiry | It never comes here |
+//! | Small | Small writes and reads, live watch events | Writes and range reads have a gate each |
+//! | Large | Large writes and reads, watch history, backups, module queries | Gates of their own |
+//!
+//! A request waits only for others at its gate, and each gate has its own capacity, so no class
+//! starves. The classes meet in the Raft log and on the CPU. There the large class gives way: it
+//! has few bytes in the log while small requests arrive, and yields the CPU after each slice.
+//!
+//! - The scheduler only delays requests. It runs none, and nothing replicated depends on it.
+//! - It delays a request only for the sake of others. A slow [`Connection`] waits for itself, and
+//!   the gates for writes widen while the cluster could take more (`write_window`).
+//! - A request is refused only if its queue is full, or if it is a write that waits until the
+//!   request timeout. In both cases it has had no effect.
+//! - Dropping the future of a waiting request removes it from its queue.
+//! - A [`Slot`] is the one record of a request's client, queue time and cost.
+
+mod client;
+mod connection;
+mod fair_queue;
+mod gate;
+mod rate_limit;
+mod read;
+mod refused;
+mod tenants;
+#[cfg(test)]
+mod tests;
+mod work;
+mod write_window;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use instar_config::{ClientLimit, limits};
+use instar_env::tunable;
+use instar_metrics::{QueueMetrics, metrics};
+use instar_raft::MemberStatus;
+use tokio::time::Instant;
+
+use self::client::Users;
+pub use self::client::{Client, ClientId};
+pub use self::connection::{Connection, Reservation, hold_until_sent};
+use self::fair_queue::Limits;
+use self::gate::Gate;
+pub use self::gate::Slot;
+use self::read::ReadGates;
+pub use self::read::{Interrupted, Read, Unsent};
+pub use self::refused::Refused;
+pub use self::tenants::{Permit, Tenant, Tenants};
+pub use self::work::Work;
+use self::write_window::WriteWindow;
+
+/// The scheduler of one member.
+pub struct Scheduler {
+    /// Those of large reads. Huge reads have the same again.
+    large_read_limits: Limits,
+    request_timeout: Duration,
+    status: Arc<MemberStatus>,
+    users: Users,
+    small_writes: Arc<Gate>,
+    large_writes: Arc<Gate>,
+    small_reads: Arc<Gate>,
+    reads: ReadGates,
+    module_queries: Arc<Gate>,
+    scans: Arc<Gate>,
+    backups: Arc<Gate>,
+    small_requests: Arc<SmallRequests>,
+    rate_metrics: QueueMetrics,
+    apply_metrics: QueueMetrics,
+}
+
+impl Scheduler {
+    /// `responses_bytes` is the budget for the responses of large reads. `request_timeout` limits
+    /// how long a write waits.
+    pub fn new(
+        cores: usize,
+        responses_bytes: usize,
+        request_timeout: Duration,
+        limits: &[ClientLimit],
+        status: Arc<MemberStatus>,
+    ) -> Arc<Scheduler> {
+        let queue = |class, queue| metrics().scheduler.queue(class, queue);
+        let gate = |name, limits| Gate::new(limits, 0, queue("large", name));
+        let writes = tunable!(limits::SMALL_WRITES_SHARE_BYTES);
+        let small_writes = Limits::new(writes, writes + writes / 2, limits::WAITING_WRITES_BYTES);
+        let small_writes = WriteWindow::new(move || small_writes);
+        let small_requests = Arc::new(SmallRequests::new());
+        let recent = small_requests.clone();
+        let large_writes = WriteWindow::new(move || large_write_limits(recent.are_recent()));
+        let waiting = tunable!(limits::WAITING_REQUESTS);
+        let reads = cores * limits::SMALL_READS_SHARE;
+        let small_reads = Limits::new(reads, 2 * reads, waiting);
+        // One client leaves room for another, if there is room for two.
+        let all_but_one = |all: usize| Limits::new((all - 1).max(1), all, waiting);
+        let large_read_limits = large_read_limits(cores, responses_bytes);
+        Arc::new(Scheduler {
+            large_read_limits,
+            request_timeout,
+            status,
+            users: Users::new(limits),
+            small_writes: Gate::for_writes(small_writes, writes / 2, queue("small", "writes")),
+            large_writes: Gate::for_writes(large_writes, 0, queue("large", "writes")),
+            small_reads: Gate::new(small_reads, reads / 2, queue("small", "reads")),
+            reads: ReadGates {
+                large: gate("reads", large_read_limits),
+                huge: gate("huge_reads", large_read_limits),
+                // Its queue is bounded by the number of threads.
+                slices: gate("slices", Limits::new(cores, cores, usize::MAX)),
+            },
+            module_queries: gate("module_queries", all_but_one(limits::MODULE_QUERIES)),
+            scans: gate("scans", all_but_one(limits::BROWSE_SCAN_THREADS)),
+            backups: gate("backups", all_but_one(limits::CLIENT_SNAPSHOTS)),
+            small_requests,
+            rate_metrics: queue("any", "rate_limit"),
+            apply_metrics: queue("any", "apply"),
+        })
+    }
+
+    /// The threads that range reads need: one for each large or huge read, and some for the others.
+    pub fn read_threads(&self) -> usize {
+        let large = self.large_read_limits;
+        2 * large.capacity + large.share
+    }
+
+    /// The reads that wait to start.
+    pub fn waiting_reads(&self) -> usize {
+        self.small_reads.waiting() + self.reads.large.waiting() + self.reads.huge.waiting()
+    }
+
+    /// A user as a client, with its weight and rate limit. `roles` is called only if a limit names
+    /// a role, and then once per user and `auth_revision`.
+    ///
+    /// # Errors
+    /// Those of `roles`.
+    pub fn user<E>(
+        &self,
+        name: Arc<str>,
+        auth_revision: u64,
+        roles: impl FnOnce(&str) -> Result<Vec<String>, E>,
+    ) -> Result<Client, E> {
+        self.users.client(name, auth_revision, roles)
+    }
+
+    /// A client that is not a user, with its weight and rate limit.
+    pub fn unauthenticated(&self, id: ClientId) -> Client {
+        self.users.other(id)
+    }
+
+    /// Waits until a new request may run. It counts towards the rate limits of the client and its tenant.
+    ///
+    /// # Errors
+    /// The queue is full, or a write has waited until the request timeout.
+    pub async fn admit(&self, client: Client, work: Work) -> Result<Slot, Refused> {
+        if client.rate_limits(work).next().is_none() {
+            return self.resume(client, work).await;
+        }
+        let limited = async {
+            let mut waited = None;
+            for (limit, units) in client.rate_limits(work) {
+                if let Some(time) = limit.wait(units, &self.rate_metrics).await? {
+                    *waited.get_or_insert_default() += time;
+                }
+            }
+            let mut slot = self.resume(client.clone(), work).await?;
+            slot.add_queue_time(waited);
+            Ok(slot)
+        };
+        // Boxed, to keep the future small for clients without a limit.
+        Box::pin(self.with_timeout(work, limited)).await
+    }
+
+    /// Like [`Self::admit`], for a later part of a request. No rate limit applies.
+    ///
+    /// # Errors
+    /// As for [`Self::admit`].
+    pub async fn resume(&self, client: Client, work: Work) -> Result<Slot, Refused> {
+        let Some((gate, size)) = self.gate(work) else { return Ok(Slot::free(client)) };
+        let entered = match self.awaited_index(work) {
+            None => gate.try_enter_with_room(client, work, size),
+            Some(_) => Err(client),
+        };
+        match entered {
+            Ok(slot) => Ok(slot),
+            // Boxed, to keep the future small for requests that do not wait.
+            Err(client) => {
+                Box::pin(self.with_timeout(work, self.wait(client, work, gate, size))).await
+            }
+        }
+    }
+
+    /// Waits for the request's connection, then at its gate, and then for this member to apply.
+    async fn wait(
+        &self,
+        client: Client,
+        work: Work,
+        gate: &Arc<Gate>,
+        size: usize,
+    ) -> Result<Slot, Refused> {
+        let began = Instant::now();
+        let reservation = client.reserve(work).await;
+        let mut slot = match gate.try_enter(client, size) {
+            Ok(slot) => slot,
+            Err(client) => gate.enter(client, size).await?,
+        };
+        // It keeps its slot meanwhile, so that later writes wait in the fair order.
+        if let Some(index) = self.awaited_index(work) {
+            let waiting = self.apply_metrics.begin_wait();
+            tokio::select! {
+                biased;
+                () = self.status.indices.wait_applied(index) => {}
+                _ = self.status.service.wait_out_of_service() => {}
+            }
+            waiting.end();
+        }
+        slot.set_wait(began.elapsed(), reservation);
+        Ok(slot)
+    }
+
+    /// The entry that this member must apply before it proposes a write. Shares alone do not bound
+    /// what is unapplied, because other members write too, and a cancelled write stays in the log.
+    fn awaited_index(&self, work: Work) -> Option<u64> {
+        let Work::Write { .. } = work else { return None };
+        let MemberStatus { indices, service, disk, .. } = &*self.status;
+        let applied = indices.applied();
+        let index = indices.committed().saturating_sub(limits::APPLY_LAG_ENTRIES);
+        // A member that cannot apply rejects the write at once, with the reason.
+        if applied >= index || service.out_of_service().is_some() || disk.stall().is_some() {
+            return None;
+        }
+        Some(index)
+    }
+
+    /// Paces a read that has a slot for a range read of any size. The read is abandoned once the
+    /// second value is dropped.
+    pub fn read(&self, slot: Slot) -> (Read, Arc<()>) {
+        Read::new(self.reads.clone(), slot)
+    }
+
+    /// The gate for some work, and how much of its capacity the work takes.
+    fn gate(&self, work: Work) -> Option<(&Arc<Gate>, usize)> {
+        Some(match work {
+            Work::PointRead => {
+                self.small_requests.note();
+                return None;
+            }
+            Work::RangeRead => {
+                self.small_requests.note();
+                (&self.small_reads, 1)
+            }
+            Work::Write { bytes } if bytes <= limits::SMALL_WRITE_BYTES => {
+                self.small_requests.note();
+                (&self.small_writes, bytes + limits::WRITE_OVERHEAD_BYTES)
+            }
+            Work::Write { bytes } => (&self.large_writes, bytes + limits::WRITE_OVERHEAD_BYTES),
+            Work::LargeRead => (&self.reads.large, 1),
+            Work::HugeRead => (&self.reads.huge, 1),
+            Work::WatchPage => (&self.reads.slices, 1),
+            Work::ModuleQuery => (&self.module_queries, 1),
+            Work::ScanStep => (&self.scans, 1),
+            Work::Backup => (&self.backups, 1),
+        })
+    }
+
+    /// Without a leader no write ends, so those that wait behind them must time out too.
+    async fn with_timeout(
+        &self,
+        work: Work,
+        admitted: impl Future<Output = Result<Slot, Refused>>,
+    ) -> Result<Slot, Refused> {
+        match work {
+            Work::Write { .. } => tokio::time::timeout(self.request_timeout, admitted)
+                .await
+                .unwrap_or(Err(Refused::TimedOut)),
+            _ => admitted.await,
+        }
+    }
+}
+
+/// Whether small requests have arrived recently, to which large writes give way.
+struct SmallRequests {
+    began: Instant,
+    /// In milliseconds since `began`.
+    recent_until: AtomicU64,
+}
+
+impl SmallRequests {
+    fn new() -> SmallRequests {
+        SmallRequests { began: Instant::now(), recent_until: AtomicU64::new(0) }
+    }
+
+    fn note(&self) {
+        let until = (self.began.elapsed() + limits::LARGE_WRITES_BUSY_TIME).as_millis() as u64;
+        // Read first, so that threads do not take the cache line from each other.
+        if self.recent_until.load(Ordering::Relaxed) < until {
+            self.recent_until.store(until, Ordering::Relaxed);
+        }
+    }
+
+    fn are_recent(&self) -> bool {
+        self.began.elapsed() < Duration::from_millis(self.recent_until.load(Ordering::Relaxed))
+    }
+}
+
+fn large_read_limits(cores: usize, memory_bytes: usize) -> Limits {
+    let fitting = memory_bytes / limits::LARGE_READ_MEMORY_BYTES;
+    let share = cores.min(limits::LARGE_READS_SHARE).min(fitting);
+    Limits {
+        memory_bytes,
+        memory_share_bytes: tunable!(limits::RESPONSES_SHARE_BYTES).min(memory_bytes / 2),
+        ..Limits::new(share, share + share.div_ceil(2), tunable!(limits::WAITING_REQUESTS))
+    }
+}
+
+fn large_write_limits(is_busy: bool) -> Limits {
+    let share = if is_busy {
+        limits::LARGE_WRITES_BUSY_SHARE_BYTES
+    } else {
+        limits::LARGE_WRITES_SHARE_BYTES
+    };
+    Limits::new(share, 2 * share, limits::WAITING_WRITES_BYTES)
+}

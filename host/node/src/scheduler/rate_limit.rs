@@ -1,0 +1,76 @@
+//! A limit on a client's requests, or a tenant's bytes, per second. Requests above it wait, in order of
+//! arrival.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use instar_config::limits;
+use instar_env::tunable;
+use instar_metrics::QueueMetrics;
+use tokio::sync::{Mutex, Semaphore};
+use tokio::time::{Instant, sleep_until};
+
+use super::refused::Refused;
+
+/// A client that was idle may make this much time's worth of requests at once.
+const BURST: Duration = Duration::from_secs(1);
+/// One write under a limit that was set far too low must not block its tenant after that is corrected.
+const LONGEST_COST: Duration = Duration::from_secs(30);
+
+#[derive(Debug)]
+pub(super) struct RateLimit {
+    per_second: AtomicU64,
+    /// When the requests so far would have ended at exactly the limit. A request holds the lock
+    /// while it waits, so one that is dropped uses none of the rate.
+    paid_until: Mutex<Instant>,
+    queue: Semaphore,
+}
+
+impl RateLimit {
+    pub(super) fn new(per_second: u32) -> RateLimit {
+        RateLimit {
+            per_second: AtomicU64::new(per_second.into()),
+            paid_until: Mutex::new(Instant::now()),
+            queue: Semaphore::new(tunable!(limits::WAITING_REQUESTS)),
+        }
+    }
+
+    pub(super) fn set(&self, per_second: u64) {
+        self.per_second.store(per_second, Ordering::Relaxed);
+    }
+
+    /// Waits until a request of so many units is allowed. Returns how long that took, if it had to wait.
+    pub(super) async fn wait(
+        &self,
+        units: usize,
+        metrics: &QueueMetrics,
+    ) -> Result<Option<Duration>, Refused> {
+        let nanos = (units as u64).saturating_mul(1_000_000_000);
+        let cost = Duration::from_nanos(nanos / self.per_second.load(Ordering::Relaxed).max(1))
+            .min(LONGEST_COST);
+        if self.paid_until.try_lock().is_ok_and(|mut until| try_pay(&mut until, cost)) {
+            return Ok(None);
+        }
+        let Ok(_place) = self.queue.try_acquire() else {
+            metrics.refused.inc();
+            return Err(Refused::QueueFull);
+        };
+        let waiting = metrics.begin_wait();
+        let mut until = self.paid_until.lock().await;
+        while !try_pay(&mut until, cost) {
+            sleep_until(*until + cost.min(BURST) - BURST).await;
+        }
+        Ok(Some(waiting.end()))
+    }
+}
+
+/// A request that costs more than a burst passes once all earlier ones are paid for.
+fn try_pay(paid_until: &mut Instant, cost: Duration) -> bool {
+    let now = Instant::now();
+    let start = now.max(*paid_until);
+    let is_allowed = start + cost.min(BURST) <= now + BURST;
+    if is_allowed {
+        *paid_until = start + cost;
+    }
+    is_allowed
+}

@@ -1,0 +1,115 @@
+//! A cache of pages of past events, shared by the hubs of all worker threads. When one hub has lagging
+//! watchers, the others usually do too, at about the same revision.
+//!
+//! A cached page may be stale, so it does not prove that its revisions are still uncompacted.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use instar_apply::WatchEvent;
+use instar_config::limits;
+use tokio::sync::OnceCell;
+
+/// The failure of a query for past events.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("cannot read past events: {0}")]
+pub struct ReadError(pub String);
+
+/// Why a page cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum PageError {
+    #[error(transparent)]
+    Query(#[from] ReadError),
+    #[error(transparent)]
+    Decode(#[from] prost::DecodeError),
+    #[error("a stored row is not a valid event")]
+    InvalidRow,
+}
+
+/// The events of a range of revisions, read from storage.
+#[derive(Debug)]
+pub struct Page {
+    pub from: i64,
+    /// The first revision after the page.
+    pub next: i64,
+    pub compacted: i64,
+    /// The store's revision when the page was read.
+    pub revision: i64,
+    pub events: Vec<Arc<WatchEvent>>,
+}
+
+/// A page that is loaded or being loaded.
+#[derive(Debug)]
+struct Slot {
+    from: i64,
+    page: OnceCell<Arc<Page>>,
+}
+
+/// The most recently read pages.
+#[derive(Debug, Default)]
+pub struct PageCache {
+    slots: Mutex<VecDeque<Arc<Slot>>>,
+}
+
+impl PageCache {
+    /// Returns the page that starts at `from`. Uses the cached page or another hub's in-flight read
+    /// if there is one, and calls `read` otherwise.
+    pub async fn page<F: Future<Output = Result<Page, PageError>>>(
+        &self,
+        from: i64,
+        read: impl FnOnce() -> F,
+    ) -> Result<Arc<Page>, PageError> {
+        let slot = self.slot(from);
+        let read = async || read().await.map(Arc::new);
+        slot.page.get_or_try_init(read).await.cloned()
+    }
+
+    fn slot(&self, from: i64) -> Arc<Slot> {
+        let mut slots = self.lock();
+        if let Some(slot) = slots.iter().find(|slot| slot.from == from) {
+            return slot.clone();
+        }
+        if slots.len() == limits::WATCH_CACHED_PAGES {
+            slots.pop_front();
+        }
+        let slot = Arc::new(Slot { from, page: OnceCell::new() });
+        slots.push_back(slot.clone());
+        slot
+    }
+
+    /// Empties the cache. Called when no watcher lags, or when the state was replaced.
+    pub fn clear(&self) {
+        self.lock().clear();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<Slot>>> {
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn concurrent_readers_share_one_read() {
+        let cache = PageCache::default();
+        let page =
+            |from| Page { from, next: from + 10, compacted: 0, revision: 99, events: vec![] };
+        let read = || async {
+            tokio::task::yield_now().await;
+            Ok(page(5))
+        };
+        let not_needed = || async { panic!("the page is cached or in flight") };
+        let (one, other) = tokio::join!(cache.page(5, read), cache.page(5, not_needed));
+        assert!(Arc::ptr_eq(&one.unwrap(), &other.unwrap()));
+        // A page that merely contains the revision is not reused: it would repeat earlier events.
+        assert_eq!(cache.page(14, || async { Ok(page(14)) }).await.unwrap().from, 14);
+        let failed = cache.page(15, || async { Err(PageError::InvalidRow) }).await;
+        assert!(matches!(failed, Err(PageError::InvalidRow)));
+        assert_eq!(cache.page(15, || async { Ok(page(15)) }).await.unwrap().from, 15);
+        assert_eq!(cache.page(15, not_needed).await.unwrap().from, 15);
+        cache.clear();
+        assert!(cache.page(15, || async { Err(PageError::InvalidRow) }).await.is_err());
+    }
+}

@@ -1,0 +1,221 @@
+//! A running member's responses to members that ask to join.
+
+use std::sync::Arc;
+
+use instar_config::{AutoJoin, Url, limits};
+use instar_env::{Bug, RarePath};
+use instar_storage::Views;
+use proto::instar::peer as pb;
+use proto::instar::peer::auto_join_server::{self, AutoJoinServer};
+use proto::instar::peer::join_response::Outcome;
+use tonic::service::Routes;
+use tonic::{Request, Response, Status};
+
+use super::place::{self, Place};
+use crate::log::store::LogStore;
+use crate::peer_service::PeerHandler;
+use crate::read::leader_client::LeaderClient;
+use crate::reconfigure::changer::{Attempt, MembershipChanger};
+use crate::transport::client::Peers;
+use crate::types::{self, MemberAttributes};
+
+const ONLY_REPLACES: &str = "the leader runs with --auto-join-replace-only, and does not know this \
+    member's name; if this is the right cluster, run `instarctl member add`";
+
+pub struct Admission {
+    /// `None` if this member runs without the flag, and so admits no member while it leads.
+    pub settings: Option<AutoJoin>,
+    pub leader: LeaderClient,
+    pub changer: Arc<MembershipChanger>,
+    pub handler: Arc<dyn PeerHandler>,
+    pub log: LogStore,
+    pub views: Views,
+}
+
+/// Why the leader does not admit a member.
+enum Refusal {
+    NotNow(String),
+    StillAnswers(u64),
+    NotAMember,
+}
+
+impl<T: ToString> From<T> for Refusal {
+    fn from(reason: T) -> Self {
+        Self::NotNow(reason.to_string())
+    }
+}
+
+impl Admission {
+    pub fn into_routes(self) -> Routes {
+        let server = AutoJoinServer::new(self);
+        Routes::new(server.max_encoding_message_size(limits::PEER_MESSAGE_BYTES))
+    }
+
+    fn peers(&self) -> &Peers {
+        self.leader.peers()
+    }
+
+    /// Whether this member has founded a cluster that has not even had an election.
+    fn has_no_data(&self) -> bool {
+        self.log.vote().is_none_or(|vote| vote.leader_id.term == 0)
+            && self.log.last_log_id().is_some_and(|last| last.index == 0)
+            && self.views.latest().applied_state().applied.is_none()
+    }
+
+    fn response_of_follower(&self) -> pb::JoinResponse {
+        let status = self.peers().status();
+        let membership = status.members.latest();
+        let leader_id = status.leader.id_within(self.peers().election_timeout() * 2);
+        match leader_id.and_then(|id| membership.get_node(&id)) {
+            Some(leader) => pb::JoinResponse {
+                leader_urls: leader.attributes().peer_urls.clone(),
+                ..self.response(Outcome::AskLeader)
+            },
+            None if self.has_no_data() => self.response(Outcome::NoData),
+            None => self.response(Outcome::NoLeader),
+        }
+    }
+
+    fn response(&self, outcome: Outcome) -> pb::JoinResponse {
+        let cluster_id = self.peers().cluster_id();
+        pb::JoinResponse { outcome: outcome.into(), cluster_id, ..pb::JoinResponse::default() }
+    }
+
+    async fn admit(
+        &self,
+        request: &pb::JoinRequest,
+        joiner: &MemberAttributes,
+    ) -> Result<pb::JoinResponse, Refusal> {
+        let settings = self.settings.as_ref().ok_or("the leader runs without --auto-join")?;
+        if settings.token != request.token {
+            return Err("the leader has another --initial-cluster-token".into());
+        }
+        let cluster = self.handler.join_requirements()?;
+        if !cluster.environment.is_empty() && !joiner.environments.contains(&cluster.environment) {
+            let environment = cluster.environment;
+            return Err(
+                format!("the cluster runs in {environment}; start the leader's version").into()
+            );
+        }
+        if !cluster.architecture.is_empty() && cluster.architecture != request.architecture {
+            let remedy = "until you run `instarctl upgrade finalise`";
+            return Err(format!("the cluster needs {} CPUs {remedy}", cluster.architecture).into());
+        }
+        let member_id = self.give_place(settings, request, joiner).await?;
+        let first_machine = cluster.first_machine;
+        Ok(pb::JoinResponse { member_id, first_machine, ..self.response(Outcome::Joined) })
+    }
+
+    /// Returns the member's ID.
+    async fn give_place(
+        &self,
+        settings: &AutoJoin,
+        request: &pb::JoinRequest,
+        joiner: &MemberAttributes,
+    ) -> Result<u64, Refusal> {
+        // A change without a quorum would stay in the log, and could take effect much later.
+        let confirmed = self.leader.leadership_check().confirm().await;
+        let status = self.peers().status();
+        status.indices.wait_applied(confirmed.ok_or("the leader has no quorum")?.index).await;
+        let place = place::find(status.members.applied().stored.membership(), joiner)?;
+        match place {
+            Place::Joined(id) => return Ok(id),
+            _ if request.expected_member_id.is_some_and(|id| id != place.member_id()) => {
+                return Err("the membership has changed".into());
+            }
+            Place::New if request.only_replaces && !request.is_replica => {
+                return Err(Refusal::NotAMember);
+            }
+            Place::New if settings.only_replaces => return Err(ONLY_REPLACES.into()),
+            Place::New if request.is_replica && !self.has_replicas() => {
+                return Err("replicas need a finalised upgrade".into());
+            }
+            Place::Replaces(id) | Place::Added(id) if self.answers(id).await => {
+                return Err(Refusal::StillAnswers(id));
+            }
+            _ => {}
+        }
+        let new_id = rand::random_range(1..=u64::MAX);
+        let attempt = self.changer.change_with(|current| {
+            // Another change may have come first.
+            if place::find(current.membership(), joiner) != Ok(place) {
+                return None;
+            }
+            place::changes(current.membership(), joiner, place, new_id)
+        });
+        let Attempt::Changed(_) = attempt.await else {
+            return Err("another membership change is in progress".into());
+        };
+        let id = if let Place::Added(id) = place { id } else { new_id };
+        let member = format!("{id:x}");
+        if let Place::Replaces(old_id) = place {
+            RarePath::MemberReplaced.reached();
+            let old = format!("{old_id:x}");
+            tracing::warn!(
+                name = joiner.name,
+                old,
+                member,
+                "replaced a member that has lost its data"
+            );
+        } else {
+            tracing::info!(name = joiner.name, member, "admitted a new member");
+        }
+        Ok(id)
+    }
+
+    fn has_replicas(&self) -> bool {
+        self.handler.environment().is_some_and(|it| it.rules().has_placement)
+    }
+
+    async fn answers(&self, id: u64) -> bool {
+        let peers = self.peers();
+        if id == peers.own_id() {
+            return true;
+        }
+        !Bug::LiveMemberReplaced.is_planted()
+            && peers.ping(id, peers.election_timeout() * 2).await.is_ok()
+    }
+}
+
+/// The attributes that a joining member may choose. Its role counts only for a new place.
+fn joiner(request: &pb::JoinRequest) -> Result<MemberAttributes, Status> {
+    let (_, member) = types::member_from_pb(request.member.clone().unwrap_or_default());
+    let MemberAttributes { name, peer_urls, data_incarnation, environments, .. } =
+        member.attributes().clone();
+    let has_urls = !peer_urls.is_empty() && peer_urls.iter().all(|url| Url::parse(url).is_ok());
+    if name.is_empty() || data_incarnation.is_empty() || !has_urls {
+        return Err(Status::invalid_argument(
+            "a member needs a name, an incarnation and peer URLs",
+        ));
+    }
+    let role = MemberAttributes {
+        is_learner: request.is_replica,
+        is_replica: request.is_replica,
+        ..MemberAttributes::default()
+    };
+    Ok(MemberAttributes { name, peer_urls, data_incarnation, environments, ..role })
+}
+
+#[tonic::async_trait]
+impl auto_join_server::AutoJoin for Admission {
+    async fn join(
+        &self,
+        request: Request<pb::JoinRequest>,
+    ) -> Result<Response<pb::JoinResponse>, Status> {
+        let request = request.into_inner();
+        let joiner = joiner(&request)?;
+        if !self.leader.raft().is_leader() {
+            return Ok(Response::new(self.response_of_follower()));
+        }
+        Ok(Response::new(match self.admit(&request, &joiner).await {
+            Ok(joined) => joined,
+            Err(Refusal::NotNow(reason)) => {
+                pb::JoinResponse { reason, ..self.response(Outcome::NotNow) }
+            }
+            Err(Refusal::StillAnswers(member_id)) => {
+                pb::JoinResponse { member_id, ..self.response(Outcome::StillAnswers) }
+            }
+            Err(Refusal::NotAMember) => self.response(Outcome::NotAMember),
+        }))
+    }
+}

@@ -1,0 +1,250 @@
+//! The follower's side of replication: serves streams of entries and streams of heartbeats.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use futures_util::{Stream, StreamExt, stream};
+use instar_metrics::metrics;
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
+use prost::Message;
+use proto::instar::peer as pb;
+use tokio::sync::mpsc;
+use tonic::{Status, Streaming};
+
+use super::heartbeats::Heartbeats;
+use super::identity::IdentityCheck;
+use super::response::{ResponseStream, invalid, stopped};
+use crate::disk_health::DiskHealth;
+use crate::election::driver::Elections;
+use crate::log::sync_scheduler::SyncScheduler;
+use crate::state_machine::Raft;
+use crate::status::MemberStatus;
+use crate::types::{self, DecodeError, LogId, TypeConfig};
+
+/// Notifies the election driver when a stream ends for any reason.
+struct OpenStream(Arc<Elections>);
+
+impl OpenStream {
+    fn elections(&self) -> &Elections {
+        &self.0
+    }
+}
+
+impl Drop for OpenStream {
+    fn drop(&mut self) {
+        self.0.stream_closed();
+    }
+}
+
+/// Serves the `Append` RPC.
+pub struct AppendService {
+    raft: Raft,
+    identity_check: IdentityCheck,
+    elections: Arc<Elections>,
+    heartbeats: Heartbeats,
+    disk: Arc<DiskHealth>,
+    sync_scheduler: Arc<SyncScheduler>,
+}
+
+impl AppendService {
+    /// Must be called on the Raft runtime.
+    pub fn new(
+        raft: Raft,
+        identity_check: IdentityCheck,
+        elections: Arc<Elections>,
+        status: &MemberStatus,
+        sync_scheduler: Arc<SyncScheduler>,
+    ) -> Self {
+        let heartbeats = Heartbeats::start(raft.clone(), status.exit.clone());
+        Self {
+            raft,
+            identity_check,
+            elections,
+            heartbeats,
+            disk: status.disk.clone(),
+            sync_scheduler,
+        }
+    }
+
+    pub async fn serve(
+        &self,
+        mut messages: Streaming<pb::AppendRequest>,
+    ) -> Result<ResponseStream<pb::AppendResponse>, Status> {
+        let Some(first) = messages.message().await? else { return Ok(Box::pin(stream::empty())) };
+        self.identity_check.admit(first.identity.as_ref())?;
+        let is_heartbeat = first.heartbeat;
+        let open = OpenStream(self.elections.clone());
+        let messages = stream::once(std::future::ready(Ok(first))).chain(messages);
+        Ok(if is_heartbeat {
+            self.serve_heartbeats(messages, open)
+        } else {
+            self.append_entries(messages, open)
+        })
+    }
+
+    fn serve_heartbeats(
+        &self,
+        messages: impl Stream<Item = Result<pb::AppendRequest, Status>> + Send + 'static,
+        open: OpenStream,
+    ) -> ResponseStream<pb::AppendResponse> {
+        let identity_check = self.identity_check.clone();
+        let heartbeats = self.heartbeats.clone();
+        let disk = self.disk.clone();
+        let sync_scheduler = self.sync_scheduler.clone();
+        Box::pin(messages.map(move |message| {
+            let message = message?;
+            let traffic = metrics().peers.traffic(identity_check.admit(message.identity.as_ref())?);
+            traffic.received_bytes.inc_by(message.encoded_len() as u64);
+            let request = append_request(message).map_err(invalid)?;
+            let result = match open.elections().heard_leader(request.vote) {
+                Ok(()) => Ok(heartbeats.accept(&request)),
+                Err(higher) => Err(AppendError::HigherVote(higher)),
+            };
+            // If this member responded, the leader would count on it and might transfer leadership
+            // to it.
+            if let Some(stall) = disk.stall() {
+                return Err(Status::unavailable(stall.as_str()));
+            }
+            let response = pb::AppendResponse {
+                log_busy: sync_scheduler.queued() > 0,
+                ..append_response(result)
+            };
+            traffic.sent_bytes.inc_by(response.encoded_len() as u64);
+            Ok(response)
+        }))
+    }
+
+    /// Feeds requests into openraft's pipeline, which responds to each of them. The first rejected
+    /// request ends the stream.
+    fn append_entries(
+        &self,
+        messages: impl Stream<Item = Result<pb::AppendRequest, Status>> + Send + 'static,
+        open: OpenStream,
+    ) -> ResponseStream<pb::AppendResponse> {
+        let identity_check = self.identity_check.clone();
+        let sync_scheduler = self.sync_scheduler.clone();
+        let (rejections, mut rejected) = mpsc::channel(1);
+        // Set by the first message: all messages come from the same member.
+        let traffic = Arc::new(OnceLock::new());
+        let sent = traffic.clone();
+        let unanswered = Arc::new(Mutex::new(VecDeque::new()));
+        let skip_queue = unanswered.clone();
+        let requests = messages.map(move |message| {
+            let message = message?;
+            let from = identity_check.admit(message.identity.as_ref())?;
+            let traffic = traffic.get_or_init(|| metrics().peers.traffic(from));
+            traffic.received_bytes.inc_by(message.encoded_len() as u64);
+            unanswered.lock().unwrap_or_else(PoisonError::into_inner).push_back(message.unanswered);
+            let is_deferrable = message.unhurried;
+            let request = append_request(message).map_err(invalid)?;
+            // A stale leader receives the higher vote from openraft, in response order.
+            open.elections().heard_leader(request.vote).ok();
+            match request.entries.last() {
+                Some(last) if is_deferrable => sync_scheduler.expect_deferrable(last.log_id.index),
+                Some(_) => {}
+                // An empty request gets its response only when all earlier entries are on disk.
+                // Older leaders send their heartbeats this way.
+                None => sync_scheduler.flush_now(),
+            }
+            Ok(request)
+        });
+        let admitted = requests.scan(rejections, |rejections, request| {
+            let request = match request {
+                Ok(request) => Some(request),
+                Err(status) => {
+                    // The channel has room for the one rejection that ends the stream.
+                    drop(rejections.try_send(status));
+                    None
+                }
+            };
+            std::future::ready(request)
+        });
+        let results = self.raft.stream_append(admitted).filter_map(move |result| {
+            let mut skip_queue = skip_queue.lock().unwrap_or_else(PoisonError::into_inner);
+            let is_wanted = skip_queue.pop_front() != Some(true) || !matches!(result, Ok(Ok(_)));
+            let response = is_wanted.then(|| result.map(append_response).map_err(stopped));
+            if let (Some(Ok(response)), Some(traffic)) = (&response, sent.get()) {
+                traffic.sent_bytes.inc_by(response.encoded_len() as u64);
+            }
+            std::future::ready(response)
+        });
+        let rejection = async move { rejected.recv().await.map(Err) };
+        let last = stream::once(rejection).filter_map(std::future::ready);
+        Box::pin(results.chain(last))
+    }
+}
+
+/// Decodes a request. Rejects what openraft checks for in debug builds only, or not at all: gaps,
+/// falling terms, an index without a successor, and a membership without voters.
+pub fn append_request(
+    request: pb::AppendRequest,
+) -> Result<AppendEntriesRequest<TypeConfig>, DecodeError> {
+    let request = AppendEntriesRequest::<TypeConfig> {
+        vote: types::vote_from_pb(request.vote)?,
+        prev_log_id: types::optional_log_id_from_pb(request.previous)?,
+        entries: request.entries.into_iter().map(types::entry_from_pb).collect::<Result<_, _>>()?,
+        leader_commit: types::optional_log_id_from_pb(request.leader_commit)?,
+    };
+    let after = |id: LogId| {
+        id.index
+            .checked_add(1)
+            .map(|next| (id.leader_id.term, next))
+            .ok_or(DecodeError::Gap(id.index))
+    };
+    let (mut term, mut index) = request.prev_log_id.map_or(Ok((0, 0)), after)?;
+    for entry in &request.entries {
+        if entry.log_id.index != index || entry.log_id.leader_id.term < term {
+            return Err(DecodeError::Gap(entry.log_id.index));
+        }
+        if types::membership(entry).is_some_and(|it| it.get_joint_config().is_empty()) {
+            return Err(DecodeError::Missing("voters"));
+        }
+        (term, index) = after(entry.log_id)?;
+    }
+    Ok(request)
+}
+
+pub fn append_response(result: AppendResult<TypeConfig>) -> pb::AppendResponse {
+    use pb::append_response::{Appended, Result as Outcome};
+    let response = match result {
+        Ok(log_id) => {
+            Outcome::Appended(Appended { log_id: log_id.as_ref().map(types::log_id_to_pb) })
+        }
+        Err(AppendError::Conflict { log_id, .. }) => {
+            Outcome::Conflict(types::log_id_to_pb(&log_id))
+        }
+        Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(types::vote_to_pb(&vote)),
+    };
+    pb::AppendResponse { result: Some(response), log_busy: false }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{Command, LeaderId, Vote};
+
+    fn is_accepted(previous: Option<u64>, indices: &[u64]) -> bool {
+        let id = |index| LogId { leader_id: LeaderId { term: 1, node_id: 1 }, index };
+        let entry = |index: &u64| types::command_entry(id(*index), Command::default());
+        let request = pb::AppendRequest {
+            vote: Some(types::vote_to_pb(&Vote::new_committed(1, 1))),
+            previous: previous.map(|index| types::log_id_to_pb(&id(index))),
+            entries: indices.iter().map(|index| types::entry_to_pb(&entry(index))).collect(),
+            ..pb::AppendRequest::default()
+        };
+        append_request(request).is_ok()
+    }
+
+    #[test]
+    fn entries_must_be_contiguous() {
+        assert!(is_accepted(None, &[0, 1]));
+        assert!(is_accepted(Some(4), &[5, 6]));
+        assert!(is_accepted(Some(4), &[]));
+        assert!(!is_accepted(None, &[1]));
+        assert!(!is_accepted(Some(4), &[6]));
+        assert!(!is_accepted(Some(4), &[5, 7]));
+        assert!(!is_accepted(Some(u64::MAX), &[0]));
+        assert!(!is_accepted(Some(u64::MAX), &[]));
+        assert!(!is_accepted(Some(u64::MAX - 1), &[u64::MAX]));
+    }
+}

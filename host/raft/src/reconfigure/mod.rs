@@ -1,0 +1,7 @@
+//! Membership changes and leadership transfers.
+//!
+//! [`changer`] executes them on the leader, and [`wire`] encodes changes that followers forward.
+//! The rules for a valid change are in `raft::membership`.
+
+pub mod changer;
+pub(crate) mod wire;

@@ -1,0 +1,537 @@
+//! The client for requests to peers.
+//!
+//! Each purpose has its own connection, so that a heartbeat never queues behind a snapshot. Every
+//! message carries the cluster ID, the history, and the IDs and data incarnations of both members,
+//! which the receiver checks first. A failed request is reported to openraft as `Unreachable`, which makes it
+//! back off.
+
+pub(crate) mod append;
+mod connection;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use instar_config::{Url, limits};
+use proto::etcdserverpb::StatusResponse;
+use proto::instar::log::History;
+use proto::instar::peer as pb;
+use proto::instar::peer::move_leader_response::Outcome as MoveOutcome;
+use proto::instar::peer::peer_client::PeerClient;
+use proto::instar::peer::snapshot_request::Part;
+use tonic::transport::{Channel, Endpoint};
+
+pub use self::connection::Network;
+use super::connector::PeerConnector;
+pub use super::error::PeerError;
+use super::lazy_replication::LazyPermits;
+use super::message_age::PeerTimestamps;
+use super::peer_state::PeerState;
+use super::snapshot::{self as snapshot_stream, Received};
+use super::stream_pool::StreamPool;
+use crate::error::MoveLeaderError;
+use crate::membership::MembershipChange;
+use crate::reconfigure::changer::Attempt;
+use crate::reconfigure::wire as change_messages;
+use crate::status::MemberStatus;
+use crate::types::{self, DecodeError, Member, Proposal, StoredMembership, Vote};
+
+/// What a connection is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Purpose {
+    Append,
+    /// Also carries votes and leadership transfers.
+    Heartbeat,
+    Snapshot,
+    /// Proposals forwarded to the leader.
+    Forward,
+    Request,
+}
+
+impl Purpose {
+    /// The HTTP/2 ping timeout. `None` where a ping could queue behind any amount of data;
+    /// heartbeats monitor those connections instead (`peer_state`).
+    fn ping_timeout(self, election_timeout: Duration) -> Option<Duration> {
+        match self {
+            Self::Append | Self::Snapshot => None,
+            Self::Heartbeat | Self::Request => Some(election_timeout * 2),
+            Self::Forward => Some(election_timeout * 2 + limits::SLOW_PEER_ALLOWANCE),
+        }
+    }
+}
+
+/// The identity that this member presents to its peers.
+#[derive(Debug, Clone)]
+pub struct LocalIdentity {
+    pub cluster_id: u64,
+    pub member_id: u64,
+    pub data_incarnation: [u8; 16],
+}
+
+/// How far the fetch of a snapshot has come. Clones share the counts.
+#[derive(Debug, Clone, Default)]
+pub struct FetchProgress {
+    received_bytes: Arc<AtomicU64>,
+    size_bytes: Arc<AtomicU64>,
+}
+
+impl FetchProgress {
+    pub fn set_size(&self, bytes: u64) {
+        self.size_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub fn add(&self, bytes: u64) {
+        self.received_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub fn received_of_size(&self) -> (u64, u64) {
+        (self.received_bytes.load(Ordering::Relaxed), self.size_bytes.load(Ordering::Relaxed))
+    }
+}
+
+/// The connections to all peers.
+pub struct Peers {
+    own: LocalIdentity,
+    timestamps: PeerTimestamps,
+    status: Arc<MemberStatus>,
+    election_timeout: Duration,
+    /// The directory for snapshots that are being sent or received.
+    snapshot_directory: PathBuf,
+    connector: Arc<PeerConnector>,
+    channels: Mutex<BTreeMap<(u64, Purpose), (Vec<String>, Channel)>>,
+    heartbeats: StreamPool<pb::AppendRequest, pb::AppendResponse>,
+    proposals: StreamPool<pb::ProposeRequest, pb::ProposeResponse>,
+    read_indexes: StreamPool<pb::ReadIndexRequest, pb::ReadIndexResponse>,
+    lazy_permits: Arc<LazyPermits>,
+    states: Mutex<BTreeMap<u64, Arc<PeerState>>>,
+    /// Each install of a snapshot holds a clone.
+    installs: Arc<()>,
+}
+
+impl Peers {
+    pub fn new(
+        own: LocalIdentity,
+        status: Arc<MemberStatus>,
+        election_timeout: Duration,
+        snapshot_directory: PathBuf,
+        connector: Arc<PeerConnector>,
+    ) -> Self {
+        Self {
+            own,
+            timestamps: PeerTimestamps::new(),
+            lazy_permits: Arc::new(LazyPermits::new(status.members.clone())),
+            status,
+            election_timeout,
+            snapshot_directory,
+            connector,
+            channels: Mutex::default(),
+            heartbeats: StreamPool::default(),
+            proposals: StreamPool::default(),
+            read_indexes: StreamPool::default(),
+            states: Mutex::default(),
+            installs: Arc::default(),
+        }
+    }
+
+    /// A client with connections of its own, for the members of another membership.
+    pub fn with_membership(&self, membership: Arc<StoredMembership>) -> Self {
+        let status = Arc::new(MemberStatus::new(0));
+        status.members.set_latest(membership);
+        let directory = self.snapshot_directory.clone();
+        let connector = self.connector.clone();
+        Self::new(self.own.clone(), status, self.election_timeout, directory, connector)
+    }
+
+    pub fn state(&self, member_id: u64) -> Arc<PeerState> {
+        let mut states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
+        let new = || Arc::new(PeerState::new(self.own.member_id, member_id));
+        states.entry(member_id).or_insert_with(new).clone()
+    }
+
+    /// Marks that a leader waits for this member to install a snapshot, until the result is dropped.
+    pub fn begin_install(&self) -> Arc<()> {
+        self.installs.clone()
+    }
+
+    pub fn is_installing(&self) -> bool {
+        Arc::strong_count(&self.installs) > 1
+    }
+
+    pub fn status(&self) -> &Arc<MemberStatus> {
+        &self.status
+    }
+
+    pub fn election_timeout(&self) -> Duration {
+        self.election_timeout
+    }
+
+    pub fn snapshot_directory(&self) -> &Path {
+        &self.snapshot_directory
+    }
+
+    pub fn timestamps(&self) -> &PeerTimestamps {
+        &self.timestamps
+    }
+
+    pub fn cluster_id(&self) -> u64 {
+        self.own.cluster_id
+    }
+
+    pub fn data_incarnation(&self) -> &[u8] {
+        &self.own.data_incarnation
+    }
+
+    pub fn history(&self) -> Option<History> {
+        self.status.members.applied().history_of(self.own.member_id)
+    }
+
+    pub fn own_id(&self) -> u64 {
+        self.own.member_id
+    }
+
+    /// Forwards proposals to the leader. Returns false if it did not accept them.
+    pub async fn propose(&self, leader_id: u64, batch: &[Proposal]) -> Result<bool, PeerError> {
+        let now = Instant::now();
+        let timeout_ms = |proposal: &Proposal| {
+            let left = proposal.deadline.saturating_duration_since(now);
+            u32::try_from(left.as_millis()).unwrap_or(u32::MAX)
+        };
+        let command = |proposal: &Proposal| types::command_to_pb(&proposal.command);
+        let request = pb::ProposeRequest {
+            identity: Some(self.identity(leader_id)),
+            commands: batch.iter().map(command).collect(),
+            timeouts_ms: batch.iter().map(timeout_ms).collect(),
+        };
+        let mut client = self.client(leader_id, Purpose::Forward)?;
+        let open = |requests| async move { Ok(client.propose(requests).await?.into_inner()) };
+        Ok(self.proposals.call(leader_id, request, open).await?.accepted)
+    }
+
+    /// Asks the leader for the read index. `None` if it could not confirm its leadership.
+    pub async fn read_index(
+        &self,
+        leader_id: u64,
+        highest_vote: Option<Vote>,
+    ) -> Result<Option<u64>, PeerError> {
+        let request = pb::ReadIndexRequest {
+            identity: Some(self.identity(leader_id)),
+            highest_vote: highest_vote.as_ref().map(types::vote_to_pb),
+        };
+        let mut client = self.client(leader_id, Purpose::Request)?;
+        let open = |requests| async move { Ok(client.read_index(requests).await?.into_inner()) };
+        let response = self.read_indexes.call(leader_id, request, open).await?;
+        Ok(response.confirmed.then_some(response.index))
+    }
+
+    /// Asks the leader to renew leases or report their TTLs. `None` if it could not confirm its
+    /// leadership.
+    pub async fn lease_times(
+        &self,
+        leader_id: u64,
+        asks: Vec<pb::LeaseAsk>,
+    ) -> Result<Option<pb::LeaseTimesResponse>, PeerError> {
+        let count = asks.len();
+        let request = pb::LeaseTimesRequest { identity: Some(self.identity(leader_id)), asks };
+        let response =
+            self.client(leader_id, Purpose::Request)?.lease_times(request).await?.into_inner();
+        if response.confirmed && response.times.len() != count {
+            return Err(DecodeError::Missing("lease TTLs").into());
+        }
+        Ok(response.confirmed.then_some(response))
+    }
+
+    /// Asks the leader to write this member's attributes into the membership.
+    pub async fn publish(&self, leader_id: u64, member: &Member) -> Result<bool, PeerError> {
+        let request = pb::PublishRequest {
+            identity: Some(self.identity(leader_id)),
+            member: Some(types::member_to_pb(self.own.member_id, member)),
+        };
+        let response = self.client(leader_id, Purpose::Request)?.publish(request).await?;
+        Ok(response.into_inner().accepted)
+    }
+
+    /// Asks a peer for its state digests at these indices. It returns those that it still has.
+    pub async fn digests(
+        &self,
+        peer_id: u64,
+        indices: &[u64],
+    ) -> Result<Vec<pb::Digest>, PeerError> {
+        let request = pb::DigestsRequest {
+            identity: Some(self.identity(peer_id)),
+            indices: indices.to_vec(),
+        };
+        let response = self.client(peer_id, Purpose::Request)?.digests(request).await?;
+        Ok(response.into_inner().digests)
+    }
+
+    /// Succeeds if a peer responds in time and accepts this member.
+    pub async fn ping(&self, peer_id: u64, limit: Duration) -> Result<(), PeerError> {
+        match tokio::time::timeout(limit, self.digests(peer_id, &[])).await {
+            Ok(response) => response.map(drop),
+            Err(_) => Err(PeerError::TimedOut(limit)),
+        }
+    }
+
+    /// Asks a peer what its binary supports. `None` if that binary is too old to know the request.
+    pub async fn describe(&self, peer_id: u64) -> Result<Option<pb::DescribeResponse>, PeerError> {
+        let request = pb::DescribeRequest { identity: Some(self.identity(peer_id)) };
+        match self.client(peer_id, Purpose::Request)?.describe(request).await {
+            Ok(response) => Ok(Some(response.into_inner())),
+            Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),
+            Err(status) => Err(status.into()),
+        }
+    }
+
+    /// Asks a peer for its status. `None` if its binary is too old to know the request.
+    pub async fn status_of(&self, peer_id: u64) -> Result<Option<StatusResponse>, PeerError> {
+        let request = pb::StatusRequest { identity: Some(self.identity(peer_id)) };
+        if_known(self.client(peer_id, Purpose::Request)?.status(request).await)
+    }
+
+    /// Asks a peer for its load. `None` if its binary is too old to know the request.
+    pub async fn load_of(
+        &self,
+        peer_id: u64,
+        request: pb::LoadRequest,
+    ) -> Result<Option<pb::LoadResponse>, PeerError> {
+        let request = pb::LoadRequest { identity: Some(self.identity(peer_id)), ..request };
+        if_known(self.client(peer_id, Purpose::Request)?.load(request).await)
+    }
+
+    /// Asks a peer to measure its round trips.
+    pub async fn probe(&self, peer_id: u64) -> Result<pb::ProbeResponse, PeerError> {
+        let request = pb::ProbeRequest { identity: Some(self.identity(peer_id)), is_quick: false };
+        Ok(self.client(peer_id, Purpose::Request)?.probe(request).await?.into_inner())
+    }
+
+    /// Whether a peer responds, is in service, and has no stalled disk. An older version can only
+    /// show that it responds.
+    pub async fn is_serving(&self, peer_id: u64) -> bool {
+        let request = pb::ProbeRequest { identity: Some(self.identity(peer_id)), is_quick: true };
+        let Ok(mut client) = self.client(peer_id, Purpose::Request) else { return false };
+        match client.probe(request).await {
+            Ok(response) => response.into_inner().is_serving,
+            Err(status) => status.code() == tonic::Code::Unimplemented,
+        }
+    }
+
+    /// Runs a query on the leader's state machine. `None` if it could not confirm its leadership.
+    pub async fn query(&self, leader_id: u64, query: Bytes) -> Result<Option<Bytes>, PeerError> {
+        let request =
+            pb::QueryRequest { identity: Some(self.identity(leader_id)), query, applied_index: 0 };
+        let response = self.client(leader_id, Purpose::Request)?.query(request).await?.into_inner();
+        Ok(response.answered.then_some(response.answer))
+    }
+
+    /// Runs a query on a peer's local state (`LocalQueries`). `None` if it has no result.
+    pub async fn local_query(
+        &self,
+        peer_id: u64,
+        query: Bytes,
+        applied_index: u64,
+    ) -> Result<Option<Bytes>, PeerError> {
+        let request =
+            pb::QueryRequest { identity: Some(self.identity(peer_id)), query, applied_index };
+        let response =
+            self.client(peer_id, Purpose::Request)?.local_query(request).await?.into_inner();
+        Ok(response.answered.then_some(response.answer))
+    }
+
+    /// Fetches a snapshot of a peer's state that includes `applied_index`. There is no timeout while
+    /// the transfer makes progress.
+    pub async fn fetch_snapshot(
+        &self,
+        peer_id: u64,
+        applied_index: u64,
+    ) -> Result<Received, PeerError> {
+        self.fetch_measured(peer_id, applied_index, FetchProgress::default()).await
+    }
+
+    /// Like [`Self::fetch_snapshot`], and reports to `progress`.
+    pub async fn fetch_measured(
+        &self,
+        peer_id: u64,
+        applied_index: u64,
+        progress: FetchProgress,
+    ) -> Result<Received, PeerError> {
+        let identity = Some(self.identity(peer_id));
+        let request = pb::FetchSnapshotRequest { identity, applied_index };
+        let mut client = self.client(peer_id, Purpose::Snapshot)?;
+        let fetching = async {
+            let mut parts = client.fetch_snapshot(request).await?.into_inner();
+            let first = parts.next().await.transpose()?.and_then(|message| message.part);
+            let Some(Part::Header(header)) = first else {
+                return Err(DecodeError::Missing("header").into());
+            };
+            // Older versions send what they have.
+            if header.last_log_id.is_none_or(|last| last.index < applied_index) {
+                return Err(PeerError::Behind(applied_index));
+            }
+            progress.set_size(header.size_bytes);
+            let parts = parts.map(move |message| {
+                if let Ok(pb::SnapshotRequest { part: Some(Part::Chunk(chunk)) }) = &message {
+                    progress.add(chunk.len() as u64);
+                }
+                message
+            });
+            Ok(snapshot_stream::receive(&self.snapshot_directory, peer_id, header, parts).await?)
+        };
+        // The peer sends nothing while it computes the size, so probe it separately.
+        let fetched = tokio::select! {
+            fetched = fetching => fetched,
+            () = self.wait_silent(peer_id) => Err(PeerError::Stalled),
+        };
+        fetched.inspect_err(|_| self.disconnect(peer_id, Purpose::Snapshot))
+    }
+
+    /// Waits until a peer has not been serving for `limits::TRANSFER_STALL`.
+    async fn wait_silent(&self, peer_id: u64) {
+        let probe = || async {
+            loop {
+                tokio::time::sleep(self.election_timeout).await;
+                if self.is_serving(peer_id).await {
+                    return;
+                }
+            }
+        };
+        while tokio::time::timeout(limits::TRANSFER_STALL, probe()).await.is_ok() {}
+    }
+
+    /// Asks the leader to change the membership.
+    pub async fn change_membership(
+        &self,
+        leader_id: u64,
+        change: &MembershipChange,
+    ) -> Result<Attempt, PeerError> {
+        let request = pb::ChangeMembershipRequest {
+            identity: Some(self.identity(leader_id)),
+            change: Some(change_messages::change_to_pb(change)),
+        };
+        let response = self.client(leader_id, Purpose::Request)?.change_membership(request).await?;
+        Ok(change_messages::attempt_from_pb(response.into_inner()))
+    }
+
+    /// Asks the leader to transfer leadership to member `target_id`.
+    pub async fn move_leader(&self, leader_id: u64, target_id: u64) -> Result<(), MoveLeaderError> {
+        let failed = |error: PeerError| MoveLeaderError::NotForwarded(error.to_string());
+        let request = pb::MoveLeaderRequest { identity: Some(self.identity(leader_id)), target_id };
+        let mut client = self.client(leader_id, Purpose::Request).map_err(failed)?;
+        match client.move_leader(request).await.map(|response| response.into_inner().outcome()) {
+            Ok(MoveOutcome::Moved) => Ok(()),
+            Ok(MoveOutcome::TimedOut) => Err(MoveLeaderError::TimedOut),
+            Ok(MoveOutcome::NotLeader) => Err(MoveLeaderError::NotLeader),
+            Ok(MoveOutcome::BadTransferee) => Err(MoveLeaderError::BadTransferee),
+            Err(status) if status.code() == tonic::Code::Unimplemented => {
+                Err(MoveLeaderError::NotForwarded("it runs an older binary".to_owned()))
+            }
+            Err(status) => Err(failed(status.into())),
+        }
+    }
+
+    /// Drops the connections to removed members.
+    pub fn retain(&self, membership: &StoredMembership) {
+        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_member = |id: u64| membership.get_node(&id).is_some();
+        channels.retain(|(id, _), _| is_member(*id));
+        self.heartbeats.retain(is_member);
+        self.proposals.retain(is_member);
+        self.read_indexes.retain(is_member);
+        self.states.lock().unwrap_or_else(PoisonError::into_inner).retain(|id, _| is_member(*id));
+    }
+
+    /// Makes the next request use a new connection. TCP may take minutes to recover the old one
+    /// after an outage.
+    fn disconnect(&self, member_id: u64, purpose: Purpose) {
+        self.channels.lock().unwrap_or_else(PoisonError::into_inner).remove(&(member_id, purpose));
+    }
+
+    pub fn identity(&self, to_member_id: u64) -> pb::Identity {
+        let membership = self.status.members.latest();
+        let receiver = membership.get_node(&to_member_id).map(Member::attributes);
+        pb::Identity {
+            history: self.history(),
+            expected_incarnation: receiver
+                .map(|it| it.data_incarnation.clone())
+                .unwrap_or_default(),
+            cluster_id: self.own.cluster_id,
+            from_member_id: self.own.member_id,
+            to_member_id,
+            data_incarnation: bytes::Bytes::copy_from_slice(&self.own.data_incarnation),
+            clock_ms: self.timestamps.clock_ms(),
+            heard_clock_ms: self.timestamps.heard_ms(to_member_id),
+        }
+    }
+
+    fn client(&self, member_id: u64, purpose: Purpose) -> Result<PeerClient<Channel>, PeerError> {
+        let membership = self.status.members.latest();
+        let member = membership.get_node(&member_id).ok_or(PeerError::Unknown(member_id))?;
+        self.client_at(member_id, member, purpose)
+    }
+
+    fn client_at(
+        &self,
+        member_id: u64,
+        member: &Member,
+        purpose: Purpose,
+    ) -> Result<PeerClient<Channel>, PeerError> {
+        let urls = &member.attributes().peer_urls;
+        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let channel = match channels.get(&(member_id, purpose)) {
+            Some((known, channel)) if known == urls => channel.clone(),
+            _ => {
+                let channel = self.connect(member_id, urls, purpose)?;
+                channels.insert((member_id, purpose), (urls.clone(), channel.clone()));
+                channel
+            }
+        };
+        Ok(PeerClient::new(channel)
+            .max_decoding_message_size(limits::PEER_MESSAGE_BYTES)
+            .max_encoding_message_size(limits::PEER_MESSAGE_BYTES))
+    }
+
+    /// Creates a channel that connects on first use.
+    fn connect(
+        &self,
+        member_id: u64,
+        urls: &[String],
+        purpose: Purpose,
+    ) -> Result<Channel, PeerError> {
+        let parse = |url: &String| {
+            Url::parse(url).map_err(|error| PeerError::BadUrl {
+                member_id,
+                url: url.clone(),
+                reason: error.to_string(),
+            })
+        };
+        let urls = urls.iter().map(parse).collect::<Result<_, _>>()?;
+        let election_timeout = self.election_timeout;
+        Ok(self.connector.channel(urls, |endpoint: Endpoint| {
+            let endpoint = endpoint
+                .connect_timeout(election_timeout * 2)
+                .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
+                .initial_connection_window_size(limits::PEER_STREAM_WINDOW_BYTES * 2);
+            match purpose.ping_timeout(election_timeout) {
+                Some(timeout) => endpoint
+                    .http2_keep_alive_interval(election_timeout)
+                    .keep_alive_timeout(timeout)
+                    .keep_alive_while_idle(true),
+                None => endpoint,
+            }
+        }))
+    }
+}
+
+/// The response of a peer, or `None` if it does not know the request.
+fn if_known<T>(
+    response: Result<tonic::Response<T>, tonic::Status>,
+) -> Result<Option<T>, PeerError> {
+    match response {
+        Ok(response) => Ok(Some(response.into_inner())),
+        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),
+        Err(status) => Err(status.into()),
+    }
+}

@@ -1,0 +1,392 @@
+//! openraft's network traits: heartbeats, votes, snapshots and leadership transfers. Entries are
+//! sent by `append`.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::stream::FuturesUnordered;
+use futures_util::{Stream, StreamExt};
+use instar_config::{limits, logging};
+use instar_metrics::{member_label, metrics};
+use openraft::base::{BoxFuture, BoxStream};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
+use openraft::network::{RPCOption, stream_append_sequential};
+use openraft::raft::{
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+use prost::Message;
+use proto::instar::peer as pb;
+use proto::instar::peer::peer_client::PeerClient;
+use tonic::transport::Channel;
+
+use super::append::{append_request, append_result};
+use super::{PeerError, Peers, Purpose};
+use crate::log::flush_callbacks::FlushCallbacks;
+use crate::state_machine::{Snapshot, SnapshotData};
+use crate::status::EvictionReason;
+use crate::transport::peer_state::{PeerState, SentSnapshot};
+use crate::transport::snapshot as snapshot_stream;
+use crate::types::{self, Member, TypeConfig, Vote};
+
+/// Creates openraft's connections.
+pub struct Network {
+    peers: Arc<Peers>,
+    flushes: Arc<FlushCallbacks>,
+}
+
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = Connection;
+
+    async fn new_client(&mut self, target: u64, node: &Member) -> Connection {
+        self.connection(target, node, Purpose::Append)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> Connection {
+        self.connection(target, node, Purpose::Heartbeat)
+    }
+
+    async fn new_snapshot_client(&mut self, target: u64, node: &Member) -> Connection {
+        self.connection(target, node, Purpose::Snapshot)
+    }
+}
+
+impl Network {
+    pub fn new(peers: Arc<Peers>, flushes: Arc<FlushCallbacks>) -> Self {
+        Self { peers, flushes }
+    }
+
+    fn connection(&self, target: u64, node: &Member, purpose: Purpose) -> Connection {
+        let peers = self.peers.clone();
+        let flushes = self.flushes.clone();
+        Connection {
+            state: peers.state(target),
+            peers,
+            flushes,
+            target,
+            node: node.clone(),
+            purpose,
+        }
+    }
+}
+
+/// One connection of openraft to one peer.
+pub struct Connection {
+    pub(super) peers: Arc<Peers>,
+    pub(super) state: Arc<PeerState>,
+    pub(super) flushes: Arc<FlushCallbacks>,
+    pub(super) target: u64,
+    node: Member,
+    purpose: Purpose,
+}
+
+impl Connection {
+    /// A client for the member's current URL. openraft only knows the URL from when it created the
+    /// connection.
+    pub(super) fn client(&self, purpose: Purpose) -> Result<PeerClient<Channel>, PeerError> {
+        let membership = self.peers.status().members.latest();
+        let member = membership.get_node(&self.target).unwrap_or(&self.node);
+        self.peers.client_at(self.target, member, purpose)
+    }
+
+    fn vote_request(&self, request: &VoteRequest<TypeConfig>) -> pb::VoteRequest {
+        pb::VoteRequest {
+            identity: Some(self.peers.identity(self.target)),
+            vote: Some(types::vote_to_pb(&request.vote)),
+            last_log_id: request.last_log_id.as_ref().map(types::log_id_to_pb),
+            leader_transfer: request.leadership_transfer_from.is_some(),
+        }
+    }
+
+    fn vote_response(
+        &self,
+        response: Result<tonic::Response<pb::VoteResponse>, PeerError>,
+    ) -> Result<VoteResponse<TypeConfig>, PeerError> {
+        // A removed member first learns of it here, because it never receives the entry that
+        // removes it.
+        if let Some(reason) = response.as_ref().err().and_then(PeerError::eviction) {
+            self.peers.status().exit.set_evicted(reason);
+        }
+        self.state.note_response(response.as_ref().err());
+        let response = response?.into_inner();
+        Ok(VoteResponse {
+            vote: types::vote_from_pb(response.vote)?,
+            vote_granted: response.granted,
+            last_log_id: types::optional_log_id_from_pb(response.last_log_id)?,
+        })
+    }
+
+    /// Sends one heartbeat and waits for the response.
+    async fn heartbeat(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendResult<TypeConfig>, PeerError> {
+        let label = member_label(self.target);
+        let to = [label.as_str()];
+        let election_timeout = self.peers.election_timeout();
+        let sent = Instant::now();
+        // openraft sends no further heartbeat until this one has a response, but the follower must
+        // keep hearing from its leader however long the round trip is. So send copies. A copy is
+        // newer than the original, so its response proves at least as much.
+        let first_response = async {
+            let mut copies = FuturesUnordered::new();
+            loop {
+                copies.push(self.send_heartbeat(request));
+                let response = tokio::time::timeout(election_timeout / 4, copies.next()).await;
+                if let Ok(Some(response)) = response {
+                    return response;
+                }
+            }
+        };
+        let response = with_timeout(election_timeout * 2, first_response).await;
+        // Followers do not call each other, so only the leader meets a member that has been forced.
+        if let Some(reason @ EvictionReason::RemovedByForce) =
+            response.as_ref().err().and_then(PeerError::eviction)
+        {
+            self.peers.status().exit.set_evicted(reason);
+        }
+        self.state.note_response(response.as_ref().err());
+        let response =
+            response.inspect_err(|_| metrics().peers.sent_failures.with_label_values(&to).inc())?;
+        self.state.note_log_busy(response.log_busy);
+        let seconds = metrics().peers.round_trip_seconds.with_label_values(&to);
+        seconds.observe(sent.elapsed().as_secs_f64());
+        Ok(append_result(response)?)
+    }
+
+    async fn send_heartbeat(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<pb::AppendResponse, PeerError> {
+        let mut message = append_request(request, self.peers.identity(self.target));
+        message.heartbeat = true;
+        let traffic = metrics().peers.traffic(self.target);
+        traffic.sent_bytes.inc_by(message.encoded_len() as u64);
+        let mut client = self.client(Purpose::Heartbeat)?;
+        let open = |requests| async move { Ok(client.append(requests).await?.into_inner()) };
+        let response = self.peers.heartbeats.call(self.target, message, open).await?;
+        traffic.received_bytes.inc_by(response.encoded_len() as u64);
+        Ok(response)
+    }
+
+    /// The members that the peer could fetch a snapshot from instead. Empty if that has just failed.
+    fn snapshot_sources(&self) -> Vec<u64> {
+        let membership = self.peers.status().members.latest();
+        let is_source = |id: &u64| {
+            let is_other = ![self.target, self.peers.own_id()].contains(id);
+            is_other && self.peers.state(*id).can_send_snapshot()
+        };
+        if self.state.take_delegation_failure() {
+            Vec::new()
+        } else {
+            membership.nodes().map(|(id, _)| *id).filter(is_source).collect()
+        }
+    }
+
+    /// Asks the peer to fetch and install another member's state (`placement::sources`).
+    async fn delegate_snapshot(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot,
+        source_ids: Vec<u64>,
+    ) -> Result<SnapshotResponse<TypeConfig>, PeerError> {
+        let header =
+            snapshot_stream::header(self.peers.identity(self.target), vote, &snapshot.meta);
+        // The view would keep old pages of the state in use.
+        drop(snapshot);
+        let request = pb::DelegateSnapshotRequest { header: Some(header), source_ids };
+        let delegating = async {
+            let response = self.client(Purpose::Snapshot)?.delegate_snapshot(request).await?;
+            let vote = response.into_inner().vote.ok_or(PeerError::NotDelegated)?;
+            Ok(SnapshotResponse { vote: types::vote_from_pb(Some(vote))? })
+        };
+        let delegated = tokio::select! {
+            delegated = delegating => delegated,
+            () = self.state.wait_unreachable_for(limits::TRANSFER_STALL) => Err(PeerError::Stalled),
+        };
+        delegated.inspect_err(|error| {
+            logging::debug!(%error, "a snapshot was not delegated");
+            self.state.note_delegation_failure();
+        })
+    }
+
+    /// Runs one snapshot transfer, from reading the state until the peer has installed it.
+    async fn send_snapshot(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot,
+    ) -> Result<SnapshotResponse<TypeConfig>, PeerError> {
+        let directory = self.peers.snapshot_directory();
+        let identity = self.peers.identity(self.target);
+        let (parts, report) = snapshot_stream::send(directory, identity, vote, snapshot).await?;
+        let sending = async {
+            let response = self.client(Purpose::Snapshot)?.snapshot(parts).await?.into_inner();
+            Ok(SnapshotResponse { vote: types::vote_from_pb(response.vote)? })
+        };
+        let sent = tokio::select! {
+            sent = sending => sent,
+            () = self.state.wait_unreachable_for(limits::TRANSFER_STALL) => Err(PeerError::Stalled),
+        };
+        report.finish(sent.as_ref().err().map(|error| error as _));
+        sent
+    }
+}
+
+/// Holds the log after a snapshot (`retention`). Releases it if dropped without `arrived`.
+struct LogHold<'a>(&'a PeerState);
+
+impl<'a> LogHold<'a> {
+    fn new(state: &'a PeerState, index: u64) -> Self {
+        state.set_snapshot(Some(SentSnapshot { index, is_in_flight: true }));
+        Self(state)
+    }
+
+    fn arrived(self) {
+        let arrived = |sent| SentSnapshot { is_in_flight: false, ..sent };
+        self.0.set_snapshot(self.0.snapshot().map(arrived));
+    }
+}
+
+impl Drop for LogHold<'_> {
+    fn drop(&mut self) {
+        self.0.set_snapshot(self.0.snapshot().filter(|sent| !sent.is_in_flight));
+    }
+}
+
+async fn with_timeout<T, E: Into<PeerError>>(
+    limit: Duration,
+    exchange: impl Future<Output = Result<T, E>>,
+) -> Result<T, PeerError> {
+    match tokio::time::timeout(limit, exchange).await {
+        Ok(result) => result.map_err(Into::into),
+        Err(_) => Err(PeerError::TimedOut(limit)),
+    }
+}
+
+impl RaftNetworkV2<TypeConfig> for Connection {
+    type SnapshotData = SnapshotData;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<TypeConfig>,
+        _option: RPCOption,
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        Ok(self.heartbeat(&request).await?)
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<
+        's,
+        Result<
+            BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>,
+            RPCError<TypeConfig>,
+        >,
+    >
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        if self.purpose == Purpose::Heartbeat {
+            return stream_append_sequential(self, input, option);
+        }
+        Box::pin(async move {
+            let results: BoxStream<'s, _> = self.append_stream(input).await?;
+            Ok(results)
+        })
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let message = self.vote_request(&request);
+        let mut client = self.client(Purpose::Heartbeat)?;
+        Ok(self.vote_response(with_timeout(option.soft_ttl(), client.vote(message)).await)?)
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let message = self.vote_request(&request);
+        let mut client = self.client(Purpose::Heartbeat)?;
+        Ok(self.vote_response(with_timeout(option.soft_ttl(), client.pre_vote(message)).await)?)
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let election_timeout = self.peers.election_timeout();
+        let sending = async {
+            if !self.state.is_ready_for_snapshot() {
+                // openraft retries with a newer snapshot. Keeping this one would pin old pages of
+                // the state.
+                drop(snapshot);
+                drop(
+                    tokio::time::timeout(election_timeout, self.state.wait_ready_for_snapshot())
+                        .await,
+                );
+                return Err(PeerError::Stalled);
+            }
+            let index = snapshot.meta.last_log_id.map_or(0, |log_id| log_id.index);
+            let hold = LogHold::new(&self.state, index);
+            let sources = self.snapshot_sources();
+            let sent = if sources.is_empty() {
+                self.send_snapshot(vote, snapshot).await
+            } else {
+                self.delegate_snapshot(vote, snapshot, sources).await
+            };
+            if sent.is_ok() {
+                hold.arrived();
+            } else {
+                drop(hold);
+                self.peers.disconnect(self.target, Purpose::Snapshot);
+                // Back off, because each attempt scans the state.
+                let pause = match &sent {
+                    Err(error) if error.is_out_of_space() => limits::SNAPSHOT_NO_SPACE_PAUSE,
+                    Err(PeerError::NotDelegated) => Duration::ZERO,
+                    _ => election_timeout,
+                };
+                tokio::time::sleep(pause).await;
+            }
+            sent
+        };
+        tokio::select! {
+            result = sending => Ok(result?),
+            closed = cancel => Err(StreamingError::Closed(closed)),
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let to = *request.to_node_id();
+        let term = request.from_leader().leader_id.term;
+        let message = pb::TransferLeaderRequest {
+            by_operator: self.peers.status().operator_choice.is_requested(to, term),
+            identity: Some(self.peers.identity(self.target)),
+            from_leader: Some(types::vote_to_pb(request.from_leader())),
+            to_member_id: to,
+            last_log_id: request.last_log_id().map(types::log_id_to_pb),
+        };
+        let mut client = self.client(Purpose::Heartbeat)?;
+        let response =
+            with_timeout(option.soft_ttl(), client.transfer_leader(message)).await?.into_inner();
+        if response.refusal.is_empty() {
+            return Ok(Ok(()));
+        }
+        Err(PeerError::from(tonic::Status::failed_precondition(response.refusal)).into())
+    }
+}

@@ -1,0 +1,154 @@
+//! Errors of requests to peers and of snapshot transfers, and their mapping to openraft's errors.
+
+use std::io;
+use std::time::Duration;
+
+use instar_storage::StorageError;
+use openraft::errors::{NetworkError, RPCError, StreamingError, Unreachable};
+use thiserror::Error;
+
+use super::rejection::Rejection;
+use crate::status::EvictionReason;
+use crate::types::{DecodeError, TypeConfig};
+
+/// Why a request to a peer failed.
+#[derive(Debug, Error)]
+pub enum PeerError {
+    #[error("member {0:x} is not in the membership")]
+    Unknown(u64),
+    #[error("invalid peer URL {url} for member {member_id:x}: {reason}")]
+    BadUrl { member_id: u64, url: String, reason: String },
+    #[error("{}", describe(.0))]
+    Status(#[from] Box<tonic::Status>),
+    #[error("cannot decode the peer's response: {0}")]
+    Decode(#[from] DecodeError),
+    #[error("snapshot transfer failed: {0}")]
+    Snapshot(#[from] io::Error),
+    #[error("snapshot transfer failed: {0}")]
+    Transfer(#[from] SnapshotError),
+    #[error("there is no leader")]
+    NoLeader,
+    #[error("no response within {0:?}")]
+    TimedOut(Duration),
+    #[error("the peer does not answer heartbeats, or makes no progress")]
+    Stalled,
+    #[error("it has not applied entry {0} yet")]
+    Behind(u64),
+    #[error("the peer did not get the snapshot from another member")]
+    NotDelegated,
+}
+
+/// The peer's own message, or the root cause of a transport error. tonic's `Display` dumps the
+/// whole chain.
+fn describe(status: &tonic::Status) -> String {
+    let causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
+    causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
+}
+
+impl PeerError {
+    /// Why the peer rejects this member, if it does.
+    pub fn rejection(&self) -> Option<Rejection> {
+        match self {
+            Self::Status(status) => Rejection::of(status),
+            _ => None,
+        }
+    }
+
+    /// Whether the peer reports that this member was evicted.
+    pub fn eviction(&self) -> Option<EvictionReason> {
+        match self.rejection()? {
+            Rejection::Removed => Some(EvictionReason::Removed),
+            Rejection::LostData => Some(EvictionReason::LostData),
+            Rejection::RemovedByForce => Some(EvictionReason::RemovedByForce),
+            Rejection::OtherCluster | Rejection::OtherHistory => None,
+        }
+    }
+
+    pub fn is_foreign_history(&self) -> bool {
+        matches!(self.rejection(), Some(Rejection::OtherHistory | Rejection::RemovedByForce))
+    }
+
+    /// Whether the peer rejected a snapshot for lack of disk space.
+    pub fn is_out_of_space(&self) -> bool {
+        matches!(self, Self::Status(status) if status.code() == tonic::Code::ResourceExhausted)
+    }
+
+    /// Whether the peer certainly never saw the request, because no connection could be made.
+    pub fn was_never_sent(&self) -> bool {
+        let Self::Status(status) = self else { return matches!(self, Self::Unknown(_)) };
+        let mut source = std::error::Error::source(status.as_ref());
+        while let Some(error) = source {
+            let refused = error.downcast_ref::<io::Error>().map(io::Error::kind);
+            // A Unix socket's file is removed when its server stops.
+            if matches!(refused, Some(io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound)) {
+                return true;
+            }
+            source = error.source();
+        }
+        false
+    }
+}
+
+impl From<tonic::Status> for PeerError {
+    fn from(status: tonic::Status) -> Self {
+        Self::Status(Box::new(status))
+    }
+}
+
+impl From<PeerError> for RPCError<TypeConfig> {
+    fn from(error: PeerError) -> Self {
+        match error {
+            // The peer is reachable but sent a malformed response, so no backoff is needed.
+            PeerError::Decode(_) => Self::Network(NetworkError::new(&error)),
+            _ => Self::Unreachable(Unreachable::new(&error)),
+        }
+    }
+}
+
+impl From<PeerError> for StreamingError<TypeConfig> {
+    fn from(error: PeerError) -> Self {
+        Self::Unreachable(Unreachable::new(&error))
+    }
+}
+
+/// Why a snapshot could not be sent or received.
+#[derive(Debug, Error)]
+pub enum SnapshotError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+    #[error("{}", describe(.0))]
+    Stream(Box<tonic::Status>),
+    #[error("cannot decode the header: {0}")]
+    Header(#[from] DecodeError),
+    #[error("only a local snapshot can be sent")]
+    NotLocal,
+    #[error("no progress for {0:?}")]
+    Stalled(Duration),
+    #[error("expected a chunk after the header")]
+    NotAChunk,
+    #[error("received {received} bytes, but the header announced {expected}")]
+    WrongSize { received: u64, expected: u64 },
+    #[error("the snapshot does not match its header")]
+    Mismatch,
+    #[error(
+        "the snapshot needs {needed_mib} MiB on the disk of the data directory, but only \
+         {free_mib} MiB are free; free some space, and the transfer is retried"
+    )]
+    NoSpace { needed_mib: u64, free_mib: u64 },
+}
+
+impl SnapshotError {
+    /// The receiver's response to the sender.
+    pub fn into_status(self) -> tonic::Status {
+        match self {
+            Self::NoSpace { .. } => {
+                tonic::Status::resource_exhausted(format!("on the peer, {self}"))
+            }
+            _ => tonic::Status::invalid_argument(self.to_string()),
+        }
+    }
+}

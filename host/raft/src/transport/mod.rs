@@ -1,0 +1,17 @@
+//! Outgoing communication with peers, and the snapshot transfer that both sides use.
+//!
+//! [`client`] owns the connections and implements openraft's network traits. The other modules are
+//! its building blocks. Incoming requests are served by `raft::peer_service`.
+
+pub mod client;
+pub mod connector;
+pub(crate) mod error;
+pub(crate) mod lazy_replication;
+pub(crate) mod message_age;
+pub(crate) mod peer_state;
+pub(super) mod rejection;
+pub(crate) mod snapshot;
+pub(crate) mod snapshot_progress;
+mod snapshot_sink;
+mod snapshot_space;
+pub(crate) mod stream_pool;

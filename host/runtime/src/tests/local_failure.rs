@@ -1,0 +1,38 @@
+//! A local failure never becomes a response.
+
+use instar_config::limits::MACHINE_INSTANCES;
+use instar_storage::State;
+
+use super::{Budgets, Replica, hostile};
+use crate::loader::Runtime;
+use crate::{CallError, LocalFailure, QueryError};
+
+#[test]
+fn storage_failure_stops_applying() {
+    let directory = tempfile::tempdir().expect("a directory");
+    // The state lacks the tables that the state machine declares.
+    let state = State::open(directory.path(), &instar_storage::files(), &[]).expect("a state");
+    let entry = Replica::new(hostile()).entry(7, b"pkey");
+    let failed = hostile().apply(state.overlay(), 0, &[entry]).err().expect("a failure");
+    assert_eq!(failed.index, 7);
+    assert!(matches!(failed.failure, LocalFailure::Storage(_)), "{failed}");
+
+    let failed = hostile().reader().query(&state.view(), b"gkey");
+    assert!(matches!(failed, Err(QueryError::Failed(CallError::Local(_)))));
+}
+
+#[test]
+fn exhausted_instance_pool_stops_applying_until_a_slot_is_free() {
+    let runtime = Runtime::with_budgets(None, Budgets::SMALL).expect("an engine");
+    let machine = runtime.load(::hostile::HOSTILE).expect("a machine");
+    let mut replica = Replica::new(&machine);
+    let mut readers: Vec<_> = (0..MACHINE_INSTANCES).map(|_| machine.reader()).collect();
+    for reader in &mut readers {
+        reader.admit(b"q", 1).expect("an admission");
+    }
+    let entry = replica.entry(1, b"pkey");
+    let failed = machine.apply(replica.state.overlay(), 0, &[entry]).err().expect("a failure");
+    assert!(matches!(failed.failure, LocalFailure::Resources(_)), "{failed}");
+    readers.pop();
+    assert!(replica.apply(&[b"pkey"])[0].response.is_ok());
+}

@@ -1,8 +1,0 @@
-//! Linearizable reads, and other requests that need a confirmed leader.
-//!
-//! [`read_index`] serves batches of reads through [`leader_client`], which uses
-//! [`leadership_check`] when this member leads.
-
-pub(crate) mod leader_client;
-pub(crate) mod leadership_check;
-pub(crate) mod read_index;

@@ -1,0 +1,247 @@
+//! Serves one client connection of a forwarding member.
+//!
+//! Each has its own connection to the other member, so a slow client delays no other.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use http::header::{CONTENT_TYPE, UPGRADE};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
+use http_body::{Body as _, Frame};
+use http_body_util::{BodyExt, BodyStream, StreamBody};
+use hyper::body::Incoming;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use instar_api::Protocols;
+use instar_api::proxying::{
+    self, Detached, HttpResponse, JSON, Port, TEXT, check_host, check_origin, error, reply, secure,
+};
+use instar_config::{HttpConfig, limits, logging};
+use instar_etcd::majority::{NO_UPSTREAM, VOTERS_HEADER};
+use instar_net::tls::Acceptor;
+use tokio::sync::{Mutex, watch};
+use tokio::time::timeout;
+
+use super::upstream::{EtcdCluster, FORWARDING, Sender, Target, Upstream, YES, lacks_user};
+
+const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
+const CONNECTION_LOST: &str = "instar: the connection to the etcd member was lost";
+const ONLY_CERTIFICATE: &str = "instar: this member forwards to etcd until the take-over, and \
+    cannot forward the identity in a client certificate; use another member";
+
+pub struct Proxy {
+    pub acceptor: Option<Arc<Acceptor>>,
+    pub http: HttpConfig,
+    pub cluster: watch::Receiver<EtcdCluster>,
+    pub upstream: watch::Receiver<Option<Upstream>>,
+    pub stopped: watch::Receiver<bool>,
+    /// The voters that this member counts.
+    pub voters: HeaderValue,
+}
+
+struct Client {
+    proxy: Arc<Proxy>,
+    protocols: Protocols,
+    is_secure: bool,
+    has_certificate: bool,
+    connection: Mutex<Option<(Arc<Target>, Sender)>>,
+}
+
+impl Proxy {
+    /// Whether a rolling update should go on. It must if etcd has no quorum, because only the next
+    /// replacement can restore one.
+    fn is_ready(&self) -> bool {
+        let lacks_quorum = self.cluster.borrow().has_quorum == Some(false);
+        !*self.stopped.borrow() && (lacks_quorum || self.upstream.borrow().is_some())
+    }
+
+    pub async fn serve(self: Arc<Self>, stream: Detached, port: Port) {
+        let mut stopped = self.stopped.clone();
+        let was_stopped = *stopped.borrow_and_update();
+        let Ok(stream) = stream.attach() else { return };
+        let Some(stream) = secure(self.acceptor.as_ref(), stream, port.transport).await else {
+            return;
+        };
+        let user_name = self.acceptor.as_ref().and_then(|it| it.user_name(&stream));
+        let client = Arc::new(Client {
+            proxy: self,
+            protocols: port.protocols,
+            is_secure: stream.is_secured(),
+            has_certificate: user_name.is_some(),
+            connection: Mutex::default(),
+        });
+        let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+            let client = client.clone();
+            async move {
+                // `doctor` calls a service of Instar's to find out what serves an endpoint.
+                let is_for_instar = request.uri().path().starts_with("/instar.");
+                let mut response = client.respond(request).await;
+                response.headers_mut().insert(FORWARDING, YES);
+                if is_for_instar {
+                    response.headers_mut().insert(VOTERS_HEADER, client.proxy.voters.clone());
+                }
+                Ok::<_, Infallible>(response)
+            }
+        });
+        let mut builder = auto::Builder::new(TokioExecutor::new());
+        builder.http1().timer(TokioTimer::new()).header_read_timeout(limits::FIRST_BYTES_TIMEOUT);
+        builder
+            .http2()
+            .initial_stream_window_size(limits::CALL_WINDOW_BYTES)
+            .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES)
+            .max_concurrent_streams(limits::CONCURRENT_CALLS)
+            .max_header_list_size(limits::HEADER_LIST_BYTES);
+        tokio::select! {
+            served = builder.serve_connection(TokioIo::new(stream), service) => {
+                if let Err(error) = served {
+                    logging::debug!(%error, "a forwarded connection failed");
+                }
+            }
+            _ = stopped.changed(), if !was_stopped => {}
+        }
+    }
+}
+
+impl Client {
+    async fn respond(&self, request: Request<Incoming>) -> HttpResponse {
+        let http = &self.proxy.http;
+        let headers = request.headers();
+        let is_grpc =
+            headers.get(CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(GRPC.as_bytes()));
+        let is_for_metrics = self.protocols == Protocols::MetricsOnly;
+        let rejection = if self.is_secure || is_grpc || is_for_metrics {
+            None
+        } else {
+            check_host(http, headers)
+        };
+        if let Some(rejection) = rejection.or_else(|| check_origin(http, request.method(), headers))
+        {
+            return rejection;
+        }
+        if is_grpc && matches!(self.protocols, Protocols::Everything | Protocols::GrpcOnly) {
+            return self.call(request).await.unwrap_or_else(|message| {
+                let mut response = reply(StatusCode::OK, GRPC, "");
+                response.headers_mut().extend(unavailable(message));
+                response
+            });
+        }
+        let has_upstream = self.proxy.upstream.borrow().is_some();
+        let failed = |message| error(StatusCode::SERVICE_UNAVAILABLE, message);
+        let is_api = |path: &str| path == "/version" || path.starts_with("/v3");
+        match request.uri().path() {
+            "/health" if has_upstream => {
+                reply(StatusCode::OK, JSON, r#"{"health":"true","reason":""}"#)
+            }
+            "/health" => {
+                let body = r#"{"health":"false","reason":"RAFT NO LEADER"}"#;
+                reply(StatusCode::SERVICE_UNAVAILABLE, JSON, body)
+            }
+            path if path.starts_with("/livez") => reply(StatusCode::OK, TEXT, "ok\n"),
+            path if path.starts_with("/readyz") && self.proxy.is_ready() => {
+                reply(StatusCode::OK, TEXT, "ok\n")
+            }
+            path if is_api(path)
+                && self.protocols != Protocols::GrpcOnly
+                && !is_for_metrics
+                && !headers.contains_key(UPGRADE) =>
+            {
+                self.gateway(request).await.unwrap_or_else(failed)
+            }
+            _ => failed("instar: this member is taking over from etcd"),
+        }
+    }
+
+    /// Waits briefly for a member to forward to, so that clients do not retry in a tight loop.
+    async fn upstream(&self, headers: &HeaderMap) -> Result<Upstream, &'static str> {
+        // Members must not forward to each other.
+        if headers.contains_key(FORWARDING) {
+            return Err("it does not run etcd");
+        }
+        let mut upstream = self.proxy.upstream.clone();
+        let found = timeout(limits::FORWARD_TIMEOUT, upstream.wait_for(Option::is_some)).await;
+        found.ok().and_then(|found| found.ok()?.clone()).ok_or(NO_UPSTREAM)
+    }
+
+    async fn call(&self, request: Request<Incoming>) -> Result<HttpResponse, &'static str> {
+        let upstream = self.upstream(request.headers()).await?;
+        let has_only_certificate =
+            self.has_certificate && proxying::token(request.headers()).is_none();
+        // These calls need no identity.
+        let is_open = ["/etcdserverpb.Auth/Authenticate", "/grpc.health.v1.Health/Check"]
+            .contains(&request.uri().path());
+        if has_only_certificate && upstream.requires_user && !is_open {
+            return Err(ONLY_CERTIFICATE);
+        }
+        let response = self.send(&upstream.target, request).await?;
+        if !has_only_certificate {
+            return Ok(relayed(response));
+        }
+        // Authentication may have been turned on since the last probe. etcd's status is in the
+        // headers, or with TLS in the trailers.
+        if lacks_user(response.headers()) {
+            return Err(ONLY_CERTIFICATE);
+        }
+        Ok(relayed(response).map(|body| body.map_frame(explain_missing_user).boxed_unsync()))
+    }
+
+    async fn gateway(&self, request: Request<Incoming>) -> Result<HttpResponse, &'static str> {
+        let Upstream { target, .. } = self.upstream(request.headers()).await?;
+        if target.is_secure() {
+            self.send(&target, request).await.map(relayed)
+        } else {
+            target.send_http1(request.map(BodyExt::boxed_unsync)).await.map(relayed).map_err(lost)
+        }
+    }
+
+    async fn send(
+        &self,
+        target: &Arc<Target>,
+        request: Request<Incoming>,
+    ) -> Result<Response<Incoming>, &'static str> {
+        let mut connection = self.connection.lock().await;
+        let mut sender = match &*connection {
+            Some((known, sender)) if Arc::ptr_eq(known, target) && !sender.is_closed() => {
+                sender.clone()
+            }
+            _ => {
+                connection.insert((target.clone(), target.connect().await.map_err(lost)?)).1.clone()
+            }
+        };
+        drop(connection);
+        target.send(&mut sender, request.map(BodyExt::boxed_unsync)).await.map_err(lost)
+    }
+}
+
+fn lost(error: std::io::Error) -> &'static str {
+    logging::debug!(%error, "cannot forward a call");
+    CONNECTION_LOST
+}
+
+/// Ends a body that breaks off with `Unavailable`, after which clients retry.
+fn relayed(response: Response<Incoming>) -> HttpResponse {
+    response.map(|body| {
+        if body.is_end_stream() {
+            return Default::default();
+        }
+        let ended = |_| Frame::trailers(unavailable(CONNECTION_LOST));
+        let frames = BodyStream::new(body).map(move |frame| Ok(frame.unwrap_or_else(ended)));
+        StreamBody::new(frames).boxed_unsync()
+    })
+}
+
+fn explain_missing_user(frame: Frame<Bytes>) -> Frame<Bytes> {
+    if frame.trailers_ref().is_some_and(lacks_user) {
+        Frame::trailers(unavailable(ONLY_CERTIFICATE))
+    } else {
+        frame
+    }
+}
+
+fn unavailable(message: &'static str) -> HeaderMap {
+    let mut status = HeaderMap::new();
+    status.insert("grpc-status", HeaderValue::from_static("14"));
+    status.insert("grpc-message", HeaderValue::from_static(message));
+    status
+}
