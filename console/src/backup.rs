@@ -11,13 +11,13 @@ use http::header::{CONTENT_DISPOSITION, CONTENT_LENGTH};
 use http::{HeaderValue, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use instar_config::limits;
 use percent_encoding::percent_decode;
 use prost::Message;
 use proto::etcdserverpb::SnapshotResponse;
 use time::UtcDateTime;
 
 use crate::error::Error;
+use crate::limits;
 use crate::member::{Member, Messages};
 use crate::message::{self, Body};
 

@@ -5,11 +5,11 @@
 use std::time::{Duration, Instant};
 
 use http::Response;
-use instar_config::limits;
 use serde::{Deserialize, Serialize};
 use similar::{ChangeTag, DiffOp, InlineChange, TextDiff};
 
 use crate::error::Error;
+use crate::limits;
 use crate::message::{self, Body};
 
 const CONTEXT_LINES: usize = 3;

@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use http::{HeaderValue, Response};
-use instar_config::limits;
 use instar_doctor::{self as doctor, Finding};
 use prost::Message;
 use proto::instar::v1 as pb;
 use serde_json::json;
 
 use crate::error::Error;
+use crate::limits;
 use crate::member::Member;
 use crate::message::{self, Body};
 

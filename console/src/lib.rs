@@ -23,6 +23,7 @@ mod files;
 mod findings;
 mod format;
 mod guard;
+mod limits;
 mod member;
 mod message;
 mod methods;

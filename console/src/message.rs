@@ -7,10 +7,10 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use instar_config::limits;
 use serde::Serialize;
 
 use crate::error::Error;
+use crate::limits;
 
 /// If a response body fails, the server must abort the response, so that the client can tell.
 pub type Body = UnsyncBoxBody<Bytes, io::Error>;

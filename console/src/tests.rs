@@ -11,12 +11,12 @@ use futures_util::future::{self, BoxFuture};
 use futures_util::{FutureExt, StreamExt, stream};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
-use instar_config::limits;
 use prost::Message;
 use proto::etcdserverpb as etcd;
 use proto::instar::v1 as pb;
 use serde_json::{Value, json};
 
+use crate::limits;
 use crate::message::{self, TEXT};
 use crate::methods::METHODS;
 use crate::{Body, CallError, Connection, Console, File, Member, Messages, Settings, diff};

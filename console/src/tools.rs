@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use http::header::CONTENT_LENGTH;
 use http::{HeaderMap, Response};
-use instar_config::limits;
 use tokio::sync::Semaphore;
 
 use crate::error::Error;
+use crate::limits;
 use crate::message::{self, Body};
 
 /// Turns a request body into a response.

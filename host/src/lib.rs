@@ -4,6 +4,7 @@
 //! server > takeover > startup
 //! ```
 
+mod limits;
 pub mod server;
 pub mod startup;
 pub mod takeover;

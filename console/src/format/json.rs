@@ -1,10 +1,10 @@
 //! Reads and writes JSON, changing nothing but white space. serde_json validates the text, so this
 //! module only has to find where tokens end.
 
-use instar_config::limits;
 use serde::de::IgnoredAny;
 
 use super::node::{Node, Output};
+use crate::limits;
 
 pub(super) fn is_valid(text: &str) -> bool {
     serde_json::from_str::<IgnoredAny>(text).is_ok()

@@ -4,12 +4,12 @@ use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use instar_config::limits;
 use instar_kubernetes::{Object, Value};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::node::Node;
+use crate::limits;
 
 /// Returns `None` if the value is not such an object.
 pub(super) fn read(value: &[u8]) -> Option<Node<'static>> {

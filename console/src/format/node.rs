@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use instar_config::limits;
+use crate::limits;
 
 /// Scalars and keys are JSON tokens, so strings have their quotes and escapes.
 #[derive(Debug, PartialEq, Eq)]

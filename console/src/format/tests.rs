@@ -1,6 +1,5 @@
 //! Tests of the recognised formats and their renderings.
 
-use instar_config::limits;
 use instar_kubernetes::testing::{field, object};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -8,6 +7,7 @@ use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
 use super::*;
+use crate::limits;
 
 fn kind(value: impl AsRef<[u8]>) -> Kind {
     format(value.as_ref()).kind

@@ -6,12 +6,12 @@
 
 use std::fmt;
 
-use instar_config::limits;
 use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 use serde_saphyr::NonFiniteFloatPolicy;
 
 use super::node::{Node, Output};
+use crate::limits;
 
 /// Words that YAML 1.1 reads as booleans or null, and that some readers take for numbers.
 const RESERVED: [&str; 12] =

@@ -17,7 +17,7 @@ use http::Request;
 use http::header::CONTENT_LENGTH;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use instar_config::{limits, logging};
+use instar_config::logging;
 use instar_env::tunable;
 use instar_net::tls::{Acceptor, ServerStream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
@@ -42,6 +42,7 @@ use super::net::window::Windows;
 use super::net::write_coalescing::CoalescingWriter;
 use super::router;
 use super::settings::Settings;
+use crate::limits;
 
 /// The first bytes of every HTTP/2 connection.
 pub(crate) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

@@ -3,7 +3,6 @@
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use instar_config::limits;
 use instar_console::Console;
 use instar_metrics::Calls;
 use instar_net::tls::Acceptor;
@@ -20,6 +19,7 @@ use super::backend::MemberBackend;
 use super::grpc::otel::Spans;
 use super::grpc::wire::{Frame, ResponseHeader};
 use super::settings::Settings;
+use crate::limits;
 
 /// Asks a thread for its part of the load.
 pub(crate) type ThreadRequest = (TopRequest, oneshot::Sender<LoadResponse>);

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use http::header::{AUTHORIZATION, USER_AGENT};
 use http::{HeaderMap, HeaderName, HeaderValue, request};
 use instar_apply::{Standby, internal_identity, internal_request};
-use instar_config::{limits, logging};
+use instar_config::logging;
 use instar_node::load::{Account, Source};
 use instar_node::scheduler::{ClientId, Tenant};
 use instar_runtime::QueryError;
@@ -30,6 +30,7 @@ use super::backend::{IdentityBackend, ProcedureBackend, RequestError};
 use super::context::Service;
 use super::grpc::backpressure::SendBacklog;
 use super::grpc::status::{Code, Status};
+use crate::limits;
 
 const OLD_AUTH_REVISION: &str = "etcdserver: revision of auth store is old";
 const TOKEN: HeaderName = HeaderName::from_static("token");

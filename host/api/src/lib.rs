@@ -23,6 +23,7 @@ mod context;
 mod grpc;
 mod http;
 mod identity;
+mod limits;
 mod net;
 mod node_backend;
 pub mod parsers;

@@ -11,7 +11,7 @@ use http::{Request, StatusCode};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use instar_config::{HttpConfig, limits, logging};
+use instar_config::{HttpConfig, logging};
 use instar_net::tls::Acceptor;
 use tokio::sync::watch;
 
@@ -21,6 +21,7 @@ use super::http::response::{HttpResponse, TEXT, error, reply};
 use super::net::listener::{Listeners, Port, Protocols};
 use super::net::socket::Detached;
 use super::workers::serve_each;
+use crate::limits;
 
 struct Waiting {
     acceptor: Option<Arc<Acceptor>>,

@@ -11,7 +11,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use instar_config::limits;
 use instar_console::Console;
 use instar_env::Runtime;
 use instar_env::thread::{self, JoinHandle};
@@ -36,6 +35,7 @@ use super::net::listener::{Listeners, Port};
 use super::net::socket::Detached;
 use super::services::{cluster_status, load};
 use super::settings::Settings;
+use crate::limits;
 
 /// A running server. Dropping it stops it without a grace period.
 pub struct Server {

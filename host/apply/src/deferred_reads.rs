@@ -10,7 +10,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_config::limits::QUERY_RESPONSE_BYTES;
 use instar_raft::types::Entry;
 use instar_runtime::{CallError, Fault, Outcome, PinnedView, QueryError};
 use instar_storage::View;
@@ -19,6 +18,7 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use super::entries::command_of;
 use super::fields::Fields;
 use super::operation_metrics::ETCD;
+use crate::limits::QUERY_RESPONSE_BYTES;
 
 /// The field that holds a query.
 const QUERY: u32 = 1000;

@@ -6,8 +6,9 @@
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use instar_config::limits;
 use proto::instar::peer as pb;
+
+use crate::limits;
 
 /// The state digest after the entry at `index`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

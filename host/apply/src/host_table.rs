@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use instar_config::limits;
 use instar_storage::host_table::{HOST_TABLE, SLOTS_ROW};
 use instar_storage::{Overlay, StorageError, Tables};
 use prost::Message;
 use proto::after_prefix;
 use proto::instar::log as pb;
+
+use crate::limits;
 
 /// Key tags. `module::commands` uses those from 16 on.
 const BLOB: u8 = 1;

@@ -29,6 +29,7 @@ pub mod handles;
 pub mod host_commands;
 pub mod host_table;
 pub mod internal_request;
+mod limits;
 pub mod machine;
 mod membership;
 pub mod module;

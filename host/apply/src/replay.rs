@@ -4,7 +4,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use instar_config::limits;
 use instar_raft::clock::ReplicatedClock;
 use instar_raft::handle::RaftChannels;
 use instar_raft::membership::AppliedMembership;
@@ -19,6 +18,7 @@ use super::applier::{Applier, RaftLinks};
 use super::handles::Handles;
 use super::observer::Observer;
 use super::revision_times::RevisionTimes;
+use crate::limits;
 
 /// A state, and the entries that are about to be applied to it.
 pub struct Replay {

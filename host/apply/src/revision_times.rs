@@ -8,11 +8,11 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use instar_config::limits;
 use instar_raft::types::Entry;
 use instar_runtime::Outcome;
 
 use super::entries::command_of;
+use crate::limits;
 
 /// A run may be dropped if its neighbours are closer than this fraction of its age.
 const PRECISION: u64 = 1_000;

@@ -5,7 +5,6 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use instar_config::limits;
 use instar_env::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use instar_env::thread::{self, JoinHandle, Steps};
 use instar_raft::Apply;
@@ -15,6 +14,7 @@ use instar_storage::{Defragmentation, View};
 use tokio::sync::oneshot;
 
 use super::applier::Applier;
+use crate::limits;
 
 /// A request to the apply thread.
 enum ApplyTask {

@@ -1,6 +1,5 @@
 //! The host commands that store an uploaded component and the members' readiness reports for it.
 
-use instar_config::limits;
 use instar_storage::{Overlay, StorageError, Tables};
 use proto::instar::log as pb;
 
@@ -11,6 +10,7 @@ use super::host_table::{
     blob, blobs, is_whole, remove_component, slots, write_blob, write_chunk, write_ready,
 };
 use super::module::commands as module_commands;
+use crate::limits;
 
 /// Appends a chunk to a component. A chunk that is already stored is accepted and ignored.
 pub(super) fn put_chunk(

@@ -10,9 +10,9 @@ use std::path::Path;
 
 use age::secrecy::ExposeSecret;
 use age::{DecryptError, Encryptor, pq};
-use instar_config::limits;
 use lz4_flex::frame::{BlockMode, BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 
+use crate::limits;
 use crate::object::Object;
 
 const MAGIC: &[u8; 8] = b"INSTARAR";

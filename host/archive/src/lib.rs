@@ -22,6 +22,7 @@ mod catalog;
 pub mod clock;
 pub mod envelope;
 pub mod job;
+mod limits;
 mod object;
 mod retention;
 mod store;

@@ -7,9 +7,8 @@
 
 use std::time::Duration;
 
-use instar_config::limits;
-
 use crate::archived_log::{ArchivedLog, ranges_of};
+use crate::limits;
 use crate::object::{Chain, Kind, Object};
 
 /// How long objects are kept, and what this member's two clocks say.

@@ -4,11 +4,12 @@ use std::fs::File;
 use std::io::{Read, Seek, Write};
 use std::time::Duration;
 
-use instar_config::{ArchiveUrl, limits};
+use instar_config::ArchiveUrl;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::envelope::{self, Identities, ReadError, Reader, Recipients};
+use crate::limits;
 use crate::{
     Ancestor, ArchivedLog, Catalog, Chain, History, Kind, Object, PlanError, Point, Retention,
     StoreError, Target,

@@ -90,7 +90,7 @@ impl fmt::Display for Environment {
     }
 }
 
-/// The values of one environment. Those that all environments share are in [`crate::limits`].
+/// The values of one environment. Those that all environments share are in the files `limits.rs`.
 #[derive(Debug)]
 pub struct Rules {
     name: &'static str,

@@ -6,6 +6,7 @@
 //! - `restore`: creates data directories from a backup.
 
 pub mod backup;
+mod limits;
 pub mod majority;
 pub mod member;
 pub mod restore;

@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use instar_config::limits::{CLIENT_VERSION_BYTES, CLIENT_VERSIONS};
 use prometheus::local::LocalHistogram;
 use prometheus::{HistogramVec, IntCounter, IntCounterVec};
 
 use super::registrar::Registrar;
 use super::totals::{Distribution, Totals};
+use crate::limits::{CLIENT_VERSION_BYTES, CLIENT_VERSIONS};
 
 /// gRPC status names as Go spells them, indexed by code.
 pub const METHOD_CODES: [&str; 17] = [

@@ -12,6 +12,7 @@ mod archive;
 mod calls;
 mod gauges;
 mod guest;
+mod limits;
 mod missing;
 mod module_usage;
 mod modules;

@@ -5,9 +5,8 @@ mod page;
 use std::sync::Arc;
 use std::time::Duration;
 
-use instar_config::limits::{CLIENT_VERSION_BYTES, CLIENT_VERSIONS};
-
 use super::*;
+use crate::limits::{CLIENT_VERSION_BYTES, CLIENT_VERSIONS};
 
 fn calls() -> Calls {
     let method = |name: &str, kind| Method { service: "s.S".into(), name: name.into(), kind };

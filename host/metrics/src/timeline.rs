@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use instar_config::limits::{TIMELINE_PERIODS, TIMELINE_STEP};
+use crate::limits::{TIMELINE_PERIODS, TIMELINE_STEP};
 
 /// One thread records, and only a slow request reads, so the lock is rarely contended.
 #[derive(Default)]

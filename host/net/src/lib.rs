@@ -2,5 +2,6 @@
 
 pub mod discovery;
 pub mod dns;
+mod limits;
 pub mod socket;
 pub mod tls;

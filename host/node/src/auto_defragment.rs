@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use instar_config::limits;
 use instar_env::tick;
 use instar_storage::{StateFormat, View, Views, free_bytes};
 
 use super::Node;
 use super::defragment::Pace;
+use crate::limits;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The samples over which growth is measured, and in which the space must have been unused.

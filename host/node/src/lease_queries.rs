@@ -6,12 +6,13 @@
 
 use std::time::Duration;
 
-use instar_config::limits;
 use instar_raft::error::ProposeError;
 use instar_raft::read::leader_client::LeaderClient;
 use instar_raft::read::leadership_check::ReadState;
 use proto::instar::peer as pb;
 use tokio::sync::{mpsc, oneshot};
+
+use crate::limits;
 
 /// A request for the TTL of one lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -16,6 +16,7 @@ pub mod kv_requests;
 pub(crate) mod leader_tasks;
 pub mod lease;
 pub(crate) mod lease_queries;
+mod limits;
 pub mod load;
 pub(crate) mod local_queries;
 pub(crate) mod module_timers;
@@ -48,7 +49,7 @@ use instar_apply::{
     Applier, ApplyOutputs, ApplyThread, DigestComparison, EventFeed, Mounts, Observer, RaftLinks,
     RecoveredState, Waiters,
 };
-use instar_config::{limits, logging};
+use instar_config::logging;
 use instar_env::thread::JoinHandle;
 use instar_raft::builder::Shared;
 use instar_raft::state_machine::SnapshotData;

@@ -6,12 +6,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_config::{limits, logging};
+use instar_config::logging;
 use instar_env::thread::spawn_blocking;
 use instar_raft::status::{LogIndices, MemberStatus, ServiceStatus};
 use instar_runtime::ComponentRegistry;
 use instar_storage::Views;
 use tokio::sync::Mutex;
+
+use crate::limits;
 
 /// Runs local queries on this member.
 pub struct LocalQueries {

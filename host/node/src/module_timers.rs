@@ -15,7 +15,6 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use instar_apply::handles::Handle;
 use instar_apply::module::timers::{self, Plan, plan};
-use instar_config::limits::MODULE_TIMERS_AT_ONCE;
 use instar_env::tick;
 use instar_raft::builder::Shared;
 use instar_raft::clock::ReplicatedClock;
@@ -25,6 +24,8 @@ use instar_runtime::Outcome;
 use instar_storage::{StorageError, Views};
 use proto::instar::log::FireTimer;
 use proto::instar::log::host_command::Kind;
+
+use crate::limits::MODULE_TIMERS_AT_ONCE;
 
 /// The pause between two looks at the state while entries are being applied.
 const MIN_INTERVAL: Duration = Duration::from_millis(10);

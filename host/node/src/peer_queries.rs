@@ -5,8 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use instar_apply::digests::{self, Digest, DigestComparison, RecentDigests};
-use instar_config::{limits, logging};
+use instar_config::logging;
 use instar_raft::{Consensus, LeaderStatus, MemberStatus, MembershipStatus};
+
+use crate::limits;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -9,11 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use instar_apply::revision_times::{RevisionTimes, Run};
-use instar_config::limits;
 use instar_env::mpsc::{self, RecvTimeoutError, SyncSender};
 use instar_env::thread::{self, JoinHandle};
 use instar_storage::create_private;
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::limits;
 
 const FILE: &str = "times";
 const UNFINISHED: &str = "times.new";

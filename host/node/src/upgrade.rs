@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use instar_apply::handles::Handle;
 use instar_apply::host_table;
 use instar_apply::machine::environment;
-use instar_config::{ARCHITECTURE, Environment, PRODUCT_VERSION, limits, logging};
+use instar_config::{ARCHITECTURE, Environment, PRODUCT_VERSION, logging};
 use instar_env::{simulator, tick};
 use instar_metrics::metrics;
 use instar_raft::RaftOptions;
@@ -31,6 +31,7 @@ use proto::upload_disagreement;
 use tokio::sync::Notify;
 
 use super::start_flags::StartFlags;
+use crate::limits;
 
 /// How often the state is checked while this member waits for the cluster's first environment.
 const STARTING_INTERVAL: Duration = Duration::from_millis(50);

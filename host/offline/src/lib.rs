@@ -4,6 +4,7 @@
 //!
 //! Invariant: guests run on the same engine, and with the same checks, as in a member.
 
+mod limits;
 pub mod machine_test;
 pub mod module_test;
 pub mod replay;

@@ -14,7 +14,7 @@ use super::types::{Proposal, ProposalId};
 /// Takes the time that applying a command took.
 pub type ApplyTimeSender = oneshot::Sender<Duration>;
 
-/// Each task limits its own commands (`limits::BACKGROUND_STEPS`), so the list is short.
+/// Each task limits its own commands (the node's `BACKGROUND_STEPS`), so the list is short.
 #[derive(Debug, Default)]
 pub struct BackgroundCommands(Mutex<Vec<(ProposalId, ApplyTimeSender)>>);
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
-use instar_config::{Environment, limits};
+use instar_config::Environment;
 use instar_env::thread::JoinHandle;
 use instar_env::tunable;
 use instar_storage::{Log, LogState, Views};
@@ -43,6 +43,7 @@ use super::status::MemberStatus;
 use super::status_updater::follow_metrics;
 use super::transport::client::{Network, Peers};
 use super::types::{MemberAttributes, Proposal};
+use crate::limits;
 
 /// What the state machine shares with consensus. `R` is the reply to a proposal.
 pub struct Shared<R> {

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use instar_config::{AutoJoin, Placement, limits};
+use instar_config::{AutoJoin, Placement};
 use instar_env::tunable;
 use openraft::{Config, SnapshotPolicy};
 
@@ -17,6 +17,7 @@ use super::error::StartError;
 use super::membership::ChangePolicy;
 use super::transport::client::LocalIdentity;
 use super::transport::connector::PeerConnector;
+use crate::limits;
 
 /// The delays before replication is retried. They can be short, because it resumes only after the
 /// peer responds to a heartbeat. Without the cap they would double during each snapshot transfer,

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use instar_config::limits;
 use proto::etcdserverpb::StatusResponse;
 use proto::instar::peer::{LoadRequest, LoadResponse};
 use proto::instar::v1::RoundTrips;
@@ -24,6 +23,7 @@ use super::state_machine::Raft;
 use super::status::{EvictionReason, MemberStatus};
 use super::temporary_file::TemporaryFile;
 use super::transport::client::{PeerError, Peers};
+use crate::limits;
 
 /// The delay before retrying a membership change that could not be proposed.
 const CHANGE_RETRY_DELAY: Duration = Duration::from_millis(20);

@@ -13,7 +13,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use instar_config::limits;
+
+use crate::limits;
 
 /// The interval between two calls of [`StallDetector::tick`].
 pub const TICK: Duration = Duration::from_millis(250);

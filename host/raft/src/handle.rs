@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use instar_config::limits;
 use proto::instar::log::host_command::Kind;
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -16,6 +15,7 @@ use super::error::ProposeError;
 use super::status::MemberStatus;
 use super::types::{Command, Proposal, ProposalId};
 use super::waiters::{Completion, Waiters};
+use crate::limits;
 
 /// The pause after a failed read index. One fails without waiting while the disk is stalled.
 const READ_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -381,7 +381,7 @@ mod tests {
             read_batches,
         };
         let handle = RaftHandle::<()>::new(0, channels);
-        let largest = Bytes::from(vec![0; instar_config::limits::PROPOSALS_PER_WORKER_BYTES]);
+        let largest = Bytes::from(vec![0; crate::limits::PROPOSALS_PER_WORKER_BYTES]);
         assert_eq!(handle.submit(largest, 0).err(), None);
         assert_eq!(handle.submit(Bytes::new(), 0).err(), Some(ProposeError::TooManyRequests));
         assert_eq!(handle.pending(), 1, "a rejected command has no waiter");

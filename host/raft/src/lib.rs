@@ -29,6 +29,7 @@ mod eviction;
 pub mod handle;
 pub mod history;
 pub mod joining;
+mod limits;
 pub mod log;
 pub mod membership;
 mod operator_choice;

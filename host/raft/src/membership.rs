@@ -10,13 +10,14 @@ use std::collections::BTreeSet;
 use std::io;
 
 use bytes::Bytes;
-use instar_config::{Placement, limits};
+use instar_config::Placement;
 use instar_storage::AppliedState;
 use prost::Message;
 use proto::instar::log::History;
 use thiserror::Error;
 
 use super::types::{self, DecodeError, Member, MemberAttributes, Membership, StoredMembership};
+use crate::limits;
 
 /// The share of the leader's log that a learner needs for promotion: etcd's
 /// `readyPercentThreshold`.

@@ -4,7 +4,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use instar_config::limits;
+use crate::limits;
 
 #[derive(Debug, Default)]
 pub struct OperatorChoice(Mutex<Option<Choice>>);

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use instar_config::{Url, limits};
+use instar_config::Url;
 use instar_storage::{AppliedState, Log, LogBatch, LogState, State, StorageError};
 use openraft::entry::EntryPayload;
 use thiserror::Error;
@@ -29,6 +29,7 @@ use super::temporary_file::TemporaryFile;
 use super::transport::client::{LocalIdentity, Peers};
 use super::transport::connector::PeerConnector;
 use super::types::{self, LogId, Membership, StoredMembership, Vote};
+use crate::limits;
 
 /// How often a member checks whether its commit index has reached the fetched snapshot.
 const LOG_POLL_INTERVAL: Duration = Duration::from_millis(20);

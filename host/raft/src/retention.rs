@@ -20,7 +20,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use instar_config::limits;
 use instar_env::{Bug, RarePath, tick, tunable};
 use instar_storage::Views;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -30,6 +29,7 @@ use super::log::store::LogStore;
 use super::state_machine::Raft;
 use super::transport::client::Peers;
 use super::transport::peer_state::SentSnapshot;
+use crate::limits;
 
 const TOO_FAR_BEHIND: &str = "cannot keep more of the log for a member that is catching up, so it \
     will need another snapshot; free disk space, write less, or give it a faster link or disk";

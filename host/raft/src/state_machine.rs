@@ -9,7 +9,6 @@ use std::time::Instant;
 
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt};
-use instar_config::limits;
 use instar_env::tunable;
 use instar_storage::{AppliedState, View, Views};
 use openraft::entry::EntryPayload;
@@ -22,6 +21,7 @@ use super::membership::AppliedMembership;
 use super::status::MemberStatus;
 use super::temporary_file::TemporaryFile;
 use super::types::{self, Entry, LeaderId, LogId, StoredMembership, TypeConfig};
+use crate::limits;
 
 /// What consensus needs from the state machine. It makes one call per batch.
 pub trait Apply: Send + Sync + 'static {

@@ -8,11 +8,11 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use instar_config::limits;
 use instar_env::tunable;
 use tokio::sync::oneshot;
 
 use super::error::ProposeError;
+use crate::limits;
 
 /// The outcome of a command.
 pub type Completion<R> = Result<R, ProposeError>;

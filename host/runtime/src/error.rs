@@ -10,8 +10,9 @@
 use std::fmt;
 
 use instar_config::Environment;
-use instar_config::limits::{QUERY_RESPONSE_BYTES, REJECTION_MESSAGE_BYTES};
 use instar_storage::StorageError;
+
+use crate::limits::{QUERY_RESPONSE_BYTES, REJECTION_MESSAGE_BYTES};
 
 /// The guest trapped, exceeded a limit, or violated its WIT interface. The kind is the same on
 /// every replica. So is the text, which must not be reworded while an environment without
@@ -289,12 +290,12 @@ pub enum RuntimeError {
     Engine(String),
     #[error(
         "the component has {bytes} bytes, more than the {} that are allowed",
-        instar_config::limits::COMPONENT_BYTES
+        crate::limits::COMPONENT_BYTES
     )]
     TooLarge { bytes: usize },
     #[error(
         "the component has {functions} functions, more than the {} that are allowed",
-        instar_config::limits::COMPONENT_FUNCTIONS
+        crate::limits::COMPONENT_FUNCTIONS
     )]
     TooManyFunctions { functions: u64 },
     #[error(

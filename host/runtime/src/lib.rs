@@ -17,6 +17,7 @@
 
 mod engine;
 mod error;
+mod limits;
 mod loader;
 mod machine;
 mod module;

@@ -8,7 +8,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use instar_config::Environment;
-use instar_config::limits::COMPONENT_BYTES;
 use instar_storage::component_digest;
 use wasmtime::Engine;
 use wasmtime::component::Linker;
@@ -21,6 +20,7 @@ use super::engine::{self, GuestKind, cache, compile_component};
 use super::machine::{self, Linkers, Machine};
 use super::module::{Code, Module, Program, Telemetry, v1, v2};
 use super::{BUILT_IN, Budgets, BuiltInCode, LocalFailure, RuntimeError};
+use crate::limits::COMPONENT_BYTES;
 
 /// The engines and linkers of one ruleset.
 struct Engines {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use instar_api::Listeners;
 use instar_apply::RecoveredState;
-use instar_config::{AutoCompaction, Config, HashChecksConfig, limits};
+use instar_config::{AutoCompaction, Config, HashChecksConfig};
 use instar_env::panics;
 use instar_env::thread::{self, JoinHandle};
 use instar_env::{Runtime, RuntimeHandle, mpsc};
@@ -22,6 +22,7 @@ use tokio::sync::oneshot;
 
 use super::error::ServerError;
 use super::repair;
+use crate::limits;
 use crate::takeover::{self, EtcdPeers};
 
 /// The inputs of the Raft thread.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use instar_apply::RecoveredState;
-use instar_config::{Config, limits};
+use instar_config::Config;
 use instar_env::{RarePath, Runtime, StopSignals};
 use instar_metrics::metrics;
 use instar_node::Node;
@@ -18,6 +18,7 @@ use instar_raft::{PeerConnector, RepairError, StartRepair};
 use instar_storage::{AppliedState, DataDir, Log, LogState, State, StorageError, files};
 
 use super::error::ServerError;
+use crate::limits;
 use crate::startup::settings::local_identity;
 
 const DETECTED: &str = "the state is damaged; this member serves nothing until it has a peer's";

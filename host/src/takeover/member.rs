@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use instar_api::Listeners;
-use instar_config::{Config, Environment, check_support, limits};
+use instar_config::{Config, Environment, check_support};
 use instar_env::thread::spawn_blocking;
 use instar_etcd::majority::{Count, label};
 use instar_etcd::member::{EtcdMember, MemberError};
@@ -23,6 +23,7 @@ use super::forward::{EtcdCluster, EtcdPeers, Forwarder};
 use super::notice::Notice;
 use super::replay::Replay;
 use super::survey::{Survey, client_urls};
+use crate::limits;
 use crate::startup::checks::check_name_among;
 use crate::startup::settings::{local_identity, minimum_lease_ttl_s, urls};
 use crate::startup::systemd;

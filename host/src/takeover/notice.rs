@@ -1,8 +1,9 @@
 //! Decides when to log a condition that lasts: once it has settled, again when it changes, and
 //! otherwise at a long interval.
 
-use instar_config::limits;
 use tokio::time::Instant;
+
+use crate::limits;
 
 #[derive(Default)]
 pub struct Notice {

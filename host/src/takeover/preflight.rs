@@ -9,13 +9,14 @@ use std::io;
 use std::path::Path;
 
 use instar_api::ServeError;
-use instar_config::{Config, limits};
+use instar_config::Config;
 use instar_etcd::member::EtcdMember;
 use instar_runtime::Runtime;
 use instar_storage::Identity;
 use instar_storage::takeover::TakeoverDir;
 
 use super::error::TakeoverError;
+use crate::limits;
 use crate::startup::StartupError;
 use crate::startup::checks::{check_cluster, check_name_among};
 use crate::startup::process::lock_memory;

@@ -8,7 +8,6 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use instar_config::limits;
 use instar_etcd::majority::label;
 use instar_raft::{MemberRecord, MemberStatus, MembershipStatus};
 use instar_storage::host_table::{HOST_TABLE, TAKEN_OVER_ROW};
@@ -17,6 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::forward::EtcdPeers;
 use super::notice::Notice;
+use crate::limits;
 
 /// Ends once every member has run Instar, and at once in a cluster that was not taken over.
 pub async fn watch(status: Arc<MemberStatus>, views: Views, peers: EtcdPeers) {

@@ -8,13 +8,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use instar_config::{Url, limits};
+use instar_config::Url;
 use instar_etcd::majority::EtcdReport;
 use instar_etcd::member::Members;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::forward::{EtcdCluster, EtcdPeers};
+use crate::limits;
 use crate::takeover::agreement::Exchange;
 
 pub struct Survey {

@@ -2,8 +2,7 @@
 //!
 //! Only the rows that offline tools need are named here; the server defines the others.
 
-use instar_config::limits;
-
+use crate::limits;
 use crate::tables::{TableId, TableKind, TableSpec};
 
 /// The table's ID. A state machine's tables have lower IDs.

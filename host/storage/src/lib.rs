@@ -26,6 +26,7 @@ mod etcd_fence;
 mod file;
 mod free_space;
 pub mod host_table;
+mod limits;
 mod log;
 mod log_link;
 mod offline;

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use instar_apply::Fields;
-use instar_config::limits;
 use instar_config::logging::time_before;
 use instar_metrics::metrics;
 use instar_node::load::Stage;
@@ -15,6 +14,7 @@ use crate::backend::ModuleBackend;
 use crate::context::Service;
 use crate::grpc::method::Method;
 use crate::identity::Caller;
+use crate::limits;
 
 /// For a unary call.
 pub(crate) fn warn_if_slow<C: ModuleBackend>(

@@ -10,9 +10,10 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use instar_config::limits;
 use instar_node::scheduler::{Connection, Permit};
 use tokio::sync::Notify;
+
+use crate::limits;
 
 /// State shared by the calls of one connection.
 #[derive(Debug, Default)]

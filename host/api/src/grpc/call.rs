@@ -16,7 +16,6 @@ use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
-use instar_config::limits;
 use instar_metrics::Call;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
@@ -25,6 +24,7 @@ use super::backpressure::SendBacklog;
 use super::direct_send::{DirectSender, SharedSendStream};
 use super::status::{Code, Status};
 use super::wire::{FRAME_PREFIX_BYTES, Frame};
+use crate::limits;
 
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 /// h2 copies DATA frames under 256 bytes into its output buffer, and writes each longer one with

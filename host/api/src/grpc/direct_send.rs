@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use h2::SendStream;
-use instar_config::limits;
 use instar_metrics::SentMessages;
 
 use super::wire::{FRAME_PREFIX_BYTES, Frame};
+use crate::limits;
 
 /// Holds the stream while it is shared. Empty once the call has reclaimed it.
 #[derive(Clone)]

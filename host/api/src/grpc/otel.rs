@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use http::{HeaderMap, HeaderName, request};
-use instar_config::{DistributedTracing, limits};
+use instar_config::DistributedTracing;
 use instar_env::panics;
 use opentelemetry::propagation::{Extractor, TextMapPropagator};
 use opentelemetry::trace::{Span, SpanKind, Status, Tracer, TracerProvider};
@@ -22,6 +22,8 @@ use opentelemetry_sdk::trace::{
     Sampler, SdkTracer, SdkTracerProvider, SpanData, SpanExporter as ExportSpans,
 };
 use tokio::runtime::{Builder, Runtime};
+
+use crate::limits;
 
 /// The names of the gRPC status codes, indexed by number.
 const CODES: [&str; 17] = [

@@ -26,7 +26,6 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::{Buf, Bytes, BytesMut};
 use h2::RecvStream;
-use instar_config::limits;
 use instar_env::tunable;
 use instar_metrics::Call;
 use prost::Message;
@@ -39,6 +38,7 @@ use super::direct_send::DirectSender;
 use super::poll_gate::PollGate;
 use super::status::{Code, Status};
 use super::wire::{FRAME_PREFIX_BYTES, Frame};
+use crate::limits;
 
 /// The size up to which messages are coalesced: the largest frame that every HTTP/2 client accepts.
 const COALESCED_BYTES: usize = 16 << 10;

@@ -3,11 +3,12 @@
 
 use bytes::Bytes;
 use h2::client::SendRequest;
-use instar_config::{limits, logging};
+use instar_config::logging;
 use tokio::io::DuplexStream;
 use tokio::sync::Mutex;
 
 use crate::grpc::status::{Code, Status};
+use crate::limits;
 
 /// A connection that is established on first use.
 pub(crate) struct Loopback {

@@ -11,7 +11,6 @@ use http::{HeaderName, HeaderValue, Method, Request, StatusCode};
 use http_body::Body as _;
 use http_body_util::{BodyExt, Limited};
 use instar_apply::{ID_MARK, Via};
-use instar_config::limits;
 use instar_node::load::Account;
 use percent_encoding::percent_decode_str;
 use proto::instar::v1 as pb;
@@ -26,6 +25,7 @@ use crate::context::Service;
 use crate::grpc::method::Method as GrpcMethod;
 use crate::grpc::status::{Code, Status};
 use crate::identity::{self, Address, Caller};
+use crate::limits;
 use crate::services::checks::reject_learner;
 use crate::services::procedure;
 

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use instar_config::limits;
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::listener::Protocols;
+use crate::limits;
 
 pub(crate) struct ConnectionLimit {
     pub(crate) limit: usize,

@@ -12,8 +12,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use instar_config::limits;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use crate::limits;
 
 const HEAD_BYTES: usize = 9;
 const DATA: u8 = 0;

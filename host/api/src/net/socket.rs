@@ -4,11 +4,12 @@ use std::io;
 use std::net::TcpStream as StdTcpStream;
 use std::os::unix::net::UnixStream as StdUnixStream;
 
-use instar_config::limits;
 use instar_env::simulator::Connection;
 pub(crate) use instar_net::socket::{Stream as ClientStream, remote};
 use socket2::SockRef;
 use tokio::net::{TcpStream, UnixStream};
+
+use crate::limits;
 
 /// A connection that is not registered with a runtime.
 #[derive(Debug)]

@@ -14,9 +14,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use h2::server::Connection;
-use instar_config::{limits, logging};
+use instar_config::logging;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::limits;
 
 pub(crate) struct Windows {
     /// The server's `WIDE_CONNECTIONS` permits. `None` for a loopback connection, which has no

@@ -15,8 +15,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
-use instar_config::limits;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use crate::limits;
 
 /// A connection that coalesces small writes.
 pub(crate) struct CoalescingWriter<T> {

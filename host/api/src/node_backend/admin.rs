@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use instar_apply::{Handle, MachineDigest};
-use instar_config::limits;
 use instar_env::thread::spawn_blocking;
 use instar_runtime::{Rejection, RuntimeError};
 use proto::instar::log as log_pb;
@@ -12,6 +11,7 @@ use proto::instar::log::host_command::Kind;
 
 use super::shared::Shared;
 use crate::backend::RequestError;
+use crate::limits;
 
 /// The polling interval while waiting for voters to become ready.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -4,10 +4,11 @@
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use instar_config::limits;
 use instar_node::scheduler::{Interrupted, Read, Unsent};
 use instar_runtime::QueryError;
 use instar_storage::{PastCount, StorageError, TableId, TableKind, Tables, View, VisitValue};
+
+use crate::limits;
 
 /// The rows that `get_many` reads first, to learn their size.
 const SAMPLE_ROWS: usize = 4;

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use instar_apply::{Handle, ShadowRun};
-use instar_config::limits;
 use proto::instar::v1 as pb;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -14,6 +13,7 @@ use super::admin::{
 };
 use super::shared::Shared;
 use crate::backend::RequestError;
+use crate::limits;
 
 /// The interval between progress reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);

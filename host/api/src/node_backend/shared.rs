@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use instar_config::limits::QUERY_RESPONSE_BYTES;
 use instar_node::Node;
 use instar_node::archive::Progress;
 use instar_node::scheduler::Scheduler;
@@ -17,6 +16,7 @@ use tokio::time::Instant;
 
 use super::admin::reject;
 use crate::backend::RequestError;
+use crate::limits::QUERY_RESPONSE_BYTES;
 
 /// A gRPC status code that etcd's clients do not retry.
 const RESOURCE_EXHAUSTED: u32 = 8;

@@ -3,7 +3,6 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use instar_apply::Handle;
-use instar_config::limits;
 use instar_node::lease::LeaseClient;
 use instar_node::watch::{Hub, PageCache, PreviousCache};
 use instar_runtime::ActiveQuerier;
@@ -11,6 +10,7 @@ use instar_runtime::ActiveQuerier;
 use super::query_pool::QueryPool;
 use super::shared::Shared;
 use crate::backend::{Priority, RequestError};
+use crate::limits;
 
 /// The backend of one client worker thread.
 pub struct NodeBackend {

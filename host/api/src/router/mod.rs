@@ -13,7 +13,6 @@ use h2::RecvStream;
 use h2::server::SendResponse;
 use http::header::CONTENT_TYPE;
 use http::{Method as HttpMethod, Request, StatusCode, request};
-use instar_config::limits;
 use instar_metrics::Call;
 use instar_node::load::{Account, Stage};
 
@@ -36,6 +35,7 @@ use super::services::{
     auth, browse, cluster, cluster_status, election, health, kv, lease, load, lock, machine,
     maintenance, module, procedure, reflection, tenants, watch,
 };
+use crate::limits;
 
 /// Rejects a call because its connection has too many in flight.
 pub(crate) fn reject<C: Backend>(

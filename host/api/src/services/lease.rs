@@ -7,7 +7,6 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
-use instar_config::limits;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::instar::kv::auth_check::Right;
@@ -26,6 +25,7 @@ use crate::grpc::status::{Code, Status};
 use crate::grpc::streaming::{Requests, Responses};
 use crate::grpc::wire::{self, EtcdRequest, Frame, InternalRequest};
 use crate::identity::{self, Caller};
+use crate::limits;
 
 /// The TTL that etcd reports for a lease that does not exist.
 const NOT_FOUND_TTL: i64 = -1;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use instar_config::{limits, logging};
+use instar_config::logging;
 use instar_env::panics;
 use instar_node::lease::LEASE_TABLE;
 use instar_node::load::rows::{self, Table};
@@ -29,6 +29,7 @@ use crate::grpc::status::{Code, Status};
 use crate::grpc::streaming::{Requests, Responses};
 use crate::grpc::wire::Frame;
 use crate::identity::{self, Caller};
+use crate::limits;
 
 pub(crate) async fn top<C: LoadBackend>(
     service: &Service<C>,

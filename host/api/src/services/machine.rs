@@ -3,7 +3,6 @@
 //! A state machine on probation does not decide who may roll it back. The previous one does.
 
 use bytes::{Bytes, BytesMut};
-use instar_config::limits;
 use instar_runtime::BUILT_IN;
 use instar_storage::component_digest;
 use proto::instar::v1 as pb;
@@ -19,6 +18,7 @@ use crate::grpc::status::{Code, Status};
 use crate::grpc::streaming::{Requests, Responses};
 use crate::grpc::wire::Frame;
 use crate::identity::{self, Caller};
+use crate::limits;
 
 /// Fails unless `--machine-upgrades` is in effect. Replacing the state machine gives full control
 /// over the data.

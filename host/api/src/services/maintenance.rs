@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use bytes::Bytes;
-use instar_config::{ETCD_CLUSTER_VERSION, ETCD_VERSION, limits};
+use instar_config::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
 use instar_node::scheduler::Work;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::{Alarm, etcdserverpb as pb};
@@ -18,6 +18,7 @@ use crate::grpc::decode::{decode, decode_streamed};
 use crate::grpc::status::{Code, Status};
 use crate::grpc::wire::Frame;
 use crate::identity::{self, Caller};
+use crate::limits;
 
 /// A backup that waits longer for its turn is logged.
 const BACKUP_WAIT_LOGGED: std::time::Duration = std::time::Duration::from_secs(2);

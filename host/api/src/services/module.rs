@@ -1,7 +1,6 @@
 //! The admin methods of the Module service, which require the root role.
 
 use bytes::Bytes;
-use instar_config::limits;
 use instar_runtime::{Export, Line, Page, Usage};
 use instar_storage::component_digest;
 use proto::instar::v1 as pb;
@@ -17,6 +16,7 @@ use crate::grpc::status::{Code, Status};
 use crate::grpc::streaming::{Requests, Responses};
 use crate::grpc::wire::Frame;
 use crate::identity::{self, Caller};
+use crate::limits;
 
 pub(crate) async fn unary<C: ModuleBackend>(
     service: &Service<C>,

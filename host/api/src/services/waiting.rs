@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use instar_apply::{Fingerprint, Target, Wait, fingerprint};
-use instar_config::limits::MODULE_TIMER_INTERVAL_MS;
 use instar_node::load::Stage;
 use instar_node::scheduler::Work;
 use proto::instar::v1::CallModuleRequest;
@@ -31,6 +30,7 @@ use crate::backend::{ProcedureBackend, RequestError};
 use crate::context::Service;
 use crate::grpc::status::Status;
 use crate::identity::{self, Caller, Principal};
+use crate::limits::MODULE_TIMER_INTERVAL_MS;
 
 /// The shortest time after which a call is repeated although nothing has changed.
 const MIN_PAUSE: Duration = Duration::from_millis(MODULE_TIMER_INTERVAL_MS);

@@ -1,12 +1,12 @@
 //! Tests that malicious or broken clients affect neither the server nor other connections.
 
-use instar_config::limits;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
 use crate::connection::HTTP2_PREFACE;
+use crate::limits;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const PUT: &str = "/etcdserverpb.KV/Put";

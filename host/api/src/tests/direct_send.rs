@@ -2,7 +2,6 @@
 
 use h2::client::ResponseFuture;
 use h2::server::SendResponse;
-use instar_config::limits;
 use tokio::sync::mpsc;
 
 use super::*;
@@ -10,6 +9,7 @@ use crate::grpc::backpressure::SendBacklog;
 use crate::grpc::call::{Disconnected, Responder};
 use crate::grpc::streaming::Responses;
 use crate::grpc::wire::Frame;
+use crate::limits;
 
 const WINDOW_BYTES: usize = 20_000;
 

@@ -77,7 +77,7 @@ impl Default for FakeScheduler {
     fn default() -> FakeScheduler {
         let status = Arc::new(instar_raft::MemberStatus::new(0));
         let (budget, timeout) =
-            (instar_config::limits::IN_FLIGHT_BYTES, std::time::Duration::from_secs(60));
+            (crate::limits::IN_FLIGHT_BYTES, std::time::Duration::from_secs(60));
         FakeScheduler(Scheduler::new(2, budget, timeout, &[], status))
     }
 }

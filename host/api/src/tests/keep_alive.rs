@@ -1,9 +1,8 @@
 //! Tests of the renewals on one keep-alive stream.
 
-use instar_config::limits;
-
 use super::fake::LEASE_THAT_WAITS;
 use super::*;
+use crate::limits;
 
 /// Sends the renewals and then `rest`, and half-closes.
 async fn renew(sender: Sender, ids: Vec<i64>, rest: &'static [u8]) -> Reply {

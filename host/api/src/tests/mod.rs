@@ -43,7 +43,7 @@ pub(super) const SETTINGS: Settings = Settings {
     cluster_id: 0xc1,
     member_id: 0xa1,
     max_request_bytes: 1_572_864,
-    large_messages_bytes: instar_config::limits::IN_FLIGHT_BYTES,
+    large_messages_bytes: crate::limits::IN_FLIGHT_BYTES,
     quota_backend_bytes: 0,
     election_timeout: Duration::from_millis(20),
     http: HttpConfig {

@@ -1,11 +1,11 @@
 //! Tests of how calls reach the scheduler.
 
-use instar_config::limits;
 use instar_node::scheduler::{Client, ClientId, Work};
 use tokio::net::TcpSocket;
 
 use super::*;
 use crate::backend::IdentityBackend;
+use crate::limits;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const VALUE_BYTES: usize = 1 << 20;

@@ -6,7 +6,6 @@ use std::task::Poll;
 
 use h2::client::SendRequest;
 use h2::{RecvStream, SendStream};
-use instar_config::limits;
 use tokio::sync::Semaphore;
 
 use super::*;
@@ -15,6 +14,7 @@ use crate::grpc::call::{Disconnected, Encoding, Responder};
 use crate::grpc::status::Status;
 use crate::grpc::streaming::{Requests, Responses};
 use crate::grpc::wire::Frame;
+use crate::limits;
 
 /// Responds to every request with `times` copies of it.
 async fn echo(

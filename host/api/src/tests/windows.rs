@@ -1,8 +1,7 @@
 //! Tests of receive windows: how much a client may send without waiting for a round trip.
 
-use instar_config::limits;
-
 use super::*;
+use crate::limits;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 

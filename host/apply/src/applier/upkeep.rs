@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use instar_config::limits;
 use instar_env::memory;
 use instar_env::{Bug, tunable};
 use instar_metrics::metrics;
 use instar_storage::{AppliedId, StorageError, View};
 
 use super::Applier;
+use crate::limits;
 
 /// The number of applied entries that triggers a checkpoint.
 const CHECKPOINT_ENTRIES: u64 = 5_000;

@@ -19,7 +19,6 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use instar_config::limits;
 use instar_env::tunable;
 use instar_runtime::Outcome;
 use instar_storage::{Overlay, TableId, Tables};
@@ -27,6 +26,7 @@ use tokio::sync::Notify;
 
 use super::event::WatchEvent;
 use super::prefix_filter::PrefixFilter;
+use crate::limits;
 
 /// The table whose rows are watch events. Events of other tables are for observers.
 pub const KEYS: &str = "key";

@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use instar_config::limits::{DRY_RUN_RESERVE_BYTES, FRESH_STATE_CACHE_BYTES};
 use instar_runtime::{Machine, Migrated, StepError};
 use instar_storage::snapshot::{self, READ_ONCE_EXTENSION};
 use instar_storage::{
@@ -25,6 +24,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::migration;
 use super::whole_state::{Progress, Unproven, in_steps};
+use crate::limits::{DRY_RUN_RESERVE_BYTES, FRESH_STATE_CACHE_BYTES};
 
 /// What a row in memory takes beside its key and value.
 const ROW_OVERHEAD_BYTES: u64 = 64;

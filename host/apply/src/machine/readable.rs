@@ -6,12 +6,13 @@
 
 use std::sync::LazyLock;
 
-use instar_config::limits;
 use instar_config::logging::one_line;
 use instar_runtime::{Outcome, QueryResponse, Rejection};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, Kind, ReflectMessage, Value};
 use proto::instar::kv::Asker;
+
+use crate::limits;
 
 const REQUEST: &str = "instar.kv.Request";
 const KEY_VALUE: &str = "mvccpb.KeyValue";

@@ -10,7 +10,6 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use instar_config::limits::{DESCRIBED_INVALID_ROWS, REPAIRED_KEY_BYTES, REPAIRED_ROWS};
 use instar_etcd::backup::state_rows;
 use instar_raft::types::Entry;
 use instar_runtime::{Machine, Outcome, Rejection};
@@ -24,6 +23,7 @@ use crate::command::{FAILED_PRECONDITION, reject, unknown_command};
 use crate::execution::Execution;
 use crate::failure::ApplyFailure;
 use crate::host_table::write_slots;
+use crate::limits::{DESCRIBED_INVALID_ROWS, REPAIRED_KEY_BYTES, REPAIRED_ROWS};
 
 /// The invalid rows of a state.
 #[derive(Debug, Default)]

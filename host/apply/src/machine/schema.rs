@@ -12,7 +12,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use instar_config::limits;
 use instar_runtime::{Description, Migrated};
 use instar_storage::{Overlay, StorageError, TableId, TableKind};
 use proto::instar::log as pb;
@@ -20,6 +19,7 @@ use proto::instar::log as pb;
 use super::{environment, whole_state};
 use crate::command::{CommandContext, FAILED_PRECONDITION, Failed, expect_active, reject};
 use crate::host_table::{slots, write_slots};
+use crate::limits;
 
 /// Why a machine cannot be activated. The texts become rejections, so they must not change.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -30,7 +30,6 @@ use std::time::Instant;
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use instar_config::limits;
 use instar_env::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use instar_env::panics;
 use instar_env::thread;
@@ -44,6 +43,7 @@ use proto::instar::v1 as pb;
 use super::shadow_diff::compare;
 use super::shadow_queries::{self, ShadowQuery};
 use crate::entries::host_command_of;
+use crate::limits;
 
 /// Connects the apply and client threads to the shadow run in progress. There is at most one.
 #[derive(Default)]

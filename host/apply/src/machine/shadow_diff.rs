@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use instar_config::limits;
 use instar_runtime::{Applied, Description, Outcome, RowRef};
 use instar_storage::{TableId, Tables, View, Writes};
 use prost::Message;
@@ -13,6 +12,7 @@ use proto::instar::{kv, v1 as pb};
 use super::readable;
 use super::shadow::ShadowBatch;
 use crate::deferred_reads;
+use crate::limits;
 
 /// How many events of an entry are listed in a difference.
 const DESCRIBED_EVENTS: usize = 256;

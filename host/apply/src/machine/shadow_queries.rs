@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use instar_config::limits;
 use instar_env::mpsc::{Receiver, SyncSender};
 use instar_runtime::{CallError, LocalFailure, Machine, QueryError, QueryResponse, Rejection};
 use instar_storage::{StorageError, View};
@@ -16,6 +15,7 @@ use proto::instar::v1 as pb;
 
 use super::readable;
 use super::shadow::Shared;
+use crate::limits;
 
 /// A query, and the active machine's response to it.
 pub(super) struct ShadowQuery {

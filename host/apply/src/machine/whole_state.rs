@@ -5,10 +5,11 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use instar_config::limits::{MACHINE_STEPS, MACHINE_STEPS_PER_ROW};
 use instar_runtime::{AfterStep, CallError, LocalFailure, Machine, StepError};
 use instar_storage::{Rebuild, StorageError, TableId, TableKind, Tables, View};
 use xxhash_rust::xxh3::Xxh3;
+
+use crate::limits::{MACHINE_STEPS, MACHINE_STEPS_PER_ROW};
 
 /// Why a run over the whole state has not passed.
 #[derive(Debug, thiserror::Error)]

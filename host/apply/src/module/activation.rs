@@ -2,7 +2,6 @@
 //! that run the module or the state machine. Also keeps the state of a module's activation hook.
 
 use bytes::Bytes;
-use instar_config::limits::MODULE_STEP_REASON_CHARS;
 use instar_runtime::{CallError, QueryError, Read, Rejection, StateReader, Timer};
 use instar_storage::host_table::HOST_TABLE;
 use instar_storage::{Overlay, StorageError, Tables};
@@ -18,6 +17,7 @@ use super::timers;
 use crate::command::{FAILED_PRECONDITION, INTERNAL, reject};
 use crate::failure::ApplyFailure;
 use crate::host_table;
+use crate::limits::MODULE_STEP_REASON_CHARS;
 use crate::machine::context::MachineContext;
 
 /// The timer that runs a module's activation hook. The module sets it again for each further step.

@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
-use instar_config::limits::MODULE_HOST_QUERY_FUEL;
 use instar_config::{Environment, ModuleRules};
 use instar_env::thread;
 use instar_metrics::metrics;
@@ -32,6 +31,7 @@ use crate::compile::compile;
 use crate::entries::{command_of, host_command_of, kind_of};
 use crate::failure::ApplyFailure;
 use crate::host_table::{self, MachineDigest};
+use crate::limits::MODULE_HOST_QUERY_FUEL;
 use crate::machine::environment;
 
 /// The query in which a module names the procedures that replace others in a transaction.

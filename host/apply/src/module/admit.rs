@@ -3,7 +3,6 @@
 //! The state that they read must be the one before the request.
 
 use bytes::Bytes;
-use instar_config::limits::{MODULE_EVENT_BYTES, MODULE_EVENTS};
 use instar_runtime::{Hook, LocalFailure, Operation, Rejection};
 
 use super::active::{ActiveModule, ActiveModules};
@@ -11,6 +10,7 @@ use super::entry::{EntryContext, Stop, check_bytes, check_count};
 use super::kv_access::{self, Effects, Requested, effects, touched};
 use super::reader::ReadMode;
 use crate::command::{INVALID_ARGUMENT, reject};
+use crate::limits::{MODULE_EVENT_BYTES, MODULE_EVENTS};
 
 /// The modules that inspect a request. `author` is the module that made it, if any.
 fn admitting<'a>(

@@ -5,7 +5,6 @@
 
 use std::slice;
 
-use instar_config::limits::MODULE_BATCH_FUEL;
 use instar_raft::types::Entry;
 use instar_runtime::LocalFailure;
 
@@ -19,6 +18,7 @@ use super::{mounted, procedures};
 use crate::entries::{command_of, commands_of};
 use crate::execution::Execution;
 use crate::failure::ApplyFailure;
+use crate::limits::MODULE_BATCH_FUEL;
 use crate::machine::context::MachineContext;
 
 /// Executes at least the first entry, and at most those before the next barrier. Also returns the

@@ -8,13 +8,13 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_config::limits::{MODULE_EVENT_BYTES, MODULE_FUEL};
 use instar_runtime::{KeyValue, LocalFailure, QueryError, Read, StateReader, TouchedKey};
 
 use super::active::ActiveModule;
 use super::entry::{EntryContext, Stop, check_bytes, check_count};
 use super::kv_access::{Touched, touched};
 use super::reader::{MachineReader, ReadMode};
+use crate::limits::{MODULE_EVENT_BYTES, MODULE_FUEL};
 
 /// The changes to keys that reacting modules cover.
 pub(super) enum Changed {

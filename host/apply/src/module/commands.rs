@@ -4,7 +4,6 @@
 //! Like all host commands, they depend only on the log.
 
 use bytes::Bytes;
-use instar_config::limits;
 use instar_runtime::{Fault, Rejection};
 use instar_storage::host_table::HOST_TABLE;
 use instar_storage::{Overlay, StorageError, Tables};
@@ -18,6 +17,7 @@ use crate::command::{
     reject,
 };
 use crate::host_table::{self, MachineDigest};
+use crate::limits;
 use crate::machine::environment;
 
 /// Key tags in the host table. `host_table` uses the lower ones.

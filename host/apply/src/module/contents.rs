@@ -6,9 +6,6 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use instar_config::limits::{
-    MODULE_GAUGE_NAME_BYTES, MODULE_GAUGES, MODULE_HOST_QUERY_FUEL, MODULE_REMOVED_BYTES,
-};
 use instar_runtime::{ComponentRegistry, QueryError};
 use instar_storage::host_table::HOST_TABLE;
 use instar_storage::{StorageError, Tables, View};
@@ -19,6 +16,9 @@ use serde::Deserialize;
 use super::commands::{REQUEST_BY_TIME, ROW, TIMER, prefix};
 use super::conventions::Unanswered;
 use super::{query, request_ids};
+use crate::limits::{
+    MODULE_GAUGE_NAME_BYTES, MODULE_GAUGES, MODULE_HOST_QUERY_FUEL, MODULE_REMOVED_BYTES,
+};
 
 /// The query in which a module publishes its gauges.
 const GAUGES_QUERY: &str = "instar.gauges";

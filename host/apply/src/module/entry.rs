@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_config::{Environment, ModuleRules, limits};
+use instar_config::{Environment, ModuleRules};
 use instar_runtime::{
     Access, CallError, Fault, Finished, Hook, LocalFailure, Moment, Outcome, QueryError, Rejection,
     Written,
@@ -23,6 +23,7 @@ use super::timers;
 use crate::auth_state;
 use crate::command::{Failed, INTERNAL, RESOURCE_EXHAUSTED, reject};
 use crate::failure::ApplyFailure;
+use crate::limits;
 
 /// A version 1 module that runs out of fuel is charged with a failure only if it started with at
 /// least this much.

@@ -1,7 +1,6 @@
 //! The prefixes that were mounts a short while ago. A put under one is rejected, because its client
 //! means to call a module, and would take the stored key for success.
 
-use instar_config::limits::{MODULE_FORMER_MOUNT_MS, MODULE_FORMER_MOUNTS};
 use instar_runtime::Rejection;
 use instar_storage::host_table::HOST_TABLE;
 use instar_storage::{Overlay, StorageError, Tables};
@@ -13,6 +12,7 @@ use super::commands::{FORMER_MOUNTS_ROW, module_slots};
 use super::mounts::Mounts;
 use crate::command::{FAILED_PRECONDITION, reject};
 use crate::host_table;
+use crate::limits::{MODULE_FORMER_MOUNT_MS, MODULE_FORMER_MOUNTS};
 
 #[derive(Debug, Default, Clone, PartialEq)]
 pub(super) struct FormerMounts(Vec<Mount>);

@@ -11,7 +11,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_config::limits::MODULE_CALLS_PER_TXN;
 use instar_runtime::{LocalFailure, Written};
 use prost::Message;
 use prost::encoding::bytes::encode as encode_field;
@@ -31,6 +30,7 @@ use super::wait::Wait;
 use super::{admit, alarms};
 use crate::command::{FAILED_PRECONDITION, INTERNAL, INVALID_ARGUMENT, reject};
 use crate::fields::Fields;
+use crate::limits::MODULE_CALLS_PER_TXN;
 
 /// `succeeded` and `responses` of a TxnResponse, and `response_txn` of a ResponseOp.
 const SUCCEEDED: u32 = 2;

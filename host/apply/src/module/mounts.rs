@@ -3,11 +3,11 @@
 //! Invariants: no mount lies under another, and no key is stored under one. A disabled module keeps
 //! its mount, so that a call is rejected instead of being stored as a key.
 
-use instar_config::limits::MODULE_PREFIX_BYTES;
 use instar_runtime::{Fault, Rejection, Written};
 use proto::instar::log::ModuleSlot;
 
 use crate::command::{FAILED_PRECONDITION, INVALID_ARGUMENT, reject};
+use crate::limits::MODULE_PREFIX_BYTES;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mount {

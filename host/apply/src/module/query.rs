@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use instar_config::Environment;
-use instar_config::limits::MODULE_CURSOR_BYTES;
 use instar_raft::clock::wall_time_ms;
 use instar_runtime::{
     Access, CallError, ComponentRegistry, Configured, Hook, LocalFailure, Moment, QueryError,
@@ -28,6 +27,7 @@ use super::wait::Wait;
 use super::{conventions, permissions};
 use crate::auth_state;
 use crate::command::{Failed, INVALID_ARGUMENT, reject};
+use crate::limits::MODULE_CURSOR_BYTES;
 
 pub struct ModuleQuery {
     pub request: QueryModuleRequest,

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_config::limits::{ENTRY_WRITE_BYTES, MODULE_REACTION_BYTES};
 use instar_runtime::{Fault, Hook, LocalFailure, Rejection, TouchedKey, Written};
 
 use super::active::ActiveModule;
@@ -17,6 +16,7 @@ use super::draft::Checkpoint;
 use super::entry::{EntryContext, Stop};
 use super::kv_access::{self, KeyWrites, Touched, touched};
 use super::reader::{BeforePage, ReadMode};
+use crate::limits::{ENTRY_WRITE_BYTES, MODULE_REACTION_BYTES};
 
 /// The keys and values that all modules write for one request. The machine applies them in one entry,
 /// together with the request.

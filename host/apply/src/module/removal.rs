@@ -11,7 +11,6 @@
 
 use std::ops::ControlFlow;
 
-use instar_config::limits;
 use instar_storage::host_table::HOST_TABLE;
 use instar_storage::{Overlay, StorageError, Tables};
 use proto::after_prefix;
@@ -20,6 +19,7 @@ use proto::instar::log as pb;
 use super::commands::{data_prefixes, module_slots, remove_slot, unknown, write_slot};
 use crate::command::{FAILED_PRECONDITION, Failed, reject};
 use crate::host_table::{self, MachineDigest};
+use crate::limits;
 
 /// The next step, if a module is being removed.
 pub fn next_step(tables: &impl Tables) -> Result<Option<pb::RemoveModuleStep>, StorageError> {

@@ -11,9 +11,6 @@ use std::ops::ControlFlow;
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
 use instar_config::ModuleRules;
-use instar_config::limits::{
-    MODULE_REMOVED_BYTES, MODULE_REMOVED_ROWS, MODULE_REQUEST_ID_MS, MODULE_REQUEST_TABLE_BYTES,
-};
 use instar_env::Bug;
 use instar_runtime::Timer;
 use instar_storage::host_table::HOST_TABLE;
@@ -28,6 +25,9 @@ use super::target::Target;
 use super::timers;
 use crate::command::{Failed, INVALID_ARGUMENT, RESOURCE_EXHAUSTED, reject};
 use crate::host_table;
+use crate::limits::{
+    MODULE_REMOVED_BYTES, MODULE_REMOVED_ROWS, MODULE_REQUEST_ID_MS, MODULE_REQUEST_TABLE_BYTES,
+};
 
 /// The module's timer with which the host deletes expired records. The module never sees it.
 pub(super) const TIMER: &[u8] = b"instar.request-ids";

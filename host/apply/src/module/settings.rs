@@ -2,17 +2,17 @@
 
 use bytes::Bytes;
 use instar_config::Environment;
-use instar_config::limits::{
-    MODULE_CONFIG_BYTES, MODULE_DEFAULT_FUEL, MODULE_DEFAULT_MEMORY_BYTES,
-    MODULE_DEFAULT_QUERY_FUEL, MODULE_MAX_FUEL, MODULE_MAX_MEMORY_BYTES, MODULE_MAX_QUERY_FUEL,
-    MODULE_PERMISSION_BYTES,
-};
 use instar_runtime::Rejection;
 use prost::Message;
 use proto::instar::v1::{ModulePermission, ModuleSettings};
 
 use super::mounts;
 use crate::command::{INVALID_ARGUMENT, reject};
+use crate::limits::{
+    MODULE_CONFIG_BYTES, MODULE_DEFAULT_FUEL, MODULE_DEFAULT_MEMORY_BYTES,
+    MODULE_DEFAULT_QUERY_FUEL, MODULE_MAX_FUEL, MODULE_MAX_MEMORY_BYTES, MODULE_MAX_QUERY_FUEL,
+    MODULE_PERMISSION_BYTES,
+};
 
 /// A module's settings, with the defaults filled in.
 #[derive(Debug, Clone)]

@@ -2,10 +2,10 @@
 //!
 //! The ID is part of the name because a key is the one thing that every etcd client can choose.
 
-use instar_config::limits::{MODULE_PROCEDURE_BYTES, MODULE_REQUEST_ID_BYTES};
 use instar_runtime::Rejection;
 
 use crate::command::{INVALID_ARGUMENT, reject};
+use crate::limits::{MODULE_PROCEDURE_BYTES, MODULE_REQUEST_ID_BYTES};
 
 /// What precedes a request ID.
 pub const ID_MARK: &str = "?id=";

@@ -7,7 +7,6 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use instar_config::limits::{MODULE_TIMER_INTERVAL_MS, MODULE_TIMERS_AT_ONCE};
 use instar_env::{Bug, RarePath};
 use instar_runtime::Timer;
 use instar_storage::host_table::HOST_TABLE;
@@ -18,6 +17,7 @@ use proto::instar::log::ModuleTimer;
 
 use super::commands::{TIMER, TIMER_BY_DUE_TIME, module_slot, prefix};
 use crate::host_table;
+use crate::limits::{MODULE_TIMER_INTERVAL_MS, MODULE_TIMERS_AT_ONCE};
 
 /// Replicated time resumes from the last entry after a restart. While timers wait, an idle leader
 /// therefore logs the time at this interval, or restarts could postpone them forever.

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_config::limits::MODULE_DEFAULT_FUEL;
 use instar_runtime::{ComponentRegistry, Module, QueryError, Rejection};
 use instar_storage::View;
 use proto::instar::v1::ModuleSettings;
@@ -16,6 +15,7 @@ use super::commands::module_slot;
 use super::query::ask;
 use super::settings::{self, Settings};
 use crate::command::{FAILED_PRECONDITION, INVALID_ARGUMENT, reject};
+use crate::limits::MODULE_DEFAULT_FUEL;
 
 /// The query in which a module lists the prefixes of its configuration. `init` cannot check them:
 /// it does not know the grants, and is not run again when they change.

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use instar_config::limits::MODULE_WAIT_PREFIX_BYTES;
 use instar_runtime::WAIT_MARK;
 
 use crate::command::FAILED_PRECONDITION;
+use crate::limits::MODULE_WAIT_PREFIX_BYTES;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Wait {

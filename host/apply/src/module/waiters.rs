@@ -3,13 +3,12 @@
 //!
 //! - A call subscribes before it reads the state, and the apply thread notifies after it has
 //!   published the state, so no change is missed.
-//! - Everything here belongs to an open call, so `limits::OPEN_CALLS` bounds it.
+//! - Everything here belongs to an open call, so the API's `OPEN_CALLS` bounds it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use instar_config::limits::{MODULE_EVENTS, MODULE_WAITING_KINDS};
 use instar_env::Bug;
 use instar_runtime::Outcome;
 use instar_storage::host_table::HOST_TABLE;
@@ -21,6 +20,7 @@ use super::request_ids::Fingerprint;
 use super::wait::Wait;
 use crate::events::feed::KEYS;
 use crate::fields::Fields;
+use crate::limits::{MODULE_EVENTS, MODULE_WAITING_KINDS};
 
 /// `key` of a KeyValue.
 const KEY: u32 = 1;

@@ -1,13 +1,13 @@
 //! Tests that superseded components are removed promptly. Otherwise they enlarge every snapshot and
 //! count against the quota.
 
-use instar_config::limits::MODULE_BLOBS;
 use instar_runtime::BUILT_IN;
 
 use super::fake_log::{Log, digest_of};
 use super::{Replica, machines};
 use crate::component_gc::next_step;
 use crate::host_table::{self, MachineDigest, blobs};
+use crate::limits::MODULE_BLOBS;
 use crate::machine::schema;
 
 /// Runs the leader's removal steps to the end, and returns the remaining components.

@@ -2,7 +2,6 @@
 //! to.
 
 use instar_config::Environment::{V3, V4, V8, V9};
-use instar_config::limits::MODULE_FAILURES;
 use instar_raft::status::OutOfService;
 use instar_runtime::OUT_OF_FUEL;
 use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, LeaseGrantRequest};
@@ -11,6 +10,7 @@ use proto::instar::v1::FailurePolicy;
 use super::fake_log::Log;
 use super::{Replica, expect_equal, machines};
 use crate::host_table::slots;
+use crate::limits::MODULE_FAILURES;
 use crate::module::commands::module_slots;
 
 /// A copy of the example that is never rebuilt: its bytes are part of the digests.

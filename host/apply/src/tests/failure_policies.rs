@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use instar_config::Environment;
-use instar_config::limits::MODULE_FAILURES;
 use instar_runtime::ComponentRegistry;
 use proto::instar::log::ModuleSlot;
 use proto::instar::v1::FailurePolicy::{self, Disable, Ignore, Reject, Unspecified};
 
 use super::fake_log::{Log, digest_of};
 use super::{Replica, machines};
+use crate::limits::MODULE_FAILURES;
 use crate::module::commands::module_slots;
 
 const KEY: &str = "/hostile/key";

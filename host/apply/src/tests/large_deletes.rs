@@ -2,7 +2,6 @@
 //! 7,000 keys.
 
 use instar_config::Environment::{self, V6, V7};
-use instar_config::limits::{ENTRY_WRITE_BYTES, ROW_KEY_BYTES};
 use instar_runtime::{BUILT_IN, Budgets};
 use instar_storage::Tables;
 use instar_storage::testing::scratch;
@@ -11,6 +10,7 @@ use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest};
 use super::fake_log::Log;
 use super::{Replica, expect_equal, machines, machines_with};
 use crate::KEY_TABLE;
+use crate::limits::{ENTRY_WRITE_BYTES, ROW_KEY_BYTES};
 
 const KEYS: usize = 12_000;
 const LEASE: i64 = 7;

@@ -1,8 +1,5 @@
 //! Tests that a removed module leaves nothing behind, and frees its slot.
 
-use instar_config::limits::{
-    MACHINE_CHUNK_BYTES, MODULE_REMOVED_BYTES, MODULE_REMOVED_ROWS, MODULES,
-};
 use instar_storage::Tables;
 use instar_storage::host_table::HOST_TABLE;
 use proto::after_prefix;
@@ -10,6 +7,7 @@ use proto::after_prefix;
 use super::fake_log::{Log, digest_of};
 use super::{Replica, expect_equal, machines};
 use crate::host_table::{blobs, component};
+use crate::limits::{MACHINE_CHUNK_BYTES, MODULE_REMOVED_BYTES, MODULE_REMOVED_ROWS, MODULES};
 use crate::module::commands::{module_slots, row_prefix};
 use crate::module::removal::next_step;
 

@@ -172,5 +172,5 @@ fn migration_stops_at_its_limit_until_another_machine_resumes_it() {
     schema::resume_migration(&mut slots, &instar_storage::Overlay::new(replica.view()))
         .expect("a read");
     let pb::Migration { failure, step_limit, .. } = slots.migration.expect("a migration");
-    assert_eq!((&*failure, step_limit), ("", 8 + instar_config::limits::MACHINE_STEPS));
+    assert_eq!((&*failure, step_limit), ("", 8 + crate::limits::MACHINE_STEPS));
 }

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use instar_config::Environment;
-use instar_config::limits::{MODULE_EVENTS, MODULE_FAILURES, MODULE_FUEL};
 use instar_runtime::{BUILT_IN, ComponentRegistry};
 use prost::Message;
 use proto::instar::kv::LeaseExpiryProgress;
@@ -21,6 +20,7 @@ use super::fake_cluster::{MEMBERS, Members, registries, run_seeds};
 use super::fake_log::{Log, digest_of};
 use super::{Replica, expect_equal, machines, twin};
 use crate::host_table::MachineDigest;
+use crate::limits::{MODULE_EVENTS, MODULE_FAILURES, MODULE_FUEL};
 use crate::module::commands::module_slots;
 
 const RUNS: u64 = 40;

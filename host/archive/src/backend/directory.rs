@@ -4,8 +4,7 @@ use std::fs::{self, DirEntry};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use instar_config::limits;
-
+use crate::limits;
 use crate::object::{Object, is_archive_directory};
 use crate::store::StoreError;
 

@@ -17,14 +17,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use instar_config::ArchiveUrl;
 use instar_config::logging::one_line;
-use instar_config::{ArchiveUrl, limits};
 use instar_env::Runtime;
 use object_store::aws::AmazonS3;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{BackoffConfig, GetOptions, ObjectStore, ObjectStoreExt, RetryConfig};
 
+use crate::limits;
 use crate::object::Object;
 use crate::store::{Store, StoreError};
 

@@ -119,9 +119,9 @@ fn check_tables(tables: &[TableRecord]) -> Result<(), ExtraFault> {
                 && !(known_id == *id && known_name == name && is_durable)
         });
         let is_repeated = tables[..at].iter().any(|it| it.id >= *id || it.name == *name);
-        let fits = at < instar_config::limits::STATE_TABLES
+        let fits = at < crate::limits::STATE_TABLES
             && *id <= HOST_TABLE
-            && name.len() <= instar_config::limits::MACHINE_NAME_BYTES;
+            && name.len() <= crate::limits::MACHINE_NAME_BYTES;
         if collides || is_repeated || !fits || !extra_buckets::has_bucket(name) {
             return Err(ExtraFault::Table { id: *id, name: name.clone() });
         }

@@ -21,12 +21,11 @@ pub mod state_rows;
 #[cfg(test)]
 mod tests;
 
-use guest_kv::tables::{DESCRIPTIONS, TableKind};
-use instar_storage::{TableKind as StoredKind, TableSpec};
-
 pub use error::{BackupError, ExtraFault, RowFault};
 pub use extra::{Extra, ExtraSelection};
 pub use file::{Authentication, Backup, Restored};
+use guest_kv::tables::{DESCRIPTIONS, TableKind};
+use instar_storage::{TableKind as StoredKind, TableSpec};
 pub use key_rows::OrphanedKey;
 pub use revision::Revision;
 

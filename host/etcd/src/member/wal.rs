@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use crc::{CRC_32_ISCSI, Crc, Table};
-use instar_config::limits;
 use instar_storage::takeover::FENCE;
 use prost::Message;
 
 use super::error::MemberError;
+use crate::limits;
 
 static CRC_32C: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 const HEADER_BYTES: u64 = 8;

@@ -15,12 +15,11 @@ mod tls;
 use std::io;
 use std::time::{Duration, Instant};
 
+use instar_config::{ClusterError, ClusterState, Config, Discovery, DnsDiscovery, InitialCluster};
 use thiserror::Error;
 
 pub use self::records::{EndpointsError, client_endpoints};
 pub use self::tls::{Tls, TlsError};
-use instar_config::{ClusterError, ClusterState, Config, Discovery, DnsDiscovery, InitialCluster};
-
 use crate::dns::Resolver;
 
 /// How long to retry a failed SRV lookup. When hosts start together, the DNS server may come up

@@ -5,11 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use instar_config::{Url, limits};
+use instar_config::Url;
 use instar_env::simulator;
 use tokio::net::{TcpSocket, UnixStream, lookup_host};
 
 use super::{Stream, configure};
+use crate::limits;
 
 /// Connects to the host and port of a URL, or to its Unix socket, without TLS. A host name is
 /// resolved again on each call. `source` is used for the addresses of its own family.

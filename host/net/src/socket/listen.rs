@@ -7,11 +7,11 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use instar_config::limits;
 use instar_env::simulator::{self, Listener};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::{Stream, configure};
+use crate::limits;
 
 /// A listening socket that is not registered with a runtime.
 #[derive(Debug)]

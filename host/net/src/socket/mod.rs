@@ -14,13 +14,13 @@ mod tests;
 use std::io;
 use std::net::SocketAddr;
 
-use instar_config::limits;
-use socket2::{SockRef, TcpKeepalive};
-use tokio::net::TcpStream;
-
 pub use dial::{connect, first_to_connect};
 pub use listen::{Accepting, Listening, SocketFile};
+use socket2::{SockRef, TcpKeepalive};
 pub use stream::Stream;
+use tokio::net::TcpStream;
+
+use crate::limits;
 
 /// The address of the other end. `None` for a Unix socket.
 pub fn remote(stream: &Stream) -> Option<SocketAddr> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use instar_config::{
     AllowedNames, CertificateFiles, NameKind, OwnCertificate, TlsVersion, TransportSecurity,
-    limits, logging,
+    logging,
 };
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -24,6 +24,7 @@ use super::protocol::SUPPORTED;
 use super::reload::Watched;
 use super::trusted::{self, Purpose};
 use super::{Authorities, CertificateError, ServerStream, files, protocol, self_signed};
+use crate::limits;
 
 /// Accepts TLS connections from clients or from peers.
 #[derive(Debug)]

@@ -27,8 +27,6 @@ mod unsupported;
 use std::io;
 use std::path::PathBuf;
 
-use thiserror::Error;
-
 pub use acceptor::Acceptor;
 pub use connector::Connector;
 pub use expiry::CertificateFile;
@@ -39,6 +37,7 @@ pub use protocol::install_default_provider;
 pub use public_key::PublicKey;
 pub use self_check::check_peer_certificates;
 pub use stream::ServerStream;
+use thiserror::Error;
 pub use trusted::{Authorities, ServerVerifier};
 pub use unsupported::Unsupported;
 

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use instar_archive::envelope::{KeyError, Recipients};
 use instar_archive::{OpenStore, Store, StoreError};
-use instar_config::{ArchiveConfig, limits};
+use instar_config::ArchiveConfig;
 use instar_env::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use instar_env::thread;
 
@@ -34,6 +34,7 @@ use self::progress::Task;
 use self::segments::Segments;
 pub use self::source::Source;
 use self::source::Uploader;
+use crate::limits;
 
 /// How often the lag is computed.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);

@@ -7,12 +7,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use instar_archive::{Chain, Object, Point};
-use instar_config::{ArchiveConfig, limits};
+use instar_config::ArchiveConfig;
 use instar_metrics::metrics;
 use proto::instar::v1::ArchiveStatus;
 use tokio::sync::oneshot;
 
 use super::naming;
+use crate::limits;
 
 #[derive(Debug, Clone, Copy)]
 pub enum Task {

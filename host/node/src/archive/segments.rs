@@ -11,7 +11,6 @@ use bytes::Bytes;
 use instar_apply::TokenKey;
 use instar_archive::envelope::write_field;
 use instar_archive::{Chain, Kind, Object};
-use instar_config::limits;
 use instar_env::{Bug, RarePath, Runtime, thread};
 use prost::Message;
 use proto::instar::log::host_command::Kind as Command;
@@ -21,6 +20,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::naming;
 use super::progress::Task;
 use super::source::{BACKOFF_FACTOR, UploadError, Uploader, blank_token_key};
+use crate::limits;
 
 // In archive intervals:
 /// how often a member that does not lead looks up the archive's end;

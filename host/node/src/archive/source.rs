@@ -8,7 +8,7 @@ use std::sync::Arc;
 use instar_apply::{Handle, TokenKey};
 use instar_archive::envelope::{self, Recipients};
 use instar_archive::{Chain, Kind, Object, Point, Store, StoreError};
-use instar_config::{ArchiveConfig, limits};
+use instar_config::ArchiveConfig;
 use instar_metrics::metrics;
 use instar_raft::clock::wall_time_ms;
 use instar_raft::{MemberStatus, ProposeError};
@@ -20,6 +20,7 @@ use super::naming;
 use super::progress::Progress;
 use super::temporary_file::SpaceCheckedFile;
 use crate::Node;
+use crate::limits;
 
 /// After a failed upload, the next waits this many times as long as preparing it took. A full
 /// archive would otherwise keep a core busy.

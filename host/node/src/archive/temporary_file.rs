@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use instar_config::limits;
+use crate::limits;
 
 /// Makes file names unique within the process.
 static NEXT_FILE: AtomicU64 = AtomicU64::new(0);

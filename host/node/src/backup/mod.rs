@@ -18,13 +18,14 @@ use std::sync::Arc;
 
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
-use instar_config::{ETCD_CLUSTER_VERSION, limits};
+use instar_config::ETCD_CLUSTER_VERSION;
 use instar_raft::MemberRecord;
 use instar_storage::backup::{AUTH_BUCKETS, META, Place, TABLE_BUCKETS, place_of_meta_row};
 use instar_storage::{StorageError, TableId, Tables, View};
 use thiserror::Error;
 
 pub use self::stream::BackupStream;
+use crate::limits;
 
 /// etcd's buckets, in the order in which they are written.
 const BUCKETS: [&str; 10] = [

@@ -6,11 +6,11 @@
 use std::io::{self, ErrorKind, Write};
 
 use bytes::Bytes;
-use instar_config::limits;
 use instar_env::thread;
 use tokio::sync::mpsc;
 
 use super::{Backup, SnapshotError};
+use crate::limits;
 
 /// A backup that is being written. Dropping it ends that.
 pub struct BackupStream {

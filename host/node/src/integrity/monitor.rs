@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use instar_apply::DigestComparison;
-use instar_config::limits;
 use instar_env::memory;
 use instar_env::tick;
 use instar_raft::OutOfService;
@@ -23,6 +22,7 @@ use instar_storage::Views;
 use proto::{Alarm, AlarmKind};
 use tokio::time::Instant;
 
+use crate::limits;
 use crate::peer_queries::{has_peer_applied, query_leader};
 use crate::{Node, kv_requests, stall_alarm};
 

@@ -4,11 +4,12 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use instar_config::limits;
 use instar_env::thread::spawn_blocking;
 use instar_metrics::metrics;
 use instar_raft::{ExitStatus, ServiceStatus};
 use instar_storage::Scrub;
+
+use crate::limits;
 
 /// Runs on the Raft runtime until it shuts down. The first pass starts with the member.
 pub async fn run(mut scrub: Scrub, service: Arc<ServiceStatus>, exit: Arc<ExitStatus>) {

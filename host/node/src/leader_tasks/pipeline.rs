@@ -19,11 +19,12 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use instar_config::limits;
 use instar_env::RarePath;
 use instar_raft::error::ProposeError;
 use instar_raft::status::Checkpoints;
 use tokio::time::{Instant, sleep_until};
+
+use crate::limits;
 
 /// The shortest interval between overlapping steps: the resolution of timers.
 const MIN_INTERVAL: Duration = Duration::from_millis(1);

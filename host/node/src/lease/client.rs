@@ -4,11 +4,11 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use instar_config::limits;
 use instar_raft::error::ProposeError;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::lessor::{Lessor, LessorLinks};
+use crate::limits;
 use crate::{Ttl, TtlBatch, TtlRequest, TtlResponse, Ttls};
 
 /// The delay before retrying when the lease is about to be revoked, or the leader has just stepped

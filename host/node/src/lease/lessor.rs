@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use instar_apply::{Handle, Observer};
-use instar_config::{limits, logging};
+use instar_config::logging;
 use instar_env::{Bug, RarePath, tunable};
 use instar_metrics::metrics;
 use instar_raft::error::ProposeError;
@@ -20,6 +20,7 @@ use super::command;
 use super::retries::Grant;
 use super::row::LeaseTables;
 use super::timers::{Renewal, Timers};
+use crate::limits;
 use crate::{PeerTtlBatch, Ttl, TtlRequest, Ttls};
 
 /// The delay before retrying a failed proposal.

@@ -10,7 +10,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::time::{Duration, Instant};
 
-use instar_config::limits;
+use crate::limits;
 
 /// A lease's ID, and the index of the entry that granted it.
 pub type Grant = (i64, u64);

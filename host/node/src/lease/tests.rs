@@ -167,7 +167,7 @@ fn leases_expire_soon_after_all_have_failed() {
     all.iter().for_each(|id| timers.written(&lease(*id, 5), start));
     expire_until(&mut timers, &mut now, start + s(60), &all, Duration::ZERO);
     assert_eq!(left(&timers, now), all);
-    let end = now + instar_config::limits::LEASE_RETRY_MAX + s(1);
+    let end = now + crate::limits::LEASE_RETRY_MAX + s(1);
     expire_until(&mut timers, &mut now, end, &[], Duration::ZERO);
     assert!(left(&timers, now).is_empty());
 }

@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use instar_config::limits::LOAD_LEASES;
 use proto::instar::peer::LoadResponse as Part;
 use proto::instar::v1::{TopRequest, TopRow, Usage};
 
 use super::rows;
+use crate::limits::LOAD_LEASES;
 
 #[derive(Default)]
 pub struct Leases(Mutex<BTreeMap<i64, Granted>>);

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use instar_config::limits::SLOW_REQUEST_LINES;
+use crate::limits::SLOW_REQUEST_LINES;
 
 #[derive(Default)]
 pub struct LineLimit {

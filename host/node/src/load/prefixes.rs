@@ -4,7 +4,8 @@
 //! `/a/` and `a/` both have depth 1.
 
 use bytes::Bytes;
-use instar_config::limits;
+
+use crate::limits;
 
 /// The part of a client's bytes that is kept as a name.
 pub fn cut(name: &[u8]) -> &[u8] {

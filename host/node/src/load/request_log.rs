@@ -10,12 +10,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, Guard};
+use instar_config::RequestLogConfig;
 use instar_config::logging::RotatingFile;
-use instar_config::{RequestLogConfig, limits};
 use instar_env::thread;
 use instar_metrics::metrics;
 pub use proto::instar::v1::FollowRequest as Filter;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+
+use crate::limits;
 
 /// The shortest time between two warnings about dropped lines.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::hash::Hash;
 
-use instar_config::limits;
 use proto::instar::peer::LoadResponse as Part;
 use proto::instar::v1::top_request::By;
 use proto::instar::v1::{TopRequest, TopRow, Usage};
 
 use super::prefixes::{directory, shorten};
 use super::sketch::{KEY_LEVEL, Sketch, level_of};
+use crate::limits;
 
 /// Usage by client, method and key.
 #[derive(Default)]

@@ -5,10 +5,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use instar_apply::MachineDigest;
-use instar_config::limits;
 use instar_metrics::Totals;
 use proto::instar::v1::Sample;
 use proto::instar::v1::sample::Event;
+
+use crate::limits;
 
 /// The member's counters at one moment.
 #[derive(Debug, Clone)]

@@ -14,9 +14,9 @@ use std::hash::{BuildHasher, Hash};
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
-use instar_config::limits::{SKETCH_DEPTH, SKETCH_NAMES};
 
 use super::prefixes::{cut, directory_ends};
+use crate::limits::{SKETCH_DEPTH, SKETCH_NAMES};
 
 /// The level of whole keys.
 pub const KEY_LEVEL: usize = SKETCH_DEPTH + 1;

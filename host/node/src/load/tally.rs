@@ -2,12 +2,12 @@
 
 use std::time::Instant;
 
-use instar_config::limits::LOAD_INTERVAL;
 use proto::instar::peer::LoadResponse as Part;
 use proto::instar::v1::{TopRequest, Usage};
 
 use super::rows::Table;
 use super::source::Source;
+use crate::limits::LOAD_INTERVAL;
 
 pub struct Tally {
     previous: Table,

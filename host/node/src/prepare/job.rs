@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use instar_apply::machine::migration_trial::Room;
 use instar_apply::machine::upload_views::UploadViews;
 use instar_apply::machine::{load, schema};
-use instar_config::limits::DRY_RUN_MEMORY_BYTES;
 use instar_env::thread::spawn_blocking;
 use instar_runtime::{ComponentRegistry, Machine};
 use instar_storage::{View, Views};
@@ -23,6 +22,7 @@ use super::dry_run::{self, Report, Subject};
 use super::refusal::Refusal;
 use super::replay::Recent;
 use crate::background::{self, Cancellation};
+use crate::limits::DRY_RUN_MEMORY_BYTES;
 
 /// A dry run that ends sooner makes a single report.
 const FIRST_REPORT: Duration = Duration::from_secs(2);

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use instar_apply::host_table::MachineDigest;
 use instar_apply::module::commands::{is_disabled_by_failures, module_slots};
-use instar_config::limits::MODULE_FAILURES;
 use instar_env::thread::spawn_blocking;
 use instar_metrics::metrics;
 use instar_runtime::{ComponentRegistry, Fault};
@@ -14,6 +13,7 @@ use proto::instar::log as pb;
 use proto::instar::v1::FailurePolicy;
 
 use super::refusal::{COMPILER_PANICKED, DIGEST_MISMATCH, Refusal};
+use crate::limits::MODULE_FAILURES;
 
 /// Drops the telemetry and metrics of removed modules.
 pub(crate) fn forget_removed(

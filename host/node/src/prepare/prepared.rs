@@ -1,13 +1,13 @@
 //! What this member has found out about one component, and the readiness report that says so.
 
 use instar_apply::stall::Backoff;
-use instar_config::limits;
 use proto::instar::log as pb;
 use proto::instar::v1::dry_run::Status;
 
 use super::dry_run::Report;
 use super::job::Job;
 use super::refusal::Refusal;
+use crate::limits;
 
 /// What a state machine's result depends on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -24,7 +24,6 @@ use instar_apply::failure::ApplyFailure;
 use instar_apply::machine::probation::{Probation, Regression};
 use instar_apply::machine::readable;
 use instar_apply::machine::whole_state::{Progress, Unproven};
-use instar_config::limits;
 use instar_env::thread::spawn_blocking;
 use instar_raft::log::store::LogStore;
 use instar_raft::types::Entry;
@@ -34,6 +33,8 @@ use prost::Message;
 use proto::etcdserverpb::{InternalRaftRequest, TxnRequest, request_op};
 use proto::instar::{kv, log as pb};
 use xxhash_rust::xxh3::Xxh3;
+
+use crate::limits;
 
 /// The commands to replay.
 #[derive(Default)]

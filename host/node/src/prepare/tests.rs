@@ -7,7 +7,6 @@ use instar_apply::host_table;
 use instar_apply::machine::schema;
 use instar_apply::testing::fake_log::{Log, digest_of};
 use instar_apply::testing::{Replica, machines, twin};
-use instar_config::limits;
 use instar_runtime::{BUILT_IN, ComponentRegistry, Description, Machine};
 use instar_storage::{AppliedId, AppliedState};
 use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
@@ -20,6 +19,7 @@ use proto::instar::v1::dry_run::Status;
 use super::dry_run::{self, Report, Subject};
 use super::job::{Runner, slots_and_machine};
 use super::replay::{last_commands, replay};
+use crate::limits;
 
 /// The replay result of a member whose log starts at `first` and is read in chunks of `chunk_len`
 /// entries.

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use instar_config::{ClientLimit, ClientSetting, DEFAULT_WEIGHT, Subject, limits};
+use instar_config::{ClientLimit, ClientSetting, DEFAULT_WEIGHT, Subject};
 
 use super::connection::{Connection, Reservation};
 use super::rate_limit::RateLimit;
 use super::tenants::Tenant;
 use super::work::Work;
+use crate::limits;
 
 /// The identity that shares are given to. It is the same on all of a client's connections.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_config::limits;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::work::Work;
+use crate::limits;
 
 #[derive(Debug)]
 pub struct Connection {

@@ -13,9 +13,10 @@
 
 use std::collections::BTreeMap;
 
-use instar_config::{DEFAULT_WEIGHT, limits};
+use instar_config::DEFAULT_WEIGHT;
 
 use super::client::{Client, ClientId};
+use crate::limits;
 
 /// Virtual times and backlogs are scaled by this, so that dividing by a weight loses little.
 const SCALE: u128 = 1 << 20;

@@ -40,7 +40,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use instar_config::{ClientLimit, limits};
+use instar_config::ClientLimit;
 use instar_env::tunable;
 use instar_metrics::{QueueMetrics, metrics};
 use instar_raft::MemberStatus;
@@ -58,6 +58,7 @@ pub use self::refused::Refused;
 pub use self::tenants::{Permit, Tenant, Tenants};
 pub use self::work::Work;
 use self::write_window::WriteWindow;
+use crate::limits;
 
 /// The scheduler of one member.
 pub struct Scheduler {

@@ -4,13 +4,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use instar_config::limits;
 use instar_env::tunable;
 use instar_metrics::QueueMetrics;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
 use super::refused::Refused;
+use crate::limits;
 
 /// A client that was idle may make this much time's worth of requests at once.
 const BURST: Duration = Duration::from_secs(1);

@@ -13,12 +13,12 @@
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use instar_config::limits;
 use instar_env::{thread, tunable};
 
 use super::connection::Reservation;
 use super::gate::{Gate, Memory, Slot};
 use super::work::Work;
+use crate::limits;
 
 /// The gates that a read passes once it is not small.
 #[derive(Clone)]

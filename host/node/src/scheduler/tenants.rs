@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use instar_config::limits;
 use proto::instar::v1 as pb;
 
 use super::rate_limit::RateLimit;
+use crate::limits;
 
 /// The tenants of the users that have called this member.
 pub struct Tenants {

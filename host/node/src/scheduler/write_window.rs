@@ -10,9 +10,8 @@
 
 use std::time::Duration;
 
-use instar_config::limits;
-
 use super::fair_queue::Limits;
+use crate::limits;
 
 /// The limits change in steps of this size, because a change visits every waiting client.
 const STEP_BYTES: usize = 512 << 10;

@@ -3,7 +3,6 @@
 use std::future::pending;
 
 use futures_util::future::join_all;
-use instar_config::limits;
 use instar_raft::openraft::network::RPCOption;
 use instar_raft::openraft::{RaftNetworkFactory, RaftNetworkV2};
 use instar_raft::state_machine::snapshot_of;
@@ -11,6 +10,7 @@ use instar_raft::transport::client::Network;
 use tokio::task::JoinHandle;
 
 use super::*;
+use crate::limits;
 
 /// A log of small entries is never purged by fewer than `LOG_PURGE_ENTRIES`.
 const MISSED_PUTS: u64 = 2 * limits::LOG_PURGE_ENTRIES;

@@ -10,7 +10,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use instar_apply::WatchEvent;
-use instar_config::limits;
 use instar_env::{Bug, RarePath, tunable};
 use prost::Message;
 use proto::instar::kv;
@@ -23,6 +22,7 @@ use super::page_cache::{Page, PageError};
 use super::throttle::Throttle;
 use super::watcher::{SyncState, WatcherKey};
 use super::watcher_index::WatcherIndex;
+use crate::limits;
 
 /// Watchers caught up from memory before yielding to other tasks.
 const WATCHERS_AT_ONCE: usize = 256;

@@ -8,7 +8,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use instar_apply::{EventBatch, EventFeed, PrefixFilter, WatchEvent};
-use instar_config::{Caches, limits};
+use instar_config::Caches;
 use instar_env::{Bug, RarePath, tunable};
 use instar_metrics::metrics;
 use proto::instar::v1::TopRow;
@@ -19,6 +19,7 @@ use super::page_cache::{PageCache, ReadError};
 use super::stream::Stream;
 use super::watcher::{SyncState, WatchRequest, Watcher, WatcherKey};
 use super::watcher_index::WatcherIndex;
+use crate::limits;
 
 /// The watch ID that stands for all watchers of a stream, or for an invalid one.
 const ALL_WATCHERS: i64 = -1;

@@ -6,9 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use instar_apply::WatchEvent;
-use instar_config::limits;
 use instar_env::tunable;
 use instar_metrics::metrics;
+
+use crate::limits;
 
 /// One WatchResponse.
 #[derive(Debug, Clone)]

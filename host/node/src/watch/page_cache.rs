@@ -7,8 +7,9 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use instar_apply::WatchEvent;
-use instar_config::limits;
 use tokio::sync::OnceCell;
+
+use crate::limits;
 
 /// The failure of a query for past events.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

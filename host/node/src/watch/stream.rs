@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use instar_config::limits;
 use proto::instar::v1::TopRow;
 
 use super::outbox::Outbox;
 use super::watcher::{Watcher, WatcherKey};
+use crate::limits;
 
 #[derive(Debug, Default)]
 pub struct Stream {

@@ -1,10 +1,10 @@
 //! Lists a hub's watchers, for the Load service.
 
-use instar_config::limits;
 use proto::instar::v1::TopRow;
 
 use super::hub::Hub;
 use super::intervals::End;
+use crate::limits;
 
 pub struct Surveyed<'a> {
     pub owner: &'a TopRow,

@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use instar_apply::{EventFeed, WatchEvent};
-use instar_config::limits;
 use prost::Message;
 use proto::instar::kv;
 use proto::mvccpb::KeyValue;
@@ -16,6 +15,7 @@ use rand::{Rng, SeedableRng};
 
 use super::delivery::Delivery;
 use super::*;
+use crate::limits;
 
 /// A fake store that serves queries for past events as the state machine would.
 #[derive(Debug, Default)]

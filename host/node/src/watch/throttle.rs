@@ -10,8 +10,9 @@
 use std::time::Duration;
 
 use instar_apply::EventFeed;
-use instar_config::limits;
 use tokio::time::{Instant, sleep_until};
+
+use crate::limits;
 
 /// Paces the work on successive segments.
 pub struct Throttle<'f> {

@@ -12,13 +12,13 @@ use instar_apply::machine::schema;
 use instar_apply::machine::whole_state::{self, Progress, Unproven};
 use instar_apply::{RecoveredState, as_activated};
 use instar_config::Caches;
-use instar_config::limits::DRY_RUN_MEMORY_BYTES;
 use instar_node::open_state;
 use instar_runtime::Machine;
 use instar_storage::{DataDir, Identity, TableKind, View};
 
 use super::replica::Failed;
 use super::{Checked, Line};
+use crate::limits::DRY_RUN_MEMORY_BYTES;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 

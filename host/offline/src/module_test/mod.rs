@@ -19,11 +19,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use instar_apply::{MachineReader, Origin, ReadMode, SharedQuerier, row_prefix};
 use instar_config::Environment;
-use instar_config::limits::{
-    LOG_LINES_PER_CALL, MODULE_DEFAULT_FUEL, MODULE_DEFAULT_MEMORY_BYTES,
-    MODULE_DEFAULT_QUERY_FUEL, MODULE_FUEL, MODULE_MAX_FUEL, MODULE_MAX_MEMORY_BYTES,
-    MODULE_MAX_QUERY_FUEL,
-};
 use instar_runtime::{
     Access, BUILT_IN, BuiltInCode, CallError, Configured, Fault, Hook, LocalFailure, Machine,
     Module, Moment, QueryError, Rejection, Reply, Runtime, RuntimeError, StepError, Telemetry,
@@ -37,6 +32,11 @@ use thiserror::Error;
 
 use self::reader::{TestReader, keys_by_lease};
 use self::wire::{Answer, Done, Export, Request};
+use crate::limits::{
+    LOG_LINES_PER_CALL, MODULE_DEFAULT_FUEL, MODULE_DEFAULT_MEMORY_BYTES,
+    MODULE_DEFAULT_QUERY_FUEL, MODULE_FUEL, MODULE_MAX_FUEL, MODULE_MAX_MEMORY_BYTES,
+    MODULE_MAX_QUERY_FUEL,
+};
 
 /// The state machine's key table, named after etcd's bucket.
 const KEYS: &str = "key";

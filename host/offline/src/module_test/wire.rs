@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use instar_config::limits::MODULE_TIMER_INTERVAL_MS;
 use instar_runtime::{Actor, Rejection, Reply, Timer, TouchedKey, Written};
 use serde::{Deserialize, Serialize};
+
+use crate::limits::MODULE_TIMER_INTERVAL_MS;
 
 /// The call to run, and all the state that it sees.
 #[derive(Deserialize)]

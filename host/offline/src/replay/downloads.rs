@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use instar_archive::{Object, Store, StoreError};
-use instar_config::limits;
 use instar_env::thread::{self, JoinHandle};
+
+use crate::limits;
 
 type Download = JoinHandle<Result<File, StoreError>>;
 

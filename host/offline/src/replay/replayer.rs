@@ -10,7 +10,7 @@ use instar_apply::{Observer, Replay};
 use instar_archive::envelope::{Identities, KeyError, ReadError, Reader};
 use instar_archive::job::Message;
 use instar_archive::{Catalog, Kind, Object, PlanError, Store, StoreError};
-use instar_config::{ArchiveUrlError, Caches, limits};
+use instar_config::{ArchiveUrlError, Caches};
 use instar_node::backup::SnapshotError;
 use instar_node::open_state::{self, OpenError};
 use instar_raft::types::{self, Entry};
@@ -20,6 +20,7 @@ use instar_storage::{
 };
 
 use super::downloads::Downloads;
+use crate::limits;
 
 /// How often the archive is listed again because an object has gone. It may just have expired.
 const LISTINGS_AGAIN: u32 = 3;

@@ -13,7 +13,6 @@ use std::cmp::Reverse;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use instar_config::limits;
 use instar_env::{RarePath, tick};
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -22,6 +21,7 @@ use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use tokio::sync::{Notify, watch};
 
 use super::timer::{ElectionTimer, Timing};
+use crate::limits;
 use crate::log::store::LogStore;
 use crate::reconfigure::changer::MembershipChanger;
 use crate::state_machine::Raft;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use instar_config::{AutoJoin, Url, limits};
+use instar_config::{AutoJoin, Url};
 use instar_env::{Bug, RarePath};
 use instar_storage::Views;
 use proto::instar::peer as pb;
@@ -12,6 +12,7 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
 use super::place::{self, Place};
+use crate::limits;
 use crate::log::store::LogStore;
 use crate::peer_service::PeerHandler;
 use crate::read::leader_client::LeaderClient;

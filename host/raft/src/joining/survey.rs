@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use instar_config::{Url, limits};
+use instar_config::Url;
 use proto::instar::peer as pb;
 use proto::instar::peer::auto_join_client::AutoJoinClient;
 use proto::instar::peer::join_response::Outcome;
 use proto::instar::peer::peer_client::PeerClient;
 use tonic::transport::Channel;
 
+use crate::limits;
 use crate::transport::connector::PeerConnector;
 use crate::transport::error::PeerError;
 

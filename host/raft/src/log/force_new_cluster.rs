@@ -9,13 +9,13 @@
 
 use std::collections::BTreeMap;
 
-use instar_config::limits;
 use instar_storage::{Log, LogBatch};
 use openraft::entry::EntryPayload;
 
 use super::store::Recovered;
 use crate::error::StartError;
 use crate::history;
+use crate::limits;
 use crate::membership::AppliedMembership;
 use crate::types::{
     self, Command, Entry, LeaderId, LogId, Member, MemberAttributes, Membership, StoredMembership,

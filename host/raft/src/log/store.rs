@@ -28,7 +28,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use futures_util::{Stream, StreamExt, stream};
-use instar_config::limits;
 use instar_env::thread::spawn_blocking;
 use instar_env::{RarePath, tunable};
 use instar_storage::LogReader;
@@ -40,6 +39,7 @@ use openraft::{LogState, OptionalSend, RaftLogReader};
 use super::error::LogError;
 use super::sizes::LogSizes;
 use super::writer::{LogTask, LogWriter};
+use crate::limits;
 use crate::status::MemberStatus;
 use crate::types::{self, Entry, LogId, TypeConfig, Vote};
 

@@ -12,8 +12,9 @@
 use std::sync::MutexGuard;
 use std::time::Duration;
 
-use instar_config::limits;
 use instar_env::{Monitor, RarePath, tunable};
+
+use crate::limits;
 
 /// Counts the log writer's tasks, in the order in which they are sent.
 #[derive(Default)]

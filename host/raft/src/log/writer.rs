@@ -25,7 +25,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use instar_config::limits;
 use instar_env::mpsc::{self, Receiver, SyncSender};
 use instar_env::thread::{self, JoinHandle, Steps};
 use instar_env::{Bug, RarePath, tunable};
@@ -36,6 +35,7 @@ use openraft::storage::IOFlushed;
 use super::error::LogError;
 use super::flush_callbacks::FlushCallbacks;
 use super::sync_scheduler::SyncScheduler;
+use crate::limits;
 use crate::status::MemberStatus;
 use crate::types::{self, Entry, TypeConfig};
 

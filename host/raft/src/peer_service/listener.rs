@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::{Stream, StreamExt};
-use instar_config::limits;
 use instar_net::socket::{self, Accepting};
 use instar_net::tls::{Acceptor, ServerStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Sleep, sleep};
 use tonic::transport::server::Connected;
+
+use crate::limits;
 
 /// Accepts connections while slots are free, and closes any others immediately. TLS handshakes run
 /// concurrently, so a slow one delays no other.

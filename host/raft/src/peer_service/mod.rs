@@ -25,7 +25,7 @@ pub use handler::{HandlerError, PeerHandler};
 use http::header::{CONTENT_TYPE, ORIGIN};
 use http::{Method, StatusCode};
 use identity::IdentityCheck;
-use instar_config::{limits, versions};
+use instar_config::versions;
 use instar_env::tunable;
 use instar_net::socket::{Accepting, Listening};
 use instar_net::tls::Acceptor;
@@ -58,6 +58,7 @@ use super::transport::client::{PeerError, Peers};
 use super::transport::error::SnapshotError;
 use super::transport::snapshot as snapshot_stream;
 use super::types::{self, DecodeError, Proposal, TypeConfig, Vote};
+use crate::limits;
 
 /// Where an etcd follower forwards requests to its leader, which this member may have been before a
 /// take-over. The follower would take 404 to mean that the lease or the member does not exist.

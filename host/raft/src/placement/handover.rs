@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use instar_config::limits;
 use instar_env::RarePath;
 use proto::instar::peer::ProbeResponse;
 use proto::instar::v1::RoundTrips;
 
 use super::probe;
+use crate::limits;
 use crate::reconfigure::changer::MembershipChanger;
 use crate::transport::client::Peers;
 use crate::types::priority;

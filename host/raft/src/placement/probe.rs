@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use instar_config::limits;
 use instar_metrics::{member_label, metrics};
 use proto::instar::peer::ProbeResponse;
 use proto::instar::v1::{RoundTrip, RoundTrips};
 use tokio::time::{timeout, timeout_at};
 
+use crate::limits;
 use crate::status::MemberStatus;
 use crate::transport::client::Peers;
 

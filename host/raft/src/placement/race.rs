@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, select_all};
-use instar_config::limits;
 use tokio::time::{Instant, sleep_until};
 
+use crate::limits;
 use crate::transport::client::{FetchProgress, PeerError};
 use crate::transport::error::SnapshotError;
 

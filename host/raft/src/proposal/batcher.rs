@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use instar_config::limits;
 use tokio::sync::Notify;
 
+use crate::limits;
 use crate::types::Proposal;
 
 /// The proposals that have not been sent yet.

@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
-use instar_config::limits;
 use instar_env::{Bug, RarePath, tunable};
 use openraft::errors::{ClientWriteError, Fatal};
 use openraft::raft::{WriteOption, WriteResult};
@@ -23,6 +22,7 @@ use super::retry_queue::RetryQueue;
 use crate::clock::{ReplicatedClock, wall_time_ms};
 use crate::error::ProposeError;
 use crate::handle::RaftHandles;
+use crate::limits;
 use crate::state_machine::Raft;
 use crate::status::MemberStatus;
 use crate::transport::client::Peers;

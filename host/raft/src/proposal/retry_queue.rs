@@ -5,8 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use instar_config::limits;
-
+use crate::limits;
 use crate::types::{Proposal, ProposalId};
 
 const RETRY_DELAY: Duration = Duration::from_millis(20);

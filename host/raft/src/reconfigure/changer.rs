@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use instar_config::{limits, logging};
+use instar_config::logging;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Instant, Precondition, RaftMetrics, ServerState};
@@ -19,6 +19,7 @@ use thiserror::Error;
 use tokio::sync::Mutex;
 
 use crate::error::{MoveLeaderError, ProposeError};
+use crate::limits;
 use crate::membership::{
     ChangePolicy, ChangeRejected, ClusterView, MemberRecord, MembershipChange, records,
 };

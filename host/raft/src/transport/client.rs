@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use instar_config::{Url, limits};
+use instar_config::Url;
 use proto::etcdserverpb::StatusResponse;
 use proto::instar::log::History;
 use proto::instar::peer as pb;
@@ -34,6 +34,7 @@ use super::peer_state::PeerState;
 use super::snapshot::{self as snapshot_stream, Received};
 use super::stream_pool::StreamPool;
 use crate::error::MoveLeaderError;
+use crate::limits;
 use crate::membership::MembershipChange;
 use crate::reconfigure::changer::Attempt;
 use crate::reconfigure::wire as change_messages;

@@ -28,11 +28,11 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::{Stream, StreamExt, stream};
-use instar_config::limits;
 use instar_env::RarePath;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Instant, timeout_at};
 
+use crate::limits;
 use crate::status::MembershipStatus;
 use crate::types::{LogId, TypeConfig, end_of};
 

@@ -12,7 +12,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Buf, Bytes};
 use futures_util::{Stream, StreamExt, stream};
-use instar_config::limits;
 use instar_env::thread::{spawn_blocking, wait};
 use instar_env::tunable;
 use instar_storage::{AppliedState, View, files, snapshot};
@@ -23,6 +22,7 @@ use super::error::SnapshotError;
 use super::snapshot_progress::{Direction, TransferReport};
 use super::snapshot_sink::ChunkSink;
 use super::snapshot_space::Space;
+use crate::limits;
 use crate::state_machine::{Snapshot, SnapshotData, SnapshotMeta, applied_state};
 use crate::temporary_file::TemporaryFile;
 use crate::types::{self, Vote};

@@ -4,8 +4,9 @@ use std::fmt::Display;
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use instar_config::limits;
 use instar_metrics::{Transfers, member_label, metrics};
+
+use crate::limits;
 
 #[derive(Debug, Clone, Copy)]
 pub enum Direction {

@@ -14,11 +14,11 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use instar_config::limits;
 use instar_env::{RarePath, thread};
 use tokio::sync::mpsc;
 
 use super::snapshot_space::SpaceCheckedFile;
+use crate::limits;
 
 /// How often a full queue is checked. The channel has no blocking send with a timeout.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);

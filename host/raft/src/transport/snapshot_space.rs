@@ -5,9 +5,8 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use instar_config::limits;
-
 use super::error::SnapshotError;
+use crate::limits;
 
 /// Counts what a transfer writes to a disk, and stops it when less than
 /// `limits::SNAPSHOT_RESERVE_BYTES` are free.

@@ -16,7 +16,6 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use instar_config::limits;
 use instar_storage::component_digest;
 use wasmtime::Engine;
 use wasmtime::component::Component;
@@ -25,6 +24,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::cache::{self, Access, Artefact, CacheFile};
 use super::ruleset::Ruleset;
 use super::{ENGINE_VERSION, GuestKind, REWRITE_VERSION, compile_component, ownership};
+use crate::limits;
 
 const SHIPPED_FILE: &str = "instar.cwasm";
 /// The server may run as any user.

@@ -14,7 +14,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use instar_config::{ARCHITECTURE, limits, logging};
+use instar_config::{ARCHITECTURE, logging};
 use instar_storage::{create_private, create_private_directory};
 use wasmtime::component::Component;
 use wasmtime::{Engine, Module};
@@ -22,6 +22,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::ruleset::Ruleset;
 use super::{ENGINE_VERSION, REWRITE_VERSION, ownership};
+use crate::limits;
 
 /// How often a process checks whether another one has finished compiling.
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -5,12 +5,12 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use instar_config::limits::COMPILATIONS;
 use instar_env::mpsc::{SyncSender, sync_channel};
 use instar_env::panics;
 use instar_env::thread;
 
 use crate::RuntimeError;
+use crate::limits::COMPILATIONS;
 
 type Job = Box<dyn FnOnce() + Send>;
 

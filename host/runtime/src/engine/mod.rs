@@ -20,9 +20,6 @@ pub(crate) mod validate;
 use depth::DepthLimit;
 use features::features;
 use fuel::Budgets;
-use instar_config::limits::{
-    MACHINE_INSTANCES, MACHINE_MEMORY_BYTES, MODULE_INSTANCES, MODULE_MEMORY_BYTES,
-};
 use prices::Prices;
 use rewrite::RewriteError;
 use ruleset::Ruleset;
@@ -30,6 +27,10 @@ use wasmtime::component::Component;
 use wasmtime::{
     CodeBuilder, Config, Enabled, Engine, InstanceAllocationStrategy, OptLevel,
     PoolingAllocationConfig, RegallocAlgorithm, Strategy, WasmFeatures,
+};
+
+use crate::limits::{
+    MACHINE_INSTANCES, MACHINE_MEMORY_BYTES, MODULE_INSTANCES, MODULE_MEMORY_BYTES,
 };
 
 /// The exact wasmtime version, which is part of the cache key. Wasmtime accepts compiled code from
@@ -223,11 +224,11 @@ const _: () = {
 
 #[cfg(test)]
 mod tests {
-    use instar_config::limits::*;
     use xxhash_rust::xxh3::xxh3_64;
 
     use super::*;
     use crate::Budget;
+    use crate::limits::*;
 
     macro_rules! pinned {
         ($($value:expr => $pinned:expr,)*) => {

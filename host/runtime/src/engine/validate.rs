@@ -1,9 +1,9 @@
 //! Checks on a component before it is compiled, and on the names that it declares.
 
-use instar_config::limits::{COMPONENT_FUNCTIONS, MACHINE_NAME_BYTES};
 use wasmtime::wasmparser::{Parser, Payload};
 
 use crate::RuntimeError;
+use crate::limits::{COMPONENT_FUNCTIONS, MACHINE_NAME_BYTES};
 
 /// Rejects bytes that are not a component, with a shorter message than wasmtime's.
 pub(crate) fn check_preamble(component: &[u8]) -> Result<(), RuntimeError> {

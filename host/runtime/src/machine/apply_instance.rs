@@ -15,11 +15,11 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use instar_config::limits::APPLIED_BATCHES;
 use wasmtime::component::{ComponentExportIndex, InstancePre, TypedFunc};
 
 use super::abi;
 use super::host_state::{HostState, Instance, Source};
+use crate::limits::APPLIED_BATCHES;
 use crate::{CallError, Fault, LocalFailure};
 
 /// The result of the long-running call, which ends only by failing. The state is `None` if

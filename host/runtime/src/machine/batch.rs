@@ -3,9 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use instar_config::limits::ENTRIES_AT_ONCE_BYTES;
-
 use super::{abi, codec};
+use crate::limits::ENTRIES_AT_ONCE_BYTES;
 use crate::{Entry, Outcome};
 
 /// Decides whether to begin another entry.

@@ -1,10 +1,10 @@
 //! The packed byte lists of `wit/machine.wit`: row changes, entries, outcomes and count requests.
 
-use instar_config::limits::ENTRY_EVENTS;
-use instar_config::limits::{CHECKSUM_BYTES, CHECKSUM_ROWS};
 use instar_storage::ChecksumRequest;
 
 use super::outcome::UncheckedOutcome;
+use crate::limits::ENTRY_EVENTS;
+use crate::limits::{CHECKSUM_BYTES, CHECKSUM_ROWS};
 use crate::{Entry, Rejection};
 
 /// Decodes a packed list. Methods return `None` for malformed input.

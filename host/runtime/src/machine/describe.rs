@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use instar_config::limits::{HOST_TABLES_FROM, MACHINE_TABLES};
 use instar_storage::{TableKind, TableSpec};
 use wasmtime::component::{Component, ComponentExportIndex, InstancePre};
 
@@ -10,6 +9,7 @@ use super::abi;
 use super::host_state::{HostState, Instance, Source};
 use super::wit_version::WitVersion;
 use crate::engine::validate::is_name;
+use crate::limits::{HOST_TABLES_FROM, MACHINE_TABLES};
 use crate::{Budget, Description, RuntimeError};
 
 /// The indices of a state machine's exported functions.

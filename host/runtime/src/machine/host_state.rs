@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use instar_config::limits::{ROW_KEY_BYTES, ROW_VALUE_BYTES};
 use instar_config::{Environment, GuestRules};
 use instar_storage::{Overlay, Rebuild, StorageError, TableId, TableKind, Tables};
 
@@ -11,6 +10,7 @@ use super::apply_instance::BatchSlot;
 use super::batch::ApplyBatch;
 use super::outcome::{self, UncheckedOutcome};
 use super::written::{Written, key_too_long};
+use crate::limits::{ROW_KEY_BYTES, ROW_VALUE_BYTES};
 use crate::sandbox::{self, CallState, StoreData};
 use crate::{Budget, Description, Fault};
 

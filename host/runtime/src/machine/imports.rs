@@ -6,7 +6,6 @@
 
 use std::ops::ControlFlow;
 
-use instar_config::limits::{MACHINE_LOG_LINE_BYTES, PAGE_BYTES};
 use instar_config::logging;
 use instar_storage::{Checksum, ChecksumRequest, TableKind};
 use wasmtime::component::{Linker, WasmList, WasmStr};
@@ -21,6 +20,7 @@ use super::wit_version::WitVersion;
 use super::written::Written;
 use crate::Fault;
 use crate::engine::fuel::{PER_ROW_READ, PER_ROW_WRITTEN};
+use crate::limits::{MACHINE_LOG_LINE_BYTES, PAGE_BYTES};
 use crate::sandbox::{Abort, charge, or_abort, spend};
 
 type Cx<'a> = StoreContextMut<'a, HostState>;

@@ -6,10 +6,10 @@
 
 use bytes::Bytes;
 use instar_config::Environment;
-use instar_config::limits::{ENTRY_EVENTS, RESPONSE_BYTES};
 use instar_storage::{Overlay, TableId, TableKind};
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::limits::{ENTRY_EVENTS, RESPONSE_BYTES};
 use crate::{Fault, Outcome, Rejection, RowRef};
 
 /// gRPC's `INTERNAL`.
@@ -188,11 +188,11 @@ fn finish(mut outcome: Outcome, overlay: &mut Overlay, environment: Environment)
 
 #[cfg(test)]
 mod tests {
-    use instar_config::limits::ENTRY_PREFIX_EVENTS;
     use instar_storage::testing::scratch;
     use instar_storage::{State, TableSpec, files};
 
     use super::*;
+    use crate::limits::ENTRY_PREFIX_EVENTS;
 
     #[test]
     fn prefix_events_are_expanded_and_bounded() {

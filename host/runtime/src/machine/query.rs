@@ -7,16 +7,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_config::limits::{
-    CONTINUATION_BYTES, MACHINE_METRIC_HELP_BYTES, MACHINE_METRICS, MACHINE_NAME_BYTES,
-    QUERIES_PER_INSTANCE, QUERY_INSTANCE_BYTES, QUERY_RESPONSE_BYTES,
-};
 use instar_metrics::MachineGauge;
 use instar_storage::{Tables, View};
 use wasmtime::component::TypedFunc;
 
 use super::host_state::{Instance, Source};
 use super::{Machine, abi};
+use crate::limits::{
+    CONTINUATION_BYTES, MACHINE_METRIC_HELP_BYTES, MACHINE_METRICS, MACHINE_NAME_BYTES,
+    QUERIES_PER_INSTANCE, QUERY_INSTANCE_BYTES, QUERY_RESPONSE_BYTES,
+};
 use crate::{Admission, Budget, CallError, Fault, QueryError, QueryResponse, Rejection, Route};
 
 type Replied<T> = Result<T, abi::Rejection>;

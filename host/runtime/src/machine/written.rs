@@ -9,11 +9,10 @@
 //! - Earned fuel refills the budget but never exceeds it, so entries that share a budget cannot pass
 //!   it on to each other.
 
-use instar_config::limits::{
+use crate::Fault;
+use crate::limits::{
     ENTRY_WRITE_BYTES, ENTRY_WRITES, REMOVAL_EXTRA_BYTES, REMOVAL_WRITES, ROW_KEY_BYTES,
 };
-
-use crate::Fault;
 
 /// The fuel that a removed row earns, and each byte of its key. The built-in state machine needs
 /// under a fifth of either.

@@ -1,8 +1,8 @@
 //! The lines that a module logs in one call, within the limits.
 
-use instar_config::limits::{LOG_LINES_PER_CALL, MACHINE_LOG_LINE_BYTES};
 use instar_config::logging;
 
+use crate::limits::{LOG_LINES_PER_CALL, MACHINE_LOG_LINE_BYTES};
 pub(super) use crate::sandbox::abi::LogLevel as Level;
 
 #[derive(Default)]

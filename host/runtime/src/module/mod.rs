@@ -23,7 +23,6 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use instar_config::limits::{MACHINE_NAME_BYTES, MODULE_RESULT_BYTES};
 use instar_config::{Environment, MODULE_NAME_SECTION};
 use instar_metrics::metrics;
 use log::{Level, Lines};
@@ -38,6 +37,7 @@ use wasmtime::wasmparser::{Parser, Payload};
 use super::engine::ruleset::{Ruleset, Variants};
 use super::engine::validate::is_name;
 use super::{CallError, Fault, LocalFailure, QueryError, Rejection, RuntimeError};
+use crate::limits::{MACHINE_NAME_BYTES, MODULE_RESULT_BYTES};
 
 /// gRPC's `FAILED_PRECONDITION`.
 const FAILED_PRECONDITION: u32 = 9;

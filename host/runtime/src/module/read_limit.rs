@@ -4,8 +4,8 @@
 //! collecting it. Both bounds depend only on the data, so every member stops at the same read.
 
 use bytes::Bytes;
-use instar_config::limits::MODULE_DEFAULT_MEMORY_BYTES;
 
+use crate::limits::MODULE_DEFAULT_MEMORY_BYTES;
 use crate::{Budget, CallError, Fault, QueryError};
 
 #[derive(Debug, Clone, Copy)]

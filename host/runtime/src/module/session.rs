@@ -9,15 +9,15 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use instar_config::limits::{
-    MODULE_LEASES, MODULE_READ_ROWS, MODULE_TIMER_BYTES, MODULE_V2_WRITE_BYTES, MODULE_V2_WRITES,
-    MODULE_WRITE_BYTES, MODULE_WRITES,
-};
 use proto::after_prefix;
 
 use super::read_limit::{ReadLimit, RowPage};
 use super::types::{Access, Export, KeyValue, Read, StateReader, Timer, Written};
 use crate::engine::fuel::{PER_KEY_READ, PER_ROW_READ, PER_ROW_WRITTEN};
+use crate::limits::{
+    MODULE_LEASES, MODULE_READ_ROWS, MODULE_TIMER_BYTES, MODULE_V2_WRITE_BYTES, MODULE_V2_WRITES,
+    MODULE_WRITE_BYTES, MODULE_WRITES,
+};
 use crate::{Fault, QueryError};
 
 /// The refusals of the WIT interfaces `kv`, `store` (and `timer`) and `lease`, in their order.

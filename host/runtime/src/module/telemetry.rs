@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use instar_config::limits::{MODULE_COUNTED_PROCEDURES, MODULE_LOG_LINES};
 use instar_metrics::{ModuleCounters, Timeline, metrics};
 use proto::instar::v1::ProcedureCalls;
 use tokio::sync::watch;
 
 use super::log::Lines;
 use super::types::Export;
+use crate::limits::{MODULE_COUNTED_PROCEDURES, MODULE_LOG_LINES};
 
 /// Totals over all runs of one export.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -1,12 +1,12 @@
 //! The limits and counters that every guest call has, and the reason why the host aborted one.
 
-use instar_config::limits::LOG_LINES_PER_CALL;
 use instar_storage::StorageError;
 use wasmtime::ResourceLimiter;
 
 use crate::engine::TABLE_ELEMENTS;
 use crate::engine::meter::{counter_of, fuel_of};
 use crate::error::FaultKind;
+use crate::limits::LOG_LINES_PER_CALL;
 use crate::{Budget, CallError, Fault, LocalFailure};
 
 /// The data of a component's store: a [`CallState`], plus whatever the guest's imports need. The

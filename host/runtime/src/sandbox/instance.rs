@@ -1,6 +1,5 @@
 //! A component instance in its own store, and the classification of its errors.
 
-use instar_config::limits::MACHINE_CALL_BYTES;
 use wasmtime::component::{
     ComponentExportIndex, ComponentNamedList, InstancePre, Lift, Lower, TypedFunc,
 };
@@ -12,6 +11,7 @@ use crate::engine::depth::OVERFLOW_TRAP;
 use crate::engine::meter::EXHAUSTED;
 use crate::engine::stack::GuestStack;
 use crate::error::FaultKind;
+use crate::limits::MACHINE_CALL_BYTES;
 use crate::{CallError, Fault, LocalFailure};
 
 pub(crate) struct Instance<S: StoreData> {

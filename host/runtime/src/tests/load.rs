@@ -2,11 +2,10 @@
 
 use std::fs;
 
-use instar_config::limits::{COMPONENT_BYTES, COMPONENT_FUNCTIONS};
-
 use super::requests::put;
 use super::{Budgets, Replica, runtime};
 use crate::engine::validate::check_counts;
+use crate::limits::{COMPONENT_BYTES, COMPONENT_FUNCTIONS};
 use crate::loader::Runtime;
 use crate::machine::Machine;
 use crate::machine::imports::put_varint;

@@ -1,9 +1,9 @@
 //! A local failure never becomes a response.
 
-use instar_config::limits::MACHINE_INSTANCES;
 use instar_storage::State;
 
 use super::{Budgets, Replica, hostile};
+use crate::limits::MACHINE_INSTANCES;
 use crate::loader::Runtime;
 use crate::{CallError, LocalFailure, QueryError};
 

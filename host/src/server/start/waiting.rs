@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use instar_config::{ARCHITECTURE, Config, Environment, limits};
+use instar_config::{ARCHITECTURE, Config, Environment};
 use instar_node::archive::Archive;
 use instar_raft::awaited::Awaited;
 use instar_raft::joining::responder;
@@ -21,6 +21,7 @@ use super::decide::{BOOTSTRAP_CHECK, decide};
 use super::explain;
 use super::facts::{Action, Disk, Facts, Join, Joined, OldFiles};
 use super::gather::{self, INTERVAL, Update, Updates};
+use crate::limits;
 use crate::server::ports::Ports;
 use crate::server::refusals::Refused;
 

@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 use futures_util::stream::BoxStream;
-use instar_config::{ARCHITECTURE, Environment, Url, limits, logging};
+use instar_config::{ARCHITECTURE, Environment, Url, logging};
 use instar_raft::joining::survey::fetch_members;
 use instar_raft::peer_service::{PeerListener, serve_routes};
 use instar_raft::transport::connector::PeerConnector;
@@ -29,6 +29,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::transfer::{self, TransferError};
+use crate::limits;
 
 /// A peer that has finished the take-over of this cluster.
 #[derive(Clone)]

@@ -8,7 +8,6 @@ use std::io::{self, Read, Write};
 
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
-use instar_config::limits;
 use instar_env::thread::spawn_blocking;
 use instar_storage::takeover::Staged;
 use instar_storage::{DataDir, DataDirError, Identity, create_private};
@@ -16,6 +15,8 @@ use proto::instar::peer::StatePart;
 use proto::instar::peer::state_part::Part;
 use tonic::Status;
 use xxhash_rust::xxh3::Xxh3;
+
+use crate::limits;
 
 #[derive(Debug, thiserror::Error)]
 pub enum TransferError {

@@ -13,12 +13,13 @@ use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use instar_config::{Url, limits, logging};
+use instar_config::{Url, logging};
 use instar_etcd::member::Members;
 use instar_raft::PeerConnector;
 use tokio::time::timeout;
 
 use super::upstream::drive;
+use crate::limits;
 
 const CLUSTER_ID: &str = "x-etcd-cluster-id";
 

@@ -18,13 +18,14 @@ use instar_api::Protocols;
 use instar_api::proxying::{
     self, Detached, HttpResponse, JSON, Port, TEXT, check_host, check_origin, error, reply, secure,
 };
-use instar_config::{HttpConfig, limits, logging};
+use instar_config::{HttpConfig, logging};
 use instar_etcd::majority::{NO_UPSTREAM, VOTERS_HEADER};
 use instar_net::tls::Acceptor;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
 use super::upstream::{EtcdCluster, FORWARDING, Sender, Target, Upstream, YES, lacks_user};
+use crate::limits;
 
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const CONNECTION_LOST: &str = "instar: the connection to the etcd member was lost";

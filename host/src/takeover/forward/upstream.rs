@@ -15,12 +15,14 @@ use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use instar_api::proxying::FROM_GATEWAY;
-use instar_config::{AllowedNames, Security, TransportSecurity, Url, limits, logging};
+use instar_config::{AllowedNames, Security, TransportSecurity, Url, logging};
 use instar_net::tls::{CertificateError, Connector};
 use prost::Message;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::limits;
 
 /// Marks a forwarded request, and the response of a member that forwards.
 pub const FORWARDING: HeaderName = HeaderName::from_static("instar-forwarding");

@@ -10,13 +10,13 @@
 
 use std::ops::Range;
 
-use instar_config::limits;
 use instar_env::Bug;
 use redb::StorageBackend;
 
 use super::layout::{FRAME_HEAD_BYTES, FileHeader, FrameHead};
 use super::{FILE, failed, hamming};
 use crate::StorageError;
+use crate::limits;
 
 /// The file with the corrections so far applied.
 pub struct Corrected<'a> {

@@ -31,12 +31,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use instar_env::{Bug, RarePath, tunable};
 use redb::StorageBackend;
 
 pub use self::batch::LogBatch;
-use instar_config::limits;
-use instar_env::{Bug, RarePath, tunable};
-
 use self::batch::Meta;
 use self::hamming::CODE_BYTES;
 use self::index::{Gap, Index, Row};
@@ -44,6 +42,7 @@ use self::layout::{Extent, FRAME_HEAD_BYTES, FileHeader, SECTOR_BYTES, frame_byt
 use self::record::Record;
 use self::segments::Segments;
 use crate::file::forget_cached;
+use crate::limits;
 use crate::{FileOpener, StorageError};
 
 pub(super) const FILE: &str = "log.wal";

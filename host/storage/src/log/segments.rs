@@ -6,9 +6,8 @@
 
 use std::collections::VecDeque;
 
-use instar_config::limits;
-
 use super::layout::{Extent, FILE_HEADER_BYTES, SECTOR_BYTES};
+use crate::limits;
 
 /// A part of the file that holds frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

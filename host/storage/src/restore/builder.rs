@@ -8,13 +8,14 @@
 
 use std::path::{Path, PathBuf};
 
-use instar_config::{Environment, limits};
+use instar_config::Environment;
 use prost::Message;
 use proto::instar::log::Slots;
 
 use super::file::{RestoredFile, RowWriter};
 use crate::data_dir::{self, DataDirError, Identity, RESTORED};
 use crate::host_table::{HOST_TABLE, SLOTS_ROW};
+use crate::limits;
 use crate::state::chunk::Chunk;
 use crate::state::snapshot::{self, Version};
 use crate::tables::{TableId, TableSpec};

@@ -12,11 +12,11 @@ use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
 
-use instar_config::limits;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::StorageError;
 use crate::data_dir::RESTORED;
+use crate::limits;
 use crate::private::FILE_MODE;
 use crate::state::chunk::Chunk;
 

@@ -22,7 +22,6 @@
 
 use std::collections::BTreeMap;
 
-use instar_config::limits;
 use redb::{
     AccessGuard, ReadOnlyTable, ReadTransaction, ReadableTable, Table, TableDefinition,
     WriteTransaction,
@@ -31,6 +30,7 @@ use redb::{
 use super::database::{FILE, failed};
 use super::pages::{DirectReader, VerifiedFile};
 use super::value::{self, Value};
+use crate::limits;
 use crate::{Checksum, StorageError};
 
 /// A block number, big-endian because the scrub expects keys in byte order.

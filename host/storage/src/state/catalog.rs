@@ -5,13 +5,13 @@
 //! another with its ID or name: that happens after a rollback. A table with rows is never dropped.
 //! The list is not recorded while a new file has only the tables that it was opened with.
 
-use instar_config::limits;
 use redb::{ReadableTable, ReadableTableMetadata, Table, TableDefinition, WriteTransaction};
 
 use super::database::{FILE, META, failed, table_name};
 use super::view::View;
 use crate::StorageError;
 use crate::host_table::HOST_TABLE;
+use crate::limits;
 use crate::tables::{TableId, TableKind, TableSpec, Tables};
 
 const TABLES: &str = "tables";

@@ -9,7 +9,6 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
-use instar_config::limits;
 use instar_env::mpsc::SyncSender;
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinition};
 
@@ -25,6 +24,7 @@ use super::snapshot::SnapshotReader;
 use super::view::Stored;
 use super::write_behind::WriteBehindFile;
 use crate::file::{remove_if_exists, unsynced_files};
+use crate::limits;
 use crate::tables::{TableId, TableSpec};
 use crate::{AppliedState, FileOpener, StorageError};
 

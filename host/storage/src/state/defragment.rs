@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use instar_config::limits;
 use redb::{Durability, WriteTransaction};
 
 use super::catalog;
@@ -23,6 +22,7 @@ use super::overlay::Writes;
 use super::row_writer::{Contents, RowWriter};
 use super::view::{View, Views};
 use crate::file::remove_if_exists;
+use crate::limits;
 use crate::tables::{TableId, TableKind, TableSpec, Tables};
 use crate::{FileOpener, StorageError};
 

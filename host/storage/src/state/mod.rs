@@ -50,7 +50,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_config::limits;
 use instar_env::mpsc::{self, Receiver, SyncSender};
 use instar_env::{Bug, tunable};
 use redb::Durability;
@@ -72,6 +71,7 @@ use self::size::{DiskUsage, Totals};
 use self::view::Stored;
 pub use self::view::{View, Views};
 use self::write_buffer::WriteBuffer;
+use crate::limits;
 use crate::tables::{TableId, TableKind, TableSpec};
 use crate::{AppliedId, AppliedState, FileOpener, StateFormat, StorageError};
 

@@ -8,10 +8,10 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use instar_config::limits;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::table_writes::{TableWrites, Written};
+use crate::limits;
 use crate::tables::{
     Checksum, ChecksumRequest, TableId, TableKind, Tables, Visit, VisitValue, bounds, get_each,
 };

@@ -18,7 +18,6 @@ use std::collections::binary_heap::PeekMut;
 use std::ops::Range;
 
 use bytes::Bytes;
-use instar_config::limits;
 use redb::{ReadableTable, TableDefinition, TableError};
 
 use super::blocks::BlockReader;
@@ -26,6 +25,7 @@ use super::database::{FILE, failed};
 use super::derived::{Leaf, Part};
 use super::row_writer::RowWriter;
 use crate::StorageError;
+use crate::limits;
 use crate::tables::{TableId, TableKind, TableSpec};
 
 /// The name of the durable table whose deletions are collected.

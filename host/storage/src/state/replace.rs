@@ -6,7 +6,6 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use instar_config::limits;
 use instar_env::{RarePath, mpsc, thread};
 
 use super::catch_panic::{GuardedDatabase, guarded};
@@ -14,6 +13,7 @@ use super::database::{FILE, META, failed, open_state, replace_from};
 use super::file_writes::Write;
 use super::{Defragmentation, State, Usage, View, cache_bytes, catalog};
 use crate::file::sync_directory;
+use crate::limits;
 use crate::{StorageError, TableSpec};
 
 impl State {

@@ -3,13 +3,13 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use instar_config::limits;
 use redb::{ReadableTable, TableDefinition, WriteTransaction};
 
 use super::blocks::{BlockWriter, Marker, Packing};
 use super::database::{META, failed, table_name};
 use super::size::Totals;
 use super::value::Value;
+use crate::limits;
 use crate::tables::TableId;
 use crate::{StateFormat, StorageError};
 

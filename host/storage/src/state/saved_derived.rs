@@ -15,7 +15,6 @@
 
 use std::ops::{ControlFlow, Range};
 
-use instar_config::limits;
 use instar_env::thread;
 use redb::{ReadTransaction, ReadableTable, TableDefinition, TableError, WriteTransaction};
 use xxhash_rust::xxh3::xxh3_64;
@@ -26,6 +25,7 @@ use super::database::{FILE, META, failed};
 use super::derived::{DerivedTable, RowSet, RowSetBuilder};
 use super::row_writer::RowWriter;
 use super::view::Stored;
+use crate::limits;
 use crate::tables::TableId;
 use crate::{AppliedState, StorageError};
 

@@ -9,7 +9,6 @@ use std::io::{BufReader, BufWriter, ErrorKind, Read, Write};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
-use instar_config::limits;
 use rustix::fs::{FallocateFlags, fallocate};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -18,6 +17,7 @@ use super::database;
 use super::value::Value;
 use super::view::View;
 use crate::file::sync_directory;
+use crate::limits;
 use crate::private::create_private;
 use crate::tables::{TableId, TableSpec, Tables};
 use crate::{AppliedState, FileOpener, StateFormat, StorageError};

@@ -20,10 +20,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::{fmt, io};
 
-use instar_config::limits;
 use instar_env::thread::{self, Steps};
 use instar_env::{Bug, Monitor, RarePath, mpsc};
 use redb::StorageBackend;
+
+use crate::limits;
 
 /// A file with an operation queue. Clones refer to the same file.
 #[derive(Clone)]

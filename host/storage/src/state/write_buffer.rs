@@ -10,10 +10,10 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use instar_config::limits;
 use instar_env::tunable;
 
 use super::overlay::Writes;
+use crate::limits;
 use crate::tables::TableId;
 
 /// Lower in this crate's tests, so that their batches of a few rows take both paths.

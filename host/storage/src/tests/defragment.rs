@@ -4,11 +4,11 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use instar_config::limits;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::{INDEX, OTHER, ROWS, applied_state, durable_rows, seed, specs};
+use crate::limits;
 use crate::testing::disk::Disk;
 use crate::testing::install;
 use crate::{FileOpener, State, Tables, files, snapshot};

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use instar_config::limits::{LOG_FREE_SEGMENTS, LOG_SEARCHED_FRAME_BYTES};
 
+use crate::limits::{LOG_FREE_SEGMENTS, LOG_SEARCHED_FRAME_BYTES};
 use crate::testing::disk::{Disk, StorageBackend};
 use crate::{FileOpener, Log, LogBatch};
 

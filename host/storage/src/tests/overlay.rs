@@ -295,7 +295,7 @@ fn private_view_changes_nothing() {
 fn puts_since_a_savepoint_are_all_listed() {
     let directory = tempfile::tempdir().unwrap();
     let state = State::open(directory.path(), &files(), &specs()).unwrap();
-    for rows in [3, 2 * instar_config::limits::BULK_ROWS as u32] {
+    for rows in [3, 2 * crate::limits::BULK_ROWS as u32] {
         let mut overlay = state.overlay();
         overlay.put(ROWS, b"earlier", b"").unwrap();
         overlay.finish_entry();
@@ -394,7 +394,7 @@ fn large_batches_are_stored_like_small_ones() {
     let mut model = Model::new();
     for index in 1..6 {
         let mut overlay = state.overlay();
-        for number in (index * 1_500..).take(instar_config::limits::BULK_ROWS) {
+        for number in (index * 1_500..).take(crate::limits::BULK_ROWS) {
             let key = u64::to_be_bytes(number).to_vec();
             let value = vec![random.random(); random.random_range(0..700)];
             if random.random_bool(0.8) {
@@ -419,7 +419,7 @@ fn large_batches_are_stored_like_small_ones() {
 fn large_entries_are_rolled_back() {
     let (directory, mut random) = (super::scratch(), StdRng::seed_from_u64(seed()));
     let state = State::open(directory.path(), &files(), &specs()).unwrap();
-    let (mut overlay, large) = (state.overlay(), 2 * instar_config::limits::BULK_ROWS);
+    let (mut overlay, large) = (state.overlay(), 2 * crate::limits::BULK_ROWS);
     let mut write = |overlay: &mut Overlay, rows| {
         for _ in 0..rows {
             let key = random.random_range(0..3 * large).to_be_bytes();

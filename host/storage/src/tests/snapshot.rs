@@ -167,7 +167,7 @@ fn malformed_snapshot_with_a_valid_checksum_is_rejected() {
     assert_rejected("out of order");
     make(&[(u32::MAX, "end")], &[]);
     assert_rejected("out of order");
-    make(&vec![(1, "many"); instar_config::limits::STATE_TABLES + 1], &[]);
+    make(&vec![(1, "many"); crate::limits::STATE_TABLES + 1], &[]);
     assert_rejected("exceed the limit");
     make(&tables, &[[number(ROWS), number(u32::MAX), number(0)].concat()]);
     assert_rejected("exceeds the file size");

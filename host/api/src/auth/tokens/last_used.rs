@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use instar_config::limits;
+use crate::limits;
 
 /// Uniquely identifies a token.
 pub type TokenId = [u8; 16];

@@ -9,7 +9,7 @@ use h2::client::ResponseFuture;
 use h2::{Reason, RecvStream, SendStream};
 use http::{HeaderMap, HeaderValue, Request};
 use http_body_util::BodyExt;
-use instar_config::{limits, logging};
+use instar_config::logging;
 use percent_encoding::percent_decode_str;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -21,6 +21,7 @@ use crate::grpc::status::{Code, Status};
 use crate::grpc::wire::FRAME_PREFIX_BYTES;
 use crate::http::loopback::Loopback;
 use crate::http::response::BoxedBody;
+use crate::limits;
 
 /// The source of a call's JSON requests.
 pub(crate) struct Source {

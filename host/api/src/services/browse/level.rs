@@ -4,7 +4,6 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use instar_config::limits;
 use memchr::memmem;
 use proto::instar::v1::{LevelEntry, LevelRequest, LevelResponse};
 use proto::mvccpb::KeyValue;
@@ -13,6 +12,7 @@ use super::reader::{Reader, Rows, Scope, Target, size};
 use super::sizes::{self, Stratum};
 use super::span::{Span, after_key, after_prefix};
 use crate::backend::{Query, RequestError};
+use crate::limits;
 
 const DEFAULT_SEPARATOR: &[u8] = b"/";
 const DEFAULT_ENTRIES: usize = 100;

@@ -23,7 +23,6 @@ mod tests;
 use std::time::Instant;
 
 use bytes::Bytes;
-use instar_config::limits;
 use instar_node::scheduler::{Client, Slot, Work};
 use proto::instar::v1::{LevelRequest, MeasureRequest, SearchRequest, SizesRequest, SizesResponse};
 
@@ -40,6 +39,7 @@ use crate::grpc::status::{Code, Status};
 use crate::grpc::streaming::{Requests, Responses};
 use crate::grpc::wire::Frame;
 use crate::identity::Caller;
+use crate::limits;
 
 pub(crate) async fn level<C: BrowseBackend>(
     service: &Service<C>,

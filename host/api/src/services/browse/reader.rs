@@ -4,7 +4,6 @@
 //! The caller's roles only decide which queries are sent: a mistake is a rejection, not a leak.
 
 use bytes::Bytes;
-use instar_config::limits;
 use prost::Message;
 use proto::authpb::permission::Type;
 use proto::etcdserverpb as pb;
@@ -16,6 +15,7 @@ use super::span::{self, Span, after_key};
 use crate::backend::{Query, RequestError};
 use crate::grpc::status::Code;
 use crate::identity::Principal;
+use crate::limits;
 
 /// What a call asks to read.
 #[derive(Debug, Clone)]

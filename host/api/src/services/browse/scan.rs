@@ -7,7 +7,6 @@ use std::ops::ControlFlow;
 use std::time::Instant;
 
 use bytes::Bytes;
-use instar_config::limits;
 use memchr::memmem::Finder;
 use prost::Message;
 use proto::instar::v1::{MeasureResponse, SearchMatch, SearchRequest, SearchResponse, SearchScope};
@@ -17,6 +16,7 @@ use super::reader::{Cursor, Reader, Rows, Scope, Target, size};
 use super::span::{Span, after_key};
 use crate::backend::{Query, RequestError};
 use crate::grpc::status::{Code, Status};
+use crate::limits;
 
 /// The bytes of an excerpt before and after the match.
 const CONTEXT_BYTES: usize = 60;

@@ -7,12 +7,12 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use instar_config::limits;
 use proto::instar::v1::LevelEntry;
 
 use super::reader::{Cost, Cursor, Reader, Rows, size};
 use super::span::{Span, after_key, after_prefix};
 use crate::backend::RequestError;
+use crate::limits;
 
 /// A span that starts with a key of known size.
 #[derive(Debug)]

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use instar_config::Environment;
-use instar_config::limits::MODULE_FUEL;
 use instar_runtime::{Budgets, Machine, OUT_OF_FUEL};
 use instar_storage::testing::scratch;
 use instar_storage::{AppliedState, State, View, files};
@@ -22,6 +21,7 @@ use super::Replica;
 use super::fake_log::Log;
 use super::modules_v2::fixture::user;
 use super::modules_v2::probes::registry;
+use crate::limits::MODULE_FUEL;
 
 const INTERFACES: [Interface; 3] = [Interface::Module2, Interface::Module1, Interface::Machine];
 /// More rounds than any fuel pays for.

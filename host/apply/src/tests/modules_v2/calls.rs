@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use instar_config::Environment;
-use instar_config::limits::{MODULE_EVENTS, MODULE_MAX_FUEL, MODULE_V2_WRITES};
 use proto::instar::kv::Identity;
 use proto::instar::v1::ModuleSettings;
 use serde_json::{Value, json};
 
 use super::fixture::{Fixture, PROBE, refusal, user, with_config};
 use super::probes;
+use crate::limits::{MODULE_EVENTS, MODULE_MAX_FUEL, MODULE_V2_WRITES};
 use crate::tests::fake_log::Log;
 use crate::tests::module_removal::rows_of;
 

@@ -1,7 +1,6 @@
 //! Tests of what `admit` and `react` are shown.
 
 use instar_config::Environment;
-use instar_config::limits::MODULE_EVENT_BYTES;
 use instar_runtime::Export;
 use prost::Message;
 use prost::encoding::bytes::encode as encode_field;
@@ -11,6 +10,7 @@ use proto::instar::v1::ModuleSettings;
 use serde_json::{Value, json};
 
 use super::fixture::{Fixture, PROBE, user};
+use crate::limits::MODULE_EVENT_BYTES;
 use crate::tests::fake_log::Log;
 
 fn txn(operations: Vec<Request>) -> TxnRequest {

@@ -1,9 +1,9 @@
 //! Tests of the leases that modules grant and revoke.
 
-use instar_config::limits::MODULE_LEASES;
 use serde_json::json;
 
 use super::fixture::{Fixture, refusal};
+use crate::limits::MODULE_LEASES;
 
 /// Grants a lease with the key `/p/a`, and returns its ID.
 fn grant_and_attach(fixture: &mut Fixture) -> i64 {

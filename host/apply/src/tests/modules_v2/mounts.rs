@@ -1,7 +1,6 @@
 //! Tests of calls through a mount, alone and in transactions.
 
 use bytes::Bytes;
-use instar_config::limits::{MODULE_CALLS_PER_TXN, MODULE_FORMER_MOUNT_MS};
 use instar_config::{Environment, MODULE_NAME_SECTION};
 use instar_runtime::{Export, Rejection};
 use prost::Message;
@@ -15,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::fixture::{Fixture, PROBE, user, with_config};
 use super::probes;
+use crate::limits::{MODULE_CALLS_PER_TXN, MODULE_FORMER_MOUNT_MS};
 use crate::module::wait::Wait;
 
 const RUN: &str = "/rpc/run";

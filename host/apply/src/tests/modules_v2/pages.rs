@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use instar_config::Environment::{self, V6, V7};
-use instar_config::limits::{MODULE_EVENT_BYTES, MODULE_EVENTS, MODULE_V1_PAGE_EVENTS};
 use instar_runtime::Export;
 use proto::etcdserverpb::AlarmType;
 use proto::etcdserverpb::alarm_request::AlarmAction;
@@ -13,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::fixture::{Fixture, PREFIX, PROBE, user};
 use super::probes;
+use crate::limits::{MODULE_EVENT_BYTES, MODULE_EVENTS, MODULE_V1_PAGE_EVENTS};
 use crate::tests::fake_log::Log;
 use crate::tests::{Replica, expect_equal};
 

@@ -2,7 +2,6 @@
 //! restarts. Three others apply the same log in random batches, crash, and install snapshots.
 
 use instar_config::Environment;
-use instar_config::limits::MODULE_MAX_FUEL;
 use instar_runtime::BUILT_IN;
 use proto::etcdserverpb::AlarmType;
 use proto::etcdserverpb::alarm_request::AlarmAction;
@@ -14,6 +13,7 @@ use serde_json::{Value, json};
 use super::fixture::{Fixture, PREFIX, PROBE, with_config};
 use super::probes;
 use super::traffic::{SECOND, Traffic};
+use crate::limits::MODULE_MAX_FUEL;
 use crate::tests::expect_equal;
 use crate::tests::fake_cluster::{Members, run_seeds};
 use crate::tests::fake_log::digest_of;

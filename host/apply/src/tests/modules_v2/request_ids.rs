@@ -1,9 +1,6 @@
 //! Tests of calls with a request ID.
 
 use instar_config::Environment;
-use instar_config::limits::{
-    MODULE_REMOVED_ROWS, MODULE_REQUEST_ID_MS, MODULE_REQUEST_TABLE_BYTES,
-};
 use instar_runtime::Export;
 use instar_storage::host_table::HOST_TABLE;
 use instar_storage::{Overlay, Tables};
@@ -12,6 +9,7 @@ use serde_json::json;
 use super::fixture::{Fixture, PROBE, user};
 use super::probes;
 use crate::command::Failed;
+use crate::limits::{MODULE_REMOVED_ROWS, MODULE_REQUEST_ID_MS, MODULE_REQUEST_TABLE_BYTES};
 use crate::module::removal::next_step;
 use crate::module::request_ids::Request;
 use crate::module::target::Target;

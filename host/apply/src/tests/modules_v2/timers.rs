@@ -1,6 +1,5 @@
 //! Tests of timers: when they fire, and when the leader proposes that.
 
-use instar_config::limits::{MODULE_TIMER_INTERVAL_MS, MODULE_TIMERS_AT_ONCE};
 use proto::etcdserverpb::AlarmType;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::instar::log::ActivateModule;
@@ -9,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::fixture::{Fixture, PROBE};
 use super::probes;
+use crate::limits::{MODULE_TIMER_INTERVAL_MS, MODULE_TIMERS_AT_ONCE};
 use crate::module::removal::next_step;
 use crate::module::timers::earliest;
 use crate::module::timers::{Plan, plan};

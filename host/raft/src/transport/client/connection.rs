@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt};
-use instar_config::{limits, logging};
+use instar_config::logging;
 use instar_metrics::{member_label, metrics};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
@@ -24,6 +24,7 @@ use tonic::transport::Channel;
 
 use super::append::{append_request, append_result};
 use super::{PeerError, Peers, Purpose};
+use crate::limits;
 use crate::log::flush_callbacks::FlushCallbacks;
 use crate::state_machine::{Snapshot, SnapshotData};
 use crate::status::EvictionReason;

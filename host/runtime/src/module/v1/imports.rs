@@ -1,11 +1,11 @@
 //! Host functions that a version 1 module imports. Every call is charged fuel for the host's work.
 
-use instar_config::limits::MODULE_MEMORY_BYTES;
 use wasmtime::StoreContextMut;
 use wasmtime::component::Linker;
 
 use super::abi::{KeyRecord, KeyRefusal, RowRecord, RowRefusal};
 use crate::engine::fuel::{PER_ROW_READ, PER_ROW_WRITTEN};
+use crate::limits::MODULE_MEMORY_BYTES;
 use crate::module::log::{Level, Lines};
 use crate::module::session::Session;
 use crate::sandbox::{self, CallState, StoreData, charge, spend};

@@ -9,7 +9,6 @@ mod imports;
 
 use imports::{INTERFACES, interface};
 pub(crate) use imports::{ModuleState, add_to_linker};
-use instar_config::limits::{MODULE_FUEL, MODULE_MEMORY_BYTES};
 use wasmtime::Engine;
 use wasmtime::component::{
     Component, ComponentExportIndex, ComponentNamedList, InstancePre, Lift, Linker, Lower,
@@ -18,6 +17,7 @@ use wasmtime::component::{
 use super::log::Lines;
 use super::session::{Session, WriteLimits};
 use super::types::{Access, Finished, Hook, Hooks, ModuleDescription, Moment, Reply};
+use crate::limits::{MODULE_FUEL, MODULE_MEMORY_BYTES};
 use crate::sandbox::Instance;
 use crate::sandbox::abi::Rejection as RawRejection;
 use crate::{CallError, Rejection, RuntimeError};

@@ -1,8 +1,5 @@
 //! Calls the exports of `wit/module/2/module.wit`. Each returns the address of its result.
 
-use instar_config::limits::{
-    LOG_LINES_PER_CALL, MODULE_CURSOR_BYTES, MODULE_RESULT_BYTES, REJECTION_MESSAGE_BYTES,
-};
 use wasmtime::{Instance, Result, Store, TypedFunc, WasmParams, WasmResults};
 
 use super::canonical::{Guest, Record, Span, abort};
@@ -10,6 +7,9 @@ use super::instrument::START;
 use super::state::State;
 use super::validate::invalid;
 use crate::engine::ruleset::Ruleset;
+use crate::limits::{
+    LOG_LINES_PER_CALL, MODULE_CURSOR_BYTES, MODULE_RESULT_BYTES, REJECTION_MESSAGE_BYTES,
+};
 use crate::module::types::{Hook, Hooks, ModuleDescription, Moment, Operation, Reply, TouchedKey};
 use crate::{Fault, Rejection, RuntimeError};
 

@@ -3,13 +3,13 @@
 //! A list is passed as its address and length. A result that does not fit one integer is stored at
 //! the address in the last parameter, `out`.
 
-use instar_config::limits::{MACHINE_LOG_LINE_BYTES, MODULE_RANDOM_BYTES};
 use wasmtime::{AsContextMut, Caller, Linker, Result};
 
 use super::canonical::{Guest, Record, Span, abort};
 use super::state::State;
 use crate::Fault;
 use crate::engine::fuel::{PER_KEY_READ, PER_LEASE, PER_ROW_READ, PER_ROW_WRITTEN};
+use crate::limits::{MACHINE_LOG_LINE_BYTES, MODULE_RANDOM_BYTES};
 use crate::module::log::Level;
 use crate::module::types::{Actor, Timer};
 

@@ -10,7 +10,6 @@
 //!
 //! The added instructions cost fuel, so a change here needs a new `Environment`.
 
-use instar_config::limits::MODULE_MAX_MEMORY_BYTES;
 use wasm_encoder::reencode::{self, Reencode, RoundtripReencoder};
 use wasm_encoder::{
     BlockType, CodeSection, ConstExpr, ExportKind, ExportSection, Function, GlobalSection,
@@ -24,6 +23,7 @@ use wasmtime::wasmparser::{
 use super::validate::{Shape, WASM_PAGE_BYTES, invalid};
 use crate::RuntimeError;
 use crate::engine::ruleset::Ruleset;
+use crate::limits::MODULE_MAX_MEMORY_BYTES;
 
 const BLOCK_SHIFT: i32 = 12;
 /// The bytes of memory that one byte of the dirty map stands for.

@@ -26,9 +26,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use instance::{Instance, Linked, Snapshot};
-use instar_config::limits::{
-    MODULE_IDLE_INSTANCES, MODULE_INIT_FUEL, MODULE_MAX_MEMORY_BYTES, MODULE_RESET_BYTES,
-};
 use state::{Call, Random};
 pub(crate) use validate::core_module;
 use wasmtime::{Engine, Linker, Module};
@@ -40,6 +37,9 @@ use crate::engine::depth::{self, DepthLimit};
 use crate::engine::meter::meter_module;
 use crate::engine::prices::Prices;
 use crate::engine::ruleset::Ruleset;
+use crate::limits::{
+    MODULE_IDLE_INSTANCES, MODULE_INIT_FUEL, MODULE_MAX_MEMORY_BYTES, MODULE_RESET_BYTES,
+};
 use crate::{CallError, Fault, LocalFailure, QueryError, Rejection, RuntimeError};
 
 /// gRPC's `INVALID_ARGUMENT`.

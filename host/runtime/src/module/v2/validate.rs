@@ -2,14 +2,14 @@
 //!
 //! The checks depend only on the bytes, so all members agree however busy they are.
 
-use instar_config::limits::{
-    COMPONENT_FUNCTIONS, MODULE_FUNCTION_BYTES, MODULE_GLOBALS, MODULE_MAX_MEMORY_BYTES,
-    MODULE_TABLE_ELEMENTS,
-};
 use wasmtime::Engine;
 use wasmtime::wasmparser::{BinaryReaderError, Parser, Payload, TypeRef, ValType};
 
 use crate::RuntimeError;
+use crate::limits::{
+    COMPONENT_FUNCTIONS, MODULE_FUNCTION_BYTES, MODULE_GLOBALS, MODULE_MAX_MEMORY_BYTES,
+    MODULE_TABLE_ELEMENTS,
+};
 
 /// The size of a page of linear memory.
 pub(super) const WASM_PAGE_BYTES: usize = 64 << 10;

@@ -4,7 +4,6 @@
 //! replicated time, and advances only when it is read or slept on. Standard output and error go to
 //! the module's log. Every other function fails with an error number.
 
-use instar_config::limits::{MACHINE_LOG_LINE_BYTES, MODULE_RANDOM_BYTES};
 use wasmtime::{AsContextMut, Caller, ExternType, Linker, Module, Result, Val, ValType};
 
 use super::canonical::{Guest, Record, Span, abort};
@@ -12,6 +11,7 @@ use super::imports::{define, random};
 use super::state::{Call, State};
 use crate::Fault;
 use crate::engine::fuel::PER_IMPORT;
+use crate::limits::{MACHINE_LOG_LINE_BYTES, MODULE_RANDOM_BYTES};
 use crate::module::log::Level;
 use crate::sandbox::charge;
 

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use imbl::Vector;
-use instar_config::limits;
 
+use crate::limits;
 use crate::tables::PastCount;
 
 /// The memory of a batch apart from its keys.

@@ -10,12 +10,11 @@ mod row_set;
 #[cfg(test)]
 mod tests;
 
-use instar_config::limits;
-
 pub use self::builder::RowSetBuilder;
 use self::key_changes::{Batch, KeyChanges};
 pub use self::leaf::{Leaf, Part};
 pub use self::row_set::RowSet;
+use crate::limits;
 use crate::tables::PastCount;
 
 /// A clone is a snapshot.

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use instar_config::limits;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::{DerivedTable, RowSet, RowSetBuilder};
+use crate::limits;
 use crate::tables::PastCount;
 use crate::tests::seed;
 

@@ -14,11 +14,11 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
-use instar_config::limits;
 use redb::StorageBackend;
 
 use super::format::{self, PageRef};
 use super::{VerifiedFile, lock};
+use crate::limits;
 
 /// The children of a branch, each with the highest block number that it may hold.
 type Branch = Arc<[(u64, PageRef)]>;

@@ -7,12 +7,12 @@ mod specification;
 
 use std::sync::LazyLock;
 
-use instar_config::limits::MODULE_DEFAULT_FUEL;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::*;
 use crate::engine::{GuestKind, engine};
+use crate::limits::MODULE_DEFAULT_FUEL;
 
 const MEMORY_BYTES: usize = 256 << 10;
 const MOMENT: Moment = Moment { index: 1, time_ms: 0, revision: 1 };

@@ -1,7 +1,6 @@
 //! Runs any core module with the instrumentation and the engine of bounded guests, without the
 //! module interface.
 
-use instar_config::limits::MODULE_MAX_MEMORY_BYTES;
 use wasmtime::{Instance, Module, Store, Val};
 
 use super::super::instrument::START;
@@ -13,6 +12,7 @@ use crate::engine::meter::{COUNTER_EXPORT, meter_module};
 use crate::engine::prices::Prices;
 use crate::engine::ruleset::Ruleset;
 use crate::engine::stack::GuestStack;
+use crate::limits::MODULE_MAX_MEMORY_BYTES;
 
 pub struct Plain {
     pub store: Store<State>,

@@ -1,6 +1,13 @@
-//! Limits of the log, the state and snapshots.
+//! The fixed limits that only this crate uses, with their reasons.
 
-use std::time::Duration;
+pub use instar_config::limits::*;
+
+// Limits of consensus and of the traffic between members.
+
+/// The unit in which the disk space of a temporary snapshot is released while it is read.
+pub const SNAPSHOT_RELEASE_BYTES: u64 = 16 << 20;
+
+// Limits of the log, the state and snapshots.
 
 /// redb's page cache for a state that is opened without a size. At most half of it holds dirty
 /// pages.
@@ -14,9 +21,6 @@ pub const DIRECT_READ_BRANCHES: usize = 1_024;
 pub const DIRECT_READ_LOCATIONS: usize = 1 << 16;
 /// A read bypasses redb's cache once it has read this much of large values.
 pub const DIRECT_READ_FROM_BYTES: usize = 128 << 10;
-/// The longest time that applied entries stay unpersisted. Until then the log covers them. Many entries or
-/// bytes cause a checkpoint earlier, and so bound the replay after a crash.
-pub const CHECKPOINT_INTERVAL_MS: u64 = 3_000;
 /// A batch with at most this many rows goes to the write buffer instead of the file.
 pub const SMALL_BATCH_ROWS: usize = 64;
 /// The capacity of the write buffer, in rows and in bytes of keys and values.
@@ -70,35 +74,13 @@ pub const DERIVED_LOAD_THREADS: usize = 8;
 pub const DERIVED_DELETED_RECORDS: usize = 8;
 /// The read size for copying a file.
 pub const COPY_BYTES: usize = 256 << 10;
-/// The write size for large files. The kernel allocates page cache in units as large as a write,
-/// and a hypervisor reclaims the largest free units first: with 4 MiB writes, a 157 MiB file took
-/// five times as long.
-pub const FILE_WRITE_BYTES: usize = 64 << 10;
 /// The applied state in a snapshot, including the membership.
 pub const SNAPSHOT_APPLIED_STATE_BYTES: usize = 1 << 20;
-/// redb's page cache for a new state file while it is built.
-pub const FRESH_STATE_CACHE_BYTES: usize = 16 << 20;
-/// The least space for which a member defragments by itself.
-pub const RECLAIM_MIN_BYTES: u64 = 16 << 20;
 /// The size of the dirty keys that may accumulate while a defragmentation copies one chunk. Above
 /// it, the defragmentation fails.
 pub const DEFRAGMENT_DIRTY_BYTES: usize = 128 << 20;
 /// The size of a key or value in a snapshot.
 pub const SNAPSHOT_FIELD_BYTES: usize = 64 << 20;
-/// The data that one step of the scrub verifies.
-pub const SCRUB_STEP_BYTES: u64 = 256 << 10;
-/// The pause between steps, which limits the scrub to 2 MiB per second.
-pub const SCRUB_STEP_PAUSE: Duration = Duration::from_millis(125);
-/// After a pass, the scrub pauses for this multiple of the pass's duration, and at least for the
-/// minimum below.
-pub const SCRUB_PAUSE_FACTOR: u32 = 10;
-pub const SCRUB_MIN_PAUSE: Duration = Duration::from_secs(10);
-/// How long a member that starts with a damaged state looks for a peer that can send one, before it
-/// exits.
-pub const REPAIR_AT_START: Duration = Duration::from_secs(60);
-/// How long a repairing member waits for its log to reach the snapshot that it has fetched, before
-/// it fetches another.
-pub const REPAIR_LOG_WAIT: Duration = Duration::from_secs(60);
 /// The longest frame of the log in which every bit is tried, if no Hamming code locates the flipped
 /// one. The search is quadratic: about a second at most.
 pub const LOG_SEARCHED_FRAME_BYTES: usize = 32 << 10;

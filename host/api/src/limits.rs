@@ -1,6 +1,10 @@
-//! Limits of client connections and requests.
+//! The fixed limits that only this crate uses, with their reasons.
 
 use std::time::Duration;
+
+pub use instar_config::limits::*;
+
+// Limits of client connections and requests.
 
 /// Concurrent client connections. Further ones are closed on accept.
 pub const CLIENT_CONNECTIONS: usize = 50_000;
@@ -12,18 +16,6 @@ pub const RESERVED_DESCRIPTORS: (usize, usize) = (150, 1_024);
 pub const METRICS_CONNECTIONS: usize = 16;
 /// Accepted connections that wait for a worker thread. At the limit, accepting pauses.
 pub const ACCEPTED_CONNECTIONS: usize = 1_024;
-/// The kernel's queue of connections that are not yet accepted. The kernel lowers it to
-/// `net.core.somaxconn`, so that setting decides, as in Go.
-pub const LISTEN_BACKLOG: i32 = 65_535;
-/// How long a connection attempt runs before the next address is tried too. Matches Go.
-pub const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(300);
-/// The backoff after `accept` fails, for example for lack of file descriptors.
-pub const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-/// The timeout for a connection's first bytes, and for the headers of an HTTP/1.1 request. Matches
-/// grpc-go.
-pub const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(120);
-/// The timeout for a TLS handshake with a client or peer: etcd's `tlsHandshakeTimeout`.
-pub const TLS_HANDSHAKE: Duration = Duration::from_secs(10);
 /// Early pings that are tolerated before a connection is closed: grpc-go's `maxPingStrikes`.
 pub const PING_STRIKES: u32 = 2;
 /// The minimum interval between pings while no call is open: grpc-go's `defaultPingTimeout`.
@@ -38,41 +30,20 @@ pub const GATEWAY_WINDOW_BYTES: u32 = 16 << 20;
 pub const GATEWAY_JSON_FACTOR: usize = 4;
 /// Lines of a streaming response that are queued for an HTTP client.
 pub const GATEWAY_LINES: usize = 4;
-/// The idle time before TCP keepalive probes, and their interval. Matches Go.
-pub const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
 /// Unsent bytes in a client's socket (`TCP_NOTSENT_LOWAT`). The rest waits in HTTP/2, where a watch
 /// event can overtake a list. Without a limit the kernel queues up to 4 MiB ahead of the event.
 pub const UNSENT_SOCKET_BYTES: u32 = 128 << 10;
 /// The size of one message of the Snapshot RPC. Matches etcd.
 pub const CLIENT_SNAPSHOT_CHUNK_BYTES: usize = 32 << 10;
-/// The size of a backup's writes, and how many of them wait for the client.
-pub const BACKUP_WRITE_BYTES: usize = 256 << 10;
-pub const BACKUP_QUEUED_WRITES: usize = 4;
-/// Concurrent calls on one connection. Further calls wait, and deadlock if the open calls (such as
-/// Lock) depend on them.
-pub const CONCURRENT_CALLS: u32 = 65_536;
 /// Concurrent calls per worker thread, divided among connections by `fair_share`. Further calls are
 /// rejected. A waiting call takes about 10 KiB.
 pub const OPEN_CALLS: usize = 262_144;
 /// Concurrent calls that a connection is always allowed.
 pub const MIN_CALLS: usize = 64;
-/// Distinct client versions in the metrics, per worker thread. Further versions share one label.
-pub const CLIENT_VERSIONS: usize = 16;
-/// The length of a client version label.
-pub const CLIENT_VERSION_BYTES: usize = 32;
-/// The size of a request's headers, as HTTP/2 counts it.
-pub const HEADER_LIST_BYTES: u32 = 16 << 10;
 /// The read buffer of an HTTP/1.1 connection. A request's headers must fit in it.
 pub const HTTP1_BUFFER_BYTES: usize = 16 << 10;
-/// The initial flow control window of a call. After a large request it grows to half of the
-/// connection's window.
-pub const CALL_WINDOW_BYTES: u32 = 64 << 10;
-/// The initial flow control window of a connection.
-pub const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
-/// The connection window after a large request, so that several such requests share one round trip.
-pub const WIDE_CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
-/// Connections in the whole server that may have the wide window: 512 MiB in total. Others keep the
-/// initial window.
+/// Connections in the whole server that may have `WIDE_CONNECTION_WINDOW_BYTES`: 512 MiB in total.
+/// Others keep the initial window.
 pub const WIDE_CONNECTIONS: usize = 64;
 /// The budget for the overhead of unread request frames, which h2 counts as 256 bytes per small
 /// frame. Each call needs room for its first frame.
@@ -80,8 +51,6 @@ pub const SMALL_FRAMES_BYTES: usize = 256 * CONCURRENT_CALLS as usize;
 /// Small writes, such as a frame header, that a connection holds back to coalesce with the next
 /// write.
 pub const COALESCED_WRITE_BYTES: usize = 1 << 10;
-/// How long a client may make no progress while it sends a message.
-pub const RECEIVE_STALL: Duration = Duration::from_secs(60);
 /// How long a client may make no progress while it receives a message.
 pub const SEND_STALL: Duration = Duration::from_secs(60);
 /// The HTTP/2 send buffer of one call.
@@ -107,3 +76,64 @@ pub const RESPONSE_MESSAGE_BYTES: usize = i32::MAX as usize;
 /// Attempts of a request that users or roles change under. Each further one needs another change while it is
 /// in flight.
 pub const AUTH_ATTEMPTS: u32 = 1_000;
+
+// Limits of the Browse service.
+
+/// Entries in one page of a level.
+pub const BROWSE_LEVEL_ENTRIES: usize = 1_000;
+/// The keys and values that are read to list one page of a level: one row per entry. Above this
+/// size the page ends early.
+pub const BROWSE_LEVEL_BYTES: u64 = 16 << 20;
+/// Further keys that are read for the sizes of the prefixes in one page.
+pub const BROWSE_SAMPLE_KEYS: u64 = 5_000;
+/// The size of those keys and their values. The last query may exceed it.
+pub const BROWSE_SAMPLE_BYTES: u64 = 16 << 20;
+/// Parts that a prefix is split into to estimate its size.
+pub const BROWSE_SAMPLE_STRATA: usize = 64;
+/// The time from the start of a level after which estimates are not refined further. Refining
+/// counts keys, which is slow at an old revision.
+pub const BROWSE_SAMPLE_TIME: Duration = Duration::from_millis(80);
+/// The names or matches in one response, excluding the last one.
+pub const BROWSE_MESSAGE_BYTES: usize = 256 << 10;
+/// The size that one query of a scan aims at, judging by the rows of the previous one.
+pub const BROWSE_PAGE_BYTES: u64 = 256 << 10;
+/// The size of that query if all its rows turn out to be as large as `--max-request-bytes`.
+pub const BROWSE_QUERY_BYTES: usize = 48 << 20;
+/// How long a scan keeps its thread, and so how long it can delay a thread that needs its core.
+pub const BROWSE_STEP_TIME: Duration = Duration::from_millis(2);
+/// The interval between the responses of a scan that only report progress.
+pub const BROWSE_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+
+// Limits of leases.
+
+/// Renewals in flight per worker thread, divided among the keep-alive streams by `fair_share`. A
+/// stream may always have one. At its share, a stream reads no further request.
+pub const RENEWALS_PER_WORKER: usize = 16_384;
+
+// Limits of the load accounting and the request log.
+
+/// The size of a request for rows, which is passed on to every thread of every member.
+pub const LOAD_REQUEST_BYTES: usize = 4 << 10;
+/// The time over which revisions per second are averaged.
+pub const LOAD_REVISION_WINDOW: Duration = Duration::from_secs(60);
+/// The operations of a transaction that a slow-request line shows.
+pub const SLOW_REQUEST_OPERATIONS: usize = 8;
+
+// Limits of shadow runs.
+
+/// The maximum duration of a shadow run.
+pub const SHADOW_DURATION: Duration = Duration::from_secs(60 * 60);
+/// How long a shadow run may then take to drain its queue.
+pub const SHADOW_DRAIN: Duration = Duration::from_secs(10);
+/// Shadow run reports queued for the client.
+pub const SHADOW_REPORTS: usize = 4;
+
+// Limits of local resources and diagnostics. They do not affect the results of entries.
+
+/// Module log lines in one response.
+pub const MODULE_LOG_PAGE_LINES: usize = 64;
+
+// Limits of watches.
+
+/// The part of the watch cache that holds the previous values of events, as a divisor.
+pub const WATCH_PREVIOUS_DIVISOR: usize = 4;

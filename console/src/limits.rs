@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+pub use instar_config::limits::*;
+
 /// A request that holds only a token or a few fields.
 pub const CONSOLE_SMALL_REQUEST_BYTES: usize = 32 << 10;
 /// How long the health checks wait for one call. Unreachable members are reported sooner.

@@ -1,16 +1,16 @@
-//! Limits of a take-over of an etcd cluster.
+//! The fixed limits that only this crate uses, with their reasons.
 
 use std::time::Duration;
 
-/// The size of a record in etcd's WAL, far above any request that etcd accepts. A larger length is
-/// damage, not the end of an interrupted write.
-pub const ETCD_RECORD_BYTES: u64 = 1 << 30;
+pub use instar_config::limits::*;
 
-/// The free disk space that a take-over needs, as a percentage of etcd's rows: the rows once in a
-/// temporary file, and once in the state with its index.
-pub const TAKEOVER_DISK_PERCENT: u64 = 250;
-/// Added to that, for the log and the compiled state machine.
-pub const TAKEOVER_DISK_RESERVE_BYTES: u64 = 32 << 20;
+// Limits of the log, the state and snapshots.
+
+/// How long a member that starts with a damaged state looks for a peer that can send one, before it
+/// exits.
+pub const REPAIR_AT_START: Duration = Duration::from_secs(60);
+
+// Limits of a take-over of an etcd cluster.
 
 /// The peers whose status a member tracks. Further ones are ignored.
 pub const TAKEOVER_PEERS: usize = 256;

@@ -1,6 +1,21 @@
-//! Limits of consensus and of the traffic between members.
+//! The fixed limits that only this crate uses, with their reasons.
 
 use std::time::Duration;
+
+pub use instar_config::limits::*;
+
+// Limits of the continuous archive, and of finding a moment in the past.
+
+/// The size of the log that a member keeps because it is not archived yet. Beyond that, or beyond
+/// the free disk space, the log is purged and the archive has a gap.
+pub const ARCHIVE_LOG_BYTES: u64 = 1 << 30;
+
+// Limits of the load accounting and the request log.
+
+/// How long a member waits for a peer's load. It is asked for when members are slow.
+pub const PEER_LOAD_TIMEOUT: Duration = Duration::from_secs(3);
+
+// Limits of consensus and of the traffic between members.
 
 /// The size of the entries in one message to a follower or the apply thread. A larger entry is sent
 /// alone.
@@ -27,19 +42,9 @@ pub const LOG_DEFERRED_SYNC_DELAY: Duration = Duration::from_millis(100);
 pub const LOG_DEFERRED_APPENDS: u64 = 32;
 /// The size at which the log writer stops adding to a frame.
 pub const LOG_FRAME_BYTES: usize = 2 << 20;
-/// Entries kept after a log purge for slightly lagging followers: etcd's
-/// `--snapshot-catchup-entries`.
-pub const LOG_KEPT_ENTRIES: u64 = 5_000;
-/// The size of those entries, unless that flag is set.
-pub const LOG_KEPT_BYTES: u64 = 128 << 20;
-/// Entries that are purged from the log at a time.
-pub const LOG_PURGE_ENTRIES: u64 = 1_000;
-/// Entries of this total size are purged even if they are fewer: one segment of the file.
+/// Entries of this total size are purged even if they are fewer than `LOG_PURGE_ENTRIES`: one
+/// segment of the file.
 pub const LOG_PURGE_BYTES: u64 = 4 << 20;
-/// Persisted entries of this total size cause a snapshot even if they are fewer than
-/// `--snapshot-count`. It is well below the size of the log's free segments, so that the file is
-/// not truncated and zero-filled again in every cycle.
-pub const LOG_SNAPSHOT_BYTES: u64 = 16 << 20;
 /// How often the log is checked for entries to purge.
 pub const LOG_PURGE_INTERVAL: Duration = Duration::from_millis(100);
 /// The amount of log that a leader retains for a follower that is catching up or receiving a
@@ -50,17 +55,10 @@ pub const LOG_RETAINED_BYTES: u64 = 1 << 30;
 pub const LOG_STALL: Duration = Duration::from_secs(5);
 /// Like `LOG_STALL`, for a commit of the state, which may write far more.
 pub const STATE_STALL: Duration = Duration::from_secs(30);
-/// Tasks queued for the apply thread. Raft submits one at a time.
-pub const APPLY_TASKS: usize = 16;
 /// Apply commands that Raft queues before it blocks.
 pub const APPLY_COMMANDS: u64 = 65_536;
 /// Notifications that Raft's tasks queue for it before they wait.
 pub const RAFT_NOTIFICATIONS: u64 = 65_536;
-/// Steps of one background task, such as a compaction, that are in flight at once. With a round trip
-/// of 100 ms, they remove up to 320,000 revisions per second.
-pub const BACKGROUND_STEPS: usize = 32;
-/// Entries in one state machine call and one storage transaction.
-pub const APPLY_BATCH_ENTRIES: usize = 1_024;
 /// Raft does not wait for the apply thread to finish a batch with at most this many commands.
 pub const APPLY_UNAWAITED_ENTRIES: usize = 2;
 /// The number of commands at which a batch is proposed regardless of the batches in flight.
@@ -84,17 +82,6 @@ pub const PROPOSAL_BATCHES: usize = 1_024;
 pub const RETRY_QUEUE_BYTES: usize = 256 << 20;
 /// Messages with proposals in flight from a follower to the leader. Further ones wait at the follower.
 pub const FORWARDED_BATCHES: usize = 64;
-/// Read batches that wait for a read index: one per worker thread.
-pub const READ_INDEX_BATCHES: usize = 256;
-/// Followers' lease requests queued for the lessor. Each follower has at most one in flight.
-pub const PEER_TTL_BATCHES: usize = 64;
-/// Leases in one request to the leader. Further ones wait for the next request.
-pub const TTL_BATCH_REQUESTS: usize = 10_000;
-/// The size of a peer message, and therefore of an entry.
-pub const PEER_MESSAGE_BYTES: usize = 64 << 20;
-/// The maximum of `--max-request-bytes`. A request must fit in a peer message with its log and
-/// message framing; a larger one would stay in the leader's log and never replicate.
-pub const REQUEST_BYTES: u32 = (PEER_MESSAGE_BYTES - (1 << 20)) as u32;
 /// Concurrent connections to the peer port. Further ones are closed on accept. Each member opens
 /// five to each other member, and broken ones may linger.
 pub const PEER_CONNECTIONS: usize = 512;
@@ -103,44 +90,24 @@ pub const PEER_FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the peer port waits for the response to a ping, which may queue behind a snapshot on a
 /// slow link.
 pub const PEER_PING_TIMEOUT: Duration = Duration::from_secs(600);
-/// Added to the timeouts of votes and forwarded proposals, for a slow disk or link. etcd adds the
-/// same to its request timeout.
-pub const SLOW_PEER_ALLOWANCE: Duration = Duration::from_secs(5);
-/// The timeout for checking, on an operator's request, whether a member responds.
-pub const PEER_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for a peer's part of Cluster.Status. It is shorter than the interval at which a
 /// dashboard polls.
 pub const PEER_STATUS_TIMEOUT: Duration = Duration::from_millis(700);
-/// Status requests of peers that are queued for an API thread. Further ones wait.
-pub const PEER_STATUS_REQUESTS: usize = 64;
 /// Concurrent streams on a peer connection; further requests wait. Each in-flight forwarded batch
 /// has a long-lived stream, and a few more are for other requests.
 pub const PEER_STREAMS: u32 = FORWARDED_BATCHES as u32 + 16;
-/// The flow control window of a peer stream. A connection's window is twice as large.
-pub const PEER_STREAM_WINDOW_BYTES: u32 = 8 << 20;
-/// State digests of recent entries that are kept for comparison with other members.
-pub const DIGESTS_KEPT: usize = 8_192;
-/// Digests that one comparison requests.
-pub const DIGESTS_COMPARED: usize = 32;
-/// The chunk size of a snapshot transfer to a member.
-pub const SNAPSHOT_CHUNK_BYTES: usize = 64 << 10;
-/// Chunks queued between the disk and the connection.
+/// Chunks of a snapshot that are queued between the disk and the connection.
 pub const SNAPSHOT_CHUNKS: usize = 32;
 /// The rate, in bytes per second, down to which a snapshot is sent straight from the state. What a
 /// slower peer has not taken yet goes to a temporary file.
 pub const SNAPSHOT_DIRECT_RATE: u64 = 32 << 20;
 /// How far a peer may fall behind that rate first.
 pub const SNAPSHOT_DIRECT_SLACK: Duration = Duration::from_secs(2);
-/// The unit in which the disk space of a temporary snapshot is released while it is read.
-pub const SNAPSHOT_RELEASE_BYTES: u64 = 16 << 20;
 /// The disk space that a snapshot file leaves free for the log and the state. Free space is checked
 /// each time the file has grown by a quarter of this.
 pub const SNAPSHOT_RESERVE_BYTES: u64 = 64 << 20;
 /// The pause before a snapshot is sent again to a peer that had no disk space for it.
 pub const SNAPSHOT_NO_SPACE_PAUSE: Duration = Duration::from_secs(30);
-/// How long a transfer of a snapshot or of entries may make no progress. One chunk in this time is
-/// 2 KiB per second.
-pub const TRANSFER_STALL: Duration = Duration::from_secs(30);
 /// How often a member that fetches a snapshot measures its sources, and may try another.
 pub const SNAPSHOT_REVIEW_INTERVAL: Duration = Duration::from_secs(2);
 /// The sources that it tries in addition to one that has not failed. Each reads its whole state.
@@ -152,36 +119,17 @@ pub const SNAPSHOT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub const VOTER_LAG_ENTRIES: u64 = 1_024;
 /// Replicas in a cluster. Each has up to five connections to each other member.
 pub const REPLICAS: usize = 32;
-/// How long a replica that diverges again stays out of service after it last replaced its state.
-pub const REPLICA_REINSTALL_PAUSE: Duration = Duration::from_secs(5 * 60);
-/// How long it waits after a failure to replace it.
-pub const REPLICA_REINSTALL_RETRY: Duration = Duration::from_secs(10);
-/// For how many election timeouts a member must be healthy before it gets the leadership for its
-/// priority.
-pub const HANDOVER_STABLE_TIMEOUTS: u32 = 5;
-/// How often that time is doubled for a member that keeps losing the leadership.
-pub const HANDOVER_DOUBLINGS: u32 = 6;
-/// After this many election timeouts without such a loss, the earlier ones no longer count.
+/// After this many election timeouts in which a preferred member has not lost the leadership, its
+/// earlier losses no longer count.
 pub const HANDOVER_MEMORY_TIMEOUTS: u32 = 1_800;
 /// How long a leader that an operator has chosen ignores the priorities.
 pub const OPERATOR_LEADER_HOLD: Duration = Duration::from_secs(10 * 60);
-/// The longest name of a zone: that of a Kubernetes label's value.
-pub const ZONE_BYTES: usize = 63;
-/// Batches queued for a shadow run. Further ones are skipped and counted.
-pub const SHADOW_BATCHES: usize = 256;
-/// The size of the commands, responses and rows in those batches.
-pub const SHADOW_QUEUE_BYTES: usize = 64 << 20;
-/// Client reads queued for a shadow run. Further ones are skipped and counted.
-pub const SHADOW_QUERIES: usize = 64;
-/// The size of the requests and responses of those reads.
-pub const SHADOW_QUERY_BYTES: usize = 16 << 20;
-/// Differences in a shadow run that are reported in full. All are counted.
-pub const SHADOW_DIFFERENCES: usize = 10;
-/// The size at which each side of a reported difference is truncated.
-pub const SHADOW_DIFFERENCE_BYTES: usize = 4 << 10;
-/// The maximum duration of a shadow run.
-pub const SHADOW_DURATION: Duration = Duration::from_secs(60 * 60);
-/// How long a shadow run may then take to drain its queue.
-pub const SHADOW_DRAIN: Duration = Duration::from_secs(10);
-/// Shadow run reports queued for the client.
-pub const SHADOW_REPORTS: usize = 4;
+
+/// How often each member measures its round trips for the metrics. Matches etcd.
+pub const ROUND_TRIP_INTERVAL: Duration = Duration::from_secs(30);
+
+// Limits of the log, the state and snapshots.
+
+/// How long a repairing member waits for its log to reach the snapshot that it has fetched, before
+/// it fetches another.
+pub const REPAIR_LOG_WAIT: Duration = Duration::from_secs(60);
