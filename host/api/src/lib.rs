@@ -9,17 +9,19 @@
 //! request to `http`, or to `router`, which runs a gRPC method of `services`.
 //!
 //! - The API holds no replicated state. It gets everything through the traits of `backend`, which
-//!   `node_backend` implements on a running member.
+//!   `node_backend` implements on a running member. Only `admin` works on that member directly.
 //! - It does not decode requests that the state machine serves. It wraps them, and prepends a
 //!   header to the responses.
 //! - Any client input leads to an error or back-pressure, never to a panic or unbounded memory use.
 
 mod accounting;
+mod admin;
 mod admission;
 mod auth;
 pub mod backend;
 mod connection;
 mod context;
+mod error;
 mod grpc;
 mod http;
 mod identity;
@@ -36,10 +38,11 @@ mod tests;
 mod waiting;
 mod workers;
 
+pub use admin::shared::Shared;
 pub use auth::tokens::{TokenError, check as check_tokens};
 pub use grpc::otel::check as check_tracing;
 pub use net::listener::{BindError, Listeners, Protocols};
-pub use node_backend::{NodeBackend, Shared};
+pub use node_backend::NodeBackend;
 pub use settings::{Build, ConsoleFile, Settings};
 pub use waiting::serve_waiting;
 pub use workers::{ServeError, Server, serve};

@@ -10,14 +10,14 @@ use instar_node::load::Stage;
 
 use super::Ended;
 use super::operations::{self, Kind};
-use crate::backend::ModuleBackend;
+use crate::backend::AdminBackend;
 use crate::context::Service;
 use crate::grpc::method::Method;
 use crate::identity::Caller;
 use crate::limits;
 
 /// For a unary call.
-pub(crate) fn warn_if_slow<C: ModuleBackend>(
+pub(crate) fn warn_if_slow<C: AdminBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     ended: &Ended<'_>,

@@ -7,9 +7,9 @@ use instar_raft::MembershipChange;
 use proto::etcdserverpb::StatusResponse;
 use proto::instar::v1::{ArchiveBaseResponse, RevisionTime, RoundTrips};
 
-use super::error::RequestError;
 use super::identity::IdentityBackend;
 use super::member::{MemberRecord, StatusBackend};
+use crate::error::RequestError;
 
 /// For etcd's Cluster service, and for Instar's.
 pub trait ClusterBackend: StatusBackend + IdentityBackend {

@@ -2,72 +2,23 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use instar_apply::{MachineDigest, Mount, Standby, Via, Wait, Waiters};
+use instar_apply::{Mount, Via, Wait, Waiters};
 use instar_node::scheduler::Slot;
 use instar_runtime::Telemetry;
 use proto::instar::kv::Identity;
 use proto::instar::v1::{
-    CallModuleRequest, CallModuleResponse, FailurePolicy, Machines, ModuleSettings, Modules,
-    QueryModuleRequest, QueryModuleResponse, RepairResponse, ShadowReport, ShadowRequest,
-    UpgradeStatus,
+    CallModuleRequest, CallModuleResponse, QueryModuleRequest, QueryModuleResponse,
 };
-use tokio::sync::mpsc;
 
-use super::error::RequestError;
 use super::identity::IdentityBackend;
 use super::kv::KvBackend;
+use crate::admin::Admin;
+use crate::error::RequestError;
 
-/// What the Machine and Module services share.
-pub trait ComponentBackend: IdentityBackend {
-    /// Returns the digest and the bytes of a state machine or module.
-    fn component(
-        &self,
-        request: ComponentRequest,
-    ) -> impl Future<Output = Result<(MachineDigest, Bytes), RequestError>> + Send;
-}
-
-/// For the Machine and Upgrade services.
-pub trait MachineBackend: ComponentBackend {
-    /// Serves a request of the Machine service.
-    fn machine(
-        &self,
-        request: MachineRequest,
-    ) -> impl Future<Output = Result<Machines, RequestError>> + Send;
-
-    /// Finds what a faulty state machine has left in the state, and with `write` corrects it.
-    fn repair(
-        &self,
-        write: bool,
-    ) -> impl Future<Output = Result<RepairResponse, RequestError>> + Send;
-
-    /// A state machine that is about to be activated while authentication is enabled. `None` if the
-    /// activation will be rejected anyway.
-    fn candidate_machine(
-        &self,
-        digest: &[u8],
-    ) -> impl Future<Output = Result<Option<Standby>, RequestError>> + Send;
-
-    /// The cluster's execution environment, and the one that each member runs.
-    fn upgrade_status(&self) -> impl Future<Output = Result<UpgradeStatus, RequestError>> + Send;
-
-    /// Moves the cluster to the newest execution environment.
-    fn finalise_upgrade(&self) -> impl Future<Output = Result<UpgradeStatus, RequestError>> + Send;
-
-    /// Starts a shadow run of a state machine. It stops when the receiver is dropped.
-    fn shadow(
-        &self,
-        request: ShadowRequest,
-    ) -> impl Future<Output = Result<mpsc::Receiver<ShadowReport>, RequestError>> + Send;
-}
-
-/// For the admin requests of the Module service.
-pub trait ModuleBackend: ComponentBackend {
-    /// Serves an admin request of the Module service.
-    fn module(
-        &self,
-        request: ModuleRequest,
-    ) -> impl Future<Output = Result<Modules, RequestError>> + Send;
+/// For the Machine and Upgrade services, and the admin requests of the Module service.
+pub trait AdminBackend: IdentityBackend {
+    /// Fails while this member is out of service.
+    fn admin(&self) -> Result<Admin<'_>, RequestError>;
 
     /// Logs and usage of modules on this member.
     fn module_telemetry(&self) -> Option<Arc<Telemetry>>;
@@ -110,51 +61,4 @@ pub trait ProcedureBackend: KvBackend {
 
     /// The mount that a key lies under. Called for every put and get, so it must be cheap.
     fn mount_of(&self, key: &[u8]) -> Option<Mount>;
-}
-
-/// A component to download. An empty digest means the current one.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ComponentRequest {
-    Machine { digest: Bytes },
-    Module { name: String, digest: Bytes },
-}
-
-/// The requests of the Machine service. An empty `expected_active` matches any active state
-/// machine.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum MachineRequest {
-    List,
-    Put(Bytes),
-    Prepare(Bytes),
-    Activate { digest: Bytes, expected_active: Bytes },
-    Rollback { expected_active: Bytes },
-    Finalise { expected_active: Bytes, force: bool },
-}
-
-/// The admin requests of the Module service. An empty digest means the most recently uploaded
-/// component. Empty grants mean the stored ones.
-#[derive(Debug, Clone, PartialEq)]
-pub enum ModuleRequest {
-    List,
-    Put {
-        component: Bytes,
-        grants: Vec<Bytes>,
-    },
-    Activate {
-        name: String,
-        digest: Bytes,
-        grants: Vec<Bytes>,
-        policy: FailurePolicy,
-        settings: Option<ModuleSettings>,
-    },
-    Configure {
-        name: String,
-        settings: ModuleSettings,
-    },
-    Disable {
-        name: String,
-    },
-    Remove {
-        name: String,
-    },
 }

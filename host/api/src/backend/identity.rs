@@ -4,8 +4,8 @@ use bytes::Bytes;
 use instar_apply::{Standby, TokenKey};
 use instar_node::scheduler::Scheduler;
 
-use super::error::RequestError;
 use super::member::MemberBackend;
+use crate::error::RequestError;
 
 /// Identifies callers, checks their permissions, and decides when it is their turn.
 pub trait IdentityBackend: MemberBackend {

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use instar_node::scheduler::{Slot, Unsent, Work};
 use instar_runtime::Admission;
 
-use super::error::RequestError;
 use super::identity::IdentityBackend;
+use crate::error::RequestError;
 
 /// Passes requests, which are `instar.kv.Request` messages, to the state machine.
 pub trait KvBackend: IdentityBackend {

@@ -6,10 +6,10 @@ use instar_storage::{AppliedState, StorageError, View};
 use proto::instar::peer::{LoadRequest, LoadResponse};
 use proto::instar::v1::ArchiveStatus;
 
-use super::error::RequestError;
 use super::kv::BrowseBackend;
 use super::member::StatusBackend;
 use super::watch::WatchBackend;
+use crate::error::RequestError;
 
 pub trait LoadBackend: BrowseBackend + StatusBackend + WatchBackend {
     fn applied_state(&self) -> AppliedState;

@@ -7,7 +7,7 @@ pub use instar_raft::MemberRecord;
 use proto::Alarm;
 use proto::instar::v1::ModuleUsage;
 
-use super::error::RequestError;
+use crate::error::RequestError;
 
 /// What every service needs: response headers, the checks of a call, and linearizable reads.
 pub trait MemberBackend: Send + Sync + 'static {

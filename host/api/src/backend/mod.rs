@@ -10,7 +10,6 @@
 
 mod cluster;
 mod components;
-mod error;
 mod identity;
 mod kv;
 mod load;
@@ -20,11 +19,7 @@ mod watch;
 use std::sync::Arc;
 
 pub use cluster::{BackupStream, ClusterBackend, MaintenanceBackend, PeerStatus};
-pub use components::{
-    ComponentBackend, ComponentRequest, MachineBackend, MachineRequest, ModuleBackend,
-    ModuleRequest, ProcedureBackend,
-};
-pub use error::RequestError;
+pub use components::{AdminBackend, ProcedureBackend};
 pub use identity::IdentityBackend;
 pub use kv::{
     AuthBackend, BrowseBackend, KvBackend, LeaseBackend, Priority, Query, RangeOutcome,
@@ -36,17 +31,18 @@ pub use member::{
 };
 pub use watch::WatchBackend;
 
+pub use crate::error::RequestError;
+
 /// Serves all services.
 pub trait Backend:
-    AuthBackend
+    AdminBackend
+    + AuthBackend
     + BrowseBackend
     + ClusterBackend
     + LeaseBackend
     + LoadBackend
-    + MachineBackend
     + MaintenanceBackend
     + MetricsBackend
-    + ModuleBackend
     + ProcedureBackend
     + WatchBackend
 {

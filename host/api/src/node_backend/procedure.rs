@@ -6,11 +6,11 @@ use instar_runtime::{OUT_OF_FUEL, QueryError, Rejection};
 use proto::instar::log::host_command::Kind;
 use proto::instar::{kv, log as log_pb, v1 as pb};
 
-use super::admin::{FAILED_PRECONDITION, INTERNAL, NOT_FOUND, reject};
-use super::module::{is_uploaded, slot};
 use super::query_pool::QueryPool;
-use super::shared::Shared;
-use super::upgrade;
+use crate::admin::module::{is_uploaded, slot};
+use crate::admin::shared::Shared;
+use crate::admin::support::{FAILED_PRECONDITION, INTERNAL, NOT_FOUND, reject};
+use crate::admin::upgrade;
 use crate::backend::RequestError;
 
 /// Calls a procedure through the log.

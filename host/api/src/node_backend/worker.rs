@@ -8,7 +8,7 @@ use instar_node::watch::{Hub, PageCache, PreviousCache};
 use instar_runtime::ActiveQuerier;
 
 use super::query_pool::QueryPool;
-use super::shared::Shared;
+use crate::admin::shared::Shared;
 use crate::backend::{Priority, RequestError};
 use crate::limits;
 

@@ -3,13 +3,16 @@
 //! A state machine on probation does not decide who may roll it back. The previous one does.
 
 use bytes::{Bytes, BytesMut};
+use instar_apply::MachineDigest;
 use instar_runtime::BUILT_IN;
 use instar_storage::component_digest;
 use proto::instar::v1 as pb;
 
 use super::checks::check_metadata;
 use super::quota;
-use crate::backend::{ComponentBackend, ComponentRequest, MachineBackend, MachineRequest};
+use crate::admin::machine_list::list_with_probes;
+use crate::admin::{self, Admin, machine, standby, upgrade};
+use crate::backend::{AdminBackend, RequestError};
 use crate::context::Service;
 use crate::grpc::call::Disconnected;
 use crate::grpc::decode::{decode, decode_streamed};
@@ -31,68 +34,85 @@ pub(crate) fn check_upgrades_allowed<C>(service: &Service<C>) -> Result<(), Stat
     Err(Status::new(Code::PermissionDenied, message))
 }
 
-pub(crate) async fn unary<C: MachineBackend>(
+/// The member, once its state has every change that was acknowledged before this call.
+pub(super) async fn caught_up<C: AdminBackend>(
+    service: &Service<C>,
+) -> Result<Admin<'_>, RequestError> {
+    service.backend.read_index().await?;
+    service.backend.admin()
+}
+
+pub(crate) async fn unary<C: AdminBackend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
     message: &Bytes,
 ) -> Result<Frame, Status> {
-    let request = match method {
-        Method::UpgradeStatus | Method::UpgradeFinalise => {
-            return upgrade(service, method, caller).await;
-        }
-        Method::MachineRepair => return repair(service, caller, decode(message)?).await,
-        Method::MachinePrepare => {
-            MachineRequest::Prepare(decode::<pb::PrepareRequest>(message)?.digest)
-        }
-        Method::MachineActivate => {
-            let pb::ActivateRequest { digest, expected_active } = decode(message)?;
-            MachineRequest::Activate { digest, expected_active }
-        }
-        Method::MachineRollback => {
-            let pb::RollbackRequest { expected_active } = decode(message)?;
-            MachineRequest::Rollback { expected_active }
-        }
-        Method::MachineFinalise => {
-            let pb::FinaliseRequest { expected_active, force } = decode(message)?;
-            MachineRequest::Finalise { expected_active, force }
-        }
-        _ => MachineRequest::List,
-    };
     check_metadata(service, caller, false)?;
-    authorise(service, caller, &request).await?;
-    let changes = [Method::MachineActivate, Method::MachineRollback, Method::MachineFinalise];
-    if changes.contains(&method) {
+    authorise(service, caller, method).await?;
+    // A repair runs no new code, and changes only rows that are invalid.
+    if matches!(method, Method::MachineActivate | Method::MachineRollback | Method::MachineFinalise)
+    {
         check_upgrades_allowed(service)?;
     }
-    let machines = service.backend.machine(request).await?;
-    Ok(Frame::message(&machines))
+    let admin = service.backend.admin()?;
+    match method {
+        Method::UpgradeStatus => {
+            return Ok(Frame::message(&upgrade::status(caught_up(service).await?.shared).await?));
+        }
+        Method::UpgradeFinalise => {
+            return Ok(Frame::message(&upgrade::finalise(caught_up(service).await?).await?));
+        }
+        Method::MachineRepair => {
+            return Ok(Frame::message(&machine::repair(admin, decode(message)?).await?));
+        }
+        Method::MachinePrepare => machine::prepare(admin, decode(message)?).await?,
+        Method::MachineActivate => {
+            let request: pb::ActivateRequest = decode(message)?;
+            check_caller_stays_root(service, caller, &request.digest).await?;
+            machine::activate(admin, request).await?;
+        }
+        Method::MachineRollback => machine::roll_back(admin, decode(message)?).await?,
+        Method::MachineFinalise => machine::finalise(admin, decode(message)?).await?,
+        _ => service.backend.read_index().await?,
+    }
+    Ok(Frame::message(&list_with_probes(admin.shared).await?))
 }
 
-/// Rejects a caller that is not root, and an activation after which the caller would no longer be
-/// root.
-async fn authorise<C: MachineBackend>(
+/// Rejects a caller that is not root.
+async fn authorise<C: AdminBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
-    request: &MachineRequest,
+    method: Method,
 ) -> Result<(), Status> {
     let backend = &service.backend;
     if !backend.is_authentication_on()? {
         return Ok(());
     }
-    backend.read_index().await?;
-    if matches!(request, MachineRequest::List | MachineRequest::Rollback { .. })
+    if !matches!(method, Method::MachineRepair | Method::UpgradeStatus | Method::UpgradeFinalise) {
+        // The state machine that decides may just have changed.
+        backend.read_index().await?;
+    }
+    if matches!(method, Method::MachineList | Method::MachineRollback)
         && let Some(previous) = backend.previous_machine().await?
     {
         let permitted = identity::require_root_by(service, &previous, caller).await;
         // Either state machine may permit a list.
-        if permitted.is_ok() || *request != MachineRequest::List {
+        if permitted.is_ok() || method != Method::MachineList {
             return permitted;
         }
     }
-    identity::require_root(service, caller).await?;
-    if let MachineRequest::Activate { digest, .. } = request
-        && let Some(candidate) = backend.candidate_machine(digest).await?
+    identity::require_root(service, caller).await
+}
+
+/// Rejects an activation after which the caller would no longer be root.
+async fn check_caller_stays_root<C: AdminBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    digest: &[u8],
+) -> Result<(), Status> {
+    if service.backend.is_authentication_on()?
+        && let Some(candidate) = standby::candidate(service.backend.admin()?.shared, digest).await?
         && let Err(rejection) = identity::require_root_by(service, &candidate, caller).await
     {
         let message = format!(
@@ -105,75 +125,47 @@ async fn authorise<C: MachineBackend>(
     Ok(())
 }
 
-/// It runs no new code, and changes only rows that are invalid, so it needs no `--machine-upgrades`.
-async fn repair<C: MachineBackend>(
-    service: &Service<C>,
-    caller: Caller<'_>,
-    request: pb::RepairRequest,
-) -> Result<Frame, Status> {
-    check_metadata(service, caller, false)?;
-    identity::require_root(service, caller).await?;
-    Ok(Frame::message(&service.backend.repair(request.write).await?))
-}
-
-async fn upgrade<C: MachineBackend>(
-    service: &Service<C>,
-    method: Method,
-    caller: Caller<'_>,
-) -> Result<Frame, Status> {
-    check_metadata(service, caller, false)?;
-    identity::require_root(service, caller).await?;
-    let status = match method {
-        Method::UpgradeFinalise => service.backend.finalise_upgrade().await?,
-        _ => service.backend.upgrade_status().await?,
-    };
-    Ok(Frame::message(&status))
-}
-
 /// Machine.Put: responds once the whole component is stored.
-pub(crate) async fn put<C: MachineBackend>(
+pub(crate) async fn put<C: AdminBackend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
 ) -> Result<Result<(), Status>, Disconnected> {
-    let component = match receive(service, requests).await {
-        Ok(received) => received.data,
-        Err(status) => return Ok(Err(status)),
+    let stored = async {
+        let component = receive(service, requests).await?.data;
+        let component = if component.is_empty() { Bytes::from_static(BUILT_IN) } else { component };
+        let digest = Bytes::copy_from_slice(&component_digest(&component));
+        let admin = service.backend.admin()?;
+        machine::put(admin, component).await?;
+        Ok(pb::PutResponse { digest, machines: Some(list_with_probes(admin.shared).await?) })
     };
-    let component = if component.is_empty() { Bytes::from_static(BUILT_IN) } else { component };
-    let digest = Bytes::copy_from_slice(&component_digest(&component));
-    let machines = match service.backend.machine(MachineRequest::Put(component)).await {
-        Ok(machines) => machines,
-        Err(error) => return Ok(Err(error.into())),
-    };
-    let response = pb::PutResponse { digest, machines: Some(machines) };
-    responses.send(Frame::message(&response)).await?;
-    Ok(Ok(()))
-}
-
-/// Machine.Get.
-pub(crate) async fn get<C: MachineBackend>(
-    service: &Service<C>,
-    requests: &mut Requests<'_>,
-    responses: &mut Responses<'_, '_>,
-) -> Result<Result<(), Status>, Disconnected> {
-    match requests.only().await {
-        Ok(pb::GetRequest { digest }) => {
-            send(service, ComponentRequest::Machine { digest }, responses).await
-        }
+    match stored.await {
+        Ok(response) => responses.send(Frame::message(&response)).await.map(Ok),
         Err(status) => Ok(Err(status)),
     }
 }
 
-/// Sends a component in chunks.
-pub(crate) async fn send<C: ComponentBackend>(
+/// Machine.Get.
+pub(crate) async fn get<C: AdminBackend>(
     service: &Service<C>,
-    request: ComponentRequest,
+    requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
 ) -> Result<Result<(), Status>, Disconnected> {
-    let (digest, mut rest) = match service.backend.component(request).await {
+    let found = async {
+        let request = requests.only().await?;
+        Ok(machine::component(caught_up(service).await?.shared, request).await?)
+    };
+    send(found.await, responses).await
+}
+
+/// Sends a component in chunks.
+pub(crate) async fn send(
+    found: Result<(MachineDigest, Bytes), Status>,
+    responses: &mut Responses<'_, '_>,
+) -> Result<Result<(), Status>, Disconnected> {
+    let (digest, mut rest) = match found {
         Ok((digest, component)) => (Bytes::copy_from_slice(&digest), component),
-        Err(error) => return Ok(Err(error.into())),
+        Err(status) => return Ok(Err(status)),
     };
     while !rest.is_empty() {
         let data = rest.split_to(rest.len().min(limits::MACHINE_CHUNK_BYTES));
@@ -185,20 +177,19 @@ pub(crate) async fn send<C: ComponentBackend>(
 
 /// Machine.Shadow: streams progress reports of a shadow run, then its result. The run stops when
 /// the call ends.
-pub(crate) async fn shadow<C: MachineBackend>(
+pub(crate) async fn shadow<C: AdminBackend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
 ) -> Result<Result<(), Status>, Disconnected> {
-    let request = requests.only::<pb::ShadowRequest>().await;
-    let checked = request.and_then(|request| check_upgrades_allowed(service).map(|()| request));
-    let request = match checked {
-        Ok(request) => request,
-        Err(status) => return Ok(Err(status)),
+    let begun = async {
+        let request = requests.only().await?;
+        check_upgrades_allowed(service)?;
+        Ok(admin::shadow::begin(service.backend.admin()?, request).await?)
     };
-    let mut reports = match service.backend.shadow(request).await {
+    let mut reports = match begun.await {
         Ok(reports) => reports,
-        Err(error) => return Ok(Err(error.into())),
+        Err(status) => return Ok(Err(status)),
     };
     loop {
         tokio::select! {
@@ -212,7 +203,7 @@ pub(crate) async fn shadow<C: MachineBackend>(
 }
 
 /// Checks that uploads are allowed, and assembles a component from its chunks.
-pub(crate) async fn receive<C: ComponentBackend>(
+pub(crate) async fn receive<C: AdminBackend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
 ) -> Result<pb::PutModuleRequest, Status> {

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use instar_runtime::{Export, Line, Page, Usage};
-use instar_storage::component_digest;
 use proto::instar::v1 as pb;
 
 use super::checks::check_metadata;
-use super::machine::{check_upgrades_allowed, receive, send};
-use crate::backend::{ComponentRequest, ModuleBackend, ModuleRequest};
+use super::machine::{caught_up, check_upgrades_allowed, receive, send};
+use crate::admin::module;
+use crate::backend::AdminBackend;
 use crate::context::Service;
 use crate::grpc::call::Disconnected;
 use crate::grpc::decode::decode;
@@ -18,7 +18,7 @@ use crate::grpc::wire::Frame;
 use crate::identity::{self, Caller};
 use crate::limits;
 
-pub(crate) async fn unary<C: ModuleBackend>(
+pub(crate) async fn unary<C: AdminBackend>(
     service: &Service<C>,
     method: Method,
     caller: Caller<'_>,
@@ -26,77 +26,52 @@ pub(crate) async fn unary<C: ModuleBackend>(
 ) -> Result<Frame, Status> {
     check_metadata(service, caller, false)?;
     identity::require_root(service, caller).await?;
-    let request = match method {
-        Method::ModuleActivate => {
-            check_upgrades_allowed(service)?;
-            let pb::ActivateModuleRequest { name, digest, grants, failure_policy, settings } =
-                decode(message)?;
-            let policy = pb::FailurePolicy::try_from(failure_policy).map_err(|_| {
-                let message = format!("instar: unknown failure policy {failure_policy}");
-                Status::new(Code::InvalidArgument, message)
-            })?;
-            let settings = settings.filter(|it| *it != pb::ModuleSettings::default());
-            ModuleRequest::Activate { name, digest, grants, policy, settings }
-        }
-        Method::ModuleConfigure => {
-            check_upgrades_allowed(service)?;
-            let pb::ConfigureModuleRequest { name, settings } = decode(message)?;
-            ModuleRequest::Configure { name, settings: settings.unwrap_or_default() }
-        }
-        Method::ModuleDisable => {
-            check_upgrades_allowed(service)?;
-            ModuleRequest::Disable { name: decode::<pb::DisableModuleRequest>(message)?.name }
-        }
-        Method::ModuleRemove => {
-            check_upgrades_allowed(service)?;
-            ModuleRequest::Remove { name: decode::<pb::RemoveModuleRequest>(message)?.name }
-        }
-        Method::ModuleStatistics => {
-            let statistics = statistics(service);
-            return Ok(Frame::message(&statistics));
-        }
-        _ => ModuleRequest::List,
-    };
-    let modules = service.backend.module(request).await?;
-    Ok(Frame::message(&modules))
+    match method {
+        Method::ModuleStatistics => return Ok(Frame::message(&statistics(service))),
+        Method::ModuleList => {}
+        _ => check_upgrades_allowed(service)?,
+    }
+    let admin = caught_up(service).await?;
+    match method {
+        Method::ModuleActivate => module::activate(admin, decode(message)?).await?,
+        Method::ModuleConfigure => module::configure(admin, decode(message)?).await?,
+        Method::ModuleDisable => module::disable(admin, decode(message)?).await?,
+        Method::ModuleRemove => module::remove(admin, decode(message)?).await?,
+        _ => return Ok(Frame::message(&module::list_with_usage(admin.shared).await?)),
+    }
+    Ok(Frame::message(&module::list(admin.shared)?))
 }
 
 /// Module.Put: responds once the whole component is stored.
-pub(crate) async fn put<C: ModuleBackend>(
+pub(crate) async fn put<C: AdminBackend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
 ) -> Result<Result<(), Status>, Disconnected> {
-    let pb::PutModuleRequest { data: component, grants } = match receive(service, requests).await {
-        Ok(received) => received,
-        Err(status) => return Ok(Err(status)),
+    let stored = async {
+        let request = receive(service, requests).await?;
+        Ok(module::put(caught_up(service).await?, request).await?)
     };
-    let digest = Bytes::copy_from_slice(&component_digest(&component));
-    let put = ModuleRequest::Put { component, grants };
-    let modules = match service.backend.module(put).await {
-        Ok(modules) => modules,
-        Err(error) => return Ok(Err(error.into())),
-    };
-    let response = pb::PutModuleResponse { digest, modules: Some(modules) };
-    responses.send(Frame::message(&response)).await?;
-    Ok(Ok(()))
-}
-
-/// Module.Get.
-pub(crate) async fn get<C: ModuleBackend>(
-    service: &Service<C>,
-    requests: &mut Requests<'_>,
-    responses: &mut Responses<'_, '_>,
-) -> Result<Result<(), Status>, Disconnected> {
-    match requests.only().await {
-        Ok(pb::GetModuleRequest { name, digest }) => {
-            send(service, ComponentRequest::Module { name, digest }, responses).await
-        }
+    match stored.await {
+        Ok(response) => responses.send(Frame::message(&response)).await.map(Ok),
         Err(status) => Ok(Err(status)),
     }
 }
 
-fn statistics<C: ModuleBackend>(service: &Service<C>) -> pb::ModuleStatistics {
+/// Module.Get.
+pub(crate) async fn get<C: AdminBackend>(
+    service: &Service<C>,
+    requests: &mut Requests<'_>,
+    responses: &mut Responses<'_, '_>,
+) -> Result<Result<(), Status>, Disconnected> {
+    let found = async {
+        let request = requests.only().await?;
+        Ok(module::component(caught_up(service).await?.shared, request).await?)
+    };
+    send(found.await, responses).await
+}
+
+fn statistics<C: AdminBackend>(service: &Service<C>) -> pb::ModuleStatistics {
     let works = service.backend.module_telemetry().map(|telemetry| telemetry.usage());
     let work = |(name, export, work): (String, Export, Usage)| pb::ModuleWork {
         name,
@@ -110,7 +85,7 @@ fn statistics<C: ModuleBackend>(service: &Service<C>) -> pb::ModuleStatistics {
 }
 
 /// Module.Logs: sends the retained lines and, with `follow`, new ones as they arrive.
-pub(crate) async fn logs<C: ModuleBackend>(
+pub(crate) async fn logs<C: AdminBackend>(
     service: &Service<C>,
     requests: &mut Requests<'_>,
     responses: &mut Responses<'_, '_>,
@@ -151,8 +126,8 @@ pub(crate) async fn logs<C: ModuleBackend>(
 
 /// Whether the cluster has no module or component of this name, so that following it would wait
 /// forever. Without a leader that is unknown, and the local log is shown anyway.
-async fn is_unknown<C: ModuleBackend>(service: &Service<C>, name: &str) -> bool {
-    let modules = service.backend.module(ModuleRequest::List).await;
+async fn is_unknown<C: AdminBackend>(service: &Service<C>, name: &str) -> bool {
+    let modules = caught_up(service).await.and_then(|admin| module::list(admin.shared));
     modules.is_ok_and(|modules| {
         // A component that is still being uploaded has no name yet.
         let matches = |it: &pb::ModuleComponent| it.name == name || it.name.is_empty();

@@ -4,9 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use instar_apply::{
-    EventFeed, MachineDigest, Mount, Standby, TokenKey, Via, Wait, Waiters, WatchEvent,
-};
+use instar_apply::{EventFeed, Mount, Standby, TokenKey, Via, Wait, Waiters, WatchEvent};
 use instar_metrics::{MachineGauge, MachineStatus};
 use instar_node::scheduler::{Scheduler, Slot};
 use instar_node::watch::Hub;
@@ -18,13 +16,13 @@ use prost::Message;
 use proto::instar::kv::{self, Identity};
 use proto::instar::peer::{LoadRequest, LoadResponse};
 use proto::instar::v1::{
-    CallModuleRequest, CallModuleResponse, Machines, Modules, QueryModuleRequest,
-    QueryModuleResponse, ShadowReport, ShadowRequest, UpgradeStatus,
+    CallModuleRequest, CallModuleResponse, QueryModuleRequest, QueryModuleResponse,
 };
 use proto::{Alarm, etcdserverpb as pb};
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, watch};
 
 use super::auth::FakeUsers;
+use crate::admin::Admin;
 use crate::backend::*;
 
 /// `query` and `propose` block on this key until `release` is notified.
@@ -508,40 +506,8 @@ impl MaintenanceBackend for Fake {
     }
 }
 
-impl ComponentBackend for Fake {
-    async fn component(&self, _: ComponentRequest) -> Result<(MachineDigest, Bytes), RequestError> {
-        unsupported()
-    }
-}
-
-impl MachineBackend for Fake {
-    async fn machine(&self, _: MachineRequest) -> Result<Machines, RequestError> {
-        Ok(Machines::default())
-    }
-
-    async fn repair(&self, _: bool) -> Result<proto::instar::v1::RepairResponse, RequestError> {
-        Ok(Default::default())
-    }
-
-    async fn candidate_machine(&self, _: &[u8]) -> Result<Option<Standby>, RequestError> {
-        Ok(None)
-    }
-
-    async fn upgrade_status(&self) -> Result<UpgradeStatus, RequestError> {
-        unsupported()
-    }
-
-    async fn finalise_upgrade(&self) -> Result<UpgradeStatus, RequestError> {
-        unsupported()
-    }
-
-    async fn shadow(&self, _: ShadowRequest) -> Result<mpsc::Receiver<ShadowReport>, RequestError> {
-        unsupported()
-    }
-}
-
-impl ModuleBackend for Fake {
-    async fn module(&self, _: ModuleRequest) -> Result<Modules, RequestError> {
+impl AdminBackend for Fake {
+    fn admin(&self) -> Result<Admin<'_>, RequestError> {
         unsupported()
     }
 

@@ -12,11 +12,11 @@ use instar_node::scheduler::Slot;
 use instar_raft::{ChangeError, MembershipChange};
 use proto::instar::v1::{ArchiveBaseResponse, RevisionTime, RoundTrips};
 
+use crate::admin::support::{FAILED_PRECONDITION, reject, unavailable};
+use crate::admin::upgrade;
 use crate::backend::{
     BackupStream, ClusterBackend, MaintenanceBackend, MemberRecord, PeerStatus, RequestError,
 };
-use crate::node_backend::admin::{FAILED_PRECONDITION, reject, unavailable};
-use crate::node_backend::upgrade;
 use crate::node_backend::worker::NodeBackend;
 
 impl ClusterBackend for NodeBackend {

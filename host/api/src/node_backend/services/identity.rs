@@ -4,8 +4,8 @@ use bytes::Bytes;
 use instar_apply::{Standby, TokenKey};
 use instar_node::scheduler::Scheduler;
 
+use crate::admin::standby;
 use crate::backend::{IdentityBackend, RequestError};
-use crate::node_backend::standby;
 use crate::node_backend::worker::NodeBackend;
 
 impl IdentityBackend for NodeBackend {

@@ -14,12 +14,13 @@ use instar_storage::View;
 use proto::instar::log as log_pb;
 use proto::instar::log::host_command::Kind;
 
+use crate::admin::support;
 use crate::backend::{
     AuthBackend, BrowseBackend, KvBackend, LeaseBackend, Priority, Query, RangeOutcome,
     ReadResponse, RequestError, WriteResponse,
 };
+use crate::node_backend::paced_view;
 use crate::node_backend::worker::NodeBackend;
-use crate::node_backend::{admin, paced_view};
 
 const FREED_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -139,7 +140,7 @@ impl AuthBackend for NodeBackend {
     async fn make_token_key(&self) -> Result<(), RequestError> {
         let key = Bytes::copy_from_slice(&rand::random::<TokenKey>());
         let command = log_pb::PutTokenKey { key };
-        admin::propose(&self.handle, Kind::PutTokenKey(command)).await
+        support::propose(&self.handle, Kind::PutTokenKey(command)).await
     }
 
     fn check_auth_survives_rollback(&self) -> Result<(), RequestError> {
@@ -154,7 +155,7 @@ impl AuthBackend for NodeBackend {
         let message = "cannot enable authentication while the cluster can roll back to a machine that does not \
          support it and would serve every client: finalise the active machine first (`instarctl \
          machine finalise`)";
-        Err(admin::reject(admin::FAILED_PRECONDITION, message))
+        Err(support::reject(support::FAILED_PRECONDITION, message))
     }
 }
 
@@ -243,7 +244,7 @@ fn applied_without_response(revision: u64, error: RequestError) -> RequestError 
     let cause = cause.strip_prefix("instar: ").unwrap_or(&cause);
     let message =
         format!("the request was applied at revision {revision}, but its reads failed: {cause}");
-    admin::reject(RESOURCE_EXHAUSTED, message)
+    support::reject(RESOURCE_EXHAUSTED, message)
 }
 
 /// Counts a proposal as failed when dropped. As in etcd, that includes a client that stops waiting.

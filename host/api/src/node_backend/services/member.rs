@@ -9,12 +9,12 @@ use instar_storage::free_bytes;
 use proto::instar::v1::ModuleUsage;
 use proto::{Alarm, AlarmKind};
 
+use crate::admin::{machine_list, module_usage};
 use crate::backend::{
     MemberBackend, MemberRecord, MetricsBackend, NodeStatus, RaftStatus, RequestError,
     StatusBackend,
 };
 use crate::node_backend::worker::NodeBackend;
-use crate::node_backend::{machine_list, module_usage};
 
 /// The revision of a store that has never been written to, as in etcd.
 const FIRST_REVISION: u64 = 1;

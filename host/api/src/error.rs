@@ -1,4 +1,4 @@
-//! The errors of the backend.
+//! The errors of a request, as the backend and `admin` report them.
 
 use instar_node::scheduler::Refused;
 use instar_raft::ChangeRejected;

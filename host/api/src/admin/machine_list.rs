@@ -16,12 +16,12 @@ use proto::AlarmKind;
 use proto::instar::v1::rolled_back::Cause;
 use proto::instar::{log as log_pb, v1 as pb};
 
-use super::admin::{blocking, unavailable};
 use super::shared::Shared;
-use crate::backend::RequestError;
+use super::support::{blocking, unavailable};
+use crate::error::RequestError;
 
 /// Like [`list`], and finds out what the state does not record.
-pub(super) async fn list_with_probes(shared: &Shared) -> Result<pb::Machines, RequestError> {
+pub(crate) async fn list_with_probes(shared: &Shared) -> Result<pb::Machines, RequestError> {
     let mut machines = list(shared)?;
     mark_unreachable(shared, &mut machines).await;
     let (machine, view) = (shared.machines.active(), shared.views.latest());
@@ -66,7 +66,7 @@ fn maintenance_failure(
 }
 
 /// The part of the listing that alerts need.
-pub(super) fn status(slots: &log_pb::Slots) -> MachineStatus {
+pub(crate) fn status(slots: &log_pb::Slots) -> MachineStatus {
     MachineStatus {
         is_on_probation: slots.on_probation,
         was_rolled_back: slots.rolled_back.as_ref().is_some_and(|it| it.cause() != Cause::Operator),
@@ -75,12 +75,12 @@ pub(super) fn status(slots: &log_pb::Slots) -> MachineStatus {
 }
 
 /// Before the first activation no slot is set, and the active component may not be in the state.
-pub(super) fn active_digest(shared: &Shared, slots: &log_pb::Slots) -> MachineDigest {
+pub(crate) fn active_digest(shared: &Shared, slots: &log_pb::Slots) -> MachineDigest {
     let stored = MachineDigest::try_from(&slots.active[..]);
     stored.unwrap_or_else(|_| shared.machines.active().digest())
 }
 
-pub(super) fn list(shared: &Shared) -> Result<pb::Machines, RequestError> {
+pub(crate) fn list(shared: &Shared) -> Result<pb::Machines, RequestError> {
     let view = shared.views.latest();
     let slots = instar_apply::slots(&*view).map_err(unavailable)?;
     let active = active_digest(shared, &slots);

@@ -7,10 +7,10 @@ use prost::Message;
 use proto::instar::kv::request::Kind;
 use proto::instar::v1::{ListTenantsRequest, ListTenantsResponse};
 
-use super::admin::{FAILED_PRECONDITION, digest_of, reject, unavailable};
 use super::machine::check_successor;
 use super::shared::Shared;
-use crate::backend::RequestError;
+use super::support::{FAILED_PRECONDITION, digest_of, reject, unavailable};
+use crate::error::RequestError;
 
 /// The state machine that a rollback would activate, according to this member's state.
 pub async fn previous(shared: &Shared) -> Result<Option<Standby>, RequestError> {

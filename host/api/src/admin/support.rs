@@ -10,38 +10,38 @@ use proto::instar::log as log_pb;
 use proto::instar::log::host_command::Kind;
 
 use super::shared::Shared;
-use crate::backend::RequestError;
+use crate::error::RequestError;
 use crate::limits;
 
 /// The polling interval while waiting for voters to become ready.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for them: enough for a slow host to compile the component.
-pub(super) const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// gRPC status codes.
-pub(super) const INVALID_ARGUMENT: u32 = 3;
-pub(super) const DEADLINE_EXCEEDED: u32 = 4;
-pub(super) const NOT_FOUND: u32 = 5;
-pub(super) const PERMISSION_DENIED: u32 = 7;
-pub(super) const FAILED_PRECONDITION: u32 = 9;
-pub(super) const INTERNAL: u32 = 13;
+pub(crate) const INVALID_ARGUMENT: u32 = 3;
+pub(crate) const DEADLINE_EXCEEDED: u32 = 4;
+pub(crate) const NOT_FOUND: u32 = 5;
+pub(crate) const PERMISSION_DENIED: u32 = 7;
+pub(crate) const FAILED_PRECONDITION: u32 = 9;
+pub(crate) const INTERNAL: u32 = 13;
 
-pub(super) fn reject(code: u32, message: impl std::fmt::Display) -> RequestError {
+pub(crate) fn reject(code: u32, message: impl std::fmt::Display) -> RequestError {
     RequestError::Rejected(Rejection { code, message: format!("instar: {message}") })
 }
 
-pub(super) fn unavailable(error: impl std::fmt::Display) -> RequestError {
+pub(crate) fn unavailable(error: impl std::fmt::Display) -> RequestError {
     RequestError::Unavailable(error.to_string())
 }
 
-pub(super) fn digest_of(bytes: &[u8]) -> Result<MachineDigest, RequestError> {
+pub(crate) fn digest_of(bytes: &[u8]) -> Result<MachineDigest, RequestError> {
     bytes
         .try_into()
         .map_err(|_| reject(INVALID_ARGUMENT, "a component digest must be 32 bytes long"))
 }
 
 /// Runs slow work, such as compiling, off the client's runtime.
-pub(super) async fn blocking<T: Send + 'static>(
+pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, RequestError> {
     spawn_blocking(work).await.map_err(|_| RequestError::Stopped)
@@ -49,12 +49,12 @@ pub(super) async fn blocking<T: Send + 'static>(
 
 /// Converts the error of compiling an upload. A failure of this member says nothing about the
 /// component.
-pub(super) fn compile_error(error: RuntimeError) -> RequestError {
+pub(crate) fn compile_error(error: RuntimeError) -> RequestError {
     if error.is_local() { unavailable(error) } else { reject(INVALID_ARGUMENT, error) }
 }
 
 /// Reads a fully uploaded module or state machine from the state.
-pub(super) async fn stored_component(
+pub(crate) async fn stored_component(
     shared: &Shared,
     digest: MachineDigest,
     for_module: bool,
@@ -76,14 +76,14 @@ pub(super) async fn stored_component(
     })
 }
 
-pub(super) async fn propose(handle: &Handle, kind: Kind) -> Result<(), RequestError> {
+pub(crate) async fn propose(handle: &Handle, kind: Kind) -> Result<(), RequestError> {
     let outcome = handle.propose_for_host(kind).await?;
     outcome.response.map(drop).map_err(RequestError::Rejected)
 }
 
 /// What is uploaded.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Upload {
+pub(crate) enum Upload {
     Module,
     Machine,
     /// It only has to be in the state, for a rollback.
@@ -91,7 +91,7 @@ pub(super) enum Upload {
 }
 
 /// Proposes the chunks of a component that are not in the state yet.
-pub(super) async fn upload(
+pub(crate) async fn upload(
     shared: &Shared,
     handle: &Handle,
     component: &Bytes,

@@ -1,4 +1,6 @@
 //! Admin requests for modules: upload, download, activate, configure, disable and remove.
+//!
+//! The caller has awaited a read index, so this member's state has every earlier change.
 
 use bytes::Bytes;
 use instar_apply::{Checked, Handle, HookState, MachineDigest};
@@ -8,73 +10,77 @@ use instar_storage::component_digest;
 use proto::instar::log::host_command::Kind;
 use proto::instar::{log as log_pb, v1 as pb};
 
-use super::admin::{
-    DEADLINE_EXCEEDED, FAILED_PRECONDITION, NOT_FOUND, POLL_INTERVAL, PREPARE_TIMEOUT, Upload,
-    blocking, compile_error, digest_of, propose, reject, stored_component, unavailable, upload,
-};
 use super::shared::Shared;
-use super::{module_usage, upgrade};
-use crate::backend::{ModuleRequest, RequestError};
+use super::support::{
+    DEADLINE_EXCEEDED, FAILED_PRECONDITION, INVALID_ARGUMENT, NOT_FOUND, POLL_INTERVAL,
+    PREPARE_TIMEOUT, Upload, blocking, compile_error, digest_of, propose, reject, stored_component,
+    unavailable, upload,
+};
+use super::{Admin, module_usage, upgrade};
+use crate::error::RequestError;
 
-/// Serves one request. Every response lists the resulting state.
-pub async fn serve(
-    shared: &Shared,
-    handle: &Handle,
-    request: ModuleRequest,
-) -> Result<pb::Modules, RequestError> {
-    handle.read_index().await?;
-    if matches!(request, ModuleRequest::Put { .. } | ModuleRequest::Activate { .. }) {
-        upgrade::check_upload(shared).await?;
+pub async fn put(
+    Admin { shared, handle }: Admin<'_>,
+    request: pb::PutModuleRequest,
+) -> Result<pb::PutModuleResponse, RequestError> {
+    upgrade::check_upload(shared).await?;
+    let digest = store(shared, handle, request.data).await?;
+    if !request.grants.is_empty() {
+        let grant = log_pb::GrantModule { digest: digest.clone(), prefixes: request.grants };
+        propose(handle, Kind::GrantModule(grant)).await?;
     }
-    match request {
-        ModuleRequest::List => return list_with_usage(shared).await,
-        ModuleRequest::Put { component, grants } => {
-            let digest = put(shared, handle, component).await?;
-            if !grants.is_empty() {
-                let grant = log_pb::GrantModule { digest, prefixes: grants };
-                propose(handle, Kind::GrantModule(grant)).await?;
-            }
-        }
-        ModuleRequest::Activate { name, digest, grants, policy, settings } => {
-            check_policy(shared, policy)?;
-            if settings.is_some() {
-                upgrade::require(shared, |rules| rules.modules.has_settings, "module settings")?;
-            }
-            let digest = if digest.is_empty() { newest(shared, &name).await? } else { digest };
-            prepare(shared, &digest).await?;
-            let prefixes =
-                if grants.is_empty() { default_grants(shared, &name, &digest)? } else { grants };
-            let checked =
-                check_settings(shared, &name, &digest, settings.clone(), prefixes.clone());
-            let activate = log_pb::ActivateModule {
-                has_activation_hook: checked.await?.has_activation_hook,
-                name,
-                digest,
-                prefixes,
-                failure_policy: policy.into(),
-                settings,
-            };
-            propose(handle, Kind::ActivateModule(activate)).await?;
-        }
-        ModuleRequest::Configure { name, settings } => {
-            configure(shared, handle, name, settings).await?;
-        }
-        ModuleRequest::Disable { name } => {
-            propose(handle, Kind::DisableModule(log_pb::DisableModule { name })).await?;
-        }
-        ModuleRequest::Remove { name } => {
-            // Wait until a component that was just uploaded has a name.
-            wait_named(shared).await?;
-            propose(handle, Kind::RemoveModule(log_pb::RemoveModule { name: name.clone() }))
-                .await?;
-            wait_removed(shared, &name).await?;
-        }
-    }
-    list(shared)
+    Ok(pb::PutModuleResponse { digest, modules: Some(list(shared)?) })
 }
 
-/// Rejects a failure policy that the cluster's environment does not support.
-fn check_policy(shared: &Shared, policy: pb::FailurePolicy) -> Result<(), RequestError> {
+/// An empty digest means the most recently uploaded component. Empty grants mean the stored ones.
+pub async fn activate(
+    Admin { shared, handle }: Admin<'_>,
+    request: pb::ActivateModuleRequest,
+) -> Result<(), RequestError> {
+    let pb::ActivateModuleRequest { name, digest, grants, failure_policy, settings } = request;
+    check_policy(shared, failure_policy)?;
+    upgrade::check_upload(shared).await?;
+    let settings = settings.filter(|it| *it != pb::ModuleSettings::default());
+    if settings.is_some() {
+        upgrade::require(shared, |rules| rules.modules.has_settings, "module settings")?;
+    }
+    let digest = if digest.is_empty() { newest(shared, &name).await? } else { digest };
+    prepare(shared, &digest).await?;
+    let prefixes = if grants.is_empty() { default_grants(shared, &name, &digest)? } else { grants };
+    let checked = check_settings(shared, &name, &digest, settings.clone(), prefixes.clone());
+    let activate = log_pb::ActivateModule {
+        has_activation_hook: checked.await?.has_activation_hook,
+        name,
+        digest,
+        prefixes,
+        failure_policy,
+        settings,
+    };
+    propose(handle, Kind::ActivateModule(activate)).await
+}
+
+pub async fn disable(
+    admin: Admin<'_>,
+    pb::DisableModuleRequest { name }: pb::DisableModuleRequest,
+) -> Result<(), RequestError> {
+    propose(admin.handle, Kind::DisableModule(log_pb::DisableModule { name })).await
+}
+
+pub async fn remove(
+    Admin { shared, handle }: Admin<'_>,
+    pb::RemoveModuleRequest { name }: pb::RemoveModuleRequest,
+) -> Result<(), RequestError> {
+    // Wait until a component that was just uploaded has a name.
+    wait_named(shared).await?;
+    propose(handle, Kind::RemoveModule(log_pb::RemoveModule { name: name.clone() })).await?;
+    wait_removed(shared, &name).await
+}
+
+/// Rejects a failure policy that is unknown, or that the cluster's environment does not support.
+fn check_policy(shared: &Shared, number: i32) -> Result<(), RequestError> {
+    let Ok(policy) = pb::FailurePolicy::try_from(number) else {
+        return Err(reject(INVALID_ARGUMENT, format!("unknown failure policy {number}")));
+    };
     let is_new = matches!(policy, pb::FailurePolicy::Reject | pb::FailurePolicy::Ignore);
     if is_new && !upgrade::environment(shared)?.rules().modules.has_failure_policies {
         let message = "the failure policies `reject` and `ignore` need a finalised upgrade: run `instarctl upgrade finalise`";
@@ -84,11 +90,9 @@ fn check_policy(shared: &Shared, policy: pb::FailurePolicy) -> Result<(), Reques
 }
 
 /// Changes the settings of a module that has been activated.
-async fn configure(
-    shared: &Shared,
-    handle: &Handle,
-    name: String,
-    settings: pb::ModuleSettings,
+pub async fn configure(
+    Admin { shared, handle }: Admin<'_>,
+    pb::ConfigureModuleRequest { name, settings }: pb::ConfigureModuleRequest,
 ) -> Result<(), RequestError> {
     upgrade::require(shared, |rules| rules.modules.has_settings, "module settings")?;
     let Some(slot) = slot(shared, &name)? else {
@@ -101,7 +105,7 @@ async fn configure(
     if slot.removing {
         return Err(reject(FAILED_PRECONDITION, format!("the module {name:?} is being removed")));
     }
-    let settings = Some(settings);
+    let settings = Some(settings.unwrap_or_default());
     check_settings(shared, &name, &slot.digest, settings.clone(), slot.prefixes).await?;
     propose(handle, Kind::ConfigureModule(log_pb::ConfigureModule { name, settings })).await
 }
@@ -138,12 +142,11 @@ async fn check_settings(
 /// Returns a component of the module: the given one, else the current one, else the newest upload.
 pub async fn component(
     shared: &Shared,
-    name: &str,
-    digest: Bytes,
+    pb::GetModuleRequest { name, digest }: pb::GetModuleRequest,
 ) -> Result<(MachineDigest, Bytes), RequestError> {
-    let digest = match (digest.is_empty(), slot(shared, name)?) {
+    let digest = match (digest.is_empty(), slot(shared, &name)?) {
         (true, Some(slot)) => slot.digest,
-        (true, None) => newest(shared, name).await?,
+        (true, None) => newest(shared, &name).await?,
         (false, _) => digest,
     };
     let digest = digest_of(&digest)?;
@@ -157,7 +160,7 @@ pub async fn component(
 }
 
 /// The record of a module that has been activated.
-pub(super) fn slot(
+pub(crate) fn slot(
     shared: &Shared,
     name: &str,
 ) -> Result<Option<log_pb::ModuleSlot>, RequestError> {
@@ -165,7 +168,7 @@ pub(super) fn slot(
     Ok(slots.into_iter().find(|slot| slot.name == name))
 }
 
-pub(super) fn is_uploaded(shared: &Shared, name: &str) -> Result<bool, RequestError> {
+pub(crate) fn is_uploaded(shared: &Shared, name: &str) -> Result<bool, RequestError> {
     Ok(list(shared)?.components.iter().any(|it| it.name == name))
 }
 
@@ -202,7 +205,7 @@ fn default_grants(shared: &Shared, name: &str, digest: &Bytes) -> Result<Vec<Byt
 
 /// Validates and compiles the component locally, uploads it through the log, and returns its
 /// digest.
-async fn put(shared: &Shared, handle: &Handle, component: Bytes) -> Result<Bytes, RequestError> {
+async fn store(shared: &Shared, handle: &Handle, component: Bytes) -> Result<Bytes, RequestError> {
     let digest = component_digest(&component);
     let module = match shared.machines.compiled_module(&digest) {
         Some(module) => module,
@@ -298,7 +301,7 @@ fn late_voter(shared: &Shared, digest: &Bytes) -> Result<Option<u64>, RequestErr
     Ok(members.iter().find(is_late).map(|member| member.id))
 }
 
-async fn list_with_usage(shared: &Shared) -> Result<pb::Modules, RequestError> {
+pub async fn list_with_usage(shared: &Shared) -> Result<pb::Modules, RequestError> {
     let mut usage = module_usage::usage(shared).await?;
     let mut listed = list(shared)?;
     for module in &mut listed.modules {
@@ -332,7 +335,7 @@ fn status(slot: log_pb::ModuleSlot, hook: HookState, has_settings: bool) -> pb::
     }
 }
 
-fn list(shared: &Shared) -> Result<pb::Modules, RequestError> {
+pub fn list(shared: &Shared) -> Result<pb::Modules, RequestError> {
     let view = shared.views.latest();
     let has_settings = upgrade::environment(shared)?.rules().modules.has_settings;
     let mut modules = Vec::new();

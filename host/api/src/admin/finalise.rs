@@ -14,12 +14,12 @@ use proto::instar::v1::dry_run::Status;
 use proto::instar::{log as log_pb, v1 as pb};
 use tokio::time::Instant;
 
-use super::admin::{
+use super::shared::{DryRunRequest, Shared};
+use super::support::{
     FAILED_PRECONDITION, POLL_INTERVAL, PREPARE_TIMEOUT, Upload, reject, stored_component,
     unavailable, upload,
 };
-use super::shared::{DryRunRequest, Shared};
-use crate::backend::RequestError;
+use crate::error::RequestError;
 
 /// For this long, a caller that has timed out and asks again waits for the same dry run.
 const RETRY_WINDOW: Duration = Duration::from_secs(3600);

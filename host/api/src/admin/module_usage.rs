@@ -11,9 +11,9 @@ use proto::instar::v1::ModuleUsage;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::admin::blocking;
 use super::shared::Shared;
-use crate::backend::RequestError;
+use super::support::blocking;
+use crate::error::RequestError;
 
 /// How long a request waits for a new measurement.
 const WAIT: Duration = Duration::from_millis(500);
@@ -21,7 +21,7 @@ const WAIT: Duration = Duration::from_millis(500);
 const PAUSE_FACTOR: u32 = 19;
 
 /// The usage of each module that has been activated, by name.
-pub(super) async fn usage(shared: &Shared) -> Result<BTreeMap<String, ModuleUsage>, RequestError> {
+pub(crate) async fn usage(shared: &Shared) -> Result<BTreeMap<String, ModuleUsage>, RequestError> {
     let slots = instar_apply::module_slots(&*shared.views.latest());
     let slots = slots.map_err(|error| shared.storage_error(&error))?;
     if slots.is_empty() {

@@ -14,8 +14,8 @@ use proto::instar::v1::ModuleContents;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use super::admin::reject;
-use crate::backend::RequestError;
+use super::support::reject;
+use crate::error::RequestError;
 use crate::limits::QUERY_RESPONSE_BYTES;
 
 /// A gRPC status code that etcd's clients do not retry.
@@ -39,24 +39,24 @@ pub struct Shared {
 /// The last dry run that `finalise` has asked for on this member.
 #[derive(Clone, Copy)]
 pub struct DryRunRequest {
-    pub(super) digest: instar_apply::MachineDigest,
+    pub(crate) digest: instar_apply::MachineDigest,
     /// Its state has this entry.
-    pub(super) index: u64,
-    pub(super) at: Instant,
+    pub(crate) index: u64,
+    pub(crate) at: Instant,
 }
 
 /// The state of `module_usage`.
 #[derive(Default)]
 pub struct ModuleMeter {
-    pub(super) latest: watch::Sender<BTreeMap<String, ModuleContents>>,
+    pub(crate) latest: watch::Sender<BTreeMap<String, ModuleContents>>,
     /// When the next measurement may begin. The task that makes it holds the lock.
-    pub(super) turn: Arc<Mutex<Option<Instant>>>,
+    pub(crate) turn: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Shared {
     /// Converts a query error. After a storage error the member stops, or goes out of service until
     /// it is repaired.
-    pub(super) fn query_error(&self, error: QueryError) -> RequestError {
+    pub(crate) fn query_error(&self, error: QueryError) -> RequestError {
         match error {
             QueryError::Rejected(rejection) => RequestError::Rejected(rejection),
             QueryError::Failed(CallError::Local(LocalFailure::Storage(error))) => {
@@ -75,7 +75,7 @@ impl Shared {
         }
     }
 
-    pub(super) fn storage_error(&self, error: &StorageError) -> RequestError {
+    pub(crate) fn storage_error(&self, error: &StorageError) -> RequestError {
         self.node.status.exit.storage_failed(error);
         if error.is_damage() {
             RequestError::Unavailable(error.to_string())

@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
-use instar_apply::{Handle, ShadowRun};
+use instar_apply::ShadowRun;
 use proto::instar::v1 as pb;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::admin::{
+use super::Admin;
+use super::support::{
     FAILED_PRECONDITION, INVALID_ARGUMENT, POLL_INTERVAL, digest_of, reject, unavailable,
 };
-use super::shared::Shared;
-use crate::backend::RequestError;
+use crate::error::RequestError;
 use crate::limits;
 
 /// The interval between progress reports.
@@ -20,8 +20,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Starts a shadow run. It ends after the requested duration, or when the receiver is dropped.
 pub async fn begin(
-    shared: &Shared,
-    handle: &Handle,
+    Admin { shared, handle }: Admin<'_>,
     request: pb::ShadowRequest,
 ) -> Result<mpsc::Receiver<pb::ShadowReport>, RequestError> {
     let digest = digest_of(&request.digest)?;

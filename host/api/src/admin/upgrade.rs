@@ -1,14 +1,14 @@
 //! Requests that depend on all members: upgrade status, finalising an upgrade, and permission to
 //! upload code.
 
-use instar_apply::Handle;
 use instar_config::{Environment, Rules};
 use proto::instar::log::host_command::Kind;
 use proto::instar::v1 as pb;
 
-use super::admin::{FAILED_PRECONDITION, PERMISSION_DENIED, propose, reject, unavailable};
+use super::Admin;
 use super::shared::Shared;
-use crate::backend::RequestError;
+use super::support::{FAILED_PRECONDITION, PERMISSION_DENIED, propose, reject, unavailable};
+use crate::error::RequestError;
 
 /// The cluster's environment, according to this member's state.
 pub fn environment(shared: &Shared) -> Result<Environment, RequestError> {
@@ -44,7 +44,9 @@ pub async fn status(shared: &Shared) -> Result<pb::UpgradeStatus, RequestError> 
 }
 
 /// Moves the cluster to the newest environment, unless a member cannot follow.
-pub async fn finalise(shared: &Shared, handle: &Handle) -> Result<pb::UpgradeStatus, RequestError> {
+pub async fn finalise(
+    Admin { shared, handle }: Admin<'_>,
+) -> Result<pb::UpgradeStatus, RequestError> {
     let before = status(shared).await?;
     if before.finalised {
         return Ok(before);

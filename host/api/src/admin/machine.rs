@@ -14,70 +14,61 @@ use proto::instar::v1::dry_run::Status;
 use proto::instar::{log as log_pb, v1 as pb};
 use tokio::time::Instant;
 
-use super::admin::{
+use super::machine_list::{active_digest, list};
+use super::shared::Shared;
+use super::support::{
     DEADLINE_EXCEEDED, FAILED_PRECONDITION, NOT_FOUND, POLL_INTERVAL, PREPARE_TIMEOUT, Upload,
     blocking, compile_error, digest_of, propose, reject, stored_component, unavailable, upload,
 };
-use super::machine_list::{active_digest, list, list_with_probes};
-use super::shared::Shared;
-use super::{finalise, upgrade};
-use crate::backend::{MachineRequest, RequestError};
+use super::{Admin, finalise, upgrade};
+use crate::error::RequestError;
 
 /// How long `Prepare` waits for dry runs once all voters are ready. A caller's deadline may date from
 /// when they ended after this time.
 const DRY_RUN_WAIT: Duration = Duration::from_secs(8);
 
-/// Serves one request. Every response lists the resulting state.
-pub async fn serve(
-    shared: &Shared,
-    handle: &Handle,
-    request: MachineRequest,
-) -> Result<pb::Machines, RequestError> {
-    if matches!(request, MachineRequest::Put(_) | MachineRequest::Activate { .. }) {
-        upgrade::check_upload(shared).await?;
+pub async fn activate(
+    Admin { shared, handle }: Admin<'_>,
+    request: pb::ActivateRequest,
+) -> Result<(), RequestError> {
+    upgrade::check_upload(shared).await?;
+    let digest = Bytes::copy_from_slice(&digest_of(&request.digest)?);
+    let expected_active = or_active(shared, handle, request.expected_active).await?;
+    propose(handle, Kind::Activate(log_pb::Activate { digest, expected_active })).await
+}
+
+pub async fn roll_back(
+    Admin { shared, handle }: Admin<'_>,
+    request: pb::RollbackRequest,
+) -> Result<(), RequestError> {
+    let expected_active = or_active(shared, handle, request.expected_active).await?;
+    propose(handle, Kind::Rollback(log_pb::Rollback { expected_active, for_query: false })).await
+}
+
+pub async fn finalise(
+    Admin { shared, handle }: Admin<'_>,
+    request: pb::FinaliseRequest,
+) -> Result<(), RequestError> {
+    handle.read_index().await?;
+    if request.expected_active.is_empty() {
+        finalise::check_not_rolled_back(&list(shared)?)?;
     }
-    match request {
-        MachineRequest::List => handle.read_index().await?,
-        MachineRequest::Put(component) => put(shared, handle, component).await?,
-        MachineRequest::Prepare(digest) => {
-            handle.read_index().await?;
-            prepare(shared, digest_of(&digest)?).await?;
-        }
-        MachineRequest::Activate { digest, expected_active } => {
-            let digest = Bytes::copy_from_slice(&digest_of(&digest)?);
-            let expected_active = or_active(shared, handle, expected_active).await?;
-            propose(handle, Kind::Activate(log_pb::Activate { digest, expected_active })).await?;
-        }
-        MachineRequest::Rollback { expected_active } => {
-            let expected_active = or_active(shared, handle, expected_active).await?;
-            propose(handle, Kind::Rollback(log_pb::Rollback { expected_active, for_query: false }))
-                .await?;
-        }
-        MachineRequest::Finalise { expected_active, force } => {
-            handle.read_index().await?;
-            if expected_active.is_empty() {
-                finalise::check_not_rolled_back(&list(shared)?)?;
-            }
-            let expected_active = or_active(shared, handle, expected_active).await?;
-            if !force {
-                finalise::wait_for_proof(shared, handle, &expected_active).await?;
-            }
-            propose(handle, Kind::Finalise(log_pb::Finalise { expected_active })).await?;
-        }
+    let expected_active = or_active(shared, handle, request.expected_active).await?;
+    if !request.force {
+        finalise::wait_for_proof(shared, handle, &expected_active).await?;
     }
-    list_with_probes(shared).await
+    propose(handle, Kind::Finalise(log_pb::Finalise { expected_active })).await
 }
 
 /// Finds what a faulty state machine has left, and with `write` corrects it.
 pub async fn repair(
-    shared: &Shared,
-    handle: &Handle,
-    write: bool,
+    Admin { shared, handle }: Admin<'_>,
+    request: pb::RepairRequest,
 ) -> Result<pb::RepairResponse, RequestError> {
     handle.read_index().await?;
     let (found, mut rows) = examine(shared).await?;
     let mut left = found.clone();
-    if !write || left == pb::RepairResponse::default() {
+    if !request.write || left == pb::RepairResponse::default() {
         return Ok(found);
     }
     let slots = instar_apply::slots(&*shared.views.latest()).map_err(unavailable)?;
@@ -126,6 +117,7 @@ async fn examine(
     examined.await.map_err(unavailable)?.map_err(unavailable)
 }
 
+/// An empty `expected` matches any active state machine.
 async fn or_active(
     shared: &Shared,
     handle: &Handle,
@@ -140,7 +132,11 @@ async fn or_active(
 
 /// Validates and compiles the component locally before uploading it through the log. The active
 /// state machine's component is uploaded first if it is missing, so that rollback is possible.
-async fn put(shared: &Shared, handle: &Handle, component: Bytes) -> Result<(), RequestError> {
+pub async fn put(
+    Admin { shared, handle }: Admin<'_>,
+    component: Bytes,
+) -> Result<(), RequestError> {
+    upgrade::check_upload(shared).await?;
     let registry = shared.machines.clone();
     let checked = component.clone();
     blocking(move || registry.compile_untrusted(checked)).await?.map_err(compile_error)?;
@@ -155,12 +151,12 @@ async fn put(shared: &Shared, handle: &Handle, component: Bytes) -> Result<(), R
 /// Returns a state machine's component. An empty digest means the active one.
 pub async fn component(
     shared: &Shared,
-    digest: &[u8],
+    pb::GetRequest { digest }: pb::GetRequest,
 ) -> Result<(MachineDigest, Bytes), RequestError> {
     let digest = if digest.is_empty() {
         active_digest(shared, &instar_apply::slots(&*shared.views.latest()).map_err(unavailable)?)
     } else {
-        digest_of(digest)?
+        digest_of(&digest)?
     };
     match shared.machines.component(&digest) {
         Some(bundled) => Ok((digest, bundled)),
@@ -169,7 +165,12 @@ pub async fn component(
 }
 
 /// Waits until every voter has reported that it is ready, and a little for their dry runs.
-async fn prepare(shared: &Shared, digest: MachineDigest) -> Result<(), RequestError> {
+pub async fn prepare(
+    Admin { shared, handle }: Admin<'_>,
+    request: pb::PrepareRequest,
+) -> Result<(), RequestError> {
+    handle.read_index().await?;
+    let digest = digest_of(&request.digest)?;
     let (deadline, mut ready_at) = (Instant::now() + PREPARE_TIMEOUT, None);
     loop {
         let machines = list(shared)?;
