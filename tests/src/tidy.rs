@@ -3,6 +3,7 @@
 
 mod bindings;
 mod deployment;
+mod features;
 mod functions;
 mod imports;
 mod picture;
