@@ -18,7 +18,7 @@ mod accounting;
 mod admin;
 mod admission;
 mod auth;
-pub mod backend;
+mod backend;
 mod connection;
 mod context;
 mod error;

@@ -33,6 +33,7 @@ use super::grpc::otel::{Export, ExportError};
 use super::net::connection_limit::ConnectionLimit;
 use super::net::listener::{Listeners, Port};
 use super::net::socket::Detached;
+use super::node_backend::NodeBackend;
 use super::services::{cluster_status, load};
 use super::settings::Settings;
 use crate::limits;
@@ -76,7 +77,16 @@ pub enum ServeError {
 /// # Errors
 /// A thread cannot be started, the request log cannot be opened, or the token or tracing
 /// configuration is invalid.
-pub fn serve<C: Backend>(
+pub fn serve(
+    listeners: Listeners,
+    backends: Vec<Arc<NodeBackend>>,
+    settings: Settings,
+) -> Result<Server, ServeError> {
+    serve_with(listeners, backends, settings)
+}
+
+/// Not public, so that the services are compiled in this crate, in parallel with the one above.
+pub(crate) fn serve_with<C: Backend>(
     listeners: Listeners,
     backends: Vec<Arc<C>>,
     settings: Settings,

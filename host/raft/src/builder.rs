@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use instar_config::Environment;
 use instar_env::thread::JoinHandle;
 use instar_env::tunable;
@@ -210,10 +211,23 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         let Self { options, shared: Shared { status, peers, log, .. }, .. } = self;
         let network = Network::new(peers.clone(), self.flushes.clone());
         let state_machine = StateMachine::new(apply, self.views.clone(), status.clone());
-        Raft::new(peers.own_id(), openraft_config(options)?, network, log.clone(), state_machine)
-            .await
-            .map_err(|error| StartError::Raft(error.to_string()))
+        let config = openraft_config(options)?;
+        new_raft(peers.own_id(), config, network, log.clone(), state_machine).await
     }
+}
+
+/// Boxed and not generic, so that openraft's code is compiled in this crate, not in each caller's.
+fn new_raft(
+    own_id: u64,
+    config: Arc<openraft::Config>,
+    network: Network,
+    log: LogStore,
+    state_machine: StateMachine,
+) -> BoxFuture<'static, Result<Raft, StartError>> {
+    Box::pin(async move {
+        let raft = Raft::new(own_id, config, network, log, state_machine).await;
+        raft.map_err(|error| StartError::Raft(error.to_string()))
+    })
 }
 
 /// Recovers the log, applies `--force-new-cluster`, and writes a new cluster's first entry.

@@ -179,7 +179,7 @@ impl Member {
         serve_routes(Default::default(), peers.into_peer_listeners(), drop).unwrap();
         let (http, machine_upgrades) = (config.http.clone(), config.accepts_uploads());
         let settings = Settings { http, machine_upgrades, ..SETTINGS };
-        let server = serve(clients, vec![Arc::new(Fake::default())], settings).unwrap();
+        let server = serve_with(clients, vec![Arc::new(Fake::default())], settings).unwrap();
         server.open();
         Member { config: *config, server, listeners, _directory: directory }
     }

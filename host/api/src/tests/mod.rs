@@ -36,7 +36,8 @@ use tokio::net::TcpStream;
 
 use self::fake::{Fake, KEY_THAT_IS_LARGE, KEY_THAT_WAITS};
 use super::backend::RequestError;
-use super::{Listeners, Server, Settings, serve};
+use super::{Listeners, Server, Settings};
+use crate::workers::serve_with;
 
 pub(super) const SETTINGS: Settings = Settings {
     certificate_files: Vec::new(),
@@ -102,7 +103,7 @@ pub(super) fn start_closed(settings: Settings) -> Running {
     let url = Url::parse("http://127.0.0.1:0").unwrap();
     let listeners = Listeners::bind(&[url], "listen-client-urls").unwrap();
     let fake = Arc::new(Fake::default());
-    let server = serve(listeners, vec![fake.clone(), fake.clone()], settings).unwrap();
+    let server = serve_with(listeners, vec![fake.clone(), fake.clone()], settings).unwrap();
     let address = server.addresses()[0];
     Running { server, fake, address }
 }
