@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use http::header::ALLOW;
+use http::header::{ACCEPT, ALLOW};
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, StatusCode};
 use instar_config::{Cors, versions};
@@ -70,6 +70,16 @@ fn check<C>(client: &Client<C>, guard: Guard, head: &Parts) -> Option<HttpRespon
     }
 }
 
+/// Whether a browser opens `/`. Programs keep getting 404 there, as from etcd.
+fn is_root_page(request: &Request<RequestBody>) -> bool {
+    let headers = request.headers();
+    let accepted = headers.get(ACCEPT).map_or(&b""[..], HeaderValue::as_bytes);
+    request.method() == Method::GET
+        && request.uri().path() == "/"
+        && accepted.starts_with(b"text/html")
+        && is_browser(headers)
+}
+
 /// `rest` is the path after the route's prefix.
 async fn dispatch<C: Backend>(
     client: &Arc<Client<C>>,
@@ -89,6 +99,10 @@ async fn dispatch<C: Backend>(
         Route::ModuleQuery => module::query(service, &client.address, rest, request).await,
         Route::Metrics => metrics::metrics(service).await,
         Route::Vars => metrics::vars(service),
+        Route::Unknown if client.has_console && is_root_page(&request) => {
+            // Relative, so that it also works below the prefix of a proxy.
+            redirect(request.method(), "ui/")
+        }
         Route::Grpc | Route::Unknown => not_found(),
         Route::Checks if checks.is_empty() => not_found(),
         Route::Version | Route::Health | Route::Checks if request.method() != Method::GET => {
