@@ -2,7 +2,7 @@
 //! which can never run again, and module versions older than the rollback version.
 //!
 //! The state alone determines which components are superseded. The leader proposes the removal in
-//! bounded steps, one per entry (`node::leader_tasks`). A duplicate or late step is rejected and
+//! bounded steps, one per entry (`instar_node::leader_tasks`). A duplicate or late step is rejected and
 //! changes nothing.
 
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! Dispatches the host commands that run no guest code.
 //!
 //! Their results depend only on the log: all members execute a command on the same state and write
-//! the same rows, in the host table. They compile nothing (`node::prepare` does), and the `Applier`
+//! the same rows, in the host table. They compile nothing (`instar_node::prepare` does), and the `Applier`
 //! switches machines when it commits their writes.
 //!
 //! A binary rejects a command that it does not know, and diverges from the members that know it. A

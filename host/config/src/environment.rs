@@ -2,7 +2,7 @@
 //!
 //! An environment covers how guests run (`docs/execution.md`), limits, the host's own commands,
 //! the inputs of the digest, and the formats that members write. The replicated state names the
-//! cluster's environment (`apply/machine/environment.rs` in the server).
+//! cluster's environment (`apply/src/machine/environment.rs` in the server).
 //!
 //! Each has one row of [`Rules`]. Other code reads a value from that row, and never asks which
 //! environment it is.

@@ -1,4 +1,4 @@
-//! Gives a new, restored or upgraded cluster its history (`raft::history`).
+//! Gives a new, restored or upgraded cluster its history (`instar_raft::history`).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Keeps the times of revisions (`apply::revision_times`) in a file, so that a restart keeps them.
+//! Keeps the times of revisions (`instar_apply::revision_times`) in a file, so that a restart keeps them.
 //!
 //! The file is not synced. What a crash cuts off is mostly replayed, and otherwise a time is unknown.
 

@@ -103,7 +103,7 @@ async fn run_with_leader_fault(ctx: &TestContext, fault: Fault) -> Result<()> {
 /// - It retried its own clients' proposals forever.
 /// - Proposals forwarded by followers waited in its sockets. Still acting as leader, it accepted
 ///   them and passed them to the new leader, more than 10 s after their clients had received an
-///   error (see `raft/transport/message_age.rs`).
+///   error (see `raft/src/transport/message_age.rs`).
 pub async fn returning_leader_drops_failed_writes(ctx: TestContext) -> Result<Verdict> {
     tokio::try_join!(
         run_with_leader_fault(&ctx, Fault::Isolate),

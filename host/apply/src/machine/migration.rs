@@ -1,6 +1,6 @@
 //! Online schema migration: one bounded step per entry, while clients keep reading and writing.
 //!
-//! The slots record the progress. The leader proposes the next step (`node::leader_tasks`). If two
+//! The slots record the progress. The leader proposes the next step (`instar_node::leader_tasks`). If two
 //! leaders propose the same step, it takes effect once. A failed step pauses the migration until
 //! another machine of the same schema is activated, which resumes it.
 //!

@@ -4,7 +4,7 @@
 //! One member looks for them, outside the log. The `Repair` entry only names rows: each member decides
 //! from its state what becomes of them, so a late or repeated entry does no harm.
 //!
-//! The leader checks the derived tables after each rollback (`node::rollback_check`). Durable rows
+//! The leader checks the derived tables after each rollback (`instar_node::rollback_check`). Durable rows
 //! change only when an operator runs `machine repair`.
 
 use std::ops::ControlFlow;

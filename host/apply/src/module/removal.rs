@@ -4,10 +4,10 @@
 //! A module can have any number of rows, so it is removed in bounded steps, one per entry,
 //! interleaved with client requests. The slot records that the removal is in progress, so it
 //! continues after restarts, leader changes and snapshots. The leader proposes the steps
-//! (`node::leader_tasks`). A duplicate or late step is harmless.
+//! (`instar_node::leader_tasks`). A duplicate or late step is harmless.
 //!
 //! The name cannot be activated until the removal ends. An upload under that name waits too
-//! (`server::backend::module`), because it would be removed with the other components.
+//! (`instar_api::admin::module`), because it would be removed with the other components.
 
 use std::ops::ControlFlow;
 

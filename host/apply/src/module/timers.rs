@@ -1,7 +1,7 @@
 //! The modules' timers in the host table.
 //!
 //! A timer has two rows: one by name, and an empty one that orders the module's timers by due time.
-//! The leader proposes `FireTimer` when one is due (`node::module_timers`). That entry removes or
+//! The leader proposes `FireTimer` when one is due (`instar_node::module_timers`). That entry removes or
 //! reschedules the timer together with the handler's writes, so it fires exactly once.
 
 use std::ops::ControlFlow;

@@ -1,5 +1,5 @@
 //! The calls that wait on this member: wakes them when what they wait for changes, and keeps them in
-//! order. `api/services/waiting.rs` decides what a woken call does.
+//! order. `api/src/services/waiting.rs` decides what a woken call does.
 //!
 //! - A call subscribes before it reads the state, and the apply thread notifies after it has
 //!   published the state, so no change is missed.

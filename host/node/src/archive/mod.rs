@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - Nothing here can delay a write. It only reads the log and views, and holds no view while it
-//!   waits for the store. The log that it keeps is bounded (`raft::retention`).
+//!   waits for the store. The log that it keeps is bounded (`instar_raft::retention`).
 //! - A member adds to a chain only after it has found the chain's last entry in its own log.
 //! - A point counts as restorable only after a listing has shown a base and the log after it (`check`).
 //! - The key that signs tokens is never uploaded.

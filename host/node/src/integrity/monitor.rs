@@ -41,7 +41,7 @@ const STUCK_INTERVALS: u32 = 5;
 /// replicates, but cannot renew leases or serve linearizable reads. An entry that takes long on all
 /// members, such as a huge delete, does not count: another leader would be no faster.
 ///
-/// `raft::disk_health` sees only log writes and checkpoints that do not complete. This also covers
+/// `instar_raft::disk_health` sees only log writes and checkpoints that do not complete. This also covers
 /// an apply thread that is blocked in a disk read, or in compiling a component or rebuilding the
 /// derived tables.
 #[derive(Debug, Default)]

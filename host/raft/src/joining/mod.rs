@@ -1,7 +1,7 @@
 //! What members say to each other before one of them has started Raft.
 //!
 //! A starting member reads its [`record`], makes a [`survey`] of its peers, and meanwhile has a
-//! [`responder`]. `server::start` decides what follows. With `--auto-join`, the leader's
+//! [`responder`]. `host::server::start` decides what follows. With `--auto-join`, the leader's
 //! [`admission`] then gives it a [`place`].
 //!
 //! Invariants:

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a message's identity is checked before anything else in it is used. openraft knows
 //! nothing about clusters or data directories, and would accept a vote from any sender. Only
-//! `Members`, `/version` and `raft::joining` skip the check, because a joining member has no
+//! `Members`, `/version` and `crate::joining` skip the check, because a joining member has no
 //! identity yet.
 
 pub(super) mod append;

@@ -1,7 +1,7 @@
 //! Outgoing communication with peers, and the snapshot transfer that both sides use.
 //!
 //! [`client`] owns the connections and implements openraft's network traits. The other modules are
-//! its building blocks. Incoming requests are served by `raft::peer_service`.
+//! its building blocks. Incoming requests are served by `crate::peer_service`.
 
 pub mod client;
 pub mod connector;

@@ -247,7 +247,7 @@ mod tests {
     }
 
     /// Pins all values that replicated results depend on. Results also depend on code: the meter's,
-    /// and that of the host's commands (`apply/host_commands.rs` and its callees). Changing any of
+    /// and that of the host's commands (`apply/src/host_commands.rs` and its callees). Changing any of
     /// these needs a value in the environment's `Rules`: released ones must keep the old behaviour.
     #[test]
     fn values_that_affect_results_are_pinned() {

@@ -25,7 +25,7 @@ use super::facts::{Action, Archive, Disk, Exit, Facts, Fault, Join, OldFiles, Si
 use crate::server::refusals::{JoinError, Refused};
 
 /// Without `--auto-join`: how long a new member waits for a peer to say that it has run before. It is
-/// short, because no peer responds while it starts, and `raft::eviction` catches missed cases later.
+/// short, because no peer responds while it starts, and `instar_raft::eviction` catches missed cases later.
 pub const BOOTSTRAP_CHECK: Duration = Duration::from_millis(300);
 /// How long the first peer to respond may take to apply an added member.
 const CATCH_UP: Duration = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-//! Implements the API's traits for [`NodeBackend`], in files named as in `api/backend`.
+//! Implements the API's traits for [`NodeBackend`], in files named as in `backend`.
 
 mod cluster;
 mod components;

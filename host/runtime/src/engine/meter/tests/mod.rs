@@ -1,4 +1,4 @@
-//! Guests of unusual shapes. The prices are pinned by `apply/tests/fuel_corpus`.
+//! Guests of unusual shapes. The prices are pinned by `apply/src/tests/fuel_corpus`.
 
 mod differential;
 mod programs;
