@@ -5,7 +5,7 @@
 #
 # `cargo xtask container` builds the last stage from its own binaries, and a release archive
 # includes all stages but the first. Both use the PGO build of the server, which needs less CPU than
-# the one built here (xtask/src/shipped.rs).
+# the one built here (xtask/src/shipped.rs). This one has the settings of `cargo xtask install`.
 
 FROM docker.io/library/rust:1.95-slim-trixie AS build
 # The allocator and TLS need a C compiler, and static linking needs musl's. CMake and protoc are not
@@ -17,10 +17,9 @@ COPY . .
 ARG INSTAR_GIT_SHA
 RUN target=$(uname -m)-unknown-linux-musl \
  && rustup target add wasm32-unknown-unknown "$target" \
- && cargo build --profile shipped --locked --target "$target" --package host --package ctl \
+ && cargo build --release --locked --target "$target" --package host --package ctl \
  && mkdir -p /out/bin \
- && cp "target/$target/shipped/instar" "target/$target/shipped/instarctl" /out/bin \
- && strip /out/bin/instar /out/bin/instarctl \
+ && cp "target/$target/release/instar" "target/$target/release/instarctl" /out/bin \
  && /out/bin/instar --precompile \
  && ln -s instar /out/bin/etcd \
  && ln -s instarctl /out/bin/etcdctl \
