@@ -72,33 +72,43 @@ pub enum Schedule {
     Alone,
 }
 
+/// The first tier of `cargo xtask test` that runs a case.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Tier {
+    /// The main path of an area. It is short, and is skipped if it lacks a tool.
+    Main,
+    Ci,
+    Slow,
+}
+
 /// A test case.
 #[derive(Clone, Copy)]
 pub struct Case {
     pub name: &'static str,
     pub schedule: Schedule,
-    /// Whether only `cargo xtask test --full` runs it, unless it is selected by name.
-    pub is_slow: bool,
+    pub tier: Tier,
     pub run: fn(TestContext) -> CaseFuture,
 }
 
 /// Builds a table of cases from paths of async functions `fn(TestContext) -> Result<Verdict>`.
 /// Cases run in parallel. The marks `compiling`, `early` and `alone` select another [`Schedule`].
-/// A last mark `slow` moves the case to the full tier, as in `module::case: alone slow`.
+/// A last mark `main` or `slow` selects another [`Tier`], as in `module::case: alone slow`.
 #[macro_export]
 macro_rules! cases {
     (@schedule compiling $($rest:ident)?) => { $crate::case::Schedule::Compiling };
     (@schedule early $($rest:ident)?) => { $crate::case::Schedule::Early };
     (@schedule alone $($rest:ident)?) => { $crate::case::Schedule::Alone };
-    (@schedule $(slow)?) => { $crate::case::Schedule::Any };
-    (@is_slow slow) => { true };
-    (@is_slow $schedule:ident slow) => { true };
-    (@is_slow $($schedule:ident)?) => { false };
+    (@schedule $(main)? $(slow)?) => { $crate::case::Schedule::Any };
+    (@tier main) => { $crate::case::Tier::Main };
+    (@tier slow) => { $crate::case::Tier::Slow };
+    (@tier $schedule:ident main) => { $crate::case::Tier::Main };
+    (@tier $schedule:ident slow) => { $crate::case::Tier::Slow };
+    (@tier $($schedule:ident)?) => { $crate::case::Tier::Ci };
     ($($module:ident :: $case:ident $(: $($mark:ident)+)?),* $(,)?) => {
         [$($crate::case::Case {
             name: concat!(stringify!($module), "::", stringify!($case)),
             schedule: $crate::cases!(@schedule $($($mark)+)?),
-            is_slow: $crate::cases!(@is_slow $($($mark)+)?),
+            tier: $crate::cases!(@tier $($($mark)+)?),
             run: |ctx| Box::pin($module::$case(ctx)),
         }),*]
     };

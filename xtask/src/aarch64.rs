@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::skip::skip;
 use crate::{e2e, setup};
 
 pub const TARGET: &str = "aarch64-unknown-linux-gnu";
@@ -45,7 +46,7 @@ pub fn emulated(emulator: &Path, program: &Path) -> Command {
 pub fn test() -> Result<(), String> {
     let emulator = match prepare() {
         Ok(emulator) => emulator,
-        Err(why) => return setup::skip(&why),
+        Err(why) => return skip(&why),
     };
     let mut build = setup::cargo();
     build.args(["build", "--package", "host", "--bin", "instar", "--target", TARGET]);

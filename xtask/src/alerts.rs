@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::setup::{self, at};
+use crate::skip::skip;
 
 const RULES: &str = "compose/alerts.yaml";
 const TESTS: &str = "compose/alerts.test.yaml";
@@ -14,7 +15,7 @@ const PACKAGES: [&str; 2] = ["promtool", "prometheus"];
 pub fn run() -> Result<(), String> {
     check_that_each_alert_is_tested()?;
     let Some(promtool) = promtool()? else {
-        return setup::skip("promtool not found; install it, or apt-get to have it downloaded");
+        return skip("promtool not found; install it, or apt-get to have it downloaded");
     };
     setup::run(
         Command::new(promtool).current_dir(setup::workspace()).args(["test", "rules", TESTS]),

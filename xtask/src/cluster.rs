@@ -12,9 +12,9 @@ const INITIAL_CLUSTER: &str =
     "infra1=http://127.0.0.1:2380,infra2=http://127.0.0.1:22380,infra3=http://127.0.0.1:32380";
 const MEMBERS: [(&str, u16, u16); 3] =
     [("infra1", 2379, 2380), ("infra2", 22379, 22380), ("infra3", 32379, 32380)];
-/// The web console of the first member, and of a member with default settings.
-pub const CONSOLE_URL: &str = "http://127.0.0.1:2379/ui/";
-const READY: &str = "ready to serve client requests";
+/// The web console of the first member.
+const CONSOLE_URL: &str = "http://127.0.0.1:2379/ui/";
+pub const READY: &str = "ready to serve client requests";
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Member {

@@ -5,15 +5,16 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::setup;
+use crate::skip::skip;
 use crate::typescript::{self, CONSOLE, NO_NPM};
 
 const BROWSERS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 const NO_BROWSER: &str = "Chromium was not found; install it, or name it in INSTAR_CHROMIUM";
 
 pub fn run(arguments: &[String]) -> Result<(), String> {
-    let Some(browser) = browser() else { return setup::skip(NO_BROWSER) };
+    let Some(browser) = browser() else { return skip(NO_BROWSER) };
     if !setup::has("npm") {
-        return setup::skip(NO_NPM);
+        return skip(NO_NPM);
     }
     typescript::install(CONSOLE)?;
     let files = setup::target_directory().join("console");

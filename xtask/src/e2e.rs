@@ -20,8 +20,7 @@ pub fn on_release_build() -> Result<Command, String> {
 /// `directory` has `instar` and `instarctl`.
 fn against(directory: &Path) -> Command {
     let mut test = setup::cargo();
-    // With a single package, cargo would rebuild the dependencies with other features.
-    test.args(["test", "--workspace", "--test", "e2e", "--", "--require-match"]);
+    test.args(["test", "--package=tests", "--test", "e2e", "--", "--require-match"]);
     test.env("INSTAR_BINARY", directory.join("instar"));
     test
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::setup;
+use crate::skip::skip;
 
 const DIRECTORY: &str = "tests/fuzz";
 const SECONDS: usize = 60;
@@ -25,7 +26,7 @@ pub fn run(options: &[String]) -> Result<(), String> {
         return Err("usage: cargo xtask fuzz [SECONDS] [TARGET]".to_owned());
     }
     if !setup::has("c++") {
-        return setup::skip("fuzzing, as there is no C++ compiler for libFuzzer");
+        return skip("fuzzing, as there is no C++ compiler for libFuzzer");
     }
     fuzz(&build()?, seconds, rest.first().map(String::as_str))
 }

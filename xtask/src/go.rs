@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::setup;
+use crate::skip::skip;
 
 /// The directories with a `go.mod` whose code is compiled to WebAssembly.
 const MODULES: [&str; 4] =
@@ -13,12 +14,13 @@ const NATIVE: [&str; 3] = ["examples/workers", "tests/kubernetes-suites/server",
 pub const ROBUSTNESS: &str = "tests/robustness";
 pub const KUBERNETES_SUITES: &str = "tests/kubernetes-suites";
 
-/// Whether Go is installed. If not, reports a skip.
+/// Whether a Go is installed that accepts this project's modules. If not, reports a skip.
 pub fn is_installed() -> Result<bool, String> {
-    match Command::new("go").arg("version").output() {
+    let mut go = Command::new("go");
+    match setup::output(go.args(["list", "-m"]).current_dir(setup::workspace().join(MODULES[0]))) {
         Ok(_) => Ok(true),
         Err(error) => {
-            setup::skip(&format!("cannot run go ({error}); install Go 1.26 or later"))?;
+            skip(&format!("install Go 1.26 or later: {error}"))?;
             Ok(false)
         }
     }

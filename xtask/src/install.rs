@@ -1,7 +1,7 @@
 //! `cargo xtask install`: builds `instar` and `instarctl` and copies them to Cargo's `bin` directory.
 //!
 //! `cargo install` compiles the dependencies once for each of the two packages, and notices a missing
-//! WebAssembly target only near the end. This is one build, whose dependencies `cargo xtask serve` shares.
+//! WebAssembly target only near the end. This is one build.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::setup;
+use crate::skip::skip;
 use crate::{container, dist, go, released};
 
 const PACKAGES: [&str; 3] = ["kubernetes-server=1.34", "kubernetes-client=1.34", "coredns"];
@@ -27,9 +28,9 @@ pub fn run(scenarios: &[String]) -> Result<(), String> {
     };
     let checked = test().arg("--check").output();
     match checked {
-        Err(error) => return setup::skip(&format!("cannot start python3: {error}")),
+        Err(error) => return skip(&format!("cannot start python3: {error}")),
         Ok(output) if output.status.code() == Some(CANNOT_RUN) => {
-            return setup::skip(String::from_utf8_lossy(&output.stdout).trim());
+            return skip(String::from_utf8_lossy(&output.stdout).trim());
         }
         Ok(_) => {}
     }
@@ -39,7 +40,7 @@ pub fn run(scenarios: &[String]) -> Result<(), String> {
         setup::seaweedfs()?,
     ];
     let Some(programs) = programs.into_iter().collect::<Option<Vec<PathBuf>>>() else {
-        return setup::skip("install micromamba, to have kubeadm, Helm and SeaweedFS downloaded");
+        return skip("install micromamba, to have kubeadm, Helm and SeaweedFS downloaded");
     };
     let path = std::env::var_os("PATH").unwrap_or_default();
     let directories = programs.iter().filter_map(|program| program.parent().map(Path::to_owned));

@@ -8,6 +8,7 @@ use std::process::Command;
 
 use crate::dist::{copy, create_dir, write};
 use crate::setup::{self, at};
+use crate::skip::skip;
 
 /// Each workspace, and the packages of it that the binaries contain.
 const BUNDLED: [(&str, &[&str]); 2] = [
@@ -40,9 +41,7 @@ pub fn run(options: &[String]) -> Result<(), String> {
 pub fn check() -> Result<(), String> {
     let Some(program) = setup::conda_program("cargo-deny", "cargo-deny", &["cargo-deny=0.19"])?
     else {
-        return setup::skip(
-            "cargo-deny not found; install it, or micromamba to have it downloaded",
-        );
+        return skip("cargo-deny not found; install it, or micromamba to have it downloaded");
     };
     let deny = |workspace: &str, command: &str| {
         let mut deny = Command::new(&program);
@@ -62,7 +61,7 @@ pub fn check() -> Result<(), String> {
     }
     match fetched {
         Ok(_) => Ok(()),
-        Err(why) => setup::skip(&format!(
+        Err(why) => skip(&format!(
             "only licences and sources were checked; advisories need RustSec's database: {why}"
         )),
     }

@@ -23,13 +23,14 @@ mod python;
 mod release;
 mod released;
 mod robustness;
+mod serve;
 mod setup;
 mod shipped;
 mod sim;
+mod skip;
 mod test;
 mod typescript;
 
-use std::ffi::OsStr;
 use std::process::{Command, ExitCode};
 
 const USAGE: &str = "\
@@ -39,8 +40,8 @@ usage: cargo xtask COMMAND [ARGUMENTS]
   install           build instar and instarctl, and copy them to ~/.cargo/bin, or with
                     --root DIRECTORY to DIRECTORY/bin
   cluster           run three members on 127.0.0.1, ports 2379, 22379 and 32379
-  test [STEP…]      run what CI runs: all linters, and the main tests of every area; --full adds
-                    the slow tests, STEP selects steps of either tier, --list lists them
+  test [STEP…]      run the unit tests, the main end-to-end cases and a few simulations; --ci runs
+                    what CI adds to those, --full all steps, STEP selects some, --list lists them
   sim [OPTIONS]     simulate clusters under faults, on all cores; --seed N replays one run, and
                     --release uses the faster build (OPTIONS: see `cargo xtask sim --help`)
   console [WORDS]   test the web console in Chromium; WORDS select tests, --screenshots takes
@@ -75,7 +76,7 @@ fn main() -> ExitCode {
     let command = arguments.next();
     let rest: Vec<String> = arguments.filter(|argument| argument != "--").collect();
     let result = match command.as_deref() {
-        Some("serve") => serve(&rest),
+        Some("serve") => serve::run(&rest),
         Some("install") => install::run(&rest),
         Some("cluster") => setup::build_quick_server().and_then(|server| cluster::run(&server)),
         Some("test") => test::run(&rest),
@@ -109,19 +110,10 @@ fn main() -> ExitCode {
     }
 }
 
-fn serve(flags: &[String]) -> Result<(), String> {
-    let server = setup::build_quick_server()?;
-    // Settings may move or disable the console. The server's log always has its URL.
-    let is_setting = |name: &OsStr| name.as_encoded_bytes().starts_with(b"ETCD_");
-    if flags.is_empty() && !std::env::vars_os().any(|(name, _)| is_setting(&name)) {
-        println!("web console: {}", cluster::CONSOLE_URL);
-    }
-    setup::run(Command::new(server).args(flags))
-}
-
 /// Writes the built-in state machine and its successor to `target/machines`.
 fn machines() -> Result<(), String> {
-    let mut write = Command::new(setup::build_release(&["machines"])?.join("machines"));
+    setup::build_for_tests(&["--bin", "machines"])?;
+    let mut write = Command::new(setup::test_directory().join("machines"));
     setup::run(write.arg(setup::target_directory().join("machines")))
 }
 

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::setup::{self, at};
+use crate::skip::skip;
 
 /// Installed from PyPI below `target`. They include the schemas.
 const VALIDATORS: [&str; 2] = ["kubernetes-validate==1.37.0", "check-jsonschema==0.40.0"];
@@ -42,19 +43,13 @@ pub fn run() -> Result<(), String> {
     let mut manifests = vec![PathBuf::from(KUBERNETES)];
     match helm()? {
         Some(helm) => manifests.extend(chart(&helm)?),
-        None => setup::skip(&format!("{CHART} needs helm or micromamba"))?,
+        None => skip(&format!("{CHART} needs helm or micromamba"))?,
     }
-    if setup::has("python3") {
-        schemas(&directory, &manifests)?;
-    } else {
-        setup::skip("the Kubernetes and Compose schemas need python3")?;
+    schemas(&directory, &manifests)?;
+    if !setup::has("systemd-analyze") {
+        return skip(&format!("{UNIT} needs systemd-analyze"));
     }
-    if setup::has("systemd-analyze") {
-        unit(&setup::target_directory())?;
-    } else {
-        println!("skipped: {UNIT}, as there is no systemd-analyze");
-    }
-    Ok(())
+    unit(&setup::target_directory())
 }
 
 /// See `setup::conda_program`.
@@ -119,7 +114,7 @@ fn plain_manifest(rendered: &str) -> Result<(), String> {
 }
 
 fn schemas(directory: &Path, manifests: &[PathBuf]) -> Result<(), String> {
-    let programs = setup::python_programs(directory, &VALIDATORS)?;
+    let Some(programs) = setup::python_programs(directory, &VALIDATORS)? else { return Ok(()) };
     let mut kubernetes = Command::new(programs.join("kubernetes-validate"));
     setup::run(kubernetes.current_dir(setup::workspace()).arg("--strict").args(manifests))?;
     let mut compose = Command::new(programs.join("check-jsonschema"));

@@ -8,11 +8,8 @@ const TOOLS: [&str; 2] = ["ruff==0.17.8", "mypy==2.5.0"];
 const DIRECTORIES: [&str; 3] = ["examples/workers", "tests/hosts", "tests/kubeadm"];
 
 pub fn run() -> Result<(), String> {
-    if !setup::has("python3") {
-        return setup::skip("cannot run python3; install Python 3.10 or later");
-    }
     let tools = setup::target_directory().join("python-tools");
-    let programs = setup::python_programs(&tools, &TOOLS)?;
+    let Some(programs) = setup::python_programs(&tools, &TOOLS)? else { return Ok(()) };
     let checks: [(&str, &[&str]); 3] = [
         ("ruff", &["format", "--check", "--no-cache"]),
         ("ruff", &["check", "--no-cache"]),

@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn resumed_run_omits_only_what_has_passed_on_this_commit() {
         let resumed = chosen(&[]).unwrap();
-        assert_eq!(resumed[..3], ["lints", "build", "go"]);
+        assert_eq!(resumed[..4], ["lints", "unit-first", "build", "go"]);
         assert_eq!(resumed.len(), steps(COMMIT).unwrap().len() - 1);
         assert_eq!(chosen(&["dist", "format"]).unwrap(), ["format", "dist"]);
         assert!(chosen(&["--list"]).unwrap().is_empty());
@@ -192,8 +192,8 @@ mod tests {
         let expected = [
             "format passed 2 s",
             "lints passed 500 s on 0000000a",
+            "unit-first not run",
             "build FAILED 3 s",
-            "go not run",
         ];
         assert_eq!(Vec::from_iter(words), expected);
     }

@@ -4,9 +4,9 @@ use std::env;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use crate::skip;
+
 const WASM_TARGET: &str = "wasm32-unknown-unknown";
-/// How the quick build compiles the package `host`.
-const QUICK_SERVER: [&str; 2] = ["opt-level=1", "codegen-units=16"];
 
 /// Prefixes of the variables that cargo sets for this package. Build scripts that read them would
 /// see a change and rebuild their dependents.
@@ -16,6 +16,7 @@ const PACKAGE_VARIABLE_PREFIXES: [&str; 2] = ["CARGO_MANIFEST_", "CARGO_PKG_"];
 pub fn cargo() -> Command {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(workspace());
+    skip::pass_to(&mut command);
     for (name, _) in env::vars_os() {
         let name = name.to_string_lossy();
         if PACKAGE_VARIABLE_PREFIXES.iter().any(|start| name.starts_with(start)) {
@@ -108,53 +109,31 @@ pub fn has(program: &str) -> bool {
     command.status().is_ok_and(|status| status.success())
 }
 
-/// Reports that a step lacks a program. In CI that is an error.
-pub fn skip(reason: &str) -> Result<(), String> {
-    if env::var_os("CI").is_some() {
-        return Err(reason.to_owned());
-    }
-    eprintln!("skipped: {reason}");
-    Ok(())
-}
-
-/// Builds some targets of the test build.
-///
-/// Cargo picks the features of dependencies from the selected packages, and from whether a test or
-/// an example is among the targets. Selecting the whole workspace and one small example gives the
-/// features of `cargo test --workspace`, so no command recompiles what another has built.
+/// Builds some targets of the test build, with the features of `cargo test --workspace`, so that no
+/// command recompiles what another has built. `tests/support` selects all but the one named here.
 pub fn build_for_tests(targets: &[&str]) -> Result<(), String> {
     wasm_target()?;
-    run(cargo().args(["build", "--workspace", "--example", "rewrite"]).args(targets))
+    run(cargo().args(["build", "--workspace", "--features=instar-apply/testing"]).args(targets))
+}
+
+/// Builds the server of the test build, which is the quickest to compile, and returns its path.
+pub fn build_quick_server() -> Result<PathBuf, String> {
+    eprintln!("building the server: on two cores, the first build takes about 15 minutes");
+    build_for_tests(&["--bin", "instar"])?;
+    Ok(test_directory().join("instar"))
 }
 
 /// Builds binaries as users get them, without the simulator's hooks. Returns their directory.
 pub fn build_release(binaries: &[&str]) -> Result<PathBuf, String> {
     if binaries.contains(&"instar") {
         eprintln!(
-            "building the optimised server: on two cores, the first build takes about 30 minutes, \
-             or 13 after `cargo xtask serve`"
+            "building the optimised server: on two cores, the first build takes about 25 minutes"
         );
     }
-    build_in_release_profile(binaries, &[])
-}
-
-/// Builds a server whose own code is less optimised, and returns its path. It shares all dependencies
-/// with `build_release`, and Cargo keeps both results.
-pub fn build_quick_server() -> Result<PathBuf, String> {
-    eprintln!("building the server: on two cores, the first build takes about 23 minutes");
-    let settings = QUICK_SERVER.map(|it| format!("--config=profile.release.package.host.{it}"));
-    let server = build_in_release_profile(&["instar"], &settings)?.join("instar");
-    eprintln!(
-        "this is the quick build; `cargo xtask install` builds a faster server, and instarctl"
-    );
-    Ok(server)
-}
-
-fn build_in_release_profile(binaries: &[&str], options: &[String]) -> Result<PathBuf, String> {
     wasm_target()?;
     let mut build = cargo();
     // The packages are always the same, so that the dependencies keep their features.
-    build.args(["build", "--release", "-p", "host", "-p", "ctl", "-p", "machines"]).args(options);
+    build.args(["build", "--release", "-p", "host", "-p", "ctl"]);
     run(build.args(binaries.iter().flat_map(|binary| ["--bin", binary])))?;
     Ok(release_directory())
 }
@@ -231,10 +210,18 @@ pub fn add_target(target: &str, why: &str) -> Result<(), String> {
 }
 
 /// Installs packages from PyPI into a virtual environment, and returns the directory of its programs.
-pub fn python_programs(directory: &Path, packages: &[&str]) -> Result<PathBuf, String> {
+/// Without a Python that can create one, reports a skip and returns `None`.
+pub fn python_programs(directory: &Path, packages: &[&str]) -> Result<Option<PathBuf>, String> {
+    // Debian has `ensurepip` in a package of its own.
+    let check = "import ensurepip, sys, venv; assert sys.version_info >= (3, 10)";
+    if output(Command::new("python3").args(["-c", check])).is_err() {
+        let tools = packages.join(" and ");
+        skip::skip(&format!("{tools} need Python 3.10 or later, on Debian with python3-venv"))?;
+        return Ok(None);
+    }
     let programs = directory.join("bin");
     run(Command::new("python3").args(["-m", "venv"]).arg(directory))?;
     let mut install = Command::new(programs.join("pip"));
     run(install.args(["install", "--quiet", "--disable-pip-version-check"]).args(packages))?;
-    Ok(programs)
+    Ok(Some(programs))
 }

@@ -4,6 +4,7 @@
 use std::process::Command;
 
 use crate::setup;
+use crate::skip::skip;
 
 const SDK: &str = "sdk/ts";
 const LINT: &str = "sdk/ts/lint";
@@ -12,7 +13,7 @@ pub const NO_NPM: &str = "cannot run npm; install Node.js 20 or later";
 
 pub fn run() -> Result<(), String> {
     if !setup::has("npm") {
-        return setup::skip(NO_NPM);
+        return skip(NO_NPM);
     }
     for package in [SDK, LINT, CONSOLE] {
         install(package)?;

@@ -1,4 +1,4 @@
-// Lints all TypeScript and JavaScript. `cargo xtask test` runs it from the repository's root.
+// Lints all TypeScript and JavaScript. `cargo xtask test --ci` runs it from the repository's root.
 
 import js from "@eslint/js";
 import { defineConfig, globalIgnores } from "eslint/config";

@@ -1,5 +1,5 @@
 //! Runs the fuzz targets without libFuzzer, on their seeds and on random mutations of them. A seed
-//! or a check that no longer fits the product then fails in the default tier.
+//! or a check that no longer fits the product then fails in CI.
 
 #![cfg(test)]
 

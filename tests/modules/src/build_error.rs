@@ -27,3 +27,14 @@ impl From<io::Error> for BuildError {
         BuildError::Failed(error.to_string())
     }
 }
+
+/// Runs a command that succeeds if `tool` is installed in a version that works.
+pub(crate) fn require(check: &mut std::process::Command, tool: &str) -> Result<(), BuildError> {
+    let cause = match check.output() {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => output.status.to_string(),
+        Err(error) => error.to_string(),
+    };
+    let program = check.get_program().display();
+    Err(BuildError::NoToolchain(format!("install {tool} or later ({program}: {cause})")))
+}

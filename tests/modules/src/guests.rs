@@ -2,17 +2,15 @@
 
 use std::fs::File;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::OnceLock;
 
-use crate::build_error::BuildError;
+use crate::build_error::{BuildError, require};
 
-/// Checks that Go is installed.
+/// Checks that a Go is installed that accepts the probe's `go.mod`.
 pub fn find_go() -> Result<(), BuildError> {
-    let status = Command::new("go").arg("version").stdout(Stdio::null()).status();
-    status.map(drop).map_err(|error| {
-        BuildError::NoToolchain(format!("cannot run go ({error}); install Go 1.26 or later"))
-    })
+    let probe = Path::new(env!("CARGO_MANIFEST_DIR")).join("probe-go");
+    require(Command::new("go").args(["list", "-m"]).current_dir(probe), "Go 1.26")
 }
 
 /// Returns `tests/modules/probe-go`, which has the name and behaviour of `tests/modules/probe`.

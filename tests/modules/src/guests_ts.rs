@@ -5,14 +5,13 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::OnceLock;
 
-use crate::build_error::BuildError;
+use crate::build_error::{BuildError, require};
 
-/// Checks that npm is installed, and so Node.
+/// Checks that npm and a recent Node are installed.
 pub fn find_node() -> Result<(), BuildError> {
-    let output = Command::new("npm").arg("--version").output();
-    output.map(drop).map_err(|error| {
-        BuildError::NoToolchain(format!("cannot run npm ({error}); install Node.js 20 or later"))
-    })
+    let check = "process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)";
+    require(Command::new("node").args(["--eval", check]), "Node.js 20")?;
+    require(Command::new("npm").arg("--version"), "npm with Node.js 20")
 }
 
 /// Returns `tests/modules/probe-ts`, which has the name and behaviour of `tests/modules/probe`.

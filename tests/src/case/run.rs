@@ -43,8 +43,8 @@ struct Outcome {
 /// `--list` lists them instead. `--test-threads=N` sets the concurrency, which defaults to the
 /// number of CPUs plus one. Other libtest flags are accepted and ignored. `INSTAR_SEEDS=N` makes N
 /// runs with consecutive seeds, cycling through the selected cases. With `--require-match`, a word
-/// that selects no case is an error.
-pub fn run(cases: &[Case]) -> ExitCode {
+/// that selects no case is an error. `on_skip` gets the name and the reason of each skipped case.
+pub fn run(cases: &[Case], on_skip: fn(&str, &str)) -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let wanted: Vec<&Case> = cases.iter().filter(|case| is_selected(case, &arguments)).collect();
     if arguments.iter().any(|word| word == "--list") {
@@ -81,6 +81,11 @@ pub fn run(cases: &[Case]) -> ExitCode {
     let mut outcomes = run_all(&runs[..parallel], concurrency);
     outcomes.extend(run_all(&runs[parallel..exclusive], concurrency));
     outcomes.extend(run_all(&runs[exclusive..], 1));
+    for outcome in &outcomes {
+        if let Ok(Verdict::Skipped(reason)) = &outcome.verdict {
+            on_skip(outcome.name, reason);
+        }
+    }
     summary(outcomes)
 }
 
@@ -216,7 +221,7 @@ fn run_one(case: &Case, seed: u64) -> Result<Verdict> {
     if verdict.is_err() {
         // Print in one write, because other cases are still printing.
         print_line(&format!(
-            "{}    files: {}\n    rerun: INSTAR_SEED={seed} cargo test --workspace --test e2e -- {}",
+            "{}    files: {}\n    rerun: INSTAR_SEED={seed} cargo test -p tests --test e2e -- {}",
             logs::tails(scratch.path()),
             scratch.keep().display(),
             case.name

@@ -1,4 +1,4 @@
-//! A development dependency of every crate with tests. Its manifest gives them all the same compiled
+//! A development dependency of most crates with tests. Its manifest gives them all the same compiled
 //! dependencies, and its functions report a test that cannot run.
 //!
 //! Invariant: no binary that users get depends on this crate.

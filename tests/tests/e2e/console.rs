@@ -21,7 +21,7 @@ use crate::raw::{self, HttpResponse};
 use tests::certificates::{Authority, Identity};
 
 pub const CASES: &[Case] = &tests::cases![
-    console::pages_are_served_only_to_their_own_origin,
+    console::pages_are_served_only_to_their_own_origin: main,
     console::flags_select_listeners_and_read_only_mode,
     console::certificates_and_tokens_identify_the_user,
     console::only_complete_uploads_are_stored,
@@ -80,6 +80,10 @@ pub async fn pages_are_served_only_to_their_own_origin(ctx: TestContext) -> Resu
     let web = Path::new(env!("CARGO_MANIFEST_DIR")).join("../console/web");
     expect_files(address, &web, "/ui").await?;
     ensure!(header(&get(address, "/ui").await?, "location") == Some("ui/"));
+    let browser = [("Accept", "text/html,*/*;q=0.8"), ("User-Agent", "Mozilla/5.0")];
+    let root = raw::http_with(address, "GET", "/", &browser, "").await?;
+    ensure!(header(&root, "location") == Some("ui/"), "{root:?}");
+    ensure!(get(address, "/").await?.status == "404", "a program was redirected");
     let page = get(address, "/ui/").await?;
     let head = raw::http_with(address, "HEAD", "/ui/", &[], "").await?;
     ensure!(page.body.contains("<html") && head.body.is_empty(), "{head:?}");

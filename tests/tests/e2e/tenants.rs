@@ -19,11 +19,11 @@ use crate::recovery::support::{Archive, revision};
 use crate::tenants;
 
 pub const CASES: &[Case] = &tests::cases![
-    tenants::full_tenant_recovers_and_stops_nobody_else,
+    tenants::full_tenant_recovers_and_stops_nobody_else: main,
     tenants::operator_is_told_what_limits_do_not_cover,
     tenants::connections_and_watchers_are_limited,
     tenants::changes_of_users_fail_no_request,
-    tenants::usage_survives_restarts_snapshots_and_the_archive,
+    tenants::usage_survives_restarts_snapshots_and_the_archive: main,
     tenants::backup_restores_in_etcd,
 ];
 

@@ -1,12 +1,13 @@
 //! The steps of `cargo xtask test`, and their tiers.
 //!
-//! The default tier has every linter and the main paths of every area. It must stay under 55
-//! minutes from a clean checkout on two cores, so it compiles the server in one profile only.
+//! The default tier needs only Rust and a C compiler. CI runs it and then its own tier, and must stay
+//! under 55 minutes from a clean checkout on two cores, so both compile the server in one profile only.
 
 use std::process::Command;
 
 use self::Phase::{Background, Compile, Test};
-use self::Tier::{Default, Full};
+use self::Tier::{Ci, Default, Full};
+use crate::skip::skip;
 use crate::{
     aarch64, alerts, compat, console, e2e, fuzz, go, kubeadm, kubernetes, library, licenses,
     manifests, pulley, python, robustness, setup, sim, typescript,
@@ -23,6 +24,7 @@ pub struct Step {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Tier {
     Default,
+    Ci,
     Full,
 }
 
@@ -37,6 +39,9 @@ pub enum Phase {
 }
 
 pub const BUILD: &str = "build";
+/// Their tests compile in a minute, so that a first result comes long before the rest is built.
+const SMALLEST_CRATES: [&str; 4] = ["bolt", "instar-doctor", "instar-env", "xtask"];
+const CI_CRATES: [&str; 2] = ["fuzz", "instar-commit"];
 
 const fn step(
     name: &'static str,
@@ -48,26 +53,44 @@ const fn step(
 }
 
 pub const STEPS: &[Step] = &[
-    step("format", (Default, Compile), "rustfmt", format),
-    step("lints", (Default, Compile), "clippy, also for the SDK and the standard modules", lints),
+    step("format", (Ci, Compile), "rustfmt", format),
+    step("lints", (Ci, Compile), "clippy, also for the SDK and the standard modules", lints),
+    step("unit-first", (Default, Compile), "unit tests of the smallest crates", unit_first),
     step(BUILD, (Default, Compile), "the test build of all binaries and tests", build),
-    step("go", (Default, Background), "gofmt, go vet and the tests of the Go code", go::run),
-    step("typescript", (Default, Background), "tsc, ESLint and the SDK's tests", typescript::run),
-    step("python", (Default, Background), "ruff and mypy", python::run),
-    step("manifests", (Default, Background), "the files in compose/", manifests::run),
-    step("alerts", (Default, Background), "promtool's tests of the alerting rules", alerts::run),
-    step("etcd", (Default, Background), "compiles the real etcd, for comparisons", build_etcd),
-    step("unit", (Default, Test), "unit tests and examples in doc comments", unit),
-    step("library", (Default, Test), "unit tests of the standard modules", library::test),
-    step("e2e", (Default, Test), "end-to-end tests, and the data of old releases", || {
-        setup::run(&mut e2e::on_test_build()?)
+    step("go", (Ci, Background), "gofmt, go vet and the tests of the Go code", go::run),
+    step("typescript", (Ci, Background), "tsc, ESLint and the SDK's tests", typescript::run),
+    step("python", (Ci, Background), "ruff and mypy", python::run),
+    step("manifests", (Ci, Background), "the files in compose/", manifests::run),
+    step("alerts", (Ci, Background), "promtool's tests of the alerting rules", alerts::run),
+    step("etcd", (Default, Background), "compiles the real etcd, for comparisons", || {
+        build_etcd(&["tests/etcd"])
     }),
-    step("console", (Default, Test), "the web console in Chromium", || {
+    step("etcd-older", (Ci, Background), "compiles older releases of etcd", || {
+        build_etcd(&["tests/etcd-3.5", "tests/etcd-3.5.15", "tests/etcd-3.6"])
+    }),
+    step("unit", (Default, Test), "the other unit tests, and the source rules", unit),
+    step(
+        "unit-ci",
+        (Ci, Test),
+        "the fuzz targets on their seeds, and the tests that need git",
+        || setup::run(unit_tests("package", &CI_CRATES).args(["--lib", "--", "--quiet"])),
+    ),
+    step("library", (Ci, Test), "unit tests of the standard modules", library::test),
+    step("e2e-main", (Default, Test), "the main end-to-end cases of each area", || {
+        setup::run(e2e::on_test_build()?.arg("--main"))
+    }),
+    step("e2e", (Ci, Test), "the other end-to-end cases, except the slow ones", || {
+        setup::run(e2e::on_test_build()?.arg("--skip-main"))
+    }),
+    step("console", (Ci, Test), "the web console in Chromium", || {
         console::run(&["open:", "authenticated:user", "authenticated:cert"].map(String::from))
     }),
     // The seeds are fixed, so that a commit always has the same result.
-    step("sim", (Default, Test), "simulated clusters, and the seeds that once failed", || {
-        sim::run(&["--check", "--from", "1", "--seconds", "20"])
+    step("sim-few", (Default, Test), "a few simulated clusters", || {
+        sim::run(&["--from", "1", "--seeds", "4"])
+    }),
+    step("sim", (Ci, Test), "more of them, and the seeds that once failed", || {
+        sim::run(&["--check", "--from", "5", "--seconds", "20"])
     }),
     step("e2e-slow", (Full, Test), "the slow end-to-end tests", || {
         setup::run(e2e::on_test_build()?.arg("--ignored"))
@@ -81,7 +104,7 @@ pub const STEPS: &[Step] = &[
     }),
     step("crashes", (Full, Test), "four times as many crashes while entries are applied", || {
         let mut test = setup::cargo();
-        test.args(["test", "--quiet", "--workspace", "--lib", "crashes_at_every_step"]);
+        test.args(["test", "--quiet", "--package=instar-apply", "crashes_at_every_step"]);
         setup::run(test.env("INSTAR_CAMPAIGN", "4"))
     }),
     step("sim-long", (Full, Test), "five minutes of further seeds", || {
@@ -90,7 +113,7 @@ pub const STEPS: &[Step] = &[
     step("fuzz", (Full, Test), "a few seconds of each fuzz target", || fuzz::run(&[])),
     step("fuel", (Full, Test), "Instar's count of fuel against wasmtime 48's own", || {
         let mut test = setup::cargo();
-        test.args(["test", "--quiet", "--workspace", "--lib", "fuel_of_wasmtime_48"]);
+        test.args(["test", "--quiet", "--package=instar-runtime", "fuel_of_wasmtime_48"]);
         setup::run(test.env("INSTAR_SEEDS", "3000"))
     }),
     step("pulley", (Full, Test), "old releases and simulated clusters, interpreted", pulley::test),
@@ -134,13 +157,25 @@ fn lints() -> Result<(), String> {
 }
 
 fn build() -> Result<(), String> {
-    setup::build_for_tests(&["--bins", "--tests"])
+    setup::build_for_tests(&["--bins", "--tests", "--exclude=fuzz"])
+}
+
+/// `cargo test`, with `--OPTION=CRATE` for each crate.
+fn unit_tests(option: &str, crates: &[&str]) -> Command {
+    let mut test = setup::cargo();
+    test.args(["test", "--no-fail-fast"]);
+    test.args(crates.iter().map(|name| format!("--{option}={name}")));
+    test
+}
+
+/// This also runs the examples in doc comments, which only `bolt` has.
+fn unit_first() -> Result<(), String> {
+    setup::run(unit_tests("package", &SMALLEST_CRATES).args(["--", "--quiet"]))
 }
 
 fn unit() -> Result<(), String> {
-    cargo(&["test", "--quiet", "--no-fail-fast", "--workspace", "--tests", "--", "--skip=e2e::"])?;
-    // Only `bolt` has examples. For the others, rustdoc would compile everything to find none.
-    cargo(&["test", "--quiet", "--doc", "--package", "bolt"])
+    let mut test = unit_tests("exclude", &[&SMALLEST_CRATES[..], &CI_CRATES].concat());
+    setup::run(test.args(["--workspace", "--tests", "--", "--quiet", "--skip=e2e::"]))
 }
 
 fn memory() -> Result<(), String> {
@@ -151,21 +186,24 @@ fn memory() -> Result<(), String> {
 
 fn s3() -> Result<(), String> {
     let Some(server) = setup::seaweedfs()? else {
-        return setup::skip("SeaweedFS not found; install it, or micromamba to have it downloaded");
+        return skip("SeaweedFS not found; install it, or micromamba to have it downloaded");
     };
     // The variable also selects the cases.
     setup::run(e2e::on_test_build()?.env("INSTAR_SEAWEEDFS", server))
 }
 
 /// Fills Go's cache. The tests that need etcd then link it, or are skipped without Go.
-fn build_etcd() -> Result<(), String> {
+fn build_etcd(modules: &[&str]) -> Result<(), String> {
     if !go::is_installed()? {
         return Ok(());
     }
-    let modules = ["tests/etcd", "tests/etcd-3.5", "tests/etcd-3.5.15", "tests/etcd-3.6"];
-    modules.into_iter().try_for_each(|module| {
+    for module in modules {
         let mut build = Command::new("go");
         build.args(["build", "-o", "/dev/null", "tool"]);
-        setup::run(build.current_dir(setup::workspace().join(module)))
-    })
+        // The code is etcd's, so a failure is one of this host, such as a missing network.
+        if let Err(error) = setup::run(build.current_dir(setup::workspace().join(module))) {
+            skip(&format!("cannot build {module}: {error}"))?;
+        }
+    }
+    Ok(())
 }

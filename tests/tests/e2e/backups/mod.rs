@@ -19,7 +19,7 @@ use crate::backups;
 use crate::restore::{Content, restored};
 
 pub const CASES: &[Case] = &tests::cases![
-    backups::restored_cluster_behaves_like_the_original,
+    backups::restored_cluster_behaves_like_the_original: main,
     backups::log_index_and_time_continue_after_restore,
     backups::etcd_preserves_extra_buckets,
     backups::restore_keeps_active_and_previous_machine,

@@ -19,7 +19,7 @@ use crate::browse;
 pub use members::browsing_works_in_a_mixed_cluster;
 
 pub const CASES: &[Case] = &tests::cases![
-    browse::results_match_a_model,
+    browse::results_match_a_model: main,
     browse::scans_wait_for_the_client_and_end_with_it,
     browse::any_member_reports_status_and_transfers_leadership,
 ];

@@ -31,7 +31,7 @@ use crate::damage;
 pub const CASES: &[Case] = &cases![
     damage::scrub_detects_damage_and_leader_is_repaired: early,
     damage::damage_is_not_served_applied_or_backed_up,
-    damage::damage_at_startup_is_repaired_from_peer,
+    damage::damage_at_startup_is_repaired_from_peer: main,
     damage::two_damaged_members_are_repaired_from_third: early,
     damage::single_member_exits_with_recovery_advice: early,
     damage::initial_check_stops_diverged_member,

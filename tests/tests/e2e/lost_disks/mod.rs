@@ -18,7 +18,7 @@ pub const CASES: &[Case] = &tests::cases![
     auto_join::random_members_lose_their_disks_20_times: early,
     auto_join::random_members_lose_their_disks_100_times: slow,
     auto_join::damaged_and_outdated_directories_are_set_aside: early,
-    auto_join::cluster_is_founded_only_by_all_initial_members,
+    auto_join::cluster_is_founded_only_by_all_initial_members: main,
     auto_join::lost_quorum_waits_for_the_operator: early,
     auto_join::old_cluster_returns_after_a_mistaken_forced_cluster,
     auto_join::roles_are_kept_and_live_or_removed_members_are_left_alone: early,

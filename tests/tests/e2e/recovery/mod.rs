@@ -15,7 +15,7 @@ use tests::case::Case;
 pub use self::s3::SERVER as S3_SERVER;
 
 pub const CASES: &[Case] = &tests::cases![
-    undo::revision_is_found_and_reverted,
+    undo::revision_is_found_and_reverted: main,
     undo::prefix_returns_to_a_revision_or_a_backup,
     undo::undo_is_limited_and_says_when_it_did_nothing,
     undo::million_keys_return_from_a_revision: alone slow,

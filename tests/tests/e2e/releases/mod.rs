@@ -32,7 +32,7 @@ pub const CASES: &[Case] = &tests::cases![
     releases::backups_restore,
     services::replica_mounts_and_archives_of_a_release_work,
     probation::probation_history_and_times_of_a_release_are_kept,
-    tenancy::tenants_own_tables_and_hidden_rows_of_a_release_are_kept,
+    tenancy::tenants_own_tables_and_hidden_rows_of_a_release_are_kept: main,
     releases::values_are_packed_after_finalising: slow,
 ];
 /// Selects `RECORD_CASES`.

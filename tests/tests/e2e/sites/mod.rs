@@ -12,7 +12,7 @@ use tests::wait::until;
 use crate::slow::write_until_purged;
 
 pub const CASES: &[Case] = &tests::cases![
-    replicas::replica_serves_the_whole_api_until_it_is_promoted,
+    replicas::replica_serves_the_whole_api_until_it_is_promoted: main,
     replicas::cut_off_replica_says_so_and_holds_nothing_back,
     replicas::replica_takes_over_after_the_loss_of_all_voters,
     replicas::full_or_diverged_replica_stops_only_itself,

@@ -71,7 +71,7 @@ pub const CASES: &[Case] = &tests::cases![
     takeover::older_etcd_releases_build: compiling,
     takeover::etcd_3_5_is_taken_over_and_put_back,
     takeover::etcd_3_6_is_taken_over_and_put_back,
-    takeover::etcd_3_7_is_taken_over_and_put_back,
+    takeover::etcd_3_7_is_taken_over_and_put_back: main,
     takeover::restored_directories_are_taken_over,
     takeover::member_forwards_until_the_majority,
     takeover::member_forwards_with_its_client_certificate,

@@ -6,7 +6,6 @@ mod machines;
 mod modules;
 
 use std::fmt::Display;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
@@ -112,12 +111,8 @@ struct Guests(TempDir);
 impl Guests {
     /// Returns `None` if `xz` is not installed, unless this is CI.
     fn unpack() -> Option<Self> {
-        match Command::new("xz").arg("--version").output() {
-            Err(error) if error.kind() == ErrorKind::NotFound && env::var_os("CI").is_none() => {
-                eprintln!("skipped: install xz");
-                return None;
-            }
-            output => assert!(output.expect("xz runs").status.success()),
+        if !test_support::has_program("xz") {
+            return None;
         }
         let directory = scratch();
         let mut tar = Command::new("tar");

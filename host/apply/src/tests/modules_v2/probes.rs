@@ -43,21 +43,21 @@ pub fn rust() -> &'static [u8] {
 
 /// `None` if Go is not installed.
 pub fn go() -> Option<&'static [u8]> {
-    static PROBE: OnceLock<Option<&[u8]>> = OnceLock::new();
-    *PROBE.get_or_init(|| unless_skipped(guests::probe_go()))
+    static PROBE: OnceLock<Result<&[u8], BuildError>> = OnceLock::new();
+    unless_skipped(PROBE.get_or_init(|| guests::probe_go().map(compiled)))
 }
 
 /// `None` if Node is not installed.
 pub fn typescript() -> Option<&'static [u8]> {
-    static PROBE: OnceLock<Option<&[u8]>> = OnceLock::new();
-    *PROBE.get_or_init(|| unless_skipped(guests_ts::probe_ts()))
+    static PROBE: OnceLock<Result<&[u8], BuildError>> = OnceLock::new();
+    unless_skipped(PROBE.get_or_init(|| guests_ts::probe_ts().map(compiled)))
 }
 
-fn unless_skipped(built: Result<&'static [u8], BuildError>) -> Option<&'static [u8]> {
+fn unless_skipped(built: &Result<&'static [u8], BuildError>) -> Option<&'static [u8]> {
     match built {
-        Ok(component) => Some(compiled(component)),
-        Err(BuildError::NoToolchain(advice)) if std::env::var_os("CI").is_none() => {
-            eprintln!("skipped: {advice}");
+        Ok(component) => Some(component),
+        Err(BuildError::NoToolchain(advice)) => {
+            test_support::skip(advice);
             None
         }
         Err(error) => panic!("{error}"),
