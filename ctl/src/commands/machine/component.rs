@@ -45,7 +45,8 @@ pub fn read_module(path: &str) -> Result<Bytes, Failure> {
         [] => Err(Failure::error(format!("{path} is empty"))),
         bytes if !bytes.starts_with(WASM) => {
             let message = format!("{path} is not a WebAssembly component");
-            Err(Failure::error(message).with_hint("`instarctl module build` writes `<name>.wasm`"))
+            let hint = "`instarctl module build` or `machine build` writes `<name>.wasm`";
+            Err(Failure::error(message).with_hint(hint))
         }
         _ => Ok(component.into()),
     }
