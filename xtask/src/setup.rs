@@ -118,7 +118,7 @@ pub fn build_for_tests(targets: &[&str]) -> Result<(), String> {
 
 /// Builds the server of the test build, which is the quickest to compile, and returns its path.
 pub fn build_quick_server() -> Result<PathBuf, String> {
-    eprintln!("building the server: on two cores, the first build takes about 15 minutes");
+    eprintln!("building the server: on two cores, the first build takes about 17 minutes");
     build_for_tests(&["--bin", "instar"])?;
     Ok(test_directory().join("instar"))
 }
@@ -127,7 +127,7 @@ pub fn build_quick_server() -> Result<PathBuf, String> {
 pub fn build_release(binaries: &[&str]) -> Result<PathBuf, String> {
     if binaries.contains(&"instar") {
         eprintln!(
-            "building the optimised server: on two cores, the first build takes about 25 minutes"
+            "building the optimised server: on two cores, the first build takes about 26 minutes"
         );
     }
     wasm_target()?;

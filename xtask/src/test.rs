@@ -10,8 +10,8 @@ use self::steps::{BUILD, Phase, STEPS, Step, Tier};
 use crate::dist::create_dir;
 use crate::setup;
 
-const ESTIMATE: &str = "on two cores, the first run takes about 25 minutes after `cargo xtask serve`, \
-    and 15 more without it; most of that is compiling";
+const ESTIMATE: &str = "on two cores, the first run takes about 23 minutes after `cargo xtask serve`, \
+    and 17 more without it; with Go, compiling etcd adds a few";
 
 /// `[--ci | --full] [--list] [STEP…]`.
 pub fn run(arguments: &[String]) -> Result<(), String> {
