@@ -1,7 +1,7 @@
 //! Validates the configuration, and compiles its rules.
 
 use common::Prefix;
-use common::config::{check_unique, parse_with_files, scalar};
+use common::config::{check_unique, parse_with_files, scalar, text_or_empty};
 use common::kubernetes::{FIELDS, Format, METADATA_FIELDS};
 use expression::{Expression, Functions, Variables, pattern};
 use instar_sdk::context::fuel_left;
@@ -28,7 +28,7 @@ struct File {
 #[serde(deny_unknown_fields)]
 struct Entry {
     name: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "text_or_empty")]
     prefix: String,
     #[serde(default)]
     format: Format,

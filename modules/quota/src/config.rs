@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use common::config::{Scalar, Size, check_unique, keyword, parse, scalar};
+use common::config::{Scalar, Size, check_no_null_prefix, check_unique, keyword, parse, scalar};
 use common::kubernetes::Format;
 use common::pack;
 use serde::{Deserialize, Serialize};
@@ -81,6 +81,7 @@ pub struct Limits {
 
 pub fn read(config: &[u8]) -> Result<Vec<Quota>, String> {
     let File { mut quotas } = parse(config)?;
+    check_no_null_prefix(config, quotas.iter().map(|quota| &quota.prefix))?;
     if quotas.is_empty() {
         return Err("there are no quotas: pass --config with a file such as \
                     `quotas: [{prefix: /teams/, max_keys: 1000}]`"

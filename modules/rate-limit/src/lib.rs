@@ -8,7 +8,7 @@ mod bucket;
 
 use std::borrow::Cow;
 
-use common::config::{Millis, check_unique, parse, scalar};
+use common::config::{Millis, check_unique, parse, scalar, text_or_empty};
 use common::{
     PREFIXES_QUERY, Prefix, argument, pack, quoted, require, respond, single_key_range,
     unknown_procedure,
@@ -42,7 +42,7 @@ struct File {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Entry {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "text_or_empty")]
     prefix: String,
     #[serde(deserialize_with = "scalar")]
     rate: u32,

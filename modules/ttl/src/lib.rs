@@ -4,7 +4,7 @@
 //! When the timer fires, they are compared with the key and its rule, because either may have
 //! changed without a call to `react`.
 
-use common::config::{Millis, Scalar, check_unique, keyword, parse, scalar};
+use common::config::{Millis, Scalar, check_no_null_prefix, check_unique, keyword, parse, scalar};
 use common::{PREFIXES_QUERY, Prefix, argument, pack, quoted, require, unknown_procedure, unpack};
 use instar_sdk::kv::{self, KeyValue};
 use instar_sdk::{
@@ -79,6 +79,7 @@ impl Module for Ttl {
                         `rules: [{prefix: /sessions/, ttl: 30m}]`"
                 .into());
         }
+        check_no_null_prefix(config, rules.iter().map(|rule| &rule.prefix))?;
         check_unique("rules", &rules, "prefix", |rule| rule.prefix.clone())?;
         if let Some(at) = rules.iter().position(|rule| rule.ttl.0 == 0) {
             return Err(format!("rules[{at}].ttl: it must be more than 0").into());

@@ -7,7 +7,10 @@ mod scalar;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer};
 
 pub use document::Included;
 pub use scalar::{Millis, Scalar, Size, keyword, scalar};
@@ -26,6 +29,35 @@ pub fn parse_with_files<T: DeserializeOwned + Default>(
 ) -> Result<(T, Vec<Included<'_>>), String> {
     let (own, files) = document::split(config)?;
     Ok((document::parse::<Option<T>>(own)?.unwrap_or_default(), files))
+}
+
+/// Reads optional text, for `deserialize_with`. A plain `String` would take `null` for a word.
+pub fn text_or_empty<'de, D: Deserializer<'de>>(parser: D) -> Result<String, D::Error> {
+    Ok(Option::deserialize(parser)?.unwrap_or_default())
+}
+
+/// Fails if one of the required `prefixes` in a configuration's only list is `null` without quotes.
+/// Neither that word nor all keys are likely to be meant. A blank value does mean all keys.
+pub fn check_no_null_prefix<'a>(
+    config: &[u8],
+    prefixes: impl Iterator<Item = &'a String>,
+) -> Result<(), String> {
+    #[derive(Deserialize)]
+    struct Entry {
+        prefix: Option<String>,
+    }
+    let (list, entries) =
+        parse::<BTreeMap<String, Vec<Entry>>>(config)?.pop_first().unwrap_or_default();
+    match entries
+        .iter()
+        .zip(prefixes)
+        .position(|(entry, text)| entry.prefix.is_none() && !text.is_empty())
+    {
+        Some(at) => {
+            Err(format!("{list}[{at}].prefix: it is null; write a prefix, or \"\" for all keys"))
+        }
+        None => Ok(()),
+    }
 }
 
 /// For a module without a configuration.

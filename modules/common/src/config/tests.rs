@@ -114,3 +114,31 @@ fn included_files_are_parsed_on_their_own() {
     assert!(files[1].parse::<Value>().unwrap_err().starts_with("c/d.json: "));
     assert!(parse::<Example>(config).unwrap_err().contains("omit --include"));
 }
+
+#[test]
+fn null_is_never_a_word() {
+    #[derive(Default, Deserialize)]
+    struct Optional {
+        #[serde(deserialize_with = "text_or_empty")]
+        prefix: String,
+    }
+    for (written, optional, is_valid_if_required) in [
+        ("null", "", false),
+        ("~", "", false),
+        ("", "", true),
+        ("'null'", "null", true),
+        ("007", "007", true),
+    ] {
+        assert_eq!(
+            parse::<Optional>(format!("prefix: {written}").as_bytes()).unwrap().prefix,
+            optional
+        );
+        let (config, text) =
+            (format!("rules:\n- prefix: {written}"), example(&format!("text: {written}")).text);
+        assert_eq!(
+            check_no_null_prefix(config.as_bytes(), [text].iter()).is_ok(),
+            is_valid_if_required,
+            "{written}"
+        );
+    }
+}
