@@ -5,12 +5,13 @@
 //! Other writes are not retried. If the first request gets no answer, `probe` looks for the reason.
 
 use std::cell::{Cell, RefCell};
+use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
-use futures_util::future::select_all;
+use futures_util::future::select_ok;
 use hyper_util::rt::TokioIo;
 use instar_net::discovery::Tls;
 use prost::Message;
@@ -45,6 +46,8 @@ const REQUEST_BYTES_MAX: usize = 2 << 20;
 const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 /// Pause before a retry.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a request without a deadline is retried before that is logged. An election takes less.
+const RETRY_REPORT_DELAY: Duration = Duration::from_secs(3);
 /// How long an endpoint has to respond before the next one is tried as well.
 const NEXT_ENDPOINT_DELAY: Duration = Duration::from_millis(100);
 /// etcd's errors for a token that is expired, older than the last auth change, or missing. The
@@ -275,7 +278,11 @@ impl Client {
         F: Fn(Service) -> A,
         A: Future<Output = Result<Response<T>, Status>>,
     {
-        let response = self.send_with_retries(retry, attempt).await;
+        let last_error = RefCell::default();
+        let response = tokio::select! {
+            response = self.send_with_retries(retry, attempt, &last_error) => response,
+            never = self.report_retries(&last_error) => match never {},
+        };
         let is_first = self.is_new.replace(false);
         match response {
             Err(failure) if is_first && is_unexplained(&failure) => {
@@ -285,7 +292,28 @@ impl Client {
         }
     }
 
-    async fn send_with_retries<T, F, A>(&self, retry: Retry, attempt: F) -> Result<T, Failure>
+    /// Without a deadline, nothing else would tell the user that a request keeps failing.
+    async fn report_retries(&self, last_error: &RefCell<String>) -> Infallible {
+        while self.deadline.get().is_none() {
+            tokio::time::sleep(RETRY_REPORT_DELAY).await;
+            if !last_error.borrow().is_empty() {
+                logging::log(
+                    "warn",
+                    "retrying until a member serves",
+                    &[("error", &last_error.borrow())],
+                );
+                break;
+            }
+        }
+        std::future::pending().await
+    }
+
+    async fn send_with_retries<T, F, A>(
+        &self,
+        retry: Retry,
+        attempt: F,
+        last_error: &RefCell<String>,
+    ) -> Result<T, Failure>
     where
         F: Fn(Service) -> A,
         A: Future<Output = Result<Response<T>, Status>>,
@@ -296,6 +324,7 @@ impl Client {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) => status,
             };
+            last_error.replace(failure::text(&status));
             let has_certificate_only = self.settings.credentials.is_none();
             if was_not_proposed(&status)
                 || (has_certificate_only && status.message() == AUTH_REVISION_OLD)
@@ -414,8 +443,9 @@ async fn dial(
             connect_with_retries(address, settings, last_error).await
         })
     });
-    match with_deadline(deadline, select_all(attempts)).await {
-        Ok((connected, ..)) => connected,
+    // An invalid endpoint fails the command only if all are invalid.
+    match with_deadline(deadline, select_ok(attempts)).await {
+        Ok(connected) => connected.map(|(channel, _)| channel),
         Err(failure) => Err(failure.with_hint(unreachable_hint(&last_error.borrow(), settings))),
     }
 }

@@ -129,9 +129,16 @@ fn endpoints(invocation: &Invocation) -> Result<Vec<String>, Failure> {
     }
     if found.is_empty() {
         let given = invocation.list("endpoints");
-        found = given.iter().map(|endpoint| endpoint.trim().to_owned()).collect();
+        found = given.iter().map(|endpoint| with_lowercase_scheme(endpoint.trim())).collect();
     }
     Ok(found)
+}
+
+fn with_lowercase_scheme(endpoint: &str) -> String {
+    match endpoint.split_once("://") {
+        Some((scheme, rest)) => format!("{}://{rest}", scheme.to_ascii_lowercase()),
+        None => endpoint.to_owned(),
+    }
 }
 
 fn tls(invocation: &Invocation) -> Result<Option<Tls>, Failure> {
@@ -202,7 +209,11 @@ fn read_environment(invocation: &mut Invocation) -> Result<(), Failure> {
     let mut known: Vec<String> = COMMAND_VARIABLES.iter().map(|name| (*name).to_owned()).collect();
     for flag in flags {
         let name = variable(flag.name);
-        let Ok(text) = std::env::var(&name) else { continue };
+        let Some(text) = std::env::var_os(&name) else { continue };
+        // The default in its place could be another cluster's endpoint.
+        let text = text
+            .into_string()
+            .map_err(|_| Failure::arguments(format!("{name} is not valid UTF-8")))?;
         if invocation.is_given(flag.name) {
             logging::log("fatal", CONFLICT, &[("environment-variable", &name)]);
             return Err(Failure::silent(failure::ERROR));
@@ -215,9 +226,10 @@ fn read_environment(invocation: &mut Invocation) -> Result<(), Failure> {
         }
         known.push(name);
     }
-    for (name, value) in std::env::vars().filter(|(name, _)| name.starts_with(VARIABLE_PREFIX)) {
-        if !known.contains(&name) {
-            let variable = format!("{name}={value}");
+    for (name, value) in std::env::vars_os() {
+        let name = name.to_string_lossy().into_owned();
+        if name.starts_with(VARIABLE_PREFIX) && !known.contains(&name) {
+            let variable = format!("{name}={}", value.display());
             let fields = [("environment-variable", variable.as_str())];
             logging::log("warn", "unrecognized environment variable", &fields);
         }

@@ -70,15 +70,18 @@ impl Value {
     }
 }
 
-/// Splits a CSV line, which is how etcdctl parses lists. Quotes around a field are removed.
+/// Splits a CSV line, which is how etcdctl parses lists. Quotes around a field are removed. A line
+/// end separates fields too, where etcdctl drops the rest.
 fn fields(text: &str) -> Vec<String> {
     let mut fields = Vec::new();
     let mut field = String::new();
     let mut is_quoted = false;
-    for character in text.chars() {
+    for character in text.trim_end_matches(['\r', '\n']).chars() {
         match character {
             '"' => is_quoted = !is_quoted,
             ',' if !is_quoted => fields.push(std::mem::take(&mut field)),
+            '\r' | '\n' if !is_quoted && field.is_empty() => {}
+            '\r' | '\n' if !is_quoted => fields.push(std::mem::take(&mut field)),
             character => field.push(character),
         }
     }
@@ -98,6 +101,7 @@ mod tests {
             ("a:1,b:1", vec!["a:1", "b:1"]),
             ("\"a:1\"", vec!["a:1"]),
             ("\"a:1\",b:1,", vec!["a:1", "b:1", ""]),
+            ("a:1\r\nb:1,\nc:1\n", vec!["a:1", "b:1", "c:1"]),
             ("\"a,b\"", vec!["a,b"]),
         ] {
             let expected = expected.into_iter().map(str::to_owned).collect();
