@@ -4,6 +4,17 @@ use std::time::Duration;
 
 pub use instar_config::limits::*;
 
+// The default number of threads that serve clients.
+
+/// Its ceiling. All writes pass through two threads, and each further one makes their batches smaller.
+pub const DEFAULT_CLIENT_THREADS: usize = 16;
+/// The part of the memory limit that each needs, with up to four query threads.
+pub const CLIENT_THREAD_MEMORY_BYTES: u64 = 64 << 20;
+/// The same for address space. Under a limit, each of their instances and stacks takes about 170 MiB.
+pub const CLIENT_THREAD_ADDRESS_BYTES: u64 = 3 << 30;
+/// The same for open files. A thread has four, from the eighth that clients leave free.
+pub const CLIENT_THREAD_FILES: u64 = 64;
+
 // Limits of the log, the state and snapshots.
 
 /// How long a member that starts with a damaged state looks for a peer that can send one, before it
@@ -28,7 +39,8 @@ pub const TAKEOVER_LEASE_HOLD: Duration = Duration::from_secs(300);
 
 /// The time between two queries of the members that still run etcd.
 pub const ETCD_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The time for a connection to such a member. A host that is gone adds it to the write pause.
+/// The time for the first round trip to such a member, or the election timeout if that is longer. A
+/// host that is gone adds it to the write pause.
 pub const ETCD_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time for it to confirm its quorum. An etcd member that is left running adds it to the pause.
 pub const ETCD_QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -37,5 +49,5 @@ pub const ETCD_MEMBER_LIST_BYTES: usize = 1 << 20;
 
 /// The time between two checks of the etcd member that clients are forwarded to.
 pub const FORWARD_PROBE_INTERVAL: Duration = Duration::from_millis(250);
-/// The time for such a check, or for a connection to that member.
+/// The time for such a check, or for a round trip to that member.
 pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);

@@ -82,3 +82,6 @@ pub const WATCH_FEED_BYTES: usize = 64 << 20;
 pub const WATCH_FEED_BATCHES: usize = 65_536;
 /// The size of the events without a matching watcher that may queue up before a worker is woken.
 pub const WATCH_QUIET_BYTES: usize = 1 << 20;
+
+/// The threads that load the active modules, if there are as many cores. Each may compile one.
+pub const MODULE_LOAD_THREADS: usize = 4;

@@ -6,6 +6,9 @@ use std::time::Duration;
 
 // Limits of client connections and requests.
 
+/// The most threads that serve clients. Each keeps an instance of the state machine, and has its own
+/// limits on calls and watchers.
+pub const MAX_CLIENT_THREADS: usize = 32;
 /// The backoff after `accept` fails, for example for lack of file descriptors.
 pub const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// The timeout for a connection's first bytes, and for the headers of an HTTP/1.1 request. Matches
@@ -68,14 +71,19 @@ pub const APPLY_BATCH_ENTRIES: usize = 1_024;
 pub const READ_INDEX_BATCHES: usize = 256;
 /// The size of a peer message, and therefore of an entry.
 pub const PEER_MESSAGE_BYTES: usize = 64 << 20;
-/// The maximum of `--max-request-bytes`. A request must fit in a peer message with its log and
-/// message framing; a larger one would stay in the leader's log and never replicate.
+/// The largest request, whatever `--max-request-bytes` is. It must fit in a peer message with its
+/// framing; a larger one would stay in the leader's log and never replicate.
 pub const REQUEST_BYTES: u32 = (PEER_MESSAGE_BYTES - (1 << 20)) as u32;
 /// Added to the timeouts of votes and forwarded proposals, for a slow disk or link. etcd adds the
 /// same to its request timeout.
 pub const SLOW_PEER_ALLOWANCE: Duration = Duration::from_secs(5);
-/// The timeout for checking, on an operator's request, whether a member responds.
+/// The timeout for checking, on an operator's request, whether a member responds. The round trips
+/// that were measured to that member are added.
 pub const PEER_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for one round trip to a peer. Elections need it to stay below their own timeout.
+pub fn round_trip_timeout(election_timeout: Duration) -> Duration {
+    (election_timeout * 2).max(PEER_PROBE_TIMEOUT)
+}
 /// The flow control window of a peer stream. A connection's window is twice as large.
 pub const PEER_STREAM_WINDOW_BYTES: u32 = 8 << 20;
 /// State digests of recent entries that are kept for comparison with other members.
@@ -272,6 +280,9 @@ pub const QUEUED_LOG_LINES: usize = 8_192;
 pub const LOG_LINE_BYTES: usize = 16 << 10;
 /// How long the process waits at exit for queued log lines to be written.
 pub const LOG_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long a new member waits for the host names in its flags to resolve. Matches etcd.
+pub const LATE_NAME_WAIT: Duration = Duration::from_secs(30);
 
 /// The size of a configuration file.
 pub const CONFIG_FILE_BYTES: u64 = 1 << 20;

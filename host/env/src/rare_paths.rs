@@ -19,6 +19,7 @@ listed_enum! {
         LeaderCrashDetected,
         LeaderHandedOver,
         RemovalLearnedFromPeer,
+        TunnelOpened,
         MemberReplaced,
         DataSetAside,
         ProposalRetried,

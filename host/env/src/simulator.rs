@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -46,7 +46,8 @@ pub trait Simulator {
     fn stop_signal(&self) -> Pending<'static, ()>;
 
     fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listener>>;
-    fn connect(&self, host: &str, port: u16) -> Pending<'static, io::Result<Box<dyn Connection>>>;
+    fn resolve(&self, host: &str) -> Pending<'static, io::Result<IpAddr>>;
+    fn connect(&self, address: SocketAddr) -> Pending<'static, io::Result<Box<dyn Connection>>>;
 
     /// Opens or creates a data file.
     fn open(&self, path: &Path) -> io::Result<Box<dyn SimulatedFile>>;

@@ -131,7 +131,7 @@ pub fn map_in_parallel<I: Send, T: Send>(
     })
 }
 
-/// The number of CPUs that this process may use.
+/// The number of CPUs that this process may use, by its affinity and its control group's quota.
 pub fn cores() -> usize {
     let real = || thread::available_parallelism().map_or(1, usize::from);
     simulator::current().map_or_else(real, Simulator::cores)

@@ -226,6 +226,7 @@ impl Node {
     /// member's current attributes. etcd is ready at the same point.
     pub async fn ready(&self) {
         self.own_handle().retry_read_index().await;
+        self.status.leader.wait_reached().await;
         self.raft.wait_published().await;
         self.raft.wait_vote().await;
         self.upgrade.started().await;

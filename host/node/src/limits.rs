@@ -184,7 +184,8 @@ pub const WATCH_SHORTCUT_REVISIONS: i64 = 4;
 pub const WATCH_RECENT_BATCHES: usize = 16_384;
 /// The send queue of one watch stream. Above this size, its watchers catch up later.
 pub const WATCH_STREAM_QUEUE_BYTES: usize = 512 << 10;
-/// The send queues of all streams on one worker thread, divided by `fair_share`.
+/// The send queues of all streams on one worker thread, divided by `fair_share`. All threads together
+/// have at most `IN_FLIGHT_BYTES`.
 pub const WATCH_QUEUES_BYTES: usize = 128 << 20;
 /// The queue size that a stream is always allowed.
 pub const WATCH_STREAM_MIN_BYTES: usize = 16 << 10;

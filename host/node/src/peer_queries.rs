@@ -10,8 +10,6 @@ use instar_raft::{Consensus, LeaderStatus, MemberStatus, MembershipStatus};
 
 use crate::limits;
 
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// Fetches the other voters' digests and compares this member's with them.
 pub async fn compare_digests(
     raft: &Consensus,
@@ -39,7 +37,7 @@ pub async fn has_peer_applied(raft: &Consensus, status: &MemberStatus, index: u6
 async fn digests_of_peers(raft: &Consensus, members: &[u64], indices: &[u64]) -> Vec<Vec<Digest>> {
     let query_peer = |peer: u64| {
         let request = raft.peers().digests(peer, indices);
-        async move { tokio::time::timeout(RESPONSE_TIMEOUT, request).await }
+        async move { tokio::time::timeout(raft.peers().round_trip_timeout(), request).await }
     };
     let peers = members.iter().filter(|id| **id != raft.member_id());
     let responses = join_all(peers.map(|id| query_peer(*id))).await;
@@ -51,7 +49,8 @@ async fn digests_of_peers(raft: &Consensus, members: &[u64], indices: &[u64]) ->
 /// respond, or this member is the leader.
 pub async fn query_leader(raft: &Consensus, leader: &LeaderStatus, query: Bytes) -> Option<Bytes> {
     let leader_id = leader.id().filter(|id| *id != raft.member_id())?;
-    match tokio::time::timeout(RESPONSE_TIMEOUT, raft.peers().query(leader_id, query)).await {
+    let limit = raft.peers().timeout_for(leader_id, limits::PEER_PROBE_TIMEOUT);
+    match tokio::time::timeout(limit, raft.peers().query(leader_id, query)).await {
         Ok(Ok(response)) => response,
         Ok(Err(error)) => {
             logging::debug!(error = %error, "the leader did not respond to a query");

@@ -15,8 +15,7 @@ pub struct StartFlags {
 impl StartFlags {
     pub fn describe(&self, members: &[MemberRecord]) -> pb::StartFlags {
         let is_listed = |member: &MemberRecord| {
-            let urls =
-                Vec::from_iter(member.peer_urls.iter().filter_map(|url| Url::parse(url).ok()));
+            let urls = Url::parse_valid(&member.peer_urls);
             let is_own = |listed: &Url| urls.iter().any(|url| url.same_place(listed));
             let has_url = |listed: &InitialMember| listed.peer_urls.iter().any(is_own);
             self.listed_members.as_ref().is_none_or(|listed| listed.iter().any(has_url))

@@ -131,7 +131,8 @@ impl Upgrade {
         if id == self.peers.own_id() {
             return Reply::Described(self.describe());
         }
-        match tokio::time::timeout(limits::PEER_PROBE_TIMEOUT, self.peers.describe(id)).await {
+        let limit = self.peers.timeout_for(id, limits::PEER_PROBE_TIMEOUT);
+        match tokio::time::timeout(limit, self.peers.describe(id)).await {
             Ok(Ok(Some(description))) => Reply::Described(description),
             Ok(Ok(None)) => Reply::OlderBinary,
             Ok(Err(_)) | Err(_) => Reply::None,

@@ -42,6 +42,7 @@ use super::retention::Retention;
 use super::state_machine::{Apply, Raft, StateMachine, applied_state};
 use super::status::MemberStatus;
 use super::status_updater::follow_metrics;
+use super::transport::client::tunnel::TunnelEnds;
 use super::transport::client::{Network, Peers};
 use super::types::{MemberAttributes, Proposal};
 use crate::limits;
@@ -142,10 +143,10 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         handler: Arc<dyn PeerHandler>,
         listeners: Vec<PeerListener>,
     ) -> Result<Arc<Consensus>, StartError> {
-        let raft = self.start_openraft(apply).await?;
+        let (tunnel_ends, tunnels) = mpsc::channel(limits::NEW_TUNNELS);
+        let raft = self.start_openraft(apply, tunnel_ends).await?;
         let Self { options, views, shared, flushes, proposal_sender, proposals, reads } = self;
         let Shared { status, handles, peers, clock, log, sync_scheduler, .. } = shared;
-        let election_timeout = options.election_timeout();
         let request_timeout = options.request_timeout;
         let leader = LeaderClient::new(raft.clone(), peers.clone());
         let membership = Arc::new(MembershipChanger::new(
@@ -153,7 +154,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
             raft.clone(),
             status.clone(),
             options.change_policy,
-            election_timeout,
+            options.election_timeout(),
         ));
 
         // Only tasks hold the log, so that its writer thread exits when the runtime stops.
@@ -183,7 +184,8 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
             handler: handler.clone(),
             zone: options.placement.zone.clone(),
         };
-        peer_service::serve(PeerService::new(&leader, inputs), admission.into_routes(), listeners)?;
+        let service = PeerService::new(&leader, inputs);
+        peer_service::serve(service, admission.into_routes(), listeners, tunnels)?;
 
         // A member stops only once, so one slot is enough.
         let (drain_sender, drains) = mpsc::channel(1);
@@ -202,14 +204,16 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         let (own, changer) = (local_member(&options), membership.clone());
         let publisher = Publisher { own, peers, changer, handler, request_timeout };
         tokio::spawn(publisher.run(published.clone()));
-        let consensus =
-            Consensus::new(leader, clock, membership, drain_sender, published, &options);
-        Ok(Arc::new(consensus))
+        Ok(Arc::new(Consensus::new(leader, clock, membership, drain_sender, published, &options)))
     }
 
-    async fn start_openraft(&self, apply: Arc<dyn Apply>) -> Result<Raft, StartError> {
+    async fn start_openraft(
+        &self,
+        apply: Arc<dyn Apply>,
+        tunnel_ends: TunnelEnds,
+    ) -> Result<Raft, StartError> {
         let Self { options, shared: Shared { status, peers, log, .. }, .. } = self;
-        let network = Network::new(peers.clone(), self.flushes.clone());
+        let network = Network::new(peers.clone(), self.flushes.clone(), tunnel_ends);
         let state_machine = StateMachine::new(apply, self.views.clone(), status.clone());
         let config = openraft_config(options)?;
         new_raft(peers.own_id(), config, network, log.clone(), state_machine).await

@@ -173,14 +173,15 @@ impl Consensus {
             return true;
         }
         let peers = self.peers.clone();
-        let probe = async move { peers.ping(id, limits::PEER_PROBE_TIMEOUT).await };
-        matches!(self.runtime.spawn(probe).await, Ok(Ok(())))
+        let ping = async move { peers.digests(id, &[]).await };
+        self.ask_peer(id, limits::PEER_PROBE_TIMEOUT, ping).await.is_ok()
     }
 
     /// Asks a peer for its status, with a short timeout. `None` if its binary does not report it.
     pub async fn peer_status(&self, id: u64) -> Result<Option<StatusResponse>, PeerError> {
         let peers = self.peers.clone();
-        self.ask_peer(limits::PEER_STATUS_TIMEOUT, async move { peers.status_of(id).await }).await
+        self.ask_peer(id, limits::PEER_STATUS_TIMEOUT, async move { peers.status_of(id).await })
+            .await
     }
 
     /// Asks a peer for its load, with a timeout. `None` if its binary does not report it.
@@ -190,8 +191,12 @@ impl Consensus {
         request: LoadRequest,
     ) -> Result<Option<LoadResponse>, PeerError> {
         let peers = self.peers.clone();
-        self.ask_peer(limits::PEER_LOAD_TIMEOUT, async move { peers.load_of(id, request).await })
-            .await
+        self.ask_peer(
+            id,
+            limits::PEER_LOAD_TIMEOUT,
+            async move { peers.load_of(id, request).await },
+        )
+        .await
     }
 
     /// Makes a member, which may be this one, measure its round trips. `None` if it does not.
@@ -205,9 +210,11 @@ impl Consensus {
     /// Runs a request on Raft's runtime, which has the connections.
     async fn ask_peer<T: Send + 'static>(
         &self,
+        id: u64,
         limit: Duration,
         request: impl Future<Output = Result<T, PeerError>> + Send + 'static,
     ) -> Result<T, PeerError> {
+        let limit = self.peers.timeout_for(id, limit);
         let request = async move { tokio::time::timeout(limit, request).await.ok() };
         // The task is cancelled only at shutdown.
         let response = self.runtime.spawn(request).await.unwrap_or_default();
@@ -252,11 +259,14 @@ impl Consensus {
         match self.status.leader.id() {
             _ if self.raft.is_leader() => Ok(self.membership.change(change).await),
             Some(leader_id) if leader_id != self.own_id => {
-                let attempt = self.peers.change_membership(leader_id, change).await;
-                attempt.map_err(|error| {
-                    tracing::warn!(error = %error, "cannot forward a membership change to the leader");
-                    ProposeError::ConnectionLost.into()
-                })
+                match self.peers.change_membership(leader_id, change).await {
+                    Ok(attempt) => Ok(attempt),
+                    Err(error) if error.was_never_sent() => Ok(Attempt::NotNow),
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot forward a membership change to the leader");
+                        Err(ProposeError::ConnectionLost.into())
+                    }
+                }
             }
             _ => Ok(Attempt::NotNow),
         }
@@ -322,9 +332,10 @@ impl Consensus {
         if self.raft.is_leader()
             && let Some(successor) = self.successor_at_stop().await
         {
-            let timeout = limits::STOP_TRANSFER.saturating_sub(began.elapsed());
+            let timeout = self.peers.timeout_for(successor, limits::STOP_TRANSFER);
+            let timeout = timeout.saturating_sub(began.elapsed());
             if self.membership.transfer(successor, timeout).await {
-                self.drain_proposals().await
+                self.drain_proposals(successor).await
             } else {
                 tracing::warn!("leadership transfer timed out; an election will follow")
             }
@@ -344,10 +355,13 @@ impl Consensus {
 
     /// Waits until held proposals reach the new leader. Followers may have forwarded them here
     /// during the transfer, and will not retry them.
-    async fn drain_proposals(&self) {
+    async fn drain_proposals(&self, successor: u64) {
         let (request, drained) = oneshot::channel();
         let draining = async { self.drains.send(request).await.is_ok() && drained.await.is_ok() };
-        if tokio::time::timeout(limits::STOP_PROPOSALS, draining).await != Ok(true) {
+        if tokio::time::timeout(self.peers.timeout_for(successor, limits::STOP_PROPOSALS), draining)
+            .await
+            != Ok(true)
+        {
             tracing::warn!("stopping with proposals in flight; their clients may time out");
         }
     }

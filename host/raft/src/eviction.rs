@@ -35,7 +35,7 @@ pub(super) async fn survey(peers: &Peers) -> Vec<(u64, Result<(), PeerError>)> {
     let membership = peers.status().members.latest();
     let others = membership.nodes().map(|(id, _)| *id).filter(|id| *id != peers.own_id());
     join_all(others.map(async |id| {
-        let result = peers.ping(id, peers.election_timeout()).await;
+        let result = peers.ping(id, peers.timeout_for(id, peers.election_timeout())).await;
         if let Err(error) = &result {
             // A learner sends no other request while it has no leader.
             peers.state(id).note_failure(error);

@@ -87,11 +87,19 @@ pub const FORWARDED_BATCHES: usize = 64;
 pub const PEER_CONNECTIONS: usize = 512;
 /// The timeout for the first bytes of a peer connection, which occupies a slot meanwhile.
 pub const PEER_FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the peer port waits for the response to a ping, which may queue behind a snapshot on a
-/// slow link.
+/// The time for a lookup that a peer makes before it responds: six timeouts of glibc's resolver.
+pub const PEER_LOOKUP_ALLOWANCE: Duration = Duration::from_secs(30);
+/// The buffer of each direction of a tunnel, and the size of its messages.
+pub const TUNNEL_BUFFER_BYTES: usize = 64 << 10;
+/// New tunnels that wait for the peer service. Further ones wait to be queued.
+pub const NEW_TUNNELS: usize = 4;
+/// The pause after a leader has refused a tunnel, and has logged that.
+pub const TUNNEL_REFUSAL_PAUSE: Duration = Duration::from_secs(30);
+/// How long a member waits for the response to a ping that may queue behind a snapshot on a slow
+/// link.
 pub const PEER_PING_TIMEOUT: Duration = Duration::from_secs(600);
-/// The timeout for a peer's part of Cluster.Status. It is shorter than the interval at which a
-/// dashboard polls.
+/// The timeout for a peer's part of Cluster.Status, apart from its round trips. It is shorter than
+/// the interval at which a dashboard polls.
 pub const PEER_STATUS_TIMEOUT: Duration = Duration::from_millis(700);
 /// Concurrent streams on a peer connection; further requests wait. Each in-flight forwarded batch
 /// has a long-lived stream, and a few more are for other requests.

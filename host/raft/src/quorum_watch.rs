@@ -7,13 +7,15 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Instant;
 
 use super::awaited::{Absent, Awaited};
 use super::eviction::survey;
 use super::status::EvictionReason;
-use super::transport::client::{PeerError, Peers};
+use super::transport::client::{DialError, PeerError, Peers};
 use super::transport::rejection::Rejection;
 use super::types::Membership;
+use crate::limits;
 
 /// What to do about a lost quorum.
 pub const QUORUM_ADVICE: &str = "Start the missing members with their data, and check that their \
@@ -22,10 +24,16 @@ pub const QUORUM_ADVICE: &str = "Start the missing members with their data, and 
 const FOREIGN_ADVICE: &str = "This member's data is unchanged. If the other history is the one that \
     you want, move this member's data directory away and add it to that cluster as a new member. \
     Otherwise stop the members that have the other history";
+/// What to do if a peer URL answers only with HTTP/1.
+pub const HTTP2_ADVICE: &str = "Let a proxy between members pass TCP or gRPC through. If etcd runs \
+    there, start Instar in its place";
+const UNREACHED_ADVICE: &str = "If this member has moved, run `instarctl member update` with its new \
+    peer URLs, through another member. Otherwise check that the others can resolve and connect to those URLs";
 /// How many surveys in a row must find no quorum. Members that start together miss the first.
 const SURVEYS_BEFORE_REPORT: u32 = 2;
-/// For how many election timeouts a member that has just been admitted waits for its leader.
-const SURVEYS_BEFORE_REJOIN: u32 = 5;
+/// For how many election timeouts a member waits for a leader to connect. The leader's lookups may take
+/// `limits::SLOW_PEER_ALLOWANCE` more.
+const TIMEOUTS_FOR_LEADER: u32 = 5;
 
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
@@ -40,19 +48,26 @@ pub async fn watch_quorum(peers: Arc<Peers>, can_rejoin: bool) {
     let mut ticks = tokio::time::interval(peers.election_timeout());
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut misses = 0;
-    let mut surveys_without_peers = 0;
+    let time_for_leader =
+        peers.election_timeout() * TIMEOUTS_FOR_LEADER + limits::SLOW_PEER_ALLOWANCE;
+    // Since when there has been a quorum, but no leader.
+    let mut unreached_since = Instant::now();
     loop {
         ticks.tick().await;
+        let has_leader = status.leader.id_within(peers.election_timeout() * 2).is_some();
+        let membership = status.members.latest();
         let mut verdict = Verdict::HasQuorum;
-        if status.leader.id_within(peers.election_timeout() * 2).is_none() {
-            let membership = status.members.latest();
-            if can_rejoin && membership.nodes().next().is_none() {
-                surveys_without_peers += 1;
-                if surveys_without_peers == SURVEYS_BEFORE_REJOIN {
-                    return status.exit.set_evicted(EvictionReason::NeverJoined);
-                }
-            }
+        if !has_leader {
             verdict = judge(membership.membership(), &survey(&peers).await);
+        }
+        if has_leader || verdict != Verdict::HasQuorum {
+            unreached_since = Instant::now();
+        } else if unreached_since.elapsed() >= time_for_leader {
+            if let Some(own) = membership.get_node(&peers.own_id()) {
+                verdict = Verdict::Waits(unreached(&own.attributes().peer_urls));
+            } else if can_rejoin && membership.nodes().next().is_none() {
+                return status.exit.set_evicted(EvictionReason::NeverJoined);
+            }
         }
         match verdict {
             Verdict::HasQuorum => {
@@ -71,6 +86,14 @@ pub async fn watch_quorum(peers: Arc<Peers>, can_rejoin: bool) {
             Verdict::Foreign(reason) => return status.exit.fail(reason),
         }
     }
+}
+
+fn unreached(peer_urls: &[String]) -> Awaited {
+    let summary = format!(
+        "waiting for a leader: the other members answer, but no leader has connected to this one at {}",
+        peer_urls.join(",")
+    );
+    Awaited { summary, absent: Vec::new(), advice: UNREACHED_ADVICE }
 }
 
 fn judge(membership: &Membership, results: &[(u64, Result<(), PeerError>)]) -> Verdict {
@@ -105,10 +128,17 @@ fn judge(membership: &Membership, results: &[(u64, Result<(), PeerError>)]) -> V
     };
     let meets_another_cluster = !foreign.is_empty()
         || failed.iter().any(|(_, it)| it.rejection() == Some(Rejection::OtherCluster));
+    let advice = if meets_another_cluster {
+        FOREIGN_ADVICE
+    } else if failed.iter().any(|(_, it)| matches!(it, PeerError::Dial(DialError::Http1))) {
+        HTTP2_ADVICE
+    } else {
+        QUORUM_ADVICE
+    };
     Verdict::Waits(Awaited {
         summary: "no quorum: waiting for".to_owned(),
         absent: failed.iter().map(describe).collect(),
-        advice: if meets_another_cluster { FOREIGN_ADVICE } else { QUORUM_ADVICE },
+        advice,
     })
 }
 

@@ -185,14 +185,12 @@ impl StartRepair {
     /// The membership according to the first peer that responds, and the other members' IDs in the
     /// order in which to ask them.
     async fn find_members(&self) -> Result<(Membership, Vec<u64>), RepairError> {
-        let query_peer = |url| {
-            tokio::time::timeout(limits::PEER_PROBE_TIMEOUT, fetch_members(url, &self.connector))
-        };
+        let query_peer = |url| fetch_members(url, &self.connector);
         let mut responses: FuturesUnordered<_> = self.urls.iter().map(query_peer).collect();
         let mut failure = "no peer responded".to_owned();
         while let Some(response) = responses.next().await {
             match response {
-                Ok(Ok(it)) if it.cluster_id == self.own.cluster_id && !it.members.is_empty() => {
+                Ok(it) if it.cluster_id == self.own.cluster_id && !it.members.is_empty() => {
                     let nodes: BTreeMap<_, _> =
                         it.members.into_iter().map(types::member_from_pb).collect();
                     // Only the attributes matter here, so every member counts as a voter.
@@ -201,9 +199,8 @@ impl StartRepair {
                         sources::of_member(self.own.member_id, &membership, Some(it.leader_id));
                     return Ok((membership, ids));
                 }
-                Ok(Ok(_)) => failure = "the peer that responded is not in this cluster".to_owned(),
-                Ok(Err(error)) => failure = error.to_string(),
-                Err(_) => {}
+                Ok(_) => failure = "the peer that responded is not in this cluster".to_owned(),
+                Err(error) => failure = error.to_string(),
             }
         }
         Err(RepairError::NoPeer(failure))

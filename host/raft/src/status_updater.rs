@@ -39,6 +39,9 @@ pub async fn follow_metrics(
         };
         let (term, leader_id, leads) = current;
         peers.status().set_leader(term, leader_id, leads);
+        if leads {
+            peers.status().leader.note_reached();
+        }
         flushes.release();
         if last.replace(current) != Some(current) {
             peers.status().leader.record_contact(Duration::ZERO);

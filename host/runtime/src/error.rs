@@ -293,11 +293,8 @@ pub enum RuntimeError {
         crate::limits::COMPONENT_BYTES
     )]
     TooLarge { bytes: usize },
-    #[error(
-        "the component has {functions} functions, more than the {} that are allowed",
-        crate::limits::COMPONENT_FUNCTIONS
-    )]
-    TooManyFunctions { functions: u64 },
+    #[error("invalid component: it has {found} {what}, but the limit is {allowed}")]
+    OverLimit { what: &'static str, found: u64, allowed: u64 },
     #[error(
         "the component defines {memories} linear memories, but only 1 is allowed: build it from a \
          single core module, without composing it with other components"

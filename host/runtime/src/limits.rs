@@ -7,6 +7,8 @@ pub use instar_config::limits::*;
 
 /// The linear memory of one state machine instance.
 pub const MACHINE_MEMORY_BYTES: usize = 512 << 20;
+/// Maximum size of a guest's function table, which holds its indirectly called functions.
+pub const TABLE_ELEMENTS: usize = 20_000;
 /// The value of a row.
 pub const ROW_VALUE_BYTES: usize = 64 << 20;
 /// Rows that one entry puts or deletes.
@@ -76,9 +78,11 @@ pub const MODULE_IDLE_INSTANCES: usize = MODULE_QUERIES + 1;
 pub const MODULE_RESET_BYTES: usize = 16 << 20;
 /// Concurrent instances of version 1 modules: one for applying, and the rest for reading metadata.
 pub const MODULE_INSTANCES: u32 = 8;
-/// Concurrent state machine instances: one for applying, one per query thread, and the rest for
-/// checks and migrations.
-pub const MACHINE_INSTANCES: u32 = 128;
+/// Concurrent state machine instances: one for each of `MAX_CLIENT_THREADS`, about 70 for query
+/// threads and background tasks, and the rest for checks and migrations.
+pub const MACHINE_INSTANCES: u32 = MAX_CLIENT_THREADS as u32 + 96;
+/// How long a call waits for one of those. Then it fails, because the holders may be waiting too.
+pub const INSTANCE_WAIT: std::time::Duration = std::time::Duration::from_secs(30);
 /// Queries that an instance serves before it is replaced.
 pub const QUERIES_PER_INSTANCE: u32 = 10_000;
 /// An instance whose memory a query has grown beyond this size, for example to sort a list, is
@@ -89,6 +93,8 @@ pub const APPLIED_BATCHES: u32 = 1_000;
 /// Functions in a component. Compiling takes a few kilobytes for each, and a component could hold
 /// four million.
 pub const COMPONENT_FUNCTIONS: u64 = 50_000;
+/// Globals in a state machine or a module of version 1. Each instance takes 16 bytes for each.
+pub const COMPONENT_GLOBALS: u64 = 65_536;
 /// Components queued for compilation. Further ones fail with an error that asks for a retry.
 pub const COMPILATIONS: usize = 8;
 /// How long a process waits for another that compiles the same component into a shared cache. Then

@@ -15,12 +15,12 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::engine::cache::{Access, Artefact, CacheFile};
 use super::engine::ruleset::{Ruleset, Variants};
-use super::engine::validate::check_preamble;
+use super::engine::validate::{check_limits, check_preamble};
 use super::engine::{self, GuestKind, cache, compile_component};
 use super::machine::{self, Linkers, Machine};
 use super::module::{Code, Module, Program, Telemetry, v1, v2};
 use super::{BUILT_IN, Budgets, BuiltInCode, LocalFailure, RuntimeError};
-use crate::limits::COMPONENT_BYTES;
+use crate::limits::{COMPONENT_BYTES, MACHINE_MEMORY_BYTES, MODULE_MEMORY_BYTES};
 
 /// The engines and linkers of one ruleset.
 struct Engines {
@@ -104,6 +104,27 @@ impl Runtime {
     #[must_use]
     pub fn preferring(self, environment: Environment) -> Self {
         Runtime { preferred: Ruleset::of(environment), ..self }
+    }
+
+    /// Like [`Self::load`], for a component that no cluster has accepted yet.
+    ///
+    /// # Errors
+    ///
+    /// Also if it exceeds a limit on new components.
+    pub fn load_new(&self, component: &[u8]) -> Result<Machine, RuntimeError> {
+        check_limits(component, Some(MACHINE_MEMORY_BYTES))?;
+        self.load(component)
+    }
+
+    /// Like [`Self::load_new`], for a module.
+    pub fn load_new_module(
+        &self,
+        component: &[u8],
+        telemetry: &Arc<Telemetry>,
+    ) -> Result<Module, RuntimeError> {
+        let is_version_1 = v2::core_module(component).is_none();
+        check_limits(component, is_version_1.then_some(MODULE_MEMORY_BYTES))?;
+        self.load_module(component, telemetry)
     }
 
     /// Like [`Self::load`], for a module.

@@ -16,7 +16,6 @@ use instar_storage::{View, component_digest};
 use tokio::sync::watch;
 
 use super::engine::compiler::Compiler;
-use super::engine::validate::check_counts;
 use super::{
     Admission, BUILT_IN, CallError, Machine, Module, Querier, QueryError, QueryResponse, Runtime,
     RuntimeError, Telemetry,
@@ -128,10 +127,9 @@ impl ComponentRegistry {
 
     /// Validates and compiles an untrusted component, and registers it.
     pub fn compile_untrusted(&self, component: Bytes) -> Result<Machine, RuntimeError> {
-        check_counts(&component)?;
         let (runtime, environment) = (self.runtime.clone(), self.environment());
         let machine = self.compiler.run(move || {
-            let machine = runtime.load(&component)?.in_environment(environment);
+            let machine = runtime.load_new(&component)?.in_environment(environment);
             machine.compile().map(|()| machine)
         })?;
         self.lock().insert(machine.digest(), machine.clone());
@@ -140,11 +138,10 @@ impl ComponentRegistry {
 
     /// Like [`Self::compile_untrusted`], for a module.
     pub fn compile_untrusted_module(&self, component: Bytes) -> Result<Module, RuntimeError> {
-        check_counts(&component)?;
         let (runtime, telemetry) = (self.runtime.clone(), self.telemetry.clone());
         let environment = self.environment();
         let module = self.compiler.run(move || {
-            let module = runtime.load_module(&component, &telemetry)?;
+            let module = runtime.load_new_module(&component, &telemetry)?;
             module.compile(environment).map(|()| module)
         })?;
         self.lock_modules().insert(module.digest(), module.clone());

@@ -23,7 +23,7 @@ use std::time::Duration;
 use instar_api::{Build, NodeBackend, Shared};
 use instar_apply::RecoveredState;
 use instar_archive::OpenStore;
-use instar_config::{Config, PRODUCT_VERSION};
+use instar_config::{Config, PRODUCT_VERSION, Url};
 use instar_env::{Runtime, StopSignals, thread};
 use instar_node::Node;
 use instar_node::archive::{Archive, Source};
@@ -31,7 +31,8 @@ use instar_node::lease::{LeaseClient, Lessor, LessorLinks};
 use instar_node::revision_times::TimesFile;
 use instar_node::scheduler::Scheduler;
 use instar_raft::error::{ExitReason, StartError};
-use instar_storage::{DataDir, Log, LogState, State, Views};
+use instar_raft::joining::record::Record;
+use instar_storage::{DataDir, Log, LogState, Remains, State, Views};
 
 use self::discovery::discover;
 use self::ephemeral::TemporaryDirectory;
@@ -44,8 +45,9 @@ use self::repair::Repair;
 use self::start::{Eviction, Files, Start, Started};
 use crate::limits;
 use crate::startup::StartupError;
-use crate::startup::checks::check_name_among;
+use crate::startup::checks::{await_own_names, check_name_among};
 use crate::startup::settings::urls;
+use crate::startup::threads::client_threads;
 use crate::startup::{process, systemd};
 use crate::takeover;
 
@@ -58,6 +60,7 @@ pub fn run(mut config: Config, build: Build, open_store: OpenStore) -> Result<()
     // Before a take-over begins, so that etcd can still be started again.
     instar_runtime::check_host()?;
     instar_api::check_tokens(&config.auth)?;
+    await_own_names(&config)?;
     let _temporary = TemporaryDirectory::create(&config)?;
     let mut signals = StopSignals::default();
     let mut eviction = None;
@@ -136,6 +139,7 @@ fn serve(
         process::lock_memory().map_err(StartupError::LockMemory)?;
     }
     check_name(config, identity.member_id, &replica.state)?;
+    check_state_is_own(&data, &replica.state)?;
     let views = replica.views();
     let machines = replica.machines.clone();
 
@@ -167,7 +171,7 @@ fn serve(
         max_txn_ops: config.max_txn_ops,
         request_timeout,
     };
-    let backends = NodeBackend::for_all_workers(&shared, config.caches.watch_bytes(), leases)?;
+    let backends = NodeBackend::for_all_workers(&shared, &config.caches, leases)?;
     let settings = api_settings(config, &identity, build.clone());
     raft.node().upgrade.set_uploads(uploads(config));
     let server = instar_api::serve(clients, backends, settings)?;
@@ -194,6 +198,30 @@ fn check_name(config: &Config, own_id: u64, state: &State) -> Result<(), ServerE
     if let Some(was) = check_name_among(config, own_id, &names)? {
         tracing::warn!(was, name = config.name, "renaming the member of this data directory");
     }
+    if let Some(own) = members.iter().find(|member| member.id == own_id)
+        && members.len() > 1
+        && !Url::same_places(&Url::parse_valid(&own.peer_urls), &config.advertise_peer_urls)
+    {
+        tracing::warn!(
+            peer_urls = own.peer_urls.join(","),
+            "the cluster expects this member at other URLs than --initial-advertise-peer-urls; if it \
+             has moved, run `instarctl member update`, or without a quorum start it at these again"
+        );
+    }
+    Ok(())
+}
+
+/// A member with peers learns from them that its files do not belong together.
+fn check_state_is_own(data: &DataDir, state: &State) -> Result<(), ServerError> {
+    let applied_state = Some(state.view().applied_state().clone());
+    let record =
+        Record::read(&Remains { identity: Some(*data.identity()), applied_state, log: None })?;
+    if let (Some(own), [_]) = (record.own(), &record.members[..])
+        && !own.data_incarnation.is_empty()
+        && own.data_incarnation != data.identity().incarnation[..]
+    {
+        return Err(data.state_of_another().into());
+    }
     Ok(())
 }
 
@@ -215,6 +243,7 @@ fn open_state(
         initial_cache_bytes = repair.config.caches.initial_bytes,
         cache_bytes = repair.config.caches.total_bytes,
         memory_limit_bytes = repair.config.caches.memory_limit_bytes,
+        client_threads = client_threads(repair.config),
         "starting"
     );
     repair.open_replica(log)
@@ -335,6 +364,6 @@ fn start_shutdown_watchdog() -> std::io::Result<Arc<()>> {
 }
 
 fn new_scheduler(config: &Config, node: &Node, request_timeout: Duration) -> Arc<Scheduler> {
-    let (cores, budget) = (thread::cores(), config.caches.in_flight_bytes());
+    let (cores, budget) = (node.handle_count(), config.caches.in_flight_bytes());
     Scheduler::new(cores, budget, request_timeout, &config.client_limits, node.status.clone())
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use instar_config::{ClusterState, Config, Discovery};
-use instar_env::thread;
 use instar_net::tls::CertificateFile;
 use instar_node::NodeOptions;
 use instar_node::lease::Lessor;
@@ -17,6 +16,7 @@ use instar_storage::{DataDir, Identity};
 use proto::instar::v1::Uploads;
 
 use crate::startup::settings::{local_identity, minimum_lease_ttl_s, urls};
+use crate::startup::threads::client_threads;
 
 pub(super) fn api_settings(
     config: &Config,
@@ -31,7 +31,7 @@ pub(super) fn api_settings(
         max_request_bytes: config.max_request_bytes,
         large_messages_bytes: config.caches.in_flight_bytes(),
         quota_backend_bytes: config.quota_backend_bytes,
-        election_timeout: Duration::from_millis(u64::from(config.election_timeout_ms)),
+        election_timeout: config.election_timeout(),
         http: config.http.clone(),
         grpc: config.grpc.clone(),
         auth: config.auth.clone(),
@@ -87,7 +87,7 @@ pub(super) fn node_options(
         kept_bytes: config.maintenance.kept_bytes,
         log_cache_bytes: config.caches.log_bytes(),
         snapshot_directory: data.snapshots(),
-        client_runtimes: thread::cores(),
+        client_runtimes: client_threads(config),
         // As in etcd: 5 s for a slow disk, plus time for an election.
         request_timeout: Duration::from_millis(5_000 + 2 * election_timeout_ms),
         process_incarnation: rand::random(),
@@ -119,7 +119,7 @@ pub(super) fn bootstraps_cluster(config: &Config, identity: &Identity) -> bool {
 }
 
 pub(super) fn new_lessor(config: &Config, machine: &Machine) -> Lessor {
-    let extension = Duration::from_millis(u64::from(config.election_timeout_ms));
+    let extension = config.election_timeout();
     Lessor::new(&machine.description().tables, minimum_lease_ttl_s(config), extension)
 }
 

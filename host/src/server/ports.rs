@@ -19,7 +19,12 @@ impl Ports {
     pub fn bind(config: &mut Config) -> Result<Self, ServerError> {
         let clients =
             Listeners::for_clients(config)?.secured(&config.security.clients, "client")?;
-        let connector = Arc::new(PeerConnector::new(&config.security.peers, config.local_address)?);
+        let connector = PeerConnector::new(
+            &config.security.peers,
+            config.local_address,
+            config.election_timeout(),
+        );
+        let connector = Arc::new(connector?);
         let peers = Listeners::for_peers(config)?.secured(&config.security.peers, "peer")?;
         if config.is_ephemeral {
             config.advertise_bound_ports(&clients.addresses(), &peers.addresses());

@@ -1,7 +1,7 @@
 //! Why a member does not start, although its disk works. The messages of [`JoinError`] begin with
 //! etcd's wording.
 
-use instar_config::Unsupported;
+use instar_config::{Unresolved, Unsupported};
 use thiserror::Error;
 
 /// Why a member cannot join a running cluster.
@@ -33,6 +33,8 @@ pub enum JoinError {
          cluster and add it as a new member"
     )]
     Bootstrapped(u64),
+    #[error("error validating peerURLs: {0}; check the host names in --initial-cluster")]
+    Unresolved(#[from] Unresolved),
     #[error(transparent)]
     Unsupported(#[from] Unsupported),
 }

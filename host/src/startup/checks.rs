@@ -1,9 +1,29 @@
-//! Checks the flags against the identity and the members in an existing data directory.
+//! Checks the flags against DNS, and against the identity and the members in an existing data directory.
 
-use instar_config::{ClusterState, Config};
+use std::time::{Duration, Instant};
+
+use instar_config::{ClusterState, Config, ConfigError};
+use instar_env::thread;
 use instar_storage::{DataDirError, Identity};
 
 use super::error::StartupError;
+use crate::limits;
+
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A new host's name may reach DNS only after its member has started.
+pub fn await_own_names(config: &Config) -> Result<(), StartupError> {
+    let began = Instant::now();
+    loop {
+        match config.check_peer_urls() {
+            Err(ConfigError::Unresolved(error)) if began.elapsed() < limits::LATE_NAME_WAIT => {
+                tracing::warn!(%error, "cannot check this member's peer URLs yet; retrying");
+                thread::sleep(LOOKUP_INTERVAL);
+            }
+            checked => return Ok(checked?),
+        }
+    }
+}
 
 /// Checks the cluster flags against the data directory. As in etcd, the data wins, because the
 /// flags may describe an earlier or later membership. The exception is a member that has never seen

@@ -20,6 +20,8 @@ pub enum StartupError {
     )]
     OtherName { directory: String, found: String, name: String },
     #[error(transparent)]
+    Flags(#[from] instar_config::ConfigError),
+    #[error(transparent)]
     Host(#[from] HostError),
     #[error(
         "cannot start a thread or install a signal handler: {0}; check the system's limits on \

@@ -5,5 +5,6 @@ mod error;
 pub(crate) mod process;
 pub(crate) mod settings;
 pub(crate) mod systemd;
+pub(crate) mod threads;
 
 pub use self::error::StartupError;

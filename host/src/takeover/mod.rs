@@ -67,7 +67,7 @@ fn run_with(
     signals: &mut StopSignals,
     free_bytes: FreeBytes,
 ) -> Result<ControlFlow<()>, TakeoverError> {
-    if !TakeoverDir::is_needed(&config.data_dir) {
+    if !TakeoverDir::is_needed(&config.data_dir, config.wal_dir.as_deref()) {
         return Ok(ControlFlow::Continue(()));
     }
     let started = Instant::now();

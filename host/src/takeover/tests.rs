@@ -73,7 +73,9 @@ fn too_little_disk_space_is_refused_before_anything_changes() {
     let Ok(Invocation::Serve(config)) = Config::from_args_and_environment(arguments, []) else {
         panic!("the flags are rejected");
     };
-    let connector = Arc::new(PeerConnector::new(&config.security.peers, None).unwrap());
+    let connector = Arc::new(
+        PeerConnector::new(&config.security.peers, None, config.election_timeout()).unwrap(),
+    );
     let (none, mut signals) = (Listeners::none(false), StopSignals::default());
 
     // It needs 2.5 times the rows, and 32 MiB.

@@ -22,11 +22,12 @@
 //!
 //! `member` is renamed into place only when all of its files are complete and durable, so a file
 //! that is missing later has been lost. A member must not start without its log, because it would
-//! have forgotten its vote.
+//! have forgotten its vote. `prepared` keeps this rule for a `member` that exists already.
 //!
 //! Rejecting a directory changes nothing on disk, except for the location of the log (`--wal-dir`).
 //! The lock creates no file.
 
+use std::ffi::OsStr;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -35,12 +36,12 @@ use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::error::HeaderError;
-use crate::file::{remove_if_exists, sync_directory};
+use crate::file::{if_found, remove_if_exists, sync_directory};
 use crate::log::{self, Log};
 use crate::private::{create_private, create_private_directory, tighten, tighten_all};
 use crate::state::database::{create_database, replace_from};
 use crate::{LogBatch, State, StorageError, files};
-use crate::{etcd_fence, log_link};
+use crate::{etcd_fence, histories, log_link, prepared};
 
 /// The cluster and member that a data directory belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,6 +92,13 @@ pub enum DataDirError {
     Foreign { path: PathBuf, reason: String },
     #[error("{path} is damaged ({reason}); {}", remedy(path))]
     Damaged { path: PathBuf, reason: String },
+    #[error(
+        "{path} has files of two histories: {one}, and {other}. A restore must not be copied over old \
+         files: move all of them away, and restore again"
+    )]
+    TwoHistories { path: PathBuf, one: String, other: String },
+    #[error("{0} is a link to a directory that does not exist; mount its disk")]
+    Dangling(PathBuf),
     #[error("{0} has an unsupported version; start the release that wrote it")]
     Unsupported(PathBuf),
     #[error(
@@ -103,6 +111,10 @@ pub enum DataDirError {
          another --wal-dir or none"
     )]
     LogOfAnother { log: PathBuf, owner: PathBuf },
+    #[error(
+        "cannot check the log's owner, which {path} names: {error}; check the permissions and the disk"
+    )]
+    UnknownOwner { path: PathBuf, error: io::Error },
     #[error("the data directory {0} already contains a member; choose another --data-dir")]
     Taken(PathBuf),
     #[error(
@@ -228,6 +240,7 @@ impl DataDir {
         let member = path.join(MEMBER);
         let found = read_identity(&member)?;
         if found.is_some() {
+            histories::check_single(&member)?;
             check_magic(&member, LOG, log::MAGIC)?;
             first_machine(&member)?;
             build_restored_state(&member).map_err(|error| restore_error(&member, error))?;
@@ -282,8 +295,9 @@ impl DataDir {
     pub fn check_writable(path: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
         let _lock = lock(path)?;
         // Members may share the directory of their logs.
-        let name = format!("probe-{:016x}", rand::random::<u64>());
-        for directory in [Some(path), wal_dir].into_iter().flatten() {
+        let name = format!(".probe-{:016x}", rand::random::<u64>());
+        let member = Some(path.join(MEMBER)).filter(|it| it.is_dir());
+        for directory in [Some(path), member.as_deref(), wal_dir].into_iter().flatten() {
             let failed = |error| DataDirError::Io { path: directory.to_owned(), error };
             create_directory(directory).map_err(failed)?;
             let probe = directory.join(&name);
@@ -305,6 +319,12 @@ impl DataDir {
 
     pub fn is_new(&self) -> bool {
         self.is_new
+    }
+
+    /// The error for a state that names another data directory as this member's.
+    pub fn state_of_another(&self) -> DataDirError {
+        let (one, other) = (format!("one in {IDENTITY}"), format!("another in {STATE}"));
+        DataDirError::TwoHistories { path: self.member.clone(), one, other }
     }
 
     /// The directory of the log and the state.
@@ -379,10 +399,7 @@ impl DataDir {
 }
 
 pub(crate) fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
-    }
+    if_found(result).map(drop)
 }
 
 /// Creates the data directory with mode 0700, as etcd does.
@@ -410,26 +427,25 @@ pub(crate) fn read_identity(member: &Path) -> Result<Option<Identity>, DataDirEr
             }
             HeaderError::UnsupportedVersion => DataDirError::Unsupported(path),
         }),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => match fs::read_dir(member) {
-            Ok(mut entries) => match entries.next() {
-                None => Ok(None),
-                Some(entry) => Err(foreign_directory(member, &entry.map_err(failed)?)),
-            },
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(failed(error)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(error)),
+        Err(_) if member.is_symlink() && !member.exists() => {
+            Err(DataDirError::Dangling(member.to_owned()))
+        }
+        Err(_) => match prepared::first_data(member).map_err(failed)? {
+            None => Ok(None),
+            Some(name) => Err(foreign_directory(member, &name)),
         },
-        Err(error) => Err(failed(error)),
     }
 }
 
-fn foreign_directory(member: &Path, entry: &fs::DirEntry) -> DataDirError {
+fn foreign_directory(member: &Path, entry: &OsStr) -> DataDirError {
     let is_etcds = etcd_fence::has_etcds_snap(member) && !member.join(LOG).exists();
     let reason = if is_etcds {
         "it is an etcd data directory".to_owned()
     } else if member.join(LOG).exists() {
         format!("it has no identity file, but contains {LOG}")
     } else {
-        format!("it has no identity file, but contains {}", entry.file_name().display())
+        format!("it has no identity file, but contains {}", entry.display())
     };
     DataDirError::Foreign { path: member.to_owned(), reason }
 }
@@ -476,7 +492,9 @@ fn remove_restored(member: &Path) -> Result<(), StorageError> {
     }
     // The rename of the state file must be durable first.
     sync_directory(&restored).map_err(|error| StorageError::path(member, error))?;
-    remove_if_exists(&restored)
+    remove_if_exists(&restored)?;
+    // Beside a state that has moved on, the file would look like another history.
+    sync_directory(&restored).map_err(|error| StorageError::path(member, error))
 }
 
 /// Converts an error from building the state of a restored directory.
@@ -559,31 +577,38 @@ fn create_member(
     identity: &Identity,
     fill: impl FnOnce(&Path) -> Result<(), DataDirError>,
 ) -> Result<(), DataDirError> {
-    let made = create_and_rename(path, identity, fill);
-    if made.is_err() {
+    let failed = |error| DataDirError::Io { path: path.to_owned(), error };
+    let member = path.join(MEMBER);
+    let is_prepared = member.try_exists().map_err(failed)?;
+    let unfinished = if is_prepared { &member } else { path }.join(UNFINISHED);
+    ignore_not_found(fs::remove_dir_all(path.join(UNFINISHED))).map_err(failed)?;
+    prepared::undo_move_in(&member).map_err(failed)?;
+    if let Err(error) = build_member(&unfinished, identity, fill) {
         // Report the first error. The next start removes any leftovers.
-        drop(fs::remove_dir_all(path.join(UNFINISHED)));
+        drop(fs::remove_dir_all(&unfinished));
+        return Err(error);
     }
-    made
+    if is_prepared {
+        return prepared::move_in(&member).map_err(failed);
+    }
+    fs::rename(&unfinished, &member).map_err(failed)?;
+    sync_directory(&member).map_err(failed)
 }
 
-/// Builds `member` under a temporary name, and renames it once it is durable.
-fn create_and_rename(
-    path: &Path,
+/// Writes a member's files durably to a directory with a temporary name.
+fn build_member(
+    unfinished: &Path,
     identity: &Identity,
     fill: impl FnOnce(&Path) -> Result<(), DataDirError>,
 ) -> Result<(), DataDirError> {
-    let failed = |error| DataDirError::Io { path: path.to_owned(), error };
-    let (unfinished, member) = (path.join(UNFINISHED), path.join(MEMBER));
+    let failed = |error| DataDirError::Io { path: unfinished.to_owned(), error };
     // If this directory exists, it is left over from a crash.
-    ignore_not_found(fs::remove_dir_all(&unfinished)).map_err(failed)?;
-    create_private_directory(&unfinished).map_err(failed)?;
-    fill(&unfinished)?;
+    ignore_not_found(fs::remove_dir_all(unfinished)).map_err(failed)?;
+    create_private_directory(unfinished).map_err(failed)?;
+    fill(unfinished)?;
     etcd_fence::create(&unfinished.join(etcd_fence::WAL)).map_err(failed)?;
-    etcd_fence::create_placeholder(&unfinished).map_err(failed)?;
-    write_identity(&unfinished, identity).map_err(failed)?;
-    fs::rename(&unfinished, &member).map_err(failed)?;
-    sync_directory(&member).map_err(failed)
+    etcd_fence::create_placeholder(unfinished).map_err(failed)?;
+    write_identity(unfinished, identity).map_err(failed)
 }
 
 /// The lock of a data directory.

@@ -8,11 +8,13 @@
 //! the member. A placeholder is therefore at that path. It is text and never empty, so that neither
 //! etcd nor a restore accepts it as a database.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use crate::file::sync_directory;
+use crate::file::{if_found, names_in, sync_directory};
 use crate::private::{create_private, create_private_directory};
 
 pub const FENCE: &str = "ffffffffffffffff-ffffffffffffffff.wal";
@@ -52,6 +54,9 @@ pub(crate) fn create_placeholder(member: &Path) -> io::Result<()> {
     let directory = member.join(SNAP);
     let path = directory.join(DATABASE);
     if path.exists() {
+        if has_etcds_snap(member) {
+            tracing::warn!(path = %path.display(), "ignoring a database of etcd; to use a backup, run `instarctl snapshot restore`");
+        }
         return Ok(());
     }
     create_private_directory(&directory)?;
@@ -64,10 +69,30 @@ pub(crate) fn create_placeholder(member: &Path) -> io::Result<()> {
     sync_directory(&path)
 }
 
-/// Whether a member directory has a `snap` directory that etcd wrote.
+/// Removes the fence and the placeholder from a member directory.
+pub(crate) fn remove(member: &Path) -> io::Result<()> {
+    if !has_etcds_snap(member) {
+        if_found(fs::remove_file(member.join(SNAP).join(DATABASE)))?;
+    }
+    if_found(fs::remove_file(member.join(WAL).join(FENCE))).map(drop)
+}
+
+/// Whether a file is the placeholder, or a copy of it.
+pub fn is_placeholder(file: &fs::File) -> bool {
+    let mut start = [0; PLACEHOLDER.len() + 1];
+    file.read_at(&mut start, 0).is_ok_and(|length| start[..length] == *PLACEHOLDER)
+}
+
+/// Whether a member directory has a `snap` directory that Instar did not write.
 pub(crate) fn has_etcds_snap(member: &Path) -> bool {
-    let path = member.join(SNAP).join(DATABASE);
-    let has_length = fs::metadata(&path).is_ok_and(|it| it.len() == PLACEHOLDER.len() as u64);
-    let is_placeholder = has_length && fs::read(&path).is_ok_and(|bytes| bytes == PLACEHOLDER);
-    member.join(SNAP).exists() && !is_placeholder
+    let database = fs::File::open(member.join(SNAP).join(DATABASE));
+    member.join(SNAP).exists() && !database.is_ok_and(|it| is_placeholder(&it))
+}
+
+pub(crate) fn is_etcds_log(name: &OsStr) -> bool {
+    name.to_str().is_some_and(|it| it.contains('-') && it.ends_with(".wal") && it != FENCE)
+}
+
+pub(crate) fn has_etcds_log(directory: &Path) -> io::Result<bool> {
+    Ok(names_in(directory)?.iter().any(|name| is_etcds_log(name)))
 }

@@ -135,3 +135,24 @@ pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
+
+/// Renames, and syncs both directories.
+pub(crate) fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
+    std::fs::rename(from, to)?;
+    sync_directory(to)?;
+    sync_directory(from)
+}
+
+/// `None` only if the file does not exist. Any other error says nothing about that.
+pub(crate) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// The entries of a directory, or none if it does not exist.
+pub(crate) fn names_in(directory: &Path) -> io::Result<Vec<std::ffi::OsString>> {
+    let entries = if_found(std::fs::read_dir(directory))?.into_iter().flatten();
+    entries.map(|entry| Ok(entry?.file_name())).collect()
+}

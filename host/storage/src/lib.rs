@@ -25,11 +25,13 @@ mod error;
 mod etcd_fence;
 mod file;
 mod free_space;
+mod histories;
 pub mod host_table;
 mod limits;
 mod log;
 mod log_link;
 mod offline;
+mod prepared;
 mod private;
 mod restore;
 mod set_aside;
@@ -44,6 +46,7 @@ pub use applied_state::{AppliedId, AppliedState, StateFormat};
 pub use component_digest::component_digest;
 pub use data_dir::{DataDir, DataDirError, Identity, REPLACE_MEMBER};
 pub use error::StorageError;
+pub use etcd_fence::is_placeholder;
 pub use file::{FileOpener, files, in_memory, unsynced_files};
 pub use free_space::{free_bytes, free_bytes_of};
 pub use log::{Log, LogBatch, LogReader, LogState};
@@ -54,7 +57,8 @@ pub use restore::builder::{RestoreBuilder, create_data_dir};
 pub use restore::initial_log::{InitialLog, initial_log};
 pub use restore::{NewMember, RestorePoint, restore};
 pub use set_aside::{
-    Earlier, Fingerprint, Remains, delete_member, has_lost_identity, has_set_aside, set_aside,
+    Earlier, Fingerprint, Remains, delete_member, finish_set_aside, has_lost_identity,
+    has_set_aside, set_aside,
 };
 pub use state::{
     Defragmentation, Overlay, Rebuild, Savepoint, Scrub, Scrubbed, Size, State, View, Views,

@@ -8,6 +8,7 @@
 //!   directory that has moved takes its log along.
 //! - The old place of a log is authoritative until the link exists, and the owner is recorded after
 //!   that. A log without an owner at the new place is a partial copy that a crash has left.
+//! - Only a missing file counts as absent. Any other error stops the caller.
 
 use std::fs;
 use std::io::{self, Write};
@@ -16,16 +17,16 @@ use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 use crate::data_dir::{LOG, MEMBER, copy_file, ignore_not_found};
-use crate::file::sync_directory;
+use crate::file::{if_found, names_in, sync_directory};
 use crate::{DataDirError, create_private};
 
 const OWNER: &str = "owner";
 
 /// Records that `member` owns the log that it links to, if it has a link.
 pub(crate) fn claim(member: &Path) -> Result<(), DataDirError> {
-    let Ok(log) = fs::read_link(member.join(LOG)) else { return Ok(()) };
-    // A link that an operator has made may be relative.
-    let log = member.join(log);
+    let linked =
+        linked_log(member).map_err(|error| DataDirError::Io { path: member.to_owned(), error });
+    let Some(log) = linked? else { return Ok(()) };
     check_owner(member, &log)?;
     record_owner(member, &log).map_err(|error| DataDirError::Io { path: log, error })
 }
@@ -33,12 +34,13 @@ pub(crate) fn claim(member: &Path) -> Result<(), DataDirError> {
 /// Moves the log of `member` to `place`, and leaves a link.
 pub(crate) fn move_to(member: &Path, place: &Path) -> Result<(), DataDirError> {
     let link = member.join(LOG);
-    if is_same_file(&link, place) {
+    let failed = |error| DataDirError::Io { path: place.to_owned(), error };
+    if is_same_file(&link, place).map_err(failed)? {
         return Ok(());
     }
     check_owner(member, place)?;
     let moved = || {
-        if owner_of(place).is_some() {
+        if owner_of(place)?.is_some() {
             // A copy has taken its original's path. The original's log may have later entries.
             ignore_not_found(fs::rename(place, place.with_extension("replaced")))?;
             fs::remove_file(place.with_extension(OWNER))?;
@@ -55,44 +57,74 @@ pub(crate) fn move_to(member: &Path, place: &Path) -> Result<(), DataDirError> {
         record_owner(member, place)?;
         if was_link { remove(&before) } else { Ok(()) }
     };
-    moved().map_err(|error| DataDirError::Io { path: place.to_owned(), error })
+    moved().map_err(failed)
 }
 
 /// Deletes the log that a directory links to, unless another one owns it.
 pub(crate) fn delete(member: &Path) -> io::Result<()> {
-    match fs::read_link(member.join(LOG)).map(|log| member.join(log)) {
-        Ok(log) if check_owner(member, &log).is_ok() => remove(&log),
+    match linked_log(member)? {
+        Some(log) if other_owner(member, &log)?.is_none() => remove(&log),
         _ => Ok(()),
     }
 }
 
 /// Whether `wal_dir` has a log that a member in `data_dir` once used.
-pub fn has_earlier_log(data_dir: &Path, wal_dir: &Path) -> bool {
-    let Ok(member) = fs::canonicalize(data_dir).map(|it| it.join(MEMBER)) else { return false };
-    let files = fs::read_dir(wal_dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    let mut logs = files.filter(|path| path.extension().is_some_and(|it| it == "wal"));
-    logs.any(|log| owner_of(&log).as_ref() == Some(&member))
+pub fn has_earlier_log(data_dir: &Path, wal_dir: &Path) -> Result<bool, DataDirError> {
+    let search = || {
+        let Some(root) = if_found(fs::canonicalize(data_dir))? else { return Ok(false) };
+        let member = root.join(MEMBER);
+        let member = if_found(fs::canonicalize(&member))?.unwrap_or(member);
+        for log in names_in(wal_dir)?.iter().map(|name| wal_dir.join(name)) {
+            if log.extension().is_some_and(|it| it == "wal")
+                && owner_of(&log)?.as_ref() == Some(&member)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    };
+    search().map_err(|error| DataDirError::Io { path: wal_dir.to_owned(), error })
 }
 
-fn check_owner(member: &Path, log: &Path) -> Result<(), DataDirError> {
-    match owner_of(log) {
-        Some(owner) if !is_same_file(&owner, member) && is_same_file(&owner.join(LOG), log) => {
-            let owner = owner.parent().unwrap_or(&owner).to_owned();
-            Err(DataDirError::LogOfAnother { log: log.to_owned(), owner })
-        }
-        _ => Ok(()),
+fn linked_log(member: &Path) -> io::Result<Option<PathBuf>> {
+    let link = member.join(LOG);
+    match if_found(link.symlink_metadata())? {
+        // A link that an operator has made may be relative.
+        Some(found) if found.is_symlink() => Ok(Some(member.join(fs::read_link(link)?))),
+        _ => Ok(None),
     }
 }
 
+fn check_owner(member: &Path, log: &Path) -> Result<(), DataDirError> {
+    match other_owner(member, log) {
+        Ok(None) => Ok(()),
+        Ok(Some(owner)) => {
+            let owner = owner.parent().unwrap_or(&owner).to_owned();
+            Err(DataDirError::LogOfAnother { log: log.to_owned(), owner })
+        }
+        Err(error) => Err(DataDirError::UnknownOwner { path: log.with_extension(OWNER), error }),
+    }
+}
+
+/// The owner of a log, if it is not `member` and still links to it.
+fn other_owner(member: &Path, log: &Path) -> io::Result<Option<PathBuf>> {
+    Ok(match owner_of(log)? {
+        Some(owner) if !is_same_file(&owner, member)? && is_same_file(&owner.join(LOG), log)? => {
+            Some(owner)
+        }
+        _ => None,
+    })
+}
+
 /// `None` for the log of an earlier release.
-fn owner_of(log: &Path) -> Option<PathBuf> {
-    let path = fs::read(log.with_extension(OWNER)).ok()?;
-    Some(std::ffi::OsString::from_vec(path).into())
+fn owner_of(log: &Path) -> io::Result<Option<PathBuf>> {
+    let path = if_found(fs::read(log.with_extension(OWNER)))?;
+    Ok(path.map(|path| std::ffi::OsString::from_vec(path).into()))
 }
 
 fn record_owner(member: &Path, log: &Path) -> io::Result<()> {
     let own = fs::canonicalize(member)?;
-    if owner_of(log).as_ref() == Some(&own) {
+    if owner_of(log)?.as_ref() == Some(&own) {
         return Ok(());
     }
     let path = log.with_extension(OWNER);
@@ -108,9 +140,10 @@ fn remove(log: &Path) -> io::Result<()> {
 }
 
 /// Different paths can name the same file. A missing one equals none.
-fn is_same_file(one: &Path, other: &Path) -> bool {
-    let inode = |path: &Path| fs::metadata(path).map(|found| (found.dev(), found.ino())).ok();
-    inode(one).is_some_and(|one| Some(one) == inode(other))
+fn is_same_file(one: &Path, other: &Path) -> io::Result<bool> {
+    let inode = |path: &Path| if_found(fs::metadata(path).map(|found| (found.dev(), found.ino())));
+    let one = inode(one)?;
+    Ok(one.is_some() && one == inode(other)?)
 }
 
 #[cfg(test)]
@@ -159,8 +192,25 @@ mod tests {
         claim_log(&first, Some(&logs)).unwrap();
         fs::rename(&first, &second).unwrap();
         fs::create_dir(&first).unwrap();
-        assert!(has_earlier_log(&first, &logs) && !has_earlier_log(root.path(), &logs));
+        assert!(
+            has_earlier_log(&first, &logs).unwrap()
+                && !has_earlier_log(root.path(), &logs).unwrap()
+        );
         claim_log(&second, Some(&logs)).unwrap();
-        assert!(!has_earlier_log(&first, &logs));
+        assert!(!has_earlier_log(&first, &logs).unwrap());
+    }
+
+    #[test]
+    fn unreadable_owner_is_not_taken_for_none() {
+        let root = tempfile::tempdir().unwrap();
+        let [data, logs] = ["data", "logs"].map(|it| root.path().join(it));
+        claim_log(&data, Some(&logs)).unwrap();
+        let log = fs::read_link(data.join(MEMBER).join(LOG)).unwrap();
+        // Even root cannot read this.
+        fs::remove_file(log.with_extension(OWNER)).unwrap();
+        fs::create_dir(log.with_extension(OWNER)).unwrap();
+        assert!(has_earlier_log(&data, &logs).is_err());
+        assert!(matches!(claim_log(&data, None), Err(DataDirError::UnknownOwner { .. })));
+        assert!(delete_member(&data).is_err() && log.exists());
     }
 }

@@ -29,9 +29,9 @@ use crate::data_dir::{
 };
 pub use crate::etcd_fence::FENCE;
 use crate::etcd_fence::{self, SNAP, WAL};
-use crate::file::sync_directory;
+use crate::file::{rename_durably, sync_directory};
 use crate::private::{create_private, create_private_directory};
-use crate::{DataDir, DataDirError};
+use crate::{DataDir, DataDirError, prepared};
 
 const RECORD: &str = "record";
 const BACKUP: &str = "etcd-backup";
@@ -49,7 +49,13 @@ pub struct TakeoverDir {
 
 impl TakeoverDir {
     /// Whether a data directory is etcd's, or its take-over is unfinished.
-    pub fn is_needed(data_dir: &Path) -> bool {
+    pub fn is_needed(data_dir: &Path, wal_dir: Option<&Path>) -> bool {
+        // An installer may have created etcd's directories. After an error they may have its files.
+        if matches!(prepared::first_data(&data_dir.join(MEMBER)), Ok(None))
+            && wal_dir.is_none_or(|it| matches!(etcd_fence::has_etcds_log(it), Ok(false)))
+        {
+            return false;
+        }
         let has = |name| data_dir.join(MEMBER).join(name).exists();
         let has_snap = etcd_fence::has_etcds_snap(&data_dir.join(MEMBER));
         let is_etcds = (has_snap || has(WAL)) && !has(LOG) && !has(BACKUP);
@@ -134,13 +140,12 @@ impl TakeoverDir {
             }
             // If etcd was started after the fencing, it has created an empty `snap` of its own.
             if !self.backup().join(SNAP).exists() {
-                rename(&self.member.join(SNAP), &self.backup().join(SNAP))?;
+                rename_durably(&self.member.join(SNAP), &self.backup().join(SNAP))?;
             }
             for entry in fs::read_dir(&self.wal)? {
                 let name = entry?.file_name();
-                let is_etcds = name.to_str().is_some_and(|it| it.contains('-') && it != FENCE);
-                if is_etcds && Path::new(&name).extension().is_some_and(|it| it == "wal") {
-                    rename(&self.wal.join(&name), &self.wal_backup.join(&name))?;
+                if etcd_fence::is_etcds_log(&name) {
+                    rename_durably(&self.wal.join(&name), &self.wal_backup.join(&name))?;
                 }
             }
             Ok(())
@@ -171,7 +176,7 @@ impl TakeoverDir {
             let mut file = create_private(&path.with_extension("new"))?;
             file.write_all(&[&record[..], &xxh3_64(&record).to_le_bytes()].concat())?;
             file.sync_all()?;
-            rename(&path.with_extension("new"), &path)
+            rename_durably(&path.with_extension("new"), &path)
         };
         save().map_err(self.failed())
     }
@@ -212,7 +217,8 @@ impl TakeoverDir {
         // The identity comes last: it makes this an ordinary data directory.
         for name in [FIRST_MACHINE, MACHINES, LOG, STATE, IDENTITY] {
             if !self.member.join(name).exists() {
-                rename(&staged.join(name), &self.member.join(name)).map_err(self.failed())?;
+                rename_durably(&staged.join(name), &self.member.join(name))
+                    .map_err(self.failed())?;
             }
         }
         Ok(())
@@ -254,7 +260,7 @@ impl Staged {
 
 /// Whether a file can be renamed from one directory, if that exists, into another. Fails unless both
 /// are writable.
-fn can_move(from: &Path, to: &Path) -> Result<bool, DataDirError> {
+pub(crate) fn can_move(from: &Path, to: &Path) -> Result<bool, DataDirError> {
     if !from.exists() {
         return Ok(true);
     }
@@ -270,11 +276,4 @@ fn can_move(from: &Path, to: &Path) -> Result<bool, DataDirError> {
         Err(error) if error.kind() == io::ErrorKind::CrossesDevices => Ok(false),
         Err(error) => Err(failed(to, error)),
     }
-}
-
-/// Renames durably.
-fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    fs::rename(from, to)?;
-    sync_directory(to)?;
-    sync_directory(from)
 }

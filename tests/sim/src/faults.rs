@@ -1,5 +1,6 @@
 //! The tasks that inject faults. Each injects one after another, so the faults of several overlap.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -138,6 +139,13 @@ fn begin(actor: &mut Actor, fault: Fault, host: usize, duration: Duration) -> Re
             member.fast_clock.set((), duration * 3);
             libc_calls::set_wall_error(host, random.random_range(-100_000..100_000));
         }
+        Fault::AddressSwap => {
+            let other = actor.any_host();
+            for host in BTreeSet::from([host, other]) {
+                world().members[host].kill(Death::PowerLoss, duration / 4);
+            }
+            world().network.names.swap(host, other, duration);
+        }
         _ => disturb_network(actor, fault, host, duration),
     }
     Ok(())
@@ -167,6 +175,16 @@ fn disturb_network(actor: &mut Actor, fault: Fault, host: usize, duration: Durat
         }
         Fault::ConnectionReset => {
             some.iter().chain(&[CLIENTS]).for_each(|other| network.reset(host, *other));
+        }
+        Fault::SlowLookups => {
+            network
+                .names
+                .lookup_time
+                .set(Duration::from_millis(one_of(random, &[300, 3_000])), duration * 3);
+        }
+        Fault::WrongName => {
+            network.names.misdirect(host, duration * 2);
+            others(host).for_each(|other| network.reset(host, other));
         }
         Fault::Delay => {
             let longest = Duration::from_millis(one_of(random, &[100, 1_500]));

@@ -210,7 +210,7 @@ fn count_of_files(
     count: &Count,
     reports: &[EtcdReport],
 ) -> Option<Finding> {
-    if !TakeoverDir::is_needed(directory) {
+    if !TakeoverDir::is_needed(directory, None) {
         return None;
     }
     let subject = format!("the files in {}", directory.display());

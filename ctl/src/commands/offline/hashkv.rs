@@ -38,6 +38,7 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
     } else {
         let opened = File::open(path);
         let file = opened.map_err(|error| Failure::error(go::path_error("stat", path, &error)))?;
+        crate::commands::snapshot::file::check_not_placeholder(path, &file)?;
         let database = Database::open(file).map_err(|error| failed(error.into()))?;
         hash(&database, revision).map_err(failed)?
     };

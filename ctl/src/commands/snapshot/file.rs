@@ -18,6 +18,16 @@ use crate::go;
 /// The read size for computing the checksum.
 const READ_BYTES: usize = 1 << 20;
 
+/// Scripts for etcd back up a member by copying its `member/snap/db`.
+pub fn check_not_placeholder(path: &str, file: &File) -> Result<(), Failure> {
+    if !instar_storage::is_placeholder(file) {
+        return Ok(());
+    }
+    let message =
+        format!("{path} is not a backup: Instar's member/snap/db is a placeholder without data");
+    Err(Failure::error(message).with_hint("make backups with `instarctl snapshot save`"))
+}
+
 /// If `stored` is encrypted, decrypts it with `--identity` to a file without a name in `directory`.
 pub fn decrypted(
     invocation: &Invocation,
@@ -25,6 +35,7 @@ pub fn decrypted(
     stored: File,
     directory: &Path,
 ) -> Result<File, Failure> {
+    check_not_placeholder(path, &stored)?;
     if !envelope::is_encrypted(&stored) {
         return Ok(stored);
     }

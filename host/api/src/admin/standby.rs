@@ -56,8 +56,8 @@ async fn compiled(shared: &Shared, digest: MachineDigest) -> Result<Option<Machi
         instar_apply::component(&*shared.views.latest(), &digest).map_err(unavailable)?;
     let Some(component) = component else { return Ok(None) };
     let machines = shared.machines.clone();
-    match spawn_blocking(move || machines.compile_untrusted(component.into())).await {
-        Ok(Ok(machine)) => Ok(Some(machine)),
+    match spawn_blocking(move || machines.compile(&component)).await {
+        Ok(Ok(_)) => Ok(shared.machines.compiled(&digest)),
         Ok(Err(error)) if error.is_local() => Err(unavailable(error)),
         Ok(Err(error)) => Err(reject(FAILED_PRECONDITION, error)),
         Err(_) => Err(RequestError::Stopped),

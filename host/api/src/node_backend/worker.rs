@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use instar_apply::Handle;
+use instar_config::Caches;
 use instar_node::lease::LeaseClient;
 use instar_node::watch::{Hub, PageCache, PreviousCache};
 use instar_runtime::ActiveQuerier;
@@ -29,10 +30,10 @@ pub struct NodeBackend {
 
 impl NodeBackend {
     /// Creates one backend per worker thread. They share the query threads and the caches of
-    /// watches, which take `watch_cache_bytes`.
+    /// watches, and divide the budget for unsent events.
     pub fn for_all_workers(
         shared: &Shared,
-        watch_cache_bytes: usize,
+        caches: &Caches,
         leases: impl Fn() -> LeaseClient,
     ) -> std::io::Result<Vec<Arc<Self>>> {
         let handle_count = shared.node.handle_count();
@@ -42,12 +43,14 @@ impl NodeBackend {
         let scan_pool = pool("scan", limits::BROWSE_SCAN_THREADS, Priority::Low)?;
         let module_pool = pool("module-query", limits::MODULE_QUERIES, Priority::Low)?;
         let pages = Arc::<PageCache>::default();
+        let watch_cache_bytes = caches.watch_bytes();
         let previous_bytes = watch_cache_bytes / limits::WATCH_PREVIOUS_DIVISOR;
         let previous_values = Arc::new(PreviousCache::new(previous_bytes));
         let backend = |(number, handle)| {
             Arc::new(NodeBackend {
                 watches: Hub::new(shared.node.feed.clone(), number, pages.clone())
-                    .with_recent_bytes(watch_cache_bytes - previous_bytes),
+                    .with_recent_bytes(watch_cache_bytes - previous_bytes)
+                    .with_queue_bytes(caches.in_flight_bytes() / handle_count),
                 previous_values: previous_values.clone(),
                 shared: shared.clone(),
                 handle,

@@ -339,7 +339,7 @@ fn compile_missing(
     // The largest is taken first, so that the threads end together.
     missing.sort_by_key(|(_, component)| component.len());
     let environment = environment_of(tables)?;
-    let threads = thread::cores().min(missing.len());
+    let threads = thread::cores().min(crate::limits::MODULE_LOAD_THREADS).min(missing.len());
     let left = AtomicUsize::new(missing.len());
     let missing = Mutex::new(missing);
     let next = || missing.lock().unwrap_or_else(PoisonError::into_inner).pop();

@@ -38,6 +38,8 @@ pub fn open(
         let silence = format!("{}ms", silence.as_millis());
         for (variable, key, value) in [
             ("AWS_TIMEOUT", ClientConfigKey::Timeout, NO_TIMEOUT),
+            // It includes the lookup, for which the default of 5 s can be too short.
+            ("AWS_CONNECT_TIMEOUT", ClientConfigKey::ConnectTimeout, &silence),
             ("AWS_READ_TIMEOUT", ClientConfigKey::ReadTimeout, &silence),
         ] {
             if std::env::var_os(variable).is_none() {

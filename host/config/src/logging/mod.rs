@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Level, Metadata, Subscriber};
+use tracing::{Event, Level, Metadata, Subscriber, info, warn};
 
 use crate::{Config, LogConfig, LogFormat, LogLevel, Notice};
 pub use line::{one_line, printable};
@@ -73,7 +73,7 @@ pub fn time_before(ago: Duration) -> String {
 pub fn announce(config: &Config) {
     config.notices.iter().for_each(log_notice);
     if config.has_default_name() {
-        tracing::warn!(
+        warn!(
             name = config.name,
             "it isn't recommended to use default name, please set a value for --name"
         );
@@ -82,64 +82,69 @@ pub fn announce(config: &Config) {
 
 fn log_notice(notice: &Notice) {
     match notice {
-        Notice::Used { variable, value } => tracing::info!(
+        Notice::Used { variable, value } => info!(
             "variable-name" = variable,
             "variable-value" = value,
             "recognized and used environment variable"
         ),
         Notice::Unrecognized { variable } => {
-            tracing::warn!("environment-variable" = variable, "unrecognized environment variable");
+            warn!("environment-variable" = variable, "unrecognized environment variable")
         }
         Notice::WithoutEffect { flag, reason } => {
-            tracing::warn!("flag-name" = flag, reason, "flag has no effect");
+            warn!("flag-name" = flag, reason, "flag has no effect")
         }
         Notice::Deprecated { flag, successor, is_overridden: false } => {
-            tracing::warn!("flag-name" = flag, "--{flag} is deprecated; use --{successor}");
+            warn!("flag-name" = flag, "--{flag} is deprecated; use --{successor}")
         }
-        Notice::Deprecated { flag, successor, is_overridden: true } => tracing::warn!(
+        Notice::Deprecated { flag, successor, is_overridden: true } => warn!(
             "flag-name" = flag,
-            successor,
-            "--{flag} is deprecated, and ignored because its successor is set"
+            successor, "--{flag} is deprecated, and ignored because its successor is set"
         ),
         Notice::LocalAddress { address: Some(address) } => {
-            tracing::info!("LocalAddr" = %address, "setting member local address");
+            info!("LocalAddr" = %address, "setting member local address")
         }
-        Notice::LocalAddress { address: None } => tracing::warn!(
-            "unable to set a member local address due to lack of suitable local addresses"
-        ),
+        Notice::LocalAddress { address: None } => {
+            warn!("unable to set a member local address due to lack of suitable local addresses")
+        }
         Notice::Ignored { flag } => {
-            tracing::warn!("flag-name" = flag, "flag is no longer supported - ignoring");
+            warn!("flag-name" = flag, "flag is no longer supported - ignoring")
         }
-        Notice::File { path } => tracing::info!(
+        Notice::File { path } => info!(
             path,
             "loaded server configuration, other configuration command line flags and environment variables will \
                  be ignored if provided"
         ),
         Notice::EmptyFile => {
-            tracing::warn!("the configuration file is empty; all settings have their defaults");
+            warn!("the configuration file is empty; all settings have their defaults")
         }
         Notice::IgnoredSyntaxError { reason } => {
-            tracing::warn!(reason, "ignoring the rest of the configuration file");
+            warn!(reason, "ignoring the rest of the configuration file")
         }
         Notice::UnknownKey { key } => {
-            tracing::warn!(key, "unknown key in the configuration file - ignoring");
+            warn!(key, "unknown key in the configuration file - ignoring")
         }
-        Notice::Insecure { side, url } => tracing::warn!(
+        Notice::StrayKey { key, advice } => {
+            warn!(key, advice, "this key takes effect, although etcd ignores it there")
+        }
+        Notice::Lowered { flag, given, taken } => {
+            warn!("flag-name" = flag, given, "--{flag} is too large; using {taken}")
+        }
+        Notice::Insecure { side, url } => warn!(
             endpoint = side,
             url,
             "scheme is http or unix while key and cert files are present; ignoring key and cert files"
         ),
-        Notice::Unprotected { flag, url } => tracing::warn!(
+        Notice::Unprotected { flag, url } => warn!(
             url,
             "--{flag} does not protect this URL, which has no TLS and accepts anybody; change its \
              scheme to https or unixs"
         ),
-        Notice::SkippedCipherSuites { suites } => tracing::warn!(
+        Notice::SkippedCipherSuites { suites } => warn!(
             "cipher-suites" = suites,
             "cipher suites without AEAD or forward secrecy are not supported - ignoring"
         ),
-        Notice::JwtOption { name } => tracing::warn!(name, "unknown JWT option - ignoring"),
-        Notice::BcryptCost { given, taken } => tracing::warn!(
+        Notice::JwtOption { name } => warn!(name, "unknown JWT option - ignoring"),
+        Notice::BcryptCost { given, taken } => warn!(
             "given-cost" = given,
             "default-cost" = taken,
             "use default bcrypt cost instead of the invalid given cost"

@@ -29,9 +29,12 @@ pub struct RotatingFile {
 }
 
 impl RotatingFile {
+    /// As in etcd, this creates the file's directory.
+    ///
     /// # Errors
     /// The file cannot be opened for appending.
     pub fn open(path: &Path, rotation: &LogRotation) -> io::Result<RotatingFile> {
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
         let file = append_to(path)?;
         let bytes = file.metadata()?.len();
         let (path, rotation) = (path.to_owned(), rotation.clone());

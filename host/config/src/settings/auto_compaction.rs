@@ -33,9 +33,8 @@ impl AutoCompaction {
             if of_revisions {
                 return Ok(Some(Self::Revision(number)));
             }
-            let seconds = number.checked_mul(3600).filter(|seconds| *seconds <= i64::MAX / NANOS);
-            let seconds = seconds.and_then(|seconds| u64::try_from(seconds).ok());
-            return Ok(Some(Self::Periodic(Duration::from_secs(seconds.ok_or_else(invalid)?))));
+            let seconds = number.saturating_mul(3600).min(i64::MAX / NANOS);
+            return Ok(Some(Self::Periodic(Duration::from_secs(seconds.unsigned_abs()))));
         }
         let nanos = parse_duration(retention).map_err(|_| invalid())?;
         Ok(match nanos {

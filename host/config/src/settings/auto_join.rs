@@ -1,9 +1,12 @@
 //! `--auto-join`: a member without usable data joins its cluster without an operator.
 
-use super::{ConfigError, FlagValues, boolean, text};
+use std::time::Duration;
+
+use super::{ConfigError, FlagValues, boolean, parse_duration, text};
 
 const REPLACE_ONLY: &str = "auto-join-replace-only";
 const REPLICA: &str = "auto-join-replica";
+const DELAY: &str = "auto-join-new-address-delay";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AutoJoin {
@@ -14,6 +17,9 @@ pub struct AutoJoin {
     pub only_replaces: bool,
     /// This member is added as a replica, and founds no cluster.
     pub is_replica: bool,
+    /// How long a member must be absent before this one, as leader, replaces it from another address.
+    /// `None` forbids that.
+    pub new_address_delay: Option<Duration>,
 }
 
 impl AutoJoin {
@@ -21,6 +27,7 @@ impl AutoJoin {
         given: &FlagValues,
         has_discovery: bool,
     ) -> Result<Option<Self>, ConfigError> {
+        let new_address_delay = delay(text(given, DELAY))?;
         if !boolean(given, "auto-join") {
             return match [REPLACE_ONLY, REPLICA].into_iter().find(|flag| boolean(given, flag)) {
                 Some(flag) => Err(ConfigError::NeedsAutoJoin(flag)),
@@ -34,6 +41,18 @@ impl AutoJoin {
             token: text(given, "initial-cluster-token"),
             only_replaces: boolean(given, REPLACE_ONLY),
             is_replica: boolean(given, REPLICA),
+            new_address_delay,
         }))
+    }
+}
+
+fn delay(text: String) -> Result<Option<Duration>, ConfigError> {
+    match parse_duration(&text).map(u64::try_from) {
+        Ok(Ok(nanoseconds)) => Ok(Some(Duration::from_nanos(nanoseconds))),
+        _ if text == "never" => Ok(None),
+        _ => {
+            let reason = "write a duration such as 5m, or never".to_owned();
+            Err(ConfigError::Value { flag: DELAY, text, reason })
+        }
     }
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use super::archive::ArchiveUrlError;
 use super::cluster::ClusterError;
 use super::security::CIPHER_SUITES;
+use super::url::Unresolved;
 
 /// Why the configuration is invalid. Parsing has no side effects.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -51,7 +52,7 @@ pub enum ConfigError {
     NotAnAddress { flag: &'static str, url: String },
     #[error("--{flag} {urls:?} must be \"host:port\" (unexpected empty host ({url}))")]
     EmptyHost { flag: &'static str, urls: String, url: String },
-    #[error("--archive-url: {0}")]
+    #[error("--archive-url: {0}; if ETCD_ARCHIVE_URL is meant for another program, unset it")]
     ArchiveUrl(#[from] ArchiveUrlError),
     #[error("--{0} has no effect without --archive-url; set that, or remove the flag")]
     NoArchive(&'static str),
@@ -83,8 +84,6 @@ pub enum ConfigError {
         "--election-timeout[{election_ms}ms] is too long, and should be set less than {max_ms}ms"
     )]
     ElectionTooLong { election_ms: u32, max_ms: u32 },
-    #[error("--max-request-bytes[{bytes}] is too large; it can be at most {most}")]
-    RequestBytes { bytes: u32, most: u32 },
     #[error("--cache-bytes[{bytes}] is too small; write at least {least}, or 0 for the default")]
     CacheTooSmall { bytes: u64, least: u64 },
     #[error(
@@ -113,6 +112,8 @@ pub enum ConfigError {
          {advertised}; they must match"
     )]
     PeerUrls { name: String, in_cluster: String, advertised: String },
+    #[error("cannot compare --initial-advertise-peer-urls with --initial-cluster: {0}")]
+    Unresolved(#[from] Unresolved),
     #[error(
         "multiple discovery or bootstrap flags are set. \
          Choose one of \"initial-cluster\", \"discovery-endpoints\" or \"discovery-srv\""

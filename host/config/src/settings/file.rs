@@ -43,6 +43,18 @@ const RENAMED: [(&str, &str); 10] = [
     ("discovery-auth-password", "discovery-password"),
 ];
 
+/// The flags, without `peer-`, that etcd reads only in the two groups for TLS.
+const TLS_FLAGS: [&str; 8] = [
+    "cert-file",
+    "key-file",
+    "client-cert-file",
+    "client-key-file",
+    "client-cert-auth",
+    "trusted-ca-file",
+    "auto-tls",
+    "skip-client-san-verification",
+];
+
 /// Flags that cannot be set in a file.
 const NO_KEYS: [&str; 8] = [
     "config-file",
@@ -63,6 +75,8 @@ enum ContentError {
     Yaml(String),
     #[error("invalid UTF-8")]
     NotUnicode,
+    #[error("invalid UTF-16")]
+    NotUtf16,
     #[error("it is not a mapping of keys to values; write `key: value`")]
     NotAMapping,
     #[error("line {0}: {1}")]
@@ -99,11 +113,26 @@ pub(super) fn read(path: &str) -> Result<(FlagValues, Vec<Notice>), ConfigError>
     Ok((given, notices))
 }
 
+/// Decodes UTF-8, or UTF-16 with a byte order mark, as Windows tools write it.
+fn decode(content: &[u8]) -> Result<String, ContentError> {
+    let utf16 = |unit: fn([u8; 2]) -> u16| match content.as_chunks() {
+        (units, []) => {
+            char::decode_utf16(units.iter().copied().map(unit)).collect::<Result<_, _>>().ok()
+        }
+        _ => None,
+    };
+    match content {
+        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes).ok_or(ContentError::NotUtf16),
+        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes).ok_or(ContentError::NotUtf16),
+        _ => str::from_utf8(content).map(str::to_owned).map_err(|error| {
+            let line = content[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
+            ContentError::NotUnicode.at(line as u64)
+        }),
+    }
+}
+
 fn parse(content: &[u8]) -> Result<(FlagValues, Vec<Notice>), ContentError> {
-    let text = std::str::from_utf8(content).map_err(|error| {
-        let line = content[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
-        ContentError::NotUnicode.at(line as u64)
-    })?;
+    let text = decode(content)?;
     let text = text.trim_start_matches('\u{feff}');
     let (mut given, mut notices) = (FlagValues::from_file(), Vec::new());
     let mut bytes = text.as_bytes();
@@ -127,7 +156,7 @@ fn parse(content: &[u8]) -> Result<(FlagValues, Vec<Notice>), ContentError> {
         let place = places.get(key);
         let written = if value.is_number() || value.is_boolean() { place } else { None };
         let written = written.and_then(|place| source_text(text, place));
-        let read = read_key(key, value, written.as_deref(), "", &mut given, &mut notices);
+        let read = read_key(key, value, written.as_deref(), None, &mut given, &mut notices);
         read.map_err(|error| match place {
             Some(place) => error.at(place.referenced.line()),
             None => error,
@@ -161,31 +190,62 @@ fn source_text(text: &str, place: &Spanned<Tree>) -> Option<String> {
     Some(text.chars().skip(start).take(length).collect()).filter(|text: &String| !text.is_empty())
 }
 
+/// `group` is the prefix of the enclosing group, if there is one.
 fn read_key(
     key: &str,
     value: &Tree,
     written: Option<&str>,
-    prefix: &str,
+    group: Option<&str>,
     given: &mut FlagValues,
     notices: &mut Vec<Notice>,
 ) -> Result<(), ContentError> {
+    let prefix = group.unwrap_or_default();
     let full = format!("{prefix}{}", key.to_ascii_lowercase());
     if let Some((_, prefix)) = GROUPS.iter().find(|(group, _)| *group == full) {
         return match value {
             Tree::Null => Ok(()),
-            Tree::Object(keys) => keys
-                .iter()
-                .try_for_each(|(key, value)| read_key(key, value, None, prefix, given, notices)),
+            Tree::Object(keys) => keys.iter().try_for_each(|(key, value)| {
+                read_key(key, value, None, Some(prefix), given, notices)
+            }),
             _ => Err(ContentError::Group(key.to_owned())),
         };
     }
     let renamed = RENAMED.iter().find(|(name, _)| *name == full);
     let name = renamed.map_or(full.as_str(), |(_, flag)| flag);
     match flags::find(name).filter(|flag| !NO_KEYS.contains(&flag.name)) {
-        Some(flag) => set(flag, value, written, given)?,
+        Some(flag) => {
+            set(flag, value, written, given)?;
+            if let Some(advice) = misplacement(flag.name, group)
+                && !value.is_null()
+            {
+                notices.push(Notice::StrayKey { key: key.to_owned(), advice });
+            }
+        }
         None => notices.push(Notice::UnknownKey { key: format!("{prefix}{key}") }),
     }
     Ok(())
+}
+
+/// What to do about a key that etcd would not read in this group.
+fn misplacement(flag: &str, group: Option<&str>) -> Option<&'static str> {
+    let is_tls = TLS_FLAGS.contains(&flag.strip_prefix("peer-").unwrap_or(flag))
+        || ["-allowed-cn", "-allowed-hostname"].iter().any(|end| flag.ends_with(end));
+    let is_in_group =
+        flag.starts_with("socket-") || ["discovery-token", "discovery-endpoints"].contains(&flag);
+    match group {
+        _ if flag.ends_with("-crl-file") => {
+            Some("remove it unless you want these certificates revoked")
+        }
+        None if is_tls && flag.starts_with("peer-") => {
+            Some("remove it, or use peer-transport-security")
+        }
+        None if is_tls => Some("remove it, or use client-transport-security"),
+        None if is_in_group => Some("remove it, or use socket-options or discovery-config"),
+        Some("") if !is_tls && !flag.starts_with("client-cert-") || flag.starts_with("peer-") => {
+            Some("remove it, or move it out of client-transport-security")
+        }
+        _ => None,
+    }
 }
 
 fn set(

@@ -176,6 +176,14 @@ pub(super) static FLAGS: &[Flag] = &[
          responses in flight. It does not enforce it. 0 means the container's (cgroup's) limit.",
     ),
     flag(
+        "client-threads",
+        Member,
+        Unsigned64,
+        "0",
+        "Number of threads that serve clients, up to 32. 0 means one per CPU that the container \
+         (cgroup) may use, up to 16, or fewer under low limits on memory or open files.",
+    ),
+    flag(
         "client-limits",
         Member,
         Text,
@@ -244,16 +252,16 @@ pub(super) static FLAGS: &[Flag] = &[
     flag(
         "max-txn-ops",
         Member,
-        Unsigned32,
+        Unsigned64,
         "128",
         "Maximum number of operations in one list of a transaction.",
     ),
     flag(
         "max-request-bytes",
         Member,
-        Unsigned32,
+        Unsigned64,
         "1572864",
-        "Maximum size of a client request in bytes, up to 66060288 (63 MiB).",
+        "Maximum size of a client request in bytes. More than 66060288 (63 MiB) counts as that.",
     ),
     Flag {
         shown_default: "4294967295",
@@ -390,7 +398,7 @@ pub(super) static FLAGS: &[Flag] = &[
     flag(
         "max-learners",
         Clustering,
-        Unsigned32,
+        Unsigned64,
         "1",
         "Maximum number of learners in the cluster. Replicas do not count.",
     ),
@@ -426,6 +434,14 @@ pub(super) static FLAGS: &[Flag] = &[
         Boolean,
         "false",
         "With --auto-join, replace members but never add one. Set it on all members.",
+    ),
+    flag(
+        "auto-join-new-address-delay",
+        Clustering,
+        Text,
+        "5m",
+        "With --auto-join, how long a member must be absent before one with its name and another \
+         peer URL replaces it: a duration, or 'never'. Set it on all members.",
     ),
     flag(
         "auto-join-replica",

@@ -61,7 +61,7 @@ pub use security::{
     AllowedNames, CIPHER_SUITES, CertificateFiles, NameKind, OwnCertificate, Security, SelfSigned,
     TlsProtocol, TlsVersion, TransportSecurity,
 };
-pub use url::{Url, UrlError};
+pub use url::{Unresolved, Url, UrlError};
 
 use crate::limits;
 use flags::DEFAULT_NAME;
@@ -165,6 +165,8 @@ pub struct Config {
     /// `None` disables it.
     pub archive: Option<ArchiveConfig>,
     pub caches: Caches,
+    /// With `None`, the number follows from the host.
+    pub client_threads: Option<usize>,
     /// Whether to set `SO_REUSEPORT`.
     pub reuse_port: bool,
     /// Whether to lock the process's memory with `mlockall`.
@@ -329,7 +331,12 @@ impl Config {
         notices.extend(deprecated::translate(&mut given));
         notices.extend(given.without_effect());
         ephemeral::imply(&mut given)?;
-        Ok(Invocation::Serve(Box::new(Config::check(&given, notices)?)))
+        let config = Config::check(&given, notices)?;
+        match config.check_peer_urls() {
+            // The server waits for the name, and can log that.
+            Ok(()) | Err(ConfigError::Unresolved(_)) => Ok(Invocation::Serve(Box::new(config))),
+            Err(error) => Err(error),
+        }
     }
 
     fn check(given: &FlagValues, mut notices: Vec<Notice>) -> Result<Config, ConfigError> {
@@ -340,18 +347,12 @@ impl Config {
         let advertise_client_urls = reachable(given, "advertise-client-urls")?;
         let (heartbeat_interval_ms, election_timeout_ms) = intervals(given)?;
         check_is_advertised(given)?;
-        let max_request_bytes = request_bytes(given)?;
         let name = text(given, "name");
         let discovery = Discovery::read(given)?;
         let data_dir = path(given, "data-dir").unwrap_or_else(|| format!("{name}.etcd").into());
         let has_data = has_data(&data_dir, path(given, "wal-dir").as_deref());
         let (initial_cluster, member_id, initial_cluster_is_given) =
             cluster_flags(given, &name, discovery.as_ref(), has_data, &mut notices)?;
-        // If the member joins or has data, the cluster already has its peer URLs, which may have
-        // been updated.
-        if cluster_state(given) == ClusterState::New && !data_dir.join("member").exists() {
-            check_peer_urls(&initial_cluster, &name, &advertise_peer_urls)?;
-        }
         let http = http_config(given)?;
         let listen_urls = ListenUrls::new(&listen_client_urls, &http, &listen_peer_urls);
         let security = Security::read(given, &listen_urls, &data_dir, &mut notices)?;
@@ -386,11 +387,17 @@ impl Config {
             maintenance: maintenance_config(given),
             archive: ArchiveConfig::read(given)?,
             caches: caches(given)?,
+            client_threads: client_threads(given, &mut notices),
             reuse_port: boolean(given, "socket-reuse-port"),
             mlock: boolean(given, "memory-mlock"),
             heartbeat_interval_ms,
             election_timeout_ms,
-            max_request_bytes,
+            max_request_bytes: at_most(
+                given,
+                "max-request-bytes",
+                limits::REQUEST_BYTES,
+                &mut notices,
+            ),
             max_txn_ops: unsigned32(given, "max-txn-ops"),
             client_limits: client_limits::parse(&text(given, "client-limits"))?,
             http,
@@ -399,6 +406,35 @@ impl Config {
             log,
             notices,
         })
+    }
+
+    /// Checks that a new member's peer URLs match in both flags. A host name matches the address that
+    /// it resolves to. Blocks on DNS.
+    ///
+    /// # Errors
+    /// They differ, or `Unresolved` if that is not known yet.
+    pub fn check_peer_urls(&self) -> Result<(), ConfigError> {
+        // If the member joins or has data, the cluster already has its peer URLs, which may have
+        // been updated.
+        if self.initial_cluster_state != ClusterState::New
+            || has_data(&self.data_dir, self.wal_dir.as_deref())
+        {
+            return Ok(());
+        }
+        let own = self.initial_cluster.member(&self.name);
+        let in_cluster = own.map_or(&[][..], |member| &member.peer_urls);
+        if Url::same_addresses(in_cluster, &self.advertise_peer_urls)? {
+            return Ok(());
+        }
+        Err(ConfigError::PeerUrls {
+            name: self.name.clone(),
+            in_cluster: url::join(in_cluster),
+            advertised: url::join(&self.advertise_peer_urls),
+        })
+    }
+
+    pub fn election_timeout(&self) -> Duration {
+        Duration::from_millis(self.election_timeout_ms.into())
     }
 
     /// The quota in bytes, or `None` if it is disabled.
@@ -519,9 +555,20 @@ fn maintenance_config(given: &FlagValues) -> MaintenanceConfig {
     }
 }
 
-fn request_bytes(given: &FlagValues) -> Result<u32, ConfigError> {
-    let (bytes, most) = (unsigned32(given, "max-request-bytes"), limits::REQUEST_BYTES);
-    if bytes > most { Err(ConfigError::RequestBytes { bytes, most }) } else { Ok(bytes) }
+/// The value of a flag that sets a ceiling. One that is too generous is lowered, with a warning.
+fn at_most(given: &FlagValues, flag: &'static str, most: u32, notices: &mut Vec<Notice>) -> u32 {
+    let value = unsigned(given, flag);
+    if value > most.into() {
+        notices.push(Notice::Lowered { flag, given: value, taken: most });
+    }
+    unsigned32(given, flag).min(most)
+}
+
+fn client_threads(given: &FlagValues, notices: &mut Vec<Notice>) -> Option<usize> {
+    match at_most(given, "client-threads", limits::MAX_CLIENT_THREADS as u32, notices) {
+        0 => None,
+        threads => Some(threads as usize),
+    }
 }
 
 fn caches(given: &FlagValues) -> Result<Caches, ConfigError> {
@@ -555,17 +602,18 @@ fn cluster_state(given: &FlagValues) -> ClusterState {
     }
 }
 
-/// Whether the member has a Raft log, of Instar or of etcd. A first start of etcd that fails leaves
-/// only `member/snap` and `member/wal.tmp`.
+/// Whether the member has files of Instar, or a Raft log of etcd. A first start of etcd that fails
+/// leaves only `member/snap` and `member/wal.tmp`, and an installer may create empty directories.
 fn has_data(data_dir: &Path, wal_dir: Option<&Path>) -> bool {
     let has_log = |directory: &Path| {
         let mut entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-        let is_no_log =
-            |name: OsString| ["snap", "wal.tmp", "lost+found"].iter().any(|it| name == *it);
-        entries.any(|entry| !is_no_log(entry.file_name()))
+        entries.any(|entry| entry.path().extension().is_some_and(|it| it == "wal"))
     };
     let member = data_dir.join("member");
-    has_log(&member) || member.exists() && wal_dir.is_some_and(has_log)
+    member.join("identity").exists()
+        || has_log(&member)
+        || has_log(&member.join("wal"))
+        || member.exists() && wal_dir.is_some_and(has_log)
 }
 
 /// Returns the initial cluster, this member's ID in it, and whether `--initial-cluster` gave it.
@@ -630,30 +678,6 @@ fn initial_cluster(
     Ok((cluster, id))
 }
 
-/// Checks that a new member's peer URLs match in both flags. A host name matches the address that
-/// it resolves to.
-fn check_peer_urls(
-    cluster: &InitialCluster,
-    name: &str,
-    advertised: &[Url],
-) -> Result<(), ConfigError> {
-    let in_cluster = cluster.member(name).map_or(&[][..], |member| &member.peer_urls);
-    let covers = |urls: &[Url], others: &[Url], same: fn(&Url, &Url) -> bool| {
-        urls.iter().all(|url| others.iter().any(|other| same(url, other)))
-    };
-    let are_same =
-        |same| covers(in_cluster, advertised, same) && covers(advertised, in_cluster, same);
-    // Resolve names only if the URLs differ as text.
-    if are_same(Url::same_place) || are_same(Url::same_address) {
-        return Ok(());
-    }
-    Err(ConfigError::PeerUrls {
-        name: name.to_owned(),
-        in_cluster: url::join(in_cluster),
-        advertised: url::join(advertised),
-    })
-}
-
 /// Checks that `--listen-client-urls` comes with `--advertise-client-urls`.
 fn check_is_advertised(given: &FlagValues) -> Result<(), ConfigError> {
     let is_listening = given.is_set("listen-client-urls") && !given.is_from_file();
@@ -708,7 +732,7 @@ fn log_config(given: &FlagValues) -> Result<LogConfig, ConfigError> {
         .map(|name| match name {
             "default" | "stderr" | "systemd/journal" => LogOutput::Stderr,
             "stdout" => LogOutput::Stdout,
-            path => LogOutput::File(path.into()),
+            path => LogOutput::File(url::file_path(path)),
         })
         .collect();
     if outputs.is_empty() {

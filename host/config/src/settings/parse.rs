@@ -49,6 +49,10 @@ pub enum Notice {
     IgnoredSyntaxError { reason: String },
     /// A key in the file that matches no flag.
     UnknownKey { key: String },
+    /// A key in the file that takes effect, although etcd ignores it in that place.
+    StrayKey { key: String, advice: &'static str },
+    /// A ceiling above what Instar supports.
+    Lowered { flag: &'static str, given: u64, taken: u32 },
     /// A URL without TLS, although its side (`client` or `peer`) has a certificate.
     Insecure { side: &'static str, url: String },
     /// A URL without TLS, although `flag` allows only certain certificates on its side.
@@ -271,7 +275,7 @@ pub(super) fn unsigned(given: &FlagValues, flag: &str) -> u64 {
     }
 }
 
-/// For a flag of kind `Unsigned32`.
+/// A greater value counts as the greatest.
 pub(super) fn unsigned32(given: &FlagValues, flag: &str) -> u32 {
     u32::try_from(unsigned(given, flag)).unwrap_or(u32::MAX)
 }

@@ -4,6 +4,7 @@ mod client_certificate;
 mod config_file;
 mod flags_page;
 mod older_etcd;
+mod unusual_values;
 
 use super::*;
 
@@ -344,10 +345,6 @@ fn invalid_configuration_is_rejected() {
             &["--log-outputs=default,stdout"],
             "--log-outputs cannot combine `default` with other outputs",
         ),
-        (
-            &["--max-request-bytes=4294967295"],
-            "--max-request-bytes[4294967295] is too large; it can be at most 66060288",
-        ),
     ] {
         assert_eq!(rejection(arguments), (message.to_owned(), 1), "{arguments:?}");
     }
@@ -378,6 +375,8 @@ fn peer_urls_must_match_only_for_a_new_member() {
     let arguments = [flags[0], flags[1], &data_dir];
     assert!(rejection(&arguments).0.starts_with("--initial-cluster has http://127.0.0.1:1"));
     std::fs::create_dir(directory.path().join("member")).unwrap();
+    assert!(read(&arguments, &[]).is_err(), "an installer has made the directory");
+    std::fs::write(directory.path().join("member/identity"), "").unwrap();
     assert_eq!(config(&arguments).initial_cluster.members[0].peer_urls[0].port(), 1);
 }
 

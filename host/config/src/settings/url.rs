@@ -1,8 +1,12 @@
 //! URLs in etcd's flag syntax: only a scheme, host and port, or the path of a unix socket.
 
+use std::ffi::OsString;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
-use std::path::Path;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+
+use percent_encoding::percent_decode_str;
 
 /// A URL of a member: `http://host:port`, `unix://path`, or one of these with TLS, `https://` and
 /// `unixs://`.
@@ -34,6 +38,14 @@ pub enum UrlError {
     Port(String),
 }
 
+/// A host name that has no address, at least for now.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("failed to resolve {host} ({reason})")]
+pub struct Unresolved {
+    host: String,
+    reason: String,
+}
+
 impl Url {
     /// Whether only processes on this host can reach it.
     pub fn is_loopback(&self) -> bool {
@@ -56,16 +68,11 @@ impl Url {
             _ => return Err(UrlError::Scheme(owned())),
         };
         if is_socket {
-            return match rest.strip_prefix("//") {
-                Some(path) if !path.is_empty() => Ok(Url {
-                    text: format!("{scheme}://{path}"),
-                    host: String::new(),
-                    port: 0,
-                    is_socket,
-                    is_secure,
-                }),
-                _ => Err(UrlError::UnixSocket(owned())),
-            };
+            if !rest.starts_with('/') || rest == "//" {
+                return Err(UrlError::UnixSocket(owned()));
+            }
+            let text = format!("{scheme}:{rest}");
+            return Ok(Url { text, host: String::new(), port: 0, is_socket, is_secure });
         }
         let rest = rest.strip_prefix("//").ok_or_else(|| UrlError::Address(owned()))?;
         let (address, tail) = match rest.find(['/', '?', '#']) {
@@ -81,6 +88,16 @@ impl Url {
         let port = port.ok_or_else(|| UrlError::Port(owned()))?;
         let text = format!("{scheme}://{address}");
         Ok(Url { text, host: host.replacen("%25", "%", 1), port, is_socket, is_secure })
+    }
+
+    /// Parses the URLs of a member, and skips invalid ones.
+    pub fn parse_valid(texts: &[String]) -> Vec<Url> {
+        texts.iter().filter_map(|text| Url::parse(text).ok()).collect()
+    }
+
+    /// Whether a connection needs a lookup.
+    pub fn has_host_name(&self) -> bool {
+        !self.is_socket && self.host.parse::<IpAddr>().is_err()
     }
 
     /// Whether the scheme uses TLS.
@@ -105,8 +122,8 @@ impl Url {
 
     /// The path, if this is a unix socket.
     pub fn socket_path(&self) -> Option<&Path> {
-        let path = self.text.split_once("://").map(|(_, path)| Path::new(path));
-        if self.is_socket { path } else { None }
+        let (_, rest) = self.text.split_once(':')?;
+        if self.is_socket { Some(Path::new(rest.strip_prefix("//").unwrap_or(rest))) } else { None }
     }
 
     /// The address to listen on. Returns `None` unless the host is an IP address or `localhost`
@@ -129,14 +146,49 @@ impl Url {
         self.is_secure == other.is_secure && named(self) == named(other)
     }
 
-    /// Like `same_place`, but resolves host names. Blocks on DNS.
-    pub fn same_address(&self, other: &Url) -> bool {
-        let addresses = |url: &Url| -> Vec<SocketAddr> {
-            (url.host(), url.port()).to_socket_addrs().map(Iterator::collect).unwrap_or_default()
+    /// Whether two lists have the same places, in any order.
+    pub fn same_places(some: &[Url], others: &[Url]) -> bool {
+        are_same(some, others, Url::same_place)
+    }
+
+    /// Like `same_places`, but resolves the host names if the lists differ as text. Blocks on DNS.
+    ///
+    /// # Errors
+    /// A name does not resolve.
+    pub fn same_addresses(some: &[Url], others: &[Url]) -> Result<bool, Unresolved> {
+        if Url::same_places(some, others) {
+            return Ok(true);
+        }
+        let could_match = |one: &Url, other: &Url| {
+            !one.is_socket && (one.port, one.is_secure) == (other.port, other.is_secure)
         };
-        let others = addresses(other);
-        self.is_secure == other.is_secure
-            && addresses(self).iter().any(|address| others.contains(address))
+        if !are_same(some, others, could_match) {
+            return Ok(false);
+        }
+        let resolve = |url: &Url| match (url.host(), url.port).to_socket_addrs() {
+            Ok(found) => Ok(Vec::from_iter(found.map(|address| (address, url.is_secure)))),
+            Err(error) => Err(Unresolved { host: url.host.clone(), reason: error.to_string() }),
+        };
+        let resolve_all = |urls: &[Url]| urls.iter().map(resolve).collect::<Result<Vec<_>, _>>();
+        let (some, others) = (resolve_all(some)?, resolve_all(others)?);
+        Ok(are_same(&some, &others, |one, other| one.iter().any(|it| other.contains(it))))
+    }
+}
+
+fn are_same<T>(some: &[T], others: &[T], is_same: impl Fn(&T, &T) -> bool) -> bool {
+    let covers = |some: &[T], others: &[T]| {
+        some.iter().all(|one| others.iter().any(|other| is_same(one, other)))
+    };
+    covers(some, others) && covers(others, some)
+}
+
+/// The path of a `file:` URL. Any other text is a path already.
+pub(super) fn file_path(text: &str) -> PathBuf {
+    let starts = ["file://localhost", "file://", "file:"];
+    let mut paths = starts.iter().filter_map(|start| text.strip_prefix(start));
+    match paths.find(|path| path.starts_with('/')) {
+        Some(path) => OsString::from_vec(percent_decode_str(path).collect()).into(),
+        None => text.into(),
     }
 }
 
@@ -206,6 +258,7 @@ mod tests {
         let socket = Url::parse("unix://localhost:1").unwrap();
         assert_eq!(socket.socket_path(), Some(Path::new("localhost:1")));
         assert_eq!((socket.as_str(), socket.bind_address()), ("unix://localhost:1", None));
+        assert_eq!(Url::parse("unix:/run/x").unwrap().socket_path(), Some(Path::new("/run/x")));
         let secure = ["HTTPS://a:1", "unixs:///run/x"].map(|text| Url::parse(text).unwrap());
         assert_eq!(secure.each_ref().map(Url::as_str), ["https://a:1", "unixs:///run/x"]);
         assert!(secure.iter().all(Url::is_secure) && !socket.is_secure());

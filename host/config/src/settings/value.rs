@@ -110,9 +110,10 @@ impl Kind {
             Kind::Signed64 => parse_signed(text).map(Value::Signed),
             Kind::Urls if text.is_empty() => Ok(Value::Urls(Vec::new())),
             // Go accepts negative durations, but no flag has a use for them.
+            // etcd accepts a negative duration, and treats it like 0.
             Kind::Duration => parse_duration(text)
                 .ok()
-                .and_then(|nanoseconds| u64::try_from(nanoseconds).ok())
+                .map(|nanoseconds| nanoseconds.max(0).unsigned_abs())
                 .map(|nanoseconds| Value::Duration(std::time::Duration::from_nanos(nanoseconds)))
                 .ok_or(Problem::Syntax),
             Kind::Origins => url::check_origins(text)

@@ -30,6 +30,8 @@ use super::tls::Tls;
 const REGISTRY: &str = "/_etcd/registry";
 /// gRPC clients never ping more often, and etcd disconnects those that do.
 const MIN_PING_INTERVAL: Duration = Duration::from_secs(10);
+/// glibc's resolver needs over 10 s if only the last of its three name servers responds.
+const LOOKUP_ALLOWANCE: Duration = Duration::from_secs(15);
 const REQUEST_TIMEOUT: &str = "--discovery-request-timeout";
 /// The backoff is at most 2 to this power, in seconds, as in etcd.
 const MAX_BACKOFF_EXPONENT: usize = 8;
@@ -127,6 +129,7 @@ fn endpoint(
     };
     let endpoint = Endpoint::from_shared(format!("{scheme}://{target}"))
         .map_err(|error| invalid(root_cause(&error)))?
+        .connect_timeout(registry.dial_timeout)
         .http2_keep_alive_interval(registry.keepalive_time.max(MIN_PING_INTERVAL))
         .keep_alive_timeout(registry.keepalive_timeout);
     let secured = match (scheme, tls) {
@@ -266,7 +269,9 @@ impl Service {
         endpoint: &Endpoint,
         registry: &RegistryDiscovery,
     ) -> Result<Self, AttemptError> {
-        let channel = match tokio::time::timeout(registry.dial_timeout, endpoint.connect()).await {
+        // The endpoint limits the TCP handshake. This limit also covers the lookup and TLS.
+        let limit = registry.dial_timeout.saturating_add(LOOKUP_ALLOWANCE);
+        let channel = match tokio::time::timeout(limit, endpoint.connect()).await {
             Ok(Ok(channel)) => channel,
             Ok(Err(error)) => return Err(AttemptError::Transient(root_cause(&error))),
             Err(_) => return Err(AttemptError::timed_out("--discovery-dial-timeout")),

@@ -14,7 +14,7 @@ mod tests;
 use std::io;
 use std::net::SocketAddr;
 
-pub use dial::{connect, first_to_connect};
+pub use dial::{Address, connect, first_to_connect, resolve};
 pub use listen::{Accepting, Listening, SocketFile};
 use socket2::{SockRef, TcpKeepalive};
 pub use stream::Stream;

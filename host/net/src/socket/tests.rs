@@ -15,7 +15,8 @@ fn has_ipv6() -> bool {
 
 /// Connects to the socket through this URL. Returns the client's end and the server's.
 async fn pair(socket: &Accepting, url: &str) -> (Stream, Stream) {
-    let near = connect(&Url::parse(url).expect("a URL"), None).await.expect(url);
+    let addresses = resolve(&Url::parse(url).expect("a URL")).await.expect(url);
+    let near = first_to_connect(addresses.iter().map(|it| connect(it, None))).await.expect(url);
     (near, socket.accept().await.expect("a connection"))
 }
 
@@ -79,8 +80,9 @@ async fn later_address_is_used_if_earlier_ones_fail_or_hang() {
     let attempts = [failed(ErrorKind::ConnectionRefused), pending().boxed(), ready(Ok(3)).boxed()];
     assert_eq!(first_to_connect(attempts).await.expect("the third connects"), 3);
     let attempts = [failed(ErrorKind::ConnectionRefused), failed(ErrorKind::NetworkUnreachable)];
-    let error = first_to_connect(attempts).await.expect_err("none connects");
-    assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
+    let errors = first_to_connect(attempts).await.expect_err("none connects");
+    let kinds = Vec::from_iter(errors.iter().map(io::Error::kind));
+    assert_eq!(kinds, [ErrorKind::ConnectionRefused, ErrorKind::NetworkUnreachable]);
 }
 
 #[test]

@@ -83,11 +83,9 @@ impl Acceptor {
         stream: S,
         remote: Option<SocketAddr>,
     ) -> Option<ServerStream<S>> {
-        let handshake = timeout(limits::TLS_HANDSHAKE, self.handshake(stream, remote));
-        let error = match handshake.await {
-            Ok(Ok(stream)) => return Some(ServerStream::Secured(stream)),
-            Ok(Err(error)) => error,
-            Err(_) => io::ErrorKind::TimedOut.into(),
+        let error = match self.handshake(stream, remote).await {
+            Ok(stream) => return Some(ServerStream::Secured(stream)),
+            Err(error) => error,
         };
         let remote = remote.map_or_else(String::new, |remote| remote.to_string());
         let endpoint = self.endpoint;
@@ -106,9 +104,11 @@ impl Acceptor {
         remote: Option<SocketAddr>,
     ) -> io::Result<Box<TlsStream<S>>> {
         let config = self.config.current().map_err(io::Error::other)?;
-        let stream = Box::new(TlsAcceptor::from(config).accept(stream).await?);
+        let handshake = timeout(limits::TLS_HANDSHAKE, TlsAcceptor::from(config).accept(stream));
+        let stream = Box::new(handshake.await??);
         let presented = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         if let (true, Some(presented), Some(remote)) = (self.checks_addresses, presented, remote) {
+            // The certificate is trusted, so its lookups get the time that the resolver allows.
             check_address(presented, remote.ip().to_canonical()).await.map_err(io::Error::other)?;
         }
         Ok(stream)

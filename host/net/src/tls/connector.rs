@@ -4,12 +4,14 @@ use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use instar_config::{AllowedNames, CertificateFiles, OwnCertificate, TransportSecurity, Url};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
@@ -18,6 +20,7 @@ use super::names::Rules;
 use super::reload::Watched;
 use super::trusted::ServerVerifier;
 use super::{CertificateError, files, protocol};
+use crate::socket::{self, Address};
 
 /// Opens TLS connections to peers.
 #[derive(Debug)]
@@ -47,21 +50,41 @@ impl Connector {
         Ok(Connector { config })
     }
 
-    /// Connects to a URL from the address `source`, with TLS if its scheme says so.
+    /// Resolves a URL, and [opens](Self::open) the first of its addresses that responds.
     ///
     /// # Errors
-    /// The peer cannot be reached, or the TLS handshake fails.
+    /// That of the lookup, or of the first address.
     pub async fn dial(
         &self,
         url: &Url,
         source: Option<IpAddr>,
+        round_trip_timeout: Duration,
     ) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>> {
-        let stream = crate::socket::connect(url, source).await?;
-        Ok(if url.is_secure() {
-            Either::Left(self.connect(server_name(url), stream).await?)
-        } else {
-            Either::Right(stream)
-        })
+        let open = |address| self.open(url, address, source, round_trip_timeout);
+        let attempts = Vec::from_iter(socket::resolve(url).await?.into_iter().map(open));
+        let opened = socket::first_to_connect(attempts).await;
+        let no_address = || io::ErrorKind::AddrNotAvailable.into();
+        opened.map_err(|errors| errors.into_iter().next().unwrap_or_else(no_address))
+    }
+
+    /// Connects to one address of a URL from the address `source`, with TLS if the scheme says so.
+    ///
+    /// # Errors
+    /// The peer cannot be reached, or the TLS handshake fails.
+    pub async fn open(
+        &self,
+        url: &Url,
+        address: Address,
+        source: Option<IpAddr>,
+        round_trip_timeout: Duration,
+    ) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>> {
+        let stream = timeout(round_trip_timeout, socket::connect(&address, source)).await??;
+        if !url.is_secure() {
+            return Ok(Either::Right(stream));
+        }
+        // TLS 1.2 takes two round trips.
+        let handshake = timeout(round_trip_timeout * 2, self.connect(server_name(url), stream));
+        Ok(Either::Left(handshake.await??))
     }
 
     /// Performs the handshake with a peer, whose certificate must be valid for `host`.
@@ -77,6 +100,12 @@ impl Connector {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         TlsConnector::from(config).connect(name, stream).await
     }
+}
+
+/// Whether a handshake has failed because the server does not offer HTTP/2.
+pub fn lacks_http2(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(cause, Some(Error::AlertReceived(rustls::AlertDescription::NoApplicationProtocol)))
 }
 
 /// The name that the peer's certificate must have: the host without an IPv6 zone. For a Unix socket

@@ -28,7 +28,7 @@ use std::io;
 use std::path::PathBuf;
 
 pub use acceptor::Acceptor;
-pub use connector::Connector;
+pub use connector::{Connector, lacks_http2};
 pub use expiry::CertificateFile;
 pub use keys::PairError;
 pub(crate) use keys::check_pair;

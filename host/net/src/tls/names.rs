@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use futures_util::{StreamExt, stream};
 use instar_config::{AllowedNames, NameKind, TransportSecurity};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{CertificateError as Rejection, Error, OtherError};
@@ -220,8 +221,10 @@ pub(super) async fn check_address(
     if is_for_all || names.addresses.contains(&address) {
         return Ok(());
     }
-    for host in names.hosts.iter().filter(|host| !host.starts_with("*.")) {
-        let found = tokio::net::lookup_host((host.as_str(), 0)).await;
+    let hosts = names.hosts.iter().filter(|host| !host.starts_with("*."));
+    let lookups = Vec::from_iter(hosts.map(|host| tokio::net::lookup_host((host.clone(), 0))));
+    let mut lookups = stream::iter(lookups).buffer_unordered(crate::limits::CONCURRENT_LOOKUPS);
+    while let Some(found) = lookups.next().await {
         if found.is_ok_and(|mut found| found.any(|found| found.ip().to_canonical() == address)) {
             return Ok(());
         }

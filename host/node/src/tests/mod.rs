@@ -148,9 +148,13 @@ impl TestCluster {
                 auto_join: None,
                 change_policy: ChangePolicy { strict: true, max_learners: 1 },
                 force_new_cluster: false,
-                connector: instar_raft::PeerConnector::new(&Default::default(), None)
-                    .unwrap()
-                    .into(),
+                connector: instar_raft::PeerConnector::new(
+                    &Default::default(),
+                    None,
+                    Duration::ZERO,
+                )
+                .unwrap()
+                .into(),
             };
             TestMember {
                 options: Box::new(options),

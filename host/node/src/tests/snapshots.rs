@@ -53,7 +53,8 @@ impl TestCluster {
         sender.runtime.spawn(async move {
             let id = to as u64 + 1;
             let member = node.status.members.latest().get_node(&id).expect("a member").clone();
-            let mut network = Network::new(node.raft.peers().clone(), Arc::default());
+            let (tunnel_ends, _) = tokio::sync::mpsc::channel(1);
+            let mut network = Network::new(node.raft.peers().clone(), Arc::default(), tunnel_ends);
             let mut connection = network.new_snapshot_client(id, &member).await;
             let deadline = Instant::now() + TIMEOUT;
             // A snapshot is refused while the receiver is syncing its log, and openraft repeats it.

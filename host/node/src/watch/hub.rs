@@ -56,8 +56,21 @@ impl Hub {
         let revision = feed.revision();
         let prefix_filter = feed.filter(number);
         let max_recent_bytes = Caches::default().watch_bytes();
-        let state = State { revision, prefix_filter, max_recent_bytes, ..State::default() };
+        let max_waiting_bytes = limits::WATCH_QUEUES_BYTES;
+        let state = State {
+            revision,
+            prefix_filter,
+            max_recent_bytes,
+            max_waiting_bytes,
+            ..State::default()
+        };
         Hub { feed, number, state: Mutex::new(state), lagging: Notify::new(), page_cache }
+    }
+
+    /// Lowers the size of all streams' send queues.
+    pub fn with_queue_bytes(self, bytes: usize) -> Hub {
+        self.lock().max_waiting_bytes = bytes.min(limits::WATCH_QUEUES_BYTES);
+        self
     }
 
     /// Sets the size of the recent events that are kept for slightly lagging watchers.
@@ -110,7 +123,7 @@ impl Hub {
         let mut state = self.lock();
         state.last_stream += 1;
         let number = state.last_stream;
-        let stream = Stream::new(Outbox::new(&state.waiting_bytes));
+        let stream = Stream::new(Outbox::new(&state.waiting_bytes, state.max_waiting_bytes));
         state.streams.insert(number, stream);
         metrics().watches.streams.inc();
         WatchStream { hub: self, number }
@@ -307,6 +320,7 @@ pub(super) struct State {
     pub(super) key_bytes: usize,
     /// Bytes waiting for the clients of all streams.
     pub(super) waiting_bytes: Arc<AtomicUsize>,
+    max_waiting_bytes: usize,
 }
 
 impl State {

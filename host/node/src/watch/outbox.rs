@@ -81,6 +81,7 @@ impl std::fmt::Debug for dyn Shortcut {
 struct Waiting {
     own: usize,
     all: Arc<AtomicUsize>,
+    budget: usize,
 }
 
 impl Waiting {
@@ -94,7 +95,7 @@ impl Waiting {
     fn limit(&self) -> usize {
         let others = self.all.load(Ordering::Relaxed) - self.own;
         let least = tunable!(limits::WATCH_STREAM_MIN_BYTES);
-        limits::fair_share(limits::WATCH_QUEUES_BYTES, others, least)
+        limits::fair_share(self.budget, others, least)
             .min(tunable!(limits::WATCH_STREAM_QUEUE_BYTES))
     }
 }
@@ -122,8 +123,8 @@ pub struct Outbox {
 
 impl Outbox {
     /// `all_waiting` counts the waiting bytes of all streams of the hub.
-    pub fn new(all_waiting: &Arc<AtomicUsize>) -> Outbox {
-        let waiting = Waiting { own: 0, all: all_waiting.clone() };
+    pub fn new(all_waiting: &Arc<AtomicUsize>, budget: usize) -> Outbox {
+        let waiting = Waiting { own: 0, all: all_waiting.clone(), budget };
         Outbox { waiting, ..Outbox::default() }
     }
 

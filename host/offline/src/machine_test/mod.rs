@@ -143,7 +143,7 @@ impl Suite {
         report: &mut dyn FnMut(Checked) -> io::Result<()>,
     ) -> Result<(), MachineTestError> {
         let mut report = |name, result| report(Checked::new(name, result));
-        let machines = match self.runtime.load(component) {
+        let machines = match self.runtime.load_new(component) {
             Err(error) if error.is_local() => return Err(error.into()),
             loaded => loaded.map_err(Failed::from).and_then(|loaded| self.activated(&loaded)),
         };

@@ -108,7 +108,7 @@ impl Harness {
             ModuleTestError::File { path, error }
         })?;
         let telemetry = Arc::<Telemetry>::default();
-        let module = runtime.load_module(&component, &telemetry)?;
+        let module = runtime.load_new_module(&component, &telemetry)?;
         let machine = runtime.load(BUILT_IN)?.in_environment(Environment::NEWEST);
         runtime.sweep(|digest| [machine.digest(), module.digest()].contains(digest));
         Ok(Self { machine, module, telemetry })

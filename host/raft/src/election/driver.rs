@@ -26,7 +26,7 @@ use crate::log::store::LogStore;
 use crate::reconfigure::changer::MembershipChanger;
 use crate::state_machine::Raft;
 use crate::status::MemberStatus;
-use crate::transport::client::Peers;
+use crate::transport::client::{PeerError, Peers};
 use crate::types::{TypeConfig, Vote, priority};
 
 /// An ID that no member has.
@@ -120,6 +120,7 @@ impl Elections {
         }
         self.timer().heard_leader(Instant::now());
         self.status.leader.record_contact(Duration::ZERO);
+        self.status.leader.note_reached();
         Ok(())
     }
 
@@ -399,7 +400,8 @@ impl Elections {
         for _ in 0..CRASH_PROBES {
             let probe = self.peers.digests(member_id, &[]);
             match tokio::time::timeout(self.timing.election_timeout, probe).await {
-                Ok(Err(error)) if error.was_never_sent() => return true,
+                Ok(Err(PeerError::Unknown(_))) => return true,
+                Ok(Err(error)) if error.is_refused() => return true,
                 Ok(Err(_)) => tokio::time::sleep(CRASH_PROBE_INTERVAL).await,
                 Ok(Ok(_)) | Err(_) => return false,
             }

@@ -12,6 +12,7 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
 use super::place::{self, Place};
+use super::survey::Survey;
 use crate::limits;
 use crate::log::store::LogStore;
 use crate::peer_service::PeerHandler;
@@ -24,7 +25,7 @@ const ONLY_REPLACES: &str = "the leader runs with --auto-join-replace-only, and 
     member's name; if this is the right cluster, run `instarctl member add`";
 
 pub struct Admission {
-    /// `None` if this member runs without the flag, and so admits no member while it leads.
+    /// `None` if this member runs without the flag, and so admits only members that were added.
     pub settings: Option<AutoJoin>,
     pub leader: LeaderClient,
     pub changer: Arc<MembershipChanger>,
@@ -79,7 +80,13 @@ impl Admission {
 
     fn response(&self, outcome: Outcome) -> pb::JoinResponse {
         let cluster_id = self.peers().cluster_id();
-        pb::JoinResponse { outcome: outcome.into(), cluster_id, ..pb::JoinResponse::default() }
+        let member_id = self.peers().own_id();
+        pb::JoinResponse {
+            outcome: outcome.into(),
+            cluster_id,
+            member_id,
+            ..pb::JoinResponse::default()
+        }
     }
 
     async fn admit(
@@ -87,9 +94,14 @@ impl Admission {
         request: &pb::JoinRequest,
         joiner: &MemberAttributes,
     ) -> Result<pb::JoinResponse, Refusal> {
-        let settings = self.settings.as_ref().ok_or("the leader runs without --auto-join")?;
-        if settings.token != request.token {
-            return Err("the leader has another --initial-cluster-token".into());
+        let settings = match &self.settings {
+            None => Err("the leader runs without --auto-join"),
+            Some(settings) if settings.token == request.token => Ok(settings),
+            Some(_) => Err("the leader has another --initial-cluster-token"),
+        };
+        // A survey sends a wrong token on purpose, and expects no place.
+        if request.expected_member_id.is_none() {
+            settings?;
         }
         let cluster = self.handler.join_requirements()?;
         if !cluster.environment.is_empty() && !joiner.environments.contains(&cluster.environment) {
@@ -104,13 +116,14 @@ impl Admission {
         }
         let member_id = self.give_place(settings, request, joiner).await?;
         let first_machine = cluster.first_machine;
-        Ok(pb::JoinResponse { member_id, first_machine, ..self.response(Outcome::Joined) })
+        let reason = settings.err().unwrap_or_default().to_owned();
+        Ok(pb::JoinResponse { member_id, first_machine, reason, ..self.response(Outcome::Joined) })
     }
 
-    /// Returns the member's ID.
+    /// Returns the member's ID. Without `settings`, it gets only a place that an operator has added.
     async fn give_place(
         &self,
-        settings: &AutoJoin,
+        settings: Result<&AutoJoin, &'static str>,
         request: &pb::JoinRequest,
         joiner: &MemberAttributes,
     ) -> Result<u64, Refusal> {
@@ -118,7 +131,10 @@ impl Admission {
         let confirmed = self.leader.leadership_check().confirm().await;
         let status = self.peers().status();
         status.indices.wait_applied(confirmed.ok_or("the leader has no quorum")?.index).await;
-        let place = place::find(status.members.applied().stored.membership(), joiner)?;
+        let applied = status.members.applied();
+        let place = place::find(applied.stored.membership(), joiner)?;
+        let known = applied.stored.get_node(&place.member_id());
+        let urls = known.map_or(&[][..], |member| &member.attributes().peer_urls);
         match place {
             Place::Joined(id) => return Ok(id),
             _ if request.expected_member_id.is_some_and(|id| id != place.member_id()) => {
@@ -127,14 +143,18 @@ impl Admission {
             Place::New if request.only_replaces && !request.is_replica => {
                 return Err(Refusal::NotAMember);
             }
-            Place::New if settings.only_replaces => return Err(ONLY_REPLACES.into()),
+            Place::New if settings?.only_replaces => return Err(ONLY_REPLACES.into()),
             Place::New if request.is_replica && !self.has_replicas() => {
                 return Err("replicas need a finalised upgrade".into());
             }
             Place::Replaces(id) | Place::Added(id) if self.answers(id).await => {
                 return Err(Refusal::StillAnswers(id));
             }
-            _ => {}
+            Place::Added(_) if urls.iter().any(|url| joiner.peer_urls.contains(url)) => {}
+            Place::Replaces(id) | Place::Added(id) => {
+                self.check_address(settings?, request, id, urls).await?;
+            }
+            Place::New => {}
         }
         let new_id = rand::random_range(1..=u64::MAX);
         let attempt = self.changer.change_with(|current| {
@@ -164,6 +184,44 @@ impl Admission {
         Ok(id)
     }
 
+    /// A joiner that answers at a member's `urls` shows that the member is gone. Any other may have a
+    /// copy of the configuration of a member that is only restarting.
+    async fn check_address(
+        &self,
+        settings: &AutoJoin,
+        request: &pb::JoinRequest,
+        member_id: u64,
+        urls: &[String],
+    ) -> Result<(), Refusal> {
+        let mut claimed = request.member.iter().flat_map(|joiner| &joiner.peer_urls);
+        let claims_same_urls = claimed.all(|url| urls.contains(url));
+        let connector = self.peers().connector().clone();
+        let survey = Survey { connector, request: request.clone(), needs_machine: false };
+        // Before 0.5.0, a joiner neither expects a place nor identifies itself in its responses.
+        if claims_same_urls && request.expected_member_id.is_none()
+            || survey.finds_itself(&Url::parse_valid(urls)).await
+        {
+            return Ok(());
+        }
+        let urls = urls.join(",");
+        let remedy = "If that member is gone for good, run `instarctl member update` to give it this \
+                      one's peer URLs";
+        Err(Refusal::NotNow(match settings.new_address_delay {
+            _ if claims_same_urls => format!(
+                "the leader does not reach this member at {urls}; check that this host has that address"
+            ),
+            Some(delay) if self.peers().state(member_id).absence() >= Some(delay) => return Ok(()),
+            Some(delay) => format!(
+                "member {member_id:x} at {urls} has this member's name, and is replaced from another \
+                 address only once it has been absent for {delay:?}. {remedy}"
+            ),
+            None => format!(
+                "member {member_id:x} at {urls} has this member's name, and the leader runs with \
+                 --auto-join-new-address-delay=never. {remedy}"
+            ),
+        }))
+    }
+
     fn has_replicas(&self) -> bool {
         self.handler.environment().is_some_and(|it| it.rules().has_placement)
     }
@@ -174,7 +232,7 @@ impl Admission {
             return true;
         }
         !Bug::LiveMemberReplaced.is_planted()
-            && peers.ping(id, peers.election_timeout() * 2).await.is_ok()
+            && peers.ping(id, peers.timeout_for(id, peers.election_timeout() * 2)).await.is_ok()
     }
 }
 

@@ -8,6 +8,7 @@
 //! - A survey changes nothing. Only `survey::ask_to_join` can change the membership.
 //! - A joining member gets an ID that no data directory has had, and no vote until it has caught up.
 //! - The leader replaces a member only with a quorum, and only if that member does not respond.
+//! - From another address, it does so only after `--auto-join-new-address-delay`.
 
 pub(crate) mod admission;
 pub mod place;

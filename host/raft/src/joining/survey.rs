@@ -8,12 +8,14 @@ use instar_config::Url;
 use proto::instar::peer as pb;
 use proto::instar::peer::auto_join_client::AutoJoinClient;
 use proto::instar::peer::join_response::Outcome;
-use proto::instar::peer::peer_client::PeerClient;
-use tonic::transport::Channel;
 
 use crate::limits;
+use crate::transport::channel::Channel;
 use crate::transport::connector::PeerConnector;
-use crate::transport::error::PeerError;
+use crate::transport::error::{DialError, PeerError, with_timeout};
+
+/// The leader confirms its quorum, misses the old member, and connects to the new one.
+const JOIN_ROUND_TRIPS: u32 = 6;
 
 /// What is known about the member at an address.
 #[derive(Debug, Clone)]
@@ -31,6 +33,8 @@ pub enum Answer {
     /// It has never had data, and is ready to found this cluster.
     Empty {
         cluster_id: u64,
+        /// 0 from releases before 0.6.0.
+        member_id: u64,
     },
     /// It cannot say yet, for this reason.
     Undecided(String),
@@ -45,8 +49,17 @@ pub enum Answer {
 #[derive(Debug)]
 pub struct Running {
     pub cluster: pb::MembersResponse,
+    /// The member at the address that was asked. 0 from releases before 0.5.0.
+    pub responder_id: u64,
     /// Where its leader answers. If this is set, `cluster` is the leader's own response.
     pub leader_urls: Option<Vec<Url>>,
+}
+
+impl Running {
+    /// Whether this member may be the one that has responded. A stale name can lead to any other.
+    pub fn may_be_from(&self, member_id: u64) -> bool {
+        [0, member_id].contains(&self.responder_id)
+    }
 }
 
 pub struct Survey {
@@ -54,46 +67,62 @@ pub struct Survey {
     /// Describes this member. Its incarnation also identifies its own responder.
     pub request: pb::JoinRequest,
     pub needs_machine: bool,
-    pub timeout: Duration,
 }
 
 impl Survey {
     /// Asks the member at these URLs, and then its leader.
     pub async fn ask(&self, urls: &[Url]) -> Answer {
-        let cluster = match self.members(urls).await {
-            Ok(cluster) if !cluster.members.is_empty() => cluster,
-            Err(error) if error.was_never_sent() || matches!(error, PeerError::TimedOut(_)) => {
-                return Answer::Silent(error.to_string());
+        let channel = match self.connector.channel(urls).await {
+            Ok(channel) => channel,
+            Err(error @ (DialError::Http1 | DialError::Status(_))) => {
+                return Answer::Garbled(error.to_string());
             }
-            Ok(_) | Err(_) => return self.ask_about_data(urls).await,
+            Err(error) => return Answer::Silent(error.to_string()),
         };
-        let running = if cluster.leader_id != 0 && cluster.leader_id == cluster.member_id {
-            Running { cluster, leader_urls: Some(urls.to_vec()) }
-        } else {
-            self.ask_leader(&cluster).await.unwrap_or(Running { cluster, leader_urls: None })
+        let cluster = match self.members(channel.clone()).await {
+            Ok(cluster) if !cluster.members.is_empty() => cluster,
+            Err(error @ PeerError::TimedOut(_)) => return Answer::Silent(error.to_string()),
+            Ok(_) | Err(_) => return self.ask_about_data(channel).await,
         };
+        let mut running = Running { responder_id: cluster.member_id, cluster, leader_urls: None };
+        if running.responder_id != 0 && running.cluster.leader_id == running.responder_id {
+            running.leader_urls = Some(urls.to_vec());
+        } else if let Some(of_leader) = self.ask_leader(&running.cluster).await {
+            running = of_leader;
+        }
         Answer::Running(Arc::new(running))
+    }
+
+    /// Whether the member that `request` describes answers at these URLs.
+    pub(super) async fn finds_itself(&self, urls: &[Url]) -> bool {
+        match self.connector.channel(urls).await {
+            Ok(channel) => matches!(self.ask_about_data(channel).await, Answer::Itself),
+            Err(_) => false,
+        }
     }
 
     async fn ask_leader(&self, follower: &pb::MembersResponse) -> Option<Running> {
         let leader = follower.members.iter().find(|member| member.id == follower.leader_id)?;
-        let urls = Vec::from_iter(leader.peer_urls.iter().filter_map(|url| Url::parse(url).ok()));
-        let cluster = self.members(&urls).await.ok()?;
+        let urls = Url::parse_valid(&leader.peer_urls);
+        let cluster = self.members(self.connector.channel(&urls).await.ok()?).await.ok()?;
         // The membership of a forced copy still has the address of its original.
         let is_same = cluster.cluster_id == follower.cluster_id
             && cluster.history.zip(follower.history).is_none_or(|(one, other)| one == other);
         let leads = cluster.leader_id == leader.id && [0, leader.id].contains(&cluster.member_id);
-        if is_same && leads { Some(Running { cluster, leader_urls: Some(urls) }) } else { None }
+        let running =
+            Running { cluster, responder_id: follower.member_id, leader_urls: Some(urls) };
+        if is_same && leads { Some(running) } else { None }
     }
 
     /// Only a request to join gets this answer from earlier releases. Without the token, no leader
     /// acts on it.
-    async fn ask_about_data(&self, urls: &[Url]) -> Answer {
+    async fn ask_about_data(&self, channel: Channel) -> Answer {
         let request = pb::JoinRequest {
             token: format!("not {}", self.request.token),
+            expected_member_id: None,
             ..self.request.clone()
         };
-        let response = match self.join(urls, request, self.timeout).await {
+        let response = match join(channel, request, self.connector.round_trip_timeout()).await {
             Ok(response) => response,
             Err(PeerError::Status(status)) if status.code() == tonic::Code::Unimplemented => {
                 return Answer::Incompatible;
@@ -102,7 +131,9 @@ impl Survey {
         };
         match response.outcome() {
             _ if Some(&response.responder) == self.incarnation() => Answer::Itself,
-            Outcome::NoData => Answer::Empty { cluster_id: response.cluster_id },
+            Outcome::NoData => {
+                Answer::Empty { cluster_id: response.cluster_id, member_id: response.member_id }
+            }
             Outcome::Forcing => Answer::Forcing,
             Outcome::NoLeader if response.reason.is_empty() => {
                 Answer::Waiting("it has data".to_owned())
@@ -118,54 +149,46 @@ impl Survey {
         &self,
         leader_urls: &[Url],
         member_id: u64,
-        timeout: Duration,
     ) -> Result<pb::JoinResponse, PeerError> {
         let request = pb::JoinRequest {
             expected_member_id: Some(member_id),
             only_replaces: member_id != 0 || self.request.is_replica,
             ..self.request.clone()
         };
-        self.join(leader_urls, request, timeout).await
+        let timeout =
+            self.connector.round_trip_timeout() * JOIN_ROUND_TRIPS + limits::PEER_LOOKUP_ALLOWANCE;
+        join(self.connector.channel(leader_urls).await?, request, timeout).await
     }
 
     fn incarnation(&self) -> Option<&Bytes> {
         self.request.member.as_ref().map(|member| &member.data_incarnation)
     }
 
-    async fn members(&self, urls: &[Url]) -> Result<pb::MembersResponse, PeerError> {
-        let request = pb::MembersRequest { omits_machine: !self.needs_machine };
-        within(self.timeout, members(channel(urls, &self.connector), request)).await
-    }
-
-    async fn join(
-        &self,
-        urls: &[Url],
-        request: pb::JoinRequest,
-        timeout: Duration,
-    ) -> Result<pb::JoinResponse, PeerError> {
-        let mut client = AutoJoinClient::new(channel(urls, &self.connector))
-            .max_decoding_message_size(limits::PEER_MESSAGE_BYTES);
-        within(timeout, async { Ok(client.join(request).await?.into_inner()) }).await
+    async fn members(&self, channel: Channel) -> Result<pb::MembersResponse, PeerError> {
+        let response = members(channel, pb::MembersRequest { omits_machine: !self.needs_machine });
+        // No timeout suits every link for a response of this size. Pings detect a dead peer.
+        if self.needs_machine {
+            return response.await;
+        }
+        with_timeout(self.connector.round_trip_timeout(), response).await
     }
 }
 
-async fn within<T>(
+async fn join(
+    channel: Channel,
+    request: pb::JoinRequest,
     timeout: Duration,
-    request: impl Future<Output = Result<T, PeerError>>,
-) -> Result<T, PeerError> {
-    tokio::time::timeout(timeout, request).await.unwrap_or(Err(PeerError::TimedOut(timeout)))
-}
-
-fn channel(urls: &[Url], connector: &Arc<PeerConnector>) -> Channel {
-    connector.channel(urls.to_vec(), |endpoint| endpoint)
+) -> Result<pb::JoinResponse, PeerError> {
+    let mut client =
+        AutoJoinClient::new(channel).max_decoding_message_size(limits::PEER_MESSAGE_BYTES);
+    with_timeout(timeout, async { Ok(client.join(request).await?.into_inner()) }).await
 }
 
 async fn members(
     channel: Channel,
     request: pb::MembersRequest,
 ) -> Result<pb::MembersResponse, PeerError> {
-    let mut client = PeerClient::new(channel).max_decoding_message_size(limits::PEER_MESSAGE_BYTES);
-    Ok(client.members(request).await?.into_inner())
+    Ok(channel.peer_client().members(request).await?.into_inner())
 }
 
 /// Why a peer did not return its member list.
@@ -177,7 +200,9 @@ pub async fn fetch_members(
     url: &Url,
     connector: &Arc<PeerConnector>,
 ) -> Result<pb::MembersResponse, FetchError> {
-    let channel = channel(std::slice::from_ref(url), connector);
-    let response = members(channel, pb::MembersRequest::default()).await;
-    response.map_err(|error| FetchError(url.clone(), error))
+    let response = async {
+        let channel = connector.channel(std::slice::from_ref(url)).await?;
+        members(channel, pb::MembersRequest::default()).await
+    };
+    response.await.map_err(|error| FetchError(url.clone(), error))
 }

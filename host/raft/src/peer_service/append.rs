@@ -14,11 +14,10 @@ use tonic::{Status, Streaming};
 use super::heartbeats::Heartbeats;
 use super::identity::IdentityCheck;
 use super::response::{ResponseStream, invalid, stopped};
-use crate::disk_health::DiskHealth;
 use crate::election::driver::Elections;
 use crate::log::sync_scheduler::SyncScheduler;
 use crate::state_machine::Raft;
-use crate::status::MemberStatus;
+use crate::transport::client::Peers;
 use crate::types::{self, DecodeError, LogId, TypeConfig};
 
 /// Notifies the election driver when a stream ends for any reason.
@@ -42,7 +41,7 @@ pub struct AppendService {
     identity_check: IdentityCheck,
     elections: Arc<Elections>,
     heartbeats: Heartbeats,
-    disk: Arc<DiskHealth>,
+    peers: Arc<Peers>,
     sync_scheduler: Arc<SyncScheduler>,
 }
 
@@ -52,18 +51,11 @@ impl AppendService {
         raft: Raft,
         identity_check: IdentityCheck,
         elections: Arc<Elections>,
-        status: &MemberStatus,
+        peers: Arc<Peers>,
         sync_scheduler: Arc<SyncScheduler>,
     ) -> Self {
-        let heartbeats = Heartbeats::start(raft.clone(), status.exit.clone());
-        Self {
-            raft,
-            identity_check,
-            elections,
-            heartbeats,
-            disk: status.disk.clone(),
-            sync_scheduler,
-        }
+        let heartbeats = Heartbeats::start(raft.clone(), peers.status().exit.clone());
+        Self { raft, identity_check, elections, heartbeats, peers, sync_scheduler }
     }
 
     pub async fn serve(
@@ -89,11 +81,12 @@ impl AppendService {
     ) -> ResponseStream<pb::AppendResponse> {
         let identity_check = self.identity_check.clone();
         let heartbeats = self.heartbeats.clone();
-        let disk = self.disk.clone();
+        let peers = self.peers.clone();
         let sync_scheduler = self.sync_scheduler.clone();
         Box::pin(messages.map(move |message| {
             let message = message?;
-            let traffic = metrics().peers.traffic(identity_check.admit(message.identity.as_ref())?);
+            let from = identity_check.admit(message.identity.as_ref())?;
+            let traffic = metrics().peers.traffic(from);
             traffic.received_bytes.inc_by(message.encoded_len() as u64);
             let request = append_request(message).map_err(invalid)?;
             let result = match open.elections().heard_leader(request.vote) {
@@ -102,11 +95,12 @@ impl AppendService {
             };
             // If this member responded, the leader would count on it and might transfer leadership
             // to it.
-            if let Some(stall) = disk.stall() {
+            if let Some(stall) = peers.status().disk.stall() {
                 return Err(Status::unavailable(stall.as_str()));
             }
             let response = pb::AppendResponse {
                 log_busy: sync_scheduler.queued() > 0,
+                needs_tunnel: result.is_ok() && peers.follow(from),
                 ..append_response(result)
             };
             traffic.sent_bytes.inc_by(response.encoded_len() as u64);
@@ -215,7 +209,7 @@ pub fn append_response(result: AppendResult<TypeConfig>) -> pb::AppendResponse {
         }
         Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(types::vote_to_pb(&vote)),
     };
-    pb::AppendResponse { result: Some(response), log_busy: false }
+    pb::AppendResponse { result: Some(response), ..pb::AppendResponse::default() }
 }
 
 #[cfg(test)]

@@ -9,9 +9,10 @@ use std::task::{Context, Poll};
 use futures_util::{Stream, StreamExt};
 use instar_net::socket::{self, Accepting};
 use instar_net::tls::{Acceptor, ServerStream};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Sleep, sleep};
+use tokio_util::either::Either;
 use tonic::transport::server::Connected;
 
 use crate::limits;
@@ -63,15 +64,20 @@ async fn handshake(
         Some(acceptor) => acceptor.accept(stream, remote).await?,
     };
     let first_read_timeout = Some(Box::pin(sleep(limits::PEER_FIRST_BYTES_TIMEOUT)));
-    Some(Ok(PeerStream { stream, first_read_timeout, _slot: slot }))
+    Some(Ok(PeerStream { stream: Either::Left(stream), first_read_timeout, _slot: Some(slot) }))
 }
 
-/// A connection that holds a slot.
+/// A tunnel needs no slot, because each follower has at most one.
+pub fn tunnelled(end: DuplexStream) -> io::Result<PeerStream> {
+    Ok(PeerStream { stream: Either::Right(end), first_read_timeout: None, _slot: None })
+}
+
+/// A connection from a peer.
 pub struct PeerStream {
-    stream: ServerStream<socket::Stream>,
+    stream: Either<ServerStream<socket::Stream>, DuplexStream>,
     /// The timeout for the first read. After that, HTTP/2 keepalive takes over.
     first_read_timeout: Option<Pin<Box<Sleep>>>,
-    _slot: OwnedSemaphorePermit,
+    _slot: Option<OwnedSemaphorePermit>,
 }
 
 impl Connected for PeerStream {

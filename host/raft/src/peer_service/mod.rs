@@ -11,24 +11,16 @@ mod heartbeats;
 mod identity;
 mod listener;
 mod response;
+mod server;
 
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use append::AppendService;
-use axum::middleware::{Next, from_fn};
-use axum::response::IntoResponse;
-use axum::routing::{any, get};
 use futures_util::{StreamExt, TryStreamExt};
 pub use handler::{HandlerError, PeerHandler};
-use http::header::{CONTENT_TYPE, ORIGIN};
-use http::{Method, StatusCode};
 use identity::IdentityCheck;
-use instar_config::versions;
-use instar_env::tunable;
-use instar_net::socket::{Accepting, Listening};
-use instar_net::tls::Acceptor;
 use instar_storage::Views;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
@@ -37,12 +29,13 @@ use proto::instar::peer as pb;
 use proto::instar::peer::move_leader_response::Outcome as MoveOutcome;
 use proto::instar::peer::peer_server::{Peer, PeerServer};
 use response::{ResponseStream, invalid, stopped};
-use tokio::sync::{Semaphore, mpsc};
-use tonic::codec::Codec;
+pub(crate) use server::without_peer_service;
+pub use server::{PeerListener, serve_routes};
+use tokio::io::DuplexStream;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
-use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
-use tonic_prost::ProstCodec;
 
 use super::election::driver::Elections;
 use super::error::MoveLeaderError;
@@ -59,10 +52,6 @@ use super::transport::error::SnapshotError;
 use super::transport::snapshot as snapshot_stream;
 use super::types::{self, DecodeError, Proposal, TypeConfig, Vote};
 use crate::limits;
-
-/// Where an etcd follower forwards requests to its leader, which this member may have been before a
-/// take-over. The follower would take 404 to mean that the lease or the member does not exist.
-const ETCD_LEADER_PATHS: [&str; 3] = ["/leases", "/leases/internal", "/members/promote/{id}"];
 
 /// The parts of a member that its peer service calls into.
 pub struct ServiceInputs {
@@ -95,99 +84,23 @@ pub struct PeerService {
     zone: String,
 }
 
-/// A socket that peers connect to.
-#[derive(Debug)]
-pub struct PeerListener {
-    pub socket: Listening,
-    /// `None` without TLS.
-    pub acceptor: Option<Arc<Acceptor>>,
-}
-
-/// Serves `service` and `more` on these listeners until the runtime stops.
+/// Serves `service` and `more` on these listeners and tunnels until the runtime stops.
 ///
 /// # Errors
 /// A listener cannot be made non-blocking.
-pub fn serve(service: PeerService, more: Routes, listeners: Vec<PeerListener>) -> io::Result<()> {
+pub fn serve(
+    service: PeerService,
+    more: Routes,
+    listeners: Vec<PeerListener>,
+    tunnels: mpsc::Receiver<DuplexStream>,
+) -> io::Result<()> {
     let status = service.status.clone();
     let server = PeerServer::new(service)
         .max_decoding_message_size(limits::PEER_MESSAGE_BYTES)
         .max_encoding_message_size(limits::PEER_MESSAGE_BYTES);
-    let routes = routes(more.add_service(server), status.clone());
-    serve_routes(routes, listeners, move |reason| status.exit.fail(reason))
-}
-
-/// Adds the response of a member that has not started Raft to all of Raft's requests. Peers would
-/// take a missing route for an older version, which counts as a response.
-pub(crate) fn without_peer_service(
-    routes: Routes,
-    called: impl Fn(pb::Identity) + Clone + Send + Sync + 'static,
-) -> Routes {
-    let unavailable = move |request: axum::extract::Request| async move {
-        // Nearly every request has the sender's identity in the same field as this one.
-        let decoder = ProstCodec::<(), pb::DescribeRequest>::default().decoder();
-        let mut messages = Streaming::new_request(decoder, request.into_body(), None, None);
-        let first = tokio::time::timeout(limits::PEER_PROBE_TIMEOUT, messages.message()).await;
-        if let Ok(Ok(Some(pb::DescribeRequest { identity: Some(identity) }))) = first {
-            called(identity);
-        }
-        let status = Status::unavailable("it has not joined the cluster yet");
-        status.into_http::<axum::body::Body>()
-    };
-    let router = routes.into_axum_router();
-    router.route("/instar.peer.Peer/{method}", any(unavailable)).into()
-}
-
-/// Serves these routes, and no browser, on the peer ports. Calls `failed` if a listener stops.
-///
-/// # Errors
-/// See [`serve`].
-pub fn serve_routes(
-    routes: Routes,
-    listeners: Vec<PeerListener>,
-    failed: impl Fn(String) + Clone + Send + 'static,
-) -> io::Result<()> {
-    let not_found = || async { (StatusCode::NOT_FOUND, "404 page not found\n") };
-    let not_leader = || async { (StatusCode::SERVICE_UNAVAILABLE, "not etcd's leader\n") };
-    let add = |routes: axum::Router, path| routes.route(path, any(not_leader));
-    let routes = ETCD_LEADER_PATHS.into_iter().fold(routes.into_axum_router(), add);
-    let routes = Routes::from(routes.fallback(not_found).layer(from_fn(reject_browsers)));
-    let slots = Arc::new(Semaphore::new(limits::PEER_CONNECTIONS));
-    for PeerListener { socket, acceptor } in listeners {
-        let incoming = listener::accept(Accepting::new(socket)?, acceptor, slots.clone());
-        let router = Server::builder()
-            .max_concurrent_streams(limits::PEER_STREAMS)
-            .initial_stream_window_size(tunable!(limits::PEER_STREAM_WINDOW_BYTES))
-            .initial_connection_window_size(limits::PEER_STREAM_WINDOW_BYTES * 2)
-            .http2_keepalive_interval(Some(Duration::from_secs(5)))
-            .http2_keepalive_timeout(Some(limits::PEER_PING_TIMEOUT))
-            .accept_http1(true)
-            .add_routes(routes.clone());
-        let failed = failed.clone();
-        tokio::spawn(async move {
-            let ended = router.serve_with_incoming(incoming).await;
-            let reason = ended.err().map(|error| format!(": {error}")).unwrap_or_default();
-            failed(format!("the peer listener stopped{reason}"));
-        });
-    }
-    Ok(())
-}
-
-/// Adds `/version`, which etcd also serves on its peer port.
-fn routes(services: Routes, status: Arc<MemberStatus>) -> Routes {
-    let version = move || {
-        let body = versions(status.indices.applied());
-        async move { ([(CONTENT_TYPE, "application/json")], body) }
-    };
-    services.into_axum_router().route("/version", get(version)).into()
-}
-
-/// A web page can POST to any address without a preflight, and tonic would treat that as a call.
-/// Peers never send `Origin`.
-async fn reject_browsers(request: axum::extract::Request, next: Next) -> axum::response::Response {
-    if request.method() != Method::GET && request.headers().contains_key(ORIGIN) {
-        return (StatusCode::FORBIDDEN, "the peer port does not serve browsers\n").into_response();
-    }
-    next.run(request).await
+    let routes = server::with_version(more.add_service(server), status.clone());
+    let failed = Box::new(move |reason| status.exit.fail(reason));
+    server::serve_with_tunnels(routes, listeners, ReceiverStream::new(tunnels).boxed(), failed)
 }
 
 pub fn vote_request(request: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, DecodeError> {
@@ -226,7 +139,7 @@ impl PeerService {
             raft.clone(),
             identity_check.clone(),
             inputs.elections.clone(),
-            peers.status(),
+            peers.clone(),
             inputs.sync_scheduler.clone(),
         );
         Self {
@@ -289,6 +202,7 @@ impl Peer for PeerService {
     type FetchSnapshotStream = ResponseStream<pb::SnapshotRequest>;
     type ProposeStream = ResponseStream<pb::ProposeResponse>;
     type ReadIndexStream = ResponseStream<pb::ReadIndexResponse>;
+    type TunnelStream = ResponseStream<pb::TunnelData>;
 
     async fn append(
         &self,
@@ -603,6 +517,17 @@ impl Peer for PeerService {
         self.admit(request.get_ref().identity.as_ref())?;
         let load = self.handler.load(request.into_inner()).await;
         load.map(Response::new).ok_or_else(|| stopped("the member is stopping"))
+    }
+
+    async fn tunnel(
+        &self,
+        request: Request<Streaming<pb::TunnelData>>,
+    ) -> Result<Response<Self::TunnelStream>, Status> {
+        let mut received = request.into_inner();
+        let first = received.message().await?.unwrap_or_default();
+        let from = self.identity_check.admit_member(first.identity.as_ref())?;
+        let sent = self.peers.accept_tunnel(from, received).await?;
+        Ok(Response::new(Box::pin(sent.map(Ok))))
     }
 
     async fn members(

@@ -11,7 +11,7 @@ use tokio::time::{timeout, timeout_at};
 
 use crate::limits;
 use crate::status::MemberStatus;
-use crate::transport::client::Peers;
+use crate::transport::client::{PeerError, Peers};
 
 /// The fastest counts: the first may have to open the connection.
 const PINGS: usize = 2;
@@ -21,10 +21,10 @@ pub async fn of(peers: &Peers, id: u64) -> Option<ProbeResponse> {
     if id == peers.own_id() {
         return Some(own(peers).await);
     }
-    timeout(limits::PEER_PROBE_TIMEOUT * 3, peers.probe(id)).await.ok()?.ok()
+    timeout(peers.timeout_for(id, limits::PEER_PROBE_TIMEOUT) * 3, peers.probe(id)).await.ok()?.ok()
 }
 
-/// Takes up to `limits::PEER_PROBE_TIMEOUT`.
+/// Takes up to `limits::PEER_PROBE_TIMEOUT`, and two round trips.
 pub async fn own(peers: &Peers) -> ProbeResponse {
     let status = peers.status();
     let member_id = peers.own_id();
@@ -55,7 +55,13 @@ pub fn quick(status: &MemberStatus) -> ProbeResponse {
 }
 
 async fn round_trip(peers: &Peers, member_id: u64) -> Option<RoundTrip> {
-    let deadline = Instant::now() + limits::PEER_PROBE_TIMEOUT;
+    let deadline = Instant::now() + peers.timeout_for(member_id, limits::PEER_PROBE_TIMEOUT);
+    let checked = timeout_at(deadline.into(), peers.check_urls(member_id)).await.ok()?;
+    if let Err(error @ PeerError::AtFormerUrl) = &checked {
+        let peer = format!("{member_id:x}");
+        tracing::warn!(peer, %error, "restart the peer at its new URLs, or correct them with `instarctl member update`");
+    }
+    checked.ok()?;
     let mut fastest = Duration::MAX;
     for _ in 0..PINGS {
         let sent = Instant::now();

@@ -29,8 +29,6 @@ use crate::types::{Member, MemberAttributes, StoredMembership, TypeConfig, prior
 
 /// How often the leader tries to finish an incomplete change.
 const RESUME_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a leader that is being removed waits for a successor.
-const TRANSFER_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// A completed change.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -258,7 +256,8 @@ impl MembershipChanger {
     /// if none took over.
     async fn transfer_before_removal(&self) -> bool {
         let Some(successor) = self.preferred_successor() else { return false };
-        self.is_able(successor) && self.transfer(successor, TRANSFER_TIMEOUT).await
+        self.is_able(successor)
+            && self.transfer(successor, limits::round_trip_timeout(self.contact_timeout)).await
     }
 
     /// Transfers leadership to a voter for its priority. Returns `None` if that was not tried, and

@@ -29,6 +29,7 @@ pub struct LeaderStatus {
     /// The last contact with a leader (on the leader, with a quorum), in milliseconds since
     /// `started`.
     contact_ms: AtomicU64,
+    was_reached: AtomicBool,
     /// When the last leadership transfer should be over, on the same clock.
     transfer_deadline_ms: AtomicU64,
 }
@@ -43,6 +44,7 @@ impl LeaderStatus {
             leadership: watch::Sender::default(),
             started: Instant::now(),
             contact_ms: AtomicU64::new(0),
+            was_reached: AtomicBool::new(false),
             transfer_deadline_ms: AtomicU64::new(0),
         }
     }
@@ -83,6 +85,18 @@ impl LeaderStatus {
                 return;
             }
             changed.await;
+        }
+    }
+
+    /// Waits until this member has led, or a leader has connected to it. A member that has moved can
+    /// still call the leader of its stored vote, but gets no entries.
+    pub async fn wait_reached(&self) {
+        self.wait_for(|_| self.was_reached.load(Ordering::Acquire)).await;
+    }
+
+    pub(crate) fn note_reached(&self) {
+        if !self.was_reached.swap(true, Ordering::AcqRel) {
+            self.changed.notify_waiters();
         }
     }
 

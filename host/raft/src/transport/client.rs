@@ -7,6 +7,7 @@
 
 pub(crate) mod append;
 mod connection;
+pub(crate) mod tunnel;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -23,12 +24,14 @@ use proto::instar::peer as pb;
 use proto::instar::peer::move_leader_response::Outcome as MoveOutcome;
 use proto::instar::peer::peer_client::PeerClient;
 use proto::instar::peer::snapshot_request::Part;
-use tonic::transport::{Channel, Endpoint};
 
 pub use self::connection::Network;
+use super::channel::Channel;
 use super::connector::PeerConnector;
-pub use super::error::PeerError;
+use super::error::with_timeout;
+pub use super::error::{DialError, PeerError};
 use super::lazy_replication::LazyPermits;
+use super::link::{Callee, Link, Purpose, is_among};
 use super::message_age::PeerTimestamps;
 use super::peer_state::PeerState;
 use super::snapshot::{self as snapshot_stream, Received};
@@ -40,30 +43,6 @@ use crate::reconfigure::changer::Attempt;
 use crate::reconfigure::wire as change_messages;
 use crate::status::MemberStatus;
 use crate::types::{self, DecodeError, Member, Proposal, StoredMembership, Vote};
-
-/// What a connection is for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Purpose {
-    Append,
-    /// Also carries votes and leadership transfers.
-    Heartbeat,
-    Snapshot,
-    /// Proposals forwarded to the leader.
-    Forward,
-    Request,
-}
-
-impl Purpose {
-    /// The HTTP/2 ping timeout. `None` where a ping could queue behind any amount of data;
-    /// heartbeats monitor those connections instead (`peer_state`).
-    fn ping_timeout(self, election_timeout: Duration) -> Option<Duration> {
-        match self {
-            Self::Append | Self::Snapshot => None,
-            Self::Heartbeat | Self::Request => Some(election_timeout * 2),
-            Self::Forward => Some(election_timeout * 2 + limits::SLOW_PEER_ALLOWANCE),
-        }
-    }
-}
 
 /// The identity that this member presents to its peers.
 #[derive(Debug, Clone)]
@@ -103,7 +82,7 @@ pub struct Peers {
     /// The directory for snapshots that are being sent or received.
     snapshot_directory: PathBuf,
     connector: Arc<PeerConnector>,
-    channels: Mutex<BTreeMap<(u64, Purpose), (Vec<String>, Channel)>>,
+    links: Mutex<BTreeMap<u64, Arc<Link>>>,
     heartbeats: StreamPool<pb::AppendRequest, pb::AppendResponse>,
     proposals: StreamPool<pb::ProposeRequest, pb::ProposeResponse>,
     read_indexes: StreamPool<pb::ReadIndexRequest, pb::ReadIndexResponse>,
@@ -129,7 +108,7 @@ impl Peers {
             election_timeout,
             snapshot_directory,
             connector,
-            channels: Mutex::default(),
+            links: Mutex::default(),
             heartbeats: StreamPool::default(),
             proposals: StreamPool::default(),
             read_indexes: StreamPool::default(),
@@ -170,6 +149,19 @@ impl Peers {
         self.election_timeout
     }
 
+    pub(crate) fn connector(&self) -> &Arc<PeerConnector> {
+        &self.connector
+    }
+
+    pub fn round_trip_timeout(&self) -> Duration {
+        self.connector.round_trip_timeout()
+    }
+
+    /// The timeout for a request that a nearby peer answers within `base`.
+    pub fn timeout_for(&self, peer_id: u64, base: Duration) -> Duration {
+        base + self.link(peer_id).round_trip() * 2
+    }
+
     pub fn snapshot_directory(&self) -> &Path {
         &self.snapshot_directory
     }
@@ -196,6 +188,11 @@ impl Peers {
 
     /// Forwards proposals to the leader. Returns false if it did not accept them.
     pub async fn propose(&self, leader_id: u64, batch: &[Proposal]) -> Result<bool, PeerError> {
+        let mut client = tokio::select! {
+            biased;
+            client = self.client(leader_id, Purpose::Forward) => client?,
+            () = self.status.leader.wait_for(|id| id != Some(leader_id)) => return Ok(false),
+        };
         let now = Instant::now();
         let timeout_ms = |proposal: &Proposal| {
             let left = proposal.deadline.saturating_duration_since(now);
@@ -207,7 +204,6 @@ impl Peers {
             commands: batch.iter().map(command).collect(),
             timeouts_ms: batch.iter().map(timeout_ms).collect(),
         };
-        let mut client = self.client(leader_id, Purpose::Forward)?;
         let open = |requests| async move { Ok(client.propose(requests).await?.into_inner()) };
         Ok(self.proposals.call(leader_id, request, open).await?.accepted)
     }
@@ -222,7 +218,7 @@ impl Peers {
             identity: Some(self.identity(leader_id)),
             highest_vote: highest_vote.as_ref().map(types::vote_to_pb),
         };
-        let mut client = self.client(leader_id, Purpose::Request)?;
+        let mut client = self.client(leader_id, Purpose::Request).await?;
         let open = |requests| async move { Ok(client.read_index(requests).await?.into_inner()) };
         let response = self.read_indexes.call(leader_id, request, open).await?;
         Ok(response.confirmed.then_some(response.index))
@@ -237,8 +233,12 @@ impl Peers {
     ) -> Result<Option<pb::LeaseTimesResponse>, PeerError> {
         let count = asks.len();
         let request = pb::LeaseTimesRequest { identity: Some(self.identity(leader_id)), asks };
-        let response =
-            self.client(leader_id, Purpose::Request)?.lease_times(request).await?.into_inner();
+        let response = self
+            .client(leader_id, Purpose::Request)
+            .await?
+            .lease_times(request)
+            .await?
+            .into_inner();
         if response.confirmed && response.times.len() != count {
             return Err(DecodeError::Missing("lease TTLs").into());
         }
@@ -251,7 +251,7 @@ impl Peers {
             identity: Some(self.identity(leader_id)),
             member: Some(types::member_to_pb(self.own.member_id, member)),
         };
-        let response = self.client(leader_id, Purpose::Request)?.publish(request).await?;
+        let response = self.client(leader_id, Purpose::Request).await?.publish(request).await?;
         Ok(response.into_inner().accepted)
     }
 
@@ -261,36 +261,50 @@ impl Peers {
         peer_id: u64,
         indices: &[u64],
     ) -> Result<Vec<pb::Digest>, PeerError> {
+        let mut client = self.client(peer_id, Purpose::Request).await?;
         let request = pb::DigestsRequest {
             identity: Some(self.identity(peer_id)),
             indices: indices.to_vec(),
         };
-        let response = self.client(peer_id, Purpose::Request)?.digests(request).await?;
+        let sent = Instant::now();
+        let response = client.digests(request).await?;
+        self.link(peer_id).set_round_trip(sent.elapsed());
         Ok(response.into_inner().digests)
     }
 
     /// Succeeds if a peer responds in time and accepts this member.
     pub async fn ping(&self, peer_id: u64, limit: Duration) -> Result<(), PeerError> {
-        match tokio::time::timeout(limit, self.digests(peer_id, &[])).await {
-            Ok(response) => response.map(drop),
-            Err(_) => Err(PeerError::TimedOut(limit)),
-        }
+        with_timeout(limit, self.digests(peer_id, &[])).await.map(drop)
     }
 
     /// Asks a peer what its binary supports. `None` if that binary is too old to know the request.
     pub async fn describe(&self, peer_id: u64) -> Result<Option<pb::DescribeResponse>, PeerError> {
         let request = pb::DescribeRequest { identity: Some(self.identity(peer_id)) };
-        match self.client(peer_id, Purpose::Request)?.describe(request).await {
+        match self.client(peer_id, Purpose::Request).await?.describe(request).await {
             Ok(response) => Ok(Some(response.into_inner())),
             Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),
             Err(status) => Err(status.into()),
         }
     }
 
+    /// Fails unless a peer responds at its current URLs. A tunnel, or a connection to a former URL,
+    /// would hide a wrong URL until the next restart.
+    pub async fn check_urls(&self, peer_id: u64) -> Result<(), PeerError> {
+        let (member, link) = (self.member(peer_id)?, self.link(peer_id));
+        let is_direct = |channel: Channel| is_among(channel.url(), &member.attributes().peer_urls);
+        if link.channel(Purpose::Request).is_some_and(is_direct)
+            || is_direct(link.dial(Purpose::Request, self.callee(peer_id, &member)).await?)
+        {
+            return Ok(());
+        }
+        Err(PeerError::AtFormerUrl)
+    }
+
     /// Asks a peer for its status. `None` if its binary is too old to know the request.
     pub async fn status_of(&self, peer_id: u64) -> Result<Option<StatusResponse>, PeerError> {
+        self.check_urls(peer_id).await?;
         let request = pb::StatusRequest { identity: Some(self.identity(peer_id)) };
-        if_known(self.client(peer_id, Purpose::Request)?.status(request).await)
+        if_known(self.client(peer_id, Purpose::Request).await?.status(request).await)
     }
 
     /// Asks a peer for its load. `None` if its binary is too old to know the request.
@@ -300,20 +314,20 @@ impl Peers {
         request: pb::LoadRequest,
     ) -> Result<Option<pb::LoadResponse>, PeerError> {
         let request = pb::LoadRequest { identity: Some(self.identity(peer_id)), ..request };
-        if_known(self.client(peer_id, Purpose::Request)?.load(request).await)
+        if_known(self.client(peer_id, Purpose::Request).await?.load(request).await)
     }
 
     /// Asks a peer to measure its round trips.
     pub async fn probe(&self, peer_id: u64) -> Result<pb::ProbeResponse, PeerError> {
         let request = pb::ProbeRequest { identity: Some(self.identity(peer_id)), is_quick: false };
-        Ok(self.client(peer_id, Purpose::Request)?.probe(request).await?.into_inner())
+        Ok(self.client(peer_id, Purpose::Request).await?.probe(request).await?.into_inner())
     }
 
     /// Whether a peer responds, is in service, and has no stalled disk. An older version can only
     /// show that it responds.
     pub async fn is_serving(&self, peer_id: u64) -> bool {
         let request = pb::ProbeRequest { identity: Some(self.identity(peer_id)), is_quick: true };
-        let Ok(mut client) = self.client(peer_id, Purpose::Request) else { return false };
+        let Ok(mut client) = self.client(peer_id, Purpose::Request).await else { return false };
         match client.probe(request).await {
             Ok(response) => response.into_inner().is_serving,
             Err(status) => status.code() == tonic::Code::Unimplemented,
@@ -324,7 +338,8 @@ impl Peers {
     pub async fn query(&self, leader_id: u64, query: Bytes) -> Result<Option<Bytes>, PeerError> {
         let request =
             pb::QueryRequest { identity: Some(self.identity(leader_id)), query, applied_index: 0 };
-        let response = self.client(leader_id, Purpose::Request)?.query(request).await?.into_inner();
+        let response =
+            self.client(leader_id, Purpose::Request).await?.query(request).await?.into_inner();
         Ok(response.answered.then_some(response.answer))
     }
 
@@ -338,7 +353,7 @@ impl Peers {
         let request =
             pb::QueryRequest { identity: Some(self.identity(peer_id)), query, applied_index };
         let response =
-            self.client(peer_id, Purpose::Request)?.local_query(request).await?.into_inner();
+            self.client(peer_id, Purpose::Request).await?.local_query(request).await?.into_inner();
         Ok(response.answered.then_some(response.answer))
     }
 
@@ -361,7 +376,7 @@ impl Peers {
     ) -> Result<Received, PeerError> {
         let identity = Some(self.identity(peer_id));
         let request = pb::FetchSnapshotRequest { identity, applied_index };
-        let mut client = self.client(peer_id, Purpose::Snapshot)?;
+        let mut client = self.client(peer_id, Purpose::Snapshot).await?;
         let fetching = async {
             let mut parts = client.fetch_snapshot(request).await?.into_inner();
             let first = parts.next().await.transpose()?.and_then(|message| message.part);
@@ -386,7 +401,7 @@ impl Peers {
             fetched = fetching => fetched,
             () = self.wait_silent(peer_id) => Err(PeerError::Stalled),
         };
-        fetched.inspect_err(|_| self.disconnect(peer_id, Purpose::Snapshot))
+        fetched.inspect_err(|_| self.link(peer_id).disconnect(Purpose::Snapshot))
     }
 
     /// Waits until a peer has not been serving for `limits::TRANSFER_STALL`.
@@ -412,7 +427,8 @@ impl Peers {
             identity: Some(self.identity(leader_id)),
             change: Some(change_messages::change_to_pb(change)),
         };
-        let response = self.client(leader_id, Purpose::Request)?.change_membership(request).await?;
+        let response =
+            self.client(leader_id, Purpose::Request).await?.change_membership(request).await?;
         Ok(change_messages::attempt_from_pb(response.into_inner()))
     }
 
@@ -420,7 +436,7 @@ impl Peers {
     pub async fn move_leader(&self, leader_id: u64, target_id: u64) -> Result<(), MoveLeaderError> {
         let failed = |error: PeerError| MoveLeaderError::NotForwarded(error.to_string());
         let request = pb::MoveLeaderRequest { identity: Some(self.identity(leader_id)), target_id };
-        let mut client = self.client(leader_id, Purpose::Request).map_err(failed)?;
+        let mut client = self.client(leader_id, Purpose::Request).await.map_err(failed)?;
         match client.move_leader(request).await.map(|response| response.into_inner().outcome()) {
             Ok(MoveOutcome::Moved) => Ok(()),
             Ok(MoveOutcome::TimedOut) => Err(MoveLeaderError::TimedOut),
@@ -435,19 +451,12 @@ impl Peers {
 
     /// Drops the connections to removed members.
     pub fn retain(&self, membership: &StoredMembership) {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         let is_member = |id: u64| membership.get_node(&id).is_some();
-        channels.retain(|(id, _), _| is_member(*id));
+        self.links.lock().unwrap_or_else(PoisonError::into_inner).retain(|id, _| is_member(*id));
         self.heartbeats.retain(is_member);
         self.proposals.retain(is_member);
         self.read_indexes.retain(is_member);
         self.states.lock().unwrap_or_else(PoisonError::into_inner).retain(|id, _| is_member(*id));
-    }
-
-    /// Makes the next request use a new connection. TCP may take minutes to recover the old one
-    /// after an outage.
-    fn disconnect(&self, member_id: u64, purpose: Purpose) {
-        self.channels.lock().unwrap_or_else(PoisonError::into_inner).remove(&(member_id, purpose));
     }
 
     pub fn identity(&self, to_member_id: u64) -> pb::Identity {
@@ -467,62 +476,49 @@ impl Peers {
         }
     }
 
-    fn client(&self, member_id: u64, purpose: Purpose) -> Result<PeerClient<Channel>, PeerError> {
-        let membership = self.status.members.latest();
-        let member = membership.get_node(&member_id).ok_or(PeerError::Unknown(member_id))?;
-        self.client_at(member_id, member, purpose)
+    /// Opens the connections to a leader before a client needs them. Returns whether that has failed,
+    /// so that the leader should open a tunnel.
+    pub(crate) fn follow(&self, leader_id: u64) -> bool {
+        let Ok(leader) = self.member(leader_id) else { return false };
+        self.link(leader_id).follow(|| self.callee(leader_id, &leader))
     }
 
-    fn client_at(
+    fn member(&self, member_id: u64) -> Result<Member, PeerError> {
+        let membership = self.status.members.latest();
+        membership.get_node(&member_id).cloned().ok_or(PeerError::Unknown(member_id))
+    }
+
+    fn callee(&self, member_id: u64, member: &Member) -> Callee {
+        (Url::parse_valid(&member.attributes().peer_urls), self.identity(member_id))
+    }
+
+    fn link(&self, member_id: u64) -> Arc<Link> {
+        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let new = || Arc::new(Link::new(self.connector.clone()));
+        links.entry(member_id).or_insert_with(new).clone()
+    }
+
+    async fn client(
+        &self,
+        member_id: u64,
+        purpose: Purpose,
+    ) -> Result<PeerClient<Channel>, PeerError> {
+        self.client_at(member_id, &self.member(member_id)?, purpose).await
+    }
+
+    async fn client_at(
         &self,
         member_id: u64,
         member: &Member,
         purpose: Purpose,
     ) -> Result<PeerClient<Channel>, PeerError> {
-        let urls = &member.attributes().peer_urls;
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        let channel = match channels.get(&(member_id, purpose)) {
-            Some((known, channel)) if known == urls => channel.clone(),
-            _ => {
-                let channel = self.connect(member_id, urls, purpose)?;
-                channels.insert((member_id, purpose), (urls.clone(), channel.clone()));
-                channel
-            }
+        let link = self.link(member_id);
+        link.check_move(&member.attributes().peer_urls, || self.callee(member_id, member));
+        let channel = match link.channel(purpose) {
+            Some(channel) => channel,
+            None => link.dial(purpose, self.callee(member_id, member)).await?,
         };
-        Ok(PeerClient::new(channel)
-            .max_decoding_message_size(limits::PEER_MESSAGE_BYTES)
-            .max_encoding_message_size(limits::PEER_MESSAGE_BYTES))
-    }
-
-    /// Creates a channel that connects on first use.
-    fn connect(
-        &self,
-        member_id: u64,
-        urls: &[String],
-        purpose: Purpose,
-    ) -> Result<Channel, PeerError> {
-        let parse = |url: &String| {
-            Url::parse(url).map_err(|error| PeerError::BadUrl {
-                member_id,
-                url: url.clone(),
-                reason: error.to_string(),
-            })
-        };
-        let urls = urls.iter().map(parse).collect::<Result<_, _>>()?;
-        let election_timeout = self.election_timeout;
-        Ok(self.connector.channel(urls, |endpoint: Endpoint| {
-            let endpoint = endpoint
-                .connect_timeout(election_timeout * 2)
-                .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
-                .initial_connection_window_size(limits::PEER_STREAM_WINDOW_BYTES * 2);
-            match purpose.ping_timeout(election_timeout) {
-                Some(timeout) => endpoint
-                    .http2_keep_alive_interval(election_timeout)
-                    .keep_alive_timeout(timeout)
-                    .keep_alive_while_idle(true),
-                None => endpoint,
-            }
-        }))
+        Ok(channel.peer_client())
     }
 }
 

@@ -1,6 +1,7 @@
 //! Errors of requests to peers and of snapshot transfers, and their mapping to openraft's errors.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use instar_storage::StorageError;
@@ -11,13 +12,47 @@ use super::rejection::Rejection;
 use crate::status::EvictionReason;
 use crate::types::{DecodeError, TypeConfig};
 
+/// Why no connection to a peer could be opened.
+#[derive(Debug, Clone, Error)]
+pub enum DialError {
+    #[error("it has no valid peer URL")]
+    NoUrl,
+    #[error("{0}")]
+    Io(Arc<io::Error>),
+    #[error("it accepts connections, but does not respond within {0:?}")]
+    Silent(Duration),
+    #[error("its peer URL answers with HTTP/1, but members need HTTP/2")]
+    Http1,
+    /// The first request has failed, for example because another member has the address.
+    #[error("{}", describe(.0))]
+    Status(tonic::Status),
+}
+
+impl DialError {
+    /// Chooses among the errors of a peer's addresses. A response says more than its absence.
+    pub(super) fn clearest(errors: Vec<Self>) -> Self {
+        let rank = |error: &Self| match error {
+            Self::Status(status) if Rejection::of(status).is_some() => 0,
+            Self::Status(_) | Self::Http1 => 1,
+            Self::NoUrl | Self::Io(_) | Self::Silent(_) => 2,
+        };
+        errors.into_iter().min_by_key(rank).unwrap_or(Self::NoUrl)
+    }
+}
+
+impl From<io::Error> for DialError {
+    fn from(error: io::Error) -> Self {
+        if instar_net::tls::lacks_http2(&error) { Self::Http1 } else { Self::Io(Arc::new(error)) }
+    }
+}
+
 /// Why a request to a peer failed.
 #[derive(Debug, Error)]
 pub enum PeerError {
     #[error("member {0:x} is not in the membership")]
     Unknown(u64),
-    #[error("invalid peer URL {url} for member {member_id:x}: {reason}")]
-    BadUrl { member_id: u64, url: String, reason: String },
+    #[error(transparent)]
+    Dial(#[from] DialError),
     #[error("{}", describe(.0))]
     Status(#[from] Box<tonic::Status>),
     #[error("cannot decode the peer's response: {0}")]
@@ -26,6 +61,8 @@ pub enum PeerError {
     Snapshot(#[from] io::Error),
     #[error("snapshot transfer failed: {0}")]
     Transfer(#[from] SnapshotError),
+    #[error("it responds only at its former peer URL")]
+    AtFormerUrl,
     #[error("there is no leader")]
     NoLeader,
     #[error("no response within {0:?}")]
@@ -50,6 +87,7 @@ impl PeerError {
     pub fn rejection(&self) -> Option<Rejection> {
         match self {
             Self::Status(status) => Rejection::of(status),
+            Self::Dial(DialError::Status(status)) => Rejection::of(status),
             _ => None,
         }
     }
@@ -75,18 +113,22 @@ impl PeerError {
 
     /// Whether the peer certainly never saw the request, because no connection could be made.
     pub fn was_never_sent(&self) -> bool {
-        let Self::Status(status) = self else { return matches!(self, Self::Unknown(_)) };
-        let mut source = std::error::Error::source(status.as_ref());
-        while let Some(error) = source {
-            let refused = error.downcast_ref::<io::Error>().map(io::Error::kind);
-            // A Unix socket's file is removed when its server stops.
-            if matches!(refused, Some(io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound)) {
-                return true;
-            }
-            source = error.source();
-        }
-        false
+        matches!(self, Self::Unknown(_) | Self::Dial(_))
     }
+
+    /// Whether the peer's host is up, and no process listens on its port.
+    pub fn is_refused(&self) -> bool {
+        let Self::Dial(DialError::Io(error)) = self else { return false };
+        // A Unix socket's file is removed when its server stops.
+        matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound)
+    }
+}
+
+pub(crate) async fn with_timeout<T>(
+    limit: Duration,
+    request: impl Future<Output = Result<T, PeerError>>,
+) -> Result<T, PeerError> {
+    tokio::time::timeout(limit, request).await.unwrap_or(Err(PeerError::TimedOut(limit)))
 }
 
 impl From<tonic::Status> for PeerError {

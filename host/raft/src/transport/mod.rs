@@ -3,10 +3,12 @@
 //! [`client`] owns the connections and implements openraft's network traits. The other modules are
 //! its building blocks. Incoming requests are served by `crate::peer_service`.
 
+pub mod channel;
 pub mod client;
 pub mod connector;
 pub(crate) mod error;
 pub(crate) mod lazy_replication;
+mod link;
 pub(crate) mod message_age;
 pub(crate) mod peer_state;
 pub(super) mod rejection;

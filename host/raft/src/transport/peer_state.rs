@@ -8,13 +8,17 @@
 //! the data directory if it sees the one about a cluster ID mismatch. Both keep etcd's wording.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, watch};
 
 use super::error::PeerError;
 use super::rejection::Rejection;
+
+/// Followers rarely call each other, so failures that are further apart do not show one absence. It is
+/// above the timeout of any heartbeat.
+const FAILURE_GAP: Duration = Duration::from_secs(110);
 
 /// The last snapshot sent to a peer, unless the transfer failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +33,8 @@ pub struct PeerState {
     has_connected: AtomicBool,
     is_in_other_cluster: AtomicBool,
     is_reachable: watch::Sender<bool>,
+    /// The first and the last failure since the last message from the peer.
+    failures: Mutex<Option<(Instant, Instant)>>,
     is_log_busy: watch::Sender<bool>,
     snapshot: Mutex<Option<SentSnapshot>>,
     /// Whether the leader must send the next snapshot itself.
@@ -44,6 +50,7 @@ impl PeerState {
             has_connected: AtomicBool::new(false),
             is_in_other_cluster: AtomicBool::new(false),
             is_reachable: watch::Sender::new(true),
+            failures: Mutex::default(),
             is_log_busy: watch::Sender::new(false),
             snapshot: Mutex::default(),
             has_failed_delegation: AtomicBool::new(false),
@@ -69,6 +76,7 @@ impl PeerState {
 
     /// Records a message from this peer, whose identity was accepted. Logs the first one.
     pub fn note_contact(&self) {
+        *self.failures() = None;
         if !self.has_connected.swap(true, Ordering::Relaxed) {
             tracing::info!(
                 "local-member-id" = format!("{:x}", self.own_id),
@@ -80,6 +88,9 @@ impl PeerState {
 
     /// Logs the first rejection that says that another cluster runs at this peer's URL.
     pub fn note_failure(&self, error: &PeerError) {
+        let now = Instant::now();
+        let first = self.first_failure().unwrap_or(now);
+        *self.failures() = Some((first, now));
         if error.rejection() == Some(Rejection::OtherCluster)
             && !self.is_in_other_cluster.swap(true, Ordering::Relaxed)
         {
@@ -91,6 +102,20 @@ impl PeerState {
                 "request sent was ignored by remote peer due to cluster ID mismatch"
             );
         }
+    }
+
+    /// For how long this process has neither reached the peer nor heard from it.
+    pub fn absence(&self) -> Option<Duration> {
+        Some(self.first_failure()?.elapsed())
+    }
+
+    fn first_failure(&self) -> Option<Instant> {
+        let (first, last) = (*self.failures())?;
+        (last.elapsed() < FAILURE_GAP).then_some(first)
+    }
+
+    fn failures(&self) -> MutexGuard<'_, Option<(Instant, Instant)>> {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn note_log_busy(&self, is_busy: bool) {

@@ -30,7 +30,7 @@ use wasmtime::{
 };
 
 use crate::limits::{
-    MACHINE_INSTANCES, MACHINE_MEMORY_BYTES, MODULE_INSTANCES, MODULE_MEMORY_BYTES,
+    MACHINE_INSTANCES, MACHINE_MEMORY_BYTES, MODULE_INSTANCES, MODULE_MEMORY_BYTES, TABLE_ELEMENTS,
 };
 
 /// The exact wasmtime version, which is part of the cache key. Wasmtime accepts compiled code from
@@ -47,8 +47,6 @@ pub(crate) const IS_INTERPRETED: bool = cfg!(feature = "pulley");
 /// each has a large stack. Only those that apply entries are: about one per uploaded machine.
 const SUSPENDED_INSTANCES: u32 = 32;
 
-/// Maximum size of a guest's function table, which holds its indirectly called functions.
-pub(crate) const TABLE_ELEMENTS: usize = 20_000;
 /// wit-component produces three core modules and two tables per component.
 const COMPONENT_TABLES: u32 = 2;
 
@@ -171,13 +169,11 @@ pub(crate) fn compile_component(
     // bytes of the store's data, and `sandbox::Instance` checks that the counter is there.
     unsafe { builder.expose_unsafe_intrinsics(meter::HOST_IMPORT) };
     let compiled = builder.compile_component()?;
-    if address_space::is_small() {
-        check_fits_slot(&compiled)?;
-    }
+    check_fits_slot(&compiled)?;
     Ok(compiled)
 }
 
-/// Makes a pool's checks, so that a member without one accepts no more than the others.
+/// Checks the totals of all instances, which `validate` cannot see before the compilation.
 fn check_fits_slot(component: &Component) -> wasmtime::Result<()> {
     let Some(needs) = component.resources_required() else {
         wasmtime::bail!("it instantiates an imported module");
@@ -196,14 +192,15 @@ fn pool(instances: u32, stacks: u32, memory_bytes: usize) -> InstanceAllocationS
     let mut pool = PoolingAllocationConfig::new();
     let scanned = PoolingAllocationConfig::is_pagemap_scan_available();
     let keep = if scanned { KEEP_RESIDENT_BYTES } else { KEEP_RESIDENT_UNSCANNED_BYTES };
+    // These reserve nothing. `validate` limits them for new components, and stored ones must run.
+    pool.total_core_instances(u32::MAX)
+        .max_core_instance_size(usize::MAX / 2)
+        .max_component_instance_size(usize::MAX / 2)
+        .max_tables_per_module(COMPONENT_TABLES);
     pool.total_component_instances(instances)
-        .total_core_instances(DepthLimit::COMPONENT.instances * instances)
         .total_tables(COMPONENT_TABLES * instances)
         .total_memories(instances)
         .total_stacks(stacks)
-        .max_memories_per_component(1)
-        .max_core_instances_per_component(DepthLimit::COMPONENT.instances)
-        .max_tables_per_component(COMPONENT_TABLES)
         .table_elements(TABLE_ELEMENTS)
         .max_memory_size(memory_bytes)
         .linear_memory_keep_resident(keep)

@@ -3,10 +3,10 @@
 use instar_storage::StorageError;
 use wasmtime::ResourceLimiter;
 
-use crate::engine::TABLE_ELEMENTS;
 use crate::engine::meter::{counter_of, fuel_of};
 use crate::error::FaultKind;
 use crate::limits::LOG_LINES_PER_CALL;
+use crate::limits::TABLE_ELEMENTS;
 use crate::{Budget, CallError, Fault, LocalFailure};
 
 /// The data of a component's store: a [`CallState`], plus whatever the guest's imports need. The

@@ -1,5 +1,7 @@
 //! A component instance in its own store, and the classification of its errors.
 
+use std::time::Duration;
+
 use wasmtime::component::{
     ComponentExportIndex, ComponentNamedList, InstancePre, Lift, Lower, TypedFunc,
 };
@@ -11,7 +13,7 @@ use crate::engine::depth::OVERFLOW_TRAP;
 use crate::engine::meter::EXHAUSTED;
 use crate::engine::stack::GuestStack;
 use crate::error::FaultKind;
-use crate::limits::MACHINE_CALL_BYTES;
+use crate::limits::{INSTANCE_WAIT, MACHINE_CALL_BYTES};
 use crate::{CallError, Fault, LocalFailure};
 
 pub(crate) struct Instance<S: StoreData> {
@@ -22,15 +24,25 @@ pub(crate) struct Instance<S: StoreData> {
 impl<S: StoreData> Instance<S> {
     pub fn new(pre: &InstancePre<S>, state: S) -> Result<Self, CallError> {
         let mut store = store(pre, state);
-        let instance = GuestStack::of(pre.engine()).run(|| pre.instantiate(&mut store))?;
-        Self::instantiated(store, instance)
+        let mut wait = PoolWait::default();
+        loop {
+            let instance = GuestStack::of(pre.engine()).run(|| pre.instantiate(&mut store))?;
+            if !wait.pause_if_full(&instance) {
+                return Self::instantiated(store, instance);
+            }
+        }
     }
 
     /// Creates an instance whose imports may suspend. Call its exports with [`Self::call_async`].
     pub async fn new_async(pre: &InstancePre<S>, state: S) -> Result<Self, CallError> {
         let mut store = store(pre, state);
-        let instance = pre.instantiate_async(&mut store).await;
-        Self::instantiated(store, instance)
+        let mut wait = PoolWait::default();
+        loop {
+            let instance = pre.instantiate_async(&mut store).await;
+            if !wait.pause_if_full(&instance) {
+                return Self::instantiated(store, instance);
+            }
+        }
     }
 
     fn instantiated(
@@ -119,6 +131,28 @@ impl<S: StoreData> Instance<S> {
     /// Drops the instance and returns its store data.
     pub fn into_state(self) -> S {
         self.store.into_data()
+    }
+}
+
+/// The time that a call has waited for a slot of the pool. The engine counts a component's instance
+/// before it allocates or runs any part of it, so a retry changes no result.
+#[derive(Default)]
+struct PoolWait(Duration);
+
+impl PoolWait {
+    /// The pool cannot notify a waiter.
+    const PAUSE: Duration = Duration::from_millis(2);
+
+    /// Returns whether to retry.
+    fn pause_if_full<T>(&mut self, attempt: &wasmtime::Result<T>) -> bool {
+        let is_full =
+            attempt.as_ref().is_err_and(|it| it.is::<wasmtime::PoolConcurrencyLimitError>());
+        if !is_full || self.0 >= INSTANCE_WAIT {
+            return false;
+        }
+        instar_env::thread::sleep(Self::PAUSE);
+        self.0 += Self::PAUSE;
+        true
     }
 }
 

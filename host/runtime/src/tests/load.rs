@@ -4,7 +4,7 @@ use std::fs;
 
 use super::requests::put;
 use super::{Budgets, Replica, runtime};
-use crate::engine::validate::check_counts;
+use crate::engine::validate::check_limits;
 use crate::limits::{COMPONENT_BYTES, COMPONENT_FUNCTIONS};
 use crate::loader::Runtime;
 use crate::machine::Machine;
@@ -66,6 +66,9 @@ fn non_component_gets_a_short_error() {
     }
 }
 
+/// A section that instantiates the first core module.
+const INSTANCE: [u8; 6] = [2, 4, 1, 0, 0, 0];
+
 /// A component that instantiates one core module, which consists of this section only.
 fn component_of(section: u8, content: &[u8]) -> Vec<u8> {
     let mut module = b"\0asm\x01\0\0\0".to_vec();
@@ -75,32 +78,47 @@ fn component_of(section: u8, content: &[u8]) -> Vec<u8> {
     let mut component = b"\0asm\x0d\0\x01\0\x01".to_vec();
     put_varint(&mut component, module.len() as u64);
     component.extend_from_slice(&module);
-    component.extend_from_slice(&[2, 4, 1, 0, 0, 0]);
+    component.extend_from_slice(&INSTANCE);
     component
 }
 
 #[test]
-fn function_count_and_table_size_are_limited() {
-    let functions = |count: u64| {
+fn pool_accepts_whatever_is_within_the_limits() {
+    let repeated = |item: &[u8], count: u64| {
         let mut content = Vec::new();
         put_varint(&mut content, count);
-        content.resize(content.len() + count as usize, 0);
-        check_counts(&component_of(3, &content))
+        [content, item.repeat(count as usize)].concat()
     };
-    assert!(functions(COMPONENT_FUNCTIONS).is_ok());
-    let rejected = functions(COMPONENT_FUNCTIONS + 1);
-    assert!(matches!(rejected, Err(RuntimeError::TooManyFunctions { .. })), "{rejected:?}");
+    let with_size = |start: &[u8], size: u64| {
+        let mut content = start.to_vec();
+        put_varint(&mut content, size);
+        content
+    };
+    let instances = |count| [component_of(3, &[0]), INSTANCE.repeat(count as usize - 1)].concat();
+    let limits: [(&str, u64, &dyn Fn(u64) -> Vec<u8>); 5] = [
+        ("globals", 65_536, &|count| component_of(6, &repeated(&[0x7f, 0, 0x41, 0, 0x0b], count))),
+        ("core instances", 3, &instances),
+        ("tables", 1, &|count| component_of(4, &repeated(&[0x70, 0, 1], count))),
+        ("elements", 20_000, &|size| component_of(4, &with_size(&[1, 0x70, 0], size))),
+        ("initial memory", 8_192, &|pages| component_of(5, &with_size(&[1, 0], pages))),
+    ];
+    let check =
+        |component: Vec<u8>| check_limits(&component, Some(crate::limits::MACHINE_MEMORY_BYTES));
+    for (what, limit, component) in limits {
+        assert!(check(component(limit)).is_ok(), "{what}");
+        let compiled = rejection(&component(limit));
+        assert!(matches!(compiled, RuntimeError::Export { name: "describe", .. }), "{compiled}");
+        let refused = check(component(limit + 1)).expect_err(what).to_string();
+        assert!(refused.contains(what), "{refused}");
+    }
+    let functions = |count| check(component_of(3, &repeated(&[0], count)));
+    assert!(functions(COMPONENT_FUNCTIONS).is_ok() && functions(COMPONENT_FUNCTIONS + 1).is_err());
 
-    let table = |elements: u64| {
-        // One function table, with a minimum size and no maximum.
-        let mut content = vec![1, 0x70, 0];
-        put_varint(&mut content, elements);
-        rejection(&component_of(4, &content))
-    };
-    let allowed = table(20_000);
-    assert!(matches!(allowed, RuntimeError::Export { name: "describe", .. }), "{allowed}");
-    let rejected = table(20_001).to_string();
-    assert!(rejected.contains("exceeds the limit of 20000"), "{rejected}");
+    // A member of 0.5.0 without a pool has accepted these, so its data may have them.
+    for (what, limit, component) in &limits[..3] {
+        let compiled = rejection(&component(limit * 2));
+        assert!(matches!(compiled, RuntimeError::Export { .. }), "{what}: {compiled}");
+    }
 }
 
 #[test]

@@ -22,7 +22,7 @@ fn storage_failure_stops_applying() {
 }
 
 #[test]
-fn exhausted_instance_pool_stops_applying_until_a_slot_is_free() {
+fn calls_wait_until_the_instance_pool_has_a_free_slot() {
     let runtime = Runtime::with_budgets(None, Budgets::SMALL).expect("an engine");
     let machine = runtime.load(::hostile::HOSTILE).expect("a machine");
     let mut replica = Replica::new(&machine);
@@ -30,9 +30,13 @@ fn exhausted_instance_pool_stops_applying_until_a_slot_is_free() {
     for reader in &mut readers {
         reader.admit(b"q", 1).expect("an admission");
     }
-    let entry = replica.entry(1, b"pkey");
-    let failed = machine.apply(replica.state.overlay(), 0, &[entry]).err().expect("a failure");
-    assert!(matches!(failed.failure, LocalFailure::Resources(_)), "{failed}");
-    readers.pop();
-    assert!(replica.apply(&[b"pkey"])[0].response.is_ok());
+    std::thread::scope(|scope| {
+        let query = scope.spawn(|| machine.reader().admit(b"q", 1));
+        scope.spawn(move || {
+            std::thread::sleep(std::time::Duration::from_millis(100));
+            drop(readers);
+        });
+        assert!(replica.apply(&[b"pkey"])[0].response.is_ok());
+        assert!(query.join().expect("no panic").is_ok());
+    });
 }

@@ -1,7 +1,7 @@
 //! Without `--auto-join`: finds a member that an operator has added, and checks its flags against the
 //! cluster.
 
-use instar_config::{InitialCluster, Url};
+use instar_config::{InitialCluster, InitialMember, Unresolved, Url};
 use proto::instar::log::Member;
 use proto::instar::peer as pb;
 
@@ -26,23 +26,21 @@ pub fn find(
         });
         format!("[{}]", each.collect::<Vec<_>>().join("; "))
     };
-    let flag_of = |member: &Member| {
-        let flag = |same| {
-            flags.members.iter().find(|flag| has_urls(&flag.peer_urls, &member.peer_urls, same))
-        };
-        // As in etcd, host names are resolved, but only if no URL is equal as text.
-        flag(Url::same_place).or_else(|| flag(Url::same_address))
-    };
-    // Replicas come and go, so the flags need not list them.
-    let members = running.members.iter().map(|member| (member, flag_of(member)));
-    let members: Vec<_> = members.filter(|(it, flag)| !it.is_replica || flag.is_some()).collect();
+    let mut members = Vec::new();
+    for member in &running.members {
+        match flag_of(flags, member) {
+            // Replicas come and go, so the flags need not list them.
+            Ok(None) | Err(_) if member.is_replica => {}
+            flag => members.push((member, flag)),
+        }
+    }
     if members.len() != flags.members.len() {
         return Err(JoinError::Count { running: listed() });
     }
     instar_config::check_support(&running.environment, &running.architecture)?;
     let mut own = None;
     for (member, flag) in members {
-        match flag {
+        match flag? {
             Some(flag) if flag.name == name => own = Some(member),
             Some(_) => {}
             None => {
@@ -67,12 +65,24 @@ pub fn find(
     }
 }
 
-fn has_urls(flags: &[Url], urls: &[String], same: fn(&Url, &Url) -> bool) -> bool {
-    let parsed: Vec<Url> = urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
-    let covers = |some: &[Url], others: &[Url]| {
-        some.iter().all(|url| others.iter().any(|other| same(url, other)))
-    };
-    parsed.len() == urls.len() && covers(flags, &parsed) && covers(&parsed, flags)
+/// As in etcd, host names are resolved, but only if no URL is equal as text.
+fn flag_of<'f>(
+    flags: &'f InitialCluster,
+    member: &Member,
+) -> Result<Option<&'f InitialMember>, Unresolved> {
+    let urls = Url::parse_valid(&member.peer_urls);
+    if let Some(flag) = flags.members.iter().find(|flag| Url::same_places(&flag.peer_urls, &urls)) {
+        return Ok(Some(flag));
+    }
+    let mut no_match = Ok(None);
+    for flag in &flags.members {
+        match Url::same_addresses(&flag.peer_urls, &urls) {
+            Ok(true) => return Ok(Some(flag)),
+            Ok(false) => {}
+            Err(error) => no_match = Err(error),
+        }
+    }
+    no_match
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use instar_config::{AutoJoin, ClusterState};
+use instar_config::{AutoJoin, ClusterState, Url};
 use instar_env::Bug;
 use instar_raft::history::{are_foreign, descends_from};
 use instar_raft::joining::place::{has_url, predecessor};
@@ -22,6 +22,7 @@ use proto::instar::log::history::Origin;
 use proto::instar::peer::MembersResponse;
 
 use super::facts::{Action, Archive, Disk, Exit, Facts, Fault, Join, OldFiles, Sign, Wait};
+use crate::limits;
 use crate::server::refusals::{JoinError, Refused};
 
 /// Without `--auto-join`: how long a new member waits for a peer to say that it has run before. It is
@@ -116,11 +117,18 @@ fn start_empty(facts: &Facts) -> Action {
     if flags.state == ClusterState::Existing {
         return match &facts.added {
             Some(Ok(joined)) => Action::Enter(joined.clone()),
-            Some(Err(error)) if error.may_pass() && facts.waited < CATCH_UP => {
+            Some(Err(error))
+                if error.may_pass() && facts.waited < CATCH_UP + lookup_time(facts) =>
+            {
+                Action::Wait(Wait::Answers)
+            }
+            Some(Err(JoinError::Unresolved(_))) if facts.waited < limits::LATE_NAME_WAIT => {
                 Action::Wait(Wait::Answers)
             }
             Some(Err(error)) => Action::Exit(Exit::Join(error.clone())),
-            None if facts.has_pending_answers() => Action::Wait(Wait::Answers),
+            None if facts.has_pending_answers() || facts.waited < lookup_time(facts) => {
+                Action::Wait(Wait::Answers)
+            }
             None => Action::Exit(Exit::Join(unreachable(facts))),
         };
     }
@@ -164,11 +172,21 @@ fn join_or_found(facts: &Facts, settings: &AutoJoin) -> Action {
         return Action::Wait(wait);
     }
     let can_found = |answer: &Answer| match answer {
-        Answer::Empty { cluster_id } => *cluster_id == facts.flags.cluster_id,
+        Answer::Empty { cluster_id, .. } => *cluster_id == facts.flags.cluster_id,
         Answer::Silent(_) | Answer::Garbled(_) => Bug::FoundedWithoutAllMembers.is_planted(),
         _ => false,
     };
     if facts.answers().all(can_found) { Action::Found } else { Action::Wait(Wait::InitialMembers) }
+}
+
+/// What a slow name server may add to a call, if the members have names.
+fn lookup_time(facts: &Facts) -> Duration {
+    let needs_dns = |url: &Url| url.has_host_name() && url.host() != "localhost";
+    if Url::parse_valid(&facts.flags.peer_urls).iter().any(needs_dns) {
+        limits::SLOW_PEER_ALLOWANCE
+    } else {
+        Duration::ZERO
+    }
 }
 
 fn has_peer_with_data(facts: &Facts) -> bool {
@@ -189,7 +207,9 @@ pub fn own_obstacle(facts: &Facts) -> Option<Wait> {
             _ if facts.has_earlier_log => Sign::EarlierLog,
             (Some(caller), _) => Sign::Caller(caller),
             (None, Archive::HasCluster) => Sign::Archive,
-            _ if facts.waited < flags.election_timeout * LISTENING_TIMEOUTS => {
+            _ if facts.waited
+                < flags.election_timeout * LISTENING_TIMEOUTS + lookup_time(facts) =>
+            {
                 return Some(Wait::Answers);
             }
             (None, Archive::Unknown(_)) => Sign::ArchiveUnknown,
@@ -295,7 +315,7 @@ fn successor_of(facts: &Facts, cluster: &MembersResponse, record: &Record) -> Re
     match facts.own_address {
         _ if !has_url(member, &flags.peer_urls) => Err(removed),
         Answer::Itself => Ok(member.id),
-        Answer::Running(_) => Err(removed),
+        Answer::Running(ref it) if it.may_be_from(member.id) => Err(removed),
         Answer::Pending => Err(Action::Wait(Wait::Answers)),
         _ => Err(Action::Wait(Wait::OwnAddress)),
     }
@@ -310,7 +330,7 @@ fn force(facts: &Facts, record: &Record) -> Action {
         Answer::Pending => return Action::Wait(Wait::Answers),
         Answer::Itself => true,
         // This is a copy, and its original runs.
-        Answer::Running(_) => false,
+        Answer::Running(ref it) if record.own().is_none_or(|own| it.may_be_from(own.id)) => false,
         _ => record.own().is_some_and(|own| has_url(own, &facts.flags.peer_urls)),
     };
     if !is_own_address || Bug::ForcedNextToQuorum.is_planted() {

@@ -52,15 +52,15 @@ pub struct Found {
 }
 
 impl Found {
-    fn unusable(config: &Config, fault: Fault, error: ServerError) -> Self {
+    fn unusable(config: &Config, fault: Fault, error: ServerError) -> Result<Self, ServerError> {
         // Without the flag, nothing depends on the record.
-        let record = if config.auto_join.is_some() { record(config) } else { Record::default() };
-        Self { disk: Disk::Unusable(fault, record), files: None, error: Some(error) }
+        let record = if config.auto_join.is_some() { record(config)? } else { Record::default() };
+        Ok(Self { disk: Disk::Unusable(fault, record), files: None, error: Some(error) })
     }
 }
 
-fn record(config: &Config) -> Record {
-    Record::read(&Remains::of_member(&config.data_dir))
+fn record(config: &Config) -> Result<Record, ServerError> {
+    Ok(Record::read(&Remains::of_member(&config.data_dir)?)?)
 }
 
 /// # Errors
@@ -68,10 +68,11 @@ fn record(config: &Config) -> Record {
 pub fn inspect(config: &Config, eviction: Option<Eviction>) -> Result<Found, ServerError> {
     // The files themselves show whether a member has never joined.
     if let Some(Eviction { fault, error }) = eviction.filter(|it| it.fault != Fault::NeverJoined) {
-        return Ok(Found::unusable(config, fault, error));
+        return Found::unusable(config, fault, error);
     }
     let path = &config.data_dir;
-    let lacks_identity = has_lost_identity(path);
+    instar_storage::finish_set_aside(path)?;
+    let lacks_identity = has_lost_identity(path)?;
     if !DataDir::exists(path) && !lacks_identity {
         // Without the flag, a start that fails leaves no directory behind.
         if config.auto_join.is_some() {
@@ -91,20 +92,20 @@ pub fn inspect(config: &Config, eviction: Option<Eviction>) -> Result<Found, Ser
             });
         }
         Err(error @ DataDirError::Foreign { .. }) if lacks_identity => {
-            return Ok(Found::unusable(config, Fault::Damaged, error.into()));
+            return Found::unusable(config, Fault::Damaged, error.into());
         }
         Err(error) if error.is_lost_data() => {
-            return Ok(Found::unusable(config, Fault::Damaged, error.into()));
+            return Found::unusable(config, Fault::Damaged, error.into());
         }
         Err(error) => return Err(error.into()),
     };
-    let recorded = if config.force_new_cluster { record(config) } else { Record::default() };
+    let recorded = if config.force_new_cluster { record(config)? } else { Record::default() };
     let log = match open_log(config, &data) {
         Ok(log) => log,
         Err(ServerError::Startup(StartupError::Open(OpenError::Storage(error))))
             if error.is_lost_data() =>
         {
-            return Ok(Found::unusable(config, Fault::Damaged, error.into()));
+            return Found::unusable(config, Fault::Damaged, error.into());
         }
         Err(error) => return Err(error),
     };
@@ -112,7 +113,7 @@ pub fn inspect(config: &Config, eviction: Option<Eviction>) -> Result<Found, Ser
     // Such a member knows no peers, so it would never learn that it was removed meanwhile.
     let has_no_entry = log.1.last_index.is_none() && log.1.purged.is_none();
     if has_no_entry && config.auto_join.is_some() && !bootstraps_cluster(config, data.identity()) {
-        let found = Found::unusable(config, Fault::NeverJoined, ServerError::NeverJoined);
+        let found = Found::unusable(config, Fault::NeverJoined, ServerError::NeverJoined)?;
         if matches!(&found.disk, Disk::Unusable(_, record) if record.is_blank) {
             return Ok(Found { files: Some(Files { data, log }), ..found });
         }

@@ -89,7 +89,7 @@ fn absent(peer: &Peer, facts: &Facts) -> Option<Absent> {
             ),
         ),
         Answer::Itself => ("has this member's own address", None),
-        Answer::Empty { cluster_id } if *cluster_id != facts.flags.cluster_id => {
+        Answer::Empty { cluster_id, .. } if *cluster_id != facts.flags.cluster_id => {
             ("has no data, and another --initial-cluster or --initial-cluster-token", None)
         }
         Answer::Empty { .. } if matches!(facts.disk, Disk::Empty) => return None,
@@ -158,6 +158,7 @@ pub fn response(facts: &Facts) -> JoinResponse {
         outcome: outcome.into(),
         reason,
         cluster_id: facts.flags.cluster_id,
+        member_id: facts.flags.member_id,
         responder: facts.incarnation.to_vec().into(),
         ..JoinResponse::default()
     }

@@ -53,7 +53,11 @@ pub fn peers(config: &Config, disk: &Disk) -> Vec<Peer> {
             } else {
                 member.name.clone()
             };
-            peers.push(peer(&name, parse(&member.peer_urls), record.voters.contains(&member.id)));
+            peers.push(peer(
+                &name,
+                Url::parse_valid(&member.peer_urls),
+                record.voters.contains(&member.id),
+            ));
         }
     }
     if !matches!(disk, Disk::Usable(_)) {
@@ -66,13 +70,9 @@ pub fn peers(config: &Config, disk: &Disk) -> Vec<Peer> {
     peers
 }
 
-fn parse(urls: &[String]) -> Vec<Url> {
-    urls.iter().filter_map(|url| Url::parse(url).ok()).collect()
-}
-
 /// Where the cluster expects this member. `None` if nothing depends on who answers there.
 fn own_urls(config: &Config, disk: &Disk) -> Option<Vec<Url>> {
-    let recorded = |record: &Record| record.own().map(|own| parse(&own.peer_urls));
+    let recorded = |record: &Record| record.own().map(|own| Url::parse_valid(&own.peer_urls));
     match disk {
         Disk::Usable(record) => {
             recorded(record).or_else(|| Some(config.advertise_peer_urls.clone()))
@@ -157,7 +157,15 @@ fn repeat<'a, T: 'a, Step: Future<Output = T> + 'a>(
 }
 
 impl Facts {
-    pub fn record_answer(&mut self, config: &Config, index: usize, answer: Answer) {
+    pub fn record_answer(&mut self, config: &Config, index: usize, mut answer: Answer) {
+        // With stale names, one empty member could answer for another that has data.
+        if let Answer::Empty { cluster_id, member_id } = answer
+            && cluster_id == self.flags.cluster_id
+            && let Some(other) = config.initial_cluster.members.iter().find(|it| it.id == member_id)
+            && other.name != self.peers[index].name
+        {
+            answer = Answer::Garbled(format!("{} answers at its address", other.name));
+        }
         if let Answer::Running(running) = &answer
             && config.auto_join.is_none()
             && config.initial_cluster_state == ClusterState::Existing

@@ -60,7 +60,7 @@ impl<'a> Start<'a> {
         loop {
             let seen = Fingerprint::of(&config.data_dir);
             let Found { disk, files, mut error } = disk::inspect(config, eviction.take())?;
-            let mut facts = self.facts(disk, incarnation);
+            let mut facts = self.facts(disk, incarnation)?;
             // The check would create --wal-dir where a late disk is to be mounted.
             let awaits_disk = matches!(facts.disk, Disk::LogDiskMissing);
             if config.auto_join.is_some() && files.is_none() && !awaits_disk {
@@ -102,15 +102,21 @@ impl<'a> Start<'a> {
         }
     }
 
-    fn facts(&self, disk: Disk, incarnation: [u8; 16]) -> Facts {
+    fn facts(&self, disk: Disk, incarnation: [u8; 16]) -> Result<Facts, ServerError> {
         let config = self.config;
         let is_usable = matches!(disk, Disk::Usable(_));
-        let set_aside = if !is_usable && has_set_aside(&config.data_dir) {
-            Some(Record::read(&Remains::of_set_aside(&config.data_dir)))
+        let set_aside = if !is_usable && has_set_aside(&config.data_dir)? {
+            Some(Record::read(&Remains::of_set_aside(&config.data_dir)?)?)
         } else {
             None
         };
-        Facts {
+        let has_earlier_log = match (&disk, &config.wal_dir) {
+            (Disk::Empty, Some(wal_dir)) if config.auto_join.is_some() => {
+                has_earlier_log(&config.data_dir, wal_dir)?
+            }
+            _ => false,
+        };
+        Ok(Facts {
             flags: Flags {
                 name: config.name.clone(),
                 peer_urls: urls(&config.advertise_peer_urls),
@@ -119,7 +125,7 @@ impl<'a> Start<'a> {
                 state: config.initial_cluster_state,
                 auto_join: config.auto_join.clone(),
                 forces_new_cluster: config.force_new_cluster,
-                election_timeout: Duration::from_millis(config.election_timeout_ms.into()),
+                election_timeout: config.election_timeout(),
             },
             peers: gather::peers(config, &disk),
             archive: match self.archive_to_check(&disk) {
@@ -128,10 +134,7 @@ impl<'a> Start<'a> {
             },
             disk,
             set_aside,
-            has_earlier_log: config
-                .wal_dir
-                .as_ref()
-                .is_some_and(|it| has_earlier_log(&config.data_dir, it)),
+            has_earlier_log,
             is_writable: true,
             own_address: Answer::Pending,
             caller: None,
@@ -139,7 +142,7 @@ impl<'a> Start<'a> {
             still_answers: None,
             incarnation,
             waited: Duration::ZERO,
-        }
+        })
     }
 
     /// Only a member that could found a cluster by itself reads its archive.

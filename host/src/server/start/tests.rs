@@ -118,8 +118,10 @@ impl Is {
             Self::Pending => return Answer::Pending,
             Self::Silent => return Answer::Silent("refused".to_owned()),
             Self::Etcd => return Answer::Incompatible,
-            Self::Empty => return Answer::Empty { cluster_id: CLUSTER },
-            Self::EmptyWithOtherFlags => return Answer::Empty { cluster_id: CLUSTER + 1 },
+            Self::Empty => return Answer::Empty { cluster_id: CLUSTER, member_id: 2 },
+            Self::EmptyWithOtherFlags => {
+                return Answer::Empty { cluster_id: CLUSTER + 1, member_id: 2 };
+            }
             Self::Undecided => return Answer::Undecided("it has just started".to_owned()),
             Self::Waiting => return Answer::Waiting("it has data".to_owned()),
             Self::Forcing => return Answer::Forcing,
@@ -137,7 +139,8 @@ impl Is {
         };
         let cluster =
             MembersResponse { cluster_id: CLUSTER, members, history, ..Default::default() };
-        Answer::Running(Arc::new(Running { cluster, leader_urls: self.leads().then(Vec::new) }))
+        let leader_urls = self.leads().then(Vec::new);
+        Answer::Running(Arc::new(Running { cluster, responder_id: 0, leader_urls }))
     }
 
     fn runs(self) -> bool {
@@ -160,7 +163,7 @@ impl Is {
 
 fn all_flags() -> Vec<Flags> {
     let settings = |only_replaces, is_replica| {
-        Some(AutoJoin { token: String::new(), only_replaces, is_replica })
+        Some(AutoJoin { token: String::new(), only_replaces, is_replica, new_address_delay: None })
     };
     let mut all = Vec::new();
     for auto_join in [None, settings(false, false), settings(true, false), settings(false, true)] {
@@ -389,6 +392,18 @@ fn member_acts_when_the_evidence_is_complete() {
     assert_eq!(decided(&forced, usable(), &[Is::Pending, Is::Follower]), Action::Serve);
     let two_clusters = decided(&plain, Disk::Empty, &[Is::Leader, Is::ForeignLeader]);
     assert_eq!(two_clusters, Action::Wait(Wait::OneCluster));
+}
+
+#[test]
+fn other_member_at_a_stale_address_does_not_make_this_one_a_copy() {
+    let decided = |responder_id| {
+        let running = Running { cluster: Default::default(), responder_id, leader_urls: None };
+        let facts =
+            facts(all_flags()[5].clone(), Disk::Usable(record(0, history(1))), &[Is::Leader]);
+        decide(&Facts { own_address: Answer::Running(Arc::new(running)), ..facts })
+    };
+    assert_eq!(decided(OWN), Action::Force);
+    assert!(matches!(decided(2), Action::Exit(_)));
 }
 
 #[test]

@@ -21,14 +21,9 @@ use super::decide::{BOOTSTRAP_CHECK, decide};
 use super::explain;
 use super::facts::{Action, Disk, Facts, Join, Joined, OldFiles};
 use super::gather::{self, INTERVAL, Update, Updates};
-use crate::limits;
 use crate::server::ports::Ports;
 use crate::server::refusals::Refused;
 
-/// The timeout for the member list of a cluster that an operator has added this member to. Matches etcd.
-const ADDED_TIMEOUT: Duration = Duration::from_secs(10);
-/// The leader may need four election timeouts to confirm its quorum and to miss the old member.
-const JOIN_ELECTION_TIMEOUTS: u32 = 6;
 /// The shortest time between two log lines about the wait, and before the first.
 const LOG_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -136,12 +131,7 @@ impl Waiting<'_> {
             ..JoinRequest::default()
         };
         let was_added = flags.auto_join.is_none() && matches!(self.facts.disk, Disk::Empty);
-        Survey {
-            connector: self.ports.connector.clone(),
-            request,
-            needs_machine: was_added,
-            timeout: if was_added { ADDED_TIMEOUT } else { flags.election_timeout * 2 },
-        }
+        Survey { connector: self.ports.connector.clone(), request, needs_machine: was_added }
     }
 
     /// All updates that are ready come in one batch, so that no decision rests on a part of them.
@@ -165,12 +155,13 @@ impl Waiting<'_> {
             Answer::Running(running) => running.leader_urls.clone().unwrap_or_default(),
             _ => Vec::new(),
         };
-        let timeout = self.facts.flags.election_timeout * JOIN_ELECTION_TIMEOUTS
-            + limits::SLOW_PEER_ALLOWANCE;
-        let reason = match survey.ask_to_join(&urls, join.member_id, timeout).await {
+        let reason = match survey.ask_to_join(&urls, join.member_id).await {
             Ok(response) => match response.outcome() {
                 Outcome::Joined => {
-                    let pb::JoinResponse { cluster_id, member_id, first_machine, .. } = response;
+                    let pb::JoinResponse { cluster_id, member_id, first_machine, reason, .. } = response;
+                    if !reason.is_empty() {
+                        tracing::warn!("this member cannot replace itself later, because {reason}");
+                    }
                     return Ok(Joined { cluster_id, member_id, first_machine });
                 }
                 Outcome::StillAnswers => {

@@ -9,13 +9,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use futures_util::stream::BoxStream;
 use instar_config::{ARCHITECTURE, Environment, Url, logging};
 use instar_raft::joining::survey::fetch_members;
 use instar_raft::peer_service::{PeerListener, serve_routes};
+use instar_raft::transport::channel::Channel;
 use instar_raft::transport::connector::PeerConnector;
 use instar_storage::Identity;
 use instar_storage::takeover::Staged;
@@ -25,7 +26,6 @@ use proto::instar::peer::takeover_server::{Takeover, TakeoverServer};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::service::Routes;
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::transfer::{self, TransferError};
@@ -110,8 +110,7 @@ impl Exchange {
     /// The statuses of the peers that have responded recently.
     pub fn peers(&self) -> Vec<pb::TakeoverStatus> {
         let seen = self.seen.borrow();
-        let recent =
-            seen.statuses.values().filter(|it| it.0.elapsed() < limits::TAKEOVER_PEER_TIMEOUT);
+        let recent = seen.statuses.values().filter(|it| it.0.elapsed() < self.peer_timeout());
         recent.map(|(_, status)| status.clone()).collect()
     }
 
@@ -130,7 +129,7 @@ impl Exchange {
         let urls: Vec<String> = self.peers().into_iter().flat_map(|peer| peer.peer_urls).collect();
         let send = async |url: &String| {
             let status = self.own.borrow().clone();
-            self.client(url).ok()?.exchange(status).await.ok()
+            self.client(url).await.ok()?.exchange(status).await.ok()
         };
         drop(timeout(limits::TAKEOVER_POLL_INTERVAL, join_all(urls.iter().map(send))).await);
     }
@@ -149,28 +148,32 @@ impl Exchange {
         let mut failure = "it has no peer URL".to_owned();
         for url in peer.iter().flat_map(|peer| &peer.peer_urls) {
             let request = pb::FetchStateRequest { cluster_id: identity.cluster_id, term };
-            let parts = timeout(limits::TAKEOVER_PEER_TIMEOUT, async {
-                self.client(url)?.fetch_state(request).await
-            });
+            let parts = async { self.in_time(self.client(url).await?.fetch_state(request)).await };
             match parts.await {
-                Ok(Ok(parts)) => {
-                    return transfer::receive(parts.into_inner(), identity, staged).await;
-                }
-                Ok(Err(status)) => failure = status.message().to_owned(),
-                Err(_) => failure = format!("{url} does not respond"),
+                Ok(parts) => return transfer::receive(parts, identity, staged).await,
+                Err(status) => failure = format!("{url}: {}", status.message()),
             }
         }
         Err(TransferError::Peer(failure))
     }
 
-    fn client(&self, url: &str) -> Result<TakeoverClient<Channel>, Status> {
+    async fn client(&self, url: &str) -> Result<TakeoverClient<Channel>, Status> {
         let url = Url::parse(url).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let client = TakeoverClient::new(self.connector.channel(vec![url], |endpoint| {
-            endpoint
-                .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
-                .initial_connection_window_size(limits::PEER_STREAM_WINDOW_BYTES)
-        }));
-        Ok(client.max_decoding_message_size(limits::PEER_MESSAGE_BYTES))
+        let channel = self.connector.channel(&[url]).await;
+        let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(TakeoverClient::new(channel).max_decoding_message_size(limits::PEER_MESSAGE_BYTES))
+    }
+
+    fn peer_timeout(&self) -> Duration {
+        limits::TAKEOVER_PEER_TIMEOUT.max(self.connector.round_trip_timeout())
+    }
+
+    async fn in_time<T>(
+        &self,
+        request: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<T, Status> {
+        let response = timeout(self.peer_timeout(), request).await;
+        Ok(response.map_err(|_| Status::unavailable("it does not respond"))??.into_inner())
     }
 
     /// Polls these URLs too.
@@ -191,14 +194,21 @@ impl Exchange {
         let mut client = None;
         let mut last_id = None;
         loop {
-            let status = own.borrow_and_update().clone();
-            let response = timeout(limits::TAKEOVER_PEER_TIMEOUT, async {
-                let mut open = client.take().map_or_else(|| self.client(&url), Ok)?;
-                let response = open.exchange(status).await?;
-                client = Some(open);
-                Ok::<_, Status>(response.into_inner())
-            });
-            let response = response.await.unwrap_or_else(|_| Err(Status::unavailable("timed out")));
+            own.mark_unchanged();
+            let exchange = async {
+                let mut open = match client.take() {
+                    Some(open) => open,
+                    None => self.client(&url).await?,
+                };
+                let status = own.borrow_and_update().clone();
+                let response = self.in_time(open.exchange(status)).await?;
+                // With a stale name, another member responds. The next poll then resolves it again.
+                if response.peer_urls.contains(&url) {
+                    client = Some(open);
+                }
+                Ok::<_, Status>(response)
+            };
+            let response = exchange.await;
             let running = match &response {
                 Ok(_) => None,
                 Err(_) => self.running(&url).await,
@@ -231,8 +241,7 @@ impl Exchange {
 
     async fn running(&self, url: &str) -> Option<RunningPeer> {
         let url = Url::parse(url).ok()?;
-        let cluster = timeout(limits::TAKEOVER_PEER_TIMEOUT, fetch_members(&url, &self.connector));
-        let cluster = cluster.await.ok()?.ok()?;
+        let cluster = fetch_members(&url, &self.connector).await.ok()?;
         let is_ours = cluster.cluster_id == self.own.borrow().cluster_id && cluster.is_taken_over;
         is_ours.then_some(RunningPeer { url, cluster })
     }

@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use instar_config::{Url, logging};
 use instar_etcd::member::Members;
 use instar_raft::PeerConnector;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::upstream::drive;
 use crate::limits;
@@ -61,7 +61,12 @@ impl EtcdPeers {
 
     async fn get(&self, url: &str, path: &str, within: Duration) -> io::Result<Bytes> {
         let url = Url::parse(url).map_err(|error| io::Error::other(error.to_string()))?;
-        let stream = timeout(limits::ETCD_CONNECT_TIMEOUT, self.connector.connect(&url)).await??;
+        let began = Instant::now();
+        let connect_timeout =
+            limits::ETCD_CONNECT_TIMEOUT.max(self.connector.round_trip_timeout() / 2);
+        let stream = self.connector.connect(&url, connect_timeout).await?;
+        // The response needs up to three round trips, and etcd may make a lookup of its own.
+        let within = within + began.elapsed() * 3;
         // A proxy may route by the host. A Unix socket has none.
         let host = match url.as_str().split_once("://") {
             Some((_, authority)) if !url.host().is_empty() => authority,

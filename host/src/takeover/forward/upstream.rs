@@ -137,12 +137,15 @@ impl Upstreams {
         target: &Arc<Target>,
         current: &watch::Sender<Option<Upstream>>,
     ) -> io::Error {
+        let began = Instant::now();
         let mut sender = match target.connect().await {
             Ok(sender) => sender,
             Err(error) => return error,
         };
+        // A linearizable read through a follower takes three round trips.
+        let limit = limits::FORWARD_TIMEOUT + began.elapsed() * 3;
         loop {
-            let probe = timeout(limits::FORWARD_TIMEOUT, self.probe(target, &mut sender));
+            let probe = timeout(limit, self.probe(target, &mut sender));
             let requires_user = match probe.await.map_err(io::Error::from).flatten() {
                 Ok(requires_user) => requires_user,
                 Err(error) => return error,
@@ -200,9 +203,7 @@ impl Target {
     }
 
     async fn dial(&self) -> io::Result<impl hyper::rt::Read + hyper::rt::Write + Unpin + use<>> {
-        timeout(limits::FORWARD_TIMEOUT, self.connector.dial(&self.url, None))
-            .await?
-            .map(TokioIo::new)
+        self.connector.dial(&self.url, None, limits::FORWARD_TIMEOUT).await.map(TokioIo::new)
     }
 
     /// Opens an HTTP/2 connection, which lasts as long as the sender or one of its calls.

@@ -226,9 +226,14 @@ fn restored_directory_builds_its_state_on_first_open() {
     fs::write(member.join("state.new"), b"half of one").unwrap();
     fs::write(member.join("state.restored"), &restored).unwrap();
     check(directory.path());
-    // A crash before the file was removed: the existing state takes precedence.
-    fs::write(member.join("state.restored"), b"whatever").unwrap();
+    // A crash before the file was removed.
+    fs::write(member.join("state.restored"), &restored).unwrap();
     check(directory.path());
+
+    let other = tempfile::tempdir().unwrap();
+    drop(open(other.path()).unwrap());
+    fs::write(other.path().join("member/state.restored"), &restored).unwrap();
+    assert_rejected(other.path(), OURS, "two histories: a restored backup in state.restored");
 }
 
 /// `--wal-dir` moves the complete log, and later starts find it without the flag.

@@ -87,17 +87,17 @@ fn interrupted_finish_is_repeated_and_the_backup_is_never_used_again() {
     fs::rename(staged.files().join("log.wal"), member.join("log.wal")).unwrap();
     drop(directory);
 
-    assert!(TakeoverDir::is_needed(root));
+    assert!(TakeoverDir::is_needed(root, None));
     let directory = TakeoverDir::lock(root, None).unwrap();
     assert_eq!(directory.record().unwrap(), record);
     directory.finish(&record).unwrap();
-    assert!(!TakeoverDir::is_needed(root));
+    assert!(!TakeoverDir::is_needed(root, None));
     let other = Identity { member_id: 7, ..IDENTITY };
     assert_eq!(*DataDir::open(root, other).unwrap().identity(), IDENTITY);
 
     for lost in ["identity", "log.wal", "state.redb"] {
         fs::remove_file(member.join(lost)).unwrap();
-        assert!(!TakeoverDir::is_needed(root), "without {lost}");
+        assert!(!TakeoverDir::is_needed(root, None), "without {lost}");
     }
 }
 
@@ -116,8 +116,8 @@ fn damaged_record_is_refused_and_an_abandoned_dry_run_leaves_nothing() {
 fn new_directory_is_fenced_and_tolerates_lost_and_found() {
     let root = tempfile::tempdir().unwrap();
     fs::create_dir(root.path().join("lost+found")).unwrap();
-    assert!(!TakeoverDir::is_needed(root.path()));
+    assert!(!TakeoverDir::is_needed(root.path(), None));
     drop(DataDir::open(root.path(), IDENTITY).unwrap());
     assert!(root.path().join(Path::new("member/wal").join(FENCE)).exists());
-    assert!(!TakeoverDir::is_needed(root.path()));
+    assert!(!TakeoverDir::is_needed(root.path(), None));
 }

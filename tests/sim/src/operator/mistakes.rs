@@ -103,4 +103,5 @@ async fn restore_on_one_member(actor: &mut Actor, host: usize) -> Result<()> {
 
 fn has_set_aside(host: usize) -> bool {
     instar_storage::has_set_aside(&world().members[host].directory())
+        .expect("the directory is readable")
 }

@@ -30,10 +30,17 @@ pub enum Fault {
     SlowCpuAndTransfer,
     /// A member's monotonic clock runs fast, and its wall clock jumps.
     ClockDrift,
+    SlowLookups,
+    /// Two members restart with each other's address, and their names follow later.
+    AddressSwap,
+    /// A member's name leads nowhere, so it can dial its peers but they cannot dial it.
+    WrongName,
 }
 
 impl Fault {
-    pub const ALL: [Self; 21] = [
+    pub const OF_NAMES: [Self; 3] = [Self::SlowLookups, Self::AddressSwap, Self::WrongName];
+    /// All but those of names.
+    pub const GENERAL: [Self; 21] = [
         Self::Crash,
         Self::Restart,
         Self::PowerLoss,

@@ -149,7 +149,7 @@ impl Plan {
         // A damaged member needs a peer, and a quorum without it.
         let is_repairable = members >= 3 && !work.contains(&Work::Membership);
         let share = one_of(random, &[0.15, 0.3, 0.6]);
-        let faults = Fault::ALL.iter().copied().filter(|_| random.random_bool(share));
+        let faults = Fault::GENERAL.iter().copied().filter(|_| random.random_bool(share));
         let faults = faults.filter(|fault| is_repairable || *fault != Fault::StateBitFlip);
         let plan = Self {
             seed,
@@ -183,7 +183,12 @@ impl Plan {
         if random.random_bool(0.15) {
             plan.work.push(Work::LeaseBacklog);
         }
-        if Operator::is_in(seed) { plan.operated(random) } else { plan }
+        let mut plan = if Operator::is_in(seed) { plan.operated(random) } else { plan };
+        // Drawn last, so that a seed that once failed keeps the rest of its plan.
+        if random.random_bool(0.3) {
+            plan.faults.extend(Fault::OF_NAMES.into_iter().filter(|_| random.random_bool(0.7)));
+        }
+        plan
     }
 
     /// Adds an operator, and removes what would take the quorum that it relies on.

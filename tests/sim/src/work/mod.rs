@@ -34,7 +34,7 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::plan::one_of;
-use crate::world::{self, CLIENT_PORT, HOST_NAMES, MEMBER_HOSTS, world};
+use crate::world::{self, CLIENT_PORT, MEMBER_HOSTS, world};
 
 /// The client's timeout for an ordinary request.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -67,9 +67,7 @@ pub struct Actor {
 
 /// Opens a connection to a host on its first use. The window is what a stream can receive unread.
 pub fn channel(host: usize, window_bytes: Option<u32>) -> Channel {
-    let connect = move |_| async move {
-        world::connect(HOST_NAMES[host], CLIENT_PORT).await.map(TokioIo::new)
-    };
+    let connect = move |_| async move { world::connect(host, CLIENT_PORT).await.map(TokioIo::new) };
     Endpoint::from_static("http://member")
         .connect_timeout(REQUEST_TIMEOUT)
         .initial_stream_window_size(window_bytes)

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use instar_env::{Bug, RarePath, Simulator};
 use rand::Rng;
 
 use super::member::Process;
-use super::{Member, World, network};
+use super::{Member, World, names, network};
 
 /// The longest time that compiling a component takes. Its code really comes from a cache.
 const COMPILE_TIME: Duration = Duration::from_millis(300);
@@ -81,9 +81,13 @@ impl Simulator for World {
         network::listen(address.port())
     }
 
-    fn connect(&self, host: &str, port: u16) -> Pending<'static, io::Result<Box<dyn Connection>>> {
-        let host = host.to_owned();
-        Box::pin(async move { network::connect(&host, port).await })
+    fn resolve(&self, host: &str) -> Pending<'static, io::Result<IpAddr>> {
+        Box::pin(names::resolve(host.to_owned()))
+    }
+
+    fn connect(&self, address: SocketAddr) -> Pending<'static, io::Result<Box<dyn Connection>>> {
+        let host = self.network.names.host_at(address.ip()).ok_or(io::ErrorKind::HostUnreachable);
+        Box::pin(async move { network::connect(host?, address.port()).await })
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn SimulatedFile>> {

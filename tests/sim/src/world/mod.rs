@@ -15,6 +15,7 @@ mod heap;
 pub mod libc_calls;
 mod member;
 mod messages;
+mod names;
 mod network;
 mod threads;
 pub mod trace;

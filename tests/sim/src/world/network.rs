@@ -18,6 +18,7 @@ use instar_env::simulator::{Connection, Listener, Pending};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::{TcpListener, TcpStream};
 
+use super::names::Names;
 use super::{HOST_NAMES, HOSTS, Member, Until, libc_calls, world};
 
 pub const CLIENT_PORT: u16 = 2379;
@@ -49,6 +50,7 @@ impl Link {
 
 #[derive(Default)]
 pub struct Network {
+    pub names: Names,
     links: [[Link; HOSTS]; HOSTS],
     has_readers: Cell<bool>,
     /// The sockets of each host.
@@ -106,6 +108,7 @@ impl Network {
     }
 
     pub fn heal(&self) {
+        self.names.heal();
         for (from, links) in self.links.iter().enumerate() {
             for (to, link) in links.iter().enumerate() {
                 link.cut.clear();
@@ -145,13 +148,13 @@ fn current_host() -> usize {
 }
 
 /// Connects the current host to another.
-pub async fn connect(host: &str, port: u16) -> io::Result<Box<dyn Connection>> {
+pub async fn connect(remote: usize, port: u16) -> io::Result<Box<dyn Connection>> {
     let own = current_host();
-    let remote = HOST_NAMES.iter().position(|name| *name == host);
-    let remote = remote.filter(|remote| world().members[*remote].is_deployed());
-    let remote = remote.ok_or(io::ErrorKind::HostUnreachable)?;
+    if !world().members[remote].is_deployed() {
+        return Err(io::ErrorKind::HostUnreachable.into());
+    }
     poll_fn(|cx| world().network.link(own, remote).poll_open(cx)).await;
-    let connected = TcpStream::connect((host, port)).await;
+    let connected = TcpStream::connect((HOST_NAMES[remote], port)).await;
     poll_fn(|cx| world().network.link(remote, own).poll_open(cx)).await;
     Ok(Socket::boxed(connected?, remote))
 }

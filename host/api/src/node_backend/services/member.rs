@@ -161,7 +161,8 @@ impl MetricsBackend for NodeBackend {
 impl NodeBackend {
     fn lack_of_space(&self) -> Option<String> {
         let error = self.shared.node.status.lack_of_space()?;
-        if !self.shared.files.parent().is_some_and(instar_storage::has_set_aside) {
+        if !matches!(self.shared.files.parent().map(instar_storage::has_set_aside), Some(Ok(true)))
+        {
             return Some(error);
         }
         Some(format!(

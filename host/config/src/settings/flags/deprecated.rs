@@ -1,7 +1,7 @@
 //! The flags of etcd 3.4, 3.5 and 3.6 that etcd 3.7 has removed. `settings::deprecated` translates
 //! them.
 
-use Kind::{Boolean, Duration, Signed64, Text, Unsigned32, Unsigned64};
+use Kind::{Boolean, Duration, Signed64, Text, Unsigned64};
 
 use super::{Effect, Flag, Kind, Section, flag};
 
@@ -45,7 +45,7 @@ pub(super) static FLAGS: &[Flag] = &[
     experimental!("distributed-tracing-service-name", Text),
     experimental!("downgrade-check-time", Duration),
     experimental!("enable-distributed-tracing", Boolean),
-    experimental!("max-learners", Unsigned32),
+    experimental!("max-learners", Unsigned64),
     experimental!("memory-mlock", Boolean),
     experimental!("peer-skip-client-san-verification", Boolean),
     experimental!("snapshot-catchup-entries", Unsigned64),

@@ -1,6 +1,6 @@
 //! etcd's TLS flags for clients and peers.
 
-use Kind::{Boolean, Text, Unsigned32};
+use Kind::{Boolean, Text, Unsigned64};
 use Section::{Features, Security};
 
 use super::{Flag, Kind, Section, flag};
@@ -163,7 +163,7 @@ pub(super) static FLAGS: &[Flag] = &[
     ),
     security(
         "self-signed-cert-validity",
-        Unsigned32,
+        Unsigned64,
         "1",
         "Validity (in years) of the certificates of --auto-tls and --peer-auto-tls. To renew \
          them, remove them and restart.",

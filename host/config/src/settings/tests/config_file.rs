@@ -102,8 +102,8 @@ fn errors_name_their_line() {
              from 0 to 4294967295",
         ),
         (
-            "grpc-keepalive-min-time: -1",
-            "line 1: invalid value \"-1ns\" for grpc-keepalive-min-time: parse error; write \
+            "grpc-keepalive-min-time: 1x",
+            "line 1: invalid value \"1x\" for grpc-keepalive-min-time: parse error; write \
              numbers with their units, like 300ms or 1m30s",
         ),
         (

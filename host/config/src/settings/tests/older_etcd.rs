@@ -158,6 +158,7 @@ fn bootstrap_flags_are_ignored_by_a_member_with_data() {
     assert_eq!(read(&[&data_dir, flags[0]], &[]), Err(ConfigError::V2Discovery));
     assert!(matches!(read(&[&data_dir, flags[1]], &[]), Err(ConfigError::LocalName { .. })));
     std::fs::create_dir(directory.path().join("member/wal")).unwrap();
+    std::fs::write(directory.path().join("member/wal/0-0.wal"), "").unwrap();
     for flag in flags {
         let config = config(&[&data_dir, flag]);
         assert!(!config.initial_cluster_is_given, "{flag}");

@@ -63,7 +63,7 @@ impl Connection {
         let target = self.target;
         let mut reset = Box::pin(async move {
             state.wait_append_reset().await;
-            peers.disconnect(target, Purpose::Append);
+            peers.link(target).disconnect(Purpose::Append);
             PeerError::Stalled
         });
         let (owner, input) = Owner::new(input);
@@ -111,8 +111,8 @@ impl Connection {
             return Ok(Box::pin(stream::empty()));
         };
         let requests = stream::once(ready(first)).chain(requests);
-        let responses =
-            self.client(Purpose::Append)?.append(requests).await.map_err(PeerError::from);
+        let mut client = self.client(Purpose::Append).await.inspect_err(|_| failures.inc())?;
+        let responses = client.append(requests).await.map_err(PeerError::from);
         let responses = responses.inspect_err(|_| failures.inc())?.into_inner();
         let flushes = self.flushes.clone();
         Ok(Box::pin(responses.map(move |response| {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::stream::FuturesUnordered;
-use futures_util::{Stream, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt};
 use instar_config::logging;
 use instar_metrics::{member_label, metrics};
 use openraft::base::{BoxFuture, BoxStream};
@@ -20,14 +20,16 @@ use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use prost::Message;
 use proto::instar::peer as pb;
 use proto::instar::peer::peer_client::PeerClient;
-use tonic::transport::Channel;
 
 use super::append::{append_request, append_result};
+use super::tunnel::TunnelEnds;
 use super::{PeerError, Peers, Purpose};
 use crate::limits;
 use crate::log::flush_callbacks::FlushCallbacks;
 use crate::state_machine::{Snapshot, SnapshotData};
 use crate::status::EvictionReason;
+use crate::transport::channel::Channel;
+use crate::transport::error::with_timeout;
 use crate::transport::peer_state::{PeerState, SentSnapshot};
 use crate::transport::snapshot as snapshot_stream;
 use crate::types::{self, Member, TypeConfig, Vote};
@@ -36,6 +38,7 @@ use crate::types::{self, Member, TypeConfig, Vote};
 pub struct Network {
     peers: Arc<Peers>,
     flushes: Arc<FlushCallbacks>,
+    tunnel_ends: TunnelEnds,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -55,8 +58,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 }
 
 impl Network {
-    pub fn new(peers: Arc<Peers>, flushes: Arc<FlushCallbacks>) -> Self {
-        Self { peers, flushes }
+    pub fn new(peers: Arc<Peers>, flushes: Arc<FlushCallbacks>, tunnel_ends: TunnelEnds) -> Self {
+        Self { peers, flushes, tunnel_ends }
     }
 
     fn connection(&self, target: u64, node: &Member, purpose: Purpose) -> Connection {
@@ -69,6 +72,7 @@ impl Network {
             target,
             node: node.clone(),
             purpose,
+            tunnel_ends: self.tunnel_ends.clone(),
         }
     }
 }
@@ -81,15 +85,16 @@ pub struct Connection {
     pub(super) target: u64,
     node: Member,
     purpose: Purpose,
+    tunnel_ends: TunnelEnds,
 }
 
 impl Connection {
     /// A client for the member's current URL. openraft only knows the URL from when it created the
     /// connection.
-    pub(super) fn client(&self, purpose: Purpose) -> Result<PeerClient<Channel>, PeerError> {
+    pub(super) async fn client(&self, purpose: Purpose) -> Result<PeerClient<Channel>, PeerError> {
         let membership = self.peers.status().members.latest();
         let member = membership.get_node(&self.target).unwrap_or(&self.node);
-        self.peers.client_at(self.target, member, purpose)
+        self.peers.client_at(self.target, member, purpose).await
     }
 
     fn vote_request(&self, request: &VoteRequest<TypeConfig>) -> pb::VoteRequest {
@@ -152,6 +157,9 @@ impl Connection {
         let response =
             response.inspect_err(|_| metrics().peers.sent_failures.with_label_values(&to).inc())?;
         self.state.note_log_busy(response.log_busy);
+        if response.needs_tunnel {
+            self.peers.offer_tunnel(self.target, &self.tunnel_ends);
+        }
         let seconds = metrics().peers.round_trip_seconds.with_label_values(&to);
         seconds.observe(sent.elapsed().as_secs_f64());
         Ok(append_result(response)?)
@@ -161,11 +169,11 @@ impl Connection {
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
     ) -> Result<pb::AppendResponse, PeerError> {
+        let mut client = self.client(Purpose::Heartbeat).await?;
         let mut message = append_request(request, self.peers.identity(self.target));
         message.heartbeat = true;
         let traffic = metrics().peers.traffic(self.target);
         traffic.sent_bytes.inc_by(message.encoded_len() as u64);
-        let mut client = self.client(Purpose::Heartbeat)?;
         let open = |requests| async move { Ok(client.append(requests).await?.into_inner()) };
         let response = self.peers.heartbeats.call(self.target, message, open).await?;
         traffic.received_bytes.inc_by(response.encoded_len() as u64);
@@ -199,7 +207,7 @@ impl Connection {
         drop(snapshot);
         let request = pb::DelegateSnapshotRequest { header: Some(header), source_ids };
         let delegating = async {
-            let response = self.client(Purpose::Snapshot)?.delegate_snapshot(request).await?;
+            let response = self.client(Purpose::Snapshot).await?.delegate_snapshot(request).await?;
             let vote = response.into_inner().vote.ok_or(PeerError::NotDelegated)?;
             Ok(SnapshotResponse { vote: types::vote_from_pb(Some(vote))? })
         };
@@ -223,7 +231,8 @@ impl Connection {
         let identity = self.peers.identity(self.target);
         let (parts, report) = snapshot_stream::send(directory, identity, vote, snapshot).await?;
         let sending = async {
-            let response = self.client(Purpose::Snapshot)?.snapshot(parts).await?.into_inner();
+            let response =
+                self.client(Purpose::Snapshot).await?.snapshot(parts).await?.into_inner();
             Ok(SnapshotResponse { vote: types::vote_from_pb(response.vote)? })
         };
         let sent = tokio::select! {
@@ -253,16 +262,6 @@ impl<'a> LogHold<'a> {
 impl Drop for LogHold<'_> {
     fn drop(&mut self) {
         self.0.set_snapshot(self.0.snapshot().filter(|sent| !sent.is_in_flight));
-    }
-}
-
-async fn with_timeout<T, E: Into<PeerError>>(
-    limit: Duration,
-    exchange: impl Future<Output = Result<T, E>>,
-) -> Result<T, PeerError> {
-    match tokio::time::timeout(limit, exchange).await {
-        Ok(result) => result.map_err(Into::into),
-        Err(_) => Err(PeerError::TimedOut(limit)),
     }
 }
 
@@ -306,8 +305,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let message = self.vote_request(&request);
-        let mut client = self.client(Purpose::Heartbeat)?;
-        Ok(self.vote_response(with_timeout(option.soft_ttl(), client.vote(message)).await)?)
+        // This begins the dial, so that the first entry of the new term need not wait for it.
+        drop(self.client(Purpose::Append).now_or_never());
+        let vote = async { Ok(self.client(Purpose::Heartbeat).await?.vote(message).await?) };
+        Ok(self.vote_response(with_timeout(option.soft_ttl(), vote).await)?)
     }
 
     async fn pre_vote(
@@ -316,8 +317,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let message = self.vote_request(&request);
-        let mut client = self.client(Purpose::Heartbeat)?;
-        Ok(self.vote_response(with_timeout(option.soft_ttl(), client.pre_vote(message)).await)?)
+        let vote = async { Ok(self.client(Purpose::Heartbeat).await?.pre_vote(message).await?) };
+        Ok(self.vote_response(with_timeout(option.soft_ttl(), vote).await)?)
     }
 
     async fn full_snapshot(
@@ -351,7 +352,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                 hold.arrived();
             } else {
                 drop(hold);
-                self.peers.disconnect(self.target, Purpose::Snapshot);
+                self.peers.link(self.target).disconnect(Purpose::Snapshot);
                 // Back off, because each attempt scans the state.
                 let pause = match &sent {
                     Err(error) if error.is_out_of_space() => limits::SNAPSHOT_NO_SPACE_PAUSE,
@@ -382,9 +383,9 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             to_member_id: to,
             last_log_id: request.last_log_id().map(types::log_id_to_pb),
         };
-        let mut client = self.client(Purpose::Heartbeat)?;
-        let response =
-            with_timeout(option.soft_ttl(), client.transfer_leader(message)).await?.into_inner();
+        let transfer =
+            async { Ok(self.client(Purpose::Heartbeat).await?.transfer_leader(message).await?) };
+        let response = with_timeout(option.soft_ttl(), transfer).await?.into_inner();
         if response.refusal.is_empty() {
             return Ok(Ok(()));
         }

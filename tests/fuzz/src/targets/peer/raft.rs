@@ -94,7 +94,10 @@ pub fn append_responses() -> Vec<Vec<u8>> {
         Result::HigherVote(Vote { leader: LEADER, committed: false }),
     ];
     results
-        .map(|it| pb::AppendResponse { result: Some(it), log_busy: false }.encode_to_vec())
+        .map(|it| {
+            pb::AppendResponse { result: Some(it), log_busy: false, needs_tunnel: false }
+                .encode_to_vec()
+        })
         .into()
 }
 
