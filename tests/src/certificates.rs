@@ -10,6 +10,8 @@ use rcgen::{
     KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, date_time_ymd,
 };
 
+use crate::condition::{Condition, DOMAIN};
+
 /// The host name that a client certificate needs when the server checks names.
 pub const CLIENT: &str = "client.test";
 /// The serial number that `revocations` lists.
@@ -54,7 +56,10 @@ impl Authority {
         name: &str,
         change: impl FnOnce(&mut CertificateParams),
     ) -> Result<Identity> {
-        let names = ["localhost", "127.0.0.1", CLIENT].map(str::to_owned);
+        let mut names = ["localhost", "127.0.0.1", CLIENT].map(str::to_owned).to_vec();
+        if Condition::current().is_some_and(Condition::has_names) {
+            names.push(format!("*{DOMAIN}"));
+        }
         let mut params = CertificateParams::new(names)?;
         params.distinguished_name.push(DnType::CommonName, name);
         change(&mut params);

@@ -10,6 +10,7 @@ mod links;
 mod member;
 mod membership;
 mod ports;
+mod preload;
 mod program;
 mod proxy;
 mod wire;
@@ -30,6 +31,7 @@ pub use wire::Shape;
 
 use crate::certificates::{Authority, Identity};
 use crate::client::{Client, within};
+use crate::condition::{Condition, STALE_ADDRESS};
 use crate::wait::Wait;
 use links::{Links, PeerPort};
 
@@ -152,9 +154,11 @@ impl ClusterSpec {
     fn create_members(&self, attempt: usize) -> Result<Cluster> {
         let binary = self.binary.clone().map_or_else(|| self.program.binary(), Ok)?;
         let names: Vec<String> = (0..self.members).map(|at| format!("m{at}")).collect();
-        let mut links = self.has_links.then(Links::default);
+        let is_distant = matches!(Condition::current(), Some(Condition::Distant(_)));
+        let mut links = (self.has_links || is_distant).then(Links::default);
         let ports = names.iter().map(|_| PeerPort::free(links.as_mut()));
         let ports = ports.collect::<Result<Vec<PeerPort>>>()?;
+        let _stale_routes = stale_routes(&ports)?;
         let urls = names.iter().zip(&ports).map(|(name, port)| format!("{name}={}", port.url()));
         let initial_cluster = urls.collect::<Vec<_>>().join(",");
         let directory = self.directory.join(format!("cluster{attempt}"));
@@ -165,13 +169,35 @@ impl ClusterSpec {
                 flags.extend(program::timing_flags());
                 flags.extend(self.program.cache_flag());
             }
+            if is_distant {
+                flags.push("--peer-auto-tls".to_owned());
+            }
             flags.extend(self.flags.iter().cloned());
             let mut member = Member::new(&binary, name, &directory, port, flags);
             member.has_disk_faults = self.has_disks;
             member.with_tls(self.tls.as_ref())
         });
-        Ok(Cluster { members: members.collect::<Result<_>>()?, links, tls: self.tls.clone() })
+        let members = members.collect::<Result<_>>()?;
+        let cluster = Cluster { members, links, tls: self.tls.clone(), _stale_routes };
+        if is_distant {
+            cluster.shape_all(Shape::round_trip(Condition::round_trip()))?;
+        }
+        Ok(cluster)
     }
+}
+
+/// Makes the next member respond at the address to which a member's stale name leads.
+fn stale_routes(ports: &[PeerPort]) -> Result<Vec<Proxy>> {
+    if Condition::current() != Some(Condition::StaleNames) {
+        return Ok(Vec::new());
+    }
+    let route = |(own, next): (&PeerPort, &PeerPort)| {
+        Proxy::start_at(
+            (STALE_ADDRESS, own.advertised).into(),
+            &format!("127.0.0.1:{}", next.listened),
+        )
+    };
+    ports.iter().zip(ports.iter().cycle().skip(1)).map(route).collect()
 }
 
 /// A test cluster.
@@ -179,6 +205,7 @@ impl ClusterSpec {
 pub struct Cluster {
     pub members: Vec<Member>,
     links: Option<Links>,
+    _stale_routes: Vec<Proxy>,
     tls: Option<Tls>,
 }
 

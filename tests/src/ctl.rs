@@ -10,6 +10,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
 
 use crate::cluster::{Cluster, Member, etcd_programs, instarctl};
+use crate::condition::Host;
 
 /// Root's name and password, which `Ctl::of` uses for a member that has a token.
 pub const ROOT: (&str, &str) = ("root", "secret");
@@ -202,6 +203,7 @@ impl Ctl {
         let mut command = Command::new(&self.program);
         command.args(&self.flags).args(words).kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.envs(Host::current().iter().flat_map(Host::variables));
         for (name, value) in &self.variables {
             match value {
                 Some(value) => command.env(name, value),

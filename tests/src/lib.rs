@@ -17,6 +17,7 @@ pub mod certificates;
 pub mod check;
 pub mod client;
 pub mod cluster;
+pub mod condition;
 pub mod ctl;
 pub mod differential;
 pub mod etcd;

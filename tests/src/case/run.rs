@@ -13,7 +13,7 @@ use anyhow::{Context, Result, anyhow};
 use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::select::is_selected;
+use super::select::{Pair, is_selected, with_conditions};
 use super::{Case, Schedule, TestContext, Verdict, logs, print_line};
 use crate::cluster::Program;
 
@@ -27,12 +27,12 @@ const SLOWEST_SHOWN: usize = 10;
 /// killing a process does not lose data that it has written.
 const TMPFS: &str = "/dev/shm";
 
-/// A case and its seed.
-type Run<'c> = (&'c Case, u64);
+/// A case with its condition, and its seed.
+type Run<'c> = (Pair<'c>, u64);
 
 /// The result of one run.
 struct Outcome {
-    name: &'static str,
+    name: String,
     seed: u64,
     took: Duration,
     verdict: Result<Verdict>,
@@ -68,22 +68,22 @@ pub fn run(cases: &[Case], on_skip: fn(&str, &str)) -> ExitCode {
         print_line(&format!("cannot install the SIGINT handler: {error}"));
         return ExitCode::FAILURE;
     }
-    let mut runs = match with_seeds(&wanted) {
+    let mut runs = match with_seeds(&wanted, &arguments) {
         Ok(runs) => runs,
         Err(error) => {
             print_line(&format!("{error:#}"));
             return ExitCode::FAILURE;
         }
     };
-    runs.sort_by_key(|(case, _)| case.schedule);
-    let first_of = |schedule| runs.partition_point(|(case, _)| case.schedule < schedule);
+    runs.sort_by_key(|((case, _), _)| case.schedule);
+    let first_of = |schedule| runs.partition_point(|((case, _), _)| case.schedule < schedule);
     let (parallel, exclusive) = (first_of(Schedule::Early), first_of(Schedule::Alone));
     let mut outcomes = run_all(&runs[..parallel], concurrency);
     outcomes.extend(run_all(&runs[parallel..exclusive], concurrency));
     outcomes.extend(run_all(&runs[exclusive..], 1));
     for outcome in &outcomes {
         if let Ok(Verdict::Skipped(reason)) = &outcome.verdict {
-            on_skip(outcome.name, reason);
+            on_skip(&outcome.name, reason);
         }
     }
     summary(outcomes)
@@ -95,9 +95,9 @@ fn number(name: &str) -> Result<Option<u64>> {
     parsed.transpose().with_context(|| format!("{name} must be a number"))
 }
 
-fn with_seeds<'c>(cases: &[&'c Case]) -> Result<Vec<Run<'c>>> {
+fn with_seeds<'c>(cases: &[&'c Case], arguments: &[String]) -> Result<Vec<Run<'c>>> {
     let first = number("INSTAR_SEED")?;
-    let cases = cases.iter().copied();
+    let cases = with_conditions(cases, arguments)?.into_iter();
     let Some(count) = number("INSTAR_SEEDS")? else {
         return Ok(cases.map(|case| (case, first.unwrap_or_else(rand::random))).collect());
     };
@@ -129,7 +129,9 @@ fn run_all(cases: &[Run<'_>], concurrency: usize) -> Vec<Outcome> {
     let next = AtomicUsize::new(0);
     let take = || cases.get(next.fetch_add(1, Ordering::Relaxed));
     let worker = || {
-        std::iter::from_fn(take).map(|(case, seed)| run_and_report(case, *seed)).collect::<Vec<_>>()
+        std::iter::from_fn(take)
+            .map(|(pair, seed)| run_and_report(*pair, *seed))
+            .collect::<Vec<_>>()
     };
     thread::scope(|scope| {
         let workers: Vec<_> = (0..concurrency).map(|_| scope.spawn(worker)).collect();
@@ -138,12 +140,20 @@ fn run_all(cases: &[Run<'_>], concurrency: usize) -> Vec<Outcome> {
     })
 }
 
+/// The arguments that select this pair.
+fn name((case, condition): Pair<'_>) -> String {
+    match condition {
+        Some((condition, _)) => format!("{} --under={condition}", case.name),
+        None => case.name.to_owned(),
+    }
+}
+
 /// Runs one case and prints its start and its result.
-fn run_and_report(case: &Case, seed: u64) -> Outcome {
-    let name = case.name;
+fn run_and_report(pair: Pair<'_>, seed: u64) -> Outcome {
+    let name = name(pair);
     print_line(&format!("{name} ..."));
     let started = Instant::now();
-    let verdict = run_one(case, seed);
+    let verdict = run_one(pair, seed);
     let took = started.elapsed();
     match &verdict {
         Ok(Verdict::Passed) => print_line(&format!("{name} ok ({:.1} s)", took.as_secs_f64())),
@@ -191,7 +201,7 @@ fn summary(mut outcomes: Vec<Outcome>) -> ExitCode {
 }
 
 /// Runs a case on its own thread and runtime, which contain its panics and its tasks.
-fn run_one(case: &Case, seed: u64) -> Result<Verdict> {
+fn run_one((case, condition): Pair<'_>, seed: u64) -> Result<Verdict> {
     let scratch = scratch()?;
     let ctx = TestContext {
         case: case.name,
@@ -210,9 +220,15 @@ fn run_one(case: &Case, seed: u64) -> Result<Verdict> {
             .enable_all()
             .build()
             .context("start a runtime")?;
+        let host = condition.map(|(_, it)| it.enter(&ctx.directory)).transpose()?;
         let verdict = runtime.block_on(async { tokio::time::timeout(time_limit, run(ctx)).await });
         runtime.shutdown_timeout(Duration::from_secs(1));
-        verdict.map_err(|_| anyhow!("timed out after {} s", time_limit.as_secs()))?
+        match verdict.map_err(|_| anyhow!("timed out after {} s", time_limit.as_secs()))?? {
+            Verdict::Passed if host.is_some_and(|it| !it.took_effect()) => {
+                Ok(Verdict::Skipped("no member ran under the condition".to_owned()))
+            }
+            verdict => Ok(verdict),
+        }
     });
     let verdict = match thread.join() {
         Ok(verdict) => verdict,
@@ -224,7 +240,7 @@ fn run_one(case: &Case, seed: u64) -> Result<Verdict> {
             "{}    files: {}\n    rerun: INSTAR_SEED={seed} cargo test -p tests --test e2e -- {}",
             logs::tails(scratch.path()),
             scratch.keep().display(),
-            case.name
+            name((case, condition))
         ));
     }
     verdict

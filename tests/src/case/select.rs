@@ -7,8 +7,43 @@
 //! | `--main`, `--skip-main` | Only the main cases; none of them |
 //! | `--ignored`, `--include-ignored` | Only the slow cases; all cases |
 //! | `--skip=WORD` | No case whose name contains it. `--skip=e2e::` skips all |
+//! | `--under=NAME,NAME`, `--under=all` | Each selected case under each of these conditions |
+//! | `--sample=SEED` | Only one of the selected cases for each condition |
+
+use anyhow::{Context, Result};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
 
 use super::{Case, Tier};
+use crate::condition::{self, Named};
+
+/// A case, and the condition under which it runs.
+pub type Pair<'c> = (&'c Case, Option<Named>);
+
+pub fn with_conditions<'c>(cases: &[&'c Case], arguments: &[String]) -> Result<Vec<Pair<'c>>> {
+    let value = |flag: &str| arguments.iter().find_map(|word| word.strip_prefix(flag));
+    let conditions = match value("--under=") {
+        None => vec![None],
+        Some("all") => condition::ALL.map(Some).to_vec(),
+        Some(names) => names.split(',').map(|name| named(name).map(Some)).collect::<Result<_>>()?,
+    };
+    let seed = value("--sample=").map(str::parse).transpose().context("--sample needs a number")?;
+    let (mut random, mut pairs) = (seed.map(StdRng::seed_from_u64), Vec::new());
+    for condition in conditions {
+        match &mut random {
+            Some(random) => pairs.extend(cases.choose(random).map(|case| (*case, condition))),
+            None => pairs.extend(cases.iter().map(|case| (*case, condition))),
+        }
+    }
+    Ok(pairs)
+}
+
+fn named(name: &str) -> Result<Named> {
+    let known = condition::ALL.map(|(name, _)| name).join(", ");
+    let found = condition::ALL.into_iter().find(|(each, _)| *each == name);
+    found.with_context(|| format!("unknown condition {name}; use all, or some of {known}"))
+}
 
 pub fn is_selected(case: &Case, arguments: &[String]) -> bool {
     let has = |flag: &str| arguments.iter().any(|word| word == flag);
@@ -67,5 +102,17 @@ mod tests {
     fn words_select_from_both_tiers() {
         assert_eq!(selected(&["area::", "--skip=timed"]), ["area::quick", "area::long"]);
         assert!(selected(&["--skip=e2e::"]).is_empty());
+    }
+
+    #[test]
+    fn conditions_multiply_the_cases_unless_they_are_sampled() {
+        let count = |line: &str| {
+            let arguments = Vec::from_iter(line.split(' ').map(str::to_owned));
+            with_conditions(&CASES.each_ref(), &arguments).ok().map(|pairs| pairs.len())
+        };
+        assert_eq!(count("--quiet"), Some(3));
+        assert_eq!(count("--under=1-cpu,distant"), Some(6));
+        assert_eq!(count("--under=all --sample=7"), Some(condition::ALL.len()));
+        assert_eq!(count("--under=water"), None);
     }
 }

@@ -1,14 +1,12 @@
 //! Disk faults for a member: slow or hung fsync, and bit flips.
 //!
 //! Neither needs root or a hook in the server. fsync is delayed by a preloaded library
-//! (`slow_fsync.c`), built with the C compiler that the Rust toolchain links with. This has no
-//! effect on etcd, which makes its system calls without libc.
+//! (`preload.c`). This has no effect on etcd, which makes its system calls without libc.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -16,6 +14,7 @@ use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use super::Member;
+use super::preload::preload;
 
 /// The unit in which unused space is skipped when a bit is chosen.
 const SECTOR_BYTES: usize = 512;
@@ -101,9 +100,7 @@ impl Member {
 
     /// Makes the process that `command` starts obey `set_fsync`.
     pub(super) fn preload_slow_fsync(&self, command: &mut Command) -> Result<()> {
-        static LIBRARY: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-        let library = LIBRARY.get_or_init(|| build_library().map_err(|error| format!("{error:#}")));
-        command.env("LD_PRELOAD", library.as_ref().map_err(|error| anyhow!("{error}"))?);
+        preload(command)?;
         command.env("SLOW_FSYNC_CONTROL", self.fsync_control());
         Ok(())
     }
@@ -138,20 +135,6 @@ impl Member {
         }
         Err(anyhow!("{} has no non-empty file", self.name))
     }
-}
-
-/// Compiles the library next to the test's executable.
-fn build_library() -> Result<PathBuf> {
-    let library = std::env::current_exe()?.with_file_name("slow_fsync.so");
-    // Other test processes may be using the library, or building it.
-    let new = library.with_extension(format!("{}.so", std::process::id()));
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/cluster/slow_fsync.c");
-    let mut cc = Command::new("cc");
-    cc.args(["-shared", "-fPIC", "-O1", "-o"]).arg(&new).arg(source);
-    let output = cc.output().context("run cc")?;
-    ensure!(output.status.success(), "cc failed: {}", String::from_utf8_lossy(&output.stderr));
-    fs::rename(&new, &library).context("install the library")?;
-    Ok(library)
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 
 use super::wire::{self, Shape, Wire};
 use super::{Cluster, Member, dialers, free_port};
+use crate::condition::{Condition, DOMAIN};
 
 /// A directed link between two members, identified by their advertised peer URLs.
 type Link = (String, String);
@@ -41,7 +42,23 @@ impl PeerPort {
 
     /// The advertised peer URL.
     pub fn url(self) -> String {
-        format!("http://127.0.0.1:{}", self.advertised)
+        advertised_url(self.advertised)
+    }
+
+    pub fn listen_url(self) -> String {
+        format!("{}://127.0.0.1:{}", scheme(), self.listened)
+    }
+}
+
+fn scheme() -> &'static str {
+    if matches!(Condition::current(), Some(Condition::Distant(_))) { "https" } else { "http" }
+}
+
+fn advertised_url(port: u16) -> String {
+    if Condition::current().is_some_and(Condition::has_names) {
+        format!("http://peer-{port}{DOMAIN}:{port}")
+    } else {
+        format!("{}://127.0.0.1:{port}", scheme())
     }
 }
 
@@ -74,7 +91,7 @@ impl Links {
     fn relay(&mut self, port: u16) -> Result<u16> {
         let listener = wire::listen().context("start a relay")?;
         let relay = listener.local_addr()?.port();
-        self.relays.spawn(serve(listener, port, self.wires.clone()));
+        self.relays.spawn(serve(listener, advertised_url(relay), port, self.wires.clone()));
         Ok(relay)
     }
 }
@@ -158,19 +175,19 @@ impl Cluster {
     }
 }
 
-async fn serve(listener: TcpListener, port: u16, wires: Arc<Mutex<Wires>>) {
+async fn serve(listener: TcpListener, url: String, port: u16, wires: Arc<Mutex<Wires>>) {
     let mut connections = JoinSet::new();
     // `accept` fails only if the process is out of file descriptors, and then no test can continue.
     while let Ok((dialer, _)) = listener.accept().await {
         while connections.try_join_next().is_some() {}
-        connections.spawn(connect(dialer, port, wires.clone()));
+        connections.spawn(connect(dialer, url.clone(), port, wires.clone()));
     }
 }
 
 /// Relays one connection until both sides have closed it.
-async fn connect(dialer: TcpStream, port: u16, wires: Arc<Mutex<Wires>>) {
+async fn connect(dialer: TcpStream, url: String, port: u16, wires: Arc<Mutex<Wires>>) {
     // If the dialer cannot be identified, it has already disconnected.
-    let Some((from, to)) = link_of(&dialer, &wires).await else { return };
+    let Some((from, to)) = link_of(&dialer, url, &wires).await else { return };
     let [forward, back] =
         [(from.clone(), to.clone()), (to, from)].map(|link| lock(&wires).get(link));
     // The TCP handshake needs both directions. A dialer that gives up before then must never reach
@@ -185,10 +202,9 @@ async fn connect(dialer: TcpStream, port: u16, wires: Arc<Mutex<Wires>>) {
 }
 
 /// The link that a connection belongs to, or `None` if the connection should be closed immediately.
-async fn link_of(connection: &TcpStream, wires: &Mutex<Wires>) -> Option<Link> {
+async fn link_of(connection: &TcpStream, to: String, wires: &Mutex<Wires>) -> Option<Link> {
     let accepted = Instant::now();
     let (dialer, relay) = (connection.peer_addr().ok()?, connection.local_addr().ok()?);
-    let to = format!("http://{relay}");
     // Peers dial a dead member many times per second. Skip identifying the peer unless one of that
     // member's links is cut.
     let is_cut =

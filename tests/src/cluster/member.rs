@@ -8,14 +8,17 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use instar_config::ClientTls;
 use instar_net::discovery::Tls;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tonic::transport::Endpoint;
 
 use super::links::PeerPort;
+use super::preload::preload;
 use super::{READY_TIMEOUT, dialers, free_port};
 use crate::client::{Client, Target, Token, within};
+use crate::condition::Host;
 use crate::wait::Wait;
 
 /// The line that a member logs when it is ready. The text is etcd's.
@@ -42,6 +45,7 @@ pub struct Member {
     /// A change takes effect at the next start.
     pub binary: PathBuf,
     pub(super) has_disk_faults: bool,
+    host: Option<Host>,
     child: Option<Child>,
     paused: bool,
     /// The offset in the log file at which the current process started writing.
@@ -73,7 +77,7 @@ impl Member {
             format!("--data-dir={}", data_directory.display()),
             format!("--listen-client-urls=http://{address}"),
             format!("--advertise-client-urls=http://{address}"),
-            format!("--listen-peer-urls=http://127.0.0.1:{}", peer_port.listened),
+            format!("--listen-peer-urls={}", peer_port.listen_url()),
             format!("{}{}", Self::PEER_URL_FLAG, peer_port.url()),
         ];
         all.extend(flags);
@@ -88,6 +92,7 @@ impl Member {
             variables: Vec::new(),
             token: None,
             target: None,
+            host: Host::current(),
             child: None,
             paused: false,
             log_start: 0,
@@ -131,10 +136,25 @@ impl Member {
         self.flags.push("--initial-cluster-state=existing".into());
     }
 
+    /// Replaces a flag, from the next start on.
+    pub fn set_flag(&mut self, name: &str, value: &str) {
+        let prefix = format!("--{name}=");
+        self.flags.retain(|flag| !flag.starts_with(&prefix));
+        self.flags.push(prefix + value);
+    }
+
     /// The advertised peer URL.
     pub fn peer_url(&self) -> String {
         let url = self.flags.iter().find_map(|each| each.strip_prefix(Self::PEER_URL_FLAG));
         url.unwrap_or_default().to_owned()
+    }
+
+    /// The peer port itself, without a name or a relay. Its certificate is not checked.
+    pub fn peer_endpoint(&self) -> Result<Endpoint> {
+        let url = self.flags.iter().rev().find_map(|flag| flag.strip_prefix("--listen-peer-urls="));
+        let endpoint = Endpoint::from_shared(url.context("no peer port")?.to_owned())?;
+        let tls = Tls::read(&ClientTls { skip_verify: true, ..ClientTls::default() })?;
+        Ok(tls.context("no TLS")?.secure(endpoint)?)
     }
 
     /// The directory that the members of a cluster use instead of `~/.cache`.
@@ -154,6 +174,12 @@ impl Member {
         for (name, _) in std::env::vars_os() {
             if ["ETCD_", "AWS_"].iter().any(|it| name.to_string_lossy().starts_with(it)) {
                 command.env_remove(name);
+            }
+        }
+        if let Some(host) = &self.host {
+            preload(command.envs(host.variables()))?;
+            if self.log_start > 0 {
+                host.note_restart(&self.peer_url())?;
             }
         }
         command.env("XDG_CACHE_HOME", self.user_cache()).envs(self.variables.clone());

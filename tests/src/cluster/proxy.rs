@@ -1,8 +1,10 @@
-//! A proxy in front of a member's client port that simulates a distant client or a slow link.
+//! A proxy in front of a member's port that simulates a distant client or a slow link.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use super::wire::{self, Shape, Wire};
@@ -19,7 +21,17 @@ pub struct Proxy {
 impl Proxy {
     /// Forwards to `target` (`host:port`), with this shape in each direction.
     pub fn start(target: &str, shape: Shape) -> Result<Self> {
-        let listener = wire::listen().context("start a proxy")?;
+        Self::serve(wire::listen().context("start a proxy")?, target, shape)
+    }
+
+    /// Forwards from a given address, without a delay.
+    pub fn start_at(address: SocketAddr, target: &str) -> Result<Self> {
+        let listener = std::net::TcpListener::bind(address).context("start a proxy")?;
+        listener.set_nonblocking(true)?;
+        Self::serve(TcpListener::from_std(listener)?, target, Shape::default())
+    }
+
+    fn serve(listener: TcpListener, target: &str, shape: Shape) -> Result<Self> {
         let address = listener.local_addr()?.to_string();
         let wires = Arc::new([Wire::new(shape), Wire::new(shape)]);
         let (target, shared) = (target.to_owned(), wires.clone());
@@ -49,7 +61,7 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::{TcpListener, TcpStream};
+    use tokio::net::TcpStream;
 
     use super::*;
 

@@ -75,7 +75,10 @@ pub async fn members_form_a_cluster(ctx: TestContext) -> Result<Verdict> {
 
     let log = expect_rejection(&mut late.members[0]).await?;
     ensure!(log.contains("discovery: cluster is full"), "{log}");
-    let has_data = late.members[0].data_directory.exists();
+    // `--peer-auto-tls` keeps its certificate there.
+    let mut entries =
+        std::fs::read_dir(&late.members[0].data_directory).into_iter().flatten().flatten();
+    let has_data = entries.any(|entry| entry.file_name() != "fixtures");
     ensure!(!has_data || !ctx.is_instar(), "a rejected member left a data directory");
 
     registry.members[0].kill();

@@ -16,6 +16,7 @@ use tests::case::{TestContext, Verdict};
 use tests::check::leases::{Health, LeaseObservation, LeaseRecording, LeaseState, check_lease};
 use tests::client::{Client, prefix, within};
 use tests::cluster::{Cluster, ClusterSpec, Fault, Program};
+use tests::condition::Condition;
 use tests::needs_etcd;
 use tests::wait::Wait;
 use tests::watching::{WatchStream, WatchUpdate};
@@ -34,6 +35,7 @@ const ELECTION_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// The client of one lease. It renews the lease for a while, then watches it expire.
 struct Holder {
+    timeout: Duration,
     id: i64,
     ttl_s: u64,
     renew_for: Duration,
@@ -55,7 +57,7 @@ impl Holder {
         request: impl Future<Output = Result<Option<LeaseState>, Status>>,
     ) -> Option<LeaseState> {
         let sent = self.epoch.elapsed();
-        let what = within(REQUEST_TIMEOUT, request).await.ok().flatten()?;
+        let what = within(self.timeout, request).await.ok().flatten()?;
         self.seen.push(LeaseObservation { sent, received: self.epoch.elapsed(), what });
         Some(what)
     }
@@ -128,7 +130,10 @@ fn holders(
         let renew_for = Duration::from_millis(random.random_range(0..max_renew_s * 1_000));
         let ttl_s = random.random_range(2..5);
         let members = (0..cluster.members.len()).map(|at| cluster.client(at)).collect();
-        let holder = Holder { id, ttl_s, renew_for, members, random, epoch, seen: Vec::new() };
+        // A renewal that times out may still take effect, which the check does not expect.
+        let timeout = REQUEST_TIMEOUT + Condition::round_trip() * 20;
+        let holder =
+            Holder { timeout, id, ttl_s, renew_for, members, random, epoch, seen: Vec::new() };
         holders.spawn(holder.run());
     }
     holders

@@ -50,6 +50,7 @@ mod module_settings;
 mod modules;
 mod modules_go;
 mod modules_ts;
+mod networks;
 mod otel_tracing;
 mod overload;
 mod own_machine;
@@ -63,6 +64,7 @@ mod shadow_runs;
 mod sites;
 mod slow;
 mod slow_clients;
+mod starts;
 mod startup;
 mod state_file;
 mod takeover;
@@ -339,11 +341,13 @@ fn main() -> ExitCode {
         module_calls::CASES,
         module_faults::CASES,
         module_settings::CASES,
+        networks::CASES,
         recovery::CASES,
         releases::CASES,
         safeguards::CASES,
         sites::CASES,
         slow::CASES,
+        starts::CASES,
         takeover::CASES,
         tenants::CASES,
     ]

@@ -3,17 +3,11 @@
 use anyhow::{Context, Result, ensure};
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{ClusterSpec, Member};
+use tests::cluster::ClusterSpec;
 use tests::needs_instar;
 use tonic::Status;
 
 use tests::certificates::Authority;
-
-fn set(member: &mut Member, flag: &str, value: &str) {
-    let prefix = format!("--{flag}=");
-    member.flags.retain(|each| !each.starts_with(&prefix));
-    member.flags.push(prefix + value);
-}
 
 /// Members form a cluster over Unix sockets, with and without TLS. One is added later, and gets
 /// two URLs of which only the second works.
@@ -30,9 +24,9 @@ pub async fn unix_sockets_connect_peers(ctx: TestContext) -> Result<Verdict> {
     let url = |scheme: &str, number| format!("{scheme}://{}", path(number).display());
     let urls = [url("unix", 0), url("unixs", 1), url("unixs", 3)];
     for (member, own) in cluster.members.iter_mut().zip(&urls) {
-        set(member, "listen-peer-urls", own);
-        set(member, "initial-advertise-peer-urls", own);
-        set(member, "initial-cluster", &format!("m0={},m1={}", urls[0], urls[1]));
+        member.set_flag("listen-peer-urls", own);
+        member.set_flag("initial-advertise-peer-urls", own);
+        member.set_flag("initial-cluster", &format!("m0={},m1={}", urls[0], urls[1]));
     }
     cluster.members[0].spawn()?;
     cluster.members[1].spawn()?;
@@ -50,10 +44,10 @@ pub async fn unix_sockets_connect_peers(ctx: TestContext) -> Result<Verdict> {
     let id = first.retry_until_ok(add).await?.context("the new member")?.id;
     let both = [missing.clone(), urls[2].clone()];
     first.retry_until_ok(async || client.member_update(id, both.to_vec()).await).await?;
-    set(third, "initial-advertise-peer-urls", &both.join(","));
+    third.set_flag("initial-advertise-peer-urls", &both.join(","));
     let all = format!("m0={},m1={},m2={},m2={}", urls[0], urls[1], both[0], both[1]);
-    set(third, "initial-cluster", &all);
-    set(third, "initial-cluster-state", "existing");
+    third.set_flag("initial-cluster", &all);
+    third.set_flag("initial-cluster-state", "existing");
     third.start().await?;
     first.retry_until_ok(async || client.put("k", "v").await).await?;
     let has_key = async || match third.client().get_serializable("k").await?.count {

@@ -82,6 +82,9 @@ pub const STEPS: &[Step] = &[
     step("e2e", (Ci, Test), "the other end-to-end cases, except the slow ones", || {
         setup::run(e2e::on_test_build()?.arg("--skip-main"))
     }),
+    step("conditions", (Ci, Test), "one main case on each kind of host and network", || {
+        setup::run(e2e::on_test_build()?.args(["--main", "--under=all", "--sample=1"]))
+    }),
     step("console", (Ci, Test), "the web console in Chromium", || {
         console::run(&["open:", "authenticated:user", "authenticated:cert"].map(String::from))
     }),
@@ -95,6 +98,12 @@ pub const STEPS: &[Step] = &[
     step("e2e-slow", (Full, Test), "the slow end-to-end tests", || {
         setup::run(e2e::on_test_build()?.arg("--ignored"))
     }),
+    step(
+        "conditions-all",
+        (Full, Test),
+        "every main case on each kind of host and network",
+        || setup::run(e2e::on_test_build()?.args(["--main", "--under=all"])),
+    ),
     step("console-auth", (Full, Test), "all flows of the console, signed in on a phone", || {
         console::run(&["authenticated:".to_owned()])
     }),

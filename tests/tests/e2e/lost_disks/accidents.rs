@@ -180,3 +180,60 @@ pub async fn alarm_ends_with_its_member(ctx: TestContext) -> Result<Verdict> {
     client.put("key", "value").await?;
     Ok(Verdict::Passed)
 }
+
+pub async fn member_is_replaced_from_another_address_only_after_a_delay(
+    ctx: TestContext,
+) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let mut cluster = spec(&ctx).start().await?;
+    cluster.wait_equal().await?;
+    let id = cluster.id(0, 2).await?;
+    let mut absent = cluster.members.remove(2);
+    absent.terminate().await?;
+    let (first, second) = (&cluster.members[0], &cluster.members[1]);
+    let list = format!("{LIST}m0={},m1={}", first.peer_url(), second.peer_url());
+    let mut staging = new_member(&mut cluster, "staging", &["--name=m2", &list])?;
+    staging.spawn()?;
+    for (refusal, next_delay) in [("absent for 300s", "never"), ("delay=never", "1s")] {
+        wait_unready(&staging, &[refusal]).await?;
+        ensure!(cluster.client(0).members().await?.iter().any(|it| it.id == id));
+        cluster.kill_all();
+        for member in &mut cluster.members {
+            member.set_flag("auto-join-new-address-delay", next_delay);
+        }
+        cluster.start_all().await?;
+    }
+    staging.wait_ready().await?;
+    staging.name.clone_from(&absent.name);
+    cluster.members.push(staging);
+    must_be_whole(&cluster).await?;
+    Ok(Verdict::Passed)
+}
+
+pub async fn added_member_needs_no_token(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let spec = super::spec(&ctx, 1).flag("auto-join", true).flag("initial-cluster-token", "own");
+    let mut cluster = spec.start().await?;
+    let added = cluster.grow(0, false).await?;
+    cluster.members[added].wait_logged("cannot replace itself later").await?;
+    must_be_whole(&cluster).await?;
+    Ok(Verdict::Passed)
+}
+
+pub async fn restore_over_old_files_stops_the_start(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let mut cluster = super::spec(&ctx, 1).start().await?;
+    let [backup, old] = ["backup", "old"].map(|name| ctx.directory.join(name));
+    let directory = cluster.members[0].data_directory.clone();
+    Ctl::instarctl()?.of(&cluster.members[0]).save(&backup).await?;
+    cluster.client(0).put("later", "value").await?;
+    cluster.members[0].terminate().await?;
+    fs::rename(&directory, &old)?;
+    Ctl::instarctl()?.restore(&cluster, &backup, &[]).await?;
+    Ctl::new("cp").succeeds(&["-a", &text(&directory.join("member")), &text(&old)]).await?;
+    let member = &mut cluster.members[0];
+    member.set_flag("data-dir", &text(&old));
+    member.spawn()?;
+    must_fail_with(member, "files of two histories: a restored backup").await?;
+    Ok(Verdict::Passed)
+}

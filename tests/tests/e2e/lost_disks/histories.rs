@@ -148,6 +148,10 @@ pub async fn placeholder_of_etcds_database_is_no_backup(ctx: TestContext) -> Res
             fs::remove_dir_all(&restored)?;
         }
     }
+    for command in [&["snapshot", "status"][..], &["snapshot", "restore"], &["hashkv"]] {
+        let output = Ctl::instarctl()?.flags(command).run(&[&text(&placeholder)]).await?;
+        ensure!(output.stderr.contains("snapshot save"), "{command:?}: {}", output.stderr);
+    }
     // A directory that an earlier release wrote gets it too.
     fs::remove_dir_all(member.data_directory.join("member/snap"))?;
     member.start().await?;

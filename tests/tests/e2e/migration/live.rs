@@ -17,6 +17,7 @@ use nix::unistd::Pid;
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
 use tests::cluster::{Cluster, ClusterSpec, Program};
+use tests::condition::Condition;
 use tests::ctl::Ctl;
 use tests::wait::until;
 use tests::{needs_etcd, needs_instar};
@@ -49,12 +50,14 @@ impl Writer {
     fn start(client: Client) -> Self {
         let running = Arc::new(AtomicBool::new(true));
         let keep_running = running.clone();
+        // `migrate` commits one revision at a time.
+        let pause = WRITE_EVERY + Condition::round_trip() * 10;
         let task = tokio::spawn(async move {
             let mut count = 0u64;
             while keep_running.load(Ordering::Relaxed) {
                 count += 1;
                 client.put(&format!("steady/{}", count % 10), &count.to_string()).await?;
-                tokio::time::sleep(WRITE_EVERY).await;
+                tokio::time::sleep(pause).await;
             }
             Ok(())
         });

@@ -38,7 +38,8 @@ pub fn in_bucket(
         .map(|(name, value)| (name.to_string(), value.to_string()));
     let (mut archive, variables) = (Archive::new(ctx)?, Vec::from_iter(variables));
     archive.url = "s3://archive/some/prefix".to_owned();
-    let inherited = std::env::vars().map(|(name, _)| name).filter(|name| name.starts_with("AWS_"));
+    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    let inherited = names.filter(|name| name.starts_with("AWS_"));
     archive.ctl = inherited.fold(archive.ctl.clone(), |ctl, name| ctl.env_remove(&name));
     archive.ctl =
         variables.iter().fold(archive.ctl.clone(), |ctl, (name, value)| ctl.env(name, value));

@@ -124,7 +124,7 @@ async fn digests_from(member: &Member, first: u64) -> Result<Vec<String>> {
     let id = |field: &str| u64::from_str_radix(start[field].as_str().unwrap_or_default(), 16);
     let identity =
         Identity { cluster_id: id("cluster")?, to_member_id: id("member")?, ..Identity::default() };
-    let endpoint = tonic::transport::Endpoint::from_shared(member.peer_url())?;
+    let endpoint = member.peer_endpoint()?;
     let (mut peer, mut digests) = (PeerClient::new(endpoint.connect().await?), Vec::new());
     for from in (first..first + DIGESTS_KEPT as u64).step_by(DIGESTS_COMPARED) {
         let indices = (from..).take(DIGESTS_COMPARED).collect();

@@ -40,6 +40,8 @@ async fn take_over_and_put_back(ctx: &TestContext, release: Release) -> Result<V
     let wal = ctx.directory.join("wal");
     cluster.members[1].flags.push(format!("--wal-dir={}", wal.display()));
     cluster.start_all().await?;
+    // With slow lookups, etcd begins at version 3.0.
+    cluster.members[0].wait_logged(&format!(r#""cluster-version":"3.{}"#, release.minor())).await?;
     populate(&cluster.client(0)).await?;
     let alarmed = cluster.id(0, 2).await?;
     let _sessions = Sessions::enable(&mut cluster).await?;

@@ -1,0 +1,135 @@
+//! Hosts and networks unlike the one that runs the tests. Any case can run under a condition.
+//!
+//! A case has its own thread, and its condition belongs to that thread. Every member and command
+//! that the case creates there runs under it. No condition needs root or a hook in the server.
+
+use std::cell::RefCell;
+use std::ffi::OsString;
+use std::fs;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+
+/// `preload.c` resolves the names that end with this.
+pub const DOMAIN: &str = ".cluster.test";
+/// Where a stale name leads.
+pub const STALE_ADDRESS: [u8; 4] = [127, 0, 0, 2];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// The host reports this many CPUs.
+    Cpus(u16),
+    /// Peers have names, and a lookup takes over two election timeouts. etcd allows three.
+    SlowNames,
+    /// Peers have names. After a restart, a member's name leads to another member for some seconds.
+    StaleNames,
+    /// Peers have names, which a process can resolve only some seconds after its start.
+    LateNames,
+    /// Peers use TLS, and have this round trip.
+    Distant(Duration),
+    /// 256 open files, 16 GiB of address space, and a cgroup that reports 256 MiB of memory.
+    Limited,
+    /// The environment has names and values that are not UTF-8.
+    ForeignBytes,
+}
+
+/// A condition, and the name by which the command line selects it.
+pub type Named = (&'static str, Condition);
+
+pub const ALL: [Named; 9] = [
+    ("1-cpu", Condition::Cpus(1)),
+    ("96-cpus", Condition::Cpus(96)),
+    ("384-cpus", Condition::Cpus(384)),
+    ("slow-names", Condition::SlowNames),
+    ("stale-names", Condition::StaleNames),
+    ("late-names", Condition::LateNames),
+    ("distant", Condition::Distant(Duration::from_millis(100))),
+    ("limited", Condition::Limited),
+    ("foreign-bytes", Condition::ForeignBytes),
+];
+
+/// A condition in effect.
+#[derive(Clone, Debug)]
+pub struct Host {
+    pub condition: Condition,
+    /// For the files that the test shares with `preload.c`.
+    directory: PathBuf,
+}
+
+thread_local! {
+    static CURRENT: RefCell<Option<Host>> = const { RefCell::new(None) };
+}
+
+impl Condition {
+    pub fn current() -> Option<Self> {
+        Host::current().map(|host| host.condition)
+    }
+
+    /// Puts the rest of the calling case under this condition.
+    pub fn enter(self, scratch: &Path) -> Result<Host> {
+        let host = Host { condition: self, directory: scratch.join("condition") };
+        fs::create_dir_all(&host.directory).context("create the condition's directory")?;
+        if self == Self::Limited {
+            fs::write(host.directory.join("memory.max"), (256 << 20).to_string())?;
+        }
+        CURRENT.set(Some(host.clone()));
+        Ok(host)
+    }
+
+    /// The round trip between the members of the calling case.
+    pub fn round_trip() -> Duration {
+        match Self::current() {
+            Some(Self::Distant(time)) => time,
+            _ => Duration::ZERO,
+        }
+    }
+
+    pub fn has_names(self) -> bool {
+        matches!(self, Self::SlowNames | Self::StaleNames | Self::LateNames)
+    }
+}
+
+impl Host {
+    pub fn current() -> Option<Self> {
+        CURRENT.with_borrow(Clone::clone)
+    }
+
+    /// False if the case has started no member, or if the server is linked statically.
+    pub fn took_effect(&self) -> bool {
+        self.directory.join("loaded").exists()
+    }
+
+    /// The environment of a process on this host.
+    pub fn variables(&self) -> Vec<(OsString, OsString)> {
+        let number = |name: &str, value: u64| (name.into(), value.to_string().into());
+        let foreign = || OsString::from_vec(b"M\xfcller".to_vec());
+        let mut variables = match self.condition {
+            Condition::Cpus(count) => vec![number("HOST_CPUS", count.into())],
+            Condition::SlowNames => vec![number("HOST_LOOKUP_MS", 1_200)],
+            Condition::StaleNames => vec![number("HOST_STALE_MS", 3_000)],
+            Condition::LateNames => vec![number("HOST_UNKNOWN_MS", 2_000)],
+            Condition::Distant(_) => Vec::new(),
+            Condition::Limited => {
+                vec![number("HOST_OPEN_FILES", 256), number("HOST_ADDRESS_BYTES", 16 << 30)]
+            }
+            Condition::ForeignBytes => {
+                let names = [foreign(), "LANG".into(), "USER".into(), "ETCD_OWNER".into()];
+                names.map(|name| (name, foreign())).to_vec()
+            }
+        };
+        variables.push(("HOST_DIRECTORY".into(), self.directory.clone().into()));
+        // Otherwise etcd resolves names without libc.
+        variables.push(("GODEBUG".into(), "netdns=cgo".into()));
+        variables
+    }
+
+    /// Called before the member with this peer URL starts again.
+    pub fn note_restart(&self, peer_url: &str) -> Result<()> {
+        if let Some(name) = peer_url.split(['/', ':']).find(|part| part.ends_with(DOMAIN)) {
+            fs::write(self.directory.join(name), "restarted")?;
+        }
+        Ok(())
+    }
+}
