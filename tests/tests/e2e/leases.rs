@@ -144,7 +144,12 @@ async fn keys_by_revision(client: &Client, id: i64, latest: i64) -> Result<Vec<(
     let mut keys = Vec::new();
     let mut last = 0;
     for revision in 2..=latest {
-        let range = pb::RangeRequest { revision, count_only: true, ..prefix(&directory(id)) };
+        let range = pb::RangeRequest {
+            revision,
+            count_only: true,
+            serializable: true,
+            ..prefix(&directory(id))
+        };
         let count = client.range(range).await?.count as usize;
         if count != last {
             keys.push((revision, count));

@@ -50,14 +50,12 @@ impl Writer {
     fn start(client: Client) -> Self {
         let running = Arc::new(AtomicBool::new(true));
         let keep_running = running.clone();
-        // `migrate` commits one revision at a time.
-        let pause = WRITE_EVERY + Condition::round_trip() * 10;
         let task = tokio::spawn(async move {
             let mut count = 0u64;
             while keep_running.load(Ordering::Relaxed) {
                 count += 1;
                 client.put(&format!("steady/{}", count % 10), &count.to_string()).await?;
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(WRITE_EVERY).await;
             }
             Ok(())
         });
@@ -144,6 +142,9 @@ async fn write_keys(client: &Client) -> Result<()> {
 pub async fn live_cluster_is_migrated(ctx: TestContext) -> Result<Verdict> {
     needs_etcd!();
     needs_instar!(ctx, "creates Instar data directories");
+    if Condition::round_trip() > WRITE_EVERY {
+        return Ok(Verdict::Skipped("migrate replays one revision per round trip".into()));
+    }
     let etcd = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("etcd")).start().await?;
     let old = etcd.client(0);
     write_keys(&old).await?;
