@@ -29,7 +29,8 @@ pub enum Condition {
     LateNames,
     /// Peers use TLS, and have this round trip.
     Distant(Duration),
-    /// 256 open files, 16 GiB of address space, and a cgroup that reports 256 MiB of memory.
+    /// 256 open files, 32 GiB of address space, and a cgroup that reports 256 MiB of memory.
+    /// etcd maps over 20 GiB while it installs a snapshot.
     Limited,
     /// The environment has names and values that are not UTF-8.
     ForeignBytes,
@@ -112,7 +113,7 @@ impl Host {
             Condition::LateNames => vec![number("HOST_UNKNOWN_MS", 2_000)],
             Condition::Distant(_) => Vec::new(),
             Condition::Limited => {
-                vec![number("HOST_OPEN_FILES", 256), number("HOST_ADDRESS_BYTES", 16 << 30)]
+                vec![number("HOST_OPEN_FILES", 256), number("HOST_ADDRESS_BYTES", 32 << 30)]
             }
             Condition::ForeignBytes => {
                 let names = [foreign(), "LANG".into(), "USER".into(), "ETCD_OWNER".into()];
