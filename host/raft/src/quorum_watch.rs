@@ -25,7 +25,7 @@ const FOREIGN_ADVICE: &str = "This member's data is unchanged. If the other hist
     you want, move this member's data directory away and add it to that cluster as a new member. \
     Otherwise stop the members that have the other history";
 /// What to do if a peer URL answers only with HTTP/1.
-pub const HTTP2_ADVICE: &str = "Let a proxy between members pass TCP or gRPC through. If etcd runs \
+const HTTP2_ADVICE: &str = "Let a proxy between members pass TCP or gRPC through. If etcd runs \
     there, start Instar in its place";
 const UNREACHED_ADVICE: &str = "If this member has moved, run `instarctl member update` with its new \
     peer URLs, through another member. Otherwise check that the others can resolve and connect to those URLs";
