@@ -81,7 +81,7 @@ use wire::request::{AlarmAction, DeleteRange, Put, Request};
 
 /// The schema of the durable tables. Schema 2 adds per-directory key counts.
 pub const SCHEMA_VERSION: u32 = if counters::ENABLED { 2 } else { 1 };
-const VERSION: &str = if counters::ENABLED { "1.1.5" } else { "1.0.5" };
+const VERSION: &str = if counters::ENABLED { "1.1.6" } else { "1.0.6" };
 
 /// The state machine's name, version and tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

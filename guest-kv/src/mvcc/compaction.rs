@@ -7,6 +7,9 @@
 //! of a key are adjacent, and removes the dead ones. It reads no value, and changes each part of the index
 //! once. The rows of `key` die in no order, but the host collects their deletions.
 //!
+//! A compaction that drops little of a long history reads only the revisions that it drops instead
+//! (`by_revision`).
+//!
 //! Invariants:
 //! - A key's rows are removed oldest first, each from both `history` and `key`. The derived tables
 //!   therefore always equal what `rebuild` would produce, and an earlier machine can continue.
@@ -15,6 +18,8 @@
 //!
 //! The `meta` row `compactionScan` holds a sweep's revision (8 bytes big-endian), and the key of
 //! `history` at which it resumes. Machines before 1.0.5 ignore it, and may finish in its place.
+
+mod by_revision;
 
 use std::ops::ControlFlow;
 
@@ -81,7 +86,11 @@ pub fn step<T: Tables>(tables: &mut T, state: State, step: &CompactionStep) -> S
     let rows = step.row_limit.clamp(1, STEP_ROWS);
     // The hash of a later compaction covers no row that this sweep removes.
     if sweep.revision < state.compacted || finish_hash(tables, &state, rows) {
-        match remove_dead(tables, &sweep, rows) {
+        let next = match by_revision::start(tables, &sweep.cursor, sweep.revision, rows) {
+            Some(start) => by_revision::remove_dead(tables, &start, sweep.revision, rows),
+            None => remove_dead(tables, &sweep, rows),
+        };
+        match next {
             Some(next) => sweep.cursor = next,
             None => return finish(tables, state, sweep.revision),
         }
@@ -212,7 +221,7 @@ mod tests {
     use super::*;
     use crate::memory::MemoryTables;
     use crate::mvcc::write::Writer;
-    use crate::wire::request::{Put, Request};
+    use crate::wire::request::{DeleteRange, Put, Request};
 
     struct Store {
         tables: MemoryTables,
@@ -228,6 +237,13 @@ mod tests {
         fn put(&mut self, key: u64, value: &[u8]) {
             let mut writer = Writer::new(&mut self.tables, self.state);
             writer.put(&Put { key: &key.to_be_bytes(), value, ..Put::default() }, &mut Vec::new());
+            (self.state, _) = writer.finish();
+        }
+
+        fn delete(&mut self, key: u64) {
+            let mut writer = Writer::new(&mut self.tables, self.state);
+            let request = DeleteRange { key: &key.to_be_bytes(), ..DeleteRange::default() };
+            writer.delete_range(&request, &mut Vec::new());
             (self.state, _) = writer.finish();
         }
 
@@ -311,5 +327,56 @@ mod tests {
             assert!(round < 70 || !store.state.compaction_pending, "round {round}");
         }
         assert_eq!(store.rows(), 100);
+    }
+
+    #[test]
+    fn cost_does_not_depend_on_the_history_that_is_kept() {
+        let costs = [20_000, 200_000].map(|revisions| {
+            let mut store = Store::new();
+            (0..revisions).for_each(|revision| store.put(revision % 100, b""));
+            let mut steps = Vec::new();
+            for revision in [201, 301, 1_301] {
+                store.state = begin(&mut store.tables, store.state, revision).expect("it is new");
+                while store.state.compaction_pending {
+                    steps.push(store.step());
+                }
+                assert_eq!(store.rows() as u64, revisions + 101 - revision as u64);
+            }
+            steps
+        });
+        assert_eq!(costs[0], costs[1]);
+    }
+
+    /// An earlier machine, which only reads `history`, may take over after any step.
+    #[test]
+    fn both_orders_remove_the_same_rows() {
+        for switch_after in [1, 5, usize::MAX] {
+            let mut stores = [Store::new(), Store::new()];
+            for store in &mut stores {
+                for number in 0..3_000_u64 {
+                    let key = number * number % 23;
+                    if number % 5 == 0 { store.delete(key) } else { store.put(key, b"") }
+                }
+            }
+            for revision in (2..400).step_by(13) {
+                for (store, steps) in stores.iter_mut().zip([0, switch_after]) {
+                    let tables = &mut store.tables;
+                    let mut cursor = Some(Vec::new());
+                    for _ in 0..steps {
+                        let Some(at) = &cursor else { break };
+                        let start = by_revision::start(tables, at, revision, 4).expect("few rows");
+                        cursor = by_revision::remove_dead(tables, &start, revision, 4);
+                    }
+                    while let Some(at) = cursor {
+                        cursor = remove_dead(tables, &Sweep { revision, cursor: at }, 500);
+                    }
+                    state::set_finished_compaction(tables, revision);
+                }
+                for table in [KEY, HISTORY] {
+                    let [by_key, mixed] = &stores;
+                    assert!(by_key.tables.table(table).eq(mixed.tables.table(table)), "{revision}");
+                }
+            }
+        }
     }
 }

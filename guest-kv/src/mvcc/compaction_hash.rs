@@ -68,10 +68,7 @@ impl CompactionHash {
     /// Hashes the next rows, until it has `rows` of them or `bytes`.
     pub fn advance<T: Tables>(&mut self, tables: &T, rows: u32, bytes: u32) {
         let end = Revision::end_of(self.revision).tombstone_key();
-        let part = match tables.checksum(KEY, &self.next, &end, rows, bytes) {
-            Some(part) => part,
-            None => checksum_by_scan(tables, &self.next, &end, rows, bytes),
-        };
+        let part = checksum(tables, &self.next, &end, rows, bytes);
         self.crc = concatenate(self.crc, part.crc, part.bytes);
         self.bytes += part.bytes;
         self.next = part.next.unwrap_or_default();
@@ -108,14 +105,17 @@ impl CompactionHash {
     }
 }
 
-/// Like [`Tables::checksum`], for a host that lacks it.
-fn checksum_by_scan<T: Tables>(
+/// [`Tables::checksum`] of `key`, also on a host that lacks it.
+pub fn checksum<T: Tables>(
     tables: &T,
     start: &[u8],
     end: &[u8],
     mut rows: u32,
     max_bytes: u32,
 ) -> Checksum {
+    if let Some(checksum) = tables.checksum(KEY, start, end, rows, max_bytes) {
+        return checksum;
+    }
     let (mut digest, mut bytes, mut next) = (CASTAGNOLI.digest(), 0, None);
     let _ = scan_all(tables, KEY, start, end, rows.saturating_add(1), &mut |key, row| {
         if rows == 0 || bytes >= u64::from(max_bytes) {

@@ -219,7 +219,7 @@ pub fn history_entry<T: Tables>(tables: &T, escaped_key: &[u8], at: Revision) ->
 }
 
 /// The range of `history` that holds one key's revisions below `at`.
-fn history_span(escaped_key: &[u8], at: Revision) -> (Vec<u8>, Vec<u8>) {
+pub fn history_span(escaped_key: &[u8], at: Revision) -> (Vec<u8>, Vec<u8>) {
     let first = Revision { main: 0, sub: 0 };
     (history_key(escaped_key.to_vec(), first), history_key(escaped_key.to_vec(), at))
 }

@@ -3,7 +3,7 @@
 /// The server's built-in state machine.
 pub const KV_1_0: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/kv-1.0.wasm"));
 /// The version that it reports.
-pub const KV_1_0_VERSION: &str = "1.0.5";
+pub const KV_1_0_VERSION: &str = "1.0.6";
 
 /// The KV state machine with schema 2, which counts keys per directory.
 pub const KV_1_1: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/kv-1.1.wasm"));

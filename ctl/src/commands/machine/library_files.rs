@@ -40,6 +40,7 @@ const SOURCES: &[(&str, &str)] = sources![
     "module_writes.rs",
     "mvcc/attachments.rs",
     "mvcc/compaction.rs",
+    "mvcc/compaction/by_revision.rs",
     "mvcc/compaction_hash.rs",
     "mvcc/counters.rs",
     "mvcc/deferred.rs",

@@ -1,0 +1,104 @@
+//! A sweep that reads the rows of `key` since the last finished compaction.
+//!
+//! Each such row makes the earlier rows of its key dead, and no other row has died since. That costs a
+//! search per row and reads its value, so it pays only if most of `history` is kept.
+//!
+//! Invariant: the cursor is `MARK` and a key of `key`. It sorts before every key of `history`, so
+//! version 1.0.5 continues with a whole sweep of its own.
+
+use std::ops::ControlFlow;
+
+use crate::mvcc::index::{self, HistoryRow};
+use crate::mvcc::key_value::KeyValue;
+use crate::mvcc::revision::Revision;
+use crate::mvcc::{compaction_hash, state};
+use crate::tables::{HISTORY, KEY, Tables, corrupt, scan_all};
+
+/// The key of `history` for the empty key at revision 0, which does not exist.
+const MARK: [u8; 18] = [0; 18];
+/// A row costs as much here as reading this many rows of `history` that are kept.
+const KEPT_ROWS_PER_ROW: u64 = 8;
+/// The same for rows that are removed, which set the size of a step.
+const REMOVED_ROWS_PER_ROW: u32 = 4;
+/// The keys and values that a step reads, not counting the last row.
+const STEP_BYTES: usize = 1 << 20;
+/// Those from which the number of rows is estimated.
+const SAMPLE_BYTES: u32 = 4 << 20;
+
+/// The key of `key` at which a sweep continues, or `None` if it reads `history`. A step has `rows`.
+pub fn start<T: Tables>(tables: &T, cursor: &[u8], revision: i64, rows: u32) -> Option<Vec<u8>> {
+    if !cursor.is_empty() {
+        return cursor.strip_prefix(&MARK).map(<[u8]>::to_vec);
+    }
+    let history_rows = tables.count(HISTORY, &[], &[]);
+    if history_rows <= u64::from(rows) {
+        return None;
+    }
+    let most_rows = history_rows / KEPT_ROWS_PER_ROW;
+    // The tombstones of that revision itself were kept.
+    let first = state::finished_compaction(tables).unwrap_or(0);
+    let start = Revision { main: first, sub: 0 }.key();
+    let end = Revision::end_of(revision).tombstone_key();
+    let sample = most_rows.clamp(1, u64::from(rows));
+    let rest = compaction_hash::checksum(tables, &start, &end, sample as u32, SAMPLE_BYTES).next;
+    if let Some(rest) = rest {
+        let sampled_revisions = parse(&rest).0.main.abs_diff(first);
+        let revisions = revision.abs_diff(first) + 1;
+        if sample.saturating_mul(revisions) > most_rows.saturating_mul(sampled_revisions) {
+            return None;
+        }
+    }
+    Some(start.to_vec())
+}
+
+/// Removes what the rows from `start` on have made dead. Returns the next cursor, if any rows are left.
+pub fn remove_dead<T: Tables>(
+    tables: &mut T,
+    start: &[u8],
+    compacted: i64,
+    rows: u32,
+) -> Option<Vec<u8>> {
+    let rows = rows.div_ceil(REMOVED_ROWS_PER_ROW);
+    let end = Revision::end_of(compacted).tombstone_key();
+    let mut changes = Vec::new();
+    let mut bytes = 0;
+    let mut next = None;
+    let _ = scan_all(tables, KEY, start, &end, rows + 1, &mut |row_key, row| {
+        if changes.len() >= rows as usize || bytes >= STEP_BYTES {
+            next = Some([&MARK, row_key].concat());
+            return ControlFlow::Break(());
+        }
+        bytes += row.len();
+        changes.push((parse(row_key), index::escaped(KeyValue::expect(row).key)));
+        ControlFlow::Continue(())
+    });
+    // All reads come first, because a read after a write makes the host take that write.
+    let mut dead = Vec::new();
+    changes.reverse();
+    changes.sort_by(|(_, one), (_, other)| one.cmp(other));
+    changes.dedup_by(|(_, older), (_, newest)| older == newest);
+    for ((mut kept, is_tombstone), escaped_key) in changes {
+        if is_tombstone && kept.main < compacted {
+            kept.sub += 1;
+        }
+        let (from, to) = index::history_span(&escaped_key, kept);
+        let _ = scan_all(tables, HISTORY, &from, &to, rows + 1, &mut |key, value| {
+            let HistoryRow { revision, tombstone, .. } = HistoryRow::expect(key, value);
+            dead.push((key.to_vec(), revision, tombstone));
+            ControlFlow::Continue(())
+        });
+    }
+    for (key, revision, is_tombstone) in dead {
+        tables.delete(HISTORY, &key);
+        if is_tombstone {
+            tables.delete(KEY, &revision.tombstone_key());
+        } else {
+            tables.delete(KEY, &revision.key());
+        }
+    }
+    next
+}
+
+fn parse(row_key: &[u8]) -> (Revision, bool) {
+    Revision::parse(row_key).unwrap_or_else(|| corrupt("invalid revision in the key table"))
+}
