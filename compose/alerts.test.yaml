@@ -121,6 +121,37 @@ tests:
               summary: >-
                 The disk of a lacks the space to defragment or repair its state.
 
+  - name: a disk reaches its reserve
+    interval: 1m
+    input_series:
+      - series: 'instar_disk_room_bytes{job="etcd", instance="a"}'
+        values: 20000000 20000000 1048576 1048576 0
+      - series: 'instar_disk_reserve_bytes{job="etcd", instance="a"}'
+        values: 16777216x4
+      - series: 'instar_disk_refuses_writes{job="etcd", instance="a"}'
+        values: 0x3 1
+      - series: 'instar_disk_room_bytes{job="etcd", instance="unknown"}'
+        values: 0x4
+      - series: 'instar_disk_reserve_bytes{job="etcd", instance="unknown"}'
+        values: 0x4
+    alert_rule_test:
+      - { alertname: InstarDiskReserveNear, eval_time: 2m }
+      - alertname: InstarDiskReserveNear
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", severity: "critical" }
+            exp_annotations:
+              summary: >-
+                a has 1MiB of disk space above its reserve. instarctl doctor shows what holds the space.
+      - { alertname: InstarDiskRefusesWrites, eval_time: 3m }
+      - alertname: InstarDiskRefusesWrites
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", severity: "critical" }
+            exp_annotations:
+              summary: >-
+                Writes through a are refused, because the disks are full.
+
   - name: damage is found at run time
     interval: 1m
     input_series:

@@ -1,21 +1,27 @@
 //! Hosts and networks unlike the one that runs the tests. Any case can run under a condition.
 //!
 //! A case has its own thread, and its condition belongs to that thread. Every member and command
-//! that the case creates there runs under it. No condition needs root or a hook in the server.
+//! that the case creates there runs under it. None needs a hook in the server, and only a small volume
+//! needs root.
 
 use std::cell::RefCell;
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+
+use crate::volume::Volume;
 
 /// `preload.c` resolves the names that end with this.
 pub const DOMAIN: &str = ".cluster.test";
 /// Where a stale name leads.
 pub const STALE_ADDRESS: [u8; 4] = [127, 0, 0, 2];
+/// etcd preallocates two log files.
+const ETCD_EXTRA_MIB: u64 = 128;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
@@ -34,12 +40,14 @@ pub enum Condition {
     Limited,
     /// The environment has names and values that are not UTF-8.
     ForeignBytes,
+    /// Each member has a volume of this many MiB.
+    SmallVolume(u64),
 }
 
 /// A condition, and the name by which the command line selects it.
 pub type Named = (&'static str, Condition);
 
-pub const ALL: [Named; 9] = [
+pub const ALL: [Named; 10] = [
     ("1-cpu", Condition::Cpus(1)),
     ("96-cpus", Condition::Cpus(96)),
     ("384-cpus", Condition::Cpus(384)),
@@ -49,6 +57,7 @@ pub const ALL: [Named; 9] = [
     ("distant", Condition::Distant(Duration::from_millis(100))),
     ("limited", Condition::Limited),
     ("foreign-bytes", Condition::ForeignBytes),
+    ("small-volume", Condition::SmallVolume(64)),
 ];
 
 /// A condition in effect.
@@ -57,6 +66,7 @@ pub struct Host {
     pub condition: Condition,
     /// For the files that the test shares with `preload.c`.
     directory: PathBuf,
+    volumes: Arc<Mutex<Vec<Result<Volume>>>>,
 }
 
 thread_local! {
@@ -70,7 +80,8 @@ impl Condition {
 
     /// Puts the rest of the calling case under this condition.
     pub fn enter(self, scratch: &Path) -> Result<Host> {
-        let host = Host { condition: self, directory: scratch.join("condition") };
+        let host =
+            Host { condition: self, directory: scratch.join("condition"), volumes: Arc::default() };
         fs::create_dir_all(&host.directory).context("create the condition's directory")?;
         if self == Self::Limited {
             fs::write(host.directory.join("memory.max"), (256 << 20).to_string())?;
@@ -97,9 +108,21 @@ impl Host {
         CURRENT.with_borrow(Clone::clone)
     }
 
-    /// False if the case has started no member, or if the server is linked statically.
+    /// False if the case has started no member, the server is linked statically, or a mount has failed.
     pub fn took_effect(&self) -> bool {
         self.directory.join("loaded").exists()
+            && self.volumes.lock().expect("no panic").iter().all(Result::is_ok)
+    }
+
+    /// The directory that has a member's data directory. That is not the mount point, so a case can move it.
+    pub fn volume(&self, directory: &Path, name: &str, binary: &Path) -> PathBuf {
+        let Condition::SmallVolume(mib) = self.condition else { return directory.to_owned() };
+        let path = directory.join(format!("{name}.volume"));
+        if !path.exists() {
+            let extra = if binary.ends_with("etcd") { ETCD_EXTRA_MIB } else { 0 };
+            self.volumes.lock().expect("no panic").push(Volume::mount(&path, mib + extra));
+        }
+        path
     }
 
     /// The environment of a process on this host.
@@ -111,7 +134,7 @@ impl Host {
             Condition::SlowNames => vec![number("HOST_LOOKUP_MS", 1_200)],
             Condition::StaleNames => vec![number("HOST_STALE_MS", 3_000)],
             Condition::LateNames => vec![number("HOST_UNKNOWN_MS", 2_000)],
-            Condition::Distant(_) => Vec::new(),
+            Condition::Distant(_) | Condition::SmallVolume(_) => Vec::new(),
             Condition::Limited => {
                 vec![number("HOST_OPEN_FILES", 256), number("HOST_ADDRESS_BYTES", 32 << 30)]
             }

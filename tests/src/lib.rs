@@ -25,6 +25,7 @@ pub mod load;
 pub mod skip;
 #[cfg(test)]
 mod tidy;
+pub mod volume;
 pub mod wait;
 pub mod watching;
 

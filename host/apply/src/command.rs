@@ -18,6 +18,9 @@ pub const RESOURCE_EXHAUSTED: u32 = 8;
 pub const FAILED_PRECONDITION: u32 = 9;
 pub(crate) const INTERNAL: u32 = 13;
 
+/// etcd's message for a write that does not fit.
+pub const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
+
 /// The facts about the cluster that a host command needs. They are the same on every member.
 pub struct CommandContext<'a> {
     pub active: MachineDigest,

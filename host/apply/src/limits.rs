@@ -60,8 +60,6 @@ pub const MODULE_PROCEDURE_BYTES: usize = 256;
 /// A batch is committed once its modules have used this much fuel, so that a slow entry does not
 /// delay the responses to earlier ones.
 pub const MODULE_BATCH_FUEL: u64 = 100_000_000;
-/// The disk space that a migration's dry run leaves free when it copies the state.
-pub const DRY_RUN_RESERVE_BYTES: u64 = 256 << 20;
 /// The invalid rows that one entry corrects, and the size of their keys, excluding the last one.
 pub const REPAIRED_ROWS: usize = 10_000;
 pub const REPAIRED_KEY_BYTES: usize = 512 << 10;

@@ -2,8 +2,6 @@
 
 pub use instar_config::limits::*;
 
-/// The space that an archive in a directory leaves free, because a member may use the same disk.
-pub const ARCHIVE_RESERVE_BYTES: u64 = 256 << 20;
 /// The bases that the retention keeps, with the log after them, however old they seem.
 pub const ARCHIVE_BASES_MIN: usize = 3;
 /// A jump of the clock counts as this fraction of the retention period at most.

@@ -19,8 +19,6 @@ pub enum StoreError {
          --archive-instance-credentials (for instarctl, --instance-credentials)"
     )]
     NoCredentials,
-    #[error("the archive's disk has only {free_mib} MiB free; free some space")]
-    Full { free_mib: u64 },
     #[error("{0} does not exist")]
     NotFound(String),
     #[error("cannot access the archive: {0}")]

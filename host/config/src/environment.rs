@@ -179,6 +179,8 @@ pub struct ModuleRules {
     pub resumes_activation_hooks: bool,
     /// Whether a call that writes rows is allowed under NOSPACE if it frees as much as it adds.
     pub allows_shrinking_calls: bool,
+    /// Whether calls and timers are limited as under NOSPACE if their entry says that the disks are full.
+    pub obeys_full_disks: bool,
     /// Whether request IDs end at a fixed age, and count for their user. Otherwise they last until
     /// later calls delete them, and all users share one limit.
     pub expires_request_ids: bool,
@@ -280,6 +282,7 @@ const V3: Rules = Rules {
         has_activation_hooks: false,
         resumes_activation_hooks: false,
         allows_shrinking_calls: false,
+        obeys_full_disks: false,
         expires_request_ids: false,
         guards_former_mounts: false,
         has_transaction_procedures: false,
@@ -366,7 +369,11 @@ const V10: Rules = Rules {
 };
 
 /// Not released yet.
-const V11: Rules = Rules { name: "instar/11", ..V10 };
+const V11: Rules = Rules {
+    name: "instar/11",
+    modules: ModuleRules { obeys_full_disks: true, ..V10.modules },
+    ..V10
+};
 
 // Only builds between two releases created clusters in these. Each value is that of the release
 // before or after, so they need no code of their own.
@@ -475,6 +482,7 @@ mod tests {
         let pinning = Environment::ALL.into_iter().filter(|it| it.rules().pins_architecture);
         assert!(pinning.eq(Environment::ALL[1..6].iter().copied()), "environments 4 to 8");
         since(Environment::V8, &[|it| it.has_placement]);
+        since(Environment::V11, &[|it| it.modules.obeys_full_disks]);
         since(Environment::V9, &[|it| it.records_history]);
         since(Environment::V10, &[|it| it.guards_probation, |it| it.guests.has_checksums]);
         since(Environment::V10, &[|it| it.state_format == StateFormat::V4]);

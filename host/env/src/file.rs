@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 
 use crate::simulator;
 
@@ -12,6 +13,24 @@ pub trait SimulatedFile: Send + Sync + std::fmt::Debug {
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()>;
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()>;
     fn sync(&self) -> io::Result<()>;
+}
+
+/// The size of a file system.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Space {
+    pub total_bytes: u64,
+    pub free_bytes: u64,
+    /// Further free space, which only root may use.
+    pub root_bytes: u64,
+}
+
+/// The disk space that one file occupies.
+pub trait Allocation: Send + Sync + std::fmt::Debug {
+    fn bytes(&self) -> io::Result<u64>;
+    /// Allocates or truncates a file whose content does not matter.
+    fn resize(&self, bytes: u64) -> io::Result<()>;
+    /// Returns a range to the file system. It reads as zeros afterwards.
+    fn punch_hole(&self, range: Range<u64>) -> io::Result<()>;
 }
 
 /// Syncs a data file that was written through another descriptor.

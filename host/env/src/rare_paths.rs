@@ -29,6 +29,8 @@ listed_enum! {
         SnapshotDelegated,
         SnapshotInstalled,
         StateQueueFull,
+        UnusedPagesReleased,
+        EntriesWaitedForSpace,
         StateDefragmented,
         StateRepairedAtStart,
         StateRepairedWhileRunning,

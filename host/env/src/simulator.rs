@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::file::SimulatedFile;
+use crate::file::{Allocation, SimulatedFile, Space};
 use crate::{Bug, RarePath};
 
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -53,6 +53,10 @@ pub trait Simulator {
     fn open(&self, path: &Path) -> io::Result<Box<dyn SimulatedFile>>;
     /// Syncs a data file through another descriptor.
     fn sync(&self, file: &File) -> io::Result<()>;
+    /// The space that a data file occupies. Creates a missing one.
+    fn allocation(&self, path: &Path) -> io::Result<Box<dyn Allocation>>;
+    /// `None` if the disk reports no size.
+    fn disk_space(&self) -> Option<Space>;
 
     /// The value of a limit, if this run lowers it.
     fn limit(&self, name: &str) -> Option<u64>;

@@ -30,8 +30,7 @@ pub struct Gauges {
     pub db_size_bytes: u64,
     pub db_size_in_use_bytes: u64,
     pub state_file_bytes: u64,
-    /// `None` if unknown.
-    pub disk_free_bytes: Option<u64>,
+    pub disk: DiskGauges,
     pub quota_bytes: i64,
     /// The other members.
     pub peers: Vec<u64>,
@@ -44,6 +43,17 @@ pub struct Gauges {
     pub machine_status: MachineStatus,
     pub modules: BTreeMap<String, ModuleUsage>,
     pub tenants: Vec<TenantGauge>,
+}
+
+/// The disk's budget.
+#[derive(Debug, Clone, Default)]
+pub struct DiskGauges {
+    /// `None` if unknown. The next two are then 0.
+    pub free_bytes: Option<u64>,
+    pub reserve_bytes: u64,
+    pub room_bytes: i64,
+    pub refuses_writes: bool,
+    pub used_bytes: Vec<(&'static str, u64)>,
 }
 
 /// How much a tenant uses of one limit. Of several with the same names, the highest is shown.
@@ -101,6 +111,10 @@ pub(super) struct SampledGauges {
     size_in_use: IntGauge,
     state_file: IntGauge,
     disk_free: IntGauge,
+    disk_reserve: IntGauge,
+    disk_room: IntGauge,
+    disk_full: IntGauge,
+    disk_used: IntGaugeVec,
     quota: IntGauge,
     known_peers: IntGaugeVec,
     alarms: IntGaugeVec,
@@ -135,6 +149,10 @@ impl SampledGauges {
             size_in_use: to.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Total size of the underlying database logically in use in bytes."),
             state_file: to.gauge("instar_state_file_bytes", "Disk space that the state file occupies."),
             disk_free: to.gauge("instar_disk_free_bytes", "Free bytes on the disk of the data directory, or on the disk of the log if that has fewer; -1 if unknown."),
+            disk_reserve: to.gauge("instar_disk_reserve_bytes", "Disk space that is kept for deletes, compactions and restarts; 0 if the size of the disk is unknown."),
+            disk_room: to.gauge("instar_disk_room_bytes", "Disk space for new data: what is free or reusable, minus the reserve. Negative while the reserve is in use."),
+            disk_full: to.gauge("instar_disk_refuses_writes", "1 while writes that add data are refused, because the leader or a quorum has no disk space."),
+            disk_used: to.gauges("instar_disk_used_bytes", "Disk space in use, by what holds it.", &["holder"]),
             quota: to.gauge("etcd_server_quota_backend_bytes", "Current backend storage quota size in bytes."),
             known_peers: to.gauges("etcd_network_known_peers", "The current number of known peers.", &["Local", "Remote"]),
             alarms: to.gauges("instar_alarms", "Number of members for which the alarm is active. An alarm that is not active is left out.", &["alarm"]),
@@ -171,7 +189,14 @@ impl SampledGauges {
         self.debugging_size.set(number(sample.db_size_bytes));
         self.size_in_use.set(number(sample.db_size_in_use_bytes));
         self.state_file.set(number(sample.state_file_bytes));
-        self.disk_free.set(sample.disk_free_bytes.map_or(-1, number));
+        self.disk_free.set(sample.disk.free_bytes.map_or(-1, number));
+        self.disk_reserve.set(number(sample.disk.reserve_bytes));
+        self.disk_room.set(sample.disk.room_bytes);
+        self.disk_full.set(sample.disk.refuses_writes.into());
+        self.disk_used.reset();
+        for (holder, bytes) in &sample.disk.used_bytes {
+            self.disk_used.with_label_values(&[holder]).set(number(*bytes));
+        }
         self.quota.set(sample.quota_bytes);
         self.known_peers.reset();
         self.known_peers.with_label_values(&[&local, &local]).set(1);

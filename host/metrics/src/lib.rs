@@ -29,7 +29,7 @@ use std::sync::{LazyLock, Mutex, PoisonError};
 
 pub use calls::{Call, Calls, METHOD_CODES, Method, MethodKind, MethodTable, SentMessages, Shape};
 use gauges::SampledGauges;
-pub use gauges::{Gauges, MachineGauge, MachineStatus, TenantGauge};
+pub use gauges::{DiskGauges, Gauges, MachineGauge, MachineStatus, TenantGauge};
 use guest::Guest;
 pub use guest::GuestClock;
 pub use missing::MISSING;

@@ -5,12 +5,11 @@
 //! blocks. It frees at least half as much as it copies, which bounds the extra writes.
 
 use std::collections::VecDeque;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use instar_env::tick;
-use instar_storage::{StateFormat, View, Views, free_bytes};
+use instar_storage::{StateFormat, View, Views};
 
 use super::Node;
 use super::defragment::Pace;
@@ -26,7 +25,7 @@ const HORIZON_SAMPLES: u64 = 600;
 const RETRY_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Runs on the Raft runtime until it shuts down.
-pub async fn run(node: Arc<Node>, views: Views, directory: PathBuf) {
+pub async fn run(node: Arc<Node>, views: Views) {
     let mut policy = Policy::default();
     loop {
         tick::sleep(SAMPLE_INTERVAL).await;
@@ -37,7 +36,9 @@ pub async fn run(node: Arc<Node>, views: Views, directory: PathBuf) {
             policy.needed_bytes.clear();
         } else if policy.is_due(&sample) {
             policy.needed_bytes.clear();
-            match defragment(&node, &sample, &directory, Pace::Half).await {
+            let Sample { file_bytes, needed_bytes, .. } = sample;
+            tracing::info!(file_bytes, needed_bytes, "starting an automatic defragmentation");
+            match node.defragment_at(Pace::Half).await {
                 Ok(()) => {
                     let after = Sample::of(&views.latest());
                     tracing::info!(
@@ -53,43 +54,6 @@ pub async fn run(node: Arc<Node>, views: Views, directory: PathBuf) {
             }
         }
     }
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
-    #[error("it needs {needed} free bytes on the disk, which has {free}")]
-    NoRoom { needed: u64, free: u64 },
-    #[error("cannot read the disk's free space: {0}")]
-    FreeSpace(#[from] std::io::Error),
-    #[error(transparent)]
-    Defragment(#[from] super::defragment::DefragmentError),
-}
-
-/// Defragments at full speed, if the disk has room.
-pub(super) async fn defragment_now(
-    node: &Arc<Node>,
-    views: &Views,
-    directory: &Path,
-) -> Result<(), Failure> {
-    let sample = Sample::of(&views.latest());
-    defragment(node, &sample, directory, Pace::Full).await
-}
-
-async fn defragment(
-    node: &Arc<Node>,
-    sample: &Sample,
-    directory: &Path,
-    pace: Pace,
-) -> Result<(), Failure> {
-    // A full disk would stop the member, so leave a wide margin for the writes in the meantime.
-    let needed = sample.file_bytes.min(2 * sample.needed_bytes) + limits::DATA_DISK_RESERVE_BYTES;
-    let free = free_bytes(directory)?.unwrap_or(u64::MAX);
-    if free < needed {
-        return Err(Failure::NoRoom { needed, free });
-    }
-    let Sample { file_bytes, needed_bytes, .. } = sample;
-    tracing::info!(file_bytes, needed_bytes, "starting an automatic defragmentation");
-    Ok(node.defragment_at(pace).await?)
 }
 
 #[derive(Clone, Copy)]

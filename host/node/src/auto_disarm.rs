@@ -3,7 +3,6 @@
 //! Each member judges the room by its own quota, defragments its own file, and clears its own
 //! alarm. The leader also clears the alarm of a member that does not respond or no longer exists.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use instar_runtime::ActiveQuerier;
 use instar_storage::Views;
 use proto::{Alarm, AlarmKind};
 
-use super::{Node, auto_defragment, kv_requests};
+use super::{Node, kv_requests};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The share of the quota that may be in use. Nearer the quota, the alarm would return at once.
@@ -25,8 +24,6 @@ const UNUSED_PERCENT: u64 = 40;
 pub struct AutoDisarm {
     /// `None` without a quota.
     pub quota_bytes: Option<u64>,
-    /// The directory of the state.
-    pub directory: PathBuf,
 }
 
 impl AutoDisarm {
@@ -63,7 +60,8 @@ impl AutoDisarm {
             let is_due = self.exceeds(peak_bytes, FULL_PERCENT)
                 || self.exceeds(peak_bytes.saturating_sub(in_use_bytes), UNUSED_PERCENT);
             if is_due && failed_at_peak != Some(peak_bytes) {
-                let result = auto_defragment::defragment_now(&node, &views, &self.directory).await;
+                tracing::info!(peak_bytes, in_use_bytes, "starting an automatic defragmentation");
+                let result = node.defragment().await;
                 failed_at_peak = None;
                 if let Err(error) = result {
                     tracing::warn!(%error, "cannot defragment the database, which was full");

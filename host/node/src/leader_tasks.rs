@@ -40,6 +40,10 @@ impl LeaderTasks {
     pub async fn run(self, mut reader: ActiveQuerier) {
         tokio::join!(
             self.run_task("schema migration", |view| {
+                // A migration may add data, whereas the other tasks free space.
+                if self.status.room.bytes() == 0 {
+                    return None;
+                }
                 let slots = instar_apply::slots(&**view);
                 self.host_step(slots.map(|slots| schema::next_step(&slots)), Kind::MigrateStep)
             }),

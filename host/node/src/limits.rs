@@ -160,9 +160,6 @@ pub const CONNECTION_HUGE_READS: usize = 2;
 
 /// Concurrent Snapshot RPCs. Further ones wait.
 pub const CLIENT_SNAPSHOTS: usize = 4;
-/// The disk space that temporary files leave free in the data directory. The log and the state keep
-/// growing, and a member that cannot write them stops.
-pub const DATA_DISK_RESERVE_BYTES: u64 = 64 << 20;
 
 // Limits of the log, the state and snapshots.
 

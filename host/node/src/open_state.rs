@@ -10,7 +10,9 @@ use bytes::Bytes;
 use instar_apply::RecoveredState;
 use instar_config::Caches;
 use instar_runtime::{BUILT_IN, BuiltInCode, ComponentRegistry, Runtime, RuntimeError};
-use instar_storage::{DataDir, DataDirError, REPLACE_MEMBER, State, StorageError, files};
+use instar_storage::{
+    DataDir, DataDirError, DiskBudget, REPLACE_MEMBER, State, StorageError, files,
+};
 
 /// Each message says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -34,6 +36,7 @@ pub fn open(
     data: &DataDir,
     shared_cache: Option<PathBuf>,
     caches: &Caches,
+    budget: DiskBudget,
 ) -> Result<RecoveredState, OpenError> {
     let built_in = BuiltInCode::of_process();
     let runtime = match shared_cache {
@@ -52,7 +55,7 @@ pub fn open(
         None => runtime.load(BUILT_IN)?,
     };
     let tables = instar_storage::host_table::with_host_tables(&machine.description().tables);
-    let state = State::open_with_cache(data.files(), &files(), &tables, caches.state_bytes())?;
+    let state = State::open_within(data.files(), &files(), &tables, caches.state_bytes(), budget)?;
     let made_by = state.view().applied_state().machine;
     let first = match kept {
         Some(component) => Some(component),
@@ -95,7 +98,8 @@ mod tests {
     /// Opens the data directory and records the running state machine in the applied state.
     fn start(path: &Path) -> [u8; 32] {
         let data = DataDir::open(path, IDENTITY).expect("a data directory");
-        let mut replica = open(&data, None, &Caches::default()).expect("it starts");
+        let mut replica =
+            open(&data, None, &Caches::default(), DiskBudget::default()).expect("it starts");
         assert!(replica.stall.is_none());
         let machine = replica.running.machine.digest();
         let applied_state = AppliedState { machine, ..AppliedState::default() };
@@ -137,7 +141,8 @@ mod tests {
         state.commit(nothing, applied_state).expect("a commit");
         state.persist().expect("a disk");
         drop(state);
-        let replica = open(&data, None, &Caches::default()).expect("it starts, out of service");
+        let replica = open(&data, None, &Caches::default(), DiskBudget::default())
+            .expect("it starts, out of service");
         let (_, reason) = replica.stall.expect("the state machine is missing");
         assert!(reason.contains("start the Instar version that wrote the state"), "{reason}");
         assert_eq!(data.first_machine().expect("a read"), None);

@@ -84,7 +84,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         if membership.removed.contains(&options.own.member_id) {
             return Err(StartError::Removed);
         }
-        let status = Arc::new(MemberStatus::new(applied_index));
+        let status = Arc::new(MemberStatus::with_budget(applied_index, log.0.budget().clone()));
         status.members.set_latest(Arc::new(membership.stored.clone()));
         status.members.set_applied(membership.clone());
 
@@ -144,6 +144,8 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         listeners: Vec<PeerListener>,
     ) -> Result<Arc<Consensus>, StartError> {
         let (tunnel_ends, tunnels) = mpsc::channel(limits::NEW_TUNNELS);
+        // First, because openraft replays the log, which may find the disk full.
+        disk_watchdog::start(&self.shared.handles, self.shared.status.clone())?;
         let raft = self.start_openraft(apply, tunnel_ends).await?;
         let Self { options, views, shared, flushes, proposal_sender, proposals, reads } = self;
         let Shared { status, handles, peers, clock, log, sync_scheduler, .. } = shared;
@@ -152,7 +154,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         let membership = Arc::new(MembershipChanger::new(
             peers.own_id(),
             raft.clone(),
-            status.clone(),
+            status,
             options.change_policy,
             options.election_timeout(),
         ));
@@ -164,7 +166,6 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         let retention =
             Retention::new(raft.clone(), log.clone(), peers.clone(), views.clone(), &options);
         tokio::spawn(retention.run());
-        disk_watchdog::start(&handles, status)?;
 
         let admission = Admission {
             settings: options.auto_join.clone(),
@@ -176,6 +177,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
         };
         let inputs = ServiceInputs {
             elections: elections.clone(),
+            log: log.clone(),
             sync_scheduler,
             membership: membership.clone(),
             proposals: proposal_sender,

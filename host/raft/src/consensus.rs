@@ -149,9 +149,9 @@ impl Consensus {
     }
 
     /// The current leader. `None` if this member has lost contact with it, or cannot follow it
-    /// because its own disk is stalled.
+    /// because its own disk is stalled or full.
     pub fn leader_id(&self) -> Option<u64> {
-        if !self.status.leader.is_leader() && self.status.disk.stall().is_some() {
+        if !self.status.leader.is_leader() && self.status.disk_fault().is_some() {
             return None;
         }
         self.status.leader.id_within(self.election_timeout * 3)

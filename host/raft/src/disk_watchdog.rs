@@ -1,23 +1,31 @@
-//! The thread that checks for a stalled disk (`disk_health`).
+//! The threads that check for a stalled disk (`disk_health`), and measure its space.
 //!
-//! It is a dedicated thread, because any other may be the one that is blocked on the disk.
+//! Each is dedicated, because any other may be the one that is blocked on the disk.
 
 use std::io;
 use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use instar_env::thread;
 use instar_metrics::metrics;
 
 use super::disk_health::{StallDetector, TICK};
 use super::handle::RaftHandles;
-use super::status::MemberStatus;
+use super::status::{MemberStatus, ShortageTimer};
 
-/// Starts the thread, which exits when the handles are dropped.
+/// How often a tight disk is measured. Writes may be waiting for the result.
+const TIGHT_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Starts the threads, which exit when the handles are dropped.
 pub fn start<R: Send + 'static>(
     handles: &Arc<RaftHandles<R>>,
     status: Arc<MemberStatus>,
 ) -> io::Result<()> {
     let handles = Arc::downgrade(handles);
+    status.budget.set_running(true);
+    let measured = status.clone();
+    let alive = handles.clone();
+    thread::spawn("disk-space", move || measure_space(&alive, &measured))?;
     thread::spawn("disk", move || run(&handles, &status)).map(drop)
 }
 
@@ -28,8 +36,27 @@ fn run<R: Send + 'static>(handles: &Weak<RaftHandles<R>>, status: &MemberStatus)
         let Some(handles) = handles.upgrade() else { return };
         let is_stalled = detector.tick(&status.disk);
         metrics().disk_stalled.set(is_stalled.into());
-        if is_stalled && !status.leader.is_leader() {
+        if status.disk_fault().is_some() && !status.leader.is_leader() {
             handles.time_out_all();
         }
+    }
+}
+
+fn measure_space<R>(handles: &Weak<RaftHandles<R>>, status: &MemberStatus) {
+    let mut timer = ShortageTimer::new(Instant::now());
+    let mut was_failing = false;
+    while handles.strong_count() > 0 && status.budget.is_running() {
+        let error = status.budget.maintain().err();
+        if !was_failing && let Some(error) = &error {
+            tracing::warn!(%error, "cannot measure or reserve disk space; another program may take all of it");
+        }
+        was_failing = error.is_some();
+        if timer.tick(&status.room, Instant::now()) {
+            match status.room.shortage() {
+                Some(shortage) => tracing::warn!("{shortage}"),
+                None => tracing::info!("the disk has room again"),
+            }
+        }
+        thread::sleep(if status.budget.is_tight() { TIGHT_INTERVAL } else { TICK });
     }
 }

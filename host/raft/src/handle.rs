@@ -164,10 +164,10 @@ impl<R: Send + 'static> RaftHandle<R> {
         (receiver, output)
     }
 
-    /// Fails fast on a follower with a stalled disk, whose clients would otherwise time out.
+    /// Fails fast on a follower with a stalled or full disk, whose clients would otherwise time out.
     fn check_disk(&self) -> Result<(), ProposeError> {
         let status = &self.channels.status;
-        match status.disk.stall() {
+        match status.disk_fault() {
             Some(reason) if !status.leader.is_leader() => Err(ProposeError::DiskStalled(reason)),
             _ => Ok(()),
         }

@@ -1,5 +1,6 @@
 //! The fixed limits that only this crate uses, with their reasons.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 pub use instar_config::limits::*;
@@ -55,6 +56,11 @@ pub const LOG_RETAINED_BYTES: u64 = 1 << 30;
 pub const LOG_STALL: Duration = Duration::from_secs(5);
 /// Like `LOG_STALL`, for a commit of the state, which may write far more.
 pub const STATE_STALL: Duration = Duration::from_secs(30);
+/// How long a write waits for disk space, while the member checkpoints, purges its log or hands over its
+/// leadership. After that long without room, writes are refused at once.
+pub const DISK_ROOM_WAIT: Duration = Duration::from_secs(3);
+/// A write or a message with entries is small up to this size. It goes first when disk space is short.
+pub const DISK_SMALL_WRITE_BYTES: u64 = 64 << 10;
 /// Apply commands that Raft queues before it blocks.
 pub const APPLY_COMMANDS: u64 = 65_536;
 /// Notifications that Raft's tasks queue for it before they wait.
@@ -111,11 +117,10 @@ pub const SNAPSHOT_CHUNKS: usize = 32;
 pub const SNAPSHOT_DIRECT_RATE: u64 = 32 << 20;
 /// How far a peer may fall behind that rate first.
 pub const SNAPSHOT_DIRECT_SLACK: Duration = Duration::from_secs(2);
-/// The disk space that a snapshot file leaves free for the log and the state. Free space is checked
-/// each time the file has grown by a quarter of this.
-pub const SNAPSHOT_RESERVE_BYTES: u64 = 64 << 20;
-/// The pause before a snapshot is sent again to a peer that had no disk space for it.
-pub const SNAPSHOT_NO_SPACE_PAUSE: Duration = Duration::from_secs(30);
+/// The pause before a snapshot is sent again to a peer that had no disk space for it. It is longer after a
+/// long attempt.
+pub const SNAPSHOT_NO_SPACE_PAUSE: RangeInclusive<Duration> =
+    Duration::from_secs(5)..=Duration::from_secs(30);
 /// How often a member that fetches a snapshot measures its sources, and may try another.
 pub const SNAPSHOT_REVIEW_INTERVAL: Duration = Duration::from_secs(2);
 /// The sources that it tries in addition to one that has not failed. Each reads its whole state.

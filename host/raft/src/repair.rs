@@ -163,7 +163,7 @@ impl StartRepair {
         (log, log_state): &mut (Log, LogState),
     ) -> Result<u64, RepairError> {
         let (membership, ids) = self.find_members().await?;
-        let status = Arc::new(MemberStatus::new(0));
+        let status = Arc::new(MemberStatus::with_budget(0, log.budget().clone()));
         status.members.set_latest(Arc::new(StoredMembership::new(None, membership)));
         let peers = Peers::new(
             self.own.clone(),

@@ -11,17 +11,17 @@
 //!
 //! Each count of entries also has a limit in bytes, so that large entries do not make a large log.
 //!
-//! Invariant: the log held for a follower is bounded by the size of the state and by free disk
-//! space ([`retained_bytes`]), and that for the archive by `limits::ARCHIVE_LOG_BYTES` and by free
-//! disk space.
+//! Invariant: the log held for a follower is bounded by the size of the state ([`retained_bytes`]), and
+//! that for the archive by `limits::ARCHIVE_LOG_BYTES`. Every limit also shrinks with the disk's room, down
+//! to a few megabytes: with less, a follower that lags by a moment would need a snapshot.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use instar_env::{Bug, RarePath, tick, tunable};
 use instar_storage::Views;
+use instar_storage::budget::DataFile;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::config::RaftOptions;
@@ -36,6 +36,9 @@ const TOO_FAR_BEHIND: &str = "cannot keep more of the log for a member that is c
 
 /// While the log does not grow, it is reviewed that much less often.
 const IDLE_FACTOR: u32 = 5;
+/// What a full disk still holds for a follower that makes progress, in the budget's margins. Writes wait
+/// meanwhile, whereas a snapshot might not fit on that follower's disk.
+const FOLLOWER_MARGINS: u64 = 4;
 
 /// The progress of one follower.
 #[derive(Debug)]
@@ -81,15 +84,8 @@ impl Follower {
 /// How much of the log may be held for a follower. A large state takes long to send, and the writes
 /// of that time must be kept, or every snapshot would need another. Beyond the state's size, a new
 /// snapshot is less to send than the log. The log never takes more space than it leaves free.
-fn retained_bytes(state_bytes: u64, free_bytes: u64) -> u64 {
-    state_bytes.max(limits::LOG_RETAINED_BYTES).min(free_bytes)
-}
-
-/// The free space for the log, which is next to the snapshot directory. If that is unknown, only
-/// the fixed limit applies.
-fn free_bytes(snapshot_directory: &Path) -> u64 {
-    let member = snapshot_directory.parent().unwrap_or(snapshot_directory);
-    instar_storage::free_bytes(member).ok().flatten().unwrap_or(limits::LOG_RETAINED_BYTES)
+fn retained_bytes(state_bytes: u64, room_bytes: u64) -> u64 {
+    state_bytes.max(limits::LOG_RETAINED_BYTES).min(room_bytes)
 }
 
 pub struct Retention {
@@ -120,7 +116,8 @@ impl Retention {
         let mut last_log_id = None;
         loop {
             let latest = self.log.last_log_id();
-            let is_idle = std::mem::replace(&mut last_log_id, latest) == latest;
+            let is_idle =
+                std::mem::replace(&mut last_log_id, latest) == latest && !self.is_disk_low();
             tick::sleep(limits::LOG_PURGE_INTERVAL * if is_idle { IDLE_FACTOR } else { 1 }).await;
             let (snapshot, purged) = self.snapshot_and_purged();
             if snapshot > logged.0 {
@@ -156,7 +153,49 @@ impl Retention {
     /// openraft schedules snapshots only by the number of entries.
     fn is_snapshot_due(&self) -> bool {
         let snapshot = self.raft.metrics().borrow_watched().snapshot.map_or(0, |last| last.index);
-        self.bytes_between(snapshot, self.log.durable_applied_index()) >= limits::LOG_SNAPSHOT_BYTES
+        let durable = self.log.durable_applied_index();
+        let is_wanted =
+            self.is_disk_low() || self.must_skip().is_some_and(|index| index > snapshot);
+        is_wanted && durable > snapshot
+            || self.bytes_between(snapshot, durable)
+                >= limits::LOG_SNAPSHOT_BYTES.min(self.room_bytes(1) / 4)
+    }
+
+    fn is_disk_low(&self) -> bool {
+        self.peers.status().budget.is_low(DataFile::Log)
+    }
+
+    /// The disk's room for the log, or so many of the budget's margins if that is more.
+    fn room_bytes(&self, margins: u64) -> u64 {
+        let budget = &self.peers.status().budget;
+        budget.room_for(DataFile::Log).max(margins * budget.margin_bytes())
+    }
+
+    /// The next entry of a follower that has stopped for lack of disk space, if the state is smaller than
+    /// what it lacks. Only purging that entry makes openraft send a snapshot, which may fit.
+    fn must_skip(&self) -> Option<u64> {
+        let has_stopped = |(id, follower): &(&u64, &Follower)| {
+            follower.advanced.elapsed() > limits::DISK_ROOM_WAIT
+                && self.peers.room_bytes(**id) == 0
+                && self.peers.state(**id).is_reachable()
+                && self.log.bytes_after(follower.index) > self.views.latest().size().needed_bytes()
+        };
+        self.followers.iter().filter(has_stopped).map(|(_, follower)| follower.index + 1).max()
+    }
+
+    /// The last index to purge if no follower needs more. The state on disk has `covered`.
+    fn wanted_purge(&self, covered: u64) -> u64 {
+        let by_size = self.log.index_before(covered, self.kept_bytes.min(self.room_bytes(1) / 2));
+        let skipped = self.must_skip().unwrap_or(0).min(covered);
+        self.spare_unarchived(covered.saturating_sub(self.kept_entries).max(by_size).max(skipped))
+    }
+
+    /// Whether the entries from `first` to `through` are worth a purge.
+    fn is_worth_purging(&self, first: u64, through: u64) -> bool {
+        let is_urgent = self.is_disk_low() || self.must_skip().is_some_and(|index| index >= first);
+        is_urgent && through >= first.max(1)
+            || through + 1 >= first + tunable!(limits::LOG_PURGE_ENTRIES)
+            || self.bytes_between(first.saturating_sub(1), through) >= limits::LOG_PURGE_BYTES
     }
 
     /// Lowers the last index to purge, so that the newest of the entries that the archive needs stay.
@@ -165,8 +204,7 @@ impl Retention {
         if needed > through {
             return through;
         }
-        let free_bytes = free_bytes(self.peers.snapshot_directory());
-        let limit_bytes = tunable!(limits::ARCHIVE_LOG_BYTES).min(free_bytes);
+        let limit_bytes = tunable!(limits::ARCHIVE_LOG_BYTES).min(self.room_bytes(1));
         needed.saturating_sub(1).max(self.log.index_before(through, limit_bytes))
     }
 
@@ -182,18 +220,15 @@ impl Retention {
         // After a restart, openraft's snapshot includes replayed entries that are not persisted
         // yet.
         let covered = snapshot.min(self.log.durable_applied_index());
-        let by_size = self.log.index_before(covered, self.kept_bytes);
-        let wanted = self.spare_unarchived(covered.saturating_sub(self.kept_entries).max(by_size));
+        let wanted = self.wanted_purge(covered);
         let mut replication = metrics.replication.unwrap_or_default();
         replication.remove(&self.peers.own_id());
         self.followers.retain(|id, _| replication.contains_key(id));
 
+        let room_bytes = self.room_bytes(FOLLOWER_MARGINS);
         let has_room = |id: u64, index: u64, had_snapshot: bool| {
             let missing_bytes = self.log.bytes_after(index);
-            let limit_bytes = retained_bytes(
-                self.views.latest().size().in_use_bytes(),
-                free_bytes(self.peers.snapshot_directory()),
-            );
+            let limit_bytes = retained_bytes(self.views.latest().size().in_use_bytes(), room_bytes);
             // Logged about once, because the purge follows.
             if missing_bytes > limit_bytes && had_snapshot {
                 let peer = format!("{id:x}");
@@ -228,9 +263,7 @@ impl Retention {
             }
         }
         assert!(through <= covered, "the state on disk covers what is purged");
-        if through + 1 < first + tunable!(limits::LOG_PURGE_ENTRIES)
-            && self.bytes_between(first.saturating_sub(1), through) < limits::LOG_PURGE_BYTES
-        {
+        if !self.is_worth_purging(first, through) {
             return None;
         }
         // openraft does not purge entries that a replication stream may still read.

@@ -72,6 +72,8 @@ pub struct Command {
     pub time_ms: u64,
     /// The leader's wall clock, for modules.
     pub wall_time_ms: u64,
+    /// Whether the leader refused writes for lack of disk space, for modules.
+    pub disks_are_full: bool,
     pub request: Bytes,
     /// The only term in which the command takes effect, or 0 for any term.
     pub only_in_term: u64,
@@ -229,6 +231,7 @@ pub fn command_to_pb(command: &Command) -> pb::Command {
         origin: Some(pb::Origin { member_id, incarnation, request_id }),
         time_ms: command.time_ms,
         wall_time_ms: command.wall_time_ms,
+        disks_are_full: command.disks_are_full,
         request: command.request.clone(),
         only_in_term: command.only_in_term,
         for_host: command.for_host,
@@ -245,6 +248,7 @@ pub fn command_from_pb(command: pb::Command) -> Command {
         },
         time_ms: command.time_ms,
         wall_time_ms: command.wall_time_ms,
+        disks_are_full: command.disks_are_full,
         request: command.request,
         only_in_term: command.only_in_term,
         for_host: command.for_host,

@@ -54,6 +54,9 @@ use crate::takeover;
 /// How long a removed member keeps running, so that it can respond to the client that removed it.
 const REMOVAL_GRACE: Duration = Duration::from_millis(250);
 
+/// How often a member that is not ready checks whether its disk is the reason.
+const SPACE_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Runs a member until it receives a stop signal, is removed, or fails.
 pub fn run(mut config: Config, build: Build, open_store: OpenStore) -> Result<(), ServerError> {
     process::raise_file_limit();
@@ -304,6 +307,10 @@ fn wait_for_exit(
                     server.open();
                     ready.await;
                 }
+                () = lacks_space(node) => {
+                    server.open();
+                    ready.await;
+                }
             }
             // Not earlier: a new member has no data yet, and a restarted one has stale data.
             server.open();
@@ -325,6 +332,19 @@ fn wait_for_exit(
         };
         Ok(end)
     })
+}
+
+/// Waits until a full disk keeps the member from catching up. It can serve serializable reads meanwhile.
+async fn lacks_space(node: &Node) {
+    let status = &node.status;
+    loop {
+        tokio::time::sleep(SPACE_INTERVAL).await;
+        let is_blocked = status.lack_of_space().is_some() || status.budget.has_waiting_writes();
+        // An empty state would claim that no key exists, and that authentication is off.
+        if is_blocked && status.members.applied().stored.get_node(&node.member_id()).is_some() {
+            return;
+        }
+    }
 }
 
 /// `may_be_outdated` says that the removal may be that of an ID which this member has had before.

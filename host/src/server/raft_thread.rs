@@ -1,6 +1,5 @@
 //! The thread that runs the node: Raft and its background tasks.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use instar_api::Listeners;
@@ -35,8 +34,7 @@ pub(super) struct RaftStart {
     scrub: Scrub,
     auto_compaction: Option<AutoCompaction>,
     defragment_from_bytes: Option<u64>,
-    /// The directory of the state, if the member defragments by itself.
-    auto_defragment_in: Option<PathBuf>,
+    auto_defragment: bool,
     auto_disarm: Option<AutoDisarm>,
     has_archive: bool,
 }
@@ -60,11 +58,11 @@ impl RaftStart {
             peers,
             auto_compaction: config.auto_compaction,
             defragment_from_bytes: config.maintenance.defragment_from_bytes,
-            auto_defragment_in: config.maintenance.auto_defragment.then(|| data.files().to_owned()),
-            auto_disarm: config.maintenance.auto_disarm.then(|| AutoDisarm {
-                quota_bytes: config.quota_bytes(),
-                directory: data.files().to_owned(),
-            }),
+            auto_defragment: config.maintenance.auto_defragment,
+            auto_disarm: config
+                .maintenance
+                .auto_disarm
+                .then(|| AutoDisarm { quota_bytes: config.quota_bytes() }),
             has_archive: config.archive.is_some(),
         }
     }
@@ -128,10 +126,8 @@ impl RaftThread {
                     if let Some(bytes) = start.defragment_from_bytes {
                         tokio::spawn(defragment_at_start(bytes, node.clone(), views.clone()));
                     }
-                    if let Some(directory) = start.auto_defragment_in {
-                        let node = node.clone();
-                        let views = views.clone();
-                        tokio::spawn(auto_defragment::run(node, views, directory));
+                    if start.auto_defragment {
+                        tokio::spawn(auto_defragment::run(node.clone(), views.clone()));
                     }
                     if let Some(compaction) = start.auto_compaction {
                         tokio::spawn(auto_compaction::run(compaction, node.clone(), views));
@@ -172,6 +168,8 @@ impl RaftThread {
 
     /// Transfers leadership, stops Raft, and waits until the files are closed.
     pub(super) fn stop(self) {
+        // Here, because that thread may itself be waiting for disk space.
+        self.node.status.budget.set_running(false);
         // Sending fails only if the thread has already exited.
         let _ = self.stop.send(());
         if self.thread.join().is_err() {

@@ -86,7 +86,7 @@ impl Repair<'_> {
         &mut self,
         log: &mut (Log, LogState),
     ) -> Result<Option<RecoveredState>, ServerError> {
-        let damage = match self.load(&log.1) {
+        let damage = match self.load(log) {
             Err(OpenError::Storage(damage)) if damage.is_damage() => damage,
             loaded => return Ok(Some(loaded?)),
         };
@@ -98,16 +98,17 @@ impl Repair<'_> {
         );
         let applied_state = state.ok().map(|state| state.view().applied_state().clone());
         let Some(()) = self.replace(damage, log, applied_state.as_ref())? else { return Ok(None) };
-        Ok(Some(self.load(&log.1)?))
+        Ok(Some(self.load(log)?))
     }
 
-    fn load(&self, log: &LogState) -> Result<RecoveredState, OpenError> {
+    fn load(&self, (log, log_state): &(Log, LogState)) -> Result<RecoveredState, OpenError> {
         let Config { machine_cache_dir, caches, .. } = self.config;
-        let replica = open_state::open(self.data, machine_cache_dir.clone(), caches)?;
+        let replica =
+            open_state::open(self.data, machine_cache_dir.clone(), caches, log.budget().clone())?;
         let applied = replica.state.view().applied_state().applied.map(|applied| applied.index);
         // One bit in redb's header selects which of two commits is current, and no checksum covers
         // it.
-        match log.purged {
+        match log_state.purged {
             Some((purged, _)) if applied < Some(purged) => {
                 let reason =
                     format!("it lacks entries up to {purged}, which the log no longer has");

@@ -39,8 +39,12 @@ impl Replay {
     pub fn run(&self, staged: &Staged, environment: Environment) -> Result<(), TakeoverError> {
         self.convert_database(staged, environment)?;
         let data = DataDir::open(staged.path(), self.identity)?;
-        let RecoveredState { mut state, running, stall, .. } =
-            open_state::open(&data, self.machine_cache_dir.clone(), &self.caches)?;
+        let RecoveredState { mut state, running, stall, .. } = open_state::open(
+            &data,
+            self.machine_cache_dir.clone(),
+            &self.caches,
+            Default::default(),
+        )?;
         if let Some((_, reason)) = stall {
             return Err(TakeoverError::Machine(reason.to_string()));
         }

@@ -9,6 +9,7 @@
 //! DATA_DIR/member/state.new    a state being built from a restore; removed at each start
 //! DATA_DIR/member/state.defragmented  the target of a defragmentation; removed at each start
 //! DATA_DIR/member/snapshot/    snapshots in transit; emptied at each start
+//! DATA_DIR/member/reserve      disk space for deletes and restarts on a full disk; has no content
 //! DATA_DIR/member/machine/     cache of compiled components
 //! DATA_DIR/member/first-machine   the cluster's initial state machine
 //! DATA_DIR/member/wal/         a file that keeps etcd from starting here
@@ -40,7 +41,7 @@ use crate::file::{if_found, remove_if_exists, sync_directory};
 use crate::log::{self, Log};
 use crate::private::{create_private, create_private_directory, tighten, tighten_all};
 use crate::state::database::{create_database, replace_from};
-use crate::{LogBatch, State, StorageError, files};
+use crate::{DiskBudget, LogBatch, State, StorageError, files};
 use crate::{etcd_fence, histories, log_link, prepared};
 
 /// The cluster and member that a data directory belongs to.
@@ -181,12 +182,12 @@ pub(crate) const IDENTITY: &str = "identity";
 pub(crate) const LOG: &str = log::FILE;
 pub(crate) const STATE: &str = "state.redb";
 const STATE_UNFINISHED: &str = "state.new";
-const STATE_DEFRAGMENTED: &str = "state.defragmented";
+pub(crate) const STATE_DEFRAGMENTED: &str = "state.defragmented";
 /// The restored rows. The file is removed once the state has been built from it.
 pub(crate) const RESTORED: &str = "state.restored";
 /// The magic number of the state file.
 const REDB: &[u8] = b"redb";
-const SNAPSHOTS: &str = "snapshot";
+pub(crate) const SNAPSHOTS: &str = "snapshot";
 pub(crate) const TAKEOVER: &str = "takeover";
 pub(crate) const MACHINES: &str = "machine";
 pub(crate) const FIRST_MACHINE: &str = "first-machine";
@@ -363,6 +364,12 @@ impl DataDir {
         let name = format!("{:032x}.wal", u128::from_be_bytes(self.identity.incarnation));
         create_directory(directory).map_err(failed)?;
         log_link::move_to(&self.member, &fs::canonicalize(directory).map_err(failed)?.join(name))
+    }
+
+    /// A budget for the log and the state. Call it after `claim_log`.
+    pub fn new_budget(&self) -> Result<DiskBudget, DataDirError> {
+        DiskBudget::open(&self.member, &self.member.join(LOG))
+            .map_err(|error| DataDirError::Io { path: self.member.clone(), error })
     }
 
     /// Removes temporary files of earlier runs, creates the subdirectories, and restricts

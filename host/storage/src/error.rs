@@ -4,6 +4,20 @@ use std::path::PathBuf;
 
 use thiserror::Error;
 
+/// A volume lacks room.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[error("the disk of {} needs {} MiB more free space", directory.display(), missing_bytes.div_ceil(1 << 20))]
+pub struct NoSpace {
+    pub directory: PathBuf,
+    pub missing_bytes: u64,
+}
+
+impl From<NoSpace> for std::io::Error {
+    fn from(error: NoSpace) -> Self {
+        Self::new(std::io::ErrorKind::StorageFull, error)
+    }
+}
+
 /// A storage failure. These are never returned to clients: the member repairs `Damaged`, and stops
 /// on the others.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -22,6 +36,9 @@ pub enum StorageError {
     /// (`State::on_damage`).
     #[error("{file} is damaged: {reason}")]
     Damaged { file: String, reason: String },
+    /// A copy of the state does not fit. The state itself is unaffected.
+    #[error(transparent)]
+    NoSpace(#[from] NoSpace),
     /// The table is not declared.
     #[error("there is no table {0}")]
     NoTable(u32),

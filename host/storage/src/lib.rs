@@ -3,6 +3,7 @@
 //! - `log`: the Raft log file (WAL).
 //! - `state`: the tables and the applied state in redb, with views, snapshots and defragmentation.
 //! - `data_dir`: the directory's identity, lock and files. `offline` opens it without a server.
+//! - `budget`: the disk space that all of a member's files share.
 //! - `backup`: the layout of a backup file. `restore` creates data directories from its rows.
 //! - `takeover`: an etcd data directory while it becomes Instar's.
 //!
@@ -13,18 +14,20 @@
 //! - The rows of a batch and its [`AppliedState`] are written in one transaction.
 //! - A [`View`] is immutable, and its derived and durable tables are consistent with each other.
 //! - Everything read from the state or the log is verified against a checksum.
-//! - After the first error on a file, nothing more is written to it.
+//! - After the first error on a file, nothing more is written to it. A full disk is no such error
+//!   in a running member: the write waits.
 //!
 //! The log and the state treat rows and Raft entries as opaque bytes.
 
 mod applied_state;
 pub mod backup;
+pub mod budget;
 mod component_digest;
 mod data_dir;
+mod disk_usage;
 mod error;
 mod etcd_fence;
 mod file;
-mod free_space;
 mod histories;
 pub mod host_table;
 mod limits;
@@ -43,12 +46,13 @@ pub mod testing;
 mod tests;
 
 pub use applied_state::{AppliedId, AppliedState, StateFormat};
+pub use budget::{DiskBudget, free_bytes};
 pub use component_digest::component_digest;
 pub use data_dir::{DataDir, DataDirError, Identity, REPLACE_MEMBER};
-pub use error::StorageError;
+pub use disk_usage::disk_usage;
+pub use error::{NoSpace, StorageError};
 pub use etcd_fence::is_placeholder;
 pub use file::{FileOpener, files, in_memory, unsynced_files};
-pub use free_space::{free_bytes, free_bytes_of};
 pub use log::{Log, LogBatch, LogReader, LogState};
 pub use log_link::has_earlier_log;
 pub use offline::{OfflineError, OfflineState};

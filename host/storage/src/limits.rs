@@ -7,6 +7,23 @@ pub use instar_config::limits::*;
 /// The unit in which the disk space of a temporary snapshot is released while it is read.
 pub const SNAPSHOT_RELEASE_BYTES: u64 = 16 << 20;
 
+// Limits of the disk budget.
+
+/// The unit of the budget: enough for a segment of the log, a checkpoint, or the largest request by
+/// default. A small volume has its size divided by the divisor instead.
+pub const DISK_MARGIN_BYTES: u64 = 4 << 20;
+pub const DISK_MARGIN_DIVISOR: u64 = 16;
+/// The reserve in those units, apart from the room for tombstones. It covers a segment of the log, the
+/// pages of two checkpoints, and writes in flight.
+pub const DISK_RESERVE_MARGINS: u64 = 4;
+/// Below this room in those units, the disk is measured more often.
+pub const DISK_TIGHT_MARGINS: u64 = 16;
+/// What an archive in a directory leaves to others on its volume, or a quarter of a small volume.
+pub const DISK_SHARED_BYTES: u64 = 256 << 20;
+/// The writes of the state that stay in memory while the disk is full, so that the member can apply
+/// its log and serve reads.
+pub const FULL_DISK_QUEUE_BYTES: usize = 128 << 20;
+
 // Limits of the log, the state and snapshots.
 
 /// redb's page cache for a state that is opened without a size. At most half of it holds dirty
@@ -38,6 +55,14 @@ pub const REMOVALS_RUN_ROWS: usize = 1 << 16;
 pub const REMOVAL_SLICE_BYTES: usize = 512 << 10;
 /// That size for each of those rows: more than removing it will take.
 pub const REMOVAL_BYTES_PER_PUT: usize = 2 << 10;
+/// The bytes that may be put while deleted rows wait for the end of their compaction, or for the disk.
+pub const REMOVAL_DELAY_BYTES: u64 = 8 << 20;
+/// The pages that may be rewritten between two checkpoints. Their old copies stay until then.
+pub const REWRITTEN_BYTES: u64 = 4 << 20;
+/// The rows that one slice of a repacking rewrites.
+pub const REPACK_SLICE_BYTES: usize = 256 << 10;
+/// Repacking is worth its writes if it frees the size of the file divided by this.
+pub const REPACK_DIVISOR: u64 = 16;
 /// The size of an overlay's arena blocks. A larger row gets its own allocation.
 pub const OVERLAY_ARENA_BYTES: usize = 64 << 10;
 /// The size of the first arena block. Most batches are one small entry, and small allocations are

@@ -51,6 +51,8 @@ pub fn set_aside(data_dir: &Path, earlier: Earlier) -> Result<PathBuf, DataDirEr
     let home = home(data_dir)?;
     let aside = home.join(SET_ASIDE);
     let rename = || -> io::Result<()> {
+        // The new member may need that space.
+        log_link::delete_reserves(&data_dir.join(MEMBER))?;
         match earlier {
             Earlier::Delete => delete(&home, &aside)?,
             Earlier::Keep => {

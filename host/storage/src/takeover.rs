@@ -34,7 +34,7 @@ use crate::private::{create_private, create_private_directory};
 use crate::{DataDir, DataDirError, prepared};
 
 const RECORD: &str = "record";
-const BACKUP: &str = "etcd-backup";
+pub(crate) const BACKUP: &str = "etcd-backup";
 /// A file that exists only for a moment. etcd ignores this extension.
 const PROBE: &str = "instar-probe.tmp";
 

@@ -119,7 +119,7 @@ fn begin(actor: &mut Actor, fault: Fault, host: usize, duration: Duration) -> Re
             member.disk.slow[file as usize].set(millis(random, &[50, 900]), duration)
         }
         Fault::HungDisk => member.disk.hung[file as usize].set((), duration * 2),
-        Fault::FullDisk => member.disk.full.set((), duration),
+        Fault::FullDisk => member.disk.fill(duration),
         Fault::FailingFsync => member.disk.failing.set((), duration),
         Fault::SlowCpu => member.slow_cpu.set(millis(random, &[10, 200, 2_000]), duration),
         Fault::SlowCpuAndTransfer => {

@@ -71,7 +71,10 @@ impl Member {
         flags: Vec<String>,
     ) -> Self {
         let address = format!("127.0.0.1:{}", free_port());
-        let data_directory = directory.join(name);
+        let data_directory = match Host::current() {
+            Some(host) => host.volume(directory, name, binary).join(name),
+            None => directory.join(name),
+        };
         let mut all = vec![
             format!("--name={name}"),
             format!("--data-dir={}", data_directory.display()),
@@ -102,7 +105,7 @@ impl Member {
     /// Creates a member with the same binary, flags and parent directory, to join a running
     /// cluster. Call `set_initial_cluster` before starting it.
     pub(super) fn sibling(&self, name: &str, peer_port: PeerPort) -> Self {
-        let directory = self.data_directory.parent().unwrap_or(&self.data_directory);
+        let directory = self.log_path.parent().unwrap_or(&self.log_path);
         let own = ["name", "data-dir", "listen-", "advertise-", "initial-", "force-new-cluster"];
         let is_own =
             |flag: &&String| own.iter().any(|name| flag.trim_start_matches("--").starts_with(name));

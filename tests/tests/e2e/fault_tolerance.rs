@@ -1,10 +1,5 @@
-//! Tests in which members are killed, paused, left to lag, or run out of disk space while clients
-//! write.
+//! Tests in which members are killed, paused or left to lag while clients write.
 
-use std::fs::{self, File};
-use std::io::Write;
-use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -16,7 +11,6 @@ use tests::case::{TestContext, Verdict};
 use tests::client::{Client, within};
 use tests::cluster::{Cluster, ClusterSpec};
 use tests::load::{Ledger, Tally};
-use tests::wait::Wait;
 use tonic::Status;
 
 use crate::membership::{got_snapshot, wait_until_purged, with_short_log};
@@ -28,8 +22,6 @@ const PUTS_BETWEEN: u64 = 150;
 /// The client timeout for a request that a member cannot serve. It exceeds etcd's request timeout
 /// (5 s plus two election timeouts).
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
-/// The time limit for electing a new leader.
-const ELECTION_LIMIT: Duration = Duration::from_secs(10);
 
 /// Stops the load, checks the acknowledged writes, and waits until all members have the same state.
 async fn settle(ctx: &TestContext, cluster: &Cluster, ledger: Ledger) -> Result<Tally> {
@@ -249,105 +241,6 @@ pub async fn lagging_member_receives_snapshot(ctx: TestContext) -> Result<Verdic
     cluster.members[behind].start().await?;
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)
-}
-
-/// The size of the small file system. etcd preallocates 64 MiB for each WAL file.
-const DISK_MIB: u64 = 320;
-/// The space left free before the load starts.
-const LEFT_FREE_BYTES: u64 = 2 << 20;
-const BLOCK: usize = 1 << 20;
-const BIG_VALUE_BYTES: usize = 64 << 10;
-/// Enough to fill the free space and etcd's preallocated files.
-const BIG_PUTS_MAX: usize = 3_000;
-
-/// A member with a full disk stops acknowledging writes and logs the reason, while the others
-/// continue. It catches up after space is freed and it is restarted.
-pub async fn member_recovers_from_full_disk(ctx: TestContext) -> Result<Verdict> {
-    let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).prepare()?;
-    let full = 2;
-    let directory = cluster.members[full].data_directory.clone();
-    let mount = match Mount::tmpfs(&directory, DISK_MIB) {
-        Ok(mount) => mount,
-        Err(error) => return Ok(Verdict::Skipped(format!("cannot mount a small disk: {error:#}"))),
-    };
-    cluster.start_all().await?;
-    let others = Client::new(&cluster.members[0].address);
-    others.put("k", "before").await?;
-    cluster.wait_equal().await?;
-
-    let ballast = directory.join("ballast");
-    fill(&ballast)?;
-    let value = "v".repeat(BIG_VALUE_BYTES);
-    let mut puts = 0;
-    while !logs_disk_full(&cluster.members[full].log()) {
-        let key = format!("big/{}", puts % 50);
-        let put = within(REQUEST_TIMEOUT, others.put(&key, &value)).await;
-        // If the leader's disk is the full one, the outcome of an in-flight put is unknown.
-        if !logs_disk_full(&cluster.members[full].log()) {
-            put.with_context(|| format!("put {puts}, with one full member of three"))?;
-        }
-        puts += 1;
-        ensure!(puts < BIG_PUTS_MAX, "the member has not noticed that its disk is full");
-    }
-    ctx.note(format!("full after {puts} puts"));
-    let response =
-        within(REQUEST_TIMEOUT, cluster.client(full).put("k", "through the full member")).await;
-    ensure!(response.is_err(), "a member that cannot write acknowledged: {response:?}");
-    // If it leads, it can still commit a put before it exits, and lose the next.
-    cluster.members[full].wait_exit(ELECTION_LIMIT).await?;
-    let wait = Wait::new("the other members are available").at_most(ELECTION_LIMIT);
-    wait.eventually(async || Ok(others.put("k", "without it").await?)).await?;
-    for round in 0..20 {
-        others
-            .put("k", &format!("without it {round}"))
-            .await
-            .context("put on the other members")?;
-    }
-    fs::remove_file(&ballast).context("free space")?;
-    cluster.members[full].start().await.context("restart with free space")?;
-    cluster.wait_equal().await?;
-    drop(cluster);
-    drop(mount);
-    Ok(Verdict::Passed)
-}
-
-pub(super) fn logs_disk_full(log: &str) -> bool {
-    log.to_lowercase().contains("no space left on device")
-}
-
-/// A small file system that is unmounted on drop.
-pub(super) struct Mount(PathBuf);
-
-impl Mount {
-    pub(super) fn tmpfs(at: &Path, mib: u64) -> Result<Self> {
-        fs::create_dir_all(at)?;
-        let size = format!("size={mib}m");
-        let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", &size, "instar-e2e"]).arg(at);
-        let output = mount.output().context("run mount")?;
-        let text = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-        ensure!(output.status.success(), "{text}");
-        Ok(Self(at.to_owned()))
-    }
-}
-
-impl Drop for Mount {
-    fn drop(&mut self) {
-        // Unmount lazily, because an exiting process may still hold a file. A failure cannot be
-        // handled here.
-        drop(Command::new("umount").arg("-l").arg(&self.0).status());
-    }
-}
-
-/// Fills the file system that holds `path`, except for `LEFT_FREE_BYTES`.
-pub(super) fn fill(path: &Path) -> Result<()> {
-    let mut file = File::create(path).context("create the ballast")?;
-    let block = vec![0_u8; BLOCK];
-    let mut written = 0;
-    while let Ok(length @ 1..) = file.write(&block) {
-        written += length as u64;
-    }
-    file.set_len(written.saturating_sub(LEFT_FREE_BYTES)).context("leave some room")
 }
 
 /// A transaction that deletes a key and then puts it with `ignore_value` crashes etcd 3.7.5, again

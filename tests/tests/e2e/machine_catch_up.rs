@@ -8,17 +8,18 @@ use rand::{Rng, SeedableRng};
 use tests::case::{TestContext, Verdict};
 use tests::cluster::{Cluster, ClusterSpec};
 use tests::needs_instar;
+use tests::volume::Volume;
 use tests::wait::{Wait, until};
 use tonic::Code;
 
-use super::fault_tolerance::{Mount, fill, logs_disk_full};
+use super::full_disks::STOPPED_FOLLOWING;
 use super::machine_kills::{Step, complete_step};
 
 /// Attempts, in case the member becomes ready before the partition takes effect.
 const ATTEMPTS: u8 = 5;
-const DISK_MIB: u64 = 128;
-/// Larger than the free space on a filled disk.
-const COMPONENT_BYTES: usize = 10 << 20;
+const DISK_MIB: u64 = 64;
+/// Larger than the reserve of that disk.
+const COMPONENT_BYTES: usize = 14 << 20;
 
 /// Returns the built-in state machine with an ignored custom section appended.
 fn padded(padding: &[u8]) -> Bytes {
@@ -109,7 +110,7 @@ async fn upload_and_isolate(
     bail!("the member was always ready before the partition")
 }
 
-/// One member's disk has no space for the state machine. That member stops and logs the reason, and
+/// One member's disk has no space for the state machine. That member falls behind and logs the reason, and
 /// catches up once space is freed.
 pub async fn member_catches_up_after_full_disk(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
@@ -128,26 +129,24 @@ pub async fn member_catches_up_after_full_disk(ctx: TestContext) -> Result<Verdi
 async fn run_with_full_disk(plan: ClusterSpec, full: usize) -> Result<Verdict> {
     let mut cluster = plan.prepare()?;
     let directory = cluster.members[full].data_directory.clone();
-    let mount = match Mount::tmpfs(&directory, DISK_MIB) {
+    let mount = match Volume::mount(&directory, DISK_MIB) {
         Ok(mount) => mount,
-        Err(error) => return Ok(Verdict::Skipped(format!("cannot mount a small disk: {error:#}"))),
+        Err(error) => return Ok(Verdict::Skipped(format!("{error:#}"))),
     };
     cluster.start_all().await?;
     cluster.wait_equal().await?;
-    let ballast = directory.join("ballast");
-    fill(&ballast)?;
+    mount.fill()?;
 
-    let component = padded(&vec![7; COMPONENT_BYTES]);
+    let component = padded(&Vec::from_iter(rand::random_iter().take(COMPONENT_BYTES)));
     let digest = Bytes::copy_from_slice(&hostile::digest(&component));
     complete_step(&cluster, Step::Put, &component, &digest).await?;
-    until("the disk is full", async || Ok(logs_disk_full(&cluster.members[full].log()))).await?;
+    until("the disk is full", async || Ok(cluster.members[full].log().contains(STOPPED_FOLLOWING)))
+        .await?;
     ensure!(cluster.client(full).put("k", "v").await.is_err(), "a put succeeded on a full disk");
     let other = cluster.client((full + 1) % 3);
     cluster.members[(full + 1) % 3].retry_until_ok(async || other.put("k", "v").await).await?;
 
-    cluster.members[full].kill();
-    std::fs::remove_file(&ballast)?;
-    cluster.members[full].start().await?;
+    mount.free()?;
     complete_step(&cluster, Step::Prepare, &component, &digest).await?;
     complete_step(&cluster, Step::Activate, &component, &digest).await?;
     check_active(&cluster, &digest).await?;

@@ -22,6 +22,7 @@ mod ephemeral;
 mod etcdctl;
 mod fault_tolerance;
 mod faults;
+mod full_disks;
 mod gateway;
 mod hosts;
 mod invalid_requests;
@@ -198,7 +199,13 @@ const CASES: &[Case] = &tests::cases![
     fault_tolerance::minority_rejects_writes,
     fault_tolerance::paused_members_serve_no_stale_reads,
     fault_tolerance::lagging_member_receives_snapshot: main,
-    fault_tolerance::member_recovers_from_full_disk,
+    full_disks::full_member_refuses_only_what_adds_data,
+    full_disks::member_restarts_without_a_free_byte,
+    full_disks::full_leader_does_not_stop_the_majority,
+    full_disks::slow_backup_ends_before_the_disk_is_full,
+    full_disks::module_frees_space_on_a_full_disk,
+    full_disks::random_one_member: slow,
+    full_disks::random_three_members,
     fault_tolerance::txn_that_crashes_etcd_is_handled,
     late_writes::returning_leader_drops_failed_writes: slow,
     track_record::watch_continues_across_snapshot_15271,

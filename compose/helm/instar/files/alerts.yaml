@@ -61,6 +61,23 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} lacks the space to defragment or repair its state.
 
+      - alert: InstarDiskReserveNear
+        expr: instar_disk_room_bytes < instar_disk_reserve_bytes
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            {{ $labels.instance }} has {{ $value | humanize1024 }}B of disk space above its reserve.
+            instarctl doctor shows what holds the space.
+
+      - alert: InstarDiskRefusesWrites
+        expr: instar_disk_refuses_writes == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: Writes through {{ $labels.instance }} are refused, because the disks are full.
+
       - alert: InstarStateDamaged
         expr: instar_state_damaged == 1
         for: 5m

@@ -10,7 +10,7 @@ use super::ports::{self, Port};
 use super::report::Problem;
 use super::servers::Servers;
 use super::waiting::{self, Waiting};
-use super::{clock, finding, take_over};
+use super::{clock, disk_space, finding, take_over};
 use crate::client::Client;
 use crate::commands::cluster::endpoint;
 use crate::commands::rpc;
@@ -23,7 +23,6 @@ use crate::{go, http_client};
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The default peer port.
 const PEER_PORT: u16 = 2380;
-const FREE_BYTES_METRIC: &str = "instar_disk_free_bytes ";
 
 /// What an endpoint has answered. One that waits for other members may serve gRPC too.
 pub struct Endpoint<'a> {
@@ -76,18 +75,13 @@ pub async fn check_host(settings: &Settings, address: &str, used: i64) -> Vec<Fi
         Ok(None) => not_checked(&subject, "no Date header received"),
         Err(why) => not_checked(&subject, why),
     };
-    let free_bytes = |metrics: hyper::Response<String>| -> Option<u64> {
-        metrics
-            .body()
-            .lines()
-            .find_map(|line| line.strip_prefix(FREE_BYTES_METRIC)?.trim().parse().ok())
-    };
     let subject = format!("the free disk space of {address}");
-    let space = match get("/metrics").await.map(free_bytes) {
-        Ok(Some(free)) => finding::disk_space(address, free, u64::try_from(used).unwrap_or(0)),
-        Ok(None) => not_checked(&subject, "its metrics do not report it"),
-        Err(why) => not_checked(&subject, why),
-    };
+    let space =
+        match get("/metrics").await.map(|it| disk_space::of_member(address, it.body(), used)) {
+            Ok(Some(finding)) => finding,
+            Ok(None) => not_checked(&subject, "its metrics do not report it"),
+            Err(why) => not_checked(&subject, why),
+        };
     vec![clock, space]
 }
 

@@ -53,10 +53,7 @@ pub fn disk_space(place: &str, free_bytes: u64, state_bytes: u64) -> Finding {
     if free_bytes >= state_bytes.saturating_add(FREE_BYTES_MIN) {
         Finding::Ok(text)
     } else {
-        Finding::Problem(
-            text,
-            "free up space: a member exits when its disk is full, without losing data",
-        )
+        Finding::Problem(text, "free up space: a member cannot write when its disk is full")
     }
 }
 

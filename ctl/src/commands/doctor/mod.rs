@@ -5,6 +5,7 @@
 //! for all missing members.
 
 mod clock;
+mod disk_space;
 mod endpoints;
 mod finding;
 mod host;

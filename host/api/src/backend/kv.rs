@@ -36,6 +36,15 @@ pub trait KvBackend: IdentityBackend {
         slot: Slot,
     ) -> impl Future<Output = Result<RangeOutcome, RequestError>> + Send;
 
+    /// Waits while compacted rows keep the size in use at `bytes` or more, but at most for a request's timeout.
+    fn wait_for_removals(
+        &self,
+        bytes: u64,
+    ) -> impl Future<Output = Result<(), RequestError>> + Send;
+
+    /// Whether applying a module's call rejects it if it adds data while the disks are full.
+    fn limits_calls_on_full_disks(&self) -> bool;
+
     /// Waits until the compaction up to `revision` is physically complete on this member.
     fn compacted(&self, revision: i64) -> impl Future<Output = Result<(), RequestError>> + Send;
 }

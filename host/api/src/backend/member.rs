@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use instar_metrics::{MachineGauge, MachineStatus};
+use instar_metrics::{DiskGauges, MachineGauge, MachineStatus};
 pub use instar_raft::MemberRecord;
+use instar_raft::status::WriteRoom;
 use proto::Alarm;
 use proto::instar::v1::ModuleUsage;
 
@@ -22,6 +23,9 @@ pub trait MemberBackend: Send + Sync + 'static {
 
     /// The size that the quota limits. Called for every write, so it must be cheap.
     fn db_size_in_use_bytes(&self) -> u64;
+
+    /// The cluster's disk space for new writes.
+    fn write_room(&self) -> &WriteRoom;
 
     /// The alarms in this member's state, plus its own if it is out of service and so cannot apply
     /// that alarm.
@@ -48,8 +52,7 @@ pub trait StatusBackend: MemberBackend {
 
 /// For `/metrics`.
 pub trait MetricsBackend: StatusBackend {
-    /// Free space on the database's disk, if known.
-    fn disk_free_bytes(&self) -> Option<u64>;
+    fn disk(&self) -> DiskGauges;
 
     /// The metrics that the state machine reports.
     fn machine_metrics(&self) -> Vec<MachineGauge>;

@@ -21,13 +21,22 @@ pub(crate) async fn health<C: KvBackend + StatusBackend>(
     query: &Query,
 ) -> HttpResponse {
     let serializable = query.first("serializable") == Some("true");
-    let status = service.backend.status();
+    let excludes_space = query.has("exclude", AlarmKind::NoSpace.name());
+    let mut status = service.backend.status();
+    if excludes_space {
+        // Disk space is all that is both awaited and an error. A liveness probe's restart would free none.
+        status.errors.retain(|error| Some(error) != status.awaited.as_ref());
+    }
     // Another member's stall does not make this one unhealthy. If this one is stalled, the read
     // reports why.
     let alarms = status.alarms.iter().filter(|alarm| alarm.kind != AlarmKind::Stalled);
     let alarm = { alarms }.find(|alarm| !query.has("exclude", alarm.kind.name()));
     let reason = if let Some(alarm) = alarm {
         format!("ALARM {}", alarm.kind.name())
+    } else if let Some(shortage) = service.backend.write_room().shortage()
+        && !excludes_space
+    {
+        shortage
     } else if !serializable && status.raft_status.leader == 0 {
         "RAFT NO LEADER".to_owned()
     } else {

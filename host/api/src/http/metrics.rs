@@ -60,7 +60,7 @@ async fn gauges<C: IdentityBackend + MetricsBackend>(service: &Service<C>) -> Ga
         db_size_bytes: status.db_size_bytes,
         db_size_in_use_bytes: status.db_size_in_use_bytes,
         state_file_bytes: status.state_file_bytes,
-        disk_free_bytes: backend.disk_free_bytes(),
+        disk: backend.disk(),
         quota_bytes: quota_bytes(&service.settings),
         peers: members.filter(|id| *id != own).collect(),
         alarms: status.alarms.iter().map(|alarm| alarm.kind.name()).collect(),

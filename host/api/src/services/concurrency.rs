@@ -76,7 +76,7 @@ impl<C: KvBackend + WatchBackend> LocalClient<'_, C> {
         let settings = &self.service.settings;
         let backend = &self.service.backend;
         let message = Bytes::from(message.encode_to_vec());
-        quota::check(self.service, kind, &message).await?;
+        let _claim = quota::check(self.service, kind, &message).await?;
         let bytes = wire::raft_request_bytes(kind, message.len(), settings.member_id);
         if bytes > settings.max_request_bytes as usize {
             return Err(Status::new(Code::InvalidArgument, "etcdserver: request is too large"));

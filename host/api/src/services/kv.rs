@@ -52,7 +52,7 @@ pub(crate) async fn unary<C: ProcedureBackend>(
     if kind == EtcdRequest::Put {
         return put(service, caller, message, request, admitted.map(drop)).await;
     }
-    quota::check(service, kind, message).await?;
+    let _claim = quota::check(service, kind, message).await?;
     let mut admission = admitted?;
     if kind == EtcdRequest::Range {
         // The mounts must be as recent as the keys.
@@ -78,7 +78,7 @@ async fn put<C: ProcedureBackend>(
     let mount = match mount::of_put(service, message) {
         Some(mount) => admitted.map(|()| mount)?,
         None => {
-            quota::check(service, kind, message).await?;
+            let _claim = quota::check(service, kind, message).await?;
             admitted?;
             match propose(service, caller, kind, request, message.len()).await {
                 // This member has learnt of the mount while it applied the put.

@@ -66,7 +66,7 @@ async fn grant<C: LeaseBackend>(
 ) -> Result<Frame, Status> {
     let mut grant = decode::<pb::LeaseGrantRequest>(message)?;
     check_metadata(service, caller, false)?;
-    quota::check(service, EtcdRequest::LeaseGrant, message).await?;
+    let _claim = quota::check(service, EtcdRequest::LeaseGrant, message).await?;
     while grant.id == 0 {
         grant.id = rand::random::<i64>() & i64::MAX;
     }

@@ -43,6 +43,7 @@ pub(super) fn own_status<C: StatusBackend>(service: &Service<C>) -> pb::StatusRe
     }
     errors.extend(status.alarms.iter().map(alarm_text));
     errors.extend(status.errors);
+    errors.extend(service.backend.write_room().shortage());
     let header = pb::ResponseHeader {
         cluster_id: service.settings.cluster_id,
         member_id: service.settings.member_id,

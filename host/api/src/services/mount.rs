@@ -67,7 +67,8 @@ pub(super) async fn put<C: ProcedureBackend, F: Future<Output = Result<Frame, St
     let put: pb::PutRequest = decode(message)?;
     let name = path(&put.key, &mount)?;
     Target::parse(name).map_err(RequestError::Rejected)?;
-    quota::check_procedure(service, &put.value).await?;
+    // The call may wait for long, and must not hold room meanwhile.
+    drop(quota::check_procedure(service, &put.value).await?);
     let procedure = String::from_utf8_lossy(name).into_owned();
     let request = CallModuleRequest { name: mount.module.clone(), procedure, argument: put.value };
     // Without its mount, a call that has waited would be stored as a key.

@@ -65,7 +65,7 @@ async fn propose<C: ProcedureBackend>(
 ) -> Result<pb::CallModuleResponse, Status> {
     let principal = identity::of_module_caller(service, caller).await?;
     check_name(&request.procedure)?;
-    quota::check_procedure(service, &request.argument).await?;
+    let _claim = quota::check_procedure(service, &request.argument).await?;
     let work = Work::Write { bytes: request.argument.len() };
     let (principal, slot) = admit(service, caller, principal, work).await?;
     let call = pin!(service.backend.call_module(request, principal.identity()));

@@ -8,16 +8,20 @@
 //! etcd compares the quota with its file's size. Instar compares it with the keys and values of the
 //! rows, which etcd's file holds too, so whatever fits in etcd fits here.
 //!
-//! Only here does the host decode a whole put or transaction, and only near the quota: nothing is
+//! A request that does not fit on the disks gets the same error, but raises no alarm (`WriteRoom`).
+//!
+//! Only here does the host decode a whole put or transaction, and only near a limit: nothing is
 //! decoded while the worst-case cost for the message's size fits.
 
 use bytes::Bytes;
+use instar_apply::command::NO_SPACE;
+use instar_raft::status::{Claim, NoRoom};
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::{Alarm, AlarmKind};
 
-use crate::backend::{KvBackend, MemberBackend};
+use crate::backend::{KvBackend, MemberBackend, RequestError};
 use crate::context::Service;
 use crate::grpc::status::{Code, Status};
 use crate::grpc::wire::{self, EtcdRequest};
@@ -31,55 +35,113 @@ const LEASE_OVERHEAD_BYTES: u64 = 64;
 /// The smallest encoded put in a transaction: the tags and lengths of two empty messages.
 const SMALLEST_OP_BYTES: u64 = 4;
 
+/// The largest call that runs on full disks. Even a rejected one takes space in the log.
+const FULL_DISK_CALL_BYTES: u64 = 4 << 10;
+
 /// The effective quota. A negative value disables it.
 pub(crate) fn quota_bytes(settings: &Settings) -> i64 {
     instar_config::effective_quota(settings.quota_backend_bytes)
 }
 
-/// Rejects a request that would exceed the quota.
-pub(crate) async fn check<C: KvBackend>(
-    service: &Service<C>,
+/// Rejects a request that would exceed the quota or the disks. Hold the result until it is applied.
+pub(crate) async fn check<'s, C: KvBackend>(
+    service: &'s Service<C>,
     kind: EtcdRequest,
     message: &Bytes,
-) -> Result<(), Status> {
-    if has_room(service, max_cost(kind, message.len() as u64))
-        || has_room(service, cost(kind, message))
+) -> Result<Option<Claim<'s>>, Status> {
+    let max_cost = max_cost(kind, message.len() as u64);
+    if max_cost == 0 {
+        return Ok(None);
+    }
+    if has_room(service, max_cost)
+        && !service.backend.write_room().is_tight()
+        && let Ok(claim) = service.backend.write_room().try_claim(disk_bytes(message))
     {
-        return Ok(());
+        return Ok(Some(claim));
     }
-    if !service.backend.raft_status().is_replica {
-        raise_alarm(service).await;
+    // Boxed, because it is rare and would enlarge every put's future.
+    Box::pin(check_near_limit(service, kind, message)).await
+}
+
+async fn check_near_limit<'s, C: KvBackend>(
+    service: &'s Service<C>,
+    kind: EtcdRequest,
+    message: &Bytes,
+) -> Result<Option<Claim<'s>>, Status> {
+    let with_old_values = cost(kind, message, service.settings.max_request_bytes.into());
+    let cost = cost(kind, message, 0);
+    if cost == 0 {
+        return Ok(None);
     }
-    Err(no_space())
+    if !fits_quota(service, cost).await? {
+        if !service.backend.raft_status().is_replica {
+            raise_alarm(service).await;
+        }
+        return Err(no_space());
+    }
+    let bytes = disk_bytes(message) + with_old_values - cost;
+    service.backend.write_room().claim(bytes).await.map(Some).map_err(refusal)
+}
+
+/// The rows of a finished compaction do not count, even if this member is still removing them.
+async fn fits_quota<C: KvBackend>(service: &Service<C>, cost: u64) -> Result<bool, RequestError> {
+    if !has_room(service, cost) && !has_raised_alarm(service) {
+        let size = quota_bytes(&service.settings).cast_unsigned().saturating_sub(cost);
+        service.backend.wait_for_removals(size).await?;
+    }
+    Ok(has_room(service, cost))
+}
+
+fn disk_bytes(message: &Bytes) -> u64 {
+    KV_OVERHEAD_BYTES + message.len() as u64
+}
+
+fn refusal(reason: NoRoom) -> Status {
+    match reason {
+        NoRoom::Full => no_space(),
+        NoRoom::Busy => RequestError::NotProposed.into(),
+    }
 }
 
 fn no_space() -> Status {
-    Status::new(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded")
+    Status::new(Code::ResourceExhausted, NO_SPACE)
 }
 
 /// Call this before a module's procedure. Its writes are unknown in advance and it may free space,
-/// so it still runs: under the alarm it is rejected if it puts keys or adds to its own rows. Only a
-/// replica rejects the call, because it raises no alarm.
-pub(crate) async fn check_procedure<C: KvBackend>(
-    service: &Service<C>,
+/// so it still runs: under the alarm and on full disks, it is rejected if it puts keys or adds to its
+/// own rows. A replica rejects a call above its quota, because it raises no alarm.
+pub(crate) async fn check_procedure<'s, C: KvBackend>(
+    service: &'s Service<C>,
     argument: &Bytes,
-) -> Result<(), Status> {
-    if has_room(service, KV_OVERHEAD_BYTES + argument.len() as u64) {
-        return Ok(());
+) -> Result<Option<Claim<'s>>, Status> {
+    let bytes = disk_bytes(argument);
+    if !fits_quota(service, bytes).await? {
+        if service.backend.raft_status().is_replica {
+            return Err(no_space());
+        }
+        raise_alarm(service).await;
     }
-    if service.backend.raft_status().is_replica {
-        return Err(no_space());
+    let room = service.backend.write_room();
+    let may_free = || bytes <= FULL_DISK_CALL_BYTES && service.backend.limits_calls_on_full_disks();
+    if room.is_full() && may_free() {
+        return Ok(None);
     }
-    raise_alarm(service).await;
-    Ok(())
+    match room.claim(bytes).await {
+        Err(NoRoom::Full) if may_free() => Ok(None),
+        claimed => claimed.map(Some).map_err(refusal),
+    }
 }
 
-/// Rejects a component that would exceed the quota. Raises no alarm, because other writes may still
+/// Rejects a component that would exceed the quota or the disks. Raises no alarm, because other writes may still
 /// fit.
 pub(crate) fn check_component<C: MemberBackend>(
     service: &Service<C>,
     component: &Bytes,
 ) -> Result<(), Status> {
+    if service.backend.write_room().try_claim(disk_bytes(component)).err() == Some(NoRoom::Full) {
+        let message = "instar: the disks have no room for the component: free some space";
+        return Err(Status::new(Code::ResourceExhausted, message));
+    }
     if has_room(service, component.len() as u64) {
         return Ok(());
     }
@@ -96,10 +158,14 @@ fn has_room<C: MemberBackend>(service: &Service<C>, cost: u64) -> bool {
     cost == 0 || service.backend.db_size_in_use_bytes().saturating_add(cost) < quota_bytes
 }
 
+fn has_raised_alarm<C: MemberBackend>(service: &Service<C>) -> bool {
+    let own = Alarm { member_id: service.settings.member_id, kind: AlarmKind::NoSpace };
+    service.backend.alarms().contains(&own)
+}
+
 async fn raise_alarm<C: KvBackend>(service: &Service<C>) {
     // Otherwise each rejected request would add an entry to the log, and a warning on every member.
-    let own = Alarm { member_id: service.settings.member_id, kind: AlarmKind::NoSpace };
-    if service.backend.alarms().contains(&own) {
+    if has_raised_alarm(service) {
         return;
     }
     let alarm = pb::AlarmRequest {
@@ -124,28 +190,35 @@ fn max_cost(kind: EtcdRequest, message_bytes: u64) -> u64 {
 }
 
 /// A request's cost by etcd's formula. One that prost rejects costs as much as a put of its size:
-/// the state machine may still apply it, because it skips fields of the wrong wire type.
-fn cost(kind: EtcdRequest, message: &Bytes) -> u64 {
+/// the state machine may still apply it, because it skips fields of the wrong wire type. A put with
+/// `ignore_value` stores the old value again, which counts as `old_bytes`.
+fn cost(kind: EtcdRequest, message: &Bytes, old_bytes: u64) -> u64 {
     let by_size = max_cost(EtcdRequest::Put, message.len() as u64);
     let message = message.clone();
     match kind {
-        EtcdRequest::Put => pb::PutRequest::decode(message).map_or(by_size, |put| put_cost(&put)),
-        EtcdRequest::Txn => pb::TxnRequest::decode(message).map_or(by_size, |txn| txn_cost(&txn)),
+        EtcdRequest::Put => {
+            pb::PutRequest::decode(message).map_or(by_size, |put| put_cost(&put, old_bytes))
+        }
+        EtcdRequest::Txn => {
+            pb::TxnRequest::decode(message).map_or(by_size, |txn| txn_cost(&txn, old_bytes))
+        }
         EtcdRequest::LeaseGrant => LEASE_OVERHEAD_BYTES,
         _ => 0,
     }
 }
 
-fn put_cost(put: &pb::PutRequest) -> u64 {
-    KV_OVERHEAD_BYTES + (put.key.len() + put.value.len()) as u64
+fn put_cost(put: &pb::PutRequest, old_bytes: u64) -> u64 {
+    KV_OVERHEAD_BYTES
+        + (put.key.len() + put.value.len()) as u64
+        + u64::from(put.ignore_value) * old_bytes
 }
 
 /// The cost of the more expensive branch. prost limits the nesting depth.
-fn txn_cost(txn: &pb::TxnRequest) -> u64 {
+fn txn_cost(txn: &pb::TxnRequest, old_bytes: u64) -> u64 {
     let branch = |ops: &[pb::RequestOp]| {
         let cost = |op: &pb::RequestOp| match &op.request {
-            Some(Op::RequestPut(put)) => put_cost(put),
-            Some(Op::RequestTxn(txn)) => txn_cost(txn),
+            Some(Op::RequestPut(put)) => put_cost(put, old_bytes),
+            Some(Op::RequestTxn(txn)) => txn_cost(txn, old_bytes),
             _ => 0,
         };
         ops.iter().map(cost).sum::<u64>()
@@ -189,7 +262,7 @@ mod tests {
             (EtcdRequest::LeaseRevoke, Bytes::new(), 0),
         ];
         for (kind, message, expected) in cases {
-            assert_eq!(cost(kind, &message), expected, "{kind:?}");
+            assert_eq!(cost(kind, &message, 0), expected, "{kind:?}");
             assert!(max_cost(kind, message.len() as u64) >= expected, "{kind:?}");
         }
         // The worst case: the most puts in the fewest bytes.
@@ -199,7 +272,9 @@ mod tests {
         };
         let message = Bytes::from(empty.encode_to_vec());
         assert_eq!(message.len() as u64, 100 * SMALLEST_OP_BYTES);
-        assert_eq!(cost(EtcdRequest::Txn, &message), 25_600);
+        assert_eq!(cost(EtcdRequest::Txn, &message, 1_000), 25_600);
+        let again = pb::PutRequest { ignore_value: true, ..put(0) }.encode_to_vec();
+        assert_eq!(cost(EtcdRequest::Put, &again.into(), 1_000), 1_259);
         assert!(max_cost(EtcdRequest::Txn, message.len() as u64) >= 25_600);
     }
 }

@@ -42,6 +42,8 @@ pub(super) struct Fake {
     pub(super) alarm: std::sync::Mutex<Option<Alarm>>,
     pub(super) revision: AtomicU64,
     pub(super) db_size_bytes: AtomicU64,
+    /// The part of that size which is about to be removed.
+    pub(super) deleted_bytes: AtomicU64,
     /// The number of alarms raised.
     pub(super) raised: AtomicU64,
     /// Calls that have blocked, and those that were dropped while blocked.
@@ -69,14 +71,14 @@ impl Default for FakeHub {
 }
 
 /// The scheduler of a member with two cores.
-pub(super) struct FakeScheduler(Arc<Scheduler>);
+pub(super) struct FakeScheduler(Arc<Scheduler>, Arc<instar_raft::MemberStatus>);
 
 impl Default for FakeScheduler {
     fn default() -> FakeScheduler {
         let status = Arc::new(instar_raft::MemberStatus::new(0));
         let (budget, timeout) =
             (crate::limits::IN_FLIGHT_BYTES, std::time::Duration::from_secs(60));
-        FakeScheduler(Scheduler::new(2, budget, timeout, &[], status))
+        FakeScheduler(Scheduler::new(2, budget, timeout, &[], status.clone()), status)
     }
 }
 
@@ -180,6 +182,10 @@ impl MemberBackend for Fake {
         self.alarm.lock().unwrap().iter().copied().collect()
     }
 
+    fn write_room(&self) -> &instar_raft::status::WriteRoom {
+        &self.scheduler.1.room
+    }
+
     fn db_size_in_use_bytes(&self) -> u64 {
         self.db_size_bytes.load(Ordering::SeqCst)
     }
@@ -231,8 +237,8 @@ impl StatusBackend for Fake {
 }
 
 impl MetricsBackend for Fake {
-    fn disk_free_bytes(&self) -> Option<u64> {
-        None
+    fn disk(&self) -> instar_metrics::DiskGauges {
+        Default::default()
     }
 
     async fn module_usage(
@@ -368,6 +374,16 @@ impl KvBackend for Fake {
                 Ok(ReadResponse { revision: 9, body: response.encode_to_vec().into(), next: None })
             }
         }
+    }
+
+    async fn wait_for_removals(&self, _: u64) -> Result<(), RequestError> {
+        let removed = self.deleted_bytes.swap(0, Ordering::SeqCst);
+        self.db_size_bytes.fetch_sub(removed, Ordering::SeqCst);
+        Ok(())
+    }
+
+    fn limits_calls_on_full_disks(&self) -> bool {
+        true
     }
 
     async fn compacted(&self, _revision: i64) -> Result<(), RequestError> {

@@ -100,6 +100,16 @@ async fn hashes_status_and_members_are_reported() {
 }
 
 #[tokio::test]
+async fn rows_of_a_finished_compaction_raise_no_alarm() {
+    let running = start();
+    running.fake.db_size_bytes.store(3 << 30, Ordering::SeqCst);
+    running.fake.deleted_bytes.store(2 << 30, Ordering::SeqCst);
+    assert_eq!(call(running.address, "/etcdserverpb.KV/Put", &put("k", 1)).await.grpc(), (0, ""));
+    assert_eq!(running.fake.raised.load(Ordering::SeqCst), 0);
+    running.server.stop(Duration::ZERO);
+}
+
+#[tokio::test]
 async fn requests_over_the_quota_are_rejected() {
     let running = start();
     let path = "/etcdserverpb.KV/Put";

@@ -1,5 +1,5 @@
-//! What the apply thread does between batches: checkpoints, saving the derived tables, and removing
-//! deleted rows from the file. None of it changes the replicated state.
+//! What the apply thread does between batches: checkpoints, saving the derived tables, and freeing
+//! space in the file. None of it changes the replicated state.
 
 use std::io;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use instar_env::memory;
-use instar_env::{Bug, tunable};
+use instar_env::{Bug, tick, tunable};
 use instar_metrics::metrics;
 use instar_storage::{AppliedId, StorageError, View};
 
@@ -16,8 +16,10 @@ use crate::limits;
 
 /// The number of applied entries that triggers a checkpoint.
 const CHECKPOINT_ENTRIES: u64 = 5_000;
-/// The number of scattered deletions that triggers one, because each can dirty a page.
-const CHECKPOINT_REMOVALS: u64 = 1_000;
+/// The longest time between two checkpoints on a disk that is low on space.
+const LOW_DISK_CHECKPOINT_INTERVAL: Duration = Duration::from_millis(100);
+/// How often an idle thread checks whether the disk needs space.
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a due checkpoint is retried while the disk is busy.
 const BUSY_DISK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -27,10 +29,6 @@ const SAVE_INTERVAL: Duration = Duration::from_millis(10);
 /// How long deleted rows wait for the end of the state machine's task, which may delete their neighbours.
 /// Compactions can follow each other without a pause.
 const REMOVAL_DELAY: Duration = Duration::from_secs(10);
-
-fn checkpoint_interval() -> Duration {
-    Duration::from_millis(tunable!(limits::CHECKPOINT_INTERVAL_MS))
-}
 
 /// The entries that were applied since the last checkpoint.
 #[derive(Default)]
@@ -56,13 +54,26 @@ impl Applier {
         let checkpoint = self
             .unpersisted
             .since
-            .map_or(Duration::MAX, |since| checkpoint_interval().saturating_sub(since.elapsed()))
+            .map_or(Duration::MAX, |since| {
+                self.checkpoint_interval().saturating_sub(since.elapsed())
+            })
             // Do not spin while a checkpoint is due and the disk is busy.
             .max(BUSY_DISK_INTERVAL);
         let resumption = self.until_resumption().unwrap_or(Duration::MAX);
         let save = self.until_save().unwrap_or(Duration::MAX);
         let removal = self.until_removal().unwrap_or(Duration::MAX);
-        checkpoint.min(resumption).min(save).min(removal).min(Duration::from_secs(3600))
+        let repack = self.until_repack().unwrap_or(Duration::MAX);
+        let idle = tick::next(IDLE_INTERVAL).saturating_duration_since(Instant::now());
+        checkpoint.min(resumption).min(save).min(removal).min(repack).min(idle)
+    }
+
+    fn checkpoint_interval(&self) -> Duration {
+        let budget = self.state.budget();
+        if budget.room_bytes() < budget.margin_bytes() {
+            LOW_DISK_CHECKPOINT_INTERVAL
+        } else {
+            Duration::from_millis(tunable!(limits::CHECKPOINT_INTERVAL_MS))
+        }
     }
 
     /// Records whether the state machine has a task after a batch, if the batch says so.
@@ -80,11 +91,28 @@ impl Applier {
         if !self.state.has_removals() {
             return None;
         }
+        if self.state.must_not_rewrite() {
+            return Some(BUSY_DISK_INTERVAL);
+        }
+        if self.state.are_removals_overdue() {
+            return Some(Duration::ZERO);
+        }
         let mut wait = Duration::ZERO;
         if let Some(until) = self.removals_wait_until.filter(|_| !self.state.are_removals_due()) {
             wait = until.saturating_duration_since(Instant::now());
         }
         Some(if self.state.is_queue_filling() { wait.max(BUSY_DISK_INTERVAL) } else { wait })
+    }
+
+    /// The time until the next rows are repacked, if the disk needs that.
+    fn until_repack(&self) -> Option<Duration> {
+        if !self.state.should_repack() {
+            None
+        } else if self.state.must_not_rewrite() || self.state.is_queue_filling() {
+            Some(BUSY_DISK_INTERVAL)
+        } else {
+            Some(Duration::ZERO)
+        }
     }
 
     /// The time until the next slice of the derived tables is due, if one is needed.
@@ -106,26 +134,10 @@ impl Applier {
             self.resume();
             self.unpersisted.add(self.applied_index() - before);
         }
-        if self.until_save() == Some(Duration::ZERO) {
-            match self.state.save_derived_step() {
-                Ok(()) => self.unpersisted.add(0),
-                Err(error) => self.raft.status.exit.storage_failed(&error),
-            }
-            self.last_save = Instant::now();
+        if let Err(error) = self.write_slices() {
+            self.raft.status.exit.storage_failed(&error);
         }
-        if self.until_removal() == Some(Duration::ZERO) {
-            self.removals_wait_until = None;
-            match self.state.remove_slice() {
-                Ok(()) => self.unpersisted.add(0),
-                Err(error) => self.raft.status.exit.storage_failed(&error),
-            }
-        }
-        let is_due = self.unpersisted.entries >= CHECKPOINT_ENTRIES
-            || self.state.is_cache_filling()
-            || self.state.scattered_removals() >= CHECKPOINT_REMOVALS
-            || self.unpersisted.since.is_some_and(|since| since.elapsed() >= checkpoint_interval());
-        if is_due
-            && !self.state.is_busy()
+        if self.is_checkpoint_due()
             && let Err(error) = self.start_checkpoint()
         {
             if self.damage().is_none() {
@@ -134,6 +146,41 @@ impl Applier {
             // Do not retry: every later task fails with the same error.
             self.unpersisted = Unpersisted::default();
         }
+        if self.unpersisted.since.is_none() && self.state.has_pages_to_free() {
+            self.unpersisted.add(0);
+        }
+    }
+
+    /// Writes one slice of each kind that is due.
+    fn write_slices(&mut self) -> Result<(), StorageError> {
+        if self.until_save() == Some(Duration::ZERO) {
+            self.state.save_derived_step()?;
+            self.unpersisted.add(0);
+            self.last_save = Instant::now();
+        }
+        if self.until_removal() == Some(Duration::ZERO) {
+            self.removals_wait_until = None;
+            self.state.remove_slice()?;
+            self.unpersisted.add(0);
+        }
+        if self.until_repack() == Some(Duration::ZERO) {
+            if !self.state.repack_slice()? {
+                tracing::info!("repacked the state file to free disk space");
+            }
+            self.unpersisted.add(0);
+        }
+        Ok(())
+    }
+
+    fn is_checkpoint_due(&self) -> bool {
+        // Under constant writes the disk may never be idle, and the file would grow meanwhile.
+        if self.state.has_rewritten_much() && !self.state.budget().has_waiting_writes() {
+            return true;
+        }
+        let is_due = self.unpersisted.entries >= CHECKPOINT_ENTRIES
+            || self.state.is_cache_filling()
+            || self.unpersisted.since.is_some_and(|it| it.elapsed() >= self.checkpoint_interval());
+        is_due && !self.state.is_busy()
     }
 
     /// Persists all applied entries and waits for the disk.
@@ -186,7 +233,7 @@ impl Applier {
             // Sync the log first. If a crash leaves it behind the state, openraft discards it, and
             // lagging members then need a snapshot.
             self.raft.sync_scheduler.flush_now();
-            let is_heavy = self.state.scattered_removals() >= CHECKPOINT_REMOVALS;
+            let is_heavy = self.state.has_rewritten_much();
             let (started, persisting) =
                 (Instant::now(), self.raft.status.checkpoints.begin(is_heavy));
             let (durable_index, status) =

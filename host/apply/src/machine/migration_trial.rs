@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - The state is never written.
-//! - The copy on disk leaves a reserve free, and is deleted with its [`Trial`].
+//! - The copy on disk stays within the disk's budget, and is deleted with its [`Trial`].
 
 use std::fs;
 use std::io::ErrorKind;
@@ -15,16 +15,17 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use instar_runtime::{Machine, Migrated, StepError};
+use instar_storage::budget::Purpose;
 use instar_storage::snapshot::{self, READ_ONCE_EXTENSION};
 use instar_storage::{
     Rebuild, State, StorageError, TableKind, TableSpec, Tables, View, Writes,
-    create_private_directory, free_bytes, unsynced_files,
+    create_private_directory, unsynced_files,
 };
 use xxhash_rust::xxh3::Xxh3;
 
 use super::migration;
 use super::whole_state::{Progress, Unproven, in_steps};
-use crate::limits::{DRY_RUN_RESERVE_BYTES, FRESH_STATE_CACHE_BYTES};
+use crate::limits::FRESH_STATE_CACHE_BYTES;
 
 /// What a row in memory takes beside its key and value.
 const ROW_OVERHEAD_BYTES: u64 = 64;
@@ -93,7 +94,7 @@ pub fn run(
     let start = copy.state.view();
     match migrate(plan, start, progress, |_, writes| copy.commit(writes)) {
         Ok(Some((view, measured))) => Ok(Trial { view, measured, _copy: Some(copy) }),
-        Ok(None) => Err(no_room(&CopyError::Full)),
+        Ok(None) => unreachable!("the copy on disk keeps the writes, or fails"),
         Err(Unproven::Local(failure)) => Err(no_room(&failure)),
         Err(other) => Err(other),
     }
@@ -151,8 +152,6 @@ impl Measured {
 
 #[derive(Debug, thiserror::Error)]
 enum CopyError {
-    #[error("the disk has too little free space")]
-    Full,
     #[error(transparent)]
     Storage(#[from] StorageError),
     #[error(transparent)]
@@ -162,25 +161,21 @@ enum CopyError {
 struct DiskCopy {
     state: State,
     /// Dropped after the state.
-    directory: TemporaryDirectory,
+    _directory: TemporaryDirectory,
 }
 
 impl DiskCopy {
     fn of(view: &View, tables: &[TableSpec], path: &Path) -> Result<Self, CopyError> {
         create_private_directory(path)?;
         let directory = TemporaryDirectory(path.to_owned());
-        if free_bytes(path)?.unwrap_or(u64::MAX)
-            < view.size().needed_bytes() + DRY_RUN_RESERVE_BYTES
-        {
-            return Err(CopyError::Full);
-        }
+        view.budget().make_room(view.size().needed_bytes())?;
         let rows = path.join("rows").with_extension(READ_ONCE_EXTENSION);
         snapshot::write(view, &rows)?;
         State::replace(path, &rows)?;
         fs::remove_file(rows)?;
         let derived =
             Vec::from_iter(tables.iter().filter(|it| it.kind == TableKind::Derived).cloned());
-        let files = unsynced_files();
+        let files = view.budget().opener(&unsynced_files(), Purpose::Optional);
         let mut state = State::open_with_cache(
             path,
             &files,
@@ -189,7 +184,7 @@ impl DiskCopy {
         )?;
         state.declare(tables)?;
         state.rebuild(|_| Ok::<_, StorageError>(Rebuild::copied(view)))?;
-        Ok(Self { state, directory })
+        Ok(Self { state, _directory: directory })
     }
 
     fn commit(&mut self, writes: Writes) -> Result<Option<Arc<View>>, StorageError> {
@@ -199,9 +194,7 @@ impl DiskCopy {
         if self.state.is_cache_filling() {
             self.state.persist()?;
         }
-        let has_room = free_bytes(&self.directory.0)
-            .is_ok_and(|it| it.is_none_or(|it| it >= DRY_RUN_RESERVE_BYTES));
-        Ok(has_room.then(|| self.state.view()))
+        Ok(Some(self.state.view()))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Decides whether a call or a timer may write its rows while an alarm is active.
+//! Decides whether a call or a timer may write its rows while an alarm is active, or the disks are full.
 //!
 //! Private rows use space like keys. Writes that add data are therefore rejected if the machine would
 //! reject a put, and others if it would reject a delete. Reactions are exempt, because they may follow
@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use instar_runtime::Written;
+use instar_runtime::{Rejection, Written};
 use instar_storage::Tables;
 use instar_storage::host_table::HOST_TABLE;
 
@@ -15,6 +15,7 @@ use super::active::ActiveModule;
 use super::entry::{EntryContext, Stop};
 use super::reader::ReadMode;
 use super::{kv_access, timers};
+use crate::command::{NO_SPACE, RESOURCE_EXHAUSTED};
 
 /// The machine's alarm table, as in etcd. It is empty unless an alarm is active.
 const ALARMS: &str = "alarm";
@@ -34,6 +35,14 @@ pub(super) fn check(
     written: &Written,
     freed_bytes: usize,
 ) -> Result<(), Stop> {
+    if entry.disks_are_full {
+        let puts_keys = written.keys.values().any(Option::is_some);
+        if puts_keys || !written.granted.is_empty() || grows(entry, module, written, freed_bytes)? {
+            // As the machine rejects it under NOSPACE, so that a timer stays due.
+            let rejection = Rejection { code: RESOURCE_EXHAUSTED, message: NO_SPACE.to_owned() };
+            return Err(Stop::RejectedByMachine(rejection));
+        }
+    }
     let only_deletes =
         written.rows.values().all(Option::is_none) && written.timers.values().all(Option::is_none);
     if only_deletes || !is_any_active(entry)? {

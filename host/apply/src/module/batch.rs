@@ -5,7 +5,7 @@
 
 use std::slice;
 
-use instar_raft::types::Entry;
+use instar_raft::types::{Command, Entry};
 use instar_runtime::LocalFailure;
 
 use super::active::{ActiveModule, ActiveModules, Work};
@@ -57,8 +57,8 @@ pub(crate) fn execute(
         assert!(!is_alone || commands.is_empty(), "an entry that is alone begins its batch");
         let command = commands_of(slice::from_ref(entry), time_ms).pop();
         let command = command.ok_or(LocalFailure::Broken)?;
-        let wall_time_ms = command_of(entry).map_or(0, |command| command.wall_time_ms);
-        let executed = execute_entry(&mut draft, modules, &command, wall_time_ms, &work)?;
+        let stamped = command_of(entry).ok_or(LocalFailure::Broken)?;
+        let executed = execute_entry(&mut draft, modules, &command, stamped, &work)?;
         rest = &rest[1..];
         commands.push(command);
         outcomes.push(executed.outcome);
@@ -85,7 +85,7 @@ fn execute_entry<'a>(
     draft: &mut Draft<'a>,
     modules: &'a ActiveModules,
     command: &instar_runtime::Entry,
-    wall_time_ms: u64,
+    stamped: &Command,
     work: &Work,
 ) -> Result<Executed, ApplyFailure> {
     let origin = match work {
@@ -95,7 +95,7 @@ fn execute_entry<'a>(
         Work::Call(call) => Origin::Client(call.identity.clone()),
         Work::Timer(timer) => Origin::Timer(timer.name.clone()),
     };
-    let mut entry = EntryContext::new(draft, modules, command, origin, wall_time_ms)?;
+    let mut entry = EntryContext::new(draft, modules, command, origin, stamped)?;
     let result = match work {
         Work::Request(request, effects) => apply_request(&mut entry, request, effects, None),
         Work::Mounted(request) => mounted::apply(&mut entry, request),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use instar_config::{Environment, ModuleRules};
+use instar_raft::types::Command;
 use instar_runtime::{
     Access, CallError, Fault, Finished, Hook, LocalFailure, Moment, Outcome, QueryError, Rejection,
     Written,
@@ -134,6 +135,8 @@ pub(super) struct EntryContext<'a, 'b> {
     pub has_several_calls: bool,
     /// The state before the entry.
     pub start: Checkpoint,
+    /// Whether the leader has found no disk space for new data.
+    pub disks_are_full: bool,
     /// The leader's stamp.
     wall_time_ms: u64,
     /// The wall-clock time, if a module asked for it.
@@ -157,11 +160,12 @@ impl<'a, 'b> EntryContext<'a, 'b> {
         modules: &'a ActiveModules,
         command: &instar_runtime::Entry,
         origin: Origin,
-        wall_time_ms: u64,
+        stamped: &Command,
     ) -> Result<Self, LocalFailure> {
         assert!(draft.steps.is_empty(), "the steps of the previous entry are in its outcome");
         Ok(EntryContext {
             start: draft.checkpoint()?,
+            disks_are_full: stamped.disks_are_full && draft.context.module_rules().obeys_full_disks,
             draft,
             modules,
             index: command.index,
@@ -169,7 +173,7 @@ impl<'a, 'b> EntryContext<'a, 'b> {
             origin,
             ends_leases: false,
             has_several_calls: false,
-            wall_time_ms,
+            wall_time_ms: stamped.wall_time_ms,
             told_wall_time_ms: None,
             usage: Vec::new(),
             charged_from: 0,

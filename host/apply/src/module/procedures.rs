@@ -119,7 +119,9 @@ pub(super) fn fire_timer(entry: &mut EntryContext<'_, '_>, name: &str) -> Result
     match applied {
         Ok(()) => {}
         // Rejecting the entry restores the timer, which then fires after the alarm.
-        Err(Stop::RejectedByMachine(rejection)) if alarms::is_any_active(entry)? => {
+        Err(Stop::RejectedByMachine(rejection))
+            if entry.disks_are_full || alarms::is_any_active(entry)? =>
+        {
             return Err(rejection.into());
         }
         Err(Stop::Rejected(rejection) | Stop::RejectedByMachine(rejection)) => {

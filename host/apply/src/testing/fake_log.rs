@@ -29,6 +29,7 @@ pub struct Log {
     /// The leader's stamps on further commands. Without `time_ms`, time advances with the index.
     pub time_ms: Option<u64>,
     pub wall_time_ms: u64,
+    pub disks_are_full: bool,
     /// The client that makes further requests and calls.
     pub identity: Option<kv::Identity>,
 }
@@ -137,7 +138,12 @@ impl Log {
 
     fn stamped(&self, default_time_ms: u64) -> Command {
         let time_ms = self.time_ms.unwrap_or(default_time_ms);
-        Command { time_ms, wall_time_ms: self.wall_time_ms, ..Command::default() }
+        Command {
+            time_ms,
+            wall_time_ms: self.wall_time_ms,
+            disks_are_full: self.disks_are_full,
+            ..Command::default()
+        }
     }
 
     fn host(&mut self, kind: Kind) -> u64 {

@@ -1,5 +1,6 @@
-//! Tests of what modules may write while an alarm is active.
+//! Tests of what modules may write while an alarm is active, or the disks are full.
 
+use instar_config::Environment;
 use proto::etcdserverpb::AlarmType;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 
@@ -41,4 +42,25 @@ fn alarm_that_blocks_puts_blocks_module_rows() {
     let mut other = Replica::new(2, shared);
     other.apply_to(&log, log.last_index());
     expect_equal(&[replica, other]);
+}
+
+#[test]
+fn full_disks_block_module_rows_from_environment_11() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut log = Log::new();
+    log.settle(None, Environment::V10);
+    let digest = log.put_module(::modules::HOSTILE, "hostile");
+    log.activate_module("hostile", digest, "/hostile/");
+    log.disks_are_full = true;
+    let before = log.call("hostile", "prepare-rows", "");
+    log.settle(Some(Environment::V10), Environment::V11);
+    let fewer = log.call("hostile", "forget-row", "");
+    let more = log.call("hostile", "prepare-rows", "");
+    replica.apply_to(&log, more);
+    assert_eq!(
+        [before, fewer, more].map(|it| replica.rejection(it).is_some()),
+        [false, false, true]
+    );
+    assert_eq!(rows_of(&replica, "hostile"), ROWS - 1);
 }

@@ -4,7 +4,6 @@ use std::fs::{self, DirEntry};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use crate::limits;
 use crate::object::{Object, is_archive_directory};
 use crate::store::StoreError;
 
@@ -15,12 +14,8 @@ fn failed(path: &Path) -> impl Fn(io::Error) -> StoreError {
 /// Creates the directory, which only its owner may read, and checks its free space.
 pub fn prepare(root: &Path, needed_bytes: u64) -> Result<(), StoreError> {
     instar_storage::create_private_directory(root).map_err(failed(root))?;
-    let free_bytes = instar_storage::free_bytes(root).map_err(failed(root))?.unwrap_or(u64::MAX);
-    if free_bytes >= needed_bytes + limits::ARCHIVE_RESERVE_BYTES {
-        Ok(())
-    } else {
-        Err(StoreError::Full { free_mib: free_bytes >> 20 })
-    }
+    instar_storage::budget::check_shared(root, needed_bytes)
+        .map_err(|error| StoreError::Failed(error.to_string()))
 }
 
 /// Visits a directory's entries with their names relative to the root. A missing one has none.

@@ -16,7 +16,6 @@ mod naming;
 mod progress;
 mod segments;
 mod source;
-mod temporary_file;
 
 use std::io;
 use std::sync::Arc;

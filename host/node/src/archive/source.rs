@@ -1,6 +1,5 @@
 //! What both kinds of upload share: the member's data, and the way from it to the store.
 
-use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,12 +12,12 @@ use instar_metrics::metrics;
 use instar_raft::clock::wall_time_ms;
 use instar_raft::{MemberStatus, ProposeError};
 use instar_runtime::ComponentRegistry;
+use instar_storage::budget::ScratchFile;
 use instar_storage::{DataDir, Identity, LogReader, StorageError, View, Views};
 use proto::instar::log::PutTokenKey;
 
 use super::naming;
 use super::progress::Progress;
-use super::temporary_file::SpaceCheckedFile;
 use crate::Node;
 use crate::limits;
 
@@ -109,16 +108,17 @@ impl Uploader {
         &self,
         object: &Object,
         content: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
-    ) -> io::Result<File> {
-        let file = SpaceCheckedFile::create(&self.source.temporary_directory)?;
+    ) -> io::Result<ScratchFile> {
+        let file =
+            ScratchFile::create(&self.source.temporary_directory, &self.source.status.budget)?;
         let mut sink = BufWriter::with_capacity(limits::FILE_WRITE_BYTES, file);
         envelope::write(object, &self.recipients, &mut sink, content)?;
-        sink.into_inner().map_err(io::IntoInnerError::into_error)?.rewound()
+        sink.into_inner().map_err(io::IntoInnerError::into_error)
     }
 
-    pub fn put(&self, object: &Object, content: &File) -> Result<(), UploadError> {
-        self.store.put(object, content)?;
-        metrics().archive.uploaded_bytes.inc_by(content.metadata()?.len());
+    pub fn put(&self, object: &Object, content: &ScratchFile) -> Result<(), UploadError> {
+        self.store.put(object, content.file())?;
+        metrics().archive.uploaded_bytes.inc_by(content.length());
         Ok(())
     }
 }

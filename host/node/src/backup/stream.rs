@@ -1,16 +1,25 @@
 //! Passes a backup from the thread that writes it to the connection that sends it.
 //!
 //! The thread holds its view until the client has all but the last chunks. Meanwhile the state file
-//! cannot reuse pages, as in etcd. A client that stops reading is disconnected, which ends the thread.
+//! cannot reuse pages, so the backup fails once the disk needs them.
+//! A client that stops reading is disconnected, which ends the thread.
 
 use std::io::{self, ErrorKind, Write};
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::{Either, select};
 use instar_env::thread;
-use tokio::sync::mpsc;
+use instar_storage::View;
+use tokio::sync::{Notify, mpsc};
 
 use super::{Backup, SnapshotError};
 use crate::limits;
+
+/// How often a backup that waits for its client checks the disk.
+const DISK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A backup that is being written. Dropping it ends that.
 pub struct BackupStream {
@@ -20,12 +29,19 @@ pub struct BackupStream {
 }
 
 impl Backup {
-    /// Starts a thread that writes the backup, and drops `held` when it ends.
+    /// Starts a thread that writes the backup, and drops `held` when it ends. Call it on a runtime.
     pub fn stream(self, held: impl Send + 'static) -> io::Result<BackupStream> {
         let (queue, chunks) = mpsc::channel(limits::BACKUP_QUEUED_WRITES);
         let size_bytes = self.size_bytes();
+        let sink =
+            Queue { chunks: queue.clone(), view: self.view.clone(), check_due: Arc::default() };
+        tokio::spawn(notify_regularly(Arc::downgrade(&sink.check_due)));
         thread::spawn("backup", move || {
-            if let Err(error) = self.write(Queue(&queue)) {
+            if let Err(error) = self.write(sink) {
+                // The client may not read the error for a long time.
+                if !queue.is_closed() {
+                    tracing::warn!(%error, "ended a backup");
+                }
                 // Sending fails if the error is that the client has left.
                 drop(thread::wait(queue.send(Err(error))));
             }
@@ -35,14 +51,36 @@ impl Backup {
     }
 }
 
-struct Queue<'a>(&'a mpsc::Sender<Result<Bytes, SnapshotError>>);
+async fn notify_regularly(target: Weak<Notify>) {
+    while let Some(target) = target.upgrade() {
+        target.notify_one();
+        tokio::time::sleep(DISK_INTERVAL).await;
+    }
+}
 
-impl Write for Queue<'_> {
+struct Queue {
+    chunks: mpsc::Sender<Result<Bytes, SnapshotError>>,
+    view: Arc<View>,
+    /// Wakes the thread while it waits for the client.
+    check_due: Arc<Notify>,
+}
+
+impl Write for Queue {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let chunk = &bytes[..bytes.len().min(limits::BACKUP_WRITE_BYTES)];
-        match thread::wait(self.0.send(Ok(Bytes::copy_from_slice(chunk)))) {
-            Ok(()) => Ok(chunk.len()),
-            Err(_) => Err(ErrorKind::BrokenPipe.into()),
+        loop {
+            if let Err(error) = self.view.check_pinned() {
+                let reason = format!(
+                    "the backup keeps overwritten data on disk, and {error}; read it faster, or from a \
+                     member with more free space"
+                );
+                return Err(io::Error::new(ErrorKind::StorageFull, reason));
+            }
+            let (room, check_due) = (pin!(self.chunks.reserve()), pin!(self.check_due.notified()));
+            if let Either::Left((room, _)) = thread::wait(select(room, check_due)) {
+                room.map_err(|_| ErrorKind::BrokenPipe)?.send(Ok(Bytes::copy_from_slice(chunk)));
+                return Ok(chunk.len());
+            }
         }
     }
 

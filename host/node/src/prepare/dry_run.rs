@@ -179,11 +179,23 @@ impl Run<'_, '_> {
         Ok(())
     }
 
-    fn phase<T>(&mut self, name: &str, work: impl FnOnce(Progress<'_>) -> T) -> T {
+    fn phase<T>(
+        &mut self,
+        name: &str,
+        work: impl FnOnce(Progress<'_>) -> Result<T, Unproven>,
+    ) -> Result<T, Unproven> {
         name.clone_into(&mut self.report.dry_run.detail);
-        work(&mut |rows_read, rows| {
+        let mut space = Ok(());
+        let result = work(&mut |rows_read, rows| {
             (self.report.dry_run.rows_read, self.report.dry_run.rows) = (rows_read, rows);
-            (self.observer)(&self.report)
-        })
+            space = self.subject.view.check_pinned();
+            if space.is_ok() { (self.observer)(&self.report) } else { ControlFlow::Break(()) }
+        });
+        match space {
+            Ok(()) => result,
+            Err(error) => {
+                Err(Unproven::Incomplete(format!("it keeps overwritten data on disk, and {error}")))
+            }
+        }
     }
 }

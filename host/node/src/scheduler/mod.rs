@@ -230,11 +230,14 @@ impl Scheduler {
     /// what is unapplied, because other members write too, and a cancelled write stays in the log.
     fn awaited_index(&self, work: Work) -> Option<u64> {
         let Work::Write { .. } = work else { return None };
-        let MemberStatus { indices, service, disk, .. } = &*self.status;
+        let MemberStatus { indices, service, .. } = &*self.status;
         let applied = indices.applied();
         let index = indices.committed().saturating_sub(limits::APPLY_LAG_ENTRIES);
         // A member that cannot apply rejects the write at once, with the reason.
-        if applied >= index || service.out_of_service().is_some() || disk.stall().is_some() {
+        if applied >= index
+            || service.out_of_service().is_some()
+            || self.status.disk_fault().is_some()
+        {
             return None;
         }
         Some(index)

@@ -67,7 +67,7 @@ fn open(component: &[u8], path: &Path) -> Result<(DataDir, RecoveredState, Machi
     // The directory has its own.
     let any = Identity { cluster_id: 0, member_id: 0, incarnation: [0; 16] };
     let data = DataDir::open(path, any)?;
-    let recovered = open_state::open(&data, None, &Caches::default())?;
+    let recovered = open_state::open(&data, None, &Caches::default(), Default::default())?;
     if let Some((_, reason)) = &recovered.stall {
         return Err(Failed(format!("the backup's own state machine cannot start on it: {reason}")));
     }

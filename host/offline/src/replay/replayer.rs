@@ -209,7 +209,12 @@ impl<'a> Replayer<'a> {
         let data = data.map_err(OpenError::from)?;
         State::replace(data.files(), &snapshot).map_err(|error| in_snapshot(base, error))?;
         fs::remove_file(snapshot)?;
-        let recovered = open_state::open(&data, self.machine_cache.clone(), &Caches::default())?;
+        let recovered = open_state::open(
+            &data,
+            self.machine_cache.clone(),
+            &Caches::default(),
+            Default::default(),
+        )?;
         let mut replay = Replay::new(recovered, observers)?;
         let state = replay.view()?.applied_state().clone();
         compare(base, state.digest, &state)?;

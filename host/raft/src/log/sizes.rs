@@ -1,8 +1,8 @@
-//! Estimates the size of a suffix of the Raft log, from one sample per MiB.
+//! Estimates the size of a suffix of the Raft log, from one sample per `SAMPLE_BYTES`.
 
 use std::collections::VecDeque;
 
-const SAMPLE_BYTES: u64 = 1 << 20;
+const SAMPLE_BYTES: u64 = 256 << 10;
 
 #[derive(Debug, Default)]
 pub struct LogSizes {
@@ -59,13 +59,13 @@ mod tests {
     fn sizes_follow_appends_truncations_and_purges() {
         let mut sizes = LogSizes::default();
         (1..=40).for_each(|index| sizes.append(index, SAMPLE_BYTES / 4));
-        let mebibytes = |sizes: &LogSizes, index| sizes.bytes_after(index) / SAMPLE_BYTES;
-        assert_eq!([0, 20, 21, 40].map(|index| mebibytes(&sizes, index)), [10, 5, 4, 0]);
-        let before = |end, mebibytes| sizes.index_before(end, mebibytes * SAMPLE_BYTES);
+        let samples = |sizes: &LogSizes, index| sizes.bytes_after(index) / SAMPLE_BYTES;
+        assert_eq!([0, 20, 21, 40].map(|index| samples(&sizes, index)), [10, 5, 4, 0]);
+        let before = |end, samples| sizes.index_before(end, samples * SAMPLE_BYTES);
         assert_eq!([before(40, 2), before(20, 2), before(20, 5), before(20, 6)], [32, 12, 0, 0]);
         sizes.truncate_after(32);
         sizes.purge(8);
-        assert_eq!([8, 20].map(|index| mebibytes(&sizes, index)), [6, 3]);
+        assert_eq!([8, 20].map(|index| samples(&sizes, index)), [6, 3]);
         assert_eq!(sizes.samples.len(), 6);
     }
 }

@@ -505,7 +505,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let status = &self.shared.status;
         // A leader with followers must not block here: it has to replicate and send heartbeats
         // meanwhile.
-        if !is_small || status.leader.is_leader() && !status.members.is_alone() {
+        let has_followers = status.leader.is_leader() && !status.members.is_alone();
+        // A write to a full disk may wait, and reads must go on.
+        if !is_small || has_followers || status.budget.room_bytes() == 0 {
             return self.shared.writer.send(task);
         }
         self.shared.writer.write_inline(task).or_else(|task| self.shared.writer.send(task))

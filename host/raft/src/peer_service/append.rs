@@ -11,10 +11,12 @@ use proto::instar::peer as pb;
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
+use super::disk_space;
 use super::heartbeats::Heartbeats;
 use super::identity::IdentityCheck;
 use super::response::{ResponseStream, invalid, stopped};
 use crate::election::driver::Elections;
+use crate::log::store::LogStore;
 use crate::log::sync_scheduler::SyncScheduler;
 use crate::state_machine::Raft;
 use crate::transport::client::Peers;
@@ -42,6 +44,7 @@ pub struct AppendService {
     elections: Arc<Elections>,
     heartbeats: Heartbeats,
     peers: Arc<Peers>,
+    log: LogStore,
     sync_scheduler: Arc<SyncScheduler>,
 }
 
@@ -52,10 +55,11 @@ impl AppendService {
         identity_check: IdentityCheck,
         elections: Arc<Elections>,
         peers: Arc<Peers>,
+        log: LogStore,
         sync_scheduler: Arc<SyncScheduler>,
     ) -> Self {
         let heartbeats = Heartbeats::start(raft.clone(), peers.status().exit.clone());
-        Self { raft, identity_check, elections, heartbeats, peers, sync_scheduler }
+        Self { raft, identity_check, elections, heartbeats, peers, log, sync_scheduler }
     }
 
     pub async fn serve(
@@ -70,7 +74,8 @@ impl AppendService {
         Ok(if is_heartbeat {
             self.serve_heartbeats(messages, open)
         } else {
-            self.append_entries(messages, open)
+            let status = self.peers.status().clone();
+            self.append_entries(disk_space::admitted(messages, self.log.clone(), status), open)
         })
     }
 
@@ -88,9 +93,13 @@ impl AppendService {
             let from = identity_check.admit(message.identity.as_ref())?;
             let traffic = metrics().peers.traffic(from);
             traffic.received_bytes.inc_by(message.encoded_len() as u64);
+            let room_bytes = message.room_bytes;
             let request = append_request(message).map_err(invalid)?;
             let result = match open.elections().heard_leader(request.vote) {
-                Ok(()) => Ok(heartbeats.accept(&request)),
+                Ok(()) => {
+                    peers.status().room.set_reported(room_bytes);
+                    Ok(heartbeats.accept(&request))
+                }
                 Err(higher) => Err(AppendError::HigherVote(higher)),
             };
             // If this member responded, the leader would count on it and might transfer leadership
@@ -101,6 +110,7 @@ impl AppendService {
             let response = pb::AppendResponse {
                 log_busy: sync_scheduler.queued() > 0,
                 needs_tunnel: result.is_ok() && peers.follow(from),
+                room_bytes: Some(disk_space::room_bytes(peers.status())),
                 ..append_response(result)
             };
             traffic.sent_bytes.inc_by(response.encoded_len() as u64);

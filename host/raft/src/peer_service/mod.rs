@@ -6,6 +6,7 @@
 //! identity yet.
 
 pub(super) mod append;
+mod disk_space;
 mod handler;
 mod heartbeats;
 mod identity;
@@ -39,6 +40,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::election::driver::Elections;
 use super::error::MoveLeaderError;
+use super::log::store::LogStore;
 use super::log::sync_scheduler::SyncScheduler;
 use super::placement::{probe, sources};
 use super::read::leader_client::LeaderClient;
@@ -56,6 +58,7 @@ use crate::limits;
 /// The parts of a member that its peer service calls into.
 pub struct ServiceInputs {
     pub elections: Arc<Elections>,
+    pub log: LogStore,
     pub sync_scheduler: Arc<SyncScheduler>,
     pub membership: Arc<MembershipChanger>,
     pub proposals: mpsc::Sender<Vec<Proposal>>,
@@ -140,6 +143,7 @@ impl PeerService {
             identity_check.clone(),
             inputs.elections.clone(),
             peers.clone(),
+            inputs.log,
             inputs.sync_scheduler.clone(),
         );
         Self {
@@ -175,7 +179,7 @@ impl PeerService {
     }
 
     fn reject_snapshot(&self, error: SnapshotError) -> Status {
-        if let SnapshotError::NoSpace { .. } = error {
+        if let SnapshotError::NoSpace(_) = error {
             self.status.set_lack_of_space(error.to_string());
         }
         error.into_status()
@@ -249,10 +253,15 @@ impl Peer for PeerService {
             ));
         };
         let from = self.admit(header.identity.as_ref())?;
-        let received =
-            snapshot_stream::receive(self.peers.snapshot_directory(), from, header, parts)
-                .await
-                .map_err(|error| self.reject_snapshot(error))?;
+        let received = snapshot_stream::receive(
+            self.peers.snapshot_directory(),
+            &self.status.budget,
+            from,
+            header,
+            parts,
+        )
+        .await
+        .map_err(|error| self.reject_snapshot(error))?;
         self.install(received.vote, received.snapshot).await
     }
 

@@ -3,6 +3,8 @@
 //! Healthy means that it serves, applies entries as they commit, and reaches every voter that the
 //! leader reaches, so that none loses its leader. The time doubles whenever it loses the leadership
 //! again. Every member counts those losses, so the next leader knows them.
+//!
+//! A leader whose disk has no room also hands over, whatever the priorities, if a quorum of others has.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -79,6 +81,7 @@ impl Handover {
         let status = self.peers.status().clone();
         let timeout = self.peers.election_timeout();
         let mut last_leader = None;
+        let mut was_full = false;
         loop {
             // A candidate has until the next probe to apply this.
             let applied_index = status.indices.applied();
@@ -89,12 +92,44 @@ impl Handover {
             {
                 self.leader_changed(previous, leader);
             }
-            if self.may_hand_over() {
+            // Twice in a row, because a checkpoint or a purge often makes room.
+            let is_full = status.leader.leads() && status.budget.room_bytes() == 0;
+            if std::mem::replace(&mut was_full, is_full) && is_full {
+                self.leave_full_disk().await;
+            } else if self.may_hand_over() {
                 self.review(applied_index).await;
             } else {
                 self.candidates.values_mut().for_each(|it| it.healthy_since = None);
             }
         }
+    }
+
+    async fn leave_full_disk(&self) {
+        let (mut followers, quorum) = self.peers.voters_by_room();
+        followers.retain(|(_, id)| self.has_room(*id));
+        if followers.len() < quorum {
+            return;
+        }
+        for (_, id) in followers {
+            match self.changer.hand_over(id, self.peers.election_timeout() * 2).await {
+                Some(true) => {
+                    return tracing::warn!(
+                        "transferred leadership, because this member's disk is full"
+                    );
+                }
+                Some(false) => {
+                    return tracing::warn!(
+                        "leadership transfer timed out; an election will follow"
+                    );
+                }
+                None => {}
+            }
+        }
+    }
+
+    /// With less, members whose disks fill together would pass the leadership around.
+    fn has_room(&self, id: u64) -> bool {
+        self.peers.room_bytes(id) >= self.peers.status().budget.margin_bytes()
     }
 
     fn may_hand_over(&self) -> bool {
@@ -123,8 +158,11 @@ impl Handover {
         let membership = peers.status().members.latest();
         let (voters, own): (Vec<u64>, _) =
             (membership.voter_ids().collect(), priority(&membership, peers.own_id()));
-        let higher: Vec<u64> =
-            voters.iter().copied().filter(|id| priority(&membership, *id) > own).collect();
+        let higher: Vec<u64> = voters
+            .iter()
+            .copied()
+            .filter(|id| priority(&membership, *id) > own && self.has_room(*id))
+            .collect();
         let probes = join_all(higher.iter().map(|id| probe::of(&peers, *id))).await;
         let now = Instant::now();
         let is_served = |id: &u64| *id == peers.own_id() || peers.state(*id).is_reachable();

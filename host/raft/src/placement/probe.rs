@@ -48,7 +48,7 @@ pub async fn measure_regularly(peers: Arc<Peers>) {
 pub fn quick(status: &MemberStatus) -> ProbeResponse {
     ProbeResponse {
         round_trips: None,
-        is_serving: status.service.out_of_service().is_none() && status.disk.stall().is_none(),
+        is_serving: status.service.out_of_service().is_none() && status.disk_fault().is_none(),
         applied_index: status.indices.applied(),
         uptime_ms: status.leader.elapsed_ms(),
     }

@@ -128,7 +128,7 @@ where
 }
 
 fn lacks_space(error: &PeerError) -> bool {
-    matches!(error, PeerError::Transfer(SnapshotError::NoSpace { .. }))
+    matches!(error, PeerError::Transfer(SnapshotError::NoSpace(_)))
 }
 
 /// Cancels the transfers that have lost. Returns whether another source should be tried.

@@ -101,7 +101,7 @@ pub async fn fetch_delegated(
             Ok(Some(received.snapshot))
         }
         Err(mut failures) => match failures.pop() {
-            Some((_, PeerError::Transfer(error @ SnapshotError::NoSpace { .. }))) => Err(error),
+            Some((_, PeerError::Transfer(error @ SnapshotError::NoSpace(_)))) => Err(error),
             _ => Ok(None),
         },
     }

@@ -188,11 +188,16 @@ impl<R: Send + 'static> Proposer<R> {
         let in_flight = Arc::new(in_flight);
         let time_ms = self.clock.now_ms();
         let wall_time_ms = wall_time_ms();
+        let disks_are_full = self.status.room.is_full();
         let mut rest = batch;
         while !rest.is_empty() {
             let remainder = rest.split_off(chunk_length(&rest));
-            let command =
-                |proposal: &Proposal| Command { time_ms, wall_time_ms, ..proposal.command.clone() };
+            let command = |proposal: &Proposal| Command {
+                time_ms,
+                wall_time_ms,
+                disks_are_full,
+                ..proposal.command.clone()
+            };
             let commands: Vec<Command> = rest.iter().map(command).collect();
             // openraft runs its whole engine once per message, so send all commands in one.
             let written = self.raft.client_write_many(commands, WriteOption::default()).await;

@@ -1,4 +1,4 @@
-//! Counts the *heavy* checkpoints of the state, those with many scattered deletions, so that the
+//! Counts the *heavy* checkpoints of the state, those with many rewritten pages, so that the
 //! background work which causes them can keep to the pace of the disk.
 
 use std::sync::Arc;

@@ -8,13 +8,14 @@ mod exit;
 mod indices;
 mod leader;
 mod members;
+mod room;
 mod service;
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use arc_swap::ArcSwapOption;
-use instar_storage::StorageError;
+use instar_storage::{DiskBudget, StorageError};
 use tokio::sync::watch;
 
 pub use self::checkpoints::Checkpoints;
@@ -22,6 +23,7 @@ pub use self::exit::{EvictionReason, ExitStatus};
 pub use self::indices::LogIndices;
 pub use self::leader::{LeaderStatus, Leadership};
 pub use self::members::MembershipStatus;
+pub use self::room::{Claim, NoRoom, ReportedRoom, ShortageTimer, WriteRoom};
 pub use self::service::{OutOfService, ServiceStatus};
 use super::awaited::Awaited;
 use super::background::BackgroundCommands;
@@ -39,6 +41,8 @@ pub struct MemberStatus {
     pub exit: Arc<ExitStatus>,
     pub checkpoints: Arc<Checkpoints>,
     pub disk: Arc<DiskHealth>,
+    pub budget: DiskBudget,
+    pub room: WriteRoom,
     pub quorum_clock: QuorumClock,
     pub background: BackgroundCommands,
     pub operator_choice: OperatorChoice,
@@ -46,18 +50,26 @@ pub struct MemberStatus {
     pub awaited: ArcSwapOption<Awaited>,
     /// When a member of another history last called this one, and who that was.
     pub foreign_call: ArcSwapOption<(std::time::Instant, String)>,
-    /// The applied index at which a snapshot did not fit on the disk, and the error.
+    /// The applied index at which entries or a snapshot did not fit on the disk, and the error.
     lack_of_space: ArcSwapOption<(u64, String)>,
     task_pending: watch::Sender<bool>,
 }
 
 impl MemberStatus {
     pub fn new(applied_index: u64) -> Self {
+        Self::with_budget(applied_index, DiskBudget::default())
+    }
+
+    pub fn with_budget(applied_index: u64, budget: DiskBudget) -> Self {
+        let leader = Arc::new(LeaderStatus::new());
+        let members = Arc::<MembershipStatus>::default();
         let disk = Arc::new(DiskHealth::default());
         Self {
             indices: Arc::new(LogIndices::new(applied_index)),
-            leader: Arc::new(LeaderStatus::new()),
-            members: Arc::default(),
+            room: WriteRoom::new(budget.clone(), leader.clone(), members.clone()),
+            budget,
+            leader,
+            members,
             service: Arc::default(),
             exit: Arc::default(),
             checkpoints: Arc::new(Checkpoints::new(disk.clone())),
@@ -119,12 +131,21 @@ impl MemberStatus {
     }
 
     pub(super) fn set_lack_of_space(&self, error: String) {
+        if self.lack_of_space().is_none() {
+            tracing::warn!("{error}");
+        }
         self.lack_of_space.store(Some(Arc::new((self.indices.applied(), error))));
     }
 
-    /// Why the last snapshot did not fit on the disk, unless this member has made progress since.
+    /// Why the leader's entries or snapshot did not fit on the disk, unless this member has made progress since.
     pub fn lack_of_space(&self) -> Option<String> {
-        let (index, error) = &*self.lack_of_space.load_full()?;
+        let lack = self.lack_of_space.load();
+        let (index, error) = lack.as_deref()?;
         if *index == self.indices.applied() { Some(error.clone()) } else { None }
+    }
+
+    /// Why the disk keeps this member from following its leader.
+    pub fn disk_fault(&self) -> Option<Arc<String>> {
+        self.disk.stall().or_else(|| self.lack_of_space().map(Arc::new))
     }
 }

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use instar_config::Url;
+use instar_storage::budget::UNLIMITED_BYTES;
 use proto::etcdserverpb::StatusResponse;
 use proto::instar::log::History;
 use proto::instar::peer as pb;
@@ -119,7 +120,7 @@ impl Peers {
 
     /// A client with connections of its own, for the members of another membership.
     pub fn with_membership(&self, membership: Arc<StoredMembership>) -> Self {
-        let status = Arc::new(MemberStatus::new(0));
+        let status = Arc::new(MemberStatus::with_budget(0, self.status.budget.clone()));
         status.members.set_latest(membership);
         let directory = self.snapshot_directory.clone();
         let connector = self.connector.clone();
@@ -160,6 +161,22 @@ impl Peers {
     /// The timeout for a request that a nearby peer answers within `base`.
     pub fn timeout_for(&self, peer_id: u64, base: Duration) -> Duration {
         base + self.link(peer_id).round_trip() * 2
+    }
+
+    /// The disk space that a follower has reported for new writes. Unlimited if it has reported none.
+    pub fn room_bytes(&self, member_id: u64) -> u64 {
+        self.state(member_id).room.get(&self.status.budget).unwrap_or(UNLIMITED_BYTES)
+    }
+
+    /// The room of each other voter that responds, and its ID, from the most to the least. Also returns
+    /// how many voters are a quorum.
+    pub fn voters_by_room(&self) -> (Vec<(u64, u64)>, usize) {
+        let membership = self.status.members.latest();
+        let is_follower = |id: &u64| *id != self.own_id() && self.state(*id).is_reachable();
+        let followers = membership.voter_ids().filter(is_follower);
+        let mut rooms = Vec::from_iter(followers.map(|id| (self.room_bytes(id), id)));
+        rooms.sort_unstable_by(|one, other| other.cmp(one));
+        (rooms, membership.voter_ids().count() / 2 + 1)
     }
 
     pub fn snapshot_directory(&self) -> &Path {
@@ -394,7 +411,14 @@ impl Peers {
                 }
                 message
             });
-            Ok(snapshot_stream::receive(&self.snapshot_directory, peer_id, header, parts).await?)
+            Ok(snapshot_stream::receive(
+                &self.snapshot_directory,
+                &self.status.budget,
+                peer_id,
+                header,
+                parts,
+            )
+            .await?)
         };
         // The peer sends nothing while it computes the size, so probe it separately.
         let fetched = tokio::select! {

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use instar_storage::StorageError;
+use instar_storage::{NoSpace, StorageError};
 use openraft::errors::{NetworkError, RPCError, StreamingError, Unreachable};
 use thiserror::Error;
 
@@ -176,20 +176,15 @@ pub enum SnapshotError {
     WrongSize { received: u64, expected: u64 },
     #[error("the snapshot does not match its header")]
     Mismatch,
-    #[error(
-        "the snapshot needs {needed_mib} MiB on the disk of the data directory, but only \
-         {free_mib} MiB are free; free some space, and the transfer is retried"
-    )]
-    NoSpace { needed_mib: u64, free_mib: u64 },
+    #[error("the snapshot does not fit: {0}; free some space, and the transfer is retried")]
+    NoSpace(#[from] NoSpace),
 }
 
 impl SnapshotError {
     /// The receiver's response to the sender.
     pub fn into_status(self) -> tonic::Status {
         match self {
-            Self::NoSpace { .. } => {
-                tonic::Status::resource_exhausted(format!("on the peer, {self}"))
-            }
+            Self::NoSpace(_) => tonic::Status::resource_exhausted(format!("on the peer, {self}")),
             _ => tonic::Status::invalid_argument(self.to_string()),
         }
     }

@@ -15,5 +15,4 @@ pub(super) mod rejection;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_progress;
 mod snapshot_sink;
-mod snapshot_space;
 pub(crate) mod stream_pool;

@@ -15,6 +15,7 @@ use tokio::sync::{Notify, watch};
 
 use super::error::PeerError;
 use super::rejection::Rejection;
+use crate::status::ReportedRoom;
 
 /// Followers rarely call each other, so failures that are further apart do not show one absence. It is
 /// above the timeout of any heartbeat.
@@ -40,6 +41,7 @@ pub struct PeerState {
     /// Whether the leader must send the next snapshot itself.
     has_failed_delegation: AtomicBool,
     append_reset: Notify,
+    pub room: ReportedRoom,
 }
 
 impl PeerState {
@@ -55,6 +57,7 @@ impl PeerState {
             snapshot: Mutex::default(),
             has_failed_delegation: AtomicBool::new(false),
             append_reset: Notify::new(),
+            room: ReportedRoom::default(),
         }
     }
 

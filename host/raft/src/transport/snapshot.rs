@@ -14,14 +14,14 @@ use bytes::{Buf, Bytes};
 use futures_util::{Stream, StreamExt, stream};
 use instar_env::thread::{spawn_blocking, wait};
 use instar_env::tunable;
-use instar_storage::{AppliedState, View, files, snapshot};
+use instar_storage::budget::Purpose;
+use instar_storage::{AppliedState, DiskBudget, View, files, snapshot};
 use proto::instar::peer as pb;
 use tokio::sync::mpsc;
 
 use super::error::SnapshotError;
 use super::snapshot_progress::{Direction, TransferReport};
 use super::snapshot_sink::ChunkSink;
-use super::snapshot_space::Space;
 use crate::limits;
 use crate::state_machine::{Snapshot, SnapshotData, SnapshotMeta, applied_state};
 use crate::temporary_file::TemporaryFile;
@@ -30,8 +30,8 @@ use crate::types::{self, Vote};
 /// Makes file names unique within this process.
 static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
 
-fn new_file(directory: &Path, extension: &str) -> PathBuf {
-    directory.join(format!("{}.{extension}", NEXT_FILE.fetch_add(1, Ordering::Relaxed)))
+fn new_file(directory: &Path) -> PathBuf {
+    directory.join(format!("{}.received", NEXT_FILE.fetch_add(1, Ordering::Relaxed)))
 }
 
 /// Runs blocking file I/O on the blocking thread pool.
@@ -71,10 +71,11 @@ pub async fn send(
         Arc::new(TransferReport::begin(Direction::Send, identity.to_member_id, size_bytes));
     let header = pb::SnapshotHeader { size_bytes, ..header(identity, vote, &snapshot.meta) };
     let (chunks, queue) = mpsc::channel(tunable!(limits::SNAPSHOT_CHUNKS));
-    let spill_path = new_file(directory, "unsent");
+    let directory = directory.to_owned();
     let reported = Arc::downgrade(&report);
     spawn_blocking(move || {
-        let mut sink = ChunkSink::new(chunks, spill_path, limits::SNAPSHOT_DIRECT_SLACK);
+        let mut sink =
+            ChunkSink::new(chunks, directory, view.budget().clone(), limits::SNAPSHOT_DIRECT_SLACK);
         // The receiver rejects the truncated stream. A closed connection reports its own error.
         if let Err(error) = send_chunks(view, &mut sink)
             && !sink.is_closed()
@@ -113,6 +114,7 @@ pub struct Received {
 /// not match the header.
 pub async fn receive<S>(
     directory: &Path,
+    budget: &DiskBudget,
     peer_id: u64,
     header: pb::SnapshotHeader,
     parts: S,
@@ -121,7 +123,7 @@ where
     S: Stream<Item = Result<pb::SnapshotRequest, tonic::Status>> + Unpin,
 {
     let report = TransferReport::begin(Direction::Receive, peer_id, header.size_bytes);
-    let received = receive_file(directory, header, parts, &report).await;
+    let received = receive_file(directory, budget.clone(), header, parts, &report).await;
     report.finish(received.as_ref().err().map(|error| error as _));
     received
 }
@@ -134,6 +136,7 @@ async fn with_stall_timeout<T>(step: impl Future<Output = T>) -> Result<T, Snaps
 
 async fn receive_file<S>(
     directory: &Path,
+    budget: DiskBudget,
     header: pb::SnapshotHeader,
     mut parts: S,
     report: &TransferReport,
@@ -144,12 +147,13 @@ where
     let vote = types::vote_from_pb(header.vote)?;
     let last_log_id = types::optional_log_id_from_pb(header.last_log_id)?;
 
-    let file = TemporaryFile::new(new_file(directory, "received"));
+    let file = TemporaryFile::new(new_file(directory));
     let (chunks, queue) = mpsc::channel(tunable!(limits::SNAPSHOT_CHUNKS));
     let size_bytes = header.size_bytes;
     // The thread owns the file, so that it is deleted even if the transfer ends before the thread
     // creates it.
-    let writing = blocking(move || Ok((build_state(file.path(), queue, size_bytes)?, file)));
+    let writing =
+        blocking(move || Ok((build_state(file.path(), &budget, queue, size_bytes)?, file)));
     let feeding = async move {
         while let Some(part) = with_stall_timeout(parts.next()).await? {
             let part = part.map_err(|error| SnapshotError::Stream(Box::new(error)))?;
@@ -176,13 +180,26 @@ where
 /// Returns the snapshot's applied state.
 fn build_state(
     path: &Path,
+    budget: &DiskBudget,
     queue: mpsc::Receiver<Bytes>,
     size_bytes: u64,
 ) -> Result<AppliedState, SnapshotError> {
-    let space = Space::to_install(path.parent().unwrap_or(path), size_bytes)?;
-    let mut chunks =
-        Chunks { queue, space, size_bytes, received: 0, unread: Bytes::new(), failure: None };
-    let built = snapshot::receive(&mut chunks, size_bytes, path, &files());
+    // The state is somewhat larger than its snapshot.
+    budget.check_copy(Purpose::Replacement, size_bytes.saturating_add(size_bytes / 4))?;
+    let mut chunks = Chunks { queue, size_bytes, received: 0, unread: Bytes::new(), failure: None };
+    let built = snapshot::receive(
+        &mut chunks,
+        size_bytes,
+        path,
+        &budget.opener(&files(), Purpose::Replacement),
+    );
+    if built.is_err() && chunks.failure.is_none() {
+        // The error of a write is only text by now.
+        budget.check_copy(
+            Purpose::Replacement,
+            size_bytes - chunks.received + budget.margin_bytes() / 4,
+        )?;
+    }
     // A failed transfer is the cause of the error that the reader reports.
     let state = chunks.failure.take().map_or_else(|| Ok(built?), Err)?;
     while chunks.take_next()? {}
@@ -192,7 +209,6 @@ fn build_state(
 /// Reads the chunks of a transfer.
 struct Chunks {
     queue: mpsc::Receiver<Bytes>,
-    space: Space,
     /// The size that the header announced.
     size_bytes: u64,
     received: u64,
@@ -210,7 +226,6 @@ impl Chunks {
         let expected = self.size_bytes;
         match chunk {
             Some(chunk) if received <= expected => {
-                self.space.take(chunk.len())?;
                 self.unread = chunk;
                 Ok(true)
             }
@@ -239,7 +254,7 @@ impl Read for Chunks {
 
 #[cfg(test)]
 mod tests {
-    use instar_storage::{State, TableKind, TableSpec, in_memory};
+    use instar_storage::{DataDir, Identity, State, TableKind, TableSpec, in_memory};
 
     use super::*;
 
@@ -265,7 +280,9 @@ mod tests {
             chunks.try_send(Bytes::copy_from_slice(chunk)).expect("there is room");
         }
         drop(chunks);
-        let state = build_state(&path, queue, announced)?;
+        let identity = Identity { cluster_id: 1, member_id: 1, incarnation: [0; 16] };
+        let budget = DataDir::open(directory.path(), identity).and_then(|it| it.new_budget());
+        let state = build_state(&path, &budget.expect("a budget"), queue, announced)?;
         State::replace_with_received(directory.path(), &path)?;
         let (built, mut again) = (State::open(directory.path(), &files(), &[])?, Vec::new());
         snapshot::write_to(&built.view(), &mut again).expect("a snapshot");
@@ -294,7 +311,7 @@ mod tests {
     #[test]
     fn snapshot_that_cannot_fit_is_rejected_before_its_first_chunk() {
         let rejected = received(b"never read", u64::MAX).expect_err("no disk is that large");
-        assert!(matches!(rejected, SnapshotError::NoSpace { .. }), "{rejected:?}");
+        assert!(matches!(rejected, SnapshotError::NoSpace(_)), "{rejected:?}");
         let reported = crate::transport::error::PeerError::from(rejected.into_status());
         assert!(reported.is_out_of_space(), "{reported:?}");
         assert!(reported.to_string().contains("free some space"), "{reported}");

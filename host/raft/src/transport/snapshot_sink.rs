@@ -7,17 +7,16 @@
 //!
 //! Invariant: chunks are queued in the order in which they were written.
 
-use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use instar_env::{RarePath, thread};
+use instar_storage::budget::{DiskBudget, ScratchFile};
 use tokio::sync::mpsc;
 
-use super::snapshot_space::SpaceCheckedFile;
 use crate::limits;
 
 /// How often a full queue is checked. The channel has no blocking send with a timeout.
@@ -28,17 +27,23 @@ pub struct ChunkSink {
     queue: mpsc::Sender<Bytes>,
     /// Until when the next chunk waits for room in the queue.
     deadline: Instant,
-    spill_path: PathBuf,
-    spill: Option<SpaceCheckedFile>,
+    directory: PathBuf,
+    budget: DiskBudget,
+    spill: Option<ScratchFile>,
     /// The part of `spill` that has been queued.
     spill_sent_bytes: u64,
 }
 
 impl ChunkSink {
-    /// The peer may fall behind the rate by `slack` before a file is created at `spill_path`.
-    pub fn new(queue: mpsc::Sender<Bytes>, spill_path: PathBuf, slack: Duration) -> Self {
+    /// The peer may fall behind the rate by `slack` before a file is created in `directory`.
+    pub fn new(
+        queue: mpsc::Sender<Bytes>,
+        directory: PathBuf,
+        budget: DiskBudget,
+        slack: Duration,
+    ) -> Self {
         let deadline = Instant::now() + slack;
-        Self { queue, deadline, spill_path, spill: None, spill_sent_bytes: 0 }
+        Self { queue, deadline, directory, budget, spill: None, spill_sent_bytes: 0 }
     }
 
     /// Whether the transfer has ended.
@@ -76,7 +81,7 @@ impl ChunkSink {
         };
         let length = (spill.length() - sent).min(limits::SNAPSHOT_CHUNK_BYTES as u64);
         let mut chunk = vec![0; length as usize];
-        spill.read_at(sent, &mut chunk)?;
+        spill.file().read_exact_at(&mut chunk, sent)?;
         self.spill_sent_bytes += length;
         Ok(Some(chunk.into()))
     }
@@ -86,15 +91,10 @@ impl ChunkSink {
             Some(spill) => spill,
             none => {
                 RarePath::SnapshotSpilled.reached();
-                let mut options = File::options();
-                options.read(true).write(true).create_new(true).mode(0o600);
-                let file = options.open(&self.spill_path)?;
-                // Unlinked, the file disappears when it is closed.
-                fs::remove_file(&self.spill_path)?;
-                none.insert(SpaceCheckedFile::new(file))
+                none.insert(ScratchFile::create(&self.directory, &self.budget)?)
             }
         };
-        spill.append(bytes).map_err(io::Error::other)
+        spill.write_all(bytes)
     }
 }
 
@@ -124,7 +124,15 @@ mod tests {
 
     fn sink(directory: &tempfile::TempDir) -> (ChunkSink, mpsc::Receiver<Bytes>) {
         let (chunks, queue) = mpsc::channel(2);
-        (ChunkSink::new(chunks, directory.path().join("spill"), Duration::ZERO), queue)
+        (
+            ChunkSink::new(
+                chunks,
+                directory.path().to_owned(),
+                DiskBudget::default(),
+                Duration::ZERO,
+            ),
+            queue,
+        )
     }
 
     #[test]
@@ -143,7 +151,7 @@ mod tests {
         assert_eq!(take(), ["cd", "e"]);
         sink.drain().expect("there is room");
         assert_eq!(take(), ["fg"]);
-        assert_eq!(fs::read_dir(directory.path()).expect("a directory").count(), 0);
+        assert_eq!(std::fs::read_dir(directory.path()).expect("a directory").count(), 0);
     }
 
     #[test]

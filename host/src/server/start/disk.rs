@@ -138,7 +138,7 @@ fn open_log(config: &Config, data: &DataDir) -> Result<(Log, LogState), ServerEr
         );
     }
     let opener = if config.unsafe_no_fsync { unsynced_files() } else { files() };
-    let (log, state) = Log::open(data.files(), &opener)?;
+    let (log, state) = Log::open_within(data.files(), &opener, data.new_budget()?)?;
     metrics().maintenance.damage.log_bits_corrected.inc_by(log.corrected_bits() as u64);
     Ok((log, state))
 }

@@ -41,6 +41,7 @@ use self::index::{Gap, Index, Row};
 use self::layout::{Extent, FRAME_HEAD_BYTES, FileHeader, SECTOR_BYTES, frame_bytes};
 use self::record::Record;
 use self::segments::Segments;
+use crate::budget::{DataFile, DiskBudget, PageMap};
 use crate::file::forget_cached;
 use crate::limits;
 use crate::{FileOpener, StorageError};
@@ -77,6 +78,8 @@ pub struct Log {
     shared: Arc<Shared>,
     header: FileHeader,
     segments: Segments,
+    budget: DiskBudget,
+    page_map: Option<Arc<PageMap>>,
     meta: Meta,
     /// The sequence number of the last frame.
     sequence: u64,
@@ -116,7 +119,16 @@ impl Log {
     /// Opens or creates the log in a directory. An existing log is modified only to correct flipped
     /// bits.
     pub fn open(directory: &Path, opener: &FileOpener) -> Result<(Self, LogState), StorageError> {
-        Self::open_with_segments(directory, opener, tunable!(limits::LOG_SEGMENT_BYTES))
+        Self::open_within(directory, opener, DiskBudget::default())
+    }
+
+    /// Like `open`, for a running member.
+    pub fn open_within(
+        directory: &Path,
+        opener: &FileOpener,
+        budget: DiskBudget,
+    ) -> Result<(Self, LogState), StorageError> {
+        Self::open_with_segments(directory, opener, budget, tunable!(limits::LOG_SEGMENT_BYTES))
     }
 
     /// Like `open`, with the segment size for a new log, which must be a multiple of the sector
@@ -124,10 +136,13 @@ impl Log {
     pub(super) fn open_with_segments(
         directory: &Path,
         opener: &FileOpener,
+        budget: DiskBudget,
         segment_bytes: u64,
     ) -> Result<(Self, LogState), StorageError> {
         let path = directory.join(FILE);
-        let file = opener(&path).map_err(|error| StorageError::path(&path, error))?;
+        let (file, page_map) = budget
+            .open_data_file(opener, &path, DataFile::Log)
+            .map_err(|error| StorageError::path(&path, error))?;
         if file.len().map_err(failed)? == 0 {
             let header = FileHeader { segment_bytes, salt: rand::random() };
             file.write(0, &header.encode()).map_err(failed)?;
@@ -143,6 +158,8 @@ impl Log {
             shared: Arc::new(Shared { file, index: Mutex::new(recovered.index) }),
             header: recovered.header,
             segments: recovered.segments,
+            budget,
+            page_map,
             meta: recovered.meta,
             sequence: recovered.sequence,
             buffer: Vec::new(),
@@ -150,6 +167,7 @@ impl Log {
             corrected_bits: recovered.corrected_bits,
             last_write_time: Duration::ZERO,
         };
+        log.report_unused();
         let state = log.state();
         Ok((log, state))
     }
@@ -158,6 +176,10 @@ impl Log {
     pub fn state(&self) -> LogState {
         let Meta { vote, committed, purged } = self.meta.clone();
         LogState { vote, committed, purged, last_index: self.shared.index().last_index() }
+    }
+
+    pub fn budget(&self) -> &DiskBudget {
+        &self.budget
     }
 
     /// How many flipped bits were corrected when the log was opened.
@@ -271,7 +293,14 @@ impl Log {
             None => self.grow(frame_bytes)?,
         };
         self.segments.begin(extent);
+        self.report_unused();
         Ok(())
+    }
+
+    fn report_unused(&self) {
+        if let Some(map) = &self.page_map {
+            self.segments.unused().for_each(|range| map.set_unused(range));
+        }
     }
 
     /// Appends a segment to the file. Its header is written only after its zeros are durable, so a
@@ -281,6 +310,12 @@ impl Log {
         let file = &self.shared.file;
         let extent = self.segments.behind_end(self.header.segment_bytes, frame_bytes);
         let mut offset = extent.offset;
+        if self.budget.room_for(DataFile::Log) < extent.bytes {
+            // A hole reads as zeros too, and takes space only as frames are written.
+            file.set_len(extent.offset).map_err(failed)?;
+            file.set_len(extent.end()).map_err(failed)?;
+            offset = extent.end();
+        }
         while offset < extent.end() {
             let bytes = (extent.end() - offset).min(ZEROS.len() as u64);
             file.write(offset, &ZEROS[..bytes as usize]).map_err(failed)?;
@@ -314,6 +349,7 @@ impl Log {
         index.purge(through);
         drop(index);
         self.segments.release(Some(through));
+        self.report_unused();
         match self.segments.cut() {
             Some(end) => self.shared.file.set_len(end).map_err(failed),
             None => Ok(()),

@@ -5,6 +5,7 @@
 //! costs a file system journal commit.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use super::layout::{Extent, FILE_HEADER_BYTES, SECTOR_BYTES};
 use crate::limits;
@@ -36,6 +37,14 @@ impl Segments {
 
     pub fn position(&self) -> u64 {
         self.position
+    }
+
+    /// The parts of the file that recovery does not need. It needs the head of every segment, and the seal.
+    pub fn unused(&self) -> impl Iterator<Item = Range<u64>> {
+        let free = self.free.iter().map(|extent| extent.offset + SECTOR_BYTES..extent.end());
+        let unwritten =
+            self.live.back().map(|last| self.position + SECTOR_BYTES..last.extent.end());
+        free.chain(unwritten).chain(std::iter::once(self.end..u64::MAX))
     }
 
     /// Whether the current segment has room for a frame of this size.

@@ -26,7 +26,7 @@ use super::write_behind::WriteBehindFile;
 use crate::file::{remove_if_exists, unsynced_files};
 use crate::limits;
 use crate::tables::{TableId, TableSpec};
-use crate::{AppliedState, FileOpener, StorageError};
+use crate::{AppliedState, DiskBudget, FileOpener, StorageError};
 
 pub(crate) const FILE: &str = "state.redb";
 pub(super) const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("instar");
@@ -211,10 +211,12 @@ pub(super) fn read(
     contents: &Contents,
     removals: Option<Removals>,
     in_use: &SyncSender<Infallible>,
+    budget: &DiskBudget,
 ) -> Result<Arc<Stored>, StorageError> {
     let transaction = database.begin_read().map_err(failed)?;
     let file = database.pages().clone();
-    Stored::new(transaction, specs, contents, removals, file, in_use.clone()).map(Arc::new)
+    Stored::new(transaction, specs, contents, removals, file, in_use.clone(), budget.clone())
+        .map(Arc::new)
 }
 
 /// Builds a new state file from a snapshot. The snapshot's checksum is verified before the last

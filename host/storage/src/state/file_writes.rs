@@ -7,10 +7,13 @@ use redb::Durability;
 
 use super::database::{META, PEAK_BYTES, failed, read, write_applied_state};
 use super::removals::{self, Removals};
-use super::row_writer::RowWriter;
+use super::row_writer::{RowWriter, SEARCH_WORK_BYTES};
 use super::write_buffer::WriteBuffer;
-use super::{State, Writes};
-use crate::{AppliedState, StateFormat, StorageError};
+use super::{Size, State, Writes};
+use crate::{AppliedState, StateFormat, StorageError, TableId};
+
+/// The pages that any transaction with rows replaces: the roots, and the paths to the ends of tables.
+const TRANSACTION_BYTES: usize = 32 << 10;
 
 /// What a transaction of the file is for. Each also writes the buffered rows.
 #[derive(Clone, Copy)]
@@ -20,6 +23,8 @@ pub(super) enum Write<'a> {
     Buffer,
     /// A slice of the removals, with the bytes that it may read or write.
     Removals(usize),
+    /// Adjacent rows of a table, to write again.
+    Repack(TableId, &'a [(Vec<u8>, Vec<u8>)]),
     /// The only kind that is durable.
     Checkpoint,
 }
@@ -47,10 +52,15 @@ impl State {
             }
         }
         self.remove_below_puts(writes)?;
+        if self.stored.removals().is_empty() {
+            self.reclaim.put_at_slice = put;
+        }
+        self.budget
+            .note_put(put.bytes - self.put.bytes + (put.rows - self.put.rows) * Size::ROW_BYTES);
         self.put = put;
         self.written_bytes += bytes;
         if self.buffer.has_room(rows, bytes) {
-            self.scattered_removals += removed;
+            self.reclaim.rewritten_bytes += removed * SEARCH_WORK_BYTES as u64;
             // The quota must see at once what a compaction has freed.
             let mut deleted_bytes = 0;
             for (table, key, value) in writes.rows() {
@@ -61,6 +71,7 @@ impl State {
                     deleted_bytes += key.len() + value_bytes;
                 }
             }
+            self.budget.note_freed(deleted_bytes as u64);
             let derived = &self.derived;
             self.buffer
                 .add(writes, deleted_bytes, |table| derived.iter().all(|(id, _)| *id != table));
@@ -133,6 +144,7 @@ impl State {
             (Write::Removals(work_bytes), Some(keys)) => {
                 removals.remove_slice(&mut writer, keys, work_bytes)?;
             }
+            (Write::Repack(table, rows), _) => writer.repack(table, rows)?,
             (Write::Buffer | Write::Removals(_) | Write::Checkpoint, _) => {}
         }
         if !self.saver.is_started() {
@@ -140,7 +152,13 @@ impl State {
         } else if !matches!(write, Write::Batch(_)) {
             self.saver.write(&transaction, &mut writer, applied_state)?;
         }
-        self.scattered_removals += writer.scattered_removals;
+        self.reclaim.rewritten_bytes += writer.rewritten_bytes as u64;
+        self.budget.note_freed(writer.freed_bytes as u64);
+        // Counting an empty checkpoint would make each call for another.
+        if !is_durable || self.buffer.rows() > 0 {
+            let replaced_bytes = TRANSACTION_BYTES + writer.rewritten_bytes + writer.freed_bytes;
+            self.budget.pins().note_replaced(replaced_bytes as u64);
+        }
         let contents = writer.finish()?;
         self.peak_bytes = self.peak_bytes.max(contents.totals.bytes);
         if is_durable {
@@ -156,8 +174,8 @@ impl State {
 
     /// Makes later views read the file as it is now.
     pub(super) fn read_file(&mut self, removals: Removals) -> Result<(), StorageError> {
-        let Self { database, specs, contents, usage, .. } = self;
-        self.stored = read(database, specs, contents, Some(removals), &usage.in_use)?;
+        let Self { database, specs, contents, usage, budget, .. } = self;
+        self.stored = read(database, specs, contents, Some(removals), &usage.in_use, budget)?;
         Ok(())
     }
 }

@@ -31,6 +31,7 @@ mod layers;
 mod overlay;
 pub(crate) mod pages;
 mod rebuild;
+mod reclaim;
 mod removals;
 mod replace;
 mod row_writer;
@@ -50,8 +51,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use instar_env::Bug;
 use instar_env::mpsc::{self, Receiver, SyncSender};
-use instar_env::{Bug, tunable};
 use redb::Durability;
 
 use self::catch_panic::{GuardedDatabase, guarded};
@@ -61,8 +62,9 @@ use self::defragment::DirtyKeys;
 use self::derived::{DerivedTable, RowSet};
 use self::file_writes::Write;
 pub use self::overlay::{Overlay, Savepoint, Writes};
-use self::pages::DamageListener;
+use self::pages::{DamageListener, free_list};
 pub use self::rebuild::Rebuild;
+use self::reclaim::Reclaim;
 use self::row_writer::Contents;
 use self::saved_derived::Saver;
 pub use self::scrub::{Scrub, Scrubbed};
@@ -71,14 +73,16 @@ use self::size::{DiskUsage, Totals};
 use self::view::Stored;
 pub use self::view::{View, Views};
 use self::write_buffer::WriteBuffer;
+use crate::budget::DataFile;
 use crate::limits;
 use crate::tables::{TableId, TableKind, TableSpec};
-use crate::{AppliedId, AppliedState, FileOpener, StateFormat, StorageError};
+use crate::{AppliedId, AppliedState, DiskBudget, FileOpener, StateFormat, StorageError};
 
 /// The single writer of the state.
 pub struct State {
     path: Arc<Path>,
     opener: FileOpener,
+    budget: DiskBudget,
     database: GuardedDatabase,
     /// The bounds on the size of the page cache, and its size for this file.
     cache_bounds: RangeInclusive<usize>,
@@ -100,10 +104,8 @@ pub struct State {
     put: Totals,
     /// Committed rows that are not in the file yet.
     buffer: WriteBuffer,
-    scattered_removals: u64,
-    /// The value of `put` at the last slice of a pass over the removals.
-    put_at_slice: Totals,
-    /// The size of the durable rows written since then.
+    reclaim: Reclaim,
+    /// The size of the durable rows written since the last checkpoint.
     written_bytes: usize,
     disk_usage: DiskUsage,
     /// The writer's view.
@@ -159,16 +161,34 @@ impl State {
         specs: &[TableSpec],
         cache_bounds: RangeInclusive<usize>,
     ) -> Result<Self, StorageError> {
+        Self::open_within(directory, opener, specs, cache_bounds, DiskBudget::default())
+    }
+
+    /// Like `open_with_cache`, for a running member.
+    pub fn open_within(
+        directory: &Path,
+        opener: &FileOpener,
+        specs: &[TableSpec],
+        cache_bounds: RangeInclusive<usize>,
+        budget: DiskBudget,
+    ) -> Result<Self, StorageError> {
         let path: Arc<Path> = directory.join(FILE).into();
-        let database = open_state(&path, opener, cache_bytes(&path, &cache_bounds))?;
+        let database = open_state(
+            &path,
+            &free_list::opener(opener, &budget),
+            cache_bytes(&path, &cache_bounds),
+        )?;
         let file = database.pages().clone();
-        guarded(FILE, || Self::with_database(path, opener.clone(), database, specs, cache_bounds))
-            .map_err(|error| file.explain(error))
+        guarded(FILE, || {
+            Self::with_database(path, opener.clone(), budget, database, specs, cache_bounds)
+        })
+        .map_err(|error| file.explain(error))
     }
 
     fn with_database(
         path: Arc<Path>,
         opener: FileOpener,
+        budget: DiskBudget,
         database: GuardedDatabase,
         specs: &[TableSpec],
         cache_bounds: RangeInclusive<usize>,
@@ -179,13 +199,14 @@ impl State {
         let derived = empty_derived(specs.iter(), applied_state.revision);
         let usage = Usage::new();
         let disk_usage = DiskUsage::new(&path);
-        let stored = read(&database, &specs, &contents, None, &usage.in_use)?;
+        let stored = read(&database, &specs, &contents, None, &usage.in_use, &budget)?;
         let buffer = WriteBuffer::default();
         let size = size(&contents, peak_bytes, &buffer, &derived, &disk_usage);
         let latest = Arc::new(View::new(applied_state, &specs, &stored, &buffer, &derived, size));
         Ok(Self {
             path,
             opener,
+            budget,
             database,
             cache_bounds,
             cache_bytes,
@@ -200,8 +221,7 @@ impl State {
             peak_bytes,
             put: Totals::default(),
             buffer,
-            scattered_removals: 0,
-            put_at_slice: Totals::default(),
+            reclaim: Reclaim::default(),
             written_bytes: 0,
             disk_usage,
             views: Views::new(latest.clone()),
@@ -214,6 +234,10 @@ impl State {
     /// The writer's view of the last commit. Derived tables may not be rebuilt yet.
     pub fn view(&self) -> Arc<View> {
         self.latest.clone()
+    }
+
+    pub fn budget(&self) -> &DiskBudget {
+        &self.budget
     }
 
     /// The error that stopped all writes, if any.
@@ -268,6 +292,8 @@ impl State {
             state.write_derived(&writes, applied_state.revision);
             state.refresh(applied_state);
             state.views.publish(state.latest.clone());
+            // Only a running defragmentation holds the keys too.
+            state.written.take_if(|written| Arc::strong_count(written) == 1);
             if let Some(written) = &state.written
                 && !Bug::DefragmentationLosesWrites.is_planted()
             {
@@ -353,13 +379,13 @@ impl State {
 
     /// Whether `save_derived_step` has work to do. Commits save their own changes.
     pub fn has_derived_to_save(&self) -> bool {
-        self.can_save_derived() && self.saver.has_work(&self.derived)
+        self.can_save_derived() && self.saver.has_work(&self.derived, self.has_room_for_derived())
     }
 
     /// Whether a restart would rebuild the derived tables, although `save_derived_step` could
     /// prevent that.
     pub fn lacks_saved_derived(&self) -> bool {
-        self.can_save_derived() && self.saver.lacks_copy()
+        self.can_save_derived() && self.saver.lacks_copy() && self.has_room_for_derived()
     }
 
     /// Writes one slice of the derived tables, which takes about a millisecond. It is durable after
@@ -368,8 +394,15 @@ impl State {
         if !self.has_derived_to_save() {
             return self.check_writable();
         }
-        self.saver.prepare_slice(&self.derived);
+        if self.has_room_for_derived() {
+            self.saver.prepare_slice(&self.derived);
+        }
         self.flush(Write::Buffer)
+    }
+
+    fn has_room_for_derived(&self) -> bool {
+        let needed_bytes = self.latest.size().derived_bytes + self.budget.margin_bytes();
+        self.budget.room_for(DataFile::State) > needed_bytes
     }
 
     fn can_save_derived(&self) -> bool {
@@ -399,31 +432,6 @@ impl State {
             state.refresh(state.latest.applied_state().clone());
             Ok(())
         })
-    }
-
-    /// The durable rows that were deleted since the last persist, and were not near another. Each may
-    /// add a page that `persist` has to write.
-    pub fn scattered_removals(&self) -> u64 {
-        self.scattered_removals
-    }
-
-    /// Whether deleted rows are still in the file, and count in its size: see `removals`.
-    pub fn has_removals(&self) -> bool {
-        !self.stored.removals().is_empty() && self.failure().is_none()
-    }
-
-    /// Whether `remove_slice` gains nothing by waiting for more deletions.
-    pub fn are_removals_due(&self) -> bool {
-        self.stored.removals().is_due()
-    }
-
-    /// Removes some of those rows, which takes a few milliseconds. It removes more if much was put since
-    /// the slice before, so that no rate of writes outruns it.
-    pub fn remove_slice(&mut self) -> Result<(), StorageError> {
-        let before = std::mem::replace(&mut self.put_at_slice, self.put);
-        let put_rows = if self.are_removals_due() { self.put.rows - before.rows } else { 0 };
-        let work_bytes = (put_rows as usize).saturating_mul(limits::REMOVAL_BYTES_PER_PUT);
-        self.flush(Write::Removals(work_bytes.max(tunable!(limits::REMOVAL_SLICE_BYTES))))
     }
 
     /// Whether the disk is so far behind that work which can wait should.
@@ -470,16 +478,20 @@ impl State {
         &mut self,
         on_disk: impl FnOnce(Result<Option<AppliedId>, StorageError>) + Send + 'static,
     ) -> Result<(), StorageError> {
+        let unpinned_bytes = self.budget.pins().unpinned_bytes();
         self.flush(Write::Checkpoint)?;
         assert_eq!(self.buffer.rows(), 0, "a checkpoint would lack committed rows");
         assert!(!self.saver.has_unwritten(), "a checkpoint would lack changes to derived tables");
         self.unless_failed(|state| {
-            state.scattered_removals = 0;
+            state.reclaim.note_checkpoint(unpinned_bytes);
             state.written_bytes = 0;
             let applied = state.latest.applied_state().applied;
             let disk_usage = state.disk_usage.clone();
             let path = state.path.clone();
+            let budget = state.budget.clone();
+            let put_bytes = budget.put_bytes();
             state.when_on_disk(move |done| {
+                budget.note_stored(put_bytes);
                 disk_usage.read(&path);
                 on_disk(done.map(|()| applied));
             });
@@ -493,7 +505,9 @@ impl State {
     ) -> Result<T, StorageError> {
         self.check_writable()?;
         let result = guarded(FILE, || {
-            self.database.file().wait_for_room().map_err(failed)?;
+            let extra_bytes =
+                || if self.budget.has_waiting_writes() { limits::FULL_DISK_QUEUE_BYTES } else { 0 };
+            self.database.file().wait_for_room_with(extra_bytes).map_err(failed)?;
             write(self)
         });
         let result = result.map_err(|error| self.database.pages().explain(error));
@@ -512,7 +526,10 @@ impl State {
         let tables = writes.tables.iter().filter(|(table, _)| self.is_derived(*table));
         let rows = tables.flat_map(|(_, rows)| rows);
         let bytes = rows.map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
-        if bytes.sum::<usize>() > limits::DERIVED_BATCH_BYTES && self.saver.is_started() {
+        // The saved tables only speed up a start, so they never use the reserve.
+        let most_bytes =
+            self.budget.room_for(DataFile::State).min(limits::DERIVED_BATCH_BYTES as u64);
+        if bytes.sum::<usize>() as u64 > most_bytes && self.saver.is_started() {
             self.saver.start();
         }
         for (table, rows) in writes.tables.iter().filter(|(_, rows)| !rows.is_empty()) {
@@ -533,6 +550,7 @@ impl State {
 
     fn refresh(&mut self, applied_state: AppliedState) {
         self.latest = Arc::new(self.view_with(&self.derived, applied_state));
+        self.budget.set_index_bytes(self.latest.size().derived_bytes);
     }
 
     /// A view of the committed state with these derived tables.

@@ -11,7 +11,9 @@ use instar_env::{RarePath, mpsc, thread};
 use super::catch_panic::{GuardedDatabase, guarded};
 use super::database::{FILE, META, failed, open_state, replace_from};
 use super::file_writes::Write;
+use super::pages::free_list;
 use super::{Defragmentation, State, Usage, View, cache_bytes, catalog};
+use crate::budget::{DataFile, Purpose};
 use crate::file::sync_directory;
 use crate::limits;
 use crate::{StorageError, TableSpec};
@@ -58,7 +60,12 @@ impl State {
         if self.written.take().is_some() {
             tracing::warn!("the previous defragmentation did not finish");
         }
-        let work = Defragmentation::new(&self.path, &self.opener, &self.specs, self.views())?;
+        // The size of deleted rows is unknown until they are removed. The copy then fails when it runs out of room.
+        if !self.has_removals() {
+            self.budget.check_copy(Purpose::Optional, self.latest.size().packed_bytes())?;
+        }
+        let opener = self.budget.opener(&self.opener, Purpose::Optional);
+        let work = Defragmentation::new(&self.path, &opener, &self.specs, self.views())?;
         self.written = Some(work.dirty_keys().clone());
         Ok(work)
     }
@@ -94,7 +101,8 @@ impl State {
     fn join_tables(&self, received: &Path) -> Result<Vec<TableSpec>, StorageError> {
         // Opening would create it.
         fs::metadata(received).map_err(|error| StorageError::path(received, error))?;
-        let database = open_state(received, &self.opener, limits::FRESH_STATE_CACHE_BYTES)?;
+        let opener = self.budget.opener(&self.opener, Purpose::Essential(DataFile::State));
+        let database = open_state(received, &opener, limits::FRESH_STATE_CACHE_BYTES)?;
         let mut transaction = database.begin_write().map_err(failed)?;
         transaction.set_quick_repair(true);
         let sent = catalog::recorded(&transaction.open_table(META).map_err(failed)?)?;
@@ -106,11 +114,14 @@ impl State {
     }
 
     fn put_in_place(&mut self, fresh: &Path, specs: &[TableSpec]) -> Result<(), StorageError> {
+        let budget = self.budget.clone();
+        budget.pins().note_replaced(self.disk_usage.bytes());
+        budget.note_stored(budget.put_bytes());
         let database = self.rename(fresh)?;
         let path = self.path.clone();
         let opener = self.opener.clone();
         let renewed =
-            Self::with_database(path, opener, database, specs, self.cache_bounds.clone())?;
+            Self::with_database(path, opener, budget, database, specs, self.cache_bounds.clone())?;
         let old = std::mem::replace(self, renewed);
         self.views = old.views;
         self.listener = old.listener;
@@ -123,7 +134,8 @@ impl State {
             .and_then(|()| sync_directory(&self.path))
             .map_err(|error| StorageError::path(&self.path, error))?;
         let cache_bytes = cache_bytes(&self.path, &self.cache_bounds);
-        let database = open_state(&self.path, &self.opener, cache_bytes).map_err(failed)?;
+        let opener = free_list::opener(&self.opener, &self.budget);
+        let database = open_state(&self.path, &opener, cache_bytes).map_err(failed)?;
         // Damage that old views find in the old file no longer affects this state.
         self.database.pages().set_listener(None);
         database.pages().set_listener(self.listener.clone());

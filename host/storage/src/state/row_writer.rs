@@ -7,7 +7,7 @@ use redb::{ReadableTable, TableDefinition, WriteTransaction};
 
 use super::blocks::{BlockWriter, Marker, Packing};
 use super::database::{META, failed, table_name};
-use super::size::Totals;
+use super::size::{Size, Totals};
 use super::value::Value;
 use crate::limits;
 use crate::tables::TableId;
@@ -20,7 +20,7 @@ pub(super) const PACKING: &str = "blocks";
 /// about as many as share a page.
 const NEARBY_ROWS: usize = 16;
 /// The work of a search for a deletion, in bytes: it rewrites a page.
-const SEARCH_WORK_BYTES: usize = 4 << 10;
+pub(super) const SEARCH_WORK_BYTES: usize = 4 << 10;
 /// The work of passing or removing a row, apart from its bytes.
 const ROW_WORK_BYTES: usize = 128;
 /// Freeing a value's blocks reads them, and writes nothing.
@@ -59,8 +59,10 @@ pub(super) struct RowWriter<'t> {
     before: Contents,
     totals: Totals,
     blocks: Option<BlockWriter<'t>>,
-    /// The deletions of `remove` that were not near the one before.
-    pub(super) scattered_removals: u64,
+    /// An estimate of the pages that `remove` and `repack` have copied.
+    pub(super) rewritten_bytes: usize,
+    /// The rows and records that were deleted or overwritten, before compression.
+    pub(super) freed_bytes: usize,
 }
 
 impl<'t> RowWriter<'t> {
@@ -84,7 +86,14 @@ impl<'t> RowWriter<'t> {
         }
         let has_crcs = format >= StateFormat::V4;
         let blocks = packing.map(|packing| BlockWriter::new(transaction, packing, has_crcs));
-        Ok(Self { transaction, before, totals: before.totals, blocks, scattered_removals: 0 })
+        Ok(Self {
+            transaction,
+            before,
+            totals: before.totals,
+            blocks,
+            rewritten_bytes: 0,
+            freed_bytes: 0,
+        })
     }
 
     /// Writes rows of a durable table, deleting those without a value.
@@ -148,7 +157,7 @@ impl<'t> RowWriter<'t> {
         while work < work_bytes
             && let Some(&first) = keys.peek()
         {
-            self.scattered_removals += 1;
+            self.rewritten_bytes += SEARCH_WORK_BYTES;
             let mut found = Vec::new();
             let mut rows = table.range::<&[u8]>(first..).map_err(failed)?;
             let mut passed = 0;
@@ -168,6 +177,10 @@ impl<'t> RowWriter<'t> {
                         found.push(wanted);
                     }
                 }
+                if found.last() != Some(&key.value()) {
+                    self.rewritten_bytes +=
+                        key.value().len() + stored.value().len() + Size::ROW_BYTES as usize;
+                }
             }
             drop(rows);
             // Unlike a removal of each row, this rewrites a page only once.
@@ -183,7 +196,9 @@ impl<'t> RowWriter<'t> {
 
     /// Frees the blocks of a row that was overwritten or deleted. Returns the length of its value.
     fn free(&mut self, stored: &[u8]) -> usize {
-        self.blocks.as_mut().map_or(stored.len(), |blocks| blocks.remove(stored))
+        let bytes = self.blocks.as_mut().map_or(stored.len(), |blocks| blocks.remove(stored));
+        self.freed_bytes += bytes + Size::ROW_BYTES as usize;
+        bytes
     }
 
     /// Returns `totals` with these writes applied.
@@ -217,11 +232,35 @@ impl<'t> RowWriter<'t> {
         table: TableId,
         rows: impl Iterator<Item = (&'a [u8], Value<'a>)>,
     ) -> Result<(), StorageError> {
+        self.insert_at(table, Bound::Unbounded, rows)
+    }
+
+    /// Writes adjacent rows of a table again, in full pages and blocks.
+    pub(super) fn repack(
+        &mut self,
+        table: TableId,
+        rows: &[(Vec<u8>, Vec<u8>)],
+    ) -> Result<(), StorageError> {
+        let Some((first, _)) = rows.first() else { return Ok(()) };
+        let freed_before = self.freed_bytes;
+        self.remove(table, rows.iter().map(|(key, _)| &key[..]), usize::MAX)?;
+        self.rewritten_bytes += self.freed_bytes - freed_before;
+        let rows = rows.iter().map(|(key, value)| (&key[..], Value::plain(value)));
+        self.insert_at(table, Bound::Excluded(first), rows)
+    }
+
+    /// Inserts ascending rows into the gap after the last row below `bound`.
+    fn insert_at<'a>(
+        &mut self,
+        table: TableId,
+        bound: Bound<&[u8]>,
+        rows: impl Iterator<Item = (&'a [u8], Value<'a>)>,
+    ) -> Result<(), StorageError> {
         let name = table_name(table);
         let definition = TableDefinition::<&[u8], &[u8]>::new(&name);
         let mut table = self.transaction.open_table(definition).map_err(failed)?;
         // A cursor fills pages sequentially, without a search per row.
-        let mut end = table.upper_bound_mut(Bound::<&[u8]>::Unbounded).map_err(failed)?;
+        let mut end = table.upper_bound_mut(bound).map_err(failed)?;
         for (key, value) in rows {
             let inserted = self.store(value, BlockWriter::add, |it| end.insert_before(key, it))?;
             inserted.map_err(failed)?;

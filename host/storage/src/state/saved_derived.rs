@@ -168,8 +168,8 @@ impl Saver {
     }
 
     /// Whether `prepare_slice` and `write` have more to do than to record changes.
-    pub(super) fn has_work(&self, tables: &Tables) -> bool {
-        self.is_started && (self.needs_slice(tables) || !self.obsolete().is_empty())
+    pub(super) fn has_work(&self, tables: &Tables, may_copy: bool) -> bool {
+        self.is_started && (may_copy && self.needs_slice(tables) || !self.obsolete().is_empty())
     }
 
     fn needs_slice(&self, tables: &Tables) -> bool {
@@ -179,7 +179,12 @@ impl Saver {
     }
 
     fn obsolete(&self) -> Range<u64> {
-        self.records.start..self.complete.as_ref().map_or(0, |complete| complete.start)
+        let first_needed = match (&self.complete, &self.copying) {
+            (Some(complete), _) => complete.start,
+            (None, Some(copying)) => copying.first_record,
+            (None, None) => self.records.end,
+        };
+        self.records.start..first_needed
     }
 
     /// Reads the next slice, if a copy is due or in progress. `write` must follow.

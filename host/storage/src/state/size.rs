@@ -47,7 +47,7 @@ impl Size {
     const PAGE_BYTES: u64 = 4 << 10;
     /// What a row takes in the file beyond its key and value: its lengths, and a pointer or its
     /// share of the unused end of a page.
-    const ROW_BYTES: u64 = 32;
+    pub(super) const ROW_BYTES: u64 = 32;
 
     /// etcd's `dbSizeInUse`: the keys and values of all durable rows, before compression. The quota
     /// limits this.
@@ -68,8 +68,13 @@ impl Size {
     /// An estimate of `file_bytes` after a defragmentation, from format 2 on. The saved derived tables
     /// are compressed, but there can be two copies of them.
     pub fn needed_bytes(&self) -> u64 {
+        self.packed_bytes() + self.derived_bytes
+    }
+
+    /// The part of `needed_bytes` that is for the durable rows.
+    pub(super) fn packed_bytes(&self) -> u64 {
         let stored_bytes = self.totals.bytes.saturating_sub(self.compressed_away_bytes);
-        stored_bytes + self.totals.rows * Self::ROW_BYTES + self.derived_bytes
+        stored_bytes + self.totals.rows * Self::ROW_BYTES
     }
 
     /// The number of durable rows that were put since this file was opened.

@@ -21,11 +21,12 @@ use super::row_writer::Contents;
 use super::size::{Size, Totals};
 use super::value::Value;
 use super::write_buffer::{BufferedRows, WriteBuffer};
+use crate::budget::{DiskBudget, Pin};
 use crate::tables::{
     Checksum, ChecksumRequest, PastCount, TableId, TableKind, TableSpec, Tables, Visit, VisitValue,
     bounds, get_each,
 };
-use crate::{AppliedState, StorageError};
+use crate::{AppliedState, NoSpace, StorageError};
 
 /// A read transaction on the state file. All views until the next flush of the write buffer share
 /// it.
@@ -41,6 +42,8 @@ pub(super) struct Stored {
     /// Those of the values as they are stored, whether plain or compressed.
     totals: Totals,
     file: VerifiedFile,
+    budget: DiskBudget,
+    pin: Pin,
     /// Keeps the file open after it is replaced.
     _in_use: SyncSender<Infallible>,
 }
@@ -54,18 +57,33 @@ impl Stored {
         removals: Option<Removals>,
         file: VerifiedFile,
         in_use: SyncSender<Infallible>,
+        budget: DiskBudget,
     ) -> Result<Self, StorageError> {
         let durable = specs.iter().filter(|spec| spec.kind == TableKind::Durable);
         let tables = durable.map(|spec| (spec.id, OnceLock::new())).collect();
         let marker = contents.marker();
         let totals = contents.stored_totals();
-        let blocks = marker.map(|marker| Ok((marker, open_blocks(&transaction)?))).transpose()?;
+        let blocks = marker
+            .map(|marker| Ok::<_, StorageError>((marker, open_blocks(&transaction)?)))
+            .transpose()?;
         let removals = match removals {
             Some(removals) => removals,
             None => Removals::load(&transaction, BlockReader::new(blocks.as_ref(), &file))?,
         };
         let keys = removals::table_of(specs);
-        Ok(Self { transaction, tables, blocks, keys, removals, totals, file, _in_use: in_use })
+        let pin = budget.pins().pin();
+        Ok(Self {
+            transaction,
+            tables,
+            blocks,
+            keys,
+            removals,
+            totals,
+            file,
+            budget,
+            pin,
+            _in_use: in_use,
+        })
     }
 
     pub(super) fn removals(&self) -> &Removals {
@@ -162,6 +180,16 @@ impl View {
 
     pub fn size(&self) -> &Size {
         &self.size
+    }
+
+    pub fn budget(&self) -> &DiskBudget {
+        &self.stored.budget
+    }
+
+    /// Fails once the disk needs the pages that this view keeps from being reused. Work that holds a view
+    /// at a client's pace must then end.
+    pub fn check_pinned(&self) -> Result<(), NoSpace> {
+        self.budget().check_pinned(self.stored.pin.bytes())
     }
 
     /// Whether the rows that were deleted up to this applied index have left the file, and so the size.

@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
 use std::{fmt, io};
 
 use instar_env::thread::{self, Steps};
@@ -25,6 +26,9 @@ use instar_env::{Bug, Monitor, RarePath, mpsc};
 use redb::StorageBackend;
 
 use crate::limits;
+
+/// How often a caller that waits for room checks whether the limit has changed.
+const LIMIT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A file with an operation queue. Clones refer to the same file.
 #[derive(Clone)]
@@ -211,16 +215,26 @@ impl WriteBehindFile {
 
     /// Blocks while the queue exceeds its limit. Fails if an earlier operation failed.
     pub fn wait_for_room(&self) -> io::Result<()> {
+        self.wait_for_room_with(|| 0)
+    }
+
+    /// Like `wait_for_room`, with an addition to the limit that may change meanwhile.
+    pub fn wait_for_room_with(&self, extra_bytes: impl Fn() -> usize) -> io::Result<()> {
         let is_full = |queue_state: &mut Queue| {
-            let is_full =
-                matches!(queue_state.mode, Mode::Behind(most) if queue_state.bytes > most);
+            let bytes = queue_state.bytes.saturating_sub(extra_bytes());
+            let is_full = matches!(queue_state.mode, Mode::Behind(most) if bytes > most);
             if is_full {
                 RarePath::StateQueueFull.reached();
                 self.0.submit(queue_state);
             }
             is_full
         };
-        self.0.queue_state.wait_while(self.0.lock(), is_full).check()
+        let mut queue_state = self.0.lock();
+        while is_full(&mut queue_state) {
+            queue_state =
+                self.0.queue_state.wait_timeout_while(queue_state, LIMIT_INTERVAL, is_full);
+        }
+        queue_state.check()
     }
 
     /// Reads a range as it will be after the queued operations. `read_file` must fill its argument

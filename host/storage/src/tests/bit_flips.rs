@@ -197,7 +197,7 @@ fn make(root: &Path, is_used: bool, random: &mut StdRng) -> Outcome<(Model, Rows
     if is_used {
         // Short segments, so that the file is small, and some are reused.
         fs::remove_file(root.join("data/member/log.wal"))?;
-        Log::open_with_segments(&root.join("data/member"), &files(), 64 << 10)?;
+        Log::open_with_segments(&root.join("data/member"), &files(), Default::default(), 64 << 10)?;
         let mut member = Member::open(root, &mut model)?;
         (0..12).try_for_each(|_| member.write(&mut model, random))?;
     }

@@ -87,7 +87,8 @@ fn entry_that_is_cut_off_the_file_during_its_read_counts_as_purged() {
     let file = Interrupted::default();
     let opened = file.clone();
     let opener: FileOpener = Arc::new(move |_| Ok(Box::new(opened.clone())));
-    let (mut log, _) = Log::open_with_segments(Path::new(""), &opener, 8 << 10).unwrap();
+    let (mut log, _) =
+        Log::open_with_segments(Path::new(""), &opener, Default::default(), 8 << 10).unwrap();
     // Each entry fills a segment.
     let append = |index| LogBatch {
         entries: vec![(index, Bytes::from(vec![0; 5_000]))],
@@ -113,8 +114,9 @@ fn entry_that_is_cut_off_the_file_during_its_read_counts_as_purged() {
 fn purged_segments_are_reused_and_released() {
     const SEGMENT_BYTES: u64 = 64 << 10;
     let disk = Disk::default();
-    let (mut log, _) = Log::open_with_segments(Path::new(""), &disk.opener(), SEGMENT_BYTES)
-        .expect("open the log");
+    let (mut log, _) =
+        Log::open_with_segments(Path::new(""), &disk.opener(), Default::default(), SEGMENT_BYTES)
+            .expect("open the log");
     let mut index = 0u64;
     let mut append = |log: &mut Log, kept: u64| {
         let row = |index| (index, Bytes::from(vec![index as u8; 1000]));
@@ -145,7 +147,9 @@ fn purged_segments_are_reused_and_released() {
 fn damaged_sector_is_rejected() {
     const SEGMENT_BYTES: u64 = 8 << 10;
     let disk = Disk::default();
-    let open = |disk: &Disk| Log::open_with_segments(Path::new(""), &disk.opener(), SEGMENT_BYTES);
+    let open = |disk: &Disk| {
+        Log::open_with_segments(Path::new(""), &disk.opener(), Default::default(), SEGMENT_BYTES)
+    };
     let (mut log, _) = open(&disk).expect("open the log");
     for index in 0..60 {
         let vote = (index == 3).then(|| Bytes::from_static(b"a vote"));
@@ -180,7 +184,9 @@ fn damaged_sector_is_rejected() {
 /// seal.
 fn three_frames(last_bytes: usize) -> (Vec<u8>, usize) {
     let disk = Disk::default();
-    let (mut log, _) = Log::open_with_segments(Path::new(""), &disk.opener(), 8 << 10).unwrap();
+    let (mut log, _) =
+        Log::open_with_segments(Path::new(""), &disk.opener(), Default::default(), 8 << 10)
+            .unwrap();
     for (index, bytes) in [(0, 10), (1, 10), (2, last_bytes)] {
         let entries = vec![(index, Bytes::from(vec![7; bytes]))];
         log.write(&LogBatch { entries, ..LogBatch::default() }).unwrap();

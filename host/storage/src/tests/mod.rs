@@ -2,6 +2,7 @@
 
 mod bit_flips;
 mod blocks;
+mod budget;
 mod catalog;
 mod data_dir;
 mod defragment;

@@ -45,7 +45,12 @@ impl LogModel {
 
     /// Opens the log and reads its content. Opening may modify the file.
     pub fn read(disk: &Disk) -> Result<(Log, Self), String> {
-        let opened = Log::open_with_segments(Path::new(""), &disk.opener(), SEGMENT_BYTES);
+        let opened = Log::open_with_segments(
+            Path::new(""),
+            &disk.opener(),
+            Default::default(),
+            SEGMENT_BYTES,
+        );
         let (log, state) = opened.map_err(|error| format!("failed to open: {error}"))?;
         let rows = log.reader().read(0..u64::MAX, usize::MAX).map_err(|error| error.to_string())?;
         let LogState { vote, committed, purged, last_index } = state;

@@ -111,6 +111,8 @@ pub struct Plan {
     /// The longest delay of a message, and the longest fsync, without a fault.
     pub network_latency: Duration,
     pub fsync_time: Duration,
+    /// The size of each member's disk.
+    pub disk_bytes: u64,
     /// How likely a thread is to lose its CPU between two steps.
     pub preemption_chance: f64,
     pub faults: Vec<Fault>,
@@ -170,6 +172,7 @@ impl Plan {
             faulty_time: Duration::from_secs(one_of(random, &[10, 15, 30])),
             think_time: millis(random, &[50, 200, 200, 600]),
             pause_factor: 1,
+            disk_bytes: 1 << 30,
             lease_ttls_s: &[2, 4],
             archive: None,
             replicas: 0,
@@ -187,6 +190,13 @@ impl Plan {
         // Drawn last, so that a seed that once failed keeps the rest of its plan.
         if random.random_bool(0.3) {
             plan.faults.extend(Fault::OF_NAMES.into_iter().filter(|_| random.random_bool(0.7)));
+        }
+        if random.random_bool(0.3) {
+            plan.disk_bytes = random.random_range(24..64) << 20;
+        }
+        if plan.faults.contains(&Fault::FullDisk) {
+            // With its real value, no run writes enough to use up the reserve.
+            plan.limits.insert("DISK_MARGIN_BYTES", one_of(random, &[1 << 16, 1 << 18, 1 << 22]));
         }
         plan
     }
@@ -306,6 +316,7 @@ impl std::fmt::Display for Plan {
         )?;
         writeln!(f, "log      a snapshot every {snapshot_entries} entries, {kept_entries} kept")?;
         writeln!(f, "timing   tick {tick:?}, latency {network_latency:?}, fsync {fsync_time:?}")?;
+        writeln!(f, "disk     {} MiB", self.disk_bytes >> 20)?;
         writeln!(f, "limits   {:?}", self.limits)?;
         writeln!(f, "work     {:?}", self.work)?;
         writeln!(f, "sites    {} replicas, {:?}", self.replicas, self.placements)?;

@@ -3,17 +3,20 @@
 //! The data directory is a real one. The log and the state are also kept on storage's power-loss
 //! [`Disk`], which knows what a power loss may leave of them. Their operations take time and can
 //! fail. All other files, and changes to directories, are durable at once.
+//!
+//! The disk has a size, against which the pages of those files and of the reserve file count.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use instar_env::file::SimulatedFile;
+use instar_env::file::{Allocation, SimulatedFile, Space};
 use instar_storage::testing::disk::{Disk, SECTOR, StorageBackend};
 use instar_storage::{Log, LogState};
 use rand::Rng;
@@ -23,6 +26,7 @@ use super::{Death, Member, Until, heap, libc_calls, world};
 
 /// How often an operation checks whether the disk still hangs.
 const HUNG_INTERVAL: Duration = Duration::from_millis(20);
+const PAGE_BYTES: u64 = 4096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DataFile {
@@ -48,8 +52,8 @@ pub struct MemberDisk {
     /// The longest fsync of each `DataFile`.
     pub slow: [Until<Duration>; 2],
     pub hung: [Until<()>; 2],
-    /// Files cannot grow.
-    pub full: Until<()>,
+    /// Another program has taken all but this much, including what the member uses.
+    full: Until<u64>,
     /// Every fsync fails.
     pub failing: Until<()>,
     /// The power fails during the next fsync of this file, for this long.
@@ -65,6 +69,14 @@ pub struct MemberDisk {
 struct Stored {
     real: File,
     content: Disk,
+    /// The pages that occupy space.
+    pages: Mutex<BTreeSet<u64>>,
+}
+
+impl Stored {
+    fn pages(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.pages.lock().expect("no panic")
+    }
 }
 
 impl MemberDisk {
@@ -78,6 +90,30 @@ impl MemberDisk {
         Handle { stored: stored.ok_or(io::ErrorKind::NotFound)?, kind: DataFile::State }.sync()
     }
 
+    pub(super) fn allocation(&self, path: &Path) -> io::Result<Box<dyn Allocation>> {
+        Ok(Box::new(Handle { stored: self.stored(path)?, kind: DataFile::State }))
+    }
+
+    /// Lets another program take all free space.
+    pub fn fill(&self, duration: Duration) {
+        self.full.set(self.used_bytes(), duration);
+    }
+
+    pub(super) fn space(&self) -> Space {
+        let total_bytes = world().plan.disk_bytes;
+        let free_bytes = self.full.get().unwrap_or(total_bytes).saturating_sub(self.used_bytes());
+        Space { total_bytes, free_bytes, root_bytes: 0 }
+    }
+
+    /// A deleted file occupies its space for as long as it is open.
+    fn used_bytes(&self) -> u64 {
+        let mut files = self.files.borrow_mut();
+        files.retain(|_, it| {
+            Arc::strong_count(it) > 1 || it.real.metadata().is_ok_and(|it| it.nlink() > 0)
+        });
+        files.values().map(|stored| stored.pages().len() as u64 * PAGE_BYTES).sum()
+    }
+
     fn stored(&self, path: &Path) -> io::Result<Arc<Stored>> {
         let real =
             File::options().read(true).write(true).create(true).truncate(false).open(path)?;
@@ -85,9 +121,10 @@ impl MemberDisk {
         if let Some(stored) = files.get(&inode) {
             return Ok(stored.clone());
         }
-        files.retain(|_, stored| stored.real.metadata().is_ok_and(|it| it.nlink() > 0));
         let content = heap::uncounted(|| fs::read(path).map(Disk::holding))?;
-        Ok(files.entry(inode).or_insert(Arc::new(Stored { real, content })).clone())
+        let pages = 0..content.len()?.div_ceil(PAGE_BYTES);
+        let pages = Mutex::new(heap::uncounted(|| pages.collect()));
+        Ok(files.entry(inode).or_insert(Arc::new(Stored { real, content, pages })).clone())
     }
 
     /// Replaces each file with something that a power loss could leave of it.
@@ -95,13 +132,22 @@ impl MemberDisk {
         // Ordered by content, because inodes differ from run to run.
         let mut files: Vec<_> = self.files.take().into_values().collect();
         files.sort_by_cached_key(|it| xxhash_rust::xxh3::xxh3_64(&it.content.current()));
-        for Stored { real, content } in files.iter().map(|stored| &**stored) {
-            if real.metadata()?.nlink() > 0 && content.with_content(|it| it.has_unsynced()) {
-                let image = content.with_content(|it| it.image(&mut *world().random.borrow_mut()));
+        for stored in files {
+            let Stored { real, content, .. } = &*stored;
+            let metadata = real.metadata()?;
+            if metadata.nlink() == 0 {
+                continue;
+            }
+            let mut image = content.current();
+            if content.with_content(|it| it.has_unsynced()) {
+                image = content.with_content(|it| it.image(&mut *world().random.borrow_mut()));
                 real.set_len(image.len() as u64)?;
                 real.write_all_at(&image, 0)?;
                 world().count("files with unsynced writes at a power loss", 1);
             }
+            let pages = Mutex::new(stored.pages().clone());
+            let kept = Stored { real: real.try_clone()?, content: Disk::holding(image), pages };
+            self.files.borrow_mut().insert(metadata.ino(), Arc::new(kept));
         }
         Ok(())
     }
@@ -112,7 +158,8 @@ impl MemberDisk {
 
     pub(super) fn heal(&self) {
         self.slow.iter().for_each(Until::clear);
-        self.hung.iter().chain([&self.full, &self.failing]).for_each(Until::clear);
+        self.hung.iter().chain([&self.failing]).for_each(Until::clear);
+        self.full.clear();
         self.power_loss.set(None);
     }
 }
@@ -153,7 +200,7 @@ struct Handle {
 
 impl Handle {
     /// Lets the time of an operation pass, and decides whether it fails.
-    fn begin(&self, is_sync: bool, end: u64) -> io::Result<()> {
+    fn begin(&self, is_sync: bool) -> io::Result<()> {
         let member = world().current_member().expect("only members write files");
         let (disk, threads) = (&member.disk, &member.process().expect("it is running").threads);
         let longest = disk.slow[self.kind as usize].get().unwrap_or(world().plan.fsync_time);
@@ -179,15 +226,65 @@ impl Handle {
         if let Some((_, downtime)) = power_loss {
             member.kill(Death::PowerLoss, downtime);
         }
-        let error = if threads.is_dead() || is_sync && disk.failing.get().is_some() {
-            libc::EIO
-        } else if disk.full.get().is_some() && end > self.length()? {
-            libc::ENOSPC
-        } else {
+        if threads.is_dead() || is_sync && disk.failing.get().is_some() {
+            disk.has_failed.set(true);
+            return Err(io::Error::from_raw_os_error(libc::EIO));
+        }
+        Ok(())
+    }
+
+    fn allocate(&self, bytes: Range<u64>) -> io::Result<()> {
+        let member = world().current_member().expect("only members write files");
+        let pages = bytes.start / PAGE_BYTES..bytes.end.div_ceil(PAGE_BYTES);
+        let added =
+            pages.end - pages.start - self.stored.pages().range(pages.clone()).count() as u64;
+        if added > 0 && added * PAGE_BYTES > member.disk.space().free_bytes {
+            // A member without data may fail to create its files. Any other must go on.
+            if !member.directory().join("member/reserve").exists() {
+                member.disk.has_failed.set(true);
+            }
+            return Err(io::Error::from_raw_os_error(libc::ENOSPC));
+        }
+        heap::uncounted(|| self.stored.pages().extend(pages));
+        Ok(())
+    }
+
+    fn deallocate(&self, bytes: Range<u64>) {
+        let pages = bytes.start.div_ceil(PAGE_BYTES)..bytes.end / PAGE_BYTES;
+        heap::uncounted(|| self.stored.pages().retain(|page| !pages.contains(page)));
+    }
+
+    /// The threads of a killed process must not change the files of the next.
+    fn check_alive(&self) -> io::Result<()> {
+        let member = world().current_member().expect("only members write files");
+        if member.process().expect("it is running").threads.is_dead() {
+            return Err(io::Error::from_raw_os_error(libc::EIO));
+        }
+        Ok(())
+    }
+}
+
+/// These take no time, because their callers hold locks.
+impl Allocation for Handle {
+    fn bytes(&self) -> io::Result<u64> {
+        Ok(self.stored.pages().len() as u64 * PAGE_BYTES)
+    }
+
+    fn resize(&self, bytes: u64) -> io::Result<()> {
+        self.check_alive()?;
+        self.deallocate(bytes..u64::MAX);
+        self.allocate(0..bytes)
+    }
+
+    fn punch_hole(&self, range: Range<u64>) -> io::Result<()> {
+        self.check_alive()?;
+        self.deallocate(range.clone());
+        let zeros = vec![0; range.end.min(self.length()?).saturating_sub(range.start) as usize];
+        if zeros.is_empty() {
             return Ok(());
-        };
-        disk.has_failed.set(true);
-        Err(io::Error::from_raw_os_error(error))
+        }
+        heap::uncounted(|| self.stored.content.write(range.start, &zeros))?;
+        self.stored.real.write_all_at(&zeros, range.start)
     }
 }
 
@@ -197,7 +294,8 @@ impl SimulatedFile for Handle {
     }
 
     fn set_length(&self, length: u64) -> io::Result<()> {
-        self.begin(false, length)?;
+        self.begin(false)?;
+        self.deallocate(length..u64::MAX);
         heap::uncounted(|| self.stored.content.set_len(length))?;
         self.stored.real.set_len(length)
     }
@@ -207,7 +305,8 @@ impl SimulatedFile for Handle {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.begin(false, offset + data.len() as u64)?;
+        self.begin(false)?;
+        self.allocate(offset..offset + data.len() as u64)?;
         world().trace.record(offset, data);
         if self.kind == DataFile::Log && data.len() >= SECTOR {
             let member = world().current_member().expect("only members write files");
@@ -218,7 +317,7 @@ impl SimulatedFile for Handle {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.begin(true, 0)?;
+        self.begin(true)?;
         heap::uncounted(|| self.stored.content.sync_data())
     }
 }

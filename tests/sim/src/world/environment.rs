@@ -7,7 +7,7 @@ use std::path::Path;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use instar_env::file::SimulatedFile;
+use instar_env::file::{Allocation, SimulatedFile, Space};
 use instar_env::simulator::{Connection, Listener, Pending};
 use instar_env::{Bug, RarePath, Simulator};
 use rand::Rng;
@@ -96,6 +96,14 @@ impl Simulator for World {
 
     fn sync(&self, file: &File) -> io::Result<()> {
         self.member().disk.sync(file)
+    }
+
+    fn allocation(&self, path: &Path) -> io::Result<Box<dyn Allocation>> {
+        self.member().disk.allocation(path)
+    }
+
+    fn disk_space(&self) -> Option<Space> {
+        Some(self.current_member()?.disk.space())
     }
 
     fn limit(&self, name: &str) -> Option<u64> {

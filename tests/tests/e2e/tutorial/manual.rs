@@ -45,7 +45,7 @@ const PAGES: [(&str, &str); 12] = [
 const MIGRATION_PAGES: [(&str, &str); 2] = [page!("docs/takeover.md"), page!("docs/migration.md")];
 /// What the README's skipped build commands would produce.
 const BUILT_FILES: [(&str, &[u8]); 2] = [
-    ("target/machines/kv-1.1.5.wasm", machines::KV_1_1),
+    ("target/machines/kv-1.1.6.wasm", machines::KV_1_1),
     ("examples/prefix-quota/prefix-quota.wasm", modules::PREFIX_QUOTA),
 ];
 /// Name, client port and peer port of each member that the `cluster` directive starts.

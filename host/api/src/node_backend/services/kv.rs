@@ -14,7 +14,7 @@ use instar_storage::View;
 use proto::instar::log as log_pb;
 use proto::instar::log::host_command::Kind;
 
-use crate::admin::support;
+use crate::admin::{support, upgrade};
 use crate::backend::{
     AuthBackend, BrowseBackend, KvBackend, LeaseBackend, Priority, Query, RangeOutcome,
     ReadResponse, RequestError, WriteResponse,
@@ -87,12 +87,21 @@ impl KvBackend for NodeBackend {
         }
     }
 
+    async fn wait_for_removals(&self, bytes: u64) -> Result<(), RequestError> {
+        let freed = tokio::time::timeout(self.shared.request_timeout, self.freed(bytes));
+        freed.await.unwrap_or(Ok(()))
+    }
+
+    fn limits_calls_on_full_disks(&self) -> bool {
+        upgrade::environment(&self.shared).is_ok_and(|it| it.rules().modules.obeys_full_disks)
+    }
+
     /// Compaction proceeds in steps through the log, so check again after each applied entry.
     async fn compacted(&self, revision: i64) -> Result<(), RequestError> {
         loop {
             let applied_index = self.shared.node.status.indices.applied();
             if self.finished_compaction()? >= revision {
-                return self.freed().await;
+                return self.freed(0).await;
             }
             self.check_service()?;
             let next = self.shared.node.status.indices.wait_applied(applied_index + 1);
@@ -205,9 +214,14 @@ impl NodeBackend {
     }
 
     /// Waits until the rows that are deleted now no longer count in this member's size.
-    async fn freed(&self) -> Result<(), RequestError> {
+    /// Returns early once less than `bytes` are in use.
+    async fn freed(&self, bytes: u64) -> Result<(), RequestError> {
         let index = self.shared.views.latest().applied_state().applied_index();
-        while !self.shared.views.latest().has_freed(index) {
+        let is_done = || {
+            let view = self.shared.views.latest();
+            view.has_freed(index) || view.size().in_use_bytes() < bytes
+        };
+        while !is_done() {
             self.check_service()?;
             tokio::time::sleep(FREED_POLL_INTERVAL).await;
         }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use instar_metrics::{MachineGauge, MachineStatus, metrics};
+use instar_metrics::{DiskGauges, MachineGauge, MachineStatus, metrics};
 use instar_node::kv_requests;
 use instar_raft::OutOfService;
-use instar_storage::free_bytes;
+use instar_raft::status::WriteRoom;
+use instar_storage::disk_usage;
 use proto::instar::v1::ModuleUsage;
 use proto::{Alarm, AlarmKind};
 
@@ -42,6 +43,10 @@ impl MemberBackend for NodeBackend {
 
     fn db_size_in_use_bytes(&self) -> u64 {
         self.shared.views.latest().size().in_use_bytes()
+    }
+
+    fn write_room(&self) -> &WriteRoom {
+        &self.shared.node.status.room
     }
 
     async fn read_index(&self) -> Result<(), RequestError> {
@@ -118,8 +123,20 @@ impl StatusBackend for NodeBackend {
 }
 
 impl MetricsBackend for NodeBackend {
-    fn disk_free_bytes(&self) -> Option<u64> {
-        free_bytes(&self.shared.files).ok().flatten()
+    fn disk(&self) -> DiskGauges {
+        let budget = &self.shared.node.status.budget;
+        let figures = budget.measure();
+        let used_bytes = disk_usage(&self.shared.files, budget).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot measure the files of the data directory");
+            Vec::new()
+        });
+        DiskGauges {
+            free_bytes: figures.map(|it| it.free_bytes),
+            reserve_bytes: figures.map_or(0, |it| it.reserve_bytes),
+            room_bytes: figures.map_or(0, |it| it.room_bytes),
+            refuses_writes: self.write_room().is_full(),
+            used_bytes,
+        }
     }
 
     fn machine_metrics(&self) -> Vec<MachineGauge> {

@@ -141,6 +141,7 @@ pub(super) fn append_request(
         unanswered: false,
         unhurried: false,
         heartbeat: false,
+        room_bytes: None,
     }
 }
 

@@ -157,12 +157,22 @@ impl Connection {
         let response =
             response.inspect_err(|_| metrics().peers.sent_failures.with_label_values(&to).inc())?;
         self.state.note_log_busy(response.log_busy);
+        self.note_room(response.room_bytes);
         if response.needs_tunnel {
             self.peers.offer_tunnel(self.target, &self.tunnel_ends);
         }
         let seconds = metrics().peers.round_trip_seconds.with_label_values(&to);
         seconds.observe(sent.elapsed().as_secs_f64());
         Ok(append_result(response)?)
+    }
+
+    fn note_room(&self, room_bytes: Option<u64>) {
+        let status = self.peers.status();
+        self.state.room.set(room_bytes, &status.budget);
+        let (followers, quorum) = self.peers.voters_by_room();
+        // The leader is one of the quorum.
+        let last_needed = quorum.checked_sub(2).and_then(|at| followers.get(at));
+        status.room.set_reported(last_needed.map(|(bytes, _)| *bytes));
     }
 
     async fn send_heartbeat(
@@ -172,6 +182,7 @@ impl Connection {
         let mut client = self.client(Purpose::Heartbeat).await?;
         let mut message = append_request(request, self.peers.identity(self.target));
         message.heartbeat = true;
+        message.room_bytes = Some(self.peers.status().room.bytes());
         let traffic = metrics().peers.traffic(self.target);
         traffic.sent_bytes.inc_by(message.encoded_len() as u64);
         let open = |requests| async move { Ok(client.append(requests).await?.into_inner()) };
@@ -343,6 +354,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             let index = snapshot.meta.last_log_id.map_or(0, |log_id| log_id.index);
             let hold = LogHold::new(&self.state, index);
             let sources = self.snapshot_sources();
+            let started = Instant::now();
             let sent = if sources.is_empty() {
                 self.send_snapshot(vote, snapshot).await
             } else {
@@ -355,7 +367,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                 self.peers.link(self.target).disconnect(Purpose::Snapshot);
                 // Back off, because each attempt scans the state.
                 let pause = match &sent {
-                    Err(error) if error.is_out_of_space() => limits::SNAPSHOT_NO_SPACE_PAUSE,
+                    Err(error) if error.is_out_of_space() => {
+                        let (shortest, longest) = limits::SNAPSHOT_NO_SPACE_PAUSE.into_inner();
+                        (started.elapsed() * 50).clamp(shortest, longest)
+                    }
                     Err(PeerError::NotDelegated) => Duration::ZERO,
                     _ => election_timeout,
                 };

@@ -13,6 +13,7 @@
 
 mod direct;
 pub(super) mod format;
+pub(super) mod free_list;
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::{fmt, io};

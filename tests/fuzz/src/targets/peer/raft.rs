@@ -94,10 +94,7 @@ pub fn append_responses() -> Vec<Vec<u8>> {
         Result::HigherVote(Vote { leader: LEADER, committed: false }),
     ];
     results
-        .map(|it| {
-            pb::AppendResponse { result: Some(it), log_busy: false, needs_tunnel: false }
-                .encode_to_vec()
-        })
+        .map(|it| pb::AppendResponse { result: Some(it), ..Default::default() }.encode_to_vec())
         .into()
 }
 

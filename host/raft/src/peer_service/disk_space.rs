@@ -1,0 +1,98 @@
+//! Keeps a follower from taking entries that would use up the reserve of its disk.
+//!
+//! It then falls behind, while a quorum with more room goes on. It still votes and responds to heartbeats,
+//! and it can restart, or install a snapshot that is small enough.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::{Stream, TryStreamExt};
+use instar_env::RarePath;
+use instar_storage::NoSpace;
+use prost::Message;
+use proto::instar::peer as pb;
+use tonic::Status;
+
+use crate::limits;
+use crate::log::sizes::LogSizes;
+use crate::log::store::LogStore;
+use crate::status::MemberStatus;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What the leader may count on. A member that has stopped following takes no write, whatever it has free.
+pub(super) fn room_bytes(status: &MemberStatus) -> u64 {
+    if status.lack_of_space().is_some() { 0 } else { status.budget.room_bytes() }
+}
+
+/// Passes each message on once its entries fit.
+pub(super) fn admitted(
+    messages: impl Stream<Item = Result<pb::AppendRequest, Status>>,
+    log: LogStore,
+    status: Arc<MemberStatus>,
+) -> impl Stream<Item = Result<pb::AppendRequest, Status>> {
+    // Raft queues many messages before the log has them.
+    let mut passed = LogSizes::default();
+    messages.and_then(move |message| {
+        let previous = previous_index(&message);
+        passed.truncate_after(previous);
+        passed.purge(log.last_log_id().map_or(0, |it| it.index));
+        let queued_bytes = passed.bytes_after(0);
+        passed.append(
+            previous.saturating_add(message.entries.len() as u64),
+            message.encoded_len() as u64,
+        );
+        admit(message, queued_bytes, log.clone(), status.clone())
+    })
+}
+
+fn previous_index(message: &pb::AppendRequest) -> u64 {
+    message.previous.as_ref().map_or(0, |it| it.index)
+}
+
+/// Applying and purging earlier entries may make the room.
+async fn admit(
+    message: pb::AppendRequest,
+    queued_bytes: u64,
+    log: LogStore,
+    status: Arc<MemberStatus>,
+) -> Result<pb::AppendRequest, Status> {
+    let mut deadline = None;
+    while let Err(error) = check(&message, queued_bytes, &log, &status) {
+        RarePath::EntriesWaitedForSpace.reached();
+        let now = Instant::now();
+        if now >= *deadline.get_or_insert(now + limits::DISK_ROOM_WAIT) {
+            let reason = format!("this member has stopped following its leader: {error}");
+            status.set_lack_of_space(reason.clone());
+            return Err(Status::resource_exhausted(reason));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(message)
+}
+
+fn check(
+    message: &pb::AppendRequest,
+    queued_bytes: u64,
+    log: &LogStore,
+    status: &MemberStatus,
+) -> Result<(), NoSpace> {
+    if message.entries.is_empty() {
+        return Ok(());
+    }
+    let bytes = message.encoded_len() as u64;
+    let mut kept_bytes = status.budget.margin_bytes();
+    // A cluster without room only frees space, and may need this member for that.
+    if status.room.bytes() == 0 {
+        if bytes <= limits::DISK_SMALL_WRITE_BYTES {
+            return Ok(());
+        }
+        kept_bytes /= 4;
+    }
+    let replaced = log.bytes_after(previous_index(message));
+    let mut unapplied = log.bytes_after(status.indices.applied()).saturating_sub(replaced);
+    if log.last_log_id().is_none_or(|last| last.index < previous_index(message)) {
+        unapplied += queued_bytes;
+    }
+    status.budget.check_entries(bytes + unapplied, kept_bytes)
+}

@@ -1,0 +1,250 @@
+//! The disk space that the cluster has for new writes, as this member knows it.
+//!
+//! A write needs room on the leader and on a quorum. Heartbeat responses carry each follower's room, and
+//! heartbeats carry the result. A minority without room therefore refuses nothing, and falls behind
+//! instead (`peer_service::disk_space`). No alarm is raised, so writes resume as soon as there is room.
+//!
+//! Invariant: a reported room falls by what this member has applied since, so an old report admits no
+//! more than a new one would.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
+use std::time::{Duration, Instant};
+
+use instar_storage::DiskBudget;
+use instar_storage::budget::{COPIES_PER_WRITE, UNLIMITED_BYTES};
+
+use super::leader::LeaderStatus;
+use super::members::MembershipStatus;
+use crate::limits;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// A member's writes in flight take at most this part of the room, because the others write too. Small
+/// writes may take twice as much, so that a queue of large ones does not hold them up.
+const IN_FLIGHT_DIVISOR: u64 = 4;
+const NEVER: u64 = u64::MAX;
+
+/// A room that a peer has reported, as the value of `DiskBudget::charged_bytes` at which it is used up.
+#[derive(Debug)]
+pub struct ReportedRoom(AtomicI64);
+
+impl Default for ReportedRoom {
+    fn default() -> Self {
+        Self(Self::UNKNOWN.into())
+    }
+}
+
+impl ReportedRoom {
+    const UNKNOWN: i64 = -1;
+
+    /// Earlier releases report nothing.
+    pub fn set(&self, bytes: Option<u64>, budget: &DiskBudget) {
+        let limit = bytes.map(|it| it.min(UNLIMITED_BYTES).cast_signed() + budget.charged_bytes());
+        self.0.store(limit.unwrap_or(Self::UNKNOWN), Relaxed);
+    }
+
+    pub fn get(&self, budget: &DiskBudget) -> Option<u64> {
+        match self.0.load(Relaxed) {
+            Self::UNKNOWN => None,
+            limit => Some((limit - budget.charged_bytes()).max(0).cast_unsigned()),
+        }
+    }
+}
+
+/// Why a write was not admitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NoRoom {
+    Full,
+    /// Other writes in flight hold the room.
+    Busy,
+}
+
+#[derive(Debug)]
+pub struct WriteRoom {
+    budget: DiskBudget,
+    leader: Arc<LeaderStatus>,
+    members: Arc<MembershipStatus>,
+    /// On the leader: that of the followers that complete its quorum. Elsewhere: the leader's result.
+    reported: ReportedRoom,
+    in_flight_bytes: AtomicU64,
+    /// Whether the cluster, and this member, have had no room for `limits::DISK_ROOM_WAIT`.
+    is_full: AtomicBool,
+    is_own_full: AtomicBool,
+    /// `DiskBudget::freed_bytes`, if nothing was freed in that time either.
+    settled_at: AtomicU64,
+}
+
+/// Room for a write, until it is applied or has failed.
+#[must_use]
+pub struct Claim<'a> {
+    room: &'a WriteRoom,
+    bytes: u64,
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.room.in_flight_bytes.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
+impl WriteRoom {
+    pub(super) fn new(
+        budget: DiskBudget,
+        leader: Arc<LeaderStatus>,
+        members: Arc<MembershipStatus>,
+    ) -> Self {
+        Self {
+            budget,
+            leader,
+            members,
+            reported: ReportedRoom::default(),
+            in_flight_bytes: 0.into(),
+            is_full: false.into(),
+            is_own_full: false.into(),
+            settled_at: NEVER.into(),
+        }
+    }
+
+    pub fn set_reported(&self, bytes: Option<u64>) {
+        self.reported.set(bytes, &self.budget);
+    }
+
+    pub fn bytes(&self) -> u64 {
+        match self.reported.get(&self.budget) {
+            Some(bytes) if !self.leader.is_leader() => bytes,
+            Some(bytes) if self.members.has_several_voters() => bytes.min(self.budget.room_bytes()),
+            _ => self.budget.room_bytes(),
+        }
+    }
+
+    pub fn is_tight(&self) -> bool {
+        self.bytes() < self.budget.tight_bytes()
+    }
+
+    /// Whether writes that grow the store are refused.
+    pub fn is_full(&self) -> bool {
+        self.is_full.load(Relaxed) && self.bytes() == 0
+    }
+
+    /// Claims room for a write of this size, if there is some now.
+    pub fn try_claim(&self, bytes: u64) -> Result<Claim<'_>, NoRoom> {
+        let room = self.bytes();
+        // The reserve covers the last write, so that all sizes stop at the same point.
+        if room == 0 || COPIES_PER_WRITE * bytes > room + self.budget.margin_bytes() {
+            return Err(NoRoom::Full);
+        }
+        let shares = if bytes <= limits::DISK_SMALL_WRITE_BYTES { 2 } else { 1 };
+        let others = COPIES_PER_WRITE * self.in_flight_bytes.fetch_add(bytes, Relaxed);
+        let claim = Claim { room: self, bytes };
+        if others <= room / IN_FLIGHT_DIVISOR * shares { Ok(claim) } else { Err(NoRoom::Busy) }
+    }
+
+    /// Like `try_claim`, but waits while room may still come.
+    pub async fn claim(&self, bytes: u64) -> Result<Claim<'_>, NoRoom> {
+        let deadline = Instant::now() + limits::DISK_ROOM_WAIT;
+        loop {
+            match self.try_claim(bytes) {
+                Err(NoRoom::Full) if self.settled_at.load(Relaxed) == self.budget.freed_bytes() => {
+                    return Err(NoRoom::Full);
+                }
+                Err(_) if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
+                claimed => return claimed,
+            }
+        }
+    }
+
+    /// What the operator must know of a lasting lack of space.
+    pub fn shortage(&self) -> Option<String> {
+        const REFUSED: &str = "writes that add data are refused until space is freed, or keys are \
+                               deleted and compacted";
+        let own = if self.is_own_full.load(Relaxed) {
+            self.budget.check_room(self.budget.margin_bytes()).err()
+        } else {
+            None
+        };
+        match (own, self.is_full()) {
+            (Some(own), true) => Some(format!("{own}; {REFUSED}")),
+            (Some(own), false) => {
+                Some(format!("{own}; this member falls behind once its reserve is used"))
+            }
+            (None, true) => Some(format!("the disks of other members are full; {REFUSED}")),
+            (None, false) => None,
+        }
+    }
+}
+
+/// Decides when a lack of room has lasted.
+pub struct ShortageTimer {
+    had_room: Instant,
+    had_own_room: Instant,
+    /// `DiskBudget::freed_bytes`, and when it last changed.
+    freed: (u64, Instant),
+}
+
+impl ShortageTimer {
+    pub fn new(now: Instant) -> Self {
+        Self { had_room: now, had_own_room: now, freed: (0, now) }
+    }
+
+    /// Call it after each measurement. Returns whether a shortage has begun or ended.
+    pub fn tick(&mut self, room: &WriteRoom, now: Instant) -> bool {
+        if room.bytes() > 0 {
+            self.had_room = now;
+        }
+        if room.budget.room_bytes() > 0 {
+            self.had_own_room = now;
+        }
+        if room.budget.freed_bytes() != self.freed.0 {
+            self.freed = (room.budget.freed_bytes(), now);
+        }
+        let has_lasted = |since| now >= since + limits::DISK_ROOM_WAIT;
+        let is_settled = has_lasted(self.had_room) && has_lasted(self.freed.1);
+        room.settled_at.store(if is_settled { self.freed.0 } else { NEVER }, Relaxed);
+        let update = |flag: &AtomicBool, value| flag.swap(value, Relaxed) != value;
+        update(&room.is_full, has_lasted(self.had_room))
+            | update(&room.is_own_full, has_lasted(self.had_own_room))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    fn follower(room_bytes: u64) -> WriteRoom {
+        let room =
+            WriteRoom::new(DiskBudget::default(), Arc::new(LeaderStatus::new()), Arc::default());
+        room.set_reported(Some(room_bytes));
+        room
+    }
+
+    #[test]
+    fn writes_in_flight_share_the_room() {
+        let room = follower(10 * MIB);
+        assert_eq!(room.try_claim(8 * MIB).err(), Some(NoRoom::Full));
+        let first = room.try_claim(2 * MIB).unwrap();
+        assert_eq!(room.try_claim(MIB).err(), Some(NoRoom::Busy));
+        assert_eq!(room.try_claim(100).err(), None);
+        drop(first);
+        assert_eq!(room.try_claim(MIB).err(), None);
+    }
+
+    #[tokio::test]
+    async fn writes_wait_until_the_shortage_has_lasted() {
+        let room = follower(0);
+        let now = Instant::now();
+        let mut timer = ShortageTimer::new(now);
+        let attempt = || room.claim(1).now_or_never().map(Result::err);
+        assert!(!timer.tick(&room, now + limits::DISK_ROOM_WAIT / 2));
+        assert_eq!((attempt(), room.shortage()), (None, None));
+        assert!(timer.tick(&room, now + limits::DISK_ROOM_WAIT));
+        assert_eq!(attempt(), Some(Some(NoRoom::Full)));
+        assert!(room.shortage().unwrap().starts_with("the disks of other members"));
+        room.set_reported(Some(1));
+        assert_eq!((attempt(), room.shortage()), (Some(None), None));
+    }
+}

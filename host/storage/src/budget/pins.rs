@@ -1,0 +1,72 @@
+//! Estimates the disk space that old views of the state keep from being reused.
+//!
+//! The state counts the bytes of the pages that it replaces or frees. A view pins all that were counted
+//! after it was taken.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Clones share the counts.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Pins(Arc<Mutex<Counts>>);
+
+#[derive(Debug, Default)]
+struct Counts {
+    replaced_bytes: u64,
+    /// The number of pins that were taken at each value of `replaced_bytes`.
+    pins: BTreeMap<u64, usize>,
+}
+
+impl Counts {
+    fn unpinned_bytes(&self) -> u64 {
+        self.pins.first_key_value().map_or(self.replaced_bytes, |(at, _)| *at)
+    }
+}
+
+/// Held by the views of one read transaction.
+pub(crate) struct Pin {
+    pins: Pins,
+    taken_at: u64,
+}
+
+impl Pins {
+    pub fn note_replaced(&self, bytes: u64) {
+        self.lock().replaced_bytes += bytes;
+    }
+
+    pub fn pin(&self) -> Pin {
+        let mut counts = self.lock();
+        let taken_at = counts.replaced_bytes;
+        *counts.pins.entry(taken_at).or_default() += 1;
+        Pin { pins: self.clone(), taken_at }
+    }
+
+    /// All that was replaced so far, and that no view reads. It never decreases.
+    pub fn unpinned_bytes(&self) -> u64 {
+        self.lock().unpinned_bytes()
+    }
+
+    pub fn pinned_bytes(&self) -> u64 {
+        let counts = self.lock();
+        counts.replaced_bytes - counts.unpinned_bytes()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Counts> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Pin {
+    pub fn bytes(&self) -> u64 {
+        self.pins.lock().replaced_bytes - self.taken_at
+    }
+}
+
+impl Drop for Pin {
+    fn drop(&mut self) {
+        let mut counts = self.pins.lock();
+        if let Some(count @ 2..) = counts.pins.remove(&self.taken_at) {
+            counts.pins.insert(self.taken_at, count - 1);
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! The budget knows the unused pages of real files, and releasing them loses nothing.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use bytes::Bytes;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tempfile::TempDir;
+
+use super::{ROWS, applied_state, rows_of, seed, specs};
+use crate::budget::{DataFile, occupied_bytes};
+use crate::data_dir::{LOG, STATE};
+use crate::{DiskBudget, Log, LogBatch, State, View, unsynced_files};
+
+const MIB: u64 = 1 << 20;
+
+type Rows = BTreeMap<u32, Vec<u8>>;
+
+fn directory_with_budget() -> (TempDir, DiskBudget) {
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join(LOG), "").unwrap();
+    let budget = DiskBudget::open(directory.path(), &directory.path().join(LOG)).unwrap();
+    (directory, budget)
+}
+
+/// A state, and the rows that it must have.
+struct Trial {
+    state: State,
+    directory: TempDir,
+    rows: Rows,
+    next_key: u32,
+    random: StdRng,
+}
+
+impl Trial {
+    fn new() -> Self {
+        let (directory, budget) = directory_with_budget();
+        let cache = 1 << 20..=1 << 20;
+        let state =
+            State::open_within(directory.path(), &unsynced_files(), &specs(), cache, budget);
+        let random = StdRng::seed_from_u64(seed());
+        Self { state: state.unwrap(), directory, rows: Rows::new(), next_key: 0, random }
+    }
+
+    fn append(&mut self, count: usize, value_bytes: usize) {
+        let mut overlay = self.state.overlay();
+        for _ in 0..count {
+            let mut value = vec![0; value_bytes];
+            self.random.fill(&mut value[..]);
+            overlay.put(ROWS, &self.next_key.to_be_bytes(), &value).unwrap();
+            self.rows.insert(self.next_key, value);
+            self.next_key += 1;
+        }
+        self.state.commit(overlay.into_writes(), applied_state(10)).unwrap();
+    }
+
+    /// Deletes and removes rows as the apply thread does.
+    fn delete_every(&mut self, nth: usize) {
+        let mut overlay = self.state.overlay();
+        for key in Vec::from_iter(self.rows.keys().copied().step_by(nth)) {
+            overlay.delete(ROWS, &key.to_be_bytes()).unwrap();
+            self.rows.remove(&key);
+        }
+        self.state.commit(overlay.into_writes(), applied_state(10)).unwrap();
+        while self.state.has_removals() {
+            self.state.remove_slice().unwrap();
+            self.persist_if_due();
+        }
+    }
+
+    fn persist_if_due(&mut self) {
+        if self.state.has_rewritten_much() {
+            self.state.persist().unwrap();
+        }
+    }
+
+    /// The pages in use, and the size of the file, once checkpoints have freed all they can.
+    fn settled_bytes(&mut self) -> (u64, u64) {
+        self.state.persist().unwrap();
+        self.state.persist().unwrap();
+        let file_bytes = occupied_bytes(&self.directory.path().join(STATE)).unwrap();
+        (self.state.budget().in_use_bytes(DataFile::State), file_bytes)
+    }
+}
+
+fn assert_holds(view: &View, rows: &Rows) {
+    let expected =
+        rows.iter().map(|(key, value)| (ROWS, key.to_be_bytes().to_vec(), value.clone()));
+    assert!(rows_of(view, ROWS).into_iter().eq(expected));
+}
+
+#[test]
+fn released_pages_are_in_no_view_and_no_checkpoint() {
+    let mut trial = Trial::new();
+    let mut old = (trial.state.view(), Rows::new());
+    let mut durable = Rows::new();
+    let mut releases = 0;
+    for _ in 0..300 {
+        let size = trial.random.random_range(0..4);
+        match trial.random.random_range(0..8) {
+            0..3 => trial.append([900, 300, 60, 3][size], [30, 400, 3_000, 150_000][size]),
+            3 => {
+                // Its last checkpoint is then known.
+                trial.delete_every(size + 1);
+                trial.state.persist().unwrap();
+                durable = trial.rows.clone();
+            }
+            4 => _ = trial.state.repack_slice().unwrap(),
+            5 => {
+                trial.state.persist_in_background(drop).unwrap();
+                durable = trial.rows.clone();
+            }
+            6 => old = (trial.state.view(), trial.rows.clone()),
+            _ => {
+                trial.state.wait_for_disk().unwrap();
+                let crashed = tempfile::tempdir().unwrap();
+                fs::copy(trial.directory.path().join(STATE), crashed.path().join(STATE)).unwrap();
+                let recovered = State::open(crashed.path(), &unsynced_files(), &specs()).unwrap();
+                assert_holds(&recovered.view(), &durable);
+            }
+        }
+        releases += u32::from(trial.state.budget().release_all());
+        assert_holds(&old.0, &old.1);
+        assert_holds(&trial.state.view(), &trial.rows);
+    }
+    assert!(releases > 0, "no page was found free");
+}
+
+#[test]
+fn removal_needs_a_few_megabytes_at_any_size() {
+    for batches in [6, 24] {
+        let mut trial = Trial::new();
+        (0..batches).for_each(|_| trial.append(5_000, 400));
+        let (_, before) = trial.settled_bytes();
+        trial.delete_every(6);
+        let (_, after) = trial.settled_bytes();
+        assert!(after < before + 6 * MIB, "from {before} to {after}");
+    }
+}
+
+#[test]
+fn repacking_frees_what_half_empty_pages_and_blocks_hold() {
+    for value_bytes in [200, 2_000] {
+        let mut trial = Trial::new();
+        trial.append(12_000_000 / value_bytes, value_bytes);
+        let (full, _) = trial.settled_bytes();
+        trial.delete_every(2);
+        while trial.state.repack_slice().unwrap() {
+            trial.persist_if_due();
+        }
+        let (repacked, _) = trial.settled_bytes();
+        assert!(repacked < full * 6 / 10, "{value_bytes}: from {full} to {repacked}");
+        assert_holds(&trial.state.view(), &trial.rows);
+    }
+}
+
+#[test]
+fn old_view_pins_what_was_removed_after_it() {
+    let mut trial = Trial::new();
+    trial.append(100, 100_000);
+    let view = trial.state.view();
+    trial.delete_every(1);
+    assert!(trial.settled_bytes().0 > 9 * MIB && !trial.state.has_pages_to_free());
+    assert!(trial.state.budget().pins().pinned_bytes() > 9 * MIB);
+    drop(view);
+    assert!(trial.state.has_pages_to_free());
+    assert!(trial.settled_bytes().0 < MIB && !trial.state.has_pages_to_free());
+}
+
+#[test]
+fn log_is_recovered_after_its_unused_pages_were_released() {
+    let (directory, budget) = directory_with_budget();
+    let open =
+        || Log::open_with_segments(directory.path(), &unsynced_files(), budget.clone(), 1 << 16);
+    let mut random = StdRng::seed_from_u64(seed());
+    let (mut log, _) = open().unwrap();
+    let mut entries = Vec::new();
+    for index in 0..600_u64 {
+        let entry = (index, Bytes::from(vec![index as u8 | 1; random.random_range(1..20_000)]));
+        entries.push(entry.clone());
+        let mut batch = LogBatch { entries: vec![entry], ..LogBatch::default() };
+        if index % 100 == 99 {
+            batch.purge_through = Some((index - 5, Bytes::new()));
+            entries.retain(|(kept, _)| *kept > index - 5);
+        }
+        log.write(&batch).unwrap();
+        budget.release_all();
+        if random.random_ratio(1, 20) {
+            drop(log);
+            (log, _) = open().unwrap();
+            assert_eq!(log.corrected_bits(), 0);
+        }
+        assert!(log.reader().read(0..u64::MAX, usize::MAX).unwrap() == entries, "at {index}");
+    }
+    assert!(occupied_bytes(&directory.path().join(LOG)).unwrap() < MIB / 2);
+}

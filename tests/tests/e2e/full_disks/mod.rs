@@ -1,0 +1,226 @@
+//! Members on volumes that they, or other programs, fill.
+
+mod random;
+
+use std::sync::LazyLock;
+
+use anyhow::{Context, Result, bail, ensure};
+use proto::etcdserverpb as pb;
+use rand::SeedableRng;
+use rand::distr::{Alphanumeric, SampleString};
+use rand::rngs::StdRng;
+use tests::case::{TestContext, Verdict};
+use tests::client::{Client, prefix, put_op};
+use tests::cluster::{Cluster, ClusterSpec};
+use tests::ctl::Ctl;
+use tests::needs_instar;
+use tests::volume::Volume;
+use tests::wait::until;
+use tonic::{Code, Status};
+
+pub use self::random::{random_one_member, random_three_members};
+use crate::metrics::metric;
+use crate::raw;
+
+pub const STOPPED_FOLLOWING: &str = "this member has stopped following its leader";
+const NEEDS_SPACE: &str = "MiB more free space";
+
+/// Starts a cluster with a volume of each size in MiB. `None` if mounting is not allowed.
+async fn start(ctx: &TestContext, sizes: &[u64]) -> Result<Option<(Cluster, Vec<Volume>)>> {
+    let mut cluster = ClusterSpec::new(ctx.subject, sizes.len(), &ctx.directory).prepare()?;
+    let members = cluster.members.iter().zip(sizes);
+    match members.map(|(member, mib)| Volume::mount(&member.data_directory, *mib)).collect() {
+        Ok(volumes) => {
+            cluster.start_all().await?;
+            Ok(Some((cluster, volumes)))
+        }
+        Err(error) => {
+            ctx.note(format!("{error:#}"));
+            Ok(None)
+        }
+    }
+}
+
+fn cannot_mount() -> Result<Verdict> {
+    Ok(Verdict::Skipped("mounting a small disk needs root".to_owned()))
+}
+
+fn is_refusal(status: &Status) -> bool {
+    (status.code(), status.message())
+        == (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded")
+}
+
+/// Compression saves nothing of it.
+fn value(seed: u64, bytes: usize) -> String {
+    const OFFSETS: u64 = 1_000_003;
+    static TEXT: LazyLock<String> =
+        LazyLock::new(|| Alphanumeric.sample_string(&mut StdRng::seed_from_u64(0), 2 << 20));
+    TEXT[(seed % OFFSETS) as usize..][..bytes].to_owned()
+}
+
+/// Puts 200 kB in keys under `0/` and `1/`, which share every block.
+async fn put_batch(client: &Client, number: u64) -> Result<(), Status> {
+    let put = |key: u64| put_op(&format!("{}/{number}/{key}", key % 2), &value(key, 2_000));
+    client.txn_of((0..100).map(put).collect()).await.map(drop)
+}
+
+/// Puts batches until one is refused, and returns their number.
+async fn put_until_refused(client: &Client) -> Result<u64> {
+    for number in 0..1_000 {
+        match put_batch(client, number).await {
+            Err(status) if is_refusal(&status) => return Ok(number),
+            put => put?,
+        }
+    }
+    bail!("no write was refused")
+}
+
+async fn delete_and_compact(client: &Client, under: &str) -> Result<()> {
+    let deleted = client.delete_range(prefix(under)).await?;
+    Ok(client.compact(deleted.header.context("no header")?.revision).await?)
+}
+
+pub async fn full_member_refuses_only_what_adds_data(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let Some((mut cluster, volumes)) = start(&ctx, &[64]).await? else { return cannot_mount() };
+    let client = cluster.client(0);
+    let member = &mut cluster.members[0];
+    client.grant(1, 600).await?;
+    let batches = put_until_refused(&client).await?;
+    ensure!(batches > 150, "only {batches} batches fit");
+    volumes[0].fill()?;
+    until("it is full", async || {
+        Ok(metric(&member.address, "instar_disk_refuses_writes").await? == 1.0)
+    })
+    .await?;
+    member.wait_logged(NEEDS_SPACE).await?;
+    ensure!(client.grant(2, 600).await.is_err_and(|it| is_refusal(&it)));
+    ensure!(client.keep_alive(1).await?.ttl == 600 && client.alarms().await?.is_empty());
+    ensure!(client.status().await?.errors.concat().contains(NEEDS_SPACE));
+    for (path, status) in
+        [("/readyz", "200"), ("/health?exclude=NOSPACE", "200"), ("/health", "503")]
+    {
+        ensure!(raw::http(&member.address, "GET", path).await?.status == status, "{path}");
+    }
+    let ctl = Ctl::instarctl()?.of(member).in_directory(&ctx.directory);
+    ctl.doctor_says("into its reserve").await?;
+    ctl.succeeds("snapshot save full.db").await?;
+    let defragmented = client.maintenance.clone().defragment(pb::DefragmentRequest {}).await;
+    ensure!(defragmented.is_err_and(|it| it.message().contains(NEEDS_SPACE)));
+
+    // Only repacking frees this space, and the volume itself stays full.
+    delete_and_compact(&client, "0/").await?;
+    member.wait_logged("repacked the state file").await?;
+    for number in batches..batches + batches / 4 {
+        volumes[0].fill()?;
+        put_batch(&client, number).await.with_context(|| format!("batch {number} of {batches}"))?;
+    }
+    let count = client.range(pb::RangeRequest { count_only: true, ..prefix("1/") }).await?.count;
+    ensure!(count as u64 == 50 * (batches + batches / 4));
+    Ok(Verdict::Passed)
+}
+
+pub async fn member_restarts_without_a_free_byte(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let Some((mut cluster, volumes)) = start(&ctx, &[48]).await? else { return cannot_mount() };
+    let member = &mut cluster.members[0];
+    for number in 0..30 {
+        put_batch(&member.client(), number).await?;
+    }
+    for round in 0..4 {
+        if round == 1 {
+            ensure!(member.terminate().await?.status.success());
+        }
+        member.kill();
+        if round == 3 {
+            // The directory of an earlier release has none.
+            std::fs::remove_file(member.data_directory.join("member/reserve"))?;
+        }
+        volumes[0].fill()?;
+        member.start().await?;
+        ensure!(member.client().get("1/29/99").await?.count == 1, "round {round}");
+    }
+    member.wait_logged(NEEDS_SPACE).await?;
+    let client = member.client();
+    ensure!(client.put("k", "v").await.is_err_and(|it| is_refusal(&it)));
+    volumes[0].free()?;
+    member.retry_until_ok(async || client.put("k", "v").await).await?;
+    Ok(Verdict::Passed)
+}
+
+pub async fn full_leader_does_not_stop_the_majority(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let Some((mut cluster, volumes)) = start(&ctx, &[128; 3]).await? else { return cannot_mount() };
+    let full = cluster.leader().await?;
+    let other = &cluster.members[(full + 1) % 3];
+    let client = other.client();
+    client.put("k", "before").await?;
+    cluster.wait_equal().await?;
+    volumes[full].fill()?;
+    for number in 0..120 {
+        // A write in flight may be lost with the leadership.
+        other.retry_until_ok(async || put_batch(&client, number).await).await?;
+    }
+    let member = &mut cluster.members[full];
+    member.wait_logged(STOPPED_FOLLOWING).await?;
+    member.kill();
+    volumes[full].fill()?;
+    member.spawn()?;
+    let own = member.client();
+    ensure!(member.retry_until_ok(async || own.get_serializable("k").await).await?.count == 1);
+    let error = own.get("k").await.err().context("a member that is behind served a read")?;
+    ensure!(error.code() == Code::Unavailable && error.message().contains(NEEDS_SPACE), "{error}");
+    let liveness = "/health?exclude=NOSPACE&serializable=true";
+    ensure!(raw::http(&member.address, "GET", liveness).await?.status == "200");
+    volumes[full].free()?;
+    member.wait_ready().await?;
+    cluster.wait_equal().await?;
+    Ok(Verdict::Passed)
+}
+
+pub async fn slow_backup_ends_before_the_disk_is_full(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let Some((cluster, _volumes)) = start(&ctx, &[64]).await? else { return cannot_mount() };
+    let client = cluster.client(0);
+    let mut backup = None;
+    for _ in 0..4 {
+        for number in 0..80 {
+            put_batch(&client, number).await?;
+        }
+        if backup.is_none() {
+            let mut stream = cluster.client(0).maintenance.snapshot(pb::SnapshotRequest {}).await?;
+            stream.get_mut().message().await?;
+            backup = Some(stream.into_inner());
+        }
+        client.compact(client.get("k").await?.header.context("no header")?.revision).await?;
+    }
+    let mut backup = backup.context("no backup")?;
+    loop {
+        match backup.message().await {
+            Err(status) if status.message().contains(NEEDS_SPACE) => return Ok(Verdict::Passed),
+            message => ensure!(message?.is_some(), "the backup has completed"),
+        }
+    }
+}
+
+pub async fn module_frees_space_on_a_full_disk(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let Some((mut cluster, volumes)) = start(&ctx, &[64]).await? else { return cannot_mount() };
+    let client = cluster.client(0);
+    let member = &mut cluster.members[0];
+    std::fs::write(ctx.directory.join("hostile.wasm"), modules::HOSTILE)?;
+    Ctl::instarctl()?.of(member).activate_module(&ctx.directory, "hostile", "/hostile/").await?;
+    client.call("hostile", "prepare-rows", "").await?;
+    put_until_refused(&client).await?;
+    volumes[0].fill()?;
+    until("it is full", async || {
+        Ok(metric(&member.address, "instar_disk_refuses_writes").await? == 1.0)
+    })
+    .await?;
+    client.call("hostile", "forget-row", "").await?;
+    ensure!(client.call("hostile", "prepare-rows", "").await.is_err_and(|it| is_refusal(&it)));
+    client.delete_range(prefix("0/")).await?;
+    delete_and_compact(&client, "1/").await?;
+    member.retry_until_ok(async || client.call("hostile", "prepare-rows", "").await).await?;
+    Ok(Verdict::Passed)
+}
