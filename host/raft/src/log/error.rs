@@ -15,6 +15,11 @@ pub enum LogError {
     Decode { index: u64, error: DecodeError },
     #[error("refusing to append entry {entry} to the raft log after the newer entry {last}")]
     TermRegression { entry: LogId, last: LogId },
+    #[error(
+        "refusing to append entry {index} to the raft log after entry {last}; if this member was \
+         restored from a backup, restore all members from it"
+    )]
+    NotContiguous { index: u64, last: u64 },
     #[error("refusing to lower the commit index from {committed} to {index}")]
     CommitRegression { index: u64, committed: u64 },
     #[error("refusing to truncate the raft log from {from}: entry {committed} is committed")]

@@ -259,8 +259,12 @@ impl Tail {
 
     fn append(&mut self, entry: Entry) -> Result<(), LogError> {
         if let Some(last) = self.last {
-            // The peer service rejects requests with gaps.
-            assert_eq!(entry.log_id.index, last.index + 1, "the raft log must be contiguous");
+            if entry.log_id.index != last.index + 1 {
+                return Err(LogError::NotContiguous {
+                    index: entry.log_id.index,
+                    last: last.index,
+                });
+            }
             if entry.log_id < last {
                 return Err(LogError::TermRegression { entry: entry.log_id, last });
             }
@@ -596,6 +600,7 @@ mod tests {
         let mut tail = filled_tail();
         let id = |index| blank(2, index).log_id;
         assert!(matches!(tail.append(blank(1, 10)), Err(LogError::TermRegression { .. })));
+        assert!(matches!(tail.append(blank(3, 2)), Err(LogError::NotContiguous { .. })));
         assert!(matches!(tail.commit(id(4)), Err(LogError::CommitRegression { .. })));
         for last in [None, Some(id(4))] {
             assert!(matches!(tail.truncate_after(last), Err(LogError::TruncatesCommitted { .. })));
