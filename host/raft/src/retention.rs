@@ -172,13 +172,15 @@ impl Retention {
     }
 
     /// The next entry of a follower that has stopped for lack of disk space, if the state is smaller than
-    /// what it lacks. Only purging that entry makes openraft send a snapshot, which may fit.
+    /// what it lacks, or tiny. Only purging that entry makes openraft send a snapshot, which may fit.
     fn must_skip(&self) -> Option<u64> {
+        let margin = self.peers.status().budget.margin_bytes();
         let has_stopped = |(id, follower): &(&u64, &Follower)| {
             follower.advanced.elapsed() > limits::DISK_ROOM_WAIT
                 && self.peers.room_bytes(**id) == 0
                 && self.peers.state(**id).is_reachable()
-                && self.log.bytes_after(follower.index) > self.views.latest().size().needed_bytes()
+                && self.log.bytes_after(follower.index) + margin
+                    > self.views.latest().size().needed_bytes()
         };
         self.followers.iter().filter(has_stopped).map(|(_, follower)| follower.index + 1).max()
     }

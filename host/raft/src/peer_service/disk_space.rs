@@ -81,18 +81,17 @@ fn check(
         return Ok(());
     }
     let bytes = message.encoded_len() as u64;
-    let mut kept_bytes = status.budget.margin_bytes();
     // A cluster without room only frees space, and may need this member for that.
-    if status.room.bytes() == 0 {
-        if bytes <= limits::DISK_SMALL_WRITE_BYTES {
-            return Ok(());
-        }
-        kept_bytes /= 4;
+    let is_full = status.room.bytes() == 0;
+    if is_full && bytes <= limits::DISK_SMALL_WRITE_BYTES {
+        return Ok(());
     }
+    let is_committed =
+        message.leader_commit.as_ref().is_some_and(|it| it.index > previous_index(message));
     let replaced = log.bytes_after(previous_index(message));
     let mut unapplied = log.bytes_after(status.indices.applied()).saturating_sub(replaced);
     if log.last_log_id().is_none_or(|last| last.index < previous_index(message)) {
         unapplied += queued_bytes;
     }
-    status.budget.check_entries(bytes + unapplied, kept_bytes)
+    status.budget.check_entries(bytes + unapplied, is_full && !is_committed)
 }

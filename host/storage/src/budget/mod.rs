@@ -9,7 +9,7 @@
 //! | Tight | The disk is measured more often. |
 //! | Low | Checkpoints are frequent, backups that pin pages end, and half-empty pages are repacked. |
 //! | None | Writes that grow the store are refused, and copies fail. |
-//! | None, and little of the reserve | A follower takes no more entries. |
+//! | None, and half the fixed part used | A follower takes no more entries. |
 //! | Nothing is available | Writes of the log and the state wait (`files`). |
 //!
 //! Invariants:
@@ -202,12 +202,16 @@ impl DiskBudget {
         self.0.accounts.iter().try_for_each(|account| self.require(account, signed(bytes)))
     }
 
-    /// Checks that log entries of this size can be stored and applied, and leave `kept_bytes` of the reserve.
-    pub fn check_entries(&self, bytes: u64, kept_bytes: u64) -> Result<(), NoSpace> {
-        let needed = COPIES_PER_WRITE * bytes + kept_bytes;
-        let fits = |it: &Account| self.balance(it) + signed(it.reserve_bytes()) >= signed(needed);
+    /// Checks that log entries of this size can be stored and applied. They leave what deleting all keys
+    /// needs, unless a full cluster awaits them.
+    pub fn check_entries(&self, bytes: u64, is_awaited: bool) -> Result<(), NoSpace> {
+        let (needed, margin) = (COPIES_PER_WRITE * bytes, self.margin_bytes());
+        let usable = |it: &Account| {
+            if is_awaited { it.reserve_bytes().saturating_sub(margin / 4) } else { 2 * margin }
+        };
+        let fits = |it: &Account| self.balance(it) + signed(usable(it)) >= signed(needed);
         // The operator should restore the reserve too.
-        if self.0.accounts.iter().all(fits) { Ok(()) } else { self.check_room(needed) }
+        if self.0.accounts.iter().all(fits) { Ok(()) } else { self.check_room(needed + margin) }
     }
 
     /// Checks that a copy of this size fits beside the state.

@@ -48,9 +48,9 @@ pub async fn random_three_members(ctx: TestContext) -> Result<Verdict> {
 async fn run(ctx: TestContext, members: usize) -> Result<Verdict> {
     needs_instar!(ctx);
     let mut random = StdRng::seed_from_u64(ctx.seed);
-    let mut sizes = vec![random.random_range(32..80); members];
+    let mut sizes = vec![random.random_range(32..64); members];
     if random.random() {
-        sizes.fill_with(|| random.random_range(32..80));
+        sizes.fill_with(|| random.random_range(32..64));
     }
     let Some((mut cluster, _volumes)) = start(&ctx, &sizes).await? else { return cannot_mount() };
     let machine = ctx.directory.join("machine.wasm");
@@ -82,6 +82,7 @@ async fn run(ctx: TestContext, members: usize) -> Result<Verdict> {
             let client = member.client();
             member.retry_until_ok(async || client.put("after", "").await).await?;
         }
+        check_members(&mut cluster)?;
         cluster.wait_equal().await?;
     }
     Ok(Verdict::Passed)
@@ -121,12 +122,7 @@ async fn write(
     Ok(acknowledged)
 }
 
-/// Starts some work, which may fail. Returns a backup that is not read.
-async fn begin(
-    work: Work,
-    cluster: &mut Cluster,
-    random: &mut StdRng,
-) -> Result<Option<Streaming<pb::SnapshotResponse>>> {
+fn check_members(cluster: &mut Cluster) -> Result<()> {
     for member in &mut cluster.members {
         ensure!(member.ended()?.is_none(), "{} has exited", member.name);
         ensure!(
@@ -135,6 +131,16 @@ async fn begin(
             member.name
         );
     }
+    Ok(())
+}
+
+/// Starts some work, which may fail. Returns a backup that is not read.
+async fn begin(
+    work: Work,
+    cluster: &mut Cluster,
+    random: &mut StdRng,
+) -> Result<Option<Streaming<pb::SnapshotResponse>>> {
+    check_members(cluster)?;
     let at = random.random_range(0..cluster.members.len());
     let mut client = cluster.client(at);
     match work {
