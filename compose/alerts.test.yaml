@@ -301,6 +301,8 @@ tests:
         values: 0 1x20
       - series: 'instar_machine_migration_stopped{job="etcd", instance="b"}'
         values: 0x21
+      - series: 'instar_machine_failures_total{job="etcd", instance="a"}'
+        values: 0 1x20
       - series: 'instar_machine_maintenance_failures_total{job="etcd", instance="a"}'
         values: 0+1x20
       - series: 'instar_machine_maintenance_failures_total{job="etcd", instance="b"}'
@@ -333,6 +335,15 @@ tests:
             exp_annotations:
               summary: >-
                 The schema migration of a has stopped. `instarctl machine list` shows why.
+      - alertname: InstarMachineFails
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { job: "etcd", instance: "a", severity: "critical" }
+            exp_annotations:
+              summary: >-
+                The state machine of a fails on requests. `instarctl doctor` with that endpoint shows
+                the last one.
+      - { alertname: InstarMachineFails, eval_time: 15m }
       - alertname: InstarMaintenanceFails
         eval_time: 5m
         exp_alerts:

@@ -214,6 +214,8 @@ declare namespace Api {
     received_bytes?: Int;
     voters?: Readiness[];
     obstacle?: string;
+    library?: string;
+    outdated_library?: string;
   };
   type Machines = {
     active: Base64;
@@ -224,6 +226,7 @@ declare namespace Api {
     migration?: { from_schema?: number; steps?: Int; failure?: string };
     rolled_back?: { machine: Base64; index?: Int; cause?: "ENTRY" | "QUERY"; fault?: string };
     maintenance_failure?: string;
+    request_failure?: string;
   };
   type Difference = {
     first_index?: Int;

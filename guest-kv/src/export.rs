@@ -8,6 +8,11 @@ macro_rules! export_machine {
     ($rules:ty) => {
         #[cfg(target_arch = "wasm32")]
         const _: () = {
+            // The attribute is harmless here: a custom section is never loaded into memory.
+            #[unsafe(link_section = "instar-library")]
+            #[used]
+            static LIBRARY: [u8; $crate::LIBRARY_VERSION.len()] =
+                *$crate::LIBRARY_VERSION.as_bytes().first_chunk().unwrap();
             type Exported = $crate::component::custom::Custom<$rules>;
             $crate::component::bindings::export!(
                 Exported with_types_in $crate::component::bindings

@@ -1,6 +1,6 @@
 //! The built-in state machine: etcd's MVCC store, as a plain library and as a Wasm component.
 //!
-//! The functions in this file are the exports of the WIT interface (`wit/machine.wit`), generic
+//! The functions in this file are the exports of the WIT interface (`wit/3/machine.wit`), generic
 //! over `tables::Tables`. `component` binds them to the host's tables; tests and native hosts
 //! supply their own. `custom` builds other state machines on them.
 //!
@@ -81,7 +81,9 @@ use wire::request::{AlarmAction, DeleteRange, Put, Request};
 
 /// The schema of the durable tables. Schema 2 adds per-directory key counts.
 pub const SCHEMA_VERSION: u32 = if counters::ENABLED { 2 } else { 1 };
-const VERSION: &str = if counters::ENABLED { "1.1.6" } else { "1.0.6" };
+/// The version of this library, which `export_machine!` records in a component.
+pub const LIBRARY_VERSION: &str = "1.0.6";
+const VERSION: &str = if counters::ENABLED { "1.1.6" } else { LIBRARY_VERSION };
 
 /// The state machine's name, version and tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,7 +4,8 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use crate::tables::{Answer, DESCRIPTIONS, PastCount, Table, TableKind, Tables, Visit};
+use crate::mvcc::compaction_hash::checksum_by_scan;
+use crate::tables::{Answer, Checksum, DESCRIPTIONS, PastCount, Table, TableKind, Tables, Visit};
 use crate::wire;
 
 /// All tables of a state machine, in ordered maps.
@@ -12,6 +13,7 @@ use crate::wire;
 pub struct MemoryTables {
     rows: BTreeMap<Table, BTreeMap<Vec<u8>, Vec<u8>>>,
     page_rows: Option<u32>,
+    pub(crate) allows_compact_outcomes: bool,
     /// The total number of puts and deletes.
     writes: u64,
     /// The total number of rows read.
@@ -146,6 +148,21 @@ impl Tables for MemoryTables {
         let added: i64 = changes.map(|(.., change)| change).sum();
         let rows = self.range(table, start, end).count() as i64 - added;
         Some(PastCount { revision, rows: rows as u64 })
+    }
+
+    fn checksum(
+        &self,
+        table: Table,
+        start: &[u8],
+        end: &[u8],
+        rows: u32,
+        bytes: u32,
+    ) -> Option<Checksum> {
+        Some(checksum_by_scan(self, table, start, end, rows, bytes))
+    }
+
+    fn has_compact_outcomes(&self) -> bool {
+        self.allows_compact_outcomes
     }
 
     fn put(&mut self, table: Table, key: &[u8], value: &[u8]) {

@@ -134,7 +134,7 @@ pub trait Tables {
     }
 
     /// Lets the host hash the rows from `start` to `end`, until it has `rows` of them or `bytes`. It
-    /// need not read their values for that. Returns `None` if the host cannot, on every member alike.
+    /// need not read their values for that. A host always can: only a native implementation may return `None`.
     fn checksum(
         &self,
         _table: Table,

@@ -3,10 +3,11 @@
 use std::marker::PhantomData;
 
 use crate::custom::{Rules, own_tables};
-use crate::memory::MemoryTables;
+use crate::memory::{MemoryAnswer, MemoryTables};
+use crate::mvcc::state::State;
 use crate::mvcc::{index, range};
 use crate::tables::Tables;
-use crate::wire::{put_bytes, put_message};
+use crate::wire::{put_bytes, put_int64, put_message};
 use crate::{Entry, KeyValue, Outcome, Progress, Rejection, SCHEMA_VERSION};
 
 /// The field `etcd` of `instar.kv.Request`.
@@ -14,6 +15,7 @@ const ETCD_FIELD: u32 = 1;
 /// The fields of `etcdserverpb.InternalRaftRequest`.
 const PUT_FIELD: u32 = 4;
 const DELETE_RANGE_FIELD: u32 = 5;
+const COMPACTION_FIELD: u32 = 7;
 
 /// A store that starts empty, and applies commands with the rules `R`. Their own tables are locked
 /// until [`Self::migrate`], as they are in a cluster until `instarctl machine finalise`.
@@ -41,12 +43,33 @@ impl<R: Rules> TestStore<R> {
     pub fn apply(&mut self, command: &[u8]) -> Outcome {
         self.index += 1;
         let entry = Entry { index: self.index, time_ms: self.index, command };
+        self.tables.allows_compact_outcomes = R::COMPACT_OUTCOMES;
         let outcome = own_tables::apply::<R>(&mut self.tables, entry);
+        self.tables.allows_compact_outcomes = false;
+        self.tables.end_batch(outcome.revision);
         let written = R::TABLES.iter().find(|it| self.tables.table(it.table).next().is_some());
         if let Some(table) = written.filter(|_| !own_tables::is_unlocked(&self.tables)) {
             panic!("the table {} was written before its migration, which is a fault", table.name);
         }
         outcome
+    }
+
+    /// Serves an encoded `instar.kv.Request` that only reads, and returns the body of its response.
+    pub fn query(&self, request: &[u8]) -> Result<Vec<u8>, Rejection> {
+        let mut answer = MemoryAnswer::new(&self.tables);
+        R::query(&self.tables, &mut answer, request)?;
+        Ok(answer.bytes)
+    }
+
+    /// Compacts at the current revision, in the steps that a leader would propose.
+    pub fn compact(&mut self) -> Result<(), Rejection> {
+        let mut request = Vec::new();
+        put_int64(&mut request, 1, State::read(&self.tables).revision);
+        self.apply_etcd(COMPACTION_FIELD, &request)?;
+        while let Some(step) = crate::next_task(&self.tables) {
+            self.apply(&step).response?;
+        }
+        Ok(())
     }
 
     /// The same rows under other rules, as after an activation.
@@ -109,10 +132,15 @@ impl<R: Rules> TestStore<R> {
 
     /// A put and a delete both have the key in field 1. Field 2 is the value or the range end.
     fn write(&mut self, field: u32, key: &[u8], second: &[u8]) -> Result<(), Rejection> {
-        let (mut request, mut etcd, mut command) = (Vec::new(), Vec::new(), Vec::new());
+        let mut request = Vec::new();
         put_bytes(&mut request, 1, key);
         put_bytes(&mut request, 2, second);
-        put_message(&mut etcd, field, &request);
+        self.apply_etcd(field, &request)
+    }
+
+    fn apply_etcd(&mut self, field: u32, request: &[u8]) -> Result<(), Rejection> {
+        let (mut etcd, mut command) = (Vec::new(), Vec::new());
+        put_message(&mut etcd, field, request);
         put_message(&mut command, ETCD_FIELD, &etcd);
         self.apply(&command).response.map(drop)
     }

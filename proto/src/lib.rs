@@ -12,6 +12,7 @@ mod upgrade;
 
 pub use alarm::{Alarm, AlarmKind};
 pub use keys::{after_prefix, prefix_end};
+pub use machines::is_built_in;
 pub use upgrade::{member_label, upload_disagreement};
 
 /// An encoded `FileDescriptorSet` of all packages below, including the HTTP annotations of etcd's

@@ -1,12 +1,28 @@
 //! Reads the status of state machines, for the server and its clients alike.
 
+use std::fmt;
+
 use crate::instar::v1::dry_run::Status;
 use crate::instar::v1::rolled_back::Cause;
-use crate::instar::v1::{Component, DryRun, Machines, RolledBack};
+use crate::instar::v1::{Component, DryRun, Machines, MigrationLoad, RolledBack};
+
+/// The schemas from this one on have an author's tables.
+const FIRST_OWN_SCHEMA: u32 = 1_000;
+
+/// Whether these are the numbers of a built-in state machine. An author's has a version such as `0.1.0` or
+/// `1.0.0+mine`.
+pub fn is_built_in(version: &str, schema_version: u32) -> bool {
+    let numbers: Result<Vec<u64>, _> = version.split('.').map(str::parse).collect();
+    matches!(numbers.as_deref(), Ok([1..=u64::MAX, _, _])) && schema_version < FIRST_OWN_SCHEMA
+}
 
 impl Machines {
     pub fn component(&self, digest: &[u8]) -> Option<&Component> {
         self.components.iter().find(|it| it.digest == digest)
+    }
+
+    pub fn is_own_active(&self) -> bool {
+        self.component(&self.active).is_some_and(Component::is_own)
     }
 
     /// The name and the version of a state machine. The start of its digest tells it from another with
@@ -42,7 +58,27 @@ impl Machines {
     }
 }
 
+impl fmt::Display for MigrationLoad {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [during, after] = [self.during, self.after].map(|requests| {
+            let requests = requests.unwrap_or_default();
+            format!("{} generated and {} recent", requests.generated, requests.recent)
+        });
+        let steps = self.compaction_steps;
+        write!(
+            f,
+            "{during} requests ran during the migration, {after} after it, and then {steps} steps of a compaction"
+        )
+    }
+}
+
 impl Component {
+    /// Whether it is an author's state machine, whose rules a built-in one lacks.
+    pub fn is_own(&self) -> bool {
+        let is_described = !self.name.is_empty();
+        !self.library.is_empty() || is_described && !is_built_in(&self.version, self.schema_version)
+    }
+
     /// The voters' dry run that matters most: one that has failed, one that goes on, or else the one
     /// that has covered most. `None` if none was made.
     pub fn dry_run(&self) -> Option<&DryRun> {

@@ -28,8 +28,9 @@ const LONG_FUNCTIONS: [(&str, &str); 1] = [(
 /// ARCHITECTURE.md is a map, and must stay quick to read.
 const ARCHITECTURE_LINES_MAX: usize = 200;
 /// The files that may use `unsafe`.
-const UNSAFE_FILES: [(&str, &str); 12] = [
+const UNSAFE_FILES: [(&str, &str); 13] = [
     ("guest-kv/src/arena.rs", "an allocator"),
+    ("guest-kv/src/export.rs", "it names a custom section"),
     ("host/env/src/memory.rs", "it calls a C function of the allocator"),
     (
         "host/runtime/src/engine/cache.rs",

@@ -1,8 +1,9 @@
 //! The plan that `machine deploy` prints before it asks. What was not checked is named as such.
 
+use instar_config::logging::one_line;
 use proto::instar::v1::{Component, Machines, ShadowReport};
 
-use super::machines::{dry_run_text, migration_cost};
+use super::machines::{dry_run_text, migration_cost, own_rules};
 use super::shadow;
 use crate::go;
 
@@ -17,6 +18,16 @@ pub fn text(machines: &Machines, digest: &[u8], comparisons: &[(String, ShadowRe
     if machines.rolled_back.as_ref().is_some_and(|it| it.machine == digest) {
         lines.extend(machines.automatic_rollback().map(|it| format!("warning: {it}")));
     }
+    if !component.is_own() {
+        lines.extend(own_rules(machines).map(|it| format!("warning: {it}")));
+    } else if !component.outdated_library.is_empty() {
+        lines.push(format!("warning: it is {}", one_line(&component.outdated_library)));
+    }
+    for voter in machines.component(&machines.active).iter().flat_map(|it| &it.voters) {
+        if component.voters.iter().all(|it| it.member_id != voter.member_id) {
+            lines.push(format!("warning: member {:x} is left out; it switches when it catches up, or stalls if it cannot", voter.member_id));
+        }
+    }
     lines.push(match component.dry_run() {
         Some(dry_run) => dry_run_text(dry_run),
         None if is_guarded => "dry run: none was made".to_owned(),
@@ -28,6 +39,12 @@ pub fn text(machines: &Machines, digest: &[u8], comparisons: &[(String, ShadowRe
     lines.extend(comparisons.iter().map(|(source, report)| differences(source, report)));
     let migration = migration(machines, component);
     lines.push(format!("migration: {}", migration.as_deref().unwrap_or("none")));
+    if migration.is_some() {
+        lines.push(match component.dry_run().and_then(|it| it.migration_load) {
+            Some(load) => format!("trial: {load}"),
+            None => "trial: no member reports requests during and after the migration".to_owned(),
+        });
+    }
     let keeps_previous = is_guarded && machines.on_probation;
     let target = if keeps_previous { &machines.previous } else { &machines.active };
     lines.push(if target == digest {

@@ -1,8 +1,11 @@
 //! Text and JSON output for state machines. Digests are printed in the form that commands accept.
 
 use instar_config::logging::one_line;
+use instar_config::machine_library::UPDATE_ADVICE;
 use proto::instar::v1::dry_run::Status;
-use proto::instar::v1::{Component, DryRun, Machines, Migration, Readiness, Rehearsal, RolledBack};
+use proto::instar::v1::{
+    Component, DryRun, Machines, Migration, MigrationLoad, Readiness, Rehearsal, RolledBack,
+};
 
 use super::json_object::{Object, array};
 
@@ -48,6 +51,9 @@ pub fn text(machines: &Machines) -> String {
         lines.extend(details(machines, component).iter().map(|detail| format!("  {detail}")));
     }
     lines.extend(machines.automatic_rollback());
+    if !machines.request_failure.is_empty() {
+        lines.push(format!("the active one has failed on {}", one_line(&machines.request_failure)));
+    }
     if !machines.maintenance_failure.is_empty() {
         lines.push(format!(
             "maintenance fails: {}; try `instarctl machine repair`",
@@ -72,6 +78,17 @@ pub fn text(machines: &Machines) -> String {
     super::joined(&lines)
 }
 
+/// Says what a built-in state machine would drop, if an author's is active.
+pub fn own_rules(machines: &Machines) -> Option<String> {
+    if !machines.is_own_active() {
+        return None;
+    }
+    Some(format!(
+        "{} is your own state machine, and a built-in one drops all its rules; to keep them, {UPDATE_ADVICE}",
+        machines.title(&machines.active)
+    ))
+}
+
 /// The lines under a component.
 fn details(machines: &Machines, component: &Component) -> Vec<String> {
     let Component { digest, voters, obstacle, .. } = component;
@@ -79,6 +96,11 @@ fn details(machines: &Machines, component: &Component) -> Vec<String> {
     let is_active = *digest == machines.active;
     if is_active && machines.on_probation {
         lines.push("on probation, until `machine finalise` or `machine rollback`".to_owned());
+    }
+    if is_active && !component.outdated_library.is_empty() {
+        lines.push(format!("{}: {UPDATE_ADVICE}", one_line(&component.outdated_library)));
+    } else if !component.library.is_empty() {
+        lines.push(format!("built on the library {}", one_line(&component.library)));
     }
     if !obstacle.is_empty() {
         lines.push(format!("it cannot take over: {obstacle}"));
@@ -94,6 +116,7 @@ fn details(machines: &Machines, component: &Component) -> Vec<String> {
     match component.dry_run() {
         Some(dry_run) => {
             lines.push(dry_run_text(dry_run));
+            lines.extend(dry_run.migration_load.map(|it| it.to_string()));
             if dry_run.status() == Status::Skipped {
                 return lines;
             }
@@ -162,6 +185,8 @@ pub fn json(machines: &Machines) -> String {
             .raw("received_bytes", component.received_bytes)
             .quoted("state", role(machines, component))
             .quoted("obstacle", &component.obstacle)
+            .quoted("library", &component.library)
+            .quoted("outdated_library", &component.outdated_library)
             .raw("rehearsed_alike", matching_dry_runs(component))
             .raw("voters", array(component.voters.iter().map(voter_json).collect()))
             .end()
@@ -178,6 +203,7 @@ pub fn json(machines: &Machines) -> String {
         .raw("migration", or_null(machines.migration.as_ref().map(migration_json)))
         .raw("rolled_back", or_null(machines.rolled_back.as_ref().map(rollback_json)))
         .quoted("maintenance_failure", &machines.maintenance_failure)
+        .quoted("request_failure", &machines.request_failure)
         .raw("components", array(machines.components.iter().map(component).collect()))
         .end()
 }
@@ -211,6 +237,19 @@ fn dry_run_json(dry_run: &DryRun) -> String {
         .raw("transactions", dry_run.transactions)
         .raw("deletes", dry_run.deletes)
         .raw("growth_bytes", dry_run.growth_bytes)
+        .raw("migration_load", or_null(dry_run.migration_load.map(load_json)))
+        .end()
+}
+
+fn load_json(load: MigrationLoad) -> String {
+    let [during, after] = [load.during, load.after].map(|requests| {
+        let requests = requests.unwrap_or_default();
+        Object::new().raw("generated", requests.generated).raw("recent", requests.recent).end()
+    });
+    Object::new()
+        .raw("during", during)
+        .raw("after", after)
+        .raw("compaction_steps", load.compaction_steps)
         .end()
 }
 

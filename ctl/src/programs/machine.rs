@@ -35,6 +35,12 @@ const FROM_ARCHIVE: Flag = flag(
     "also compare it with the active state machine on the requests in the archive at this URL",
 );
 const SINCE: Flag = flag("since", Kind::Duration, "1h0m0s", "how far back --from-archive begins");
+const WITHOUT_MEMBER: Flag = flag(
+    "without-member",
+    Kind::List,
+    "",
+    "do not wait for these voters, by name or ID; each switches when it catches up",
+);
 const YES: Flag = flag("yes", Kind::Bool, "", "do not ask for confirmation").short('y');
 
 const TEST: Command = Command::new(
@@ -71,11 +77,15 @@ const DEPLOY: Command = Command::new(
 )
 .examples(&[
     ("instarctl machine deploy", "deploy the project in this directory"),
-    ("instarctl machine deploy --built-in --finalise", "upgrade to the binary's own state machine"),
+    (
+        "instarctl machine deploy --built-in --finalise",
+        "upgrade a cluster that runs the built-in state machine",
+    ),
 ])
 .flags(&[
     BUILT_IN,
     YES,
+    WITHOUT_MEMBER,
     flag(
         "shadow",
         Kind::Duration,
@@ -116,6 +126,8 @@ pub const MACHINE: Command = Command::new(
 .children(&[
     Command::new("new", "<name>", "Creates a state machine project in a new directory")
         .run(|invocation| Box::pin(async move { machine::project::new(&invocation) })),
+    Command::new("update", "", "Brings the project in this directory to this release's library")
+        .run(|invocation| Box::pin(async move { machine::project::update(&invocation) })),
     TEST,
     Command::new("build", "", "Builds the project in this directory into <name>.wasm")
         .run(|invocation| Box::pin(async move { machine::project::build(&invocation) })),
@@ -137,16 +149,19 @@ pub const MACHINE: Command = Command::new(
         "<digest> [options]",
         "Waits until every voter can run a state machine, and has ended its dry run",
     )
-    .flags(&[flag(
-        "shadow",
-        Kind::Duration,
-        "0s",
-        "then shadow the active state machine on one member for this long, and compare \
+    .flags(&[
+        WITHOUT_MEMBER,
+        flag(
+            "shadow",
+            Kind::Duration,
+            "0s",
+            "then shadow the active state machine on one member for this long, and compare \
                  results",
-    )])
+        ),
+    ])
     .run(|invocation| Box::pin(machine::prepare(invocation))),
     Command::new("activate", "<digest> [options]", "Switches to another state machine")
-        .flags(&[EXPECT])
+        .flags(&[EXPECT, WITHOUT_MEMBER])
         .run(|invocation| Box::pin(machine::activate(invocation))),
     Command::new("rollback", "[options]", "Switches back to the previous state machine")
         .flags(&[EXPECT])

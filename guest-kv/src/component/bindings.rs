@@ -982,6 +982,45 @@ pub mod instar {
                         .finish()
                 }
             }
+            /// The number of rows that a range had at a revision.
+            #[repr(C)]
+            #[derive(Clone, Copy)]
+            pub struct PastCount {
+                pub revision: u64,
+                pub rows: u64,
+            }
+            impl ::core::fmt::Debug for PastCount {
+                fn fmt(
+                    &self,
+                    f: &mut ::core::fmt::Formatter<'_>,
+                ) -> ::core::fmt::Result {
+                    f.debug_struct("PastCount")
+                        .field("revision", &self.revision)
+                        .field("rows", &self.rows)
+                        .finish()
+                }
+            }
+            /// The CRC-32C of the keys and values with which a range begins.
+            #[derive(Clone)]
+            pub struct RangeChecksum {
+                pub crc: u32,
+                /// The size of those keys and values.
+                pub bytes: u64,
+                /// The key of the range's first row that it does not cover.
+                pub next: Option<_rt::Vec<u8>>,
+            }
+            impl ::core::fmt::Debug for RangeChecksum {
+                fn fmt(
+                    &self,
+                    f: &mut ::core::fmt::Formatter<'_>,
+                ) -> ::core::fmt::Result {
+                    f.debug_struct("RangeChecksum")
+                        .field("crc", &self.crc)
+                        .field("bytes", &self.bytes)
+                        .field("next", &self.next)
+                        .finish()
+                }
+            }
             #[allow(unused_unsafe, clippy::all)]
             /// Returns the value of a key, or none if the row does not exist. An empty key traps.
             #[allow(async_fn_in_trait)]
@@ -1003,7 +1042,7 @@ pub mod instar {
                     let len0 = vec0.len();
                     let ptr1 = ret_area.0.as_mut_ptr().cast::<u8>();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:machine/tables@2.0.0")]
+                    #[link(wasm_import_module = "instar:machine/tables@3.0.0")]
                     unsafe extern "C" {
                         #[link_name = "get"]
                         fn wit_import2(_: i32, _: *mut u8, _: usize, _: *mut u8);
@@ -1051,32 +1090,6 @@ pub mod instar {
             /// - The host ends a page early once its rows exceed 1 MiB, but always includes the first row.
             ///   To continue, pass the last key plus a zero byte as the next `start` or, in reverse, the
             ///   last key as the next `end`.
-            ///
-            /// Counts at past revisions. One form of inverted range asks how many rows a range of a derived
-            /// table had at a revision. (It is not a function of its own, so that the machine also loads on
-            /// hosts that lack it.) `limit` is 0, `end` is one zero byte, and `start` consists of the ASCII
-            /// text `instar:count-at`, the revision (u64), the length of the range's start (u32), the start
-            /// and the end. Numbers are little-endian, and the cost in fuel is fixed.
-            ///
-            /// - If the page has a row, its key is a revision and its value the count then (a u64 each).
-            ///   That is the lowest revision, from the requested one on, for which the host knows the
-            ///   count. It knows recent revisions at which it finished a batch of entries.
-            /// - The page may always be empty. It is empty outside `query`, in a query for a module, and
-            ///   for a durable table.
-            /// - Members know different revisions. A machine may use the result to save work, but its
-            ///   response must be the same whatever the result.
-            ///
-            /// Checksums. From the environment `instar/10` on, `start` may be the ASCII text `instar:checksum`, a
-            /// number of rows, a number of bytes, the length of a range's start (a little-endian u32 each), the
-            /// start and the end, with `limit` 0 and `end` one zero byte. The host hashes the keys and values of
-            /// the range's first rows with CRC-32C, until it has that many rows or bytes; at most 65,536 rows and
-            /// 16 MiB. The page has one row. Its key is the CRC (u32) and the number of hashed bytes (u64), and
-            /// its value is the next key of the range, or empty. It costs as much fuel as scanning those rows, but
-            /// the host need not read large values. In earlier environments the page is empty.
-            ///
-            /// Compact outcomes. With `limit` 0, `end` one zero byte and `start` the ASCII text
-            /// `instar:compact-outcomes`, the page has a row if the current entry's outcome may be compact,
-            /// as `README.md` specifies. The result is the same on every member.
             #[allow(async_fn_in_trait)]
             pub fn scan(
                 table: Table,
@@ -1105,7 +1118,7 @@ pub mod instar {
                     let len1 = vec1.len();
                     let ptr2 = ret_area.0.as_mut_ptr().cast::<u8>();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:machine/tables@2.0.0")]
+                    #[link(wasm_import_module = "instar:machine/tables@3.0.0")]
                     unsafe extern "C" {
                         #[link_name = "scan"]
                         fn wit_import3(
@@ -1175,7 +1188,7 @@ pub mod instar {
                     let ptr1 = vec1.as_ptr().cast::<u8>();
                     let len1 = vec1.len();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:machine/tables@2.0.0")]
+                    #[link(wasm_import_module = "instar:machine/tables@3.0.0")]
                     unsafe extern "C" {
                         #[link_name = "count"]
                         fn wit_import2(
@@ -1207,6 +1220,184 @@ pub mod instar {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
+            /// Counts the rows that a range of a derived table had at `revision`, or else at the first later
+            /// revision for which the host knows the count. It knows recent revisions at which it finished a
+            /// batch of entries. The cost in fuel does not depend on the count.
+            ///
+            /// - The result may always be none. It is none outside `query`, in a query for a module, and for
+            ///   a durable table.
+            /// - Members know different revisions. A machine may use the result to save work, but its
+            ///   response must be the same whatever the result.
+            #[allow(async_fn_in_trait)]
+            pub fn count_at(
+                table: Table,
+                start: &[u8],
+                end: &[u8],
+                revision: u64,
+            ) -> Option<PastCount> {
+                unsafe {
+                    #[repr(align(8))]
+                    struct RetArea([::core::mem::MaybeUninit<u8>; 24]);
+                    let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 24]);
+                    let vec0 = start;
+                    let ptr0 = vec0.as_ptr().cast::<u8>();
+                    let len0 = vec0.len();
+                    let vec1 = end;
+                    let ptr1 = vec1.as_ptr().cast::<u8>();
+                    let len1 = vec1.len();
+                    let ptr2 = ret_area.0.as_mut_ptr().cast::<u8>();
+                    #[cfg(target_arch = "wasm32")]
+                    #[link(wasm_import_module = "instar:machine/tables@3.0.0")]
+                    unsafe extern "C" {
+                        #[link_name = "count-at"]
+                        fn wit_import3(
+                            _: i32,
+                            _: *mut u8,
+                            _: usize,
+                            _: *mut u8,
+                            _: usize,
+                            _: i64,
+                            _: *mut u8,
+                        );
+                    }
+                    #[cfg(not(target_arch = "wasm32"))]
+                    unsafe extern "C" fn wit_import3(
+                        _: i32,
+                        _: *mut u8,
+                        _: usize,
+                        _: *mut u8,
+                        _: usize,
+                        _: i64,
+                        _: *mut u8,
+                    ) {
+                        unreachable!()
+                    }
+                    wit_import3(
+                        _rt::as_i32(table),
+                        ptr0.cast_mut(),
+                        len0,
+                        ptr1.cast_mut(),
+                        len1,
+                        _rt::as_i64(&revision),
+                        ptr2,
+                    );
+                    let l4 = i32::from(*ptr2.add(0).cast::<u8>());
+                    let result7 = match l4 {
+                        0 => None,
+                        1 => {
+                            let e = {
+                                let l5 = *ptr2.add(8).cast::<i64>();
+                                let l6 = *ptr2.add(16).cast::<i64>();
+                                PastCount {
+                                    revision: l5 as u64,
+                                    rows: l6 as u64,
+                                }
+                            };
+                            Some(e)
+                        }
+                        _ => _rt::invalid_enum_discriminant(),
+                    };
+                    result7
+                }
+            }
+            #[allow(unused_unsafe, clippy::all)]
+            /// Hashes the first rows of a range, defined as in `scan`, until it has `rows` of them or `bytes`;
+            /// at most 65,536 rows and 16 MiB. It costs as much fuel as scanning those rows, but the host need
+            /// not read large values.
+            #[allow(async_fn_in_trait)]
+            pub fn checksum(
+                table: Table,
+                start: &[u8],
+                end: &[u8],
+                rows: u32,
+                bytes: u32,
+            ) -> RangeChecksum {
+                unsafe {
+                    #[repr(align(8))]
+                    struct RetArea(
+                        [::core::mem::MaybeUninit<
+                            u8,
+                        >; 24 + 2 * ::core::mem::size_of::<*const u8>()],
+                    );
+                    let mut ret_area = RetArea(
+                        [::core::mem::MaybeUninit::uninit(); 24
+                            + 2 * ::core::mem::size_of::<*const u8>()],
+                    );
+                    let vec0 = start;
+                    let ptr0 = vec0.as_ptr().cast::<u8>();
+                    let len0 = vec0.len();
+                    let vec1 = end;
+                    let ptr1 = vec1.as_ptr().cast::<u8>();
+                    let len1 = vec1.len();
+                    let ptr2 = ret_area.0.as_mut_ptr().cast::<u8>();
+                    #[cfg(target_arch = "wasm32")]
+                    #[link(wasm_import_module = "instar:machine/tables@3.0.0")]
+                    unsafe extern "C" {
+                        #[link_name = "checksum"]
+                        fn wit_import3(
+                            _: i32,
+                            _: *mut u8,
+                            _: usize,
+                            _: *mut u8,
+                            _: usize,
+                            _: i32,
+                            _: i32,
+                            _: *mut u8,
+                        );
+                    }
+                    #[cfg(not(target_arch = "wasm32"))]
+                    unsafe extern "C" fn wit_import3(
+                        _: i32,
+                        _: *mut u8,
+                        _: usize,
+                        _: *mut u8,
+                        _: usize,
+                        _: i32,
+                        _: i32,
+                        _: *mut u8,
+                    ) {
+                        unreachable!()
+                    }
+                    wit_import3(
+                        _rt::as_i32(table),
+                        ptr0.cast_mut(),
+                        len0,
+                        ptr1.cast_mut(),
+                        len1,
+                        _rt::as_i32(&rows),
+                        _rt::as_i32(&bytes),
+                        ptr2,
+                    );
+                    let l4 = *ptr2.add(0).cast::<i32>();
+                    let l5 = *ptr2.add(8).cast::<i64>();
+                    let l6 = i32::from(*ptr2.add(16).cast::<u8>());
+                    let result10 = RangeChecksum {
+                        crc: l4 as u32,
+                        bytes: l5 as u64,
+                        next: match l6 {
+                            0 => None,
+                            1 => {
+                                let e = {
+                                    let l7 = *ptr2
+                                        .add(16 + 1 * ::core::mem::size_of::<*const u8>())
+                                        .cast::<*mut u8>();
+                                    let l8 = *ptr2
+                                        .add(16 + 2 * ::core::mem::size_of::<*const u8>())
+                                        .cast::<usize>();
+                                    let len9 = l8;
+                                    <_ as From<
+                                        _rt::Vec<_>,
+                                    >>::from(_rt::Vec::from_raw_parts(l7.cast(), len9, len9))
+                                };
+                                Some(e)
+                            }
+                            _ => _rt::invalid_enum_discriminant(),
+                        },
+                    };
+                    result10
+                }
+            }
+            #[allow(unused_unsafe, clippy::all)]
             /// Inserts or overwrites a row. An empty key traps; an empty value is allowed.
             #[allow(async_fn_in_trait)]
             pub fn put(table: Table, key: &[u8], value: &[u8]) -> () {
@@ -1218,7 +1409,7 @@ pub mod instar {
                     let ptr1 = vec1.as_ptr().cast::<u8>();
                     let len1 = vec1.len();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:machine/tables@2.0.0")]
+                    #[link(wasm_import_module = "instar:machine/tables@3.0.0")]
                     unsafe extern "C" {
                         #[link_name = "put"]
                         fn wit_import2(
@@ -1257,7 +1448,7 @@ pub mod instar {
                     let ptr0 = vec0.as_ptr().cast::<u8>();
                     let len0 = vec0.len();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:machine/tables@2.0.0")]
+                    #[link(wasm_import_module = "instar:machine/tables@3.0.0")]
                     unsafe extern "C" {
                         #[link_name = "delete"]
                         fn wit_import1(_: i32, _: *mut u8, _: usize);
@@ -1281,7 +1472,7 @@ pub mod instar {
                     let ptr1 = vec1.as_ptr().cast::<u8>();
                     let len1 = vec1.len();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:machine/tables@2.0.0")]
+                    #[link(wasm_import_module = "instar:machine/tables@3.0.0")]
                     unsafe extern "C" {
                         #[link_name = "delete-range"]
                         fn wit_import2(
@@ -1326,7 +1517,7 @@ pub mod instar {
                     let ptr0 = vec0.as_ptr().cast::<u8>();
                     let len0 = vec0.len();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:machine/tables@2.0.0")]
+                    #[link(wasm_import_module = "instar:machine/tables@3.0.0")]
                     unsafe extern "C" {
                         #[link_name = "write"]
                         fn wit_import1(_: *mut u8, _: usize);
@@ -1358,7 +1549,7 @@ pub mod instar {
                     let ptr0 = vec0.as_ptr().cast::<u8>();
                     let len0 = vec0.len();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:machine/answer@2.0.0")]
+                    #[link(wasm_import_module = "instar:machine/answer@3.0.0")]
                     unsafe extern "C" {
                         #[link_name = "append"]
                         fn wit_import1(_: *mut u8, _: usize);
@@ -1388,7 +1579,7 @@ pub mod instar {
                     let ptr0 = vec0.as_ptr().cast::<u8>();
                     let len0 = vec0.len();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:machine/answer@2.0.0")]
+                    #[link(wasm_import_module = "instar:machine/answer@3.0.0")]
                     unsafe extern "C" {
                         #[link_name = "append-rows"]
                         fn wit_import1(_: i32, _: *mut u8, _: usize, _: i32, _: i32);
@@ -1418,7 +1609,7 @@ pub mod instar {
             pub fn length() -> u64 {
                 unsafe {
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:machine/answer@2.0.0")]
+                    #[link(wasm_import_module = "instar:machine/answer@3.0.0")]
                     unsafe extern "C" {
                         #[link_name = "length"]
                         fn wit_import0() -> i64;
@@ -1432,7 +1623,7 @@ pub mod instar {
                 }
             }
         }
-        /// Supplies committed commands to `apply`. Only `apply` may call it.
+        /// Supplies committed commands to `apply`. Only `apply` may take and complete entries.
         #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
         pub mod entries {
             #[used]
@@ -1533,6 +1724,26 @@ pub mod instar {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
+            /// Whether an outcome may be compact, as `wit/README.md` specifies. It is true in `apply` from the
+            /// environment `wasmtime-48/8` on, and false in any other call.
+            #[allow(async_fn_in_trait)]
+            pub fn has_compact_outcomes() -> bool {
+                unsafe {
+                    #[cfg(target_arch = "wasm32")]
+                    #[link(wasm_import_module = "instar:machine/entries@3.0.0")]
+                    unsafe extern "C" {
+                        #[link_name = "has-compact-outcomes"]
+                        fn wit_import0() -> i32;
+                    }
+                    #[cfg(not(target_arch = "wasm32"))]
+                    unsafe extern "C" fn wit_import0() -> i32 {
+                        unreachable!()
+                    }
+                    let ret = wit_import0();
+                    _rt::bool_lift(ret as u8)
+                }
+            }
+            #[allow(unused_unsafe, clippy::all)]
             /// Completes the current entry with `outcome` and returns the next one, which gets a fresh
             /// budget. Blocks until an entry is available, and may never return: the host then drops the
             /// instance and its memory, and gives the next entry to another instance. `changes` is written,
@@ -1603,7 +1814,7 @@ pub mod instar {
                     }
                     let ptr9 = ret_area.0.as_mut_ptr().cast::<u8>();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:machine/entries@2.0.0")]
+                    #[link(wasm_import_module = "instar:machine/entries@3.0.0")]
                     unsafe extern "C" {
                         #[link_name = "next"]
                         fn wit_import10(
@@ -1692,7 +1903,7 @@ pub mod instar {
                     );
                     let ptr0 = ret_area.0.as_mut_ptr().cast::<u8>();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:machine/entries@2.0.0")]
+                    #[link(wasm_import_module = "instar:machine/entries@3.0.0")]
                     unsafe extern "C" {
                         #[link_name = "begin"]
                         fn wit_import1(_: *mut u8);
@@ -1737,7 +1948,7 @@ pub mod instar {
                     let ptr0 = vec0.as_ptr().cast::<u8>();
                     let len0 = vec0.len();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:machine/entries@2.0.0")]
+                    #[link(wasm_import_module = "instar:machine/entries@3.0.0")]
                     unsafe extern "C" {
                         #[link_name = "end"]
                         fn wit_import1(_: *mut u8, _: usize);
@@ -1800,7 +2011,7 @@ pub mod instar {
                     let ptr0 = vec0.as_ptr().cast::<u8>();
                     let len0 = vec0.len();
                     #[cfg(target_arch = "wasm32")]
-                    #[link(wasm_import_module = "instar:machine/log@2.0.0")]
+                    #[link(wasm_import_module = "instar:machine/log@3.0.0")]
                     unsafe extern "C" {
                         #[link_name = "write"]
                         fn wit_import1(_: i32, _: *mut u8, _: usize);
@@ -1896,7 +2107,6 @@ mod _rt {
             val != 0
         }
     }
-    pub use alloc_crate::string::String;
     pub fn as_i64<T: AsI64>(t: T) -> i64 {
         t.as_i64()
     }
@@ -1920,6 +2130,7 @@ mod _rt {
             self as i64
         }
     }
+    pub use alloc_crate::string::String;
     pub use alloc_crate::alloc;
     #[cfg(target_arch = "wasm32")]
     pub fn run_ctors_once() {
@@ -1964,51 +2175,55 @@ macro_rules! __export_machine_impl {
         $($path_to_types_root)*:: __export_world_machine_cabi!($ty with_types_in
         $($path_to_types_root)*); const _ : () = { #[rustfmt::skip] #[cfg(target_arch =
         "wasm32")] #[unsafe (link_section =
-        "component-type:wit-bindgen:0.60.0:instar:machine@2.0.0:machine:imports and exports")]
+        "component-type:wit-bindgen:0.60.0:instar:machine@3.0.0:machine:imports and exports")]
         #[doc(hidden)] #[allow(clippy::octal_escapes)] pub static
-        __WIT_BINDGEN_COMPONENT_TYPE : [u8; 1688] = *
+        __WIT_BINDGEN_COMPONENT_TYPE : [u8; 1894] = *
         b"\
-\0asm\x0d\0\x01\0\0\x19\x16wit-component-encoding\x04\0\x07\x9a\x0c\x01A\x02\x01\
-A=\x01B\x13\x01y\x04\0\x05table\x03\0\0\x01p}\x01r\x02\x04rows\x02\x04more\x7f\x04\
-\0\x04page\x03\0\x03\x01k\x02\x01@\x02\x05table\x01\x03key\x02\0\x05\x04\0\x03ge\
-t\x01\x06\x01@\x05\x05table\x01\x05start\x02\x03end\x02\x05limity\x07reverse\x7f\
-\0\x04\x04\0\x04scan\x01\x07\x01@\x03\x05table\x01\x05start\x02\x03end\x02\0w\x04\
-\0\x05count\x01\x08\x01@\x03\x05table\x01\x03key\x02\x05value\x02\x01\0\x04\0\x03\
-put\x01\x09\x01@\x02\x05table\x01\x03key\x02\x01\0\x04\0\x06delete\x01\x0a\x04\0\
-\x0cdelete-range\x01\x08\x01@\x01\x07changes\x02\x01\0\x04\0\x05write\x01\x0b\x03\
-\0\x1binstar:machine/tables@2.0.0\x05\0\x02\x03\0\0\x05table\x01B\x09\x02\x03\x02\
+\0asm\x0d\0\x01\0\0\x19\x16wit-component-encoding\x04\0\x07\xe8\x0d\x01A\x02\x01\
+A=\x01B\x1c\x01y\x04\0\x05table\x03\0\0\x01p}\x01r\x02\x04rows\x02\x04more\x7f\x04\
+\0\x04page\x03\0\x03\x01r\x02\x08revisionw\x04rowsw\x04\0\x0apast-count\x03\0\x05\
+\x01k\x02\x01r\x03\x03crcy\x05bytesw\x04next\x07\x04\0\x0erange-checksum\x03\0\x08\
+\x01@\x02\x05table\x01\x03key\x02\0\x07\x04\0\x03get\x01\x0a\x01@\x05\x05table\x01\
+\x05start\x02\x03end\x02\x05limity\x07reverse\x7f\0\x04\x04\0\x04scan\x01\x0b\x01\
+@\x03\x05table\x01\x05start\x02\x03end\x02\0w\x04\0\x05count\x01\x0c\x01k\x06\x01\
+@\x04\x05table\x01\x05start\x02\x03end\x02\x08revisionw\0\x0d\x04\0\x08count-at\x01\
+\x0e\x01@\x05\x05table\x01\x05start\x02\x03end\x02\x04rowsy\x05bytesy\0\x09\x04\0\
+\x08checksum\x01\x0f\x01@\x03\x05table\x01\x03key\x02\x05value\x02\x01\0\x04\0\x03\
+put\x01\x10\x01@\x02\x05table\x01\x03key\x02\x01\0\x04\0\x06delete\x01\x11\x04\0\
+\x0cdelete-range\x01\x0c\x01@\x01\x07changes\x02\x01\0\x04\0\x05write\x01\x12\x03\
+\0\x1binstar:machine/tables@3.0.0\x05\0\x02\x03\0\0\x05table\x01B\x09\x02\x03\x02\
 \x01\x01\x04\0\x05table\x03\0\0\x01p}\x01@\x01\x05bytes\x02\x01\0\x04\0\x06appen\
 d\x01\x03\x01@\x04\x05table\x01\x04keys\x02\x0akey-lengthy\x05fieldy\x01\0\x04\0\
 \x0bappend-rows\x01\x04\x01@\0\0w\x04\0\x06length\x01\x05\x03\0\x1binstar:machin\
-e/answer@2.0.0\x05\x02\x01B\x13\x02\x03\x02\x01\x01\x04\0\x05table\x03\0\0\x01p}\
+e/answer@3.0.0\x05\x02\x01B\x15\x02\x03\x02\x01\x01\x04\0\x05table\x03\0\0\x01p}\
 \x01r\x03\x05indexw\x07time-msw\x07command\x02\x04\0\x05entry\x03\0\x03\x01r\x02\
 \x04codey\x07messages\x04\0\x09rejection\x03\0\x05\x01r\x02\x05table\x01\x03key\x02\
 \x04\0\x03row\x03\0\x07\x01j\x01\x02\x01\x06\x01p\x08\x01r\x04\x08response\x09\x08\
-revisionw\x06events\x0a\x0ctask-pending\x7f\x04\0\x07outcome\x03\0\x0b\x01@\x02\x07\
-changes\x02\x07outcome\x0c\0\x04\x04\0\x04next\x01\x0d\x01@\0\0\x02\x04\0\x05beg\
-in\x01\x0e\x01@\x01\x08outcomes\x02\x01\0\x04\0\x03end\x01\x0f\x03\0\x1cinstar:m\
-achine/entries@2.0.0\x05\x03\x01B\x04\x01m\x04\x05debug\x04info\x04warn\x05error\
-\x04\0\x05level\x03\0\0\x01@\x02\x05level\x01\x07messages\x01\0\x04\0\x05write\x01\
-\x02\x03\0\x18instar:machine/log@2.0.0\x05\x04\x03\0\x05table\x03\0\x01\x02\x03\0\
-\x02\x05entry\x03\0\x05entry\x03\0\x06\x02\x03\0\x02\x07outcome\x03\0\x07outcome\
-\x03\0\x08\x02\x03\0\x02\x09rejection\x03\0\x09rejection\x03\0\x0a\x02\x03\0\x02\
-\x03row\x03\0\x03row\x03\0\x0c\x01m\x02\x07durable\x07derived\x03\0\x0atable-kin\
-d\x03\0\x0e\x01r\x03\x05table\x05\x04names\x04kind\x0f\x03\0\x11table-descriptio\
-n\x03\0\x10\x01p\x11\x01r\x04\x04names\x07versions\x0eschema-versiony\x06tables\x12\
-\x03\0\x0bdescription\x03\0\x13\x01m\x03\x05write\x04read\x0alocal-read\x03\0\x05\
-route\x03\0\x15\x01r\x02\x05route\x16\x05heavy\x7f\x03\0\x09admission\x03\0\x17\x01\
-r\x01\x0aoperationsy\x03\0\x0erequest-limits\x03\0\x19\x01p}\x01k\x1b\x01r\x02\x08\
-revisionw\x04next\x1c\x03\0\x08answered\x03\0\x1d\x01q\x02\x04more\x01\x1b\0\x04\
-done\0\0\x03\0\x08progress\x03\0\x1f\x01r\x03\x04names\x04helps\x05valuex\x03\0\x06\
-figure\x03\0!\x01@\0\0\x14\x04\0\x08describe\x01#\x01j\x01\x18\x01\x0b\x01@\x02\x07\
-request\x1b\x06limits\x1a\0$\x04\0\x05admit\x01%\x01@\x01\x05first\x07\x01\0\x04\
-\0\x05apply\x01&\x01j\x01\x1e\x01\x0b\x01@\x01\x07request\x1b\0'\x04\0\x05query\x01\
-(\x01p\"\x01@\0\0)\x04\0\x07figures\x01*\x01@\0\0\x1c\x04\0\x09next-task\x01+\x01\
-@\x01\x06cursor\x1b\0\x20\x04\0\x07rebuild\x01,\x01j\x01\x20\x01s\x01@\x02\x0bfr\
-om-schemay\x06cursor\x1b\0-\x04\0\x07migrate\x01.\x01@\x01\x06cursor\x1b\0-\x04\0\
-\x05check\x01/\x04\0\x1cinstar:machine/machine@2.0.0\x04\0\x0b\x0d\x01\0\x07mach\
-ine\x03\0\0\0G\x09producers\x01\x0cprocessed-by\x02\x0dwit-component\x070.254.2\x10\
-wit-bindgen-rust\x060.60.0";
+revisionw\x06events\x0a\x0ctask-pending\x7f\x04\0\x07outcome\x03\0\x0b\x01@\0\0\x7f\
+\x04\0\x14has-compact-outcomes\x01\x0d\x01@\x02\x07changes\x02\x07outcome\x0c\0\x04\
+\x04\0\x04next\x01\x0e\x01@\0\0\x02\x04\0\x05begin\x01\x0f\x01@\x01\x08outcomes\x02\
+\x01\0\x04\0\x03end\x01\x10\x03\0\x1cinstar:machine/entries@3.0.0\x05\x03\x01B\x04\
+\x01m\x04\x05debug\x04info\x04warn\x05error\x04\0\x05level\x03\0\0\x01@\x02\x05l\
+evel\x01\x07messages\x01\0\x04\0\x05write\x01\x02\x03\0\x18instar:machine/log@3.\
+0.0\x05\x04\x03\0\x05table\x03\0\x01\x02\x03\0\x02\x05entry\x03\0\x05entry\x03\0\
+\x06\x02\x03\0\x02\x07outcome\x03\0\x07outcome\x03\0\x08\x02\x03\0\x02\x09reject\
+ion\x03\0\x09rejection\x03\0\x0a\x02\x03\0\x02\x03row\x03\0\x03row\x03\0\x0c\x01\
+m\x02\x07durable\x07derived\x03\0\x0atable-kind\x03\0\x0e\x01r\x03\x05table\x05\x04\
+names\x04kind\x0f\x03\0\x11table-description\x03\0\x10\x01p\x11\x01r\x04\x04name\
+s\x07versions\x0eschema-versiony\x06tables\x12\x03\0\x0bdescription\x03\0\x13\x01\
+m\x03\x05write\x04read\x0alocal-read\x03\0\x05route\x03\0\x15\x01r\x02\x05route\x16\
+\x05heavy\x7f\x03\0\x09admission\x03\0\x17\x01r\x01\x0aoperationsy\x03\0\x0erequ\
+est-limits\x03\0\x19\x01p}\x01k\x1b\x01r\x02\x08revisionw\x04next\x1c\x03\0\x08a\
+nswered\x03\0\x1d\x01q\x02\x04more\x01\x1b\0\x04done\0\0\x03\0\x08progress\x03\0\
+\x1f\x01r\x03\x04names\x04helps\x05valuex\x03\0\x06figure\x03\0!\x01@\0\0\x14\x04\
+\0\x08describe\x01#\x01j\x01\x18\x01\x0b\x01@\x02\x07request\x1b\x06limits\x1a\0\
+$\x04\0\x05admit\x01%\x01@\x01\x05first\x07\x01\0\x04\0\x05apply\x01&\x01j\x01\x1e\
+\x01\x0b\x01@\x01\x07request\x1b\0'\x04\0\x05query\x01(\x01p\"\x01@\0\0)\x04\0\x07\
+figures\x01*\x01@\0\0\x1c\x04\0\x09next-task\x01+\x01@\x01\x06cursor\x1b\0\x20\x04\
+\0\x07rebuild\x01,\x01j\x01\x20\x01s\x01@\x02\x0bfrom-schemay\x06cursor\x1b\0-\x04\
+\0\x07migrate\x01.\x01@\x01\x06cursor\x1b\0-\x04\0\x05check\x01/\x04\0\x1cinstar\
+:machine/machine@3.0.0\x04\0\x0b\x0d\x01\0\x07machine\x03\0\0\0G\x09producers\x01\
+\x0cprocessed-by\x02\x0dwit-component\x070.254.2\x10wit-bindgen-rust\x060.60.0";
         };
     };
 }
@@ -2017,47 +2232,51 @@ pub use __export_machine_impl as export;
 #[rustfmt::skip]
 #[cfg(target_arch = "wasm32")]
 #[unsafe(
-    link_section = "component-type:wit-bindgen:0.60.0:instar:machine@2.0.0:machine-with-all-of-its-exports-removed:encoded world"
+    link_section = "component-type:wit-bindgen:0.60.0:instar:machine@3.0.0:machine-with-all-of-its-exports-removed:encoded world"
 )]
 #[doc(hidden)]
 #[allow(clippy::octal_escapes)]
-pub static __WIT_BINDGEN_COMPONENT_TYPE: [u8; 1513] = *b"\
-\0asm\x0d\0\x01\0\0\x19\x16wit-component-encoding\x04\0\x07\xcb\x0a\x01A\x02\x01\
-A'\x01B\x13\x01y\x04\0\x05table\x03\0\0\x01p}\x01r\x02\x04rows\x02\x04more\x7f\x04\
-\0\x04page\x03\0\x03\x01k\x02\x01@\x02\x05table\x01\x03key\x02\0\x05\x04\0\x03ge\
-t\x01\x06\x01@\x05\x05table\x01\x05start\x02\x03end\x02\x05limity\x07reverse\x7f\
-\0\x04\x04\0\x04scan\x01\x07\x01@\x03\x05table\x01\x05start\x02\x03end\x02\0w\x04\
-\0\x05count\x01\x08\x01@\x03\x05table\x01\x03key\x02\x05value\x02\x01\0\x04\0\x03\
-put\x01\x09\x01@\x02\x05table\x01\x03key\x02\x01\0\x04\0\x06delete\x01\x0a\x04\0\
-\x0cdelete-range\x01\x08\x01@\x01\x07changes\x02\x01\0\x04\0\x05write\x01\x0b\x03\
-\0\x1binstar:machine/tables@2.0.0\x05\0\x02\x03\0\0\x05table\x01B\x09\x02\x03\x02\
+pub static __WIT_BINDGEN_COMPONENT_TYPE: [u8; 1719] = *b"\
+\0asm\x0d\0\x01\0\0\x19\x16wit-component-encoding\x04\0\x07\x99\x0c\x01A\x02\x01\
+A'\x01B\x1c\x01y\x04\0\x05table\x03\0\0\x01p}\x01r\x02\x04rows\x02\x04more\x7f\x04\
+\0\x04page\x03\0\x03\x01r\x02\x08revisionw\x04rowsw\x04\0\x0apast-count\x03\0\x05\
+\x01k\x02\x01r\x03\x03crcy\x05bytesw\x04next\x07\x04\0\x0erange-checksum\x03\0\x08\
+\x01@\x02\x05table\x01\x03key\x02\0\x07\x04\0\x03get\x01\x0a\x01@\x05\x05table\x01\
+\x05start\x02\x03end\x02\x05limity\x07reverse\x7f\0\x04\x04\0\x04scan\x01\x0b\x01\
+@\x03\x05table\x01\x05start\x02\x03end\x02\0w\x04\0\x05count\x01\x0c\x01k\x06\x01\
+@\x04\x05table\x01\x05start\x02\x03end\x02\x08revisionw\0\x0d\x04\0\x08count-at\x01\
+\x0e\x01@\x05\x05table\x01\x05start\x02\x03end\x02\x04rowsy\x05bytesy\0\x09\x04\0\
+\x08checksum\x01\x0f\x01@\x03\x05table\x01\x03key\x02\x05value\x02\x01\0\x04\0\x03\
+put\x01\x10\x01@\x02\x05table\x01\x03key\x02\x01\0\x04\0\x06delete\x01\x11\x04\0\
+\x0cdelete-range\x01\x0c\x01@\x01\x07changes\x02\x01\0\x04\0\x05write\x01\x12\x03\
+\0\x1binstar:machine/tables@3.0.0\x05\0\x02\x03\0\0\x05table\x01B\x09\x02\x03\x02\
 \x01\x01\x04\0\x05table\x03\0\0\x01p}\x01@\x01\x05bytes\x02\x01\0\x04\0\x06appen\
 d\x01\x03\x01@\x04\x05table\x01\x04keys\x02\x0akey-lengthy\x05fieldy\x01\0\x04\0\
 \x0bappend-rows\x01\x04\x01@\0\0w\x04\0\x06length\x01\x05\x03\0\x1binstar:machin\
-e/answer@2.0.0\x05\x02\x01B\x13\x02\x03\x02\x01\x01\x04\0\x05table\x03\0\0\x01p}\
+e/answer@3.0.0\x05\x02\x01B\x15\x02\x03\x02\x01\x01\x04\0\x05table\x03\0\0\x01p}\
 \x01r\x03\x05indexw\x07time-msw\x07command\x02\x04\0\x05entry\x03\0\x03\x01r\x02\
 \x04codey\x07messages\x04\0\x09rejection\x03\0\x05\x01r\x02\x05table\x01\x03key\x02\
 \x04\0\x03row\x03\0\x07\x01j\x01\x02\x01\x06\x01p\x08\x01r\x04\x08response\x09\x08\
-revisionw\x06events\x0a\x0ctask-pending\x7f\x04\0\x07outcome\x03\0\x0b\x01@\x02\x07\
-changes\x02\x07outcome\x0c\0\x04\x04\0\x04next\x01\x0d\x01@\0\0\x02\x04\0\x05beg\
-in\x01\x0e\x01@\x01\x08outcomes\x02\x01\0\x04\0\x03end\x01\x0f\x03\0\x1cinstar:m\
-achine/entries@2.0.0\x05\x03\x01B\x04\x01m\x04\x05debug\x04info\x04warn\x05error\
-\x04\0\x05level\x03\0\0\x01@\x02\x05level\x01\x07messages\x01\0\x04\0\x05write\x01\
-\x02\x03\0\x18instar:machine/log@2.0.0\x05\x04\x03\0\x05table\x03\0\x01\x02\x03\0\
-\x02\x05entry\x03\0\x05entry\x03\0\x06\x02\x03\0\x02\x07outcome\x03\0\x07outcome\
-\x03\0\x08\x02\x03\0\x02\x09rejection\x03\0\x09rejection\x03\0\x0a\x02\x03\0\x02\
-\x03row\x03\0\x03row\x03\0\x0c\x01m\x02\x07durable\x07derived\x03\0\x0atable-kin\
-d\x03\0\x0e\x01r\x03\x05table\x05\x04names\x04kind\x0f\x03\0\x11table-descriptio\
-n\x03\0\x10\x01p\x11\x01r\x04\x04names\x07versions\x0eschema-versiony\x06tables\x12\
-\x03\0\x0bdescription\x03\0\x13\x01m\x03\x05write\x04read\x0alocal-read\x03\0\x05\
-route\x03\0\x15\x01r\x02\x05route\x16\x05heavy\x7f\x03\0\x09admission\x03\0\x17\x01\
-r\x01\x0aoperationsy\x03\0\x0erequest-limits\x03\0\x19\x01p}\x01k\x1b\x01r\x02\x08\
-revisionw\x04next\x1c\x03\0\x08answered\x03\0\x1d\x01q\x02\x04more\x01\x1b\0\x04\
-done\0\0\x03\0\x08progress\x03\0\x1f\x01r\x03\x04names\x04helps\x05valuex\x03\0\x06\
-figure\x03\0!\x04\0<instar:machine/machine-with-all-of-its-exports-removed@2.0.0\
-\x04\0\x0b-\x01\0'machine-with-all-of-its-exports-removed\x03\0\0\0G\x09producer\
-s\x01\x0cprocessed-by\x02\x0dwit-component\x070.254.2\x10wit-bindgen-rust\x060.6\
-0.0";
+revisionw\x06events\x0a\x0ctask-pending\x7f\x04\0\x07outcome\x03\0\x0b\x01@\0\0\x7f\
+\x04\0\x14has-compact-outcomes\x01\x0d\x01@\x02\x07changes\x02\x07outcome\x0c\0\x04\
+\x04\0\x04next\x01\x0e\x01@\0\0\x02\x04\0\x05begin\x01\x0f\x01@\x01\x08outcomes\x02\
+\x01\0\x04\0\x03end\x01\x10\x03\0\x1cinstar:machine/entries@3.0.0\x05\x03\x01B\x04\
+\x01m\x04\x05debug\x04info\x04warn\x05error\x04\0\x05level\x03\0\0\x01@\x02\x05l\
+evel\x01\x07messages\x01\0\x04\0\x05write\x01\x02\x03\0\x18instar:machine/log@3.\
+0.0\x05\x04\x03\0\x05table\x03\0\x01\x02\x03\0\x02\x05entry\x03\0\x05entry\x03\0\
+\x06\x02\x03\0\x02\x07outcome\x03\0\x07outcome\x03\0\x08\x02\x03\0\x02\x09reject\
+ion\x03\0\x09rejection\x03\0\x0a\x02\x03\0\x02\x03row\x03\0\x03row\x03\0\x0c\x01\
+m\x02\x07durable\x07derived\x03\0\x0atable-kind\x03\0\x0e\x01r\x03\x05table\x05\x04\
+names\x04kind\x0f\x03\0\x11table-description\x03\0\x10\x01p\x11\x01r\x04\x04name\
+s\x07versions\x0eschema-versiony\x06tables\x12\x03\0\x0bdescription\x03\0\x13\x01\
+m\x03\x05write\x04read\x0alocal-read\x03\0\x05route\x03\0\x15\x01r\x02\x05route\x16\
+\x05heavy\x7f\x03\0\x09admission\x03\0\x17\x01r\x01\x0aoperationsy\x03\0\x0erequ\
+est-limits\x03\0\x19\x01p}\x01k\x1b\x01r\x02\x08revisionw\x04next\x1c\x03\0\x08a\
+nswered\x03\0\x1d\x01q\x02\x04more\x01\x1b\0\x04done\0\0\x03\0\x08progress\x03\0\
+\x1f\x01r\x03\x04names\x04helps\x05valuex\x03\0\x06figure\x03\0!\x04\0<instar:ma\
+chine/machine-with-all-of-its-exports-removed@3.0.0\x04\0\x0b-\x01\0'machine-wit\
+h-all-of-its-exports-removed\x03\0\0\0G\x09producers\x01\x0cprocessed-by\x02\x0d\
+wit-component\x070.254.2\x10wit-bindgen-rust\x060.60.0";
 #[inline(never)]
 #[doc(hidden)]
 pub fn __link_custom_section_describing_imports() {

@@ -4,7 +4,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::*;
-use crate::tables::{Table, scan_all};
+use crate::tables::{CURRENT, KEY, Table, scan_all};
 use crate::testing::TestStore;
 
 const TOTALS: Table = 1000;
@@ -151,4 +151,27 @@ fn check_accepts_a_row_that_only_records_a_revision() {
     while let Progress::More(next) = crate::check(&tables, &cursor).unwrap() {
         cursor = next;
     }
+}
+
+#[test]
+fn test_store_has_the_features_of_a_host() {
+    struct Compact;
+    impl Rules for Compact {
+        const VERSION: &str = "0";
+        const COMPACT_OUTCOMES: bool = true;
+
+        fn check_put(store: &Store<'_, impl Tables>, _: &Put<'_>) -> Result<(), Rejection> {
+            assert!(store.tables().has_compact_outcomes());
+            Ok(())
+        }
+    }
+    let mut store = TestStore::<Compact>::default();
+    (0..3).for_each(|_| store.put("key", "value").unwrap());
+    assert_eq!(store.tables().count_at(CURRENT, b"", b"", 2).map(|it| it.rows), Some(1));
+    assert!(store.tables().checksum(KEY, b"", b"", 1, u32::MAX).unwrap().next.is_some());
+    store.compact().unwrap();
+    assert_eq!((store.tables().count(KEY, b"", b""), store.check()), (1, Ok(())));
+    // A range request for the key.
+    let response = store.query(b"\x0a\x07\x1a\x05\x0a\x03key").unwrap();
+    assert!(response.escape_ascii().to_string().contains("value"));
 }

@@ -38,15 +38,11 @@ const EARLIER_SWEEP_KEY: &[u8] = b"compactionSweep";
 /// Rows of `history` per step, which then takes about two milliseconds. Other writes wait for a step, and
 /// smaller steps take more time per row.
 const STEP_ROWS: u32 = 1_000;
-/// For a host without checksums. It also removes each row from its file at once.
-const EARLIER_HOST_STEP_ROWS: u32 = 250;
 /// The keys of `history` that a step reads, not counting the last two.
 const STEP_KEY_BYTES: usize = 1 << 20;
 /// What a step hashes, for each row that it could read of `history`.
-const HASHED_ROWS_PER_ROW: u32 = 2;
+const HASHED_ROWS_PER_ROW: u32 = 4;
 const HASHED_BYTES_PER_ROW: u32 = 4 << 10;
-/// The rows that a step of `STEP_ROWS` hashes. Its host has checksums, and so passes no row to the machine.
-const HASHED_ROWS_BY_HOST: u32 = 4_000;
 
 /// Starts a compaction and returns the new state.
 pub fn begin<T: Tables>(tables: &mut T, state: State, revision: i64) -> Result<State, Rejection> {
@@ -71,9 +67,7 @@ pub fn next_task<T: Tables>(tables: &T, state: State) -> Option<Vec<u8>> {
         return None;
     }
     let revision = Sweep::current(tables, &state).map_or(state.compacted, |sweep| sweep.revision);
-    let has_checksums = tables.checksum(KEY, &[], &[0], 1, 1).is_some();
-    let row_limit = if has_checksums { STEP_ROWS } else { EARLIER_HOST_STEP_ROWS };
-    Some(request::encode_compaction_step(&CompactionStep { revision, row_limit }))
+    Some(request::encode_compaction_step(&CompactionStep { revision, row_limit: STEP_ROWS }))
 }
 
 /// Runs one step, whichever compaction it names, and returns the new state.
@@ -142,9 +136,7 @@ impl Sweep {
 fn finish_hash<T: Tables>(tables: &mut T, state: &State, rows: u32) -> bool {
     match CompactionHash::current(tables, state) {
         Some(mut hash) if !hash.is_finished() => {
-            let hashed_rows =
-                if rows == STEP_ROWS { HASHED_ROWS_BY_HOST } else { rows * HASHED_ROWS_PER_ROW };
-            hash.advance(tables, hashed_rows, rows * HASHED_BYTES_PER_ROW);
+            hash.advance(tables, rows * HASHED_ROWS_PER_ROW, rows * HASHED_BYTES_PER_ROW);
             hash.write(tables);
             hash.is_finished()
         }
@@ -282,7 +274,7 @@ mod tests {
 
     /// The rows that it hashes, and for each of the others: itself, its live revision and two deletes. A
     /// few more are in `meta`.
-    const ROWS_MAX: u64 = 6 * EARLIER_HOST_STEP_ROWS as u64 + 20;
+    const ROWS_MAX: u64 = 8 * STEP_ROWS as u64 + 20;
 
     /// A step blocks the apply loop, so its cost must not grow with the number of dead rows.
     #[test]
@@ -292,7 +284,7 @@ mod tests {
             (0..revisions).for_each(|revision| store.put(revision % keys, b""));
             let steps = store.compact();
             assert_eq!(store.rows() as u64, keys, "only live rows remain");
-            assert!(steps.len() as u64 <= 2 * revisions / u64::from(EARLIER_HOST_STEP_ROWS));
+            assert!(steps.len() as u64 <= 2 * revisions / u64::from(STEP_ROWS));
             assert!(steps.iter().all(|(rows, _)| *rows <= ROWS_MAX), "{steps:?}");
         }
     }
@@ -301,7 +293,7 @@ mod tests {
     fn hash_step_is_bounded_in_bytes() {
         let (mut store, long) = (Store::new(), vec![b'v'; 1 << 20]);
         (0..40).for_each(|key| store.put(key % 20, &long));
-        assert_eq!(store.compact().len(), 40);
+        assert_eq!(store.compact().len(), 10);
         assert_eq!(store.rows(), 20);
     }
 

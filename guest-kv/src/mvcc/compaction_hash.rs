@@ -18,7 +18,7 @@ use crc::{CRC_32_ISCSI, Crc, Table as CrcTable};
 
 use crate::mvcc::revision::{Revision, number};
 use crate::mvcc::state::{self, State};
-use crate::tables::{Checksum, KEY, META, Tables, corrupt, scan_all};
+use crate::tables::{Checksum, KEY, META, Table, Tables, corrupt, scan_all};
 
 pub static CASTAGNOLI: Crc<u32, CrcTable<16>> = Crc::<u32, CrcTable<16>>::new(&CRC_32_ISCSI);
 
@@ -105,19 +105,30 @@ impl CompactionHash {
     }
 }
 
-/// [`Tables::checksum`] of `key`, also on a host that lacks it.
+/// [`Tables::checksum`] of `key`, also on tables that lack it.
 pub fn checksum<T: Tables>(
     tables: &T,
+    start: &[u8],
+    end: &[u8],
+    rows: u32,
+    bytes: u32,
+) -> Checksum {
+    match tables.checksum(KEY, start, end, rows, bytes) {
+        Some(checksum) => checksum,
+        None => checksum_by_scan(tables, KEY, start, end, rows, bytes),
+    }
+}
+
+pub fn checksum_by_scan<T: Tables>(
+    tables: &T,
+    table: Table,
     start: &[u8],
     end: &[u8],
     mut rows: u32,
     max_bytes: u32,
 ) -> Checksum {
-    if let Some(checksum) = tables.checksum(KEY, start, end, rows, max_bytes) {
-        return checksum;
-    }
     let (mut digest, mut bytes, mut next) = (CASTAGNOLI.digest(), 0, None);
-    let _ = scan_all(tables, KEY, start, end, rows.saturating_add(1), &mut |key, row| {
+    let _ = scan_all(tables, table, start, end, rows.saturating_add(1), &mut |key, row| {
         if rows == 0 || bytes >= u64::from(max_bytes) {
             next = Some(key.to_vec());
             return ControlFlow::Break(());

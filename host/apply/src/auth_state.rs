@@ -177,7 +177,11 @@ mod tests {
         fn activate(&mut self, digest: MachineDigest) -> Result<Bytes, Rejection> {
             let (digest, expected_active) =
                 (Bytes::copy_from_slice(&digest), Bytes::copy_from_slice(&self.active));
-            self.execute(Command::Activate(pb::Activate { digest, expected_active }))
+            self.execute(Command::Activate(pb::Activate {
+                without_voters: Vec::new(),
+                digest,
+                expected_active,
+            }))
         }
     }
 

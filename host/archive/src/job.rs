@@ -108,6 +108,8 @@ pub struct Compared {
     pub report: Vec<u8>,
     /// The time from which the archive has all entries, if that is after the one that was asked for.
     pub late_start_ms: Option<u64>,
+    /// What has run during and after the state machine's migration, or why that failed.
+    pub migration: Option<Result<String, String>>,
 }
 
 /// What one revision did to the keys under a prefix.

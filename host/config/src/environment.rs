@@ -112,6 +112,13 @@ pub struct Rules {
     /// stays the rollback target, an invalid row counts as a fault on probation, a rollback is recorded
     /// and frees its tables, a migration has a limit on its steps, and there is a `Repair` command.
     pub guards_probation: bool,
+    /// Whether state machines for version 3 of the interface may be uploaded. One that a cluster has
+    /// begun with runs in any environment.
+    pub accepts_interface_3: bool,
+    /// Whether every dry run of a migration includes requests, and its report counts them.
+    pub tries_migrations_under_load: bool,
+    /// Whether an activation can leave out voters that have not prepared the state machine.
+    pub activates_without_voters: bool,
     pub guests: GuestRules,
     pub modules: ModuleRules,
 }
@@ -254,6 +261,9 @@ const V3: Rules = Rules {
     has_placement: false,
     records_history: false,
     guards_probation: false,
+    accepts_interface_3: false,
+    tries_migrations_under_load: false,
+    activates_without_voters: false,
     guests: GuestRules {
         ruleset: Ruleset::Original,
         imports_stop_at_limits: false,
@@ -371,6 +381,9 @@ const V10: Rules = Rules {
 /// Not released yet.
 const V11: Rules = Rules {
     name: "instar/11",
+    accepts_interface_3: true,
+    tries_migrations_under_load: true,
+    activates_without_voters: true,
     modules: ModuleRules { obeys_full_disks: true, ..V10.modules },
     ..V10
 };
@@ -482,7 +495,11 @@ mod tests {
         let pinning = Environment::ALL.into_iter().filter(|it| it.rules().pins_architecture);
         assert!(pinning.eq(Environment::ALL[1..6].iter().copied()), "environments 4 to 8");
         since(Environment::V8, &[|it| it.has_placement]);
-        since(Environment::V11, &[|it| it.modules.obeys_full_disks]);
+        since(Environment::V11, &[|it| it.modules.obeys_full_disks, |it| it.accepts_interface_3]);
+        since(
+            Environment::V11,
+            &[|it| it.tries_migrations_under_load, |it| it.activates_without_voters],
+        );
         since(Environment::V9, &[|it| it.records_history]);
         since(Environment::V10, &[|it| it.guards_probation, |it| it.guests.has_checksums]);
         since(Environment::V10, &[|it| it.state_format == StateFormat::V4]);

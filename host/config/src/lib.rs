@@ -5,6 +5,7 @@
 mod environment;
 pub mod limits;
 pub mod logging;
+pub mod machine_library;
 mod settings;
 
 pub use environment::{

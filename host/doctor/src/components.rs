@@ -5,15 +5,12 @@ use std::fmt::Display;
 
 use instar_config::limits::{MODULE_FAILURES, MODULE_REQUEST_TABLE_BYTES};
 use instar_config::logging::one_line;
-use instar_config::{Environment, Ruleset};
+use instar_config::{Environment, Ruleset, machine_library};
 use proto::instar::v1 as pb;
 use proto::{member_label, upload_disagreement};
 
 use crate::load::size;
 use crate::{Finding, failed, not_checked};
-
-/// The first version of the built-in state machine. A lower one is a user's own.
-const FIRST_MACHINE_VERSION: [u64; 3] = [1, 0, 0];
 
 /// Checks the responses to Upgrade.Status, Machine.List and Module.List. `None` means that the
 /// server lacks the service.
@@ -144,8 +141,13 @@ fn machine(machines: &pb::Machines, members: &[pb::UpgradeMember]) -> Option<Fin
     let built_in = members.first().map_or("", |member| &member.built_in_machine);
     let is_shared = members.iter().all(|member| member.built_in_machine == built_in);
     let is_outdated =
-        name == "kv" && release(version).zip(release(built_in)).is_some_and(|(old, new)| old < new);
-    Some(if is_shared && is_outdated {
+        name == "kv" && !active.is_own() && machine_library::is_older(version, built_in);
+    Some(if is_shared && !active.outdated_library.is_empty() {
+        Finding::Problem(
+            format!("state machine {name} {version} is {}", one_line(&active.outdated_library)),
+            machine_library::UPDATE_ADVICE,
+        )
+    } else if is_shared && is_outdated {
         Finding::Problem(
             format!(
                 "state machine kv {version} is active, and all members have kv {built_in} built in"
@@ -189,6 +191,12 @@ fn life_cycle(machines: &pb::Machines) -> Vec<Finding> {
         )),
         None => {}
     }
+    if !machines.request_failure.is_empty() {
+        found.push(Finding::Problem(
+            format!("state machine {active} has failed on {}", one_line(&machines.request_failure)),
+            "the members' logs have the details; unless the request exceeded a limit, deploy a fixed state machine with the same schema",
+        ));
+    }
     if !machines.maintenance_failure.is_empty() {
         found.push(Finding::Problem(
             format!("state machine {active} fails on a maintenance step: {}", one_line(&machines.maintenance_failure)),
@@ -196,13 +204,6 @@ fn life_cycle(machines: &pb::Machines) -> Vec<Finding> {
         ));
     }
     found
-}
-
-/// Parses the version of a built-in state machine. Returns `None` for a user's own, such as
-/// `1.0.0+mine`.
-fn release(version: &str) -> Option<[u64; 3]> {
-    let numbers: Option<Vec<u64>> = version.split('.').map(|part| part.parse().ok()).collect();
-    numbers?.try_into().ok().filter(|numbers| *numbers >= FIRST_MACHINE_VERSION)
 }
 
 fn module(module: &pb::ModuleStatus) -> Vec<Finding> {

@@ -14,6 +14,7 @@ pub struct Guest {
     pub apply_seconds: Histogram,
     query_seconds: HistogramVec,
     pub fuel: IntCounter,
+    pub failures: IntCounter,
     pub maintenance_failures: IntCounter,
 }
 
@@ -39,6 +40,7 @@ impl Guest {
                 "instar_guest_fuel_total",
                 "Fuel (about one unit per instruction) used to apply entries.",
             ),
+            failures: to.counter("instar_machine_failures_total", "Number of entries and reads that failed because the state machine trapped or exceeded a limit."),
             maintenance_failures: to.counter(
                 "instar_machine_maintenance_failures_total",
                 "Number of maintenance steps, such as those of a compaction, that the state machine \

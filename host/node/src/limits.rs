@@ -92,9 +92,6 @@ pub const REPLICA_REINSTALL_RETRY: Duration = Duration::from_secs(10);
 
 /// The rows after which a dry run replays no further entry.
 pub const REPLAYED_ROWS: usize = 200_000;
-/// The size of the commands that a dry run replays, excluding the last one.
-/// Later entries are skipped.
-pub const REPLAYED_BYTES: usize = 1 << 20;
 
 // Limits of the scheduler, which decides in which order the requests of clients run.
 //

@@ -149,6 +149,11 @@ impl Fault {
         self.with_memory_advice(module)
     }
 
+    /// Whether a request can cause it in a correct guest, by being too large.
+    pub fn may_be_a_limit(&self) -> bool {
+        matches!(self.kind, FaultKind::OutOfFuel | FaultKind::MemoryLimit | FaultKind::Contract)
+    }
+
     /// Whether the call might have succeeded with more fuel.
     pub fn is_out_of_fuel(&self) -> bool {
         self.kind == FaultKind::OutOfFuel
@@ -311,7 +316,7 @@ pub enum RuntimeError {
     )]
     Import { name: String },
     #[error(
-        "the component is written for `{found}`; this host supports instar:machine@1.0.0 and 2.0.0"
+        "the component is written for `{found}`; this host supports instar:machine@1.0.0, 2.0.0 and 3.0.0"
     )]
     UnsupportedVersion { found: String },
     #[error(

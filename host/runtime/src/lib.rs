@@ -53,4 +53,4 @@ pub use types::{
 /// The built-in KV state machine.
 pub const BUILT_IN: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/machine.wasm"));
 /// The version that [`BUILT_IN`] reports, known without compiling it. A test compares the two.
-pub const BUILT_IN_VERSION: &str = "1.0.6";
+pub const BUILT_IN_VERSION: &str = instar_config::machine_library::NEWEST;

@@ -203,7 +203,7 @@ impl Runtime {
         let uploaded = if component == BUILT_IN { None } else { Some(component.to_vec()) };
         let runtime = self.clone();
         let compile = move |it| runtime.compile_machine(it, &digest, uploaded.as_deref());
-        Ok(Machine::new(Variants::new(self.preferred, compile)?, digest, self.budgets))
+        Ok(Machine::new(Variants::new(self.preferred, compile)?, component, digest, self.budgets))
     }
 
     /// `uploaded` is `None` for the built-in state machine.

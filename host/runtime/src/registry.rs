@@ -259,7 +259,11 @@ impl ActiveQuerier {
         call: impl Fn(&mut Querier, u64) -> Result<(T, u64), QueryError>,
     ) -> Result<T, QueryError> {
         let Some(fallback) = self.machines.fallback(&self.digest) else {
-            return call(&mut self.reader, u64::MAX).map(|(reply, _)| reply);
+            let result = call(&mut self.reader, u64::MAX);
+            if let Err(QueryError::Failed(CallError::Fault(fault))) = &result {
+                self.machines.active().note_fault(fault, format!("a read: {fault}"));
+            }
+            return result.map(|(reply, _)| reply);
         };
         let failed = match call(&mut self.reader, fallback.probation_fuel()) {
             Err(QueryError::Failed(CallError::Fault(fault))) => fault,
@@ -269,6 +273,7 @@ impl ActiveQuerier {
             Ok((reply, fuel)) => (Ok(reply), fuel),
             Err(QueryError::Rejected(rejection)) => (Err(QueryError::Rejected(rejection)), 0),
             Err(QueryError::Failed(CallError::Fault(_))) => {
+                self.machines.active().note_fault(&failed, format!("a read: {failed}"));
                 return Err(CallError::Fault(failed).into());
             }
             Err(error) => return Err(error),

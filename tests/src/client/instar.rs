@@ -61,7 +61,7 @@ impl Client {
     /// Also waits for the end of the dry runs.
     pub async fn prepare_machine(&self, digest: &Bytes) -> Result<pb::Machines, Status> {
         loop {
-            let request = pb::PrepareRequest { digest: digest.clone() };
+            let request = pb::PrepareRequest { digest: digest.clone(), ..Default::default() };
             let machines = self.machine().prepare(request).await?.into_inner();
             let dry_run = machines.component(digest).and_then(pb::Component::dry_run);
             if dry_run.is_none_or(|it| it.status() != pb::dry_run::Status::Running) {
@@ -77,7 +77,8 @@ impl Client {
         expected: Option<&Bytes>,
     ) -> Result<pb::Machines, Status> {
         let expected_active = expected.cloned().unwrap_or_default();
-        let request = pb::ActivateRequest { digest: digest.clone(), expected_active };
+        let request =
+            pb::ActivateRequest { digest: digest.clone(), expected_active, ..Default::default() };
         Ok(self.machine().activate(request).await?.into_inner())
     }
 

@@ -23,7 +23,7 @@ pub struct Bindings {
 pub const FILES: [Bindings; 2] = [
     Bindings {
         path: "guest-kv/src/component/bindings.rs",
-        wit_path: "wit",
+        wit_path: "wit/3",
         world: "machine",
         owner: "guest_kv::component",
     },

@@ -34,17 +34,17 @@ fn rejected_at_upload() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("100 MB", vec![0; 100 * MIB], "exceeds the limit of 16777216 bytes"),
         (
             "a foreign import",
-            import("instar:machine/log@2.0.0", "wasi:cli/stderr-io@1.0.0"),
+            import("instar:machine/log@3.0.0", "wasi:cli/stderr-io@1.0.0"),
             "imports `wasi:cli/stderr-io@1.0.0`",
         ),
         (
             "a future WIT version",
-            import("instar:machine/log@2.0.0", "instar:machine/log@9.0.0"),
+            import("instar:machine/log@3.0.0", "instar:machine/log@9.0.0"),
             "instar:machine@9.0.0",
         ),
         (
             "two WIT versions",
-            import("instar:machine/log@2.0.0", "instar:machine/log@1.0.0"),
+            import("instar:machine/log@3.0.0", "instar:machine/log@1.0.0"),
             "two versions of instar:machine",
         ),
         ("a `describe` that loops", hostile::kv("describe-loop"), "limit on computing"),

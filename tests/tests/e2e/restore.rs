@@ -291,8 +291,10 @@ pub(super) fn migrate_arguments(old: &Cluster, new: &Cluster, creates: bool) -> 
     let words = ["migrate".to_owned(), new.members[0].address.clone(), endpoints];
     let words = words.into_iter().chain(["--until-level".to_owned()]);
     let directory = new.members[0].data_directory.with_file_name("{name}");
+    // A member may have a volume of its own.
+    let directory = directory.to_string_lossy().replace("/m0.volume/", "/{name}.volume/");
     let described = new.members[0].flags.iter().filter(|it| it.starts_with("--initial-cluster="));
-    let more = described.cloned().chain([format!("--data-dir={}", directory.display())]);
+    let more = described.cloned().chain([format!("--data-dir={directory}")]);
     words.chain(more.filter(|_| creates)).collect()
 }
 

@@ -194,6 +194,15 @@ groups:
             The schema migration of {{ $labels.instance }} has stopped. `instarctl machine list`
             shows why.
 
+      - alert: InstarMachineFails
+        expr: increase(instar_machine_failures_total[10m]) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            The state machine of {{ $labels.instance }} fails on requests. `instarctl doctor` with
+            that endpoint shows the last one.
+
       - alert: InstarMaintenanceFails
         expr: increase(instar_machine_maintenance_failures_total[10m]) > 0
         labels:

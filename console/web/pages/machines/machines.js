@@ -61,11 +61,13 @@ function upload() {
  */
 const CHANGES = {
   /** @param {Api.Machines} machines @param {Api.Component} component */
-  activate({ active }, component) {
+  activate({ active, components = [] }, component) {
+    const own = components.find((it) => it.digest === active && it.library && !component.library);
     const text = h(
       "p",
       "",
       "All members switch at the same log index, and clients stay connected. You can roll back until you finalise.",
+      own && h("strong", "", ` This drops the rules of your own ${titleOf(own)}.`),
     );
     return ask({ title: `Activate ${titleOf(component)}`, verb: "Activate" }, text, async () => {
       await call("Machine/Activate", { digest: component.digest, expected_active: active }, LONG);
@@ -107,7 +109,7 @@ function migration({ migration, schema_version }) {
 }
 
 /** What needs an operator, apart from a migration. @param {Api.Machines} machines */
-function problems({ rolled_back, maintenance_failure, components = [] }) {
+function problems({ rolled_back, maintenance_failure, request_failure, components = [] }) {
   const failed = components.find(({ digest }) => digest === rolled_back?.machine);
   const reason = rolled_back?.cause === "QUERY" ? "it failed on a read" : rolled_back?.fault;
   return [
@@ -116,6 +118,12 @@ function problems({ rolled_back, maintenance_failure, components = [] }) {
         "bad",
         `${failed ? titleOf(failed) : "A state machine"} was rolled back automatically`,
         `At entry ${rolled_back.index}: ${reason}. Its rules no longer apply.`,
+      ),
+    request_failure &&
+      notice(
+        "bad",
+        "A request has failed in this state machine",
+        `On ${request_failure}. Unless it exceeded a limit, deploy a fix with the same schema.`,
       ),
     maintenance_failure &&
       notice(
@@ -165,6 +173,13 @@ export function machinesPage({ signal }) {
       digest === machines.active && problems(machines),
       digest === machines.active && machines.migration && migration(machines),
       component.obstacle && notice("warn", "It cannot take over", component.obstacle),
+      component.outdated_library &&
+        notice(
+          "warn",
+          "Its library is old",
+          `It is ${component.outdated_library}. In its project, run `,
+          code("instarctl machine update"),
+        ),
       readiness(component, stage),
       about,
     );

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use instar_archive::format_time;
+use instar_config::logging::one_line;
 use prost::Message;
 use proto::instar::v1::ShadowReport;
 
@@ -17,6 +18,8 @@ pub struct Compared {
     pub report: ShadowReport,
     /// Says from when on the entries were compared.
     pub period: String,
+    /// The trial of its migration with the last requests, if it has one.
+    pub migration: Option<Check>,
 }
 
 /// Rejects flags that would have no effect.
@@ -44,13 +47,18 @@ pub async fn compare(invocation: &Invocation, file: &str) -> Result<Option<Compa
         }
         None => format!("since {}", format_time(since_ms)),
     };
-    Ok(Some(Compared { report, period }))
+    let migration = compared.migration.map(|result| Check {
+        name: "archive-migration".to_owned(),
+        passed: result.is_ok(),
+        detail: one_line(&result.unwrap_or_else(|reason| reason)),
+    });
+    Ok(Some(Compared { report, period, migration }))
 }
 
 impl Compared {
     /// It passes only if something was compared, and nothing differs.
     pub fn check(&self) -> Check {
-        let Self { report, period } = self;
+        let Self { report, period, .. } = self;
         let detail = match (report.aborted.as_str(), report.entries) {
             ("", 0) => format!("nothing was compared: the archive has no request {period}"),
             ("", _) => format!("{period}\n{}", shadow::text(report)),

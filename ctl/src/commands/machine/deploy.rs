@@ -17,7 +17,7 @@ use crate::commands::rpc;
 use crate::commands::support::child_process::server_program;
 use crate::commands::support::confirm::confirm;
 use crate::failure::Failure;
-use crate::output::{Format, Output, Reply, deploy_plan, line, shadow};
+use crate::output::{Format, Output, Reply, deploy_plan, line, own_rules, shadow};
 use crate::settings::Settings;
 
 /// The flags that need a file to test.
@@ -55,14 +55,24 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             ask(&invocation, "Finalise it? This cannot be undone.").await?;
         }
     } else {
-        let prepared = steps::prepare(&client, output, &digest).await?;
-        let prepared = steps::wait_for_dry_runs(&client, output, &digest, prepared).await?;
+        let without_members = invocation.list("without-member");
+        let request =
+            pb::PrepareRequest { digest: digest.clone(), without_members: without_members.clone() };
+        let prepared = match (steps::prepare(&client, output, &request).await, own_rules(&machines))
+        {
+            (Err(failure), Some(own)) if component.is_empty() => return Err(failure.with_hint(own)),
+            (prepared, _) => prepared?,
+        };
+        let prepared = steps::wait_for_dry_runs(&client, output, &request, prepared).await?;
         comparisons.extend(shadow_run(&invocation, &client, output, &digest).await?);
         say(output, &deploy_plan(&prepared, &digest, &comparisons))?;
         let question = if finalises { "Activate and finalise it?" } else { "Activate it?" };
         ask(&invocation, question).await?;
-        let request =
-            pb::ActivateRequest { digest: digest.clone(), expected_active: prepared.active };
+        let request = pb::ActivateRequest {
+            digest: digest.clone(),
+            expected_active: prepared.active,
+            without_members,
+        };
         machines = rpc!(client, Never, machine.activate(request))?;
     }
     // After an automatic rollback to it, this confirms that it stays.
@@ -109,6 +119,10 @@ async fn tested(
     conformance::verdict(&checks).map_err(|failure| failure.with_hint(hint))?;
     let mut comparisons = Vec::new();
     if let Some(compared) = archived::compare(invocation, &file).await? {
+        if let Some(check) = compared.migration {
+            say(output, &check.text())?;
+            conformance::verdict(&[check])?;
+        }
         comparisons.push(accepted(
             output,
             format!("the archive, {}", compared.period),

@@ -71,11 +71,16 @@ const SOURCES: &[(&str, &str)] = sources![
     "wire/tenant.rs",
 ];
 
-/// The path in a project, and the text, of each file.
+/// Whether a path under `src/` belongs in a copy.
+pub(super) fn is_source(path: &str) -> bool {
+    path.ends_with(".rs") && !path.starts_with("model/") && !path.ends_with("/tests.rs")
+}
+
+/// The path in the copy, and the text, of each file.
 pub(super) fn files() -> impl Iterator<Item = (String, String)> {
     let manifest = MANIFEST.replace("{rust-version}", env!("CARGO_PKG_RUST_VERSION"));
-    let source = |(path, text): &(&str, &str)| (format!("guest-kv/src/{path}"), (*text).to_owned());
-    SOURCES.iter().map(source).chain([("guest-kv/Cargo.toml".to_owned(), manifest)])
+    let source = |(path, text): &(&str, &str)| (format!("src/{path}"), (*text).to_owned());
+    SOURCES.iter().map(source).chain([("Cargo.toml".to_owned(), manifest)])
 }
 
 #[cfg(test)]
@@ -100,7 +105,7 @@ mod tests {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../guest-kv/src");
         let mut found = Vec::new();
         find(&root, Path::new(""), &mut found);
-        found.retain(|path| !path.starts_with("model/") && !path.ends_with("/tests.rs"));
+        found.retain(|path| is_source(path));
         found.sort();
         assert_eq!(found, SOURCES.iter().map(|(path, _)| *path).collect::<Vec<_>>());
     }

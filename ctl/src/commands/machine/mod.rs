@@ -6,6 +6,7 @@ pub mod component;
 mod conformance;
 pub mod deploy;
 pub mod download;
+mod library_copy;
 mod library_files;
 pub mod project;
 pub mod repair;
@@ -19,7 +20,7 @@ use super::support::progress::connect_for_long_request;
 use super::{connect, no_arguments, rpc};
 use crate::command_line::Invocation;
 use crate::failure::Failure;
-use crate::output::{Format, Output, Reply, digest_name, line, shadow};
+use crate::output::{Format, Output, Reply, digest_name, line, own_rules, shadow};
 
 pub async fn list(mut invocation: Invocation) -> Result<(), Failure> {
     no_arguments(&invocation)?;
@@ -37,6 +38,12 @@ pub async fn put(mut invocation: Invocation) -> Result<(), Failure> {
     // A new binary's built-in state machine is often the one that is already active.
     let is_active = response.machines.as_ref().is_some_and(|machines| machines.active == digest);
     let is_on_probation = response.machines.as_ref().is_some_and(|machines| machines.on_probation);
+    if component.is_empty()
+        && let Some(machines) = &response.machines
+        && let Some(own) = own_rules(machines)
+    {
+        eprintln!("Warning: {own}");
+    }
     output.print(&Reply::PutMachine(response))?;
     if is_active && output.format == Format::Simple {
         let effect = if is_on_probation { "its dry run begins again" } else { "nothing to do" };
@@ -72,12 +79,20 @@ pub async fn prepare(mut invocation: Invocation) -> Result<(), Failure> {
     let digest = digest(&invocation)?;
     let time = invocation.duration("shadow");
     let (client, output) = connect_for_long_request(&mut invocation).await?;
-    let machines = steps::prepare(&client, &output, &digest).await?;
+    let request = pb::PrepareRequest {
+        digest: digest.clone(),
+        without_members: invocation.list("without-member"),
+    };
+    let machines = steps::prepare(&client, &output, &request).await?;
     let client = client.without_deadline();
-    let machines = steps::wait_for_dry_runs(&client, &output, &digest, machines).await?;
+    let machines = steps::wait_for_dry_runs(&client, &output, &request, machines).await?;
     let (name, active) = (digest_name(&digest), digest_name(&machines.active));
     // `--expect` guards against another operator activating a different state machine first.
-    let next = format!("activate {name} --expect {active}");
+    let without = String::from_iter(
+        request.without_members.iter().map(|it| format!(" --without-member={it}")),
+    );
+    let next = format!("activate {name} --expect {active}{without}");
+
     if time.is_zero() {
         output.print(&Reply::Machines(machines))?;
         return if name == active { Ok(()) } else { suggest_next(&output, &next) };
@@ -108,7 +123,11 @@ pub async fn activate(mut invocation: Invocation) -> Result<(), Failure> {
     let digest = digest(&invocation)?;
     let expected_active = expected(&mut invocation)?;
     let (client, output) = connect(&mut invocation).await?;
-    let request = pb::ActivateRequest { digest: digest.clone(), expected_active };
+    let request = pb::ActivateRequest {
+        digest: digest.clone(),
+        expected_active,
+        without_members: invocation.list("without-member"),
+    };
     let machines = rpc!(client, Never, machine.activate(request))?;
     let is_on_probation = machines.on_probation;
     output.print(&Reply::Machines(machines))?;

@@ -1,11 +1,15 @@
-//! `machine new`, `build` and `test`: a crate that uses the built-in state machine as a library.
+//! `machine new`, `update`, `build` and `test`: a crate that uses the built-in state machine as a library.
 
 use std::path::Path;
 use std::process::Command;
 use std::{fs, io};
 
+use instar_config::PRODUCT_VERSION;
+use instar_config::machine_library::NEWEST;
+
 use super::component::{only_file, read_component};
-use super::{archived, conformance, library_files};
+use super::library_copy::LIBRARY;
+use super::{archived, conformance, library_copy};
 use crate::command_line::Invocation;
 use crate::commands::no_arguments;
 use crate::commands::support::project::{
@@ -20,7 +24,6 @@ const TEMPLATES: [(&str, &str); 3] = [
     ("src/lib.rs", include_str!("../../../templates/machine/lib.rs")),
     (".gitignore", "target\n*.wasm\n"),
 ];
-const LIBRARY: &str = "guest-kv";
 /// The name is part of the state machine's version, which has at most 64 characters.
 const NAME_BYTES: usize = 48;
 /// The build directory.
@@ -39,7 +42,9 @@ pub fn new(invocation: &Invocation) -> Result<(), Failure> {
     }
     let format = Format::parse(&invocation.text("write-out"))?;
     let own = TEMPLATES.map(|(path, text)| (path.to_owned(), text.replace("{name}", name)));
-    create(name, own.into_iter().chain(library_files::files()))?;
+    let library =
+        library_copy::files().into_iter().map(|(path, text)| (format!("{LIBRARY}/{path}"), text));
+    create(name, own.into_iter().chain(library))?;
     let next = format!("cd {name} && instarctl machine test && instarctl machine build");
     print_result(format, "directory", name, &next)
 }
@@ -52,6 +57,34 @@ fn name_error(name: &str) -> Option<String> {
         return Some(format!("use at most {NAME_BYTES} {rule}"));
     }
     (name == LIBRARY).then(|| "a dependency has the same name".to_owned())
+}
+
+/// Brings the project in the current directory to this release's library.
+pub fn update(invocation: &Invocation) -> Result<(), Failure> {
+    no_arguments(invocation)?;
+    let format = Format::parse(&invocation.text("write-out"))?;
+    package_name()?;
+    let manifest = fs::read_to_string(MANIFEST_FILE)?
+        .replace(' ', "")
+        .replace("\"./", "\"")
+        .replace("/\"", "\"");
+    if !manifest.contains(&format!("path=\"{LIBRARY}\"")) {
+        let hint =
+            format!("point its dependency on {LIBRARY} at the sources of Instar {PRODUCT_VERSION}");
+        return Err(Failure::error("this project has no copy of the library").with_hint(hint));
+    }
+    let outdated = library_copy::outdated(Path::new(LIBRARY))?;
+    let has_changed = library_copy::update(Path::new(LIBRARY))?;
+    if format != Format::Json {
+        if let Some(outdated) = outdated {
+            line(format!("This project was {outdated}."))?;
+        }
+        line(format!(
+            "It {} has the library {NEWEST}.",
+            if has_changed { "now" } else { "already" }
+        ))?;
+    }
+    print_result(format, "library", NEWEST, "instarctl machine deploy")
 }
 
 /// Builds the state machine in the current directory into `<name>.wasm`.
@@ -73,11 +106,12 @@ pub async fn test(invocation: &Invocation, server: &Path) -> Result<(), Failure>
         let file = file_to_test(invocation, format, true)?;
         conformance::run(server, &file, invocation, format, &mut checks).await?;
         if let Some(compared) = archived::compare(invocation, &file).await? {
-            let check = compared.check();
-            if format != Format::Json {
-                line(check.text())?;
+            for check in [compared.check()].into_iter().chain(compared.migration) {
+                if format != Format::Json {
+                    line(check.text())?;
+                }
+                checks.push(check);
             }
-            checks.push(check);
             report = Some(compared.report);
         }
         conformance::verdict(&checks)
@@ -119,6 +153,11 @@ fn build_component(file: &Path) -> Result<(), Failure> {
     build.args(["build", "--release", "--lib", "--target", TARGET, "--target-dir", BUILD]);
     // Cargo would prefer the second variable.
     cargo(build.env("RUSTFLAGS", STACK).env_remove("CARGO_ENCODED_RUSTFLAGS"))?;
+    if let Some(outdated) = library_copy::outdated(Path::new(LIBRARY))? {
+        eprintln!(
+            "Warning: it is {outdated}. Run `instarctl machine update` once the cluster's upgrade is finalised."
+        );
+    }
     let built = format!("{BUILD}/{TARGET}/release/machine.wasm");
     let core = fs::read(&built).map_err(|error| {
         Failure::error(format!("cannot read {built}: {error}"))

@@ -65,10 +65,10 @@ async fn status_of(client: &Client, digest: &[u8]) -> Result<String, Failure> {
 pub async fn prepare(
     client: &Client,
     output: &Output,
-    digest: &Bytes,
+    request: &pb::PrepareRequest,
 ) -> Result<pb::Machines, Failure> {
-    let request = pb::PrepareRequest { digest: digest.clone() };
-    let prepared = async { rpc!(client, Never, machine.prepare(request)) };
+    let digest = &request.digest;
+    let prepared = async { rpc!(client, Never, machine.prepare(request.clone())) };
     with_progress(output, prepared, async || status_of(client, digest).await).await
 }
 
@@ -77,9 +77,10 @@ pub async fn prepare(
 pub async fn wait_for_dry_runs(
     client: &Client,
     output: &Output,
-    digest: &Bytes,
+    request: &pb::PrepareRequest,
     mut machines: pb::Machines,
 ) -> Result<pb::Machines, Failure> {
+    let digest = &request.digest;
     let waiting = async {
         loop {
             let voters = machines.component(digest).map_or(&[][..], |it| &it.voters);
@@ -90,15 +91,15 @@ pub async fn wait_for_dry_runs(
             if running.is_empty() {
                 return Ok(machines);
             }
-            if let Some(down) = unavailable_members(&machines, |id| running.contains(&id)).get(2..)
-            {
-                let message = format!("a dry run cannot go on: {down}");
-                return Err(Failure::error(message).with_hint("start or remove that member"));
+            let down = unavailable_members(&machines, |id| running.contains(&id));
+            if !down.is_empty() {
+                let message = format!("a dry run cannot go on{down}");
+                return Err(Failure::error(message)
+                    .with_hint("start that member, or name it in --without-member"));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
             // It fails with the reason if a member has refused the state machine meanwhile.
-            let request = pb::PrepareRequest { digest: digest.clone() };
-            machines = rpc!(client, Read, machine.prepare(request))?;
+            machines = rpc!(client, Read, machine.prepare(request.clone()))?;
         }
     };
     with_progress(output, waiting, async || status_of(client, digest).await).await

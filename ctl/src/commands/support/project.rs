@@ -15,8 +15,15 @@ pub fn create(
     if Path::new(name).exists() {
         return Err(Failure::error(format!("{name} already exists")));
     }
+    write_all(Path::new(name), files)
+}
+
+pub fn write_all(
+    root: &Path,
+    files: impl IntoIterator<Item = (String, String)>,
+) -> Result<(), Failure> {
     for (path, text) in files {
-        let path = Path::new(name).join(path);
+        let path = root.join(path);
         let directory = path.parent().map_or(Ok(()), fs::create_dir_all);
         directory.and_then(|()| fs::write(&path, text)).map_err(cannot_write(&path))?;
     }

@@ -3,6 +3,7 @@
 mod delete;
 mod report;
 
+use instar_config::machine_library::UPDATE_ADVICE;
 use instar_doctor::Finding;
 use proto::etcdserverpb::{AuthRoleGetRequest, StatusRequest};
 use proto::instar::v1 as pb;
@@ -102,7 +103,7 @@ pub async fn list(mut invocation: Invocation) -> Result<(), Failure> {
 /// One tenant with some of its leases, or all tenants if `name` is empty.
 pub async fn find(client: &Client, name: &str) -> Result<pb::ListTenantsResponse, Failure> {
     let request = pb::ListTenantsRequest { name: name.to_owned(), with_users: true };
-    rpc!(client, Read, tenants.list(request)).map_err(explain)
+    explained(client, rpc!(client, Read, tenants.list(request))).await
 }
 
 async fn connect_for_tenants(invocation: &mut Invocation) -> Result<(Client, Format), Failure> {
@@ -121,15 +122,24 @@ async fn change(
     client: &Client,
     request: pb::ChangeTenantRequest,
 ) -> Result<pb::ChangeTenantResponse, Failure> {
-    rpc!(client, Never, tenants.change(request)).map_err(explain)
+    explained(client, rpc!(client, Never, tenants.change(request))).await
 }
 
-fn explain(failure: Failure) -> Failure {
-    if failure.has_code(Code::Unimplemented) {
-        failure.with_hint("tenants need Instar 0.5.0 and its state machine: upgrade the members, then run `instarctl machine deploy --built-in` and `instarctl machine finalise`")
-    } else {
-        failure
-    }
+/// Says how a cluster gets tenants, if it has none. The built-in state machine would drop an author's rules.
+async fn explained<T>(client: &Client, result: Result<T, Failure>) -> Result<T, Failure> {
+    let failure = match result {
+        Err(failure) if failure.has_code(Code::Unimplemented) => failure,
+        other => return other,
+    };
+    let step = match rpc!(client, Read, machine.list(pb::ListRequest {})) {
+        Ok(machines) if machines.is_own_active() => UPDATE_ADVICE,
+        Ok(_) => "run `instarctl upgrade finalise` and `instarctl machine deploy --built-in`",
+        Err(_) => "update it as `instarctl doctor` advises",
+    };
+    Err(failure.with_hint(format!(
+        "tenants need a state machine of Instar 0.5.0 or later: upgrade the members, {step}, and then run \
+         `instarctl machine finalise`"
+    )))
 }
 
 fn name(invocation: &Invocation) -> Result<String, Failure> {

@@ -11,6 +11,7 @@ use std::ops::ControlFlow;
 use crate::mvcc::index::{self, HistoryRow};
 use crate::mvcc::key_value::KeyValue;
 use crate::mvcc::revision::Revision;
+use crate::mvcc::state::State;
 use crate::mvcc::{compaction_hash, state};
 use crate::tables::{HISTORY, KEY, Tables, corrupt, scan_all};
 
@@ -22,33 +23,27 @@ const KEPT_ROWS_PER_ROW: u64 = 8;
 const REMOVED_ROWS_PER_ROW: u32 = 4;
 /// The keys and values that a step reads, not counting the last row.
 const STEP_BYTES: usize = 1 << 20;
-/// Those from which the number of rows is estimated.
-const SAMPLE_BYTES: u32 = 4 << 20;
 
 /// The key of `key` at which a sweep continues, or `None` if it reads `history`. A step has `rows`.
 pub fn start<T: Tables>(tables: &T, cursor: &[u8], revision: i64, rows: u32) -> Option<Vec<u8>> {
     if !cursor.is_empty() {
         return cursor.strip_prefix(&MARK).map(<[u8]>::to_vec);
     }
-    let history_rows = tables.count(HISTORY, &[], &[]);
-    if history_rows <= u64::from(rows) {
-        return None;
-    }
-    let most_rows = history_rows / KEPT_ROWS_PER_ROW;
     // The tombstones of that revision itself were kept.
     let first = state::finished_compaction(tables).unwrap_or(0);
     let start = Revision { main: first, sub: 0 }.key();
     let end = Revision::end_of(revision).tombstone_key();
-    let sample = most_rows.clamp(1, u64::from(rows));
-    let rest = compaction_hash::checksum(tables, &start, &end, sample as u32, SAMPLE_BYTES).next;
-    if let Some(rest) = rest {
-        let sampled_revisions = parse(&rest).0.main.abs_diff(first);
-        let revisions = revision.abs_diff(first) + 1;
-        if sample.saturating_mul(revisions) > most_rows.saturating_mul(sampled_revisions) {
-            return None;
-        }
+    // Counting the rows of `history` would cost fuel for each, so revisions stand for them.
+    let kept = State::read(tables).revision.abs_diff(revision);
+    let is_one_step = || {
+        let rows = rows.div_ceil(REMOVED_ROWS_PER_ROW);
+        compaction_hash::checksum(tables, &start, &end, rows, STEP_BYTES as u32).next.is_none()
+    };
+    if kept / KEPT_ROWS_PER_ROW >= revision.abs_diff(first) || (kept > 0 && is_one_step()) {
+        Some(start.to_vec())
+    } else {
+        None
     }
-    Some(start.to_vec())
 }
 
 /// Removes what the rows from `start` on have made dead. Returns the next cursor, if any rows are left.

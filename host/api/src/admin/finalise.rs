@@ -78,7 +78,12 @@ pub async fn wait_for_proof(
                 && it.from_schema == slots.schema_version
                 && it.index >= index
         };
-        if reports.values().any(|ready| ready.rehearsal.is_some_and(is_proof)) {
+        // Another member may run a release whose dry run sends no requests.
+        let trusts_all = instar_apply::environment_of(&slots).rules().tries_migrations_under_load;
+        let mut trusted = reports
+            .values()
+            .filter(|it| trusts_all || it.member_id == shared.node.raft.member_id());
+        if trusted.any(|ready| ready.rehearsal.is_some_and(is_proof)) {
             return Ok(());
         }
         if reports != seen {

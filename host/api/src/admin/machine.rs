@@ -1,6 +1,7 @@
 //! Admin requests for state machines: upload, download, prepare, activate, roll back, finalise and
 //! repair.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use proto::instar::v1::dry_run::Status;
 use proto::instar::{log as log_pb, v1 as pb};
 use tokio::time::Instant;
 
-use super::machine_list::{active_digest, list};
+use super::machine_list::{active_digest, list, list_with_probes};
 use super::shared::Shared;
 use super::support::{
     DEADLINE_EXCEEDED, FAILED_PRECONDITION, NOT_FOUND, POLL_INTERVAL, PREPARE_TIMEOUT, Upload,
@@ -34,7 +35,48 @@ pub async fn activate(
     upgrade::check_upload(shared).await?;
     let digest = Bytes::copy_from_slice(&digest_of(&request.digest)?);
     let expected_active = or_active(shared, handle, request.expected_active).await?;
-    propose(handle, Kind::Activate(log_pb::Activate { digest, expected_active })).await
+    let without_voters = voters_to_leave_out(shared, &request.without_members)?;
+    propose(handle, Kind::Activate(log_pb::Activate { digest, expected_active, without_voters }))
+        .await
+}
+
+/// The IDs for the names or hexadecimal IDs in `--without-member`.
+fn voters_to_leave_out(shared: &Shared, names: &[String]) -> Result<Vec<u64>, RequestError> {
+    if names.is_empty() {
+        return Ok(Vec::new());
+    }
+    upgrade::require(shared, |rules| rules.activates_without_voters, "deploys without a member")?;
+    let mut voters = shared.node.raft.members();
+    voters.retain(|member| !member.is_learner);
+    let mut ids = BTreeSet::new();
+    for name in names {
+        let mut named = voters
+            .iter()
+            .filter(|it| it.name == *name || u64::from_str_radix(name, 16) == Ok(it.id));
+        let (Some(voter), None) = (named.next(), named.next()) else {
+            let message = format!(
+                "{name:?} does not name one voter: give an ID from `instarctl member list`"
+            );
+            return Err(reject(NOT_FOUND, message));
+        };
+        ids.insert(voter.id);
+    }
+    if 2 * ids.len() >= voters.len() {
+        return Err(reject(
+            FAILED_PRECONDITION,
+            "a quorum must prepare the machine: leave out fewer members",
+        ));
+    }
+    Ok(Vec::from_iter(ids))
+}
+
+/// Removes voters from the listing of a component, unless they have refused it.
+fn leave_out(machines: &mut pb::Machines, digest: &[u8], ids: &[u64]) {
+    for component in machines.components.iter_mut().filter(|it| it.digest == digest) {
+        component
+            .voters
+            .retain(|voter| !ids.contains(&voter.member_id) || !voter.refusal.is_empty());
+    }
 }
 
 pub async fn roll_back(
@@ -139,9 +181,15 @@ pub async fn put(
     upgrade::check_upload(shared).await?;
     let registry = shared.machines.clone();
     let checked = component.clone();
-    blocking(move || registry.compile_untrusted(checked)).await?.map_err(compile_error)?;
+    let machine =
+        blocking(move || registry.compile_untrusted(checked)).await?.map_err(compile_error)?;
     handle.read_index().await?;
     let active = shared.machines.active().digest();
+    if machine.needs_interface_3() && machine.digest() != active {
+        let these =
+            "state machines for version 3 of the interface, as on the library 1.0.6 or later,";
+        upgrade::require(shared, |rules| rules.accepts_interface_3, these)?;
+    }
     if let Some(component) = shared.machines.component(&active) {
         upload(shared, handle, &component, Upload::ActiveMachine).await?;
     }
@@ -168,12 +216,25 @@ pub async fn component(
 pub async fn prepare(
     Admin { shared, handle }: Admin<'_>,
     request: pb::PrepareRequest,
-) -> Result<(), RequestError> {
+) -> Result<pb::Machines, RequestError> {
     handle.read_index().await?;
     let digest = digest_of(&request.digest)?;
+    let left_out = voters_to_leave_out(shared, &request.without_members)?;
+    wait_until_ready(shared, digest, &left_out).await?;
+    let mut machines = list_with_probes(shared).await?;
+    leave_out(&mut machines, &digest, &left_out);
+    Ok(machines)
+}
+
+async fn wait_until_ready(
+    shared: &Shared,
+    digest: MachineDigest,
+    left_out: &[u64],
+) -> Result<(), RequestError> {
     let (deadline, mut ready_at) = (Instant::now() + PREPARE_TIMEOUT, None);
     loop {
-        let machines = list(shared)?;
+        let mut machines = list(shared)?;
+        leave_out(&mut machines, &digest, left_out);
         let component = machines.components.iter().find(|it| it.digest == digest.as_slice());
         let Some(component) = component.filter(|it| it.received_bytes == it.size_bytes) else {
             let name = digest_name(&digest);
@@ -192,8 +253,8 @@ pub async fn prepare(
         match component.voters.iter().find(|voter| !voter.ready) {
             Some(late) if Instant::now() >= deadline => {
                 let message = format!(
-                    "member {:x} has not compiled the machine in time: check that it is running, \
-                     and prepare again",
+                    "member {0:x} has not compiled the machine in time: check that it is running, \
+                     and prepare again; if it is down, pass --without-member={0:x}",
                     late.member_id
                 );
                 return Err(reject(DEADLINE_EXCEEDED, message));

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use instar_apply::MachineDigest;
 use instar_apply::machine::readable;
+use instar_config::machine_library;
 use instar_metrics::MachineStatus;
 use instar_node::kv_requests;
 use instar_runtime::{CallError, Entry, Fault, LocalFailure, Machine, QueryError};
@@ -118,6 +119,7 @@ pub(crate) fn list(shared: &Shared) -> Result<pb::Machines, RequestError> {
             }
         });
     }
+    components.iter_mut().for_each(|component| add_library(shared, component));
     Ok(pb::Machines {
         active: Bytes::copy_from_slice(&active),
         previous: slots.previous,
@@ -134,7 +136,18 @@ pub(crate) fn list(shared: &Shared) -> Result<pb::Machines, RequestError> {
             .rolled_back
             .map(|it| pb::RolledBack { fault: Fault::explain(&it.fault).to_owned(), ..it }),
         maintenance_failure: String::new(),
+        request_failure: shared.machines.active().recent_fault().unwrap_or_default(),
     })
+}
+
+fn add_library(shared: &Shared, component: &mut pb::Component) {
+    if let Ok(digest) = MachineDigest::try_from(&component.digest[..])
+        && let Some(machine) = shared.machines.compiled(&digest)
+        && let Some(library) = machine.library()
+    {
+        component.library = library.to_owned();
+        component.outdated_library = machine_library::outdated(library).unwrap_or_default();
+    }
 }
 
 /// The listing of one component, with each voter's readiness. `is_current` says whether a report is
@@ -172,7 +185,7 @@ fn listing(
         size_bytes: blob.size_bytes,
         received_bytes: blob.received_bytes,
         voters: voters.iter().map(voter).collect(),
-        obstacle: String::new(),
+        ..pb::Component::default()
     }
 }
 

@@ -28,21 +28,25 @@ pub async fn candidate(shared: &Shared, digest: &[u8]) -> Result<Option<Standby>
     let Some(machine) = compiled(shared, digest).await? else { return Ok(None) };
     let knows_users = instar_apply::knows_authentication(&machine).map_err(unavailable)?;
     let candidate = Standby { machine, views: shared.views.clone() };
-    check_keeps_tenants(shared, &candidate)?;
     Ok(knows_users.then_some(candidate))
 }
 
-/// Rejects a state machine that would neither count nor limit the tenants that the cluster has.
-fn check_keeps_tenants(shared: &Shared, candidate: &Standby) -> Result<(), RequestError> {
+/// Rejects a state machine that would neither count nor limit the tenants that the cluster has. They
+/// outlast a time without authentication.
+pub async fn check_keeps_tenants(shared: &Shared, digest: &[u8]) -> Result<(), RequestError> {
     let list = instar_apply::internal_request(Kind::ListTenants(ListTenantsRequest::default()));
     let listed = shared.machines.reader().query(&shared.views.latest(), &list).ok();
     // An active machine that fails here must be replaceable.
     let listed = listed.and_then(|reply| ListTenantsResponse::decode(reply.body).ok());
-    if listed.is_none_or(|it| it.tenants.is_empty()) || candidate.query_local(&list).is_ok() {
+    if listed.is_none_or(|it| it.tenants.is_empty()) {
         return Ok(());
     }
-    let message = "this machine knows no tenants, and would end their limits: build it with a newer library, or \
-                   run `instarctl tenant delete --keep-keys` for each first";
+    let Some(machine) = compiled(shared, digest_of(digest)?).await? else { return Ok(()) };
+    if (Standby { machine, views: shared.views.clone() }).query_local(&list).is_ok() {
+        return Ok(());
+    }
+    let message = "this machine knows no tenants, and would end their limits: run `instarctl machine update` in \
+                   its project, or `instarctl tenant delete --keep-keys` for each first";
     Err(reject(FAILED_PRECONDITION, message))
 }
 

@@ -66,10 +66,16 @@ pub(crate) async fn unary<C: AdminBackend>(
         Method::MachineRepair => {
             return Ok(Frame::message(&machine::repair(admin, decode(message)?).await?));
         }
-        Method::MachinePrepare => machine::prepare(admin, decode(message)?).await?,
+        Method::MachinePrepare => {
+            let request: pb::PrepareRequest = decode(message)?;
+            let machines = machine::prepare(admin, request.clone()).await?;
+            standby::check_keeps_tenants(admin.shared, &request.digest).await?;
+            return Ok(Frame::message(&machines));
+        }
         Method::MachineActivate => {
             let request: pb::ActivateRequest = decode(message)?;
             check_caller_stays_root(service, caller, &request.digest).await?;
+            standby::check_keeps_tenants(caught_up(service).await?.shared, &request.digest).await?;
             machine::activate(admin, request).await?;
         }
         Method::MachineRollback => machine::roll_back(admin, decode(message)?).await?,

@@ -24,6 +24,7 @@ use proto::instar::v1::rolled_back::Cause;
 use super::commands::rolled_back;
 use super::context::MachineContext;
 use super::probation::{Probation, Regression};
+use super::readable;
 use crate::entries::commands_of;
 use crate::execution::Execution;
 use crate::failure::ApplyFailure;
@@ -80,6 +81,7 @@ pub fn run_commands(
     let applied = context.machine.apply_next(overlay, instance, revision, commands);
     let applied = applied?;
     report(&applied, commands);
+    note_faults(context.machine, &applied, commands);
     assert_eq!(applied.outcomes.len(), commands.len(), "only probation ends a batch early");
     Ok((applied, None))
 }
@@ -99,6 +101,7 @@ fn run_on_probation(
         observe: |applied, command| report(applied, slice::from_ref(command)),
     };
     let (mut applied, regression) = probation.apply(overlay, revision, commands)?;
+    note_faults(context.machine, &applied, commands);
     let Some(Regression { fault, previous }) = regression else { return Ok((applied, None)) };
     RarePath::MachineRolledBackOnFault.reached();
     let index = commands[0].index;
@@ -114,6 +117,19 @@ fn run_on_probation(
              {fault}"
     );
     Ok((applied, Some((previous, slots))))
+}
+
+/// Records the faults in the final result, which clients see.
+fn note_faults(machine: &Machine, applied: &Applied, commands: &[instar_runtime::Entry]) {
+    for (entry, outcome) in commands.iter().zip(&applied.outcomes) {
+        if let Some(fault) = &outcome.fault {
+            let request = readable::request(&entry.command);
+            machine.note_fault(
+                fault,
+                format!("entry {}: {fault}; the request: {request}", entry.index),
+            );
+        }
+    }
 }
 
 /// Counts the fuel of a run of the machine, and logs its faults.

@@ -13,7 +13,7 @@ use crate::command::{
 };
 use crate::host_table::{MachineDigest, readiness, slots, write_slots};
 
-/// Activates a machine on probation, if all voters have reported that they can run it.
+/// Activates a machine on probation, if the voters have reported that they can run it.
 pub(crate) fn activate(
     activate: &pb::Activate,
     overlay: &mut Overlay,
@@ -36,7 +36,18 @@ pub(crate) fn activate(
                        any machine again, which brings it there";
         return Err(reject(FAILED_PRECONDITION, message).into());
     }
-    let tables = check_reports(&digest, &before, overlay, context)?;
+    let mut voters = context.voters.clone();
+    if environment::of(&before).rules().activates_without_voters {
+        let reports = readiness(overlay, &digest)?;
+        let has_refused = |id: &u64| reports.get(id).is_some_and(|it| !it.refusal.is_empty());
+        voters.retain(|id| !activate.without_voters.contains(id) || has_refused(id));
+        if voters.len() <= context.voters.len() / 2 {
+            return Err(
+                reject(FAILED_PRECONDITION, "a quorum must have prepared this machine").into()
+            );
+        }
+    }
+    let tables = check_reports(&digest, &voters, &before, overlay, context)?;
     check_authentication(overlay, &digest)?;
     let mut after = match tables {
         Some(tables) => schema::with_tables(&before, context.description, &tables),
@@ -56,13 +67,14 @@ pub(crate) fn activate(
 /// Checks the voters' readiness reports. Returns the machine's tables.
 fn check_reports(
     digest: &MachineDigest,
+    voters: &[u64],
     before: &pb::Slots,
     overlay: &Overlay,
     context: &CommandContext<'_>,
 ) -> Result<Option<Vec<pb::Table>>, Failed> {
     let mut successor = None;
     let readiness = readiness(overlay, digest)?;
-    for voter in &context.voters {
+    for voter in voters {
         match readiness.get(voter) {
             Some(ready) if ready.refusal.is_empty() => {
                 schema::check_successor(before, context.description, ready).map_err(|reason| {
@@ -83,11 +95,13 @@ fn check_reports(
             }
         }
     }
-    let voters = context.voters.iter().filter_map(|voter| readiness.get(voter));
-    let dry_runs_checked =
-        voters.clone().try_for_each(|ready| schema::check_dry_runs(before, ready));
+    let report = |voter| readiness.get(voter);
+    let dry_runs_checked = voters
+        .iter()
+        .filter_map(report)
+        .try_for_each(|ready| schema::check_dry_runs(before, ready));
     dry_runs_checked
-        .and_then(|()| schema::compare_dry_runs(voters))
+        .and_then(|()| schema::compare_dry_runs(context.voters.iter().filter_map(report)))
         .map_err(|reason| reject(FAILED_PRECONDITION, reason.to_string()))?;
     Ok(successor.map(|ready| ready.tables.clone()))
 }

@@ -4,7 +4,7 @@
 //! leaders propose the same step, it takes effect once. A failed step pauses the migration until
 //! another machine of the same schema is activated, which resumes it.
 //!
-//! Every member dry-runs the migration before the machine is activated (`migration_trial`).
+//! Every member dry-runs the migration before the machine is activated (`trial::migration`).
 
 use std::sync::Arc;
 

@@ -23,7 +23,6 @@
 
 use std::ops::{ControlFlow, DerefMut};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::slice;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -34,14 +33,13 @@ use instar_env::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use instar_env::panics;
 use instar_env::thread;
 use instar_raft::types::Entry;
-use instar_runtime::{
-    ApplyError, Cost, Machine, Outcome, QueryError, QueryResponse, ReusableInstance,
-};
-use instar_storage::{Overlay, TableKind, TableSpec, Tables, View, Writes};
+use instar_runtime::{Cost, Machine, Outcome, QueryError, QueryResponse, ReusableInstance};
+use instar_storage::{TableKind, TableSpec, Tables, View, Writes};
 use proto::instar::v1 as pb;
 
 use super::shadow_diff::compare;
 use super::shadow_queries::{self, ShadowQuery};
+use super::trial::{Instances, Trial};
 use crate::entries::host_command_of;
 use crate::limits;
 
@@ -74,11 +72,6 @@ impl ShadowBatch {
         let responses =
             self.outcomes.iter().map(|it| it.response.as_ref().map_or(0, |it| it.len()));
         commands.sum::<usize>() + responses.sum::<usize>() + self.writes.bytes()
-    }
-
-    /// An overlay for the shadow machine's writes.
-    fn overlay(&self, machine: &Machine) -> Overlay {
-        Overlay::new(self.view.with_tables(&machine.description().tables))
     }
 }
 
@@ -297,8 +290,13 @@ impl Comparison {
         {
             machine.keep_warm(used_instance, &batch.view);
         }
-        let (overlay, revision) = (batch.overlay(machine), batch.view.applied_state().revision);
-        let applied = machine.apply_while(overlay, revision, &batch.commands, keep_going.clone());
+        let trial = Trial::new(&batch.view, machine);
+        let applied = machine.apply_while(
+            trial.overlay(),
+            trial.revision(),
+            &batch.commands,
+            keep_going.clone(),
+        );
         let mut applied = match applied {
             Ok(applied) => applied,
             Err(error) => {
@@ -320,7 +318,15 @@ impl Comparison {
         let stateful = if is_equal {
             Ok(None)
         } else {
-            first_stateful_entry(machine, batch, &digests, keep_going)
+            let progress = &mut |_, _| {
+                if keep_going() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            };
+            trial.find_state_in_memory(
+                machine,
+                (&batch.commands, &digests),
+                Instances::OnePerEntry,
+                progress,
+            )
         };
         let mut report = report();
         report.batches += 1;
@@ -330,38 +336,15 @@ impl Comparison {
         differences.add_to(&mut report);
         report.aborted = match stateful {
             Ok(None) => return ControlFlow::Continue(()),
-            Ok(Some(index)) => format!(
+            Ok(Some((at, _))) => format!(
                 "the machine keeps state between entries, so members would diverge: it has a \
-                 different result for entry {index} in a fresh instance"
+                 different result for entry {} in a fresh instance",
+                batch.commands[at].index
             ),
             Err(error) => error.to_string(),
         };
         ControlFlow::Break(())
     }
-}
-
-/// The index of the first entry whose result differs in a fresh instance. `together` has the
-/// digests from running the batch in one instance.
-fn first_stateful_entry(
-    machine: &Machine,
-    batch: &ShadowBatch,
-    together: &[u128],
-    keep_going: impl Fn() -> bool + Clone + Send + Sync + 'static,
-) -> Result<Option<u64>, ApplyError> {
-    let mut overlay = batch.overlay(machine);
-    let mut revision = batch.view.applied_state().revision;
-    for (entry, digest) in batch.commands.iter().zip(together) {
-        let entries = slice::from_ref(entry);
-        let applied = machine.apply_while(overlay, revision, entries, keep_going.clone())?;
-        // The run was cancelled.
-        let Some(outcome) = applied.outcomes.first() else { break };
-        if outcome.digest != *digest {
-            return Ok(Some(entry.index));
-        }
-        revision = outcome.revision;
-        overlay = applied.overlay;
-    }
-    Ok(None)
 }
 
 fn add(sum: &mut pb::MachineCost, cost: Cost) {

@@ -244,7 +244,11 @@ impl Log {
     pub fn activate(&mut self, digest: MachineDigest, expected: MachineDigest) -> u64 {
         let expected_active = Bytes::copy_from_slice(&expected);
         let digest = Bytes::copy_from_slice(&digest);
-        self.host(Kind::Activate(pb::Activate { digest, expected_active }))
+        self.host(Kind::Activate(pb::Activate {
+            without_voters: Vec::new(),
+            digest,
+            expected_active,
+        }))
     }
 
     pub fn roll_back(&mut self, expected: MachineDigest) -> u64 {

@@ -10,7 +10,7 @@ const INTRODUCTION: &str = "\
 This page is generated from the metrics that the server registers, and a test keeps it up to date.
 
 Metrics are served at `/metrics` on the client ports and on `--listen-metrics-urls`. The active
-state machine adds its own gauges (`figures` in `wit/machine.wit`). The built-in one exports
+state machine adds its own gauges (`figures` in `wit/3/machine.wit`). The built-in one exports
 `etcd_debugging_mvcc_keys_total` and `etcd_debugging_mvcc_compact_revision`.
 
 ## Finding a bottleneck

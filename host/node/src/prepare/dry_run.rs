@@ -1,5 +1,5 @@
 //! The dry run of a machine: a replay of the last entries, `rebuild` and `check` on the whole state,
-//! and the migration followed by those two again. All writes are discarded.
+//! and the migration, without and with requests, followed by those two again. All writes are discarded.
 //!
 //! Invariants:
 //! - It is complete only if every part has covered the whole state.
@@ -10,8 +10,10 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_apply::machine::migration_trial::{self, Plan, Room};
 use instar_apply::machine::schema;
+use instar_apply::machine::trial::Room;
+use instar_apply::machine::trial::load::Load;
+use instar_apply::machine::trial::migration::Plan;
 use instar_apply::machine::whole_state::{self, Progress, Unproven};
 use instar_runtime::Machine;
 use instar_storage::View;
@@ -95,7 +97,7 @@ struct Run<'a, 'o> {
 
 impl Run<'_, '_> {
     fn all_parts(&mut self) -> Result<(), Unproven> {
-        let Subject { machine, trusted, view, commands, .. } = self.subject;
+        let Subject { machine, trusted, view, commands, slots, room } = self.subject;
         let replayed = self.phase("replaying the last entries", |progress| {
             replay(machine, trusted, view, commands, progress)
         })?;
@@ -109,8 +111,16 @@ impl Run<'_, '_> {
                 result => result?,
             }
         }
-        drop(replayed);
-        self.migrate()
+        drop(replayed.view);
+        if let Some(plan) = Plan::of(slots, trusted.description(), machine, room) {
+            self.migrate(&plan, replayed.without_fault)?;
+        }
+        if let Some(fault) = replayed.shared_fault {
+            self.gap.get_or_insert(format!(
+                "like the finalised state machine, it fails on a recent request: {fault}"
+            ));
+        }
+        Ok(())
     }
 
     /// Fails with `reason`, unless the last finalised machine fails this check too.
@@ -130,29 +140,19 @@ impl Run<'_, '_> {
         }
     }
 
-    /// Runs the migration that `finalise` would start, or the rest of the one in progress.
-    fn migrate(&mut self) -> Result<(), Unproven> {
-        let Subject { machine, slots, view, room, .. } = self.subject;
-        let machine = &machine.with_locked(Vec::new());
-        let plan = match &slots.migration {
-            Some(begun) => {
-                Plan { machine, from_schema: begun.from_schema, cursor: begun.cursor.clone() }
-            }
-            None if machine.description().schema_version == self.from_schema => return Ok(()),
-            None => Plan { machine, from_schema: self.from_schema, cursor: Bytes::new() },
-        };
-        let migrate = |progress: Progress<'_>| migration_trial::run(&plan, view, room, progress);
-        let trial = match self.phase("migrating", migrate) {
-            Err(Unproven::Failed(reason))
-                if slots.migration.as_ref().is_some_and(|it| !it.failure.is_empty()) =>
-            {
-                return Err(Unproven::Incomplete(format!(
-                    "it would not resume the migration: {reason}"
-                )));
-            }
-            result => result?,
-        };
-        let measured = trial.measured;
+    fn migrate(&mut self, plan: &Plan, recent: Vec<Bytes>) -> Result<(), Unproven> {
+        let Subject { trusted, slots, view, .. } = self.subject;
+        let (trial, measured) =
+            match self.phase("migrating", |progress| plan.measure(view, progress)) {
+                Err(Unproven::Failed(reason))
+                    if slots.migration.as_ref().is_some_and(|it| !it.failure.is_empty()) =>
+                {
+                    return Err(Unproven::Incomplete(format!(
+                        "it would not resume the migration: {reason}"
+                    )));
+                }
+                result => result?,
+            };
         self.report.dry_run.growth_bytes = measured.growth_bytes;
         if slots.migration.is_none() {
             self.report.rehearsal = Some(pb::Rehearsal {
@@ -167,7 +167,7 @@ impl Run<'_, '_> {
         }
         for (name, check) in CHECKS {
             let phase = format!("running {name} on the migrated rows");
-            match self.phase(&phase, |progress| check(machine, &trial.view, progress)) {
+            match self.phase(&phase, |progress| check(&plan.machine, trial.view(), progress)) {
                 // It may be the fault that the state had before.
                 Err(Unproven::Failed(_)) if self.gap.is_some() => {}
                 Err(Unproven::Failed(reason)) => {
@@ -175,6 +175,16 @@ impl Run<'_, '_> {
                 }
                 result => result?,
             }
+        }
+        drop(trial);
+        let load = Load { trusted: trusted.clone(), prefixes: Vec::new(), recent };
+        let loaded =
+            |progress: Progress<'_>| plan.try_under_load(view, measured.steps, &load, progress);
+        match self.phase("migrating with requests", loaded) {
+            Err(Unproven::Failed(_)) if self.gap.is_some() => {}
+            // The finalised machine may have this fault too, and probation runs the new code.
+            Err(Unproven::Failed(reason)) if slots.migration.is_some() => self.gap = Some(reason),
+            result => self.report.dry_run.migration_load = Some(result?),
         }
         Ok(())
     }

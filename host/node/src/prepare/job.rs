@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use instar_apply::machine::migration_trial::Room;
+use instar_apply::machine::trial::Room;
 use instar_apply::machine::upload_views::UploadViews;
 use instar_apply::machine::{load, schema};
 use instar_env::thread::spawn_blocking;

@@ -159,7 +159,7 @@ impl Preparer {
             let reported = host_table::readiness(&*view, digest)?.remove(&self.own_id);
             drop(view);
             if let Some(prepared) = results.get_mut(digest)
-                && let Some(ready) = prepared.report(rules.guards_probation)
+                && let Some(ready) = prepared.report(rules)
                 && reported.as_ref() != Some(&ready)
             {
                 all_reported &= self.report(ready).await;

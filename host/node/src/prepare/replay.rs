@@ -15,23 +15,25 @@
 //! - Then one instance runs all the entries, as it would after `finalise`, when batch sizes differ
 //!   between members. A different result means that the machine wrongly keeps state in memory.
 
+use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Instant;
-use std::{io, slice};
 
+use bytes::Bytes;
 use instar_apply::entries::command_of;
-use instar_apply::failure::ApplyFailure;
-use instar_apply::machine::probation::{Probation, Regression};
+use instar_apply::machine::probation::Regression;
 use instar_apply::machine::readable;
+use instar_apply::machine::trial::Trial;
+use instar_apply::machine::trial::requests::{etcd_request, without_comparisons};
 use instar_apply::machine::whole_state::{Progress, Unproven};
 use instar_env::thread::spawn_blocking;
 use instar_raft::log::store::LogStore;
 use instar_raft::types::Entry;
-use instar_runtime::{LocalFailure, Machine, Outcome};
-use instar_storage::{AppliedState, Overlay, View};
-use prost::Message;
-use proto::etcdserverpb::{InternalRaftRequest, TxnRequest, request_op};
-use proto::instar::{kv, log as pb};
+use instar_runtime::{Fault, LocalFailure, Machine, Outcome};
+use instar_storage::{AppliedState, View};
+use proto::etcdserverpb::InternalRaftRequest;
+use proto::instar::log as pb;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::limits;
@@ -106,6 +108,9 @@ pub struct Replayed {
     pub rehearsal: Option<pb::Rehearsal>,
     /// The puts, transactions and deletes that the machine carried out.
     pub reached: [u64; 3],
+    /// The commands that have run without a fault, and the first trap, which the finalised machine has too.
+    pub without_fault: Vec<Bytes>,
+    pub shared_fault: Option<Fault>,
 }
 
 /// Replays `commands` on a view. `trusted` is the machine that a rollback would return to.
@@ -117,22 +122,17 @@ pub fn replay(
     progress: Progress<'_>,
 ) -> Result<Replayed, Unproven> {
     let started = Instant::now();
-    let view = view.with_tables(&machine.description().tables);
-    let previous = || Ok(trusted.clone());
-    let probation =
-        Probation { machine, previous: &previous, checks_rows: true, observe: |_, _| {} };
+    let mut trial = Trial::new(view, machine);
     let unconditional = commands.iter().enumerate().filter_map(|(at, command)| {
         let index = command.index + commands.len() as u64;
         let request = without_comparisons(&command.command)?;
         Some((at, instar_runtime::Entry { index, command: request, ..*command }))
     });
     let all = Vec::from_iter(commands.iter().cloned().enumerate().chain(unconditional));
-    let (mut overlay, mut revision) = (Overlay::new(view.clone()), view.applied_state().revision);
     let (mut alone, mut is_reached) = (Vec::new(), vec![false; commands.len()]);
-    let mut is_comparable = true;
+    let (mut is_comparable, mut rows_written) = (true, 0);
     for (at, command) in &all {
-        let (applied, regression) =
-            probation.apply(overlay, revision, slice::from_ref(command)).map_err(local)?;
+        let (applied, regression) = trial.run_on_probation((machine, trusted), true, command)?;
         if let Some(Regression { fault, .. }) = regression {
             let request = readable::request(&command.command);
             return Err(Unproven::Failed(format!(
@@ -140,16 +140,19 @@ pub fn replay(
                  the request: {request}"
             )));
         }
-        let outcome = applied.outcomes.into_iter().next().ok_or(LocalFailure::Broken)?;
+        rows_written += applied.overlay.rows_written();
+        let (revision, fuel) = (trial.revision(), applied.cost.fuel);
+        let outcome = trial.commit(applied)?.pop().ok_or(LocalFailure::Broken)?;
         is_reached[*at] |= is_carried_out(&command.command, &outcome, revision);
         // A member of an earlier release would stop here.
-        is_comparable &= outcome.fault.is_none() && applied.cost.fuel <= machine.probation_fuel();
-        (overlay, revision) = (applied.overlay, outcome.revision);
+        is_comparable &= outcome.fault.is_none() && fuel <= machine.probation_fuel();
         alone.push(outcome);
         if progress(alone.len() as u64, all.len() as u64).is_break() {
             return Err(Unproven::Cancelled);
         }
-        if overlay.rows_written() >= limits::REPLAYED_ROWS {
+        if rows_written >= limits::REPLAYED_ROWS {
+            // Earlier releases count a row only once, and so stop later.
+            is_comparable &= alone.len() >= commands.len();
             break;
         }
     }
@@ -164,68 +167,22 @@ pub fn replay(
         entries: hashed.len() as u64,
         ..pb::Rehearsal::default()
     };
+    let faults =
+        all.iter().zip(&alone).filter_map(|((at, _), outcome)| Some((*at, outcome.fault.clone()?)));
+    let faults = BTreeMap::from_iter(faults);
+    let served = (0..hashed.len()).filter(|at| !faults.contains_key(at));
     let without_fault = alone.iter().take_while(|outcome| outcome.fault.is_none());
     let (entries, digests): (Vec<_>, Vec<_>) =
         all.into_iter().zip(without_fault).map(|((_, entry), it)| (entry, it.digest)).unzip();
-    check_stateless(machine, &view, &entries, &digests)?;
+    Trial::new(view, machine).check_stateless(machine, (&entries, &digests), progress)?;
     let reached = commands.iter().zip(is_reached).filter(|(_, is_reached)| *is_reached);
     Ok(Replayed {
-        view: view.with_writes(&overlay.into_writes()),
+        view: trial.view().clone(),
+        without_fault: served.map(|at| commands[at].command.clone()).collect(),
+        shared_fault: faults.into_values().find(|fault| !fault.may_be_a_limit()),
         rehearsal: (is_comparable && !commands.is_empty()).then_some(rehearsal),
         reached: count_kinds(reached.map(|(entry, _)| &entry.command[..])),
     })
-}
-
-fn local(failure: ApplyFailure) -> Unproven {
-    LocalFailure::Resources(failure.to_string()).into()
-}
-
-/// Checks that running all commands in one instance gives the same digests as `alone`, which come
-/// from a fresh instance per command.
-fn check_stateless(
-    machine: &Machine,
-    view: &Arc<View>,
-    commands: &[instar_runtime::Entry],
-    alone: &[u128],
-) -> Result<(), Unproven> {
-    let applied =
-        machine.apply(Overlay::new(view.clone()), view.applied_state().revision, commands);
-    let together = applied.map_err(|error| error.failure)?.outcomes;
-    if together.iter().map(|outcome| &outcome.digest).eq(alone) {
-        return Ok(());
-    }
-    let reason = "it keeps state in memory between entries, so members would diverge";
-    Err(Unproven::Failed(reason.to_owned()))
-}
-
-fn etcd_request(command: &[u8]) -> Option<InternalRaftRequest> {
-    match kv::Request::decode(command).ok()?.kind? {
-        kv::request::Kind::Etcd(request) => Some(request),
-        _ => None,
-    }
-}
-
-/// A transaction that takes its success branch on any state. `None` for a command that is none, or
-/// that does so already.
-fn without_comparisons(command: &[u8]) -> Option<bytes::Bytes> {
-    fn strip(txn: &mut TxnRequest) {
-        txn.compare.clear();
-        for operation in &mut txn.success {
-            if let Some(request_op::Request::RequestTxn(nested)) = &mut operation.request {
-                strip(nested);
-            }
-        }
-    }
-    let mut request = etcd_request(command)?;
-    let txn = request.txn.as_mut()?;
-    let before = txn.encoded_len();
-    strip(txn);
-    if txn.encoded_len() == before {
-        return None;
-    }
-    let mut stripped = kv::Request { kind: Some(kv::request::Kind::Etcd(request)) }.encode_to_vec();
-    stripped.extend(kv::Asker::decode(command).ok()?.encode_to_vec());
-    Some(stripped.into())
 }
 
 /// Whether a request has changed a key. A delete need only succeed: its keys are mostly gone.

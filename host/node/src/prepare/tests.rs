@@ -9,9 +9,10 @@ use instar_apply::testing::fake_log::{Log, digest_of};
 use instar_apply::testing::{Replica, machines, twin};
 use instar_runtime::{BUILT_IN, ComponentRegistry, Description, Machine};
 use instar_storage::{AppliedId, AppliedState};
+use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcdserverpb::{
-    Compare, InternalRaftRequest, PutRequest, RequestOp, TxnRequest, request_op,
+    AlarmType, Compare, InternalRaftRequest, PutRequest, RequestOp, TxnRequest, request_op,
 };
 use proto::instar::log as pb;
 use proto::instar::v1::dry_run::Status;
@@ -178,6 +179,7 @@ fn faulty_machine_fails_wherever_its_fault_is() {
         ("late-rebuild", "`rebuild` fails"),
         ("late-migrate", "its migration from schema 1 fails: the last key"),
         ("endless-migrate", "its migration from schema 1 has not ended after"),
+        ("during-trap", "during the migration, it fails on a request: it panicked"),
     ] {
         let Report { dry_run, .. } = report_of(&shared, &log, &::hostile::kv(mode), |_| ());
         assert_eq!(dry_run.status(), Status::Failed, "{mode}: {dry_run:?}");
@@ -199,12 +201,36 @@ fn migration_has_the_same_result_in_memory_and_on_disk() {
     let (dry_run, is_whole, steps, _) = on_disk;
     assert_eq!((dry_run.status(), is_whole, steps), (Status::Complete, true, 3));
     assert_eq!((dry_run.puts, dry_run.deletes, dry_run.growth_bytes > 0), (20, 1, true));
+    let load = dry_run.migration_load.expect("requests");
+    for requests in [load.during, load.after].map(Option::unwrap_or_default) {
+        assert!(
+            requests.generated > 200 && requests.recent >= 42 && load.compaction_steps > 0,
+            "{load}"
+        );
+    }
 
     let report = report_of(&shared, &log, ::machines::KV_1_1, |it| {
         (it.room.memory_bytes, it.room.directory) = (0, "/dev/null/copy".into());
     });
     assert_eq!(report.dry_run.status(), Status::Incomplete, "{report:?}");
     assert!(report.rehearsal.is_some_and(|it| !it.is_whole));
+}
+
+/// The cluster is idle, and rejects every put.
+#[test]
+fn stored_keys_reach_the_migrated_machine_under_an_alarm() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let mut log = Log::new();
+    log.put("provoke", "value");
+    log.alarm(AlarmAction::Activate, AlarmType::Nospace);
+    let faulty = ::hostile::kv("after-request");
+    let Report { dry_run, .. } =
+        report_of(&machines(cache.path()), &log, &faulty, |it| it.commands.clear());
+    assert!(
+        dry_run.detail.starts_with("after the migration, it fails on a request"),
+        "{dry_run:?}"
+    );
+    assert!(dry_run.detail.contains(r#"put {key: "provoke", value: "value"}"#), "{dry_run:?}");
 }
 
 /// The comparison held before the transaction, and no longer holds after it.

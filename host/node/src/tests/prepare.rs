@@ -64,7 +64,11 @@ fn dry_run_is_repeated_after_a_schema_change() {
     assert_eq!(rehearsal.from_schema, 1, "{rehearsal:?}");
 
     let [first, next] = [first, next].map(|digest| Bytes::copy_from_slice(&digest));
-    let activate = log_pb::Activate { digest: next.clone(), expected_active: first };
+    let activate = log_pb::Activate {
+        without_voters: Vec::new(),
+        digest: next.clone(),
+        expected_active: first,
+    };
     cluster.propose_for_host(0, Kind::Activate(activate));
     cluster.propose_for_host(0, Kind::Finalise(log_pb::Finalise { expected_active: next }));
     // No migration is left to dry-run.

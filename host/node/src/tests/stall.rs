@@ -64,6 +64,7 @@ fn stalled_member_keeps_replicating_and_recovers() {
     cluster.propose_for_host(
         leader,
         Kind::Activate(log_pb::Activate {
+            without_voters: Vec::new(),
             digest: Bytes::copy_from_slice(&next),
             expected_active: Bytes::copy_from_slice(&first),
         }),

@@ -7,8 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use instar_apply::machine::migration_trial::{self, Measured, Plan, Room};
 use instar_apply::machine::schema;
+use instar_apply::machine::trial::Room;
+use instar_apply::machine::trial::load::Load;
+use instar_apply::machine::trial::migration::{Measured, Plan};
 use instar_apply::machine::whole_state::{self, Progress, Unproven};
 use instar_apply::{RecoveredState, as_activated};
 use instar_config::Caches;
@@ -25,7 +27,12 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 type Send<'a> = &'a mut dyn FnMut(Line) -> io::Result<()>;
 
 /// Sends each result as soon as it is known.
-pub(super) fn run(component: &[u8], data_dir: &Path, send: Send<'_>) -> io::Result<()> {
+pub(super) fn run(
+    component: &[u8],
+    data_dir: &Path,
+    prefixes: &[String],
+    send: Send<'_>,
+) -> io::Result<()> {
     send(Line::Progress { phase: "data", done: 0, total: 0 })?;
     let (_data, recovered, machine) = match open(component, data_dir) {
         Ok(opened) => opened,
@@ -40,26 +47,27 @@ pub(super) fn run(component: &[u8], data_dir: &Path, send: Send<'_>) -> io::Resu
     checks.timed("data-rebuild", |it| whole_state::check_rebuild(&machine, &with_tables, it))?;
     checks.timed("data-check", |it| whole_state::check(&machine, &with_tables, it))?;
 
-    let machine = &machine.with_locked(Vec::new());
-    let from_schema = schema::of_rows(slots, active.description());
-    let plan = match &slots.migration {
-        Some(begun) => {
-            Plan { machine, from_schema: begun.from_schema, cursor: begun.cursor.clone() }
-        }
-        None if machine.description().schema_version == from_schema => {
-            let detail = format!("none is needed: the rows have its schema, {from_schema}");
-            return (checks.send)(Line::Checked(Checked::new("data-migration", Ok(detail))));
-        }
-        None => Plan { machine, from_schema, cursor: Default::default() },
-    };
     let room = Room { memory_bytes: DRY_RUN_MEMORY_BYTES, directory: data_dir.join("migrated") };
-    let migrate = |it: Progress<'_>| migration_trial::run(&plan, &view, &room, it);
-    let Some(trial) = checks.run("data-migration", migrate, |trial, _| cost(&trial.measured))?
+    let Some(plan) = Plan::of(slots, active.description(), &machine, &room) else {
+        let detail = format!(
+            "none is needed: the rows have its schema, {}",
+            machine.description().schema_version
+        );
+        return (checks.send)(Line::Checked(Checked::new("data-migration", Ok(detail))));
+    };
+    let measure = |it: Progress<'_>| plan.measure(&view, it);
+    let Some((trial, measured)) = checks.run("data-migration", measure, |(_, it), _| cost(it))?
     else {
         return Ok(());
     };
-    checks.timed("migrated-rebuild", |it| whole_state::check_rebuild(machine, &trial.view, it))?;
-    checks.timed("migrated-check", |it| whole_state::check(machine, &trial.view, it))
+    checks.timed("migrated-rebuild", |it| {
+        whole_state::check_rebuild(&plan.machine, trial.view(), it)
+    })?;
+    checks.timed("migrated-check", |it| whole_state::check(&plan.machine, trial.view(), it))?;
+    drop(trial);
+    let load = Load { trusted: active.clone(), prefixes: prefixes.to_vec(), recent: Vec::new() };
+    let loaded = |it: Progress<'_>| plan.try_under_load(&view, measured.steps, &load, it);
+    checks.run("migrated-requests", loaded, |counts, _| counts.to_string()).map(drop)
 }
 
 /// Also returns the machine, as it would run if it were activated.

@@ -2,11 +2,16 @@
 
 use std::ops::ControlFlow;
 
-use bytes::Bytes;
-use instar_apply::machine::migration_trial::{self, Plan, Room};
+use instar_apply::internal_request;
+use instar_apply::machine::trial::load::Load;
+use instar_apply::machine::trial::migration::Plan;
+use instar_apply::machine::trial::requests::{IntoKind, Keys, txn};
+use instar_apply::machine::trial::{Instances, Room, Trial};
 use instar_apply::machine::{readable, shadow_diff, whole_state};
+use instar_runtime::Entry;
+use proto::etcdserverpb::request_op::Request::RequestPut;
 
-use super::replica::{Failed, Instance, Machines, Replica};
+use super::replica::{Failed, Machines, Replica};
 use super::workload::Workload;
 
 type Check = fn(&Machines, &Workload) -> Result<String, Failed>;
@@ -24,6 +29,8 @@ pub const ALL: [(&str, Check); 6] = [
 const INSPECTION_ENTRIES: usize = 40;
 /// The batch sizes of the replays. The host decides how many entries a call gets.
 const BATCH_SIZES: [usize; 3] = [1, 7, usize::MAX];
+/// Keys before and after all others, so that a migration pauses on both sides of the workload's.
+const FILLERS: [(&str, usize); 2] = [("!!filler/", 550), ("~~filler/", 550)];
 
 /// Replays the workload, and calls `inspect` at intervals.
 fn at_intervals(
@@ -34,23 +41,24 @@ fn at_intervals(
     let mut replica = Replica::new(machines)?;
     let mut applied = 0;
     for batch in workload.entries.chunks(INSPECTION_ENTRIES) {
-        applied += replica.apply(&machines.tested, batch, Instance::Fresh)?.len();
+        applied += replica.apply(&machines.tested, batch)?.len();
         inspect(&mut replica).map_err(|failed| failed.during(&format!("after entry {applied}")))?;
     }
     Ok(format!("{} states", applied.div_ceil(INSPECTION_ENTRIES)))
 }
 
 fn batching(machines: &Machines, workload: &Workload) -> Result<String, Failed> {
+    let (machine, empty) = (&machines.tested, Replica::new(machines)?);
+    let digests = Vec::from_iter(workload.outcomes.iter().map(|outcome| outcome.digest));
     for size in BATCH_SIZES {
-        let mut replica = Replica::new(machines)?;
-        let mut outcomes = Vec::new();
-        for batch in workload.entries.chunks(size) {
-            outcomes.extend(replica.apply(&machines.tested, batch, Instance::Reused)?);
-        }
-        let mut sides = workload.entries.iter().zip(workload.outcomes.iter().zip(&outcomes));
-        let Some((entry, (fresh, reused))) = sides.find(|(_, (a, b))| a.digest != b.digest) else {
-            continue;
-        };
+        let found = Trial::new(&empty.view(), machine).find_state_in_memory(
+            machine,
+            (&workload.entries, &digests),
+            Instances::Reused(size),
+            &mut |_, _| ControlFlow::Continue(()),
+        )?;
+        let Some((at, reused)) = &found else { continue };
+        let (entry, fresh) = (&workload.entries[*at], &workload.outcomes[*at]);
         let what = |part| {
             let index = entry.index;
             format!("it keeps state in memory, which changes the {part} of entry {index}")
@@ -110,8 +118,8 @@ fn rollback(machines: &Machines, workload: &Workload) -> Result<String, Failed> 
     let batches = workload.entries.chunks(INSPECTION_ENTRIES);
     let switches = batches.len();
     for (batch, (writer, successor, name)) in batches.zip([rolled_back, activated].iter().cycle()) {
-        replica.apply(writer, batch, Instance::Fresh)?;
-        let mut take_over = || {
+        replica.apply(writer, batch)?;
+        let take_over = || {
             whole_state::check(successor, &replica.view(), &mut |_, _| ControlFlow::Continue(()))?;
             let mut reader = successor.reader();
             for query in &workload.queries {
@@ -125,18 +133,32 @@ fn rollback(machines: &Machines, workload: &Workload) -> Result<String, Failed> 
 }
 
 fn migration(machines: &Machines, workload: &Workload) -> Result<String, Failed> {
-    let from_schema = machines.built_in.description().schema_version;
-    if machines.tested.description().schema_version == from_schema {
-        return Ok("none is needed: it has the built-in schema".to_owned());
-    }
-    let machine = &machines.tested.with_locked(Vec::new());
-    let plan = Plan { machine, from_schema, cursor: Bytes::new() };
-    // The workload has a few hundred rows.
+    // The workload has a few thousand rows.
     let room = Room { memory_bytes: u64::MAX, directory: Default::default() };
-    at_intervals(machines, workload, |replica| {
-        let unwatched = &mut |_, _| ControlFlow::Continue(());
-        let trial = migration_trial::run(&plan, &replica.view(), &room, unwatched)?;
-        whole_state::check_rebuild(machine, &trial.view, unwatched)?;
-        Ok(whole_state::check(machine, &trial.view, unwatched)?)
-    })
+    let Some(plan) =
+        Plan::of(&Default::default(), machines.built_in.description(), &machines.tested, &room)
+    else {
+        return Ok("none is needed: it has the built-in schema".to_owned());
+    };
+    let unwatched = &mut |_, _| ControlFlow::Continue(());
+    let states = at_intervals(machines, workload, |replica| {
+        let (trial, _) = plan.measure(&replica.view(), unwatched)?;
+        whole_state::check_rebuild(&plan.machine, trial.view(), unwatched)?;
+        Ok(whole_state::check(&plan.machine, trial.view(), unwatched)?)
+    })?;
+    let mut replica = Replica::new(machines)?;
+    for (index, (prefix, count)) in (1..).zip(FILLERS) {
+        let puts =
+            (0..count).map(|number| RequestPut(Keys(prefix).put(&number.to_string(), "filler")));
+        let command = internal_request(txn(Vec::new(), puts.collect(), Vec::new()).into_kind());
+        replica.apply_one(&machines.built_in, &Entry { index, time_ms: 0, command })?;
+    }
+    replica.apply(&machines.tested, &workload.entries[..INSPECTION_ENTRIES])?;
+    let load = Load {
+        trusted: machines.built_in.clone(),
+        prefixes: workload.own_prefixes.clone(),
+        recent: Vec::new(),
+    };
+    let steps = plan.measure(&replica.view(), unwatched)?.1.steps;
+    Ok(format!("{states}\n{}", plan.try_under_load(&replica.view(), steps, &load, unwatched)?))
 }

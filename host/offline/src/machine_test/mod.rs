@@ -13,7 +13,6 @@
 mod data;
 mod invariants;
 mod replica;
-mod requests;
 mod scenarios;
 mod semantics;
 #[cfg(test)]
@@ -116,7 +115,7 @@ pub fn test_machine(
     Suite::new()?
         .run(&component, PREFIX, &prefixes, &mut |checked| send(Line::Checked(checked)))?;
     match data_dir {
-        Some(data_dir) => Ok(data::run(&component, &data_dir, &mut send)?),
+        Some(data_dir) => Ok(data::run(&component, &data_dir, &prefixes, &mut send)?),
         None => Ok(()),
     }
 }

@@ -7,13 +7,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use instar_apply::machine::probation::invalid_write;
+use instar_apply::machine::trial::Trial;
 use instar_apply::machine::{readable, whole_state};
 use instar_config::logging::one_line;
 use instar_runtime::{
     CallError, Entry, Machine, Outcome, Querier, QueryError, QueryResponse, Rejection,
 };
 use instar_storage::host_table::with_host_tables;
-use instar_storage::{AppliedState, State, TableKind, Tables, View, in_memory};
+use instar_storage::{State, TableKind, Tables, View, in_memory};
 
 /// The table of revisions, named after etcd's bucket.
 const KEYS: &str = "key";
@@ -61,41 +62,32 @@ pub fn responded<T>(result: Result<T, QueryError>) -> Result<Result<T, Rejection
     }
 }
 
-/// Whether a batch runs in the instance of the batch before it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Instance {
-    Fresh,
-    Reused,
-}
-
 /// A state that starts empty, with the tables of both state machines.
 pub struct Replica {
-    state: State,
+    trial: Trial,
+    /// The views of the trial read its empty tables.
+    _state: State,
 }
 
 impl Replica {
     pub fn new(machines: &Machines) -> Result<Self, Failed> {
         let tables = with_host_tables(&machines.tested.description().tables);
-        Ok(Replica { state: State::open(Path::new(""), &in_memory(), &tables)? })
+        let state = State::open(Path::new(""), &in_memory(), &tables)?;
+        Ok(Replica { trial: Trial::new(&state.view(), &machines.tested), _state: state })
     }
 
     pub fn view(&self) -> Arc<View> {
-        self.state.view()
+        self.trial.view().clone()
     }
 
     pub fn revision(&self) -> u64 {
-        self.view().applied_state().revision
+        self.trial.revision()
     }
 
-    /// Applies and commits a batch. A trap or an invalid row fails the check.
-    pub fn apply(
-        &mut self,
-        machine: &Machine,
-        entries: &[Entry],
-        instance: Instance,
-    ) -> Result<Vec<Outcome>, Failed> {
+    /// Applies and commits a batch in a fresh instance. A trap or an invalid row fails the check.
+    pub fn apply(&mut self, machine: &Machine, entries: &[Entry]) -> Result<Vec<Outcome>, Failed> {
         let before = self.revision();
-        let mut overlay = self.state.overlay();
+        let mut overlay = self.trial.overlay();
         let start = overlay.savepoint();
         let applied = machine.apply(overlay, before, entries)?;
         for (entry, outcome) in entries.iter().zip(&applied.outcomes) {
@@ -109,18 +101,12 @@ impl Replica {
             let failed = Failed::from(CallError::Fault(fault));
             return Err(if let [entry] = entries { failed.on(&entry.command) } else { failed });
         }
-        // An instance is reused only on the state with its digest, so no two states may share one.
-        let applied_state = AppliedState { revision, digest: rand::random(), ..Default::default() };
-        let view = self.state.commit(applied.overlay.into_writes(), applied_state)?;
-        if instance == Instance::Reused {
-            machine.keep_warm(applied.used_instance, &view);
-        }
-        Ok(applied.outcomes)
+        Ok(self.trial.commit(applied)?)
     }
 
     /// Applies one entry in a fresh instance.
     pub fn apply_one(&mut self, machine: &Machine, entry: &Entry) -> Result<Outcome, Failed> {
-        let outcomes = self.apply(machine, std::slice::from_ref(entry), Instance::Fresh)?;
+        let outcomes = self.apply(machine, std::slice::from_ref(entry))?;
         outcomes.into_iter().next().ok_or_else(|| Failed("an entry has no outcome".to_owned()))
     }
 
@@ -129,7 +115,7 @@ impl Replica {
     pub fn check_events(&self, before: u64, outcome: &Outcome) -> Result<(), Failed> {
         let view = self.view();
         let table = view.table_named(KEYS).ok_or_else(|| Failed(format!("no table {KEYS}")))?;
-        let written = rows(&view, table, &(before + 1).to_be_bytes())?;
+        let written = rows(&*view, table, &(before + 1).to_be_bytes())?;
         let events = outcome.events.iter().filter(|it| it.table == table).map(|it| &it.key);
         let (written, events): (Vec<_>, Vec<_>) = (written.keys().collect(), events.collect());
         if written == events {
@@ -151,13 +137,13 @@ impl Replica {
     }
 
     /// Rebuilds the derived tables, as a starting member does. Fails if that changes a row.
-    pub fn restart(&mut self, machine: &Machine) -> Result<(), Failed> {
+    pub fn restart(&self, machine: &Machine) -> Result<(), Failed> {
         let before = self.view();
         let unwatched = &mut |_, _| ControlFlow::Continue(());
-        self.state.rebuild(|_| whole_state::rebuild(machine, &before, unwatched))?;
+        let rebuilt = whole_state::rebuild(machine, &before, unwatched)?;
         let tables = machine.description().tables.iter();
         for table in tables.filter(|table| table.kind == TableKind::Derived) {
-            let (old, new) = (rows(&before, table.id, &[])?, rows(&self.view(), table.id, &[])?);
+            let (old, new) = (rows(&*before, table.id, &[])?, rows(&rebuilt, table.id, &[])?);
             if let Some(key) = old.keys().chain(new.keys()).find(|it| old.get(*it) != new.get(*it))
             {
                 let row =
@@ -172,7 +158,7 @@ impl Replica {
 
 type Rows = BTreeMap<Bytes, Bytes>;
 
-fn rows(view: &View, table: u32, start: &[u8]) -> Result<Rows, Failed> {
+fn rows(view: &impl Tables, table: u32, start: &[u8]) -> Result<Rows, Failed> {
     let mut rows = Rows::new();
     view.scan(table, start, &[], false, &mut |key, value| {
         rows.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));

@@ -1,6 +1,10 @@
 //! Fixed sequences of requests that cover etcd's semantics. Each starts on an empty store.
 
 use bytes::Bytes;
+use instar_apply::machine::trial::requests::{
+    IntoKind, Keys, compact, encoded, grant, hash_kv, operations, stream, time_to_live, txn,
+    watch_page,
+};
 use prost::Message;
 use proto::authpb::Permission;
 use proto::authpb::permission::Type;
@@ -14,11 +18,6 @@ use proto::etcdserverpb::{self as pb, AlarmType, DeleteRangeRequest, PutRequest,
 use proto::instar::kv::auth_check::Right;
 use proto::instar::kv::request::Kind;
 use proto::instar::kv::{self, Asker, Identity};
-
-use super::requests::{
-    IntoKind, Keys, compact, encoded, grant, hash_kv, operations, stream, time_to_live, txn,
-    watch_page,
-};
 
 /// The log indices that each step may use. State machines may need different numbers of maintenance
 /// entries, and the next request must still have the same index on both.

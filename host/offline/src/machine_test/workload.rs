@@ -4,32 +4,27 @@
 
 use bytes::Bytes;
 use instar_apply::internal_request;
+use instar_apply::machine::trial::requests::{Keys, encoded, hash_kv, watch_page};
+use instar_apply::machine::trial::workload::{command, queries};
 use instar_runtime::{Entry, Machine, Outcome};
-use proto::etcdserverpb::compare::{CompareResult, TargetUnion};
-use proto::etcdserverpb::request_op::Request::{RequestDeleteRange, RequestPut, RequestRange};
-use proto::etcdserverpb::{self as pb, DeleteRangeRequest, PutRequest, RangeRequest};
+use proto::etcdserverpb as pb;
 use proto::instar::kv::Asker;
 use proto::instar::kv::request::Kind;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::replica::{Failed, Machines, Replica};
-use super::requests::{
-    IntoKind, Keys, compact, encoded, grant, hash_kv, stream, time_to_live, txn, watch_page,
-};
 use super::scenarios::{self, Script, Step};
 
 const SEED: u64 = 1;
 const COMMANDS: usize = 500;
-/// Few names and leases, so that commands often meet what earlier ones wrote.
-const NAMES: [&str; 6] = ["a", "b", "c", "d/1", "d/2", "d/e/1"];
-const LEASES: i64 = 3;
 
 pub struct Workload {
     pub entries: Vec<Entry>,
     pub outcomes: Vec<Outcome>,
     /// Queries about what the entries write.
     pub queries: Vec<Bytes>,
+    pub own_prefixes: Vec<String>,
 }
 
 impl Workload {
@@ -45,8 +40,15 @@ impl Workload {
         let mut replica = Replica::new(machines)?;
         let mut random = StdRng::seed_from_u64(SEED);
         let mut reader = machine.reader();
-        let queries = queries(&prefixes);
-        let mut workload = Workload { entries: Vec::new(), outcomes: Vec::new(), queries };
+        let mut queries = queries(&prefixes);
+        let leases = Kind::LeaseLeases(pb::LeaseLeasesRequest {});
+        queries.extend([hash_kv(0), watch_page(1, 1 << 20), leases].map(internal_request));
+        let mut workload = Workload {
+            entries: Vec::new(),
+            outcomes: Vec::new(),
+            queries,
+            own_prefixes: own_prefixes.to_vec(),
+        };
         for _ in 0..COMMANDS {
             let keys = prefixes[random.random_range(0..prefixes.len())];
             let command = command(&mut random, keys, replica.revision() as i64);
@@ -83,41 +85,4 @@ impl Workload {
         self.entries.push(entry);
         Ok(())
     }
-}
-
-fn command(random: &mut StdRng, keys: Keys<'_>, revision: i64) -> Kind {
-    let [name, other] = [(); 2].map(|()| NAMES[random.random_range(0..NAMES.len())]);
-    let lease = random.random_range(1..=LEASES);
-    let prev_kv = random.random();
-    let put = PutRequest { prev_kv, ..keys.put(name, &"v".repeat(random.random_range(0..40))) };
-    let delete = DeleteRangeRequest { prev_kv, ..keys.delete(other) };
-    match random.random_range(0..20) {
-        0..=6 => put.into_kind(),
-        7..=9 => PutRequest { lease, ..put }.into_kind(),
-        10 | 11 => delete.into_kind(),
-        12 => DeleteRangeRequest { range_end: keys.end(), ..delete }.into_kind(),
-        13..=15 => {
-            let exists = keys.compare(other, CompareResult::Greater, TargetUnion::Version(0));
-            let success = vec![RequestDeleteRange(delete), RequestRange(keys.all())];
-            txn(vec![exists], success, vec![RequestPut(put)]).into_kind()
-        }
-        16 | 17 => grant(lease).into_kind(),
-        18 => pb::LeaseRevokeRequest { id: lease }.into_kind(),
-        _ => compact(revision - random.random_range(0..10)).into_kind(),
-    }
-}
-
-fn queries(prefixes: &[Keys<'_>]) -> Vec<Bytes> {
-    let mut queries = vec![hash_kv(0), watch_page(1, 1 << 20)];
-    queries.push(Kind::LeaseLeases(pb::LeaseLeasesRequest {}));
-    queries.push(pb::AuthUserListRequest {}.into_kind());
-    queries.extend((1..=LEASES).map(time_to_live));
-    for keys in prefixes {
-        queries.extend(NAMES.map(|name| keys.get(name).into_kind()));
-        queries.push(keys.all().into_kind());
-        queries.push(RangeRequest { count_only: true, ..keys.all() }.into_kind());
-        queries.push(txn(Vec::new(), vec![RequestRange(keys.all())], Vec::new()).into_kind());
-        queries.push(stream(keys.all()));
-    }
-    queries.into_iter().map(internal_request).collect()
 }

@@ -3,28 +3,35 @@
 //!
 //! Both apply each entry to the state that the cluster had before it, so one difference hides no
 //! other. They get a client's request as it was sent, without what modules made of it. Calls and timers
-//! of modules are counted as skipped.
+//! of modules are counted as skipped, and so are the entries during an earlier migration.
+//!
+//! If the machine has a migration of its own, that then runs on the last state, with the last requests.
 
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Instant;
 use std::{fs, io, slice};
 
+use bytes::Bytes;
 use instar_apply::Replay;
 use instar_apply::entries::{command_of, commands_of, kind_of};
 use instar_apply::machine::load;
-use instar_apply::machine::probation::Probation;
-use instar_apply::machine::schema::check_description;
+use instar_apply::machine::schema::{Incompatible, check_description};
 use instar_apply::machine::shadow::{Comparison, ShadowBatch};
+use instar_apply::machine::trial::load::Load;
+use instar_apply::machine::trial::migration::Plan;
+use instar_apply::machine::trial::{Room, Trial};
 use instar_archive::job::Compared;
 use instar_archive::{Catalog, PlanError, Target};
 use instar_raft::types::Entry;
 use instar_runtime::Machine;
-use instar_storage::Overlay;
 use prost::Message;
 use proto::instar::log::host_command::Kind;
 use proto::instar::v1::ShadowReport;
 
 use super::replayer::{ReplayError, Replayer};
+use crate::limits::{DRY_RUN_MEMORY_BYTES, REPLAYED_BYTES, REPLAYED_ENTRIES};
 
 pub fn run(
     replayer: &mut Replayer<'_>,
@@ -44,7 +51,13 @@ pub fn run(
     replayer.expect(segments.clone().chain([base]));
     let mut loaded = replayer.load(base, Vec::new())?;
     let machine = loaded.replay.machines().compile(&fs::read(component)?)?;
-    let mut run = Run { machine, comparison: Comparison::default(), report: Default::default() };
+    let mut run = Run {
+        machine,
+        comparison: Comparison::default(),
+        report: Default::default(),
+        recent: VecDeque::new(),
+        recent_bytes: 0,
+    };
     let mut has_begun = false;
     for segment in segments {
         replayer.apply(segment, &mut loaded.replay, |_, replay, entry| {
@@ -61,18 +74,59 @@ pub fn run(
             break;
         }
     }
+    let directory = loaded.data.files().join("migrated");
+    let migration =
+        run.migrate(&mut loaded.replay, &Room { memory_bytes: DRY_RUN_MEMORY_BYTES, directory })?;
     let mut report = run.report;
     (report.finished, report.elapsed_ms) = (true, started.elapsed().as_millis() as u64);
-    Ok(Compared { report: report.encode_to_vec(), late_start_ms })
+    Ok(Compared { report: report.encode_to_vec(), late_start_ms, migration })
 }
 
 struct Run {
     machine: Machine,
     comparison: Comparison,
     report: ShadowReport,
+    /// The last requests, and their size.
+    recent: VecDeque<Bytes>,
+    recent_bytes: usize,
 }
 
 impl Run {
+    fn remember(&mut self, request: Bytes) {
+        while self.recent.len() as u64 >= REPLAYED_ENTRIES || self.recent_bytes >= REPLAYED_BYTES {
+            self.recent_bytes -= self.recent.pop_front().map_or(0, |oldest| oldest.len());
+        }
+        self.recent_bytes += request.len();
+        self.recent.push_back(request);
+    }
+
+    /// Says what has run during and after the machine's migration, or why that failed. `None` if it has none.
+    fn migrate(
+        &self,
+        replay: &mut Replay,
+        room: &Room,
+    ) -> io::Result<Option<Result<String, String>>> {
+        let (view, active) = (replay.view()?, replay.machines().active());
+        let slots = instar_apply::slots(&*view).map_err(io::Error::other)?;
+        let machine = instar_apply::as_activated(&slots, active.description(), &self.machine);
+        let Some(plan) = Plan::of(&slots, active.description(), &machine, room) else {
+            return Ok(None);
+        };
+        if let Err(why) = check_description(&slots, active.description(), machine.description()) {
+            return Ok(Some(Err(format!("it cannot take over at the end of the archive: {why}"))));
+        }
+        let load =
+            Load { trusted: active, prefixes: Vec::new(), recent: self.recent.clone().into() };
+        let unwatched = &mut |_, _| ControlFlow::Continue(());
+        let steps = plan.measure(&view, unwatched).map(|(_, measured)| measured.steps);
+        Ok(Some(
+            match steps.and_then(|steps| plan.try_under_load(&view, steps, &load, unwatched)) {
+                Ok(counts) => Ok(counts.to_string()),
+                Err(unproven) => Err(unproven.to_string()),
+            },
+        ))
+    }
+
     /// Compares the machines on the entry that the replay applies next.
     fn compare(&mut self, replay: &mut Replay, entry: &Entry) -> io::Result<()> {
         let Some(command) = command_of(entry) else { return Ok(()) };
@@ -84,33 +138,39 @@ impl Run {
         }
         let (view, active) = (replay.view()?, replay.machines().active());
         let slots = instar_apply::slots(&*view).map_err(io::Error::other)?;
-        if let Err(why) =
-            check_description(&slots, active.description(), self.machine.description())
-        {
-            self.report.aborted =
-                format!("it cannot take over at entry {}: {why}", entry.log_id.index);
-            return Ok(());
+        match check_description(&slots, active.description(), self.machine.description()) {
+            Ok(()) => {}
+            // No later schema could have been active then.
+            Err(Incompatible::MigrationInProgress { .. }) => {
+                self.report.skipped_entries += 1;
+                return Ok(());
+            }
+            Err(why) => {
+                self.report.aborted =
+                    format!("it cannot take over at entry {}: {why}", entry.log_id.index);
+                return Ok(());
+            }
         }
         let machine = instar_apply::as_activated(&slots, active.description(), &self.machine);
         let state = view.applied_state();
         let commands = commands_of(slice::from_ref(entry), state.time_ms);
-        let overlay = Overlay::new(view.clone());
-        let applied = if slots.on_probation {
+        let trial = Trial::new(&view, &active);
+        let applied = if let ([entry], true) = (&commands[..], slots.on_probation) {
             // The cluster's result is the previous machine's if this entry caused a rollback.
-            let previous = || {
-                load::runnable(&slots, &load::obtain(&*view, replay.machines(), &slots.previous)?)
-            };
+            let previous = load::obtain(&*view, replay.machines(), &slots.previous);
+            let previous =
+                previous.and_then(|it| load::runnable(&slots, &it)).map_err(io::Error::other)?;
             let checks_rows = active.environment().rules().guards_probation;
-            let probation = Probation {
-                machine: &active,
-                previous: &previous,
-                checks_rows,
-                observe: |_, _| {},
-            };
-            probation.apply(overlay, state.revision, &commands).map_err(io::Error::other)?.0
+            trial
+                .run_on_probation((&active, &previous), checks_rows, entry)
+                .map_err(io::Error::other)?
+                .0
         } else {
-            active.apply(overlay, state.revision, &commands).map_err(io::Error::other)?
+            trial.run(&active, Default::default(), &commands).map_err(io::Error::other)?
         };
+        if applied.outcomes.iter().all(|outcome| outcome.fault.is_none()) {
+            self.remember(command.request.clone());
+        }
         let (outcomes, writes) = (applied.outcomes, applied.overlay.into_writes());
         let batch = ShadowBatch { view, commands, outcomes, writes, cost: applied.cost };
         // After a break, the report says why.

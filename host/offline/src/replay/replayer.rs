@@ -65,7 +65,7 @@ fn altered(object: &Object, how: impl ToString) -> ReplayError {
 pub struct Loaded {
     pub replay: Replay,
     pub first_machine: Option<Bytes>,
-    _data: DataDir,
+    pub data: DataDir,
 }
 
 pub struct Replayer<'a> {
@@ -218,7 +218,7 @@ impl<'a> Replayer<'a> {
         let mut replay = Replay::new(recovered, observers)?;
         let state = replay.view()?.applied_state().clone();
         compare(base, state.digest, &state)?;
-        Ok(Loaded { replay, first_machine, _data: data })
+        Ok(Loaded { replay, first_machine, data })
     }
 
     /// Passes each entry that the replay lacks to `push`, which must push it. Then compares the

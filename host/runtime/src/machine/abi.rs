@@ -1,4 +1,4 @@
-//! The types of `wit/machine.wit` in their canonical ABI form. Private to `runtime`.
+//! The types of `wit/3/machine.wit` in their canonical ABI form. Private to `runtime`.
 
 #![expect(dead_code, reason = "some variants are only constructed by generated code")]
 
@@ -114,4 +114,19 @@ pub(crate) enum Progress {
 pub(crate) struct Page {
     pub rows: Vec<u8>,
     pub more: bool,
+}
+
+#[derive(ComponentType, Lower)]
+#[component(record)]
+pub(crate) struct PastCount {
+    pub revision: u64,
+    pub rows: u64,
+}
+
+#[derive(ComponentType, Lower)]
+#[component(record)]
+pub(crate) struct RangeChecksum {
+    pub crc: u32,
+    pub bytes: u64,
+    pub next: Option<Vec<u8>>,
 }

@@ -1,4 +1,4 @@
-//! The packed byte lists of `wit/machine.wit`: row changes, entries, outcomes and count requests.
+//! The packed byte lists of `wit/3/machine.wit`: row changes, entries, outcomes and count requests.
 
 use instar_storage::ChecksumRequest;
 
@@ -110,9 +110,7 @@ pub(crate) fn push_entry(entries: &mut Vec<u8>, Entry { index, time_ms, command 
 
 /// A request for the number of rows that a range had at a revision.
 ///
-/// It is passed as an inverted range of `scan`, which earlier hosts answer with an empty page. An
-/// import of its own would keep them from loading the built-in state machine: a cluster whose first
-/// members run different binaries could then not be rolled back, nor be joined by an older member.
+/// Before version 3 of the interface, it is passed as an inverted range of `scan`.
 pub struct CountAt<'a> {
     pub revision: u64,
     pub start: &'a [u8],

@@ -40,7 +40,7 @@ impl Exports {
             query: find("query")?,
             figures: match wit_version {
                 WitVersion::V1 => None,
-                WitVersion::V2 => Some(find("figures")?),
+                WitVersion::V2 | WitVersion::V3 => Some(find("figures")?),
             },
             next_task: find("next-task")?,
             rebuild: find("rebuild")?,

@@ -4,6 +4,8 @@
 //! for the host's work, before the work if its size is known. Otherwise the work stops at the first
 //! row that the fuel does not cover. Any violation aborts the call.
 
+mod special_scans;
+
 use std::ops::ControlFlow;
 
 use instar_config::logging;
@@ -13,14 +15,14 @@ use wasmtime::{Engine, StoreContextMut};
 
 use super::abi;
 use super::apply_instance::next_batch;
-use super::codec::{Change, CountAt, Decoder, asks_for_compact_outcomes, checksum_request};
+use super::codec::{Change, Decoder};
 use super::host_state::{HostState, Source, Writable, check_value};
 use super::outcome::UncheckedOutcome;
 use super::wit_version::WitVersion;
 use super::written::Written;
 use crate::Fault;
 use crate::engine::fuel::{PER_ROW_READ, PER_ROW_WRITTEN};
-use crate::limits::{MACHINE_LOG_LINE_BYTES, PAGE_BYTES};
+use crate::limits::{CHECKSUM_BYTES, CHECKSUM_ROWS, MACHINE_LOG_LINE_BYTES, PAGE_BYTES};
 use crate::sandbox::{Abort, charge, or_abort, spend};
 
 type Cx<'a> = StoreContextMut<'a, HostState>;
@@ -51,7 +53,13 @@ fn add(
     let interface = |name| wit_version.interface(name);
     let mut tables = linker.instance(&interface("tables"))?;
     tables.func_wrap("get", get)?;
-    tables.func_wrap("scan", scan)?;
+    if wit_version == WitVersion::V3 {
+        tables.func_wrap("scan", scan)?;
+        tables.func_wrap("count-at", count_at)?;
+        tables.func_wrap("checksum", checksum)?;
+    } else {
+        tables.func_wrap("scan", special_scans::scan)?;
+    }
     tables.func_wrap("count", count)?;
     tables.func_wrap("put", put)?;
     tables.func_wrap("delete", delete)?;
@@ -70,6 +78,9 @@ fn add(
             }
         }
         entries.func_wrap("end", end)?;
+        if wit_version == WitVersion::V3 {
+            entries.func_wrap("has-compact-outcomes", has_compact_outcomes)?;
+        }
     }
     let mut answer = linker.instance(&interface("answer"))?;
     answer.func_wrap("append", append)?;
@@ -109,32 +120,11 @@ fn scan(
     (table, start, end, limit, reverse): (u32, List, List, u32, bool),
 ) -> wasmtime::Result<(abi::Page,)> {
     charge_search(&mut cx, start.len() + end.len())?;
-    if cx.data().rules().has_checksums
-        && let Some(request) = checksum_request(start.as_le_slice(&cx), end.as_le_slice(&cx), limit)
-    {
-        let found = checksum(cx.data(), table, &request);
-        let (page, units) = or_abort(&mut cx, found)?;
-        charge(&mut cx, units)?;
-        return Ok((page,));
-    }
     let page = (|| {
         let host = cx.data();
         let start = start.as_le_slice(&cx);
         let end = end.as_le_slice(&cx);
         host.kind(table)?;
-        if host.has_past_counts
-            && let Some(request) = CountAt::parse(start, end, limit)
-        {
-            return count_at(host, table, &request);
-        }
-        if asks_for_compact_outcomes(start, end, limit)
-            && host.is_applying()
-            && host.rules().prefix_events > 0
-        {
-            let mut rows = Vec::new();
-            push_row(&mut rows, start, &[]);
-            return Ok((abi::Page { rows, more: false }, 0));
-        }
         let limit = if limit == 0 { u32::MAX } else { limit };
         let mut rows = Vec::new();
         let mut count = 0;
@@ -164,29 +154,57 @@ fn push_row(rows: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     }
 }
 
-/// Serves the form of `scan` that asks for a count. Returns the page and its number of rows.
-fn count_at(host: &HostState, table: u32, asked: &CountAt<'_>) -> Result<(abi::Page, u64), Abort> {
-    let past = host.tables()?.count_at(table, asked.start, asked.end, asked.revision)?;
-    let mut rows = Vec::new();
-    if let Some(past) = &past {
-        push_row(&mut rows, &past.revision.to_le_bytes(), &past.rows.to_le_bytes());
-    }
-    Ok((abi::Page { rows, more: false }, past.is_some().into()))
+fn count_at(
+    mut cx: Cx,
+    (table, start, end, revision): (u32, List, List, u64),
+) -> wasmtime::Result<(Option<abi::PastCount>,)> {
+    charge_search(&mut cx, start.len() + end.len())?;
+    charge(&mut cx, PER_ROW_READ)?;
+    let past = (|| {
+        let host = cx.data();
+        host.kind(table)?;
+        if !host.has_past_counts {
+            return Ok(None);
+        }
+        Ok(host.tables()?.count_at(
+            table,
+            start.as_le_slice(&cx),
+            end.as_le_slice(&cx),
+            revision,
+        )?)
+    })();
+    let past = or_abort(&mut cx, past)?;
+    Ok((past.map(|it| abi::PastCount { revision: it.revision, rows: it.rows }),))
 }
 
-/// Serves the form of `scan` that asks for a checksum. Returns the page and its cost in fuel.
 fn checksum(
-    host: &HostState,
-    table: u32,
-    request: &ChecksumRequest<'_>,
-) -> Result<(abi::Page, u64), Abort> {
-    host.kind(table)?;
-    let Checksum { crc, rows: count, bytes, next } = host.tables()?.checksum(table, request)?;
-    let numbers = [&crc.to_le_bytes()[..], &bytes.to_le_bytes()].concat();
-    let mut rows = Vec::new();
-    push_row(&mut rows, &numbers, &next.unwrap_or_default());
-    let units = u64::from(count) * PER_ROW_READ + bytes + rows.len() as u64;
-    Ok((abi::Page { rows, more: false }, units))
+    mut cx: Cx,
+    (table, start, end, rows, bytes): (u32, List, List, u32, u32),
+) -> wasmtime::Result<(abi::RangeChecksum,)> {
+    charge_search(&mut cx, start.len() + end.len())?;
+    let found = (|| {
+        cx.data().kind(table)?;
+        let request = ChecksumRequest {
+            start: start.as_le_slice(&cx),
+            end: end.as_le_slice(&cx),
+            rows: rows.min(CHECKSUM_ROWS),
+            bytes: bytes.min(CHECKSUM_BYTES),
+        };
+        Ok(cx.data().tables()?.checksum(table, &request)?)
+    })();
+    let Checksum { crc, rows, bytes, next } = or_abort(&mut cx, found)?;
+    let next_bytes = next.as_ref().map_or(0, |key| key.len() as u64);
+    charge(&mut cx, u64::from(rows) * PER_ROW_READ + bytes + next_bytes)?;
+    Ok((abi::RangeChecksum { crc, bytes, next },))
+}
+
+fn has_compact_outcomes(mut cx: Cx, (): ()) -> wasmtime::Result<(bool,)> {
+    charge(&mut cx, 0)?;
+    Ok((allows_compact_outcomes(cx.data()),))
+}
+
+fn allows_compact_outcomes(host: &HostState) -> bool {
+    host.is_applying() && host.rules().prefix_events > 0
 }
 
 fn count(mut cx: Cx, (table, start, end): (u32, List, List)) -> wasmtime::Result<(u64,)> {

@@ -1,4 +1,4 @@
-//! State machines: compiled components that implement `wit/machine.wit`.
+//! State machines: compiled components that implement `wit/3/machine.wit`.
 
 pub(crate) mod abi;
 pub(crate) mod apply;
@@ -8,6 +8,7 @@ pub(crate) mod codec;
 pub(crate) mod describe;
 pub(crate) mod host_state;
 pub(crate) mod imports;
+mod library;
 pub(crate) mod outcome;
 pub(crate) mod query;
 pub(crate) mod steps;
@@ -15,12 +16,14 @@ pub(crate) mod wit_version;
 pub(crate) mod written;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use apply_instance::ApplyInstance;
 use describe::{Exports, describe};
 use host_state::{HostState, Instance, Source};
 use imports::Applies;
 use instar_config::Environment;
+use instar_metrics::metrics;
 use instar_storage::TableId;
 use query::Querier;
 use wasmtime::Engine;
@@ -28,7 +31,10 @@ use wasmtime::component::{Component, InstancePre, Linker};
 use wit_version::WitVersion;
 
 use super::engine::ruleset::{Ruleset, Variants};
-use super::{Budget, Budgets, CallError, Description, LocalFailure, RuntimeError};
+use super::{Budget, Budgets, CallError, Description, Fault, LocalFailure, RuntimeError};
+
+/// How long a fault is reported. One request that exceeds a limit must not be a problem for ever.
+const FAULT_REPORT: Duration = Duration::from_secs(3_600);
 
 /// The imports of state machines, for apply instances and for all others.
 pub(super) struct Linkers {
@@ -55,6 +61,9 @@ struct Inner {
     code: Variants<Code>,
     description: Arc<Description>,
     digest: [u8; 32],
+    library: Option<String>,
+    /// See [`Machine::note_fault`].
+    last_fault: Mutex<Option<(Instant, String)>>,
     budgets: Budgets,
 }
 
@@ -64,6 +73,7 @@ pub(super) struct Code {
     /// For apply instances.
     apply_pre: InstancePre<HostState>,
     exports: Exports,
+    wit_version: WitVersion,
     description: Arc<Description>,
     /// The idle apply instance: see [`Machine::keep_warm`].
     idle_instance: Mutex<Option<ApplyInstance>>,
@@ -85,15 +95,36 @@ impl Code {
         };
         let (pre, apply_pre) = (linked(&linkers.plain)?, linked(&linkers.apply)?);
         let description = Arc::new(describe(&pre, &exports, budgets.brief)?);
-        Ok(Code { pre, apply_pre, exports, description, idle_instance: Mutex::default() })
+        Ok(Code {
+            pre,
+            apply_pre,
+            exports,
+            wit_version,
+            description,
+            idle_instance: Mutex::default(),
+        })
     }
 }
 
 impl Machine {
-    pub(super) fn new(code: Variants<Code>, digest: [u8; 32], budgets: Budgets) -> Self {
+    pub(super) fn new(
+        code: Variants<Code>,
+        component: &[u8],
+        digest: [u8; 32],
+        budgets: Budgets,
+    ) -> Self {
         // `describe` can call no import that returns anything, so all rulesets get this result.
         let description = code.first().description.clone();
-        let inner = Arc::new(Inner { code, description, digest, budgets });
+        let library =
+            library::of(component, &description, code.first().wit_version != WitVersion::V3);
+        let inner = Arc::new(Inner {
+            code,
+            description,
+            digest,
+            library,
+            last_fault: Mutex::default(),
+            budgets,
+        });
         Machine { inner, locked: Arc::default(), environment: Environment::OLDEST }
     }
 
@@ -104,6 +135,35 @@ impl Machine {
 
     pub fn description(&self) -> &Description {
         &self.inner.description
+    }
+
+    /// The version of the library that an author has built it on: see `instar_config::machine_library`.
+    pub fn library(&self) -> Option<&str> {
+        self.inner.library.as_deref()
+    }
+
+    pub fn needs_interface_3(&self) -> bool {
+        self.inner.code.first().wit_version == WitVersion::V3
+    }
+
+    /// Records for the operator that a request has failed, and that no other state machine has served it.
+    /// A request that is too large for the built-in one is the client's error.
+    pub fn note_fault(&self, fault: &Fault, text: String) {
+        let Description { version, schema_version, .. } = self.description();
+        let is_built_in = self.library().is_none() && proto::is_built_in(version, *schema_version);
+        if fault.is_answer_too_long() || is_built_in && fault.may_be_a_limit() {
+            return;
+        }
+        metrics().guest.failures.inc();
+        *self.inner.last_fault.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some((Instant::now(), text));
+    }
+
+    /// The last of those faults in this process, unless it is older than `FAULT_REPORT`.
+    pub fn recent_fault(&self) -> Option<String> {
+        let (at, fault) =
+            self.inner.last_fault.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        if at.elapsed() < FAULT_REPORT { Some(fault) } else { None }
     }
 
     /// Returns a copy that faults on writes to `tables`, which belong to a schema that the rows

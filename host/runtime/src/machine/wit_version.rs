@@ -1,8 +1,7 @@
-//! The supported versions of the state machine's WIT interface: the current one and its
-//! predecessor.
+//! The supported versions of the state machine's WIT interface.
 //!
-//! A component's imports determine its version. The older version is frozen, and the host does
-//! without the exports that it lacks.
+//! A component's imports determine its version. The older versions are frozen, and the host does
+//! without the exports that they lack.
 
 use wasmtime::Engine;
 use wasmtime::component::Component;
@@ -18,15 +17,18 @@ pub(crate) enum WitVersion {
     V1,
     /// `wit/machine.wit`
     V2,
+    /// `wit/3/machine.wit`
+    V3,
 }
 
 impl WitVersion {
-    pub const ALL: [Self; 2] = [Self::V1, Self::V2];
+    pub const ALL: [Self; 3] = [Self::V1, Self::V2, Self::V3];
 
     fn version(self) -> &'static str {
         match self {
             Self::V1 => "1.0.0",
             Self::V2 => "2.0.0",
+            Self::V3 => "3.0.0",
         }
     }
 
@@ -34,7 +36,7 @@ impl WitVersion {
     fn interfaces(self) -> &'static [&'static str] {
         match self {
             Self::V1 => &INTERFACES[..3],
-            Self::V2 => &INTERFACES,
+            Self::V2 | Self::V3 => &INTERFACES,
         }
     }
 

@@ -123,17 +123,17 @@ fn pool_accepts_whatever_is_within_the_limits() {
 
 #[test]
 fn unknown_imports_are_rejected() {
-    let foreign = patched("instar:machine/log@2.0.0", "instar:machine/fly@2.0.0");
+    let foreign = patched("instar:machine/log@3.0.0", "instar:machine/fly@3.0.0");
     match rejection(&foreign) {
-        RuntimeError::Import { name } => assert_eq!(name, "instar:machine/fly@2.0.0"),
+        RuntimeError::Import { name } => assert_eq!(name, "instar:machine/fly@3.0.0"),
         other => panic!("{other}"),
     }
-    let newer = patched("instar:machine/log@2.0.0", "instar:machine/log@3.0.0");
+    let newer = patched("instar:machine/log@3.0.0", "instar:machine/log@4.0.0");
     match rejection(&newer) {
-        RuntimeError::UnsupportedVersion { found } => assert_eq!(found, "instar:machine@3.0.0"),
+        RuntimeError::UnsupportedVersion { found } => assert_eq!(found, "instar:machine@4.0.0"),
         other => panic!("{other}"),
     }
-    let mixed = patched("instar:machine/log@2.0.0", "instar:machine/log@1.0.0");
+    let mixed = patched("instar:machine/log@3.0.0", "instar:machine/log@1.0.0");
     assert!(matches!(rejection(&mixed), RuntimeError::MixedWitVersions));
 }
 

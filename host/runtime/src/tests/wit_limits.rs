@@ -16,6 +16,7 @@ use crate::{Budget, Budgets};
 fn wit_files_state_the_limits() {
     for (wit, mut phrases) in [
         (include_str!("../../../../wit/machine.wit"), of_machines()),
+        (include_str!("../../../../wit/3/machine.wit"), of_machines()),
         (include_str!("../../../../wit/module/module.wit"), of_modules()),
         (include_str!("../../../../wit/module/2/module.wit"), of_modules_2()),
     ] {

@@ -226,14 +226,19 @@ impl View {
     /// A private view with these writes, which it holds in memory. Its applied state and its size
     /// stay the same.
     pub fn with_writes(&self, writes: &Writes) -> Arc<Self> {
-        let mut copy = self.copy();
-        let revision = self.applied_state.revision;
+        self.with_batch(writes, self.applied_state.clone())
+    }
+
+    /// Like `with_writes`, for writes that lead to another applied state.
+    pub fn with_batch(&self, writes: &Writes, applied_state: AppliedState) -> Arc<Self> {
+        let (before, after) = (self.applied_state.revision, applied_state.revision);
+        let mut copy = Self { applied_state, ..self.copy() };
         for (id, table) in &mut copy.tables {
             let Some((_, rows)) = writes.tables.iter().find(|(of, _)| of == id) else { continue };
             let rows = rows.iter().map(|(key, value)| (&key[..], value.as_deref()));
             match table {
                 TableView::Durable(buffer) => rows.for_each(|(key, value)| buffer.set(key, value)),
-                TableView::Derived(derived) => derived.write(rows, revision, revision),
+                TableView::Derived(derived) => derived.write(rows, before, after),
             }
         }
         Arc::new(copy)

@@ -135,7 +135,7 @@ fn removal_needs_a_few_megabytes_at_any_size() {
         let (_, before) = trial.settled_bytes();
         trial.delete_every(6);
         let (_, after) = trial.settled_bytes();
-        assert!(after < before + 6 * MIB, "from {before} to {after}");
+        assert!(after < before + 2 * crate::limits::REWRITTEN_BYTES, "from {before} to {after}");
     }
 }
 

@@ -42,7 +42,11 @@ pub async fn upload<T: Message + Default>(api: &Api, path: &str, component: &[u8
 /// its digest.
 async fn upload_and_prepare(api: &Api) -> Result<Bytes> {
     let pb::PutResponse { digest, .. } = upload(api, PUT, machines::KV_1_1).await?;
-    api.call::<pb::Machines>(PREPARE, &pb::PrepareRequest { digest: digest.clone() }).await?;
+    api.call::<pb::Machines>(
+        PREPARE,
+        &pb::PrepareRequest { digest: digest.clone(), ..Default::default() },
+    )
+    .await?;
     Ok(digest)
 }
 

@@ -41,6 +41,9 @@ const COMPACTION_STEP: u8 = 2 << 3 | 2;
 /// The late faults need more keys than the conformance checks write.
 const MANY_KEYS: u64 = 2_000;
 
+/// The row of `meta` that says how far the migration has come.
+const PHASE: &[u8] = b"phase";
+
 /// In-memory state carried between entries, which a state machine must not have.
 static APPLIED: AtomicU32 = AtomicU32::new(0);
 static QUERIED: AtomicU32 = AtomicU32::new(0);
@@ -68,7 +71,11 @@ impl Guest for Hostile {
                     kind,
                 });
             }
-            "late-migrate" | "endless-migrate" | "row-migrate" => description.schema_version += 1,
+            "late-migrate" | "endless-migrate" | "row-migrate" | "schema-2" => {
+                description.schema_version += 1
+            }
+            "schema-3" => description.schema_version += 2,
+            _ if fails_once_migrating() => description.schema_version += 1,
             "describe-text" => description.version = "1.0 \u{1b}[2J".to_owned(),
             _ => {}
         }
@@ -89,6 +96,10 @@ impl Guest for Hostile {
                 panic!("a compaction");
             }
             let mut outcome = guest_kv::apply(tables, entry);
+            if fails_once_migrating() {
+                tables.hand_over();
+                misbehave_in_phase(entry.command, &mut outcome, applied);
+            }
             if is_triggered(entry.command) {
                 tables.hand_over();
                 misbehave(entry.index, &mut outcome, applied);
@@ -102,6 +113,7 @@ impl Guest for Hostile {
             ("no-admin" | "no-users", Some(AUTH_CHECK)) => {
                 return Err(Rejection { code: 7, message: "nobody may\nError: forged".to_owned() });
             }
+            ("after-query", _) if phase() == b"after" => panic!("a read of migrated rows"),
             // An empty record: authentication is off, and there is no such user.
             ("no-users", Some(AUTH_USER)) => return Ok(Answered { revision: 1, next: None }),
             _ => {}
@@ -146,9 +158,19 @@ impl Guest for Hostile {
         match mode() {
             "late-migrate" if cursor.len() < size_of::<u64>() => Ok(next_number(&cursor)),
             "late-migrate" if has_many_keys() => Err("the last key is too much".to_owned()),
+            // These two are correct.
+            "schema-2" | "schema-3" => Ok(Progress::Done),
             "endless-migrate" => Ok(next_number(&cursor)),
             "row-migrate" => {
                 tables::put(LEASE, &[9; 8], b"");
+                Ok(Progress::Done)
+            }
+            _ if fails_once_migrating() && cursor.is_empty() => {
+                tables::put(META, PHASE, b"during");
+                Ok(next_number(&cursor))
+            }
+            _ if fails_once_migrating() => {
+                tables::put(META, PHASE, b"after");
                 Ok(Progress::Done)
             }
             _ => Kv::migrate(from_schema, cursor),
@@ -156,7 +178,29 @@ impl Guest for Hostile {
     }
 
     fn check(cursor: Vec<u8>) -> Result<Progress, String> {
-        Kv::check(cursor)
+        if phase() == b"wrong" { Err("its own row is wrong".to_owned()) } else { Kv::check(cursor) }
+    }
+}
+
+fn fails_once_migrating() -> bool {
+    mode().starts_with("during-") || mode().starts_with("after-")
+}
+
+fn phase() -> Vec<u8> {
+    tables::get(META, PHASE).unwrap_or_default()
+}
+
+fn misbehave_in_phase(command: &[u8], outcome: &mut Outcome, applied: u32) {
+    let has_written = !outcome.events.is_empty();
+    match (mode(), &phase()[..]) {
+        ("during-trap", b"during") | ("after-trap", b"after") if has_written => panic!("a write"),
+        ("after-request", b"after") if is_triggered(command) => panic!("provoked"),
+        ("after-compact", b"after") if command.first() == Some(&COMPACTION_STEP) => {
+            panic!("a compaction")
+        }
+        ("after-check", b"after") if has_written => tables::put(META, PHASE, b"wrong"),
+        ("after-memory", b"after") => append_unknown_field(outcome, applied as u8),
+        _ => {}
     }
 }
 

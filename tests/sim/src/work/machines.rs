@@ -72,7 +72,7 @@ impl Operator {
     async fn activate(&mut self, component: &'static [u8]) -> Result<Bytes, Status> {
         let upload = futures_util::stream::iter([pb::PutRequest { data: component.into() }]);
         let digest = operate("put a machine", self.client().put(upload)).await?.into_inner().digest;
-        let request = pb::PrepareRequest { digest: digest.clone() };
+        let request = pb::PrepareRequest { digest: digest.clone(), ..Default::default() };
         operate("prepare a machine", self.client().prepare(request)).await?;
         if self.actor.random.random_ratio(1, 3) {
             let request = pb::ShadowRequest { digest: digest.clone(), duration_ms: 500 };

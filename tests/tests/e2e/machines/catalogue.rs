@@ -35,7 +35,7 @@ enum Step {
 
 /// Each mode of `hostile::kv`, and the steps that catch it. A machine that its dry run refuses never
 /// reaches the later steps.
-const CATALOGUE: [(&str, &[Step]); 22] = [
+const CATALOGUE: [(&str, &[Step]); 29] = [
     // Wrong rows.
     ("row-field", &[Test, Probation, Replay]),
     ("index", &[Test, AfterRollback, Replay]),
@@ -66,6 +66,14 @@ const CATALOGUE: [(&str, &[Step]); 22] = [
     // Huge outputs.
     ("response", &[Test, Probation, Replay]),
     ("write-large", &[Test, Probation, Replay]),
+    // Faults that need a migration to have begun.
+    ("during-trap", &[Test, Backup, DryRun]),
+    ("after-trap", &[Test, Backup, DryRun]),
+    ("after-compact", &[Test, Backup, DryRun]),
+    ("after-check", &[Test, Backup, DryRun]),
+    ("after-query", &[Test, Backup, DryRun]),
+    ("after-memory", &[Test, Backup, DryRun]),
+    ("after-request", &[Test, Backup, Replay]),
 ];
 
 // Each case takes a part, so that none comes near its timeout.
@@ -84,7 +92,11 @@ pub async fn wrong_revisions_memory_and_late_failures_are_caught(
 }
 
 pub async fn loops_and_huge_outputs_are_caught(ctx: TestContext) -> Result<Verdict> {
-    run(ctx, &CATALOGUE[17..]).await
+    run(ctx, &CATALOGUE[17..22]).await
+}
+
+pub async fn faults_during_and_after_a_migration_are_caught(ctx: TestContext) -> Result<Verdict> {
+    run(ctx, &CATALOGUE[22..]).await
 }
 
 async fn run(ctx: TestContext, catalogue: &[(&str, &[Step])]) -> Result<Verdict> {

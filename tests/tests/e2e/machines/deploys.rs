@@ -60,6 +60,10 @@ pub async fn deploy_plans_asks_and_can_be_repeated(ctx: TestContext) -> Result<V
             ": 1213 entries and 0 reads compared",
             "differences: writes were not checked; the shadow run",
             "migration: from schema 1 to 2, at `machine finalise`",
+            "ok     migrated-requests ",
+            "ok     archive-migration ",
+            "recent requests ran during the migration",
+            "\n  trial: ",
             "rollback: to kv 1.0.6 until `machine finalise`, and never after it",
         ],
     )?;
@@ -225,5 +229,78 @@ pub async fn migration_needs_a_dry_run_that_has_passed(ctx: TestContext) -> Resu
     ctl.fails("machine finalise --force --wait", "the migration has stopped: the last key").await?;
     ctl.doctor_says("the schema migration has stopped at step 1").await?;
     ensure!(has_metric(&cluster, "instar_machine_migration_stopped 1").await?);
+    Ok(Verdict::Passed)
+}
+
+/// A finalised machine traps on writes while a voter is down.
+pub async fn failing_machine_is_reported_and_replaced_without_a_voter(
+    ctx: TestContext,
+) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let mut cluster = ClusterSpec::new(ctx.subject, 3, &ctx.directory).start().await?;
+    let ctl = ctl_with(
+        &ctx,
+        &cluster,
+        &[("trap", &hostile::kv("trap")), ("fixed", &hostile::kv("none"))],
+    )?;
+    let deploy = "machine deploy --skip-tests --shadow=0 --yes --finalise";
+    ctl.succeeds(&format!("{deploy} trap.wasm")).await?;
+    let client = cluster.client(0);
+    ensure!(client.put("provoke", "").await.is_err());
+    let fault = r#"it panicked; the request: put {key: "provoke"}"#;
+    ctl.doctor_says(fault).await?;
+    contains(&ctl.succeeds("machine list").await?, &[fault])?;
+    ensure!(has_metric(&cluster, "instar_machine_failures_total 1").await?);
+
+    let down = if cluster.leader().await? == 1 { 2 } else { 1 };
+    cluster.members[down].kill();
+    let without = |names: &str| format!("{deploy} fixed.wasm --without-member={names}");
+    ctl.fails(&without("nobody"), "does not name one voter").await?;
+    ctl.fails(&without("m1,m2"), "a quorum must prepare").await?;
+    contains(&ctl.succeeds(&without(&cluster.members[down].name)).await?, &["is left out"])?;
+    client.put("provoke", "").await?;
+    ensure!(client.machines().await?.request_failure.is_empty());
+    cluster.members[down].start().await?;
+    cluster.wait_equal().await?;
+    Ok(Verdict::Passed)
+}
+
+pub async fn machine_without_tenants_is_refused_without_authentication(
+    ctx: TestContext,
+) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let cluster = ClusterSpec::new(ctx.subject, 1, &ctx.directory).start().await?;
+    let root = crate::tenants::enable_auth(&cluster.members[0]).await?;
+    root.succeeds("tenant create red").await?;
+    root.succeeds("auth disable").await?;
+    let client = cluster.client(0);
+    let digest = client.put_machine(machines::ONE_ENTRY_A_CALL).await?.digest;
+    for refused in [
+        client.prepare_machine(&digest).await.err(),
+        client.activate_machine(&digest, None).await.err(),
+    ] {
+        contains(refused.context("it was accepted")?.message(), &["knows no tenants"])?;
+    }
+    Ok(Verdict::Passed)
+}
+
+/// No machine of a later schema could have been active during that migration.
+pub async fn archive_skips_an_earlier_migration(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let archive = Archive::new(&ctx)?;
+    let cluster = archive.unencrypted(1).start().await?;
+    let [late, fixed, next] = ["late-migrate", "schema-2", "schema-3"].map(hostile::kv);
+    let ctl = ctl_with(&ctx, &cluster, &[("late", &late), ("fixed", &fixed), ("next", &next)])?;
+    archive.wait_for(1).await?;
+    let client = cluster.client(0);
+    ctl.succeeds("machine deploy late.wasm --skip-tests --shadow=0 --yes").await?;
+    client.fill("/keys/", 21, 10).await?;
+    ctl.fails("machine finalise --force --wait", "the migration has stopped").await?;
+    client.put("during", "").await?;
+    ctl.succeeds("machine deploy fixed.wasm --skip-tests --shadow=0 --yes --finalise").await?;
+    archive.put(&client, "after", "").await?;
+    let tested =
+        ctl.succeeds(&format!("machine test next.wasm --from-archive={}", archive.url)).await?;
+    contains(&tested, &["compared: 22 entries", "22 recent requests ran during"])?;
     Ok(Verdict::Passed)
 }

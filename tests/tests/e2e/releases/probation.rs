@@ -124,6 +124,10 @@ async fn must_roll_back(member: &mut Member, expected: &Value) -> Result<()> {
     Ctl::instarctl()?.of(member).succeeds("machine rollback").await?;
     let machine = contents::components(&client).await?["machine"].clone();
     ensure!(machine == expected["first_components"]["machine"], "{machine} is active");
+    Ctl::instarctl()?
+        .of(member)
+        .fails("machine put --built-in", "need a finalised upgrade")
+        .await?;
     finalise(member).await?;
     ensure!(contents::keys(&client).await? == expected["keys"]);
     state_file::must_hold(&client, LARGE, VALUES, state_file::repeated).await?;

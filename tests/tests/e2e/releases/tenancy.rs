@@ -2,7 +2,6 @@
 //! are hidden but still in the file: how it is recorded, and what the current version must do with it.
 
 use std::fs;
-use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
 use proto::etcdserverpb::CompactionRequest;
@@ -19,6 +18,7 @@ use super::{contents, digest, files, finalise, must_replay};
 use crate::backups::fixture;
 use crate::recovery::support::revision;
 use crate::tenants::{self, NO_SPACE, PASSWORD, refusal};
+use crate::upgrades::own_machine::build_machine;
 use crate::upgrades::version::Version::{Current, Released};
 use crate::upgrades::version::{Version, plan, read_on_disk, release};
 
@@ -72,15 +72,6 @@ pub async fn release_writes_its_tenants(ctx: TestContext) -> Result<Verdict> {
     release.pack(TENANTS_ARCHIVE, &ctx.directory, &[DATA, BACKUP]).await?;
     fs::write(release.folder().join(TENANTS_EXPECTED), format!("{expected:#}\n"))?;
     Ok(Verdict::Passed)
-}
-
-async fn build_machine(ctx: &TestContext) -> Result<PathBuf> {
-    let ctl = Ctl::new(Released.instarctl()?);
-    ctl.in_directory(&ctx.directory).succeeds("machine new totals").await?;
-    let project = ctx.directory.join("totals");
-    fs::write(project.join("src/lib.rs"), include_str!("../../../releases/machine.rs"))?;
-    ctl.in_directory(&project).succeeds("machine build").await?;
-    Ok(project.join("totals.wasm"))
 }
 
 async fn stop_during_a_compaction(cluster: &mut Cluster) -> Result<()> {

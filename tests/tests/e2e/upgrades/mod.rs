@@ -7,13 +7,13 @@
 
 mod clients;
 pub mod load;
+pub mod own_machine;
 pub mod version;
 
 use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use proto::etcdserverpb::RangeRequest;
 use tests::case::{Case, TestContext, Verdict};
 use tests::cluster::{Cluster, Member};
 use tests::ctl::Ctl;
@@ -22,6 +22,7 @@ use self::clients::{
     released_clients_and_components_work, released_standard_modules_can_be_upgraded,
 };
 use self::load::Load;
+use self::own_machine::own_machine_follows_the_release;
 use self::version::Version::{self, Current, Released};
 use self::version::{is_finalised, make_leader, must_be_healthy, must_end_equal, plan, release};
 use crate::backups::fixture::{self, Contents};
@@ -37,7 +38,7 @@ pub const CASES: &[Case] = &tests::cases![
     upgrades::backups_restore_across_versions,
     upgrades::released_clients_and_components_work,
     upgrades::released_standard_modules_can_be_upgraded,
-    upgrades::built_in_machine_runs_on_the_released_binary,
+    upgrades::own_machine_follows_the_release: compiling,
     upgrades::browsing_works_in_a_mixed_cluster,
 ];
 
@@ -298,37 +299,6 @@ async fn backups_restore_across_versions(ctx: TestContext) -> Result<Verdict> {
         if server == Current {
             must_keep_environment(&restored.members[0]).await?;
         }
-    }
-    Ok(Verdict::Passed)
-}
-
-/// The released binary must run the current built-in state machine: a member that was created with
-/// it can be rolled back, and passes it to members that join. The first release knows no counts
-/// at past revisions.
-async fn built_in_machine_runs_on_the_released_binary(ctx: TestContext) -> Result<Verdict> {
-    let mut cluster = Released.prepare(&plan(&ctx, 1, "cluster"))?;
-    cluster.start_all().await?;
-    let file = ctx.directory.join("built-in.wasm");
-    fs::write(&file, machines::KV_1_0)?;
-    let ctl = Released.ctl(&cluster.members[0])?;
-    let client = cluster.client(0);
-    // The release may have the same one built in.
-    let uploaded = client.put_machine(machines::KV_1_0).await?;
-    if uploaded.digest != client.machines().await?.active {
-        ctl.activate_machine(&file).await?;
-        // After this, the previous state machine cannot answer in its place.
-        ctl.succeeds(&["machine", "finalise"]).await?;
-    }
-    let mut revisions = Vec::new();
-    for number in 0..20 {
-        let header = client.put(&format!("/pods/{number}"), "").await?.header;
-        revisions.push(header.context("no header")?.revision);
-    }
-    for (expected, revision) in (1..).zip(revisions) {
-        let (key, range_end) = ("/pods/".into(), "/pods0".into());
-        let range = RangeRequest { key, range_end, revision, limit: 1, ..Default::default() };
-        let count = client.range(range).await?.count;
-        ensure!(count == expected, "{count} keys at revision {revision}, not {expected}");
     }
     Ok(Verdict::Passed)
 }

@@ -1,4 +1,4 @@
-//! Builders of the requests that the checks send.
+//! Builders of the requests that trials and the checks of `machine test` send.
 
 use bytes::Bytes;
 use prost::Message;
@@ -143,4 +143,34 @@ pub fn watch_page(revision: i64, target_bytes: u64) -> Kind {
 pub fn stream(range: pb::RangeRequest) -> Kind {
     let step = kv::RangeStreamStep { range: Some(range), target_bytes: 64, ..Default::default() };
     Kind::RangeStreamStep(step)
+}
+
+pub fn etcd_request(command: &[u8]) -> Option<InternalRaftRequest> {
+    match Request::decode(command).ok()?.kind? {
+        Kind::Etcd(request) => Some(request),
+        _ => None,
+    }
+}
+
+/// A transaction that takes its success branch on any state. `None` for a command that is none, or
+/// that does so already.
+pub fn without_comparisons(command: &[u8]) -> Option<Bytes> {
+    fn strip(txn: &mut pb::TxnRequest) {
+        txn.compare.clear();
+        for operation in &mut txn.success {
+            if let Some(Op::RequestTxn(nested)) = &mut operation.request {
+                strip(nested);
+            }
+        }
+    }
+    let mut request = etcd_request(command)?;
+    let txn = request.txn.as_mut()?;
+    let before = txn.encoded_len();
+    strip(txn);
+    if txn.encoded_len() == before {
+        return None;
+    }
+    let mut stripped = Request { kind: Some(Kind::Etcd(request)) }.encode_to_vec();
+    stripped.extend(Asker::decode(command).ok()?.encode_to_vec());
+    Some(stripped.into())
 }
