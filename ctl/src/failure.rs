@@ -178,8 +178,8 @@ fn hint(status: &Status) -> String {
         (
             "database space exceeded",
             "delete what you do not need (see `top --by size`), compact, and run `alarm disarm`; \
-             on etcd, defragment before that. If `alarm list` is empty, a tenant has reached a limit: \
-             root sees which in `tenant list`",
+             on etcd, defragment before that. If `alarm list` is empty, a disk is full (see `endpoint status`), \
+             or a tenant has reached a limit: root sees which in `tenant list`",
         ),
     ];
     let found = known.iter().find(|(part, _)| message.ends_with(part));

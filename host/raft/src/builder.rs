@@ -191,8 +191,7 @@ impl<R: Send + 'static> ConsensusBuilder<R> {
 
         // A member stops only once, so one slot is enough.
         let (drain_sender, drains) = mpsc::channel(1);
-        let own_handle = handles.own();
-        let published = Arc::new(Notify::new());
+        let (own_handle, published) = (handles.own(), Arc::new(Notify::new()));
         let proposer = Proposer::new(raft.clone(), peers.clone(), clock.clone(), handles);
         tokio::spawn(proposer.run(proposals, drains));
         tokio::spawn(read_index::serve_reads(leader.clone(), log, request_timeout, reads));

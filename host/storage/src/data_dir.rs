@@ -375,13 +375,21 @@ impl DataDir {
     /// Removes temporary files of earlier runs, creates the subdirectories, and restricts
     /// permissions.
     fn prepare(&self) -> io::Result<()> {
-        ignore_not_found(fs::remove_dir_all(self.snapshots()))?;
+        // The directory itself stays, because a full disk may have no block to create it again.
+        create_private_directory(&self.snapshots())?;
+        for entry in fs::read_dir(self.snapshots())? {
+            let entry = entry?;
+            if entry.file_type()?.is_dir() {
+                fs::remove_dir_all(entry.path())?;
+            } else {
+                fs::remove_file(entry.path())?;
+            }
+        }
         ignore_not_found(fs::remove_file(self.member.join(STATE_UNFINISHED)))?;
         ignore_not_found(fs::remove_file(self.member.join(STATE_DEFRAGMENTED)))?;
         ignore_not_found(fs::remove_dir_all(self.member.join(TAKEOVER)))?;
         etcd_fence::create(&self.member.join(etcd_fence::WAL))?;
         etcd_fence::create_placeholder(&self.member)?;
-        create_private_directory(&self.snapshots())?;
         create_private_directory(&self.machines())?;
         self.restrict_permissions()
     }

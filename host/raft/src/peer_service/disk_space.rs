@@ -38,16 +38,17 @@ pub(super) fn admitted(
         passed.truncate_after(previous);
         passed.purge(log.last_log_id().map_or(0, |it| it.index));
         let queued_bytes = passed.bytes_after(0);
-        passed.append(
-            previous.saturating_add(message.entries.len() as u64),
-            message.encoded_len() as u64,
-        );
+        passed.append(last_index(&message), message.encoded_len() as u64);
         admit(message, queued_bytes, log.clone(), status.clone())
     })
 }
 
 fn previous_index(message: &pb::AppendRequest) -> u64 {
     message.previous.as_ref().map_or(0, |it| it.index)
+}
+
+fn last_index(message: &pb::AppendRequest) -> u64 {
+    previous_index(message).saturating_add(message.entries.len() as u64)
 }
 
 /// Applying and purging earlier entries may make the room.
@@ -77,7 +78,8 @@ fn check(
     log: &LogStore,
     status: &MemberStatus,
 ) -> Result<(), NoSpace> {
-    if message.entries.is_empty() {
+    // A snapshot may have overtaken them. No later entry would then end the refusal in an idle cluster.
+    if message.entries.is_empty() || last_index(message) <= status.indices.applied() {
         return Ok(());
     }
     let bytes = message.encoded_len() as u64;

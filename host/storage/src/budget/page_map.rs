@@ -17,8 +17,6 @@ const GROUP_PAGES: u64 = u64::BITS as u64;
 pub(crate) struct PageMap {
     file: Box<dyn Allocation>,
     pages: Mutex<Pages>,
-    /// False if the file system cannot punch holes, such as NFS before 4.2.
-    pub(super) can_release: bool,
 }
 
 #[derive(Debug, Default)]
@@ -46,10 +44,7 @@ fn masks(pages: Range<u64>) -> impl Iterator<Item = (usize, u64)> {
 impl PageMap {
     /// All pages are in use at first.
     pub(super) fn new(file: Box<dyn Allocation>, length: u64) -> Self {
-        let end = length.next_multiple_of(PAGE_BYTES);
-        let probe = file.punch_hole(end..end + PAGE_BYTES);
-        let can_release = !probe.is_err_and(|error| error.kind() == io::ErrorKind::Unsupported);
-        let map = Self { file, pages: Mutex::default(), can_release };
+        let map = Self { file, pages: Mutex::default() };
         map.set_in_use(0..length);
         map
     }

@@ -43,6 +43,8 @@ struct Reserve {
     is_over_quota: bool,
     /// Root has filled the volume beyond what others may use, so pages that are released do not come back.
     is_filled_by_root: bool,
+    /// Whether the file system cannot punch holes, such as NFS before 4.2. `None` until that was tried.
+    lacks_holes: Option<bool>,
 }
 
 impl Reserve {
@@ -94,8 +96,11 @@ impl Volume {
         let mut reserve = lock(&self.reserve);
         let mut available_bytes = reserve.bytes()?;
         // New data stays in the state, so the log's pages are room only if they can move there.
-        let (state, log) = (self.map(DataFile::State), self.map(DataFile::Log));
-        for map in log.filter(|log| log.can_release || state.is_none()).into_iter().chain(state) {
+        let (state, mut log) = (self.map(DataFile::State), self.map(DataFile::Log));
+        if reserve.lacks_holes == Some(true) && state.is_some() {
+            log = None;
+        }
+        for map in log.into_iter().chain(state) {
             available_bytes += map.reusable_bytes()?;
         }
         let Some(space) = file_system::space(self.directory())? else { return Ok(None) };
@@ -116,6 +121,12 @@ impl Volume {
     pub fn refill(&self, space: Space, tombstone_bytes: u64) -> io::Result<()> {
         let mut reserve = lock(&self.reserve);
         let held = reserve.bytes()?;
+        if let (Some(file), None) = (&reserve.file, reserve.lacks_holes) {
+            reserve.lacks_holes = Some(
+                file.punch_hole(held..held + 1)
+                    .is_err_and(|it| it.kind() == ErrorKind::Unsupported),
+            );
+        }
         let margin = self.margin_bytes();
         let obtainable = held.saturating_add(space.free_bytes.saturating_sub(margin / 2));
         let mut wanted = self.reserve_bytes(tombstone_bytes) - margin;
@@ -155,11 +166,12 @@ impl Volume {
     pub fn release(&self, wanted_bytes: u64, kept_bytes: u64) -> io::Result<bool> {
         let reserve = lock(&self.reserve);
         let mut missing = wanted_bytes;
-        let maps = [DataFile::State, DataFile::Log].into_iter().filter_map(|file| self.map(file));
-        for map in maps.filter(|map| map.can_release && !reserve.is_filled_by_root) {
+        let files: &[_] =
+            if reserve.is_filled_by_root { &[] } else { &[DataFile::State, DataFile::Log] };
+        for map in files.iter().filter_map(|file| self.map(*file)) {
             match map.release(missing) {
                 // A hole can need a block for the file system's records.
-                Err(error) if is_full(&error) => {}
+                Err(error) if is_full(&error) || error.kind() == ErrorKind::Unsupported => {}
                 released => missing = missing.saturating_sub(released?),
             }
         }

@@ -80,6 +80,8 @@ async fn run(ctx: TestContext, members: usize) -> Result<Verdict> {
         eventually("the keys are deleted", async || delete_and_compact(&cluster).await).await?;
         for member in &cluster.members {
             let client = member.client();
+            // A read first: the member must also recover in an idle cluster.
+            member.retry_until_ok(async || client.get("after").await).await?;
             member.retry_until_ok(async || client.put("after", "").await).await?;
         }
         check_members(&mut cluster)?;
