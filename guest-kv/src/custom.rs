@@ -22,7 +22,9 @@ use crate::{
     admission,
 };
 
-pub use self::own_tables::{Change, OWN_TABLES, OwnTable, migrate_keys, migrated_schema};
+pub use self::own_tables::{
+    Change, OWN_TABLES, OwnTable, for_each_key, migrate_keys, migrated_schema,
+};
 pub use crate::wire::request::{DeleteRange, Put};
 
 /// What a state machine does differently from the built-in one. Every method defaults to the

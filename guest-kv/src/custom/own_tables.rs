@@ -15,7 +15,7 @@ use super::Rules;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::state::State;
 use crate::mvcc::{index, range};
-use crate::tables::{CURRENT, KEY, META, Table, Tables, corrupt};
+use crate::tables::{CURRENT, KEY, META, Table, Tables, corrupt, scan_all};
 use crate::{Entry, KeyValue, Outcome, Progress, SCHEMA_VERSION};
 
 /// The numbers for an author's tables. No built-in state machine will use them.
@@ -77,6 +77,14 @@ pub fn migrate_keys<T: Tables>(
         visit(tables, KeyValue::expect(&row));
     }
     next.map_or(Progress::Done, Progress::More)
+}
+
+/// Visits all live keys in order, for [`Rules::check`].
+pub fn for_each_key(tables: &impl Tables, mut visit: impl FnMut(KeyValue<'_>)) {
+    let _ = scan_all(tables, CURRENT, &[], &[], STEP_KEYS, &mut |_, entry| {
+        range::row(tables, &index::Entry::parse(entry), |row| visit(KeyValue::expect(row)));
+        ControlFlow::Continue(())
+    });
 }
 
 /// How far the migrations have come.

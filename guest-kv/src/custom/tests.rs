@@ -171,6 +171,9 @@ fn test_store_has_the_features_of_a_host() {
     assert!(store.tables().checksum(KEY, b"", b"", 1, u32::MAX).unwrap().next.is_some());
     store.compact().unwrap();
     assert_eq!((store.tables().count(KEY, b"", b""), store.check()), (1, Ok(())));
+    let mut versions = Vec::new();
+    for_each_key(store.tables(), |pair| versions.push(pair.version));
+    assert_eq!(versions, [3]);
     // A range request for the key.
     let response = store.query(b"\x0a\x07\x1a\x05\x0a\x03key").unwrap();
     assert!(response.escape_ascii().to_string().contains("value"));

@@ -51,7 +51,10 @@ fn status(machines: &pb::Machines, component: &pb::Component) -> String {
         _ => {
             let is_awaited = |id| voters.iter().any(|voter| voter.member_id == id && !voter.ready);
             let progress = component_progress(*received_bytes, *size_bytes, ready, voters.len());
-            format!("{progress}{}", unavailable_members(machines, is_awaited))
+            match unavailable_members(machines, is_awaited).as_str() {
+                "" => progress,
+                down => format!("{progress}{down}; --without-member goes on without it"),
+            }
         }
     }
 }

@@ -10,7 +10,8 @@
 //!   member's digest nor compares it.
 //! - Each entry runs as on probation. The machine fails if it would be rolled back.
 //! - The state is the one after those entries, so most of their comparisons no longer hold. Each
-//!   transaction therefore runs once more without them. Those runs are not part of the digest, which
+//!   transaction therefore runs once more without them. Nor would a put create its key, so some run
+//!   again after a delete. Those runs are not part of the digest, which
 //!   members of earlier releases compute too.
 //! - Then one instance runs all the entries, as it would after `finalise`, when batch sizes differ
 //!   between members. A different result means that the machine wrongly keeps state in memory.
@@ -25,7 +26,8 @@ use instar_apply::entries::command_of;
 use instar_apply::machine::probation::Regression;
 use instar_apply::machine::readable;
 use instar_apply::machine::trial::Trial;
-use instar_apply::machine::trial::requests::{etcd_request, without_comparisons};
+use instar_apply::machine::trial::load::SAMPLES;
+use instar_apply::machine::trial::requests::{etcd_request, recreating, without_comparisons};
 use instar_apply::machine::whole_state::{Progress, Unproven};
 use instar_env::thread::spawn_blocking;
 use instar_raft::log::store::LogStore;
@@ -123,12 +125,7 @@ pub fn replay(
 ) -> Result<Replayed, Unproven> {
     let started = Instant::now();
     let mut trial = Trial::new(view, machine);
-    let unconditional = commands.iter().enumerate().filter_map(|(at, command)| {
-        let index = command.index + commands.len() as u64;
-        let request = without_comparisons(&command.command)?;
-        Some((at, instar_runtime::Entry { index, command: request, ..*command }))
-    });
-    let all = Vec::from_iter(commands.iter().cloned().enumerate().chain(unconditional));
+    let (all, counted) = with_variants(commands);
     let (mut alone, mut is_reached) = (Vec::new(), vec![false; commands.len()]);
     let (mut is_comparable, mut rows_written) = (true, 0);
     for (at, command) in &all {
@@ -143,7 +140,8 @@ pub fn replay(
         rows_written += applied.overlay.rows_written();
         let (revision, fuel) = (trial.revision(), applied.cost.fuel);
         let outcome = trial.commit(applied)?.pop().ok_or(LocalFailure::Broken)?;
-        is_reached[*at] |= is_carried_out(&command.command, &outcome, revision);
+        is_reached[*at] |=
+            alone.len() < counted && is_carried_out(&command.command, &outcome, revision);
         // A member of an earlier release would stop here.
         is_comparable &= outcome.fault.is_none() && fuel <= machine.probation_fuel();
         alone.push(outcome);
@@ -183,6 +181,24 @@ pub fn replay(
         rehearsal: (is_comparable && !commands.is_empty()).then_some(rehearsal),
         reached: count_kinds(reached.map(|(entry, _)| &entry.command[..])),
     })
+}
+
+/// The commands and then their variants, each with the position of its original. Also returns how many
+/// come before the first delete that no client has sent.
+fn with_variants(
+    commands: &[instar_runtime::Entry],
+) -> (Vec<(usize, instar_runtime::Entry)>, usize) {
+    let originals = || commands.iter().map(|entry| &entry.command).enumerate();
+    let mut all = Vec::from_iter(originals().map(|(at, it)| (at, it.clone())));
+    all.extend(originals().filter_map(|(at, it)| Some((at, without_comparisons(it)?))));
+    let counted = all.len();
+    for (at, command) in originals().rev().step_by(commands.len() / SAMPLES as usize + 1) {
+        all.extend(recreating(command).into_iter().map(|it| (at, it)));
+    }
+    let entry = |(number, (at, command))| {
+        (at, instar_runtime::Entry { index: commands[0].index + number, command, ..commands[0] })
+    };
+    ((0..).zip(all).map(entry).collect(), counted)
 }
 
 /// Whether a request has changed a key. A delete need only succeed: its keys are mostly gone.

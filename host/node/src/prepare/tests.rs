@@ -251,8 +251,10 @@ fn compare_and_swap_reaches_the_new_code() {
     log.etcd(InternalRaftRequest { txn, ..Default::default() });
     let Report { dry_run, .. } = report_of(&shared, &log, &twin(), |_| ());
     assert_eq!((dry_run.status(), dry_run.transactions), (Status::Complete, 1));
-    let Report { dry_run, .. } = report_of(&shared, &log, &::hostile::kv("row-field"), |_| ());
-    assert_eq!(dry_run.status(), Status::Failed);
+    for mode in ["row-field", "new-key"] {
+        let Report { dry_run, .. } = report_of(&shared, &log, &::hostile::kv(mode), |_| ());
+        assert_eq!(dry_run.status(), Status::Failed, "{mode}");
+    }
 }
 
 /// Otherwise no machine could replace the one that has spoilt the state.

@@ -232,6 +232,7 @@ fn spoil_put(outcome: &Outcome) {
             let later = [&mod_revision.to_be_bytes(), &key[8..]].concat();
             tables::put(KEY, &later, &KeyValue { mod_revision, ..pair }.encode());
         }
+        "new-key" if pair.version == 1 => panic!("a new key"),
         "row-user" => tables::put(META, b"authUsers/root", b"no user"),
         // Not a fault, but the key is gone until the index is rebuilt.
         "index" => tables::delete(CURRENT, pair.key),
@@ -261,7 +262,8 @@ fn misbehave(index: u64, outcome: &mut Outcome, applied: u32) {
         "code" => outcome.response = Err(rejection(17, "a code that is none")),
         "revision" => outcome.revision = 0,
         "revision-skip" if !outcome.events.is_empty() => outcome.revision += 5,
-        "row-field" | "row-numbers" | "row-twice" | "row-future" | "row-user" | "index" => {
+        "row-field" | "row-numbers" | "row-twice" | "row-future" | "row-user" | "index"
+        | "new-key" => {
             spoil_put(outcome);
         }
         "event-missing" => outcome.events.clear(),

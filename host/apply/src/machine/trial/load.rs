@@ -17,16 +17,14 @@ use instar_runtime::{CallError, Entry, LocalFailure, Machine, Outcome, QueryErro
 use instar_storage::{StorageError, Tables, View};
 use prost::Message;
 use proto::etcdserverpb::alarm_request::AlarmAction;
-use proto::etcdserverpb::request_op::Request::RequestPut;
-use proto::etcdserverpb::{self as pb, DeleteRangeRequest, PutRequest, RangeRequest};
-use proto::instar::kv::Asker;
+use proto::etcdserverpb::{self as pb, PutRequest, RangeRequest};
 use proto::instar::v1::migration_load::Requests;
 use proto::mvccpb::KeyValue;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use super::driver::Trial;
-use super::requests::{IntoKind, Keys, compact, encoded, etcd_request, without_comparisons};
+use super::requests::{IntoKind, Keys, compact, etcd_request, recreating, without_comparisons};
 use super::workload;
 use crate::internal_request::internal_request;
 use crate::machine::readable;
@@ -36,7 +34,7 @@ use crate::machine::whole_state::{Progress, Unproven, count_rows, step_limit};
 const OUTER_PREFIXES: [&str; 2] = ["!conformance/", "~conformance/"];
 const COMMANDS_PER_PREFIX: usize = 60;
 /// The revisions at which a key is sampled, and the size of those keys and values, not counting the last.
-const SAMPLES: u64 = 50;
+pub const SAMPLES: u64 = 50;
 const SAMPLE_BYTES: usize = 1 << 20;
 /// The rows that are read to find a key that is not in the sample yet.
 const ROWS_PER_SAMPLE: u32 = 20;
@@ -236,22 +234,6 @@ fn is_about_keys(command: &[u8]) -> bool {
         || it.delete_range.is_some()
         || it.lease_grant.is_some()
         || it.lease_revoke.is_some()
-}
-
-/// Deletes the first key that a command puts, as the same caller, and then repeats the command.
-fn recreating(command: &Bytes) -> Vec<Bytes> {
-    let (Some(request), Ok(caller)) = (etcd_request(command), Asker::decode(&command[..])) else {
-        return Vec::new();
-    };
-    let operations =
-        request.txn.into_iter().flat_map(|txn| txn.success).filter_map(|it| it.request);
-    for operation in operations.chain(request.put.map(RequestPut)) {
-        if let RequestPut(PutRequest { key, .. }) = operation {
-            let delete = encoded(DeleteRangeRequest { key, ..Default::default() }, &caller);
-            return vec![delete, without_comparisons(command).unwrap_or(command.clone())];
-        }
-    }
-    Vec::new()
 }
 
 /// The live ones among the keys that were written at evenly spaced revisions.

@@ -174,3 +174,19 @@ pub fn without_comparisons(command: &[u8]) -> Option<Bytes> {
     stripped.extend(Asker::decode(command).ok()?.encode_to_vec());
     Some(stripped.into())
 }
+
+/// Deletes the first key that a command puts, as the same caller, and then repeats the command.
+pub fn recreating(command: &Bytes) -> Vec<Bytes> {
+    let (Some(request), Ok(caller)) = (etcd_request(command), Asker::decode(&command[..])) else {
+        return Vec::new();
+    };
+    let operations =
+        request.txn.into_iter().flat_map(|txn| txn.success).filter_map(|it| it.request);
+    for operation in operations.chain(request.put.map(Op::RequestPut)) {
+        if let Op::RequestPut(pb::PutRequest { key, .. }) = operation {
+            let delete = encoded(pb::DeleteRangeRequest { key, ..Default::default() }, &caller);
+            return vec![delete, without_comparisons(command).unwrap_or(command.clone())];
+        }
+    }
+    Vec::new()
+}
