@@ -106,7 +106,9 @@ async fn create_data_dirs(invocation: &Invocation, settings: &Settings) -> Resul
             "--data-dir must contain {name} if there are several members",
         ));
     }
-    let file = format!("{}.snapshot", pattern.replace("{name}", "migration"));
+    let Some(first) = members.first() else { return Ok(()) };
+    // Beside a real data directory, because `{name}` may also name a parent, such as a volume.
+    let file = format!("{}.migration.snapshot", pattern.replace("{name}", &first.name));
     let part = format!("{file}.part");
     // Both files hold all keys, so they are deleted even if the migration fails.
     let _part = TempPath::try_from_path(&part)?;
@@ -126,7 +128,6 @@ async fn create_data_dirs(invocation: &Invocation, settings: &Settings) -> Resul
         members.iter().map(|member| pattern.replace("{name}", &member.name).into()).collect();
     let new = members.iter().zip(&data_dirs);
     let new = new.map(|(member, data_dir)| NewMember { data_dir, member_id: member.member_id });
-    let Some(first) = members.first() else { return Ok(()) };
     restore::make(&file, Ok, &first.initial_cluster, &new.collect::<Vec<_>>(), options)?;
     for (member, data_dir) in members.iter().zip(&data_dirs) {
         line(format!("created {}: start {} with it now", data_dir.display(), member.name))?;
