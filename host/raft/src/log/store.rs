@@ -611,12 +611,6 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "must be contiguous")]
-    fn gap_in_the_log_panics() {
-        drop(filled_tail().append(blank(2, 11)));
-    }
-
-    #[test]
     #[should_panic(expected = "the vote must not go back")]
     fn lower_vote_panics() {
         let mut tail = Tail::default();

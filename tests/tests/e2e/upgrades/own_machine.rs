@@ -81,9 +81,10 @@ async fn upgrade(
         until("the client goes on", async || Ok(rounds.get() >= goal)).await
     };
     for at in 0..3 {
-        progress().await?;
         *client.lock().await = cluster.client((at + 1) % 3);
         make_leader(cluster, (at + 1) % 3).await?;
+        // A request that was forwarded to the former leader would fail with it.
+        progress().await?;
         Current.restart(&mut cluster.members[at]).await?;
     }
     let ctl = Current.ctl(&cluster.members[0])?.in_directory(&ctx.directory.join("totals"));

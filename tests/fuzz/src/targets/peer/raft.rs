@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use instar_raft::parsers::*;
 use instar_storage::testing::scratch;
-use instar_storage::{AppliedId, AppliedState};
+use instar_storage::{AppliedId, AppliedState, DiskBudget};
 use prost::Message;
 use proto::instar::log::entry::Payload;
 use proto::instar::log::{self, LeaderId, LogId, Vote};
@@ -189,7 +189,8 @@ pub fn check_snapshot(input: &[u8]) -> bool {
 
     let directory = scratch();
     let files = || std::fs::read_dir(directory.path()).expect("a directory").count();
-    let received = block_on(receive_snapshot(directory.path(), 1, header, chunks));
+    let received =
+        block_on(receive_snapshot(directory.path(), &DiskBudget::default(), 1, header, chunks));
     let is_accepted = received.is_ok();
     assert!(is_true || !is_accepted, "the header does not describe the snapshot");
     assert_eq!(files(), usize::from(is_accepted));
