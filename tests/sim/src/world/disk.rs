@@ -62,6 +62,8 @@ pub struct MemberDisk {
     pub(super) has_failed: Cell<bool>,
     /// The start and end of the latest write to the log, other than a seal.
     last_frame: Cell<(usize, usize)>,
+    /// The inodes that the running process has opened. A killed one never drops its handles.
+    pub(super) opened: RefCell<BTreeSet<u64>>,
 }
 
 /// A file's content. The open descriptor keeps its inode from being reused.
@@ -108,8 +110,9 @@ impl MemberDisk {
     /// A deleted file occupies its space for as long as it is open.
     fn used_bytes(&self) -> u64 {
         let mut files = self.files.borrow_mut();
-        files.retain(|_, it| {
-            Arc::strong_count(it) > 1 || it.real.metadata().is_ok_and(|it| it.nlink() > 0)
+        files.retain(|inode, it| {
+            let is_open = Arc::strong_count(it) > 1 && self.opened.borrow().contains(inode);
+            is_open || it.real.metadata().is_ok_and(|it| it.nlink() > 0)
         });
         files.values().map(|stored| stored.pages().len() as u64 * PAGE_BYTES).sum()
     }
@@ -118,6 +121,7 @@ impl MemberDisk {
         let real =
             File::options().read(true).write(true).create(true).truncate(false).open(path)?;
         let (inode, mut files) = (real.metadata()?.ino(), self.files.borrow_mut());
+        heap::uncounted(|| self.opened.borrow_mut().insert(inode));
         if let Some(stored) = files.get(&inode) {
             return Ok(stored.clone());
         }

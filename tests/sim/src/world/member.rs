@@ -201,6 +201,7 @@ impl Member {
     fn end_process(&self) -> io::Result<()> {
         let Some(process) = self.process().filter(|_| !self.is_killed()) else { return Ok(()) };
         process.threads.kill();
+        heap::uncounted(|| self.disk.opened.borrow_mut().clear());
         let host = self.host;
         world().between_ticks(move |sim| {
             world().members[host].replace_runtime(sim);
