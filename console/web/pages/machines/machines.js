@@ -135,6 +135,20 @@ function problems({ rolled_back, maintenance_failure, request_failure, component
   ];
 }
 
+/** @param {Api.Component} component */
+function warnings(component) {
+  return [
+    component.obstacle && notice("warn", "It cannot take over", component.obstacle),
+    component.outdated_library &&
+      notice(
+        "warn",
+        "Its library is old",
+        `It is ${component.outdated_library}. In its project, run `,
+        code("instarctl machine update"),
+      ),
+  ];
+}
+
 /** @param {Visit} visit */
 export function machinesPage({ signal }) {
   const lead =
@@ -172,14 +186,7 @@ export function machinesPage({ signal }) {
       showsSteps && lifeCycle(stage),
       digest === machines.active && problems(machines),
       digest === machines.active && machines.migration && migration(machines),
-      component.obstacle && notice("warn", "It cannot take over", component.obstacle),
-      component.outdated_library &&
-        notice(
-          "warn",
-          "Its library is old",
-          `It is ${component.outdated_library}. In its project, run `,
-          code("instarctl machine update"),
-        ),
+      warnings(component),
       readiness(component, stage),
       about,
     );
