@@ -375,3 +375,19 @@ tests:
             exp_annotations:
               summary: >-
                 A tenant uses 85 % of its limit on keys. `instarctl tenant list` shows which.
+
+  - interval: 1m
+    input_series:
+      - series: instar_tenant_refused_total{job="etcd", instance="a", tenant="red", limit="watchers"}
+        values: 1+1x10
+      - series: instar_tenant_refused_total{job="etcd", instance="a", tenant="red", limit="bytes"}
+        values: 5x10
+    alert_rule_test:
+      - { alertname: InstarTenantRefused, eval_time: 4m }
+      - alertname: InstarTenantRefused
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: { job: "etcd", tenant: "red", limit: "watchers", severity: "warning" }
+            exp_annotations:
+              summary: >-
+                A tenant's requests are refused at the limit watchers. `instarctl tenant list` shows whose.

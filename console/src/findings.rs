@@ -28,7 +28,8 @@ pub(crate) async fn check(
         Err(why) => found.push(doctor::failed("the links between the members", why)),
     }
     if can_read_components(&cluster) {
-        let with_users = pb::ListTenantsRequest { with_users: true, ..Default::default() };
+        let with_users =
+            pb::ListTenantsRequest { with_users: true, with_status: true, ..Default::default() };
         let (upgrade, machines, modules, tenants) = tokio::join!(
             get(member, "instar.v1.Upgrade/Status", token),
             get(member, "instar.v1.Machine/List", token),

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use crate::auth::NAME_BYTES_MAX;
-use crate::mvcc::txn;
+use crate::mvcc::{txn, write_cost};
 use crate::rejection::Rejection;
 use crate::wire::auth::{AuthChange, AuthCheck, AuthQuery};
 use crate::wire::lease::LeaseGrant;
@@ -29,7 +29,7 @@ pub enum Route {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Admission {
     pub route: Route,
-    /// Whether a query may touch many rows.
+    /// Whether a query may touch many rows, or a write may cost much more than its size says.
     pub heavy: bool,
 }
 
@@ -72,6 +72,7 @@ pub fn check(request: &Request<'_>, operations: u32) -> Result<(), Rejection> {
         | Request::MaintenanceStep
         | Request::TenantChange(_)
         | Request::TenantQuery(_)
+        | Request::EstimateWrite(_)
         | Request::AuthUser(_) => Ok(()),
     }
 }
@@ -98,7 +99,7 @@ pub fn admission(request: &Request<'_>) -> Admission {
         }
         // The member that received the request has already authenticated the caller.
         Request::AuthCheck(check) => (Route::LocalRead, matches!(check, AuthCheck::RenewLease(_))),
-        Request::AuthUser(_) => (Route::LocalRead, false),
+        Request::AuthUser(_) | Request::EstimateWrite(_) => (Route::LocalRead, false),
         Request::TenantQuery(_) => (Route::Read, true),
         Request::Put(_)
         | Request::DeleteRange(_)
@@ -113,7 +114,7 @@ pub fn admission(request: &Request<'_>) -> Admission {
         | Request::AuthChange(_)
         | Request::MaintenanceStep
         | Request::TenantChange(_)
-        | Request::Unknown => (Route::Write, false),
+        | Request::Unknown => (Route::Write, write_cost::depends_on_rows(request)),
     };
     Admission { route, heavy }
 }

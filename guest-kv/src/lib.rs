@@ -73,9 +73,9 @@ use maintenance::{alarm, hash};
 use module_writes::ModuleWrites;
 use mvcc::state::State;
 use mvcc::write::{Writer, check_put};
-use mvcc::{compaction, counters, deferred, range, range_stream, txn, watch};
+use mvcc::{compaction, counters, deferred, range, range_stream, txn, watch, write_cost};
 use tables::{Answer, DESCRIPTIONS, TableDescription, Tables};
-use tenant::{limits, owners, recount};
+use tenant::{access, limits, owners, recount};
 use wire::auth::Caller;
 use wire::request::{AlarmAction, DeleteRange, Put, Request};
 
@@ -194,7 +194,7 @@ pub fn query<T: Tables>(
             answer.append(&lease::list_owned(tables, &tenant.name));
             return Ok(Answered { revision: view.header_revision(), next: None });
         }
-        limits::check_leases(tables, &caller, &request)?;
+        access::check(tables, &caller, &request)?;
         permission::check_keys(tables, &caller, &request)?;
     }
     serve(tables, answer, view, &caller, &request)
@@ -243,6 +243,7 @@ fn serve<T: Tables>(
             }
             answer.append(&body);
         }
+        Request::EstimateWrite(write) => answer.append(&estimate(tables, view, write)?),
         Request::TenantQuery(query) => answer.append(&tenant::list(tables, &view, query)?),
         Request::Put(_)
         | Request::DeleteRange(_)
@@ -259,6 +260,19 @@ fn serve<T: Tables>(
         | Request::Unknown => return Err(Rejection::not_a_query()),
     }
     Ok(answered)
+}
+
+/// Returns the body of an instar.kv.WriteEstimate.
+fn estimate<T: Tables>(tables: &T, view: State, write: &[u8]) -> Result<Vec<u8>, Rejection> {
+    let write = Request::parse(write).map_err(|_| Rejection::malformed())?;
+    let mut body = Vec::new();
+    wire::put_int64(&mut body, 1, write_cost::estimate(tables, &view, &write) as i64);
+    if view.with_tenants(tables).has_tenants
+        && let Some(limit) = limits::exceeded_by(tables, &view, &write)
+    {
+        wire::put_bytes(&mut body, 2, limit.as_bytes());
+    }
+    Ok(body)
 }
 
 /// Returns the command that the leader should propose next, if there is maintenance to do.
@@ -305,7 +319,7 @@ fn run<T: Tables>(tables: &mut T, state: State, entry: Entry<'_>) -> Result<Appl
     }
     alarm::check(&state, &request)?;
     if state.has_tenants {
-        limits::check_leases(tables, &caller, &request)?;
+        access::check(tables, &caller, &request)?;
     }
     if state.auth_enabled {
         permission::check_keys(tables, &caller, &request)?;
@@ -383,6 +397,7 @@ fn execute<T: Tables>(
         | Request::AuthCheck(_)
         | Request::AuthUser(_)
         | Request::TenantQuery(_)
+        | Request::EstimateWrite(_)
         | Request::Unknown => Err(Rejection::not_a_command()),
     }
 }

@@ -17,7 +17,7 @@ pub const AUTHENTICATION: &str = "Authentication commands";
 
 pub static ROOT: Command = Command::new("etcdctl", "", "Command-line client for etcd clusters.")
     .shared(&GLOBAL)
-    .children(&const { commands(DEFRAG) });
+    .children(&const { commands(DEL, DEFRAG) });
 
 pub static GLOBAL: [Flag; 21] = [
     flag("endpoints", Kind::List, "127.0.0.1:2379", "gRPC endpoints, separated by commas"),
@@ -67,12 +67,12 @@ pub static GLOBAL: [Flag; 21] = [
 /// The number of top-level commands.
 pub const COMMANDS: usize = 25;
 
-/// All top-level commands. `defrag` differs between etcdctl and instarctl.
-pub const fn commands(defrag: Command) -> [Command; COMMANDS] {
+/// All top-level commands. `del` and `defrag` differ between etcdctl and instarctl.
+pub const fn commands(del: Command, defrag: Command) -> [Command; COMMANDS] {
     [
         GET,
         PUT,
-        DEL,
+        del,
         TXN,
         COMPACTION,
         ALARM,

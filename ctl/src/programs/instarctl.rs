@@ -7,6 +7,7 @@ use super::tenant::TENANT;
 use super::{etcdctl, etcdutl};
 use crate::command_line::{Command, Kind, flag};
 use crate::commands::cluster::upgrade;
+use crate::commands::kv::definitions::{DEL, DEL_FLAGS};
 use crate::commands::{console, doctor, migrate, top};
 
 pub static ROOT: Command =
@@ -120,7 +121,7 @@ const UPGRADE: Command =
         ]);
 
 static ALL: [Command; etcdctl::COMMANDS + 12] = {
-    let commands = etcdctl::commands(DEFRAG);
+    let commands = etcdctl::commands(DEL.flags(DEL_FLAGS), DEFRAG);
     let mut all = [HASHKV; etcdctl::COMMANDS + 12];
     all[etcdctl::COMMANDS + 1] = MIGRATE;
     all[etcdctl::COMMANDS + 2] = DOCTOR;

@@ -24,13 +24,13 @@ const CONNECTIONS: Flag = flag(
     "max-connections",
     Kind::Unsigned,
     "",
-    "its connections to each member (a new tenant gets 500)",
+    "its connections to each member (a new tenant gets 2000)",
 );
 const WATCHERS: Flag = flag(
     "max-watchers",
     Kind::Unsigned,
     "",
-    "its watchers on each member (a new tenant gets 2000)",
+    "its watchers on each member (a new tenant gets 5000)",
 );
 const RATE: Flag = flag(
     "max-write-rate",

@@ -70,6 +70,7 @@ pub fn check_caller<T: Tables>(
         | Request::LeaseExpiry(_)
         | Request::WatchStep(_)
         | Request::AuthUser(_)
+        | Request::EstimateWrite(_)
         | Request::Unknown => Ok(()),
     }
 }

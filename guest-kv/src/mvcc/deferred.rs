@@ -21,7 +21,7 @@ use crate::wire::{self, Content, Fields, Malformed};
 
 /// The keys that the spans of one command may have, and the bytes that its reads may return, before
 /// further reads are deferred. Each takes under a millisecond.
-const KEYS: u64 = 1000;
+pub const KEYS: u64 = 1000;
 const BYTES: usize = 256 << 10;
 
 /// The field of a response that holds a deferred read, and the only field of its query.

@@ -20,3 +20,4 @@ pub mod txn;
 pub mod usage;
 pub mod watch;
 pub mod write;
+pub mod write_cost;

@@ -30,6 +30,8 @@ const RANGE_FIELD: u32 = 1;
 const PUT_FIELD: u32 = 2;
 const DELETE_RANGE_FIELD: u32 = 3;
 const TXN_FIELD: u32 = 4;
+/// More single keys than this count as a range, because each value may be large.
+const LIGHT_OPERATIONS: usize = 8;
 
 /// Whether a transaction can bypass the log: it has only ranges, and no nested transactions.
 pub fn is_read_only(txns: &Txns<'_>) -> bool {
@@ -50,6 +52,12 @@ pub fn is_heavy(txns: &Txns<'_>) -> bool {
     let is_range = |op: &Op<'_>| matches!(op, Op::Range(range) if !range.range_end.is_empty());
     txn.compares.iter().any(|compare| !compare.range_end.is_empty())
         || txn.success.iter().chain(&txn.failure).any(is_range)
+        || txn.compares.len() + txn.success.len().max(txn.failure.len()) > LIGHT_OPERATIONS
+}
+
+/// Whether a compare reads the rows of its keys, and not only the index.
+pub fn needs_rows(compare: &Compare<'_>) -> bool {
+    matches!(compare.target, TARGET_VALUE | TARGET_LEASE)
 }
 
 /// Executes a transaction. Returns the response body.
@@ -149,7 +157,7 @@ impl<T: Tables> Checker<'_, '_, T> {
     #[inline(never)]
     fn holds(&self, compare: &Compare<'_>) -> bool {
         let (mut holds, mut found) = (true, false);
-        let needs_row = matches!(compare.target, TARGET_VALUE | TARGET_LEASE);
+        let needs_row = needs_rows(compare);
         let _ = listing::visit(
             self.tables,
             self.view,

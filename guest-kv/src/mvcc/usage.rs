@@ -23,13 +23,17 @@ const ROWS: &[u8] = b"tenant/";
 pub const PREFIX_BYTES_MAX: usize = 1024;
 /// A period ends at a compaction, or when it has this part of the limit.
 const PERIODS_PER_LIMIT: u64 = 16;
-/// Above this, the two oldest periods become one.
+/// Above this, the two smallest neighbours become one, which has at most a twelfth of the history.
 const PERIODS_MAX: usize = 24;
 const PAGE_ROWS: u32 = 1000;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tenant {
     pub name: String,
+    /// The auth revision at its creation.
+    pub id: u64,
+    /// The oldest revision that its users may read.
+    pub first_revision: i64,
     pub prefix: Vec<u8>,
     pub limits: Limits,
     pub bytes: u64,
@@ -96,8 +100,10 @@ impl Tenant {
             }
         }
         if self.periods.len() > PERIODS_MAX {
-            let (_, oldest) = self.periods.remove(0);
-            self.periods[0].1 += oldest;
+            let pair_bytes = |at: &usize| self.periods[*at].1 + self.periods[at + 1].1;
+            let at = (0..PERIODS_MAX).min_by_key(pair_bytes).unwrap_or_default();
+            let (_, earlier) = self.periods.remove(at);
+            self.periods[at].1 += earlier;
         }
     }
 
@@ -111,6 +117,8 @@ impl Tenant {
         wire::put_message(&mut message, 4, &encode_numbers(&usage));
         wire::put_bool(&mut message, 5, self.cursor.is_some());
         wire::put_bool(&mut message, 6, self.is_deleting);
+        wire::put_int64(&mut message, 8, self.id as i64);
+        wire::put_int64(&mut message, 9, self.first_revision);
         message
     }
 
@@ -146,6 +154,8 @@ impl Tenant {
                     merge_numbers(usage, &mut [bytes, &mut 0, keys, leases])?;
                 }
                 (6, content) => content.boolean(&mut tenant.is_deleting),
+                (8, Content::Varint(id)) => tenant.id = id,
+                (9, content) => content.int64(&mut tenant.first_revision),
                 (16, Content::Bytes(cursor)) => tenant.cursor = Some(cursor.to_vec()),
                 (17, Content::Varint(bytes)) => tenant.lowest_bytes = bytes,
                 (18, Content::Bytes(period)) => {

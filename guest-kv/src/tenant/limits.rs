@@ -1,4 +1,4 @@
-//! Rejects what would take a tenant over a limit, and hides its leases from other tenants.
+//! Rejects what would take a tenant over a limit.
 //!
 //! A request without a put of its own always passes, and so does one of root. Updates may exceed the limits
 //! on bytes and history by a tenth, because Kubernetes updates an object in order to delete it.
@@ -17,7 +17,7 @@ use crate::mvcc::{listing, txn};
 use crate::rejection::Rejection;
 use crate::tables::Tables;
 use crate::tenant::owners;
-use crate::wire::auth::{AuthCheck, Caller};
+use crate::wire::auth::Caller;
 use crate::wire::request::{Op, Put, Request};
 
 /// The most that a row adds to its key and value.
@@ -25,28 +25,8 @@ const ROW_OVERHEAD_MAX: u64 = 80;
 /// The deleted keys that make room for the puts of the same request. Looking at more would let a request
 /// that is rejected anyway delay everybody.
 const CREDITED_KEYS: u32 = 5_000;
-
-/// Rejects a request that names the lease of another tenant, as if there were no such lease.
-pub fn check_leases<T: Tables>(
-    tables: &T,
-    caller: &Caller<'_>,
-    request: &Request<'_>,
-) -> Result<(), Rejection> {
-    let mut ids = match request {
-        Request::LeaseRevoke(id) | Request::AuthCheck(AuthCheck::RenewLease(id)) => vec![*id],
-        Request::LeaseTimeToLive(request) => vec![request.id],
-        _ => puts(request).map(|put| put.lease).filter(|id| *id != 0).collect(),
-    };
-    ids.dedup();
-    let mut names = ids.into_iter().filter_map(|id| owners::of_lease(tables, id)).peekable();
-    if names.peek().is_some()
-        && let Some(own) = owners::of_user(tables, permission::user_of(caller))
-        && names.any(|name| name != own.name)
-    {
-        return Err(Rejection::lease_not_found());
-    }
-    Ok(())
-}
+/// The puts that `exceeded_by` looks at. It runs on a thread that serves other clients.
+const EXPLAINED_PUTS: usize = 256;
 
 /// Rejects a command that would exceed a limit, with the writes that modules have added to it.
 pub fn check<T: Tables>(
@@ -77,7 +57,36 @@ pub fn check<T: Tables>(
         return Ok(());
     }
     operations.extend(added);
-    near.iter().try_for_each(|tenant| check_tenant(tables, state, tenant, &operations))
+    for tenant in near {
+        let sizes = sizes(tables, state, &tenant.prefix, &operations);
+        if sizes.values().all(|size| size.after == 0) {
+            continue;
+        }
+        if tenant.is_deleting {
+            return Err(Rejection::tenant_deleting());
+        }
+        if exceeded(state, &tenant, &sizes).is_some() {
+            return Err(Rejection::no_space());
+        }
+    }
+    Ok(())
+}
+
+/// The name of a limit that the puts of all branches would exceed, or that a grant could. The rejection has etcd's text, which cannot
+/// tell the operator.
+pub fn exceeded_by<T: Tables>(
+    tables: &T,
+    state: &State,
+    request: &Request<'_>,
+) -> Option<&'static str> {
+    if let Request::LeaseGrant(_) = request {
+        return Some("leases");
+    }
+    let puts = || puts(request).take(EXPLAINED_PUTS);
+    let operations = Vec::from_iter(puts().copied().map(Op::Put));
+    near_limits(tables, state, puts()).iter().find_map(|tenant| {
+        exceeded(state, tenant, &sizes(tables, state, &tenant.prefix, &operations))
+    })
 }
 
 fn as_put<'o, 'r>(op: &'o Op<'r>) -> Option<&'o Put<'r>> {
@@ -85,7 +94,7 @@ fn as_put<'o, 'r>(op: &'o Op<'r>) -> Option<&'o Put<'r>> {
 }
 
 /// The puts of all branches.
-fn puts<'o, 'r>(request: &'o Request<'r>) -> impl Iterator<Item = &'o Put<'r>> {
+pub fn puts<'o, 'r>(request: &'o Request<'r>) -> impl Iterator<Item = &'o Put<'r>> {
     let (alone, txns) = match request {
         Request::Put(put) => (Some(put), None),
         Request::Txn(txns) => (None, Some(txns)),
@@ -102,7 +111,9 @@ fn near_limits<'o, 'r: 'o, T: Tables>(
     puts: impl Iterator<Item = &'o Put<'r>>,
 ) -> Vec<Tenant> {
     let mut growth = Vec::<(Tenant, u64, u64)>::new();
+    let mut keeps_values = false;
     for put in puts {
+        keeps_values |= put.ignore_value;
         let bytes = (put.key.len() + put.value.len()) as u64 + ROW_OVERHEAD_MAX;
         match growth.iter_mut().find(|(tenant, ..)| put.key.starts_with(&tenant.prefix)) {
             Some((_, all_bytes, keys)) => (*all_bytes, *keys) = (*all_bytes + bytes, *keys + 1),
@@ -111,46 +122,48 @@ fn near_limits<'o, 'r: 'o, T: Tables>(
     }
     let is_near = |(tenant, bytes, keys): &(Tenant, u64, u64)| {
         tenant.is_deleting
+            || keeps_values
             || tenant.bytes + bytes > tenant.limits.bytes
             || tenant.keys + keys > tenant.limits.keys
-            || tenant.history_bytes(state.compacted) >= tenant.limits.history_bytes
+            || tenant.history_bytes(state.compacted) + bytes >= tenant.limits.history_bytes
     };
     growth.into_iter().filter(is_near).map(|(tenant, ..)| tenant).collect()
 }
 
-fn check_tenant<T: Tables>(
-    tables: &T,
+fn exceeded(
     state: &State,
     tenant: &Tenant,
-    operations: &[Op<'_>],
-) -> Result<(), Rejection> {
-    let sizes = sizes(tables, state, &tenant.prefix, operations);
-    if sizes.values().all(|size| size.after == 0) {
-        return Ok(());
-    }
-    if tenant.is_deleting {
-        return Err(Rejection::tenant_deleting());
-    }
-    let exceeds = |used: u64, limit: u64, measure: fn(u64) -> u64| {
+    sizes: &BTreeMap<Vec<u8>, Size>,
+) -> Option<&'static str> {
+    let sums = |measure: fn(u64) -> u64| {
         let before: u64 = sizes.values().map(|size| measure(size.before)).sum();
-        let after: u64 = sizes.values().map(|size| measure(size.after)).sum();
+        (before, sizes.values().map(|size| measure(size.after)).sum::<u64>())
+    };
+    let exceeds = |used: u64, limit: u64, (before, after): (u64, u64)| {
         after > before && used + (after - before) > limit
     };
+    let with_tenth = |limit: u64| limit.saturating_add(limit / 10);
     let limits = tenant.limits;
     let (max_bytes, max_history) = if sizes.values().any(|size| size.before == 0 && size.after > 0)
     {
         (limits.bytes, limits.history_bytes)
     } else {
-        let with_tenth = |limit: u64| limit.saturating_add(limit / 10);
         (with_tenth(limits.bytes.max(tenant.lowest_bytes)), with_tenth(limits.history_bytes))
     };
-    if exceeds(tenant.bytes, max_bytes, |bytes| bytes)
-        || exceeds(tenant.keys, limits.keys, |bytes| u64::from(bytes > 0))
-        || tenant.history_bytes(state.compacted) >= max_history
-    {
-        return Err(Rejection::no_space());
+    let (before, after) = sums(|bytes| bytes);
+    let history = tenant.history_bytes(state.compacted);
+    // What is deleted and not replaced takes no more space as history. A value that is larger than the whole
+    // limit can still be replaced once per compaction.
+    let replaced = if history == 0 && sizes.len() == 1 { 0 } else { before.min(after) };
+    if exceeds(tenant.bytes, max_bytes, (before, after)) {
+        Some("bytes")
+    } else if exceeds(tenant.keys, limits.keys, sums(|bytes| u64::from(bytes > 0))) {
+        Some("keys")
+    } else if history >= max_history || history + replaced > with_tenth(limits.history_bytes) {
+        Some("history")
+    } else {
+        None
     }
-    Ok(())
 }
 
 /// The size of a key's live row, or 0 if it has none.

@@ -1,7 +1,7 @@
 //! Tenants: limits for the keys under a prefix, and for the users of the role with the tenant's name.
 //!
 //! All rows are in `meta`, so the schema stays that of earlier state machines. `mvcc::usage` has the
-//! tenant's row, `owners` its name and its leases, `limits` the checks, and `recount` the counting of keys
+//! tenant's row, `owners` its name and its leases, `limits` and `access` the checks, and `recount` the counting of keys
 //! that exist.
 //!
 //! Invariants:
@@ -9,8 +9,10 @@
 //! - A user has the role of at most one tenant. A user with the root role belongs to none.
 //! - A tenant's client gets only etcd's errors, except while the tenant is being deleted.
 
+pub mod access;
 pub mod limits;
 pub mod owners;
+mod predecessors;
 pub mod recount;
 
 use crate::auth::{self, Access, READ_WRITE, Role, User};
@@ -30,13 +32,14 @@ const STEP_LEASES: usize = 1000;
 /// Kubernetes' API server reads it outside its prefix, and logs errors if it may not.
 const COMPACTION_KEY: &[u8] = b"compact_rev_key";
 
-/// A control plane of 500 nodes stays well below each.
+/// A control plane of 500 nodes stays well below each. An API server has a connection and a watcher for
+/// each kind of resource, so three with 500 custom resources need about 1,700.
 const DEFAULT_LIMITS: Limits = Limits {
     bytes: 256 << 20,
     history_bytes: 256 << 20,
     keys: 100_000,
     leases: 10_000,
-    for_host: [500, 2_000, 8 << 20],
+    for_host: [2_000, 5_000, 8 << 20],
 };
 
 /// Applies a change, and returns the response body.
@@ -78,12 +81,14 @@ pub fn change<T: Tables>(
             if auth::role_row(tables, &tenant.name).is_some() {
                 auth::change(tables, state, &AuthChange::DeleteRole(&tenant.name))?;
             }
+            predecessors::note_deletion(tables, state, &tenant.prefix);
             remove(tables, &tenant, &leases);
         }
         Action::Release => {
             let tenant = existing?;
             let leases = owners::leases_of(tables, &tenant.name, STEP_LEASES);
             if leases.len() < STEP_LEASES {
+                predecessors::note_deletion(tables, state, &tenant.prefix);
                 remove(tables, &tenant, &leases);
             } else {
                 leases.iter().for_each(|id| owners::disown(tables, *id));
@@ -124,7 +129,9 @@ fn create<T: Tables>(
             auth::change(tables, state, &AuthChange::GrantPermission { role: name, permission })?;
         }
     }
-    let tenant = Tenant::new(name, prefix, limits);
+    let mut tenant = Tenant::new(name, prefix, limits);
+    tenant.id = auth::revision(tables);
+    tenant.first_revision = predecessors::first_revision(tables, state, &tenant.prefix);
     owners::add_name(tables, &tenant);
     recount::count_keys(tables, tenant);
     if is_first {

@@ -489,6 +489,8 @@ pub enum Request<'a> {
     MaintenanceStep,
     TenantChange(TenantChange<'a>),
     TenantQuery(NameQuery<'a>),
+    /// The encoded write to estimate.
+    EstimateWrite(&'a [u8]),
     /// An empty request, or an etcd request that this state machine does not support.
     Unknown,
 }
@@ -522,6 +524,7 @@ impl<'a> Request<'a> {
                 MAINTENANCE_STEP_FIELD => request = Request::MaintenanceStep,
                 12 => request = Request::TenantChange(TenantChange::parse(message)?),
                 13 => request = Request::TenantQuery(NameQuery::parse(message)?),
+                14 => request = Request::EstimateWrite(message),
                 16 => request = Request::WatchStep(parse_watch_step(message)?),
                 _ => {}
             }

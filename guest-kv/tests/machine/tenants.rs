@@ -8,12 +8,12 @@ use guest_kv::tables::{KEY, META, Tables};
 use prost::Message;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{
-    AuthDisableRequest, AuthEnableRequest, AuthUserGrantRoleRequest, CompactionRequest,
+    AuthDisableRequest, AuthEnableRequest, AuthUserGrantRoleRequest, CompactionRequest, Compare,
     LeaseGrantRequest, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest,
-    LeaseTimeToLiveRequest, PutRequest, TxnRequest,
+    LeaseTimeToLiveRequest, PutRequest, RangeRequest, TxnRequest,
 };
 use proto::instar::kv::request::Kind;
-use proto::instar::kv::{Also, Asker, LeaseExpiry, lease_expiry};
+use proto::instar::kv::{Also, Asker, EstimateWrite, LeaseExpiry, WriteEstimate, lease_expiry};
 use proto::instar::v1::change_tenant_request::Action;
 use proto::instar::v1::{
     ChangeTenantRequest, ListTenantsRequest, ListTenantsResponse, Tenant, TenantLimits,
@@ -101,6 +101,12 @@ impl Store {
         ListTenantsResponse::decode(&self.query_bytes(&list).unwrap().1[..]).unwrap().tenants
     }
 
+    fn estimate(&self, kind: Kind) -> WriteEstimate {
+        let query = EstimateWrite { request: encode_as(kind, &Asker::default()).into() };
+        let query = [query.encode_to_vec(), by_host().encode_to_vec()].concat();
+        WriteEstimate::decode(&self.query_bytes(&query).unwrap().1[..]).unwrap()
+    }
+
     fn leases_seen_by(&self, name: &str) -> Vec<i64> {
         let list = encode_as(Kind::LeaseLeases(LeaseLeasesRequest {}), &self.caller(name));
         let listed = LeaseLeasesResponse::decode(&self.query_bytes(&list).unwrap().1[..]).unwrap();
@@ -136,7 +142,7 @@ fn history_stops_a_tenant_until_it_is_compacted() {
     let mut store =
         store_with_tenants(TenantLimits { history_bytes: 10_000, ..Default::default() });
     let passed = (0..20).take_while(|_| store.refusal("red", write("/red/k", 1_000, 0)).is_none());
-    assert_eq!(passed.count(), 12);
+    assert_eq!(passed.count(), 11);
     assert_eq!(store.refusal("red", write("/red/other", 1, 0)).unwrap(), NO_SPACE);
     let revision = store.must("blue", write("/blue/k", 1, 0));
     store.must("root", compact(revision));
@@ -194,7 +200,10 @@ fn deletion_ends_only_when_nothing_is_left() {
     store.must("root", step(Action::FinishDeletion));
     store.must("root", change(Action::Release, "blue", TenantLimits::default()));
     let left = store.tables.table(META).filter(|(key, _)| key.starts_with(b"tenant"));
-    assert_eq!(Vec::from_iter(left.map(|(key, _)| String::from_utf8_lossy(key))), [""; 0]);
+    assert_eq!(
+        Vec::from_iter(left.map(|(key, _)| String::from_utf8_lossy(key))),
+        ["tenantDeleted//red/"]
+    );
     store.must("blue", write("/blue/kept", 1, 0));
 }
 
@@ -208,6 +217,129 @@ fn overlapping_prefixes_and_a_second_tenant_of_a_user_are_rejected() {
     }
     assert!(store.refusal("root", grant_role("red", "blue")).is_some());
     assert_eq!(store.tenants().len(), 2);
+}
+
+#[test]
+fn history_of_the_request_itself_counts() {
+    let mut store =
+        store_with_tenants(TenantLimits { history_bytes: 10_000, ..Default::default() });
+    let keys = Vec::from_iter((0..20).map(|number| format!("/red/{number}")));
+    for key in &keys {
+        store.must("red", write(key, 1_000, 0));
+    }
+    let touch = |count: usize| {
+        let keep =
+            |key: &String| op(Op::RequestPut(PutRequest { ignore_value: true, ..put(key, "") }));
+        let success = keys[..count].iter().map(keep).collect();
+        etcd(|r| r.txn = Some(TxnRequest { success, ..Default::default() }))
+    };
+    assert_eq!(store.refusal("red", touch(20)).unwrap(), NO_SPACE);
+    assert_eq!(store.estimate(touch(20)).exceeded_limit, "history");
+    store.must("red", touch(9));
+    assert_eq!(store.refusal("red", touch(2)).unwrap(), NO_SPACE);
+}
+
+#[test]
+fn estimate_grows_with_the_rows_that_a_write_touches() {
+    let mut store = store_with_tenants(TenantLimits::default());
+    store.must("red", grant(1));
+    for number in 0..100 {
+        store.must("red", write(&format!("/red/{number}"), 5_000, 1));
+    }
+    let compare = |target, end: &'static str| {
+        let compare = vec![Compare {
+            target,
+            key: "/red/0".into(),
+            range_end: end.into(),
+            ..Default::default()
+        }];
+        etcd(|r| r.txn = Some(TxnRequest { compare, ..Default::default() }))
+    };
+    let (by_revision, by_value) = (2, 3);
+    let writes = [
+        compare(by_revision, ""),
+        compare(by_revision, "/red0"),
+        compare(by_value, ""),
+        delete("/red/", "/red0"),
+        revoke(1),
+    ];
+    assert_eq!(writes.map(|it| store.estimate(it).work_bytes >> 10), [0, 6, 10, 200, 200]);
+    assert!(store.estimate(compare(by_value, "/red0")).work_bytes > 1_000_000);
+}
+
+#[test]
+fn deleted_tenant_holds_nothing_and_its_successor_reads_none_of_its_history() {
+    // The operator may write under the prefix before the successor exists, or delete the keys by hand.
+    for (end, is_seeded) in [(Action::FinishDeletion, true), (Action::Release, false)] {
+        let mut store = store_with_tenants(TenantLimits::default());
+        let step = |action| change(action, "red", TenantLimits::default());
+        store.must("blue", grant(1));
+        let old = store.must("red", write("/red/secret", 1, 0));
+        store.must("root", delete("/red/", "/red0"));
+        store.must("root", step(end));
+        if is_seeded {
+            for (name, request) in [("red", grant(2)), ("red", revoke(1)), ("nobody", grant(2))] {
+                assert!(store.refusal(name, request).unwrap().contains("permission denied"));
+            }
+            store.must("root", write("/red/seed", 1, 0));
+        }
+        for step in [step(Action::Create), add_user("new"), grant_role("new", "red")] {
+            store.must("root", step);
+        }
+        let at =
+            |revision| RangeRequest { key: "/red/secret".into(), revision, ..Default::default() };
+        let reads = |name, revision| {
+            store
+                .query_bytes(&encode_as(
+                    etcd(|r| r.range = Some(at(revision))),
+                    &store.caller(name),
+                ))
+                .is_ok()
+        };
+        assert_eq!(
+            [reads("new", old), reads("new", old + 1), reads("root", old)],
+            [false, true, true]
+        );
+        let success = vec![op(Op::RequestRange(at(old))), op(Op::RequestPut(put("/red/k", "")))];
+        let txn = etcd(|r| r.txn = Some(TxnRequest { success, ..Default::default() }));
+        assert!(store.refusal("new", txn).unwrap().contains("compacted"));
+    }
+}
+
+/// Auto-compaction keeps a number of its own rounds in periodic mode, and a number of revisions otherwise.
+#[test]
+fn history_stays_near_a_recount_under_long_retention() {
+    let seed = number("INSTAR_SEED", rand::random());
+    println!("INSTAR_SEED={seed}");
+    let mut random = StdRng::seed_from_u64(seed);
+    for is_periodic in [true, false] {
+        let limit = 200_000;
+        let mut store =
+            store_with_tenants(TenantLimits { history_bytes: limit, ..Default::default() });
+        let (kept, mut rounds, mut compacted) = (random.random_range(25..100), Vec::new(), 0);
+        for round in 0..800_usize {
+            for _ in 0..random.random_range(0..3) {
+                store.must("red", write("/red/status", random.random_range(0..1_500), 0));
+            }
+            rounds.push(store.must("blue", write("/blue/beat", 1, 0)));
+            let target = if is_periodic {
+                rounds[round.saturating_sub(kept)]
+            } else {
+                rounds[round] - 2 * kept as i64
+            };
+            if target > compacted {
+                compacted = target;
+                store.must("root", compact(target));
+                store.finish_compaction();
+            }
+            let (_, _, real) = recount(&store, b"/red/", compacted);
+            let counted = store.tenants()[1].usage.unwrap().history_bytes;
+            assert!(
+                (real..real + limit / 10).contains(&counted),
+                "round {round}: {counted} for {real}"
+            );
+        }
+    }
 }
 
 /// Live bytes and keys under a prefix, and the bytes of the versions that died after a revision.

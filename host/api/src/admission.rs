@@ -1,22 +1,29 @@
 //! Passes requests through the scheduler: names their client, and waits for their turn.
 
 use std::pin::pin;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use instar_apply::internal_request;
+use instar_apply::TENANT_ROWS_FULL;
+use instar_apply::command::NO_SPACE;
+use instar_config::logging;
 use instar_node::load::Stage;
-use instar_node::scheduler::{Reservation, Slot, Work, hold_until_sent};
-use prost::Message;
-use proto::etcdserverpb::{AuthUserGetRequest, AuthUserGetResponse, InternalRaftRequest};
-use proto::instar::kv::request::Kind;
+use instar_node::scheduler::{
+    Client, Reservation, Slot, UserKind, Work, WriteCost, hold_until_sent,
+};
+use instar_node::watch::WatchRequest;
+use instar_runtime::Admission;
+use proto::AlarmKind;
+use proto::instar::kv::WriteEstimate;
 
 use super::backend::{
     IdentityBackend, KvBackend, RangeOutcome, ReadResponse, RequestError, WriteResponse,
 };
 use super::context::Service;
 use super::grpc::status::{Code, Status};
-use super::grpc::wire::Frame;
+use super::grpc::wire::{self, Frame, InternalRequest};
 use super::identity::{self, Caller, Principal};
+use crate::{limits, users};
 
 /// Authenticates a request, and waits until it may run.
 pub(crate) async fn admit<C: IdentityBackend>(
@@ -39,38 +46,118 @@ pub(crate) async fn admit_as<C: IdentityBackend>(
     caller: Caller<'_>,
     principal: &Principal,
     work: Work,
-) -> Result<Slot, RequestError> {
+) -> Result<Slot, Status> {
+    if matches!(work, Work::Write { .. }) && service.clients.has_tenants() && is_unknown(caller) {
+        // Boxed, to keep the future small for known callers.
+        Box::pin(require_known(service, caller)).await?;
+    }
     let scheduler = service.backend.scheduler();
-    let client = match principal.user() {
-        Some((name, auth_revision)) => {
-            scheduler.user(name.clone(), auth_revision, |name| roles(service, name))?
+    let client = client(service, caller, principal)?;
+    let has_waited = std::mem::take(&mut caller.account.notes().has_waited_for_rate);
+    let admitted = async {
+        if has_waited {
+            scheduler.resume(client, work).await
+        } else {
+            scheduler.admit(client, work).await
         }
-        None => scheduler.unauthenticated(caller.client_id(None)),
     };
-    let client = client
-        .of(caller.account.notes().tenant.clone())
-        .on(caller.backlog.map(|backlog| backlog.scheduled.clone()));
-    Ok(caller.account.time(Stage::Queue, pin!(scheduler.admit(client, work))).await?)
+    Ok(caller.account.time(Stage::Queue, pin!(admitted)).await.map_err(RequestError::from)?)
 }
 
-/// A user's roles in this member's state.
-fn roles<C: IdentityBackend>(
+/// Lets the caller's next write wait for its rate limits now, before it holds anything.
+pub(crate) async fn wait_for_rate<C: IdentityBackend>(
     service: &Service<C>,
-    name: &str,
-) -> Result<Vec<String>, RequestError> {
-    let auth_user_get = Some(AuthUserGetRequest { name: name.to_owned() });
-    let request = InternalRaftRequest { auth_user_get, ..Default::default() };
-    match service.backend.query_local(&internal_request(Kind::Etcd(request))) {
-        Ok(body) => AuthUserGetResponse::decode(body).map(|user| user.roles).map_err(|error| {
-            let message = format!("the state machine returned a malformed user record: {error}");
-            RequestError::Internal(message)
-        }),
-        // A certificate may name a user that does not exist.
-        Err(RequestError::Rejected(it)) if it.code == Code::FailedPrecondition as u32 => {
-            Ok(Vec::new())
-        }
-        Err(error) => Err(error),
+    caller: Caller<'_>,
+    bytes: usize,
+) -> Result<(), Status> {
+    let client = client(service, caller, &identity::principal(service, caller).await?)?;
+    let work = Work::Write { bytes, cost: WriteCost::NONE };
+    let wait = pin!(service.backend.scheduler().wait_for_rate(&client, work));
+    caller.account.time(Stage::Queue, wait).await.map_err(RequestError::from)?;
+    caller.account.notes().has_waited_for_rate = true;
+    Ok(())
+}
+
+/// Checks that the caller is authenticated, and waits until it may ask the other members.
+pub(crate) async fn admit_peer_query<C: IdentityBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+) -> Result<Slot, Status> {
+    identity::require_authenticated(service, caller).await?;
+    let client = Client::new(caller.known_source().client);
+    let turn = pin!(service.backend.scheduler().resume(client, Work::PeerQuery));
+    Ok(caller.account.time(Stage::Queue, turn).await.map_err(RequestError::from)?)
+}
+
+/// Applies the limits of the caller's tenant to a watcher that the caller has the permission for.
+pub(crate) fn admit_watcher(
+    caller: Caller<'_>,
+    request: &mut WatchRequest,
+) -> Result<(), RequestError> {
+    // Taken, because the next watcher has no tenant if authentication is off by then.
+    let kind = std::mem::take(&mut caller.account.notes().user_kind);
+    let Some(tenant) = kind.tenant() else {
+        caller.connection.note_uncounted_watcher(&kind);
+        return Ok(());
+    };
+    let permit = tenant.watch(request.key.len() + request.range_end.len());
+    request.guard = Some(Arc::new(permit.ok_or(RequestError::TooManyRequests)?));
+    request.first_revision = tenant.first_revision;
+    Ok(())
+}
+
+fn client<C: IdentityBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    principal: &Principal,
+) -> Result<Client, RequestError> {
+    let scheduler = service.backend.scheduler();
+    let client = match principal.user() {
+        Some((name, auth_revision)) => scheduler
+            .user(name.clone(), auth_revision, |name| users::roles(&*service.backend, name))?,
+        None => scheduler.unauthenticated(caller.client_id(None)),
+    };
+    Ok(client
+        .of(caller.account.notes().user_kind.tenant().cloned())
+        .on(caller.backlog.map(|backlog| backlog.scheduled.clone())))
+}
+
+/// What the state machine expects of a write. One that is older than such estimates expects nothing.
+fn estimate<C: IdentityBackend>(
+    service: &Service<C>,
+    request: &[u8],
+) -> Result<WriteEstimate, RequestError> {
+    let query = wire::internal_request(InternalRequest::EstimateWrite, request);
+    let response = service.backend.query_optional(&Principal::host().attach(query));
+    Ok(users::decoded(response, Code::Unimplemented)?.unwrap_or_default())
+}
+
+/// What applying an admitted write takes besides its bytes.
+pub(crate) async fn cost<C: IdentityBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    request: &[u8],
+    admission: Admission,
+) -> Result<WriteCost, Status> {
+    if !admission.heavy {
+        return Ok(WriteCost::NONE);
     }
+    // An estimate takes time too, and a caller without a role will be denied.
+    if service.backend.is_authentication_on()? {
+        Box::pin(identity::principal(service, caller)).await?;
+        if is_unknown(caller) {
+            return Ok(WriteCost::NONE);
+        }
+    }
+    let bytes = match estimate(service, request) {
+        Ok(estimate) => estimate.work_bytes,
+        // It may have run out of fuel. Only applying a write decides whether it fails.
+        Err(error) => {
+            logging::debug!(%error, "cannot estimate the cost of a write");
+            u64::MAX
+        }
+    };
+    Ok(WriteCost::Rows(bytes.min(limits::WRITE_WORK_BYTES) as usize))
 }
 
 /// Proposes a client's request when it is its turn.
@@ -78,14 +165,60 @@ pub(crate) async fn write<C: KvBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     request: Bytes,
+    cost: WriteCost,
 ) -> Result<WriteResponse, Status> {
     let attempt = || async {
-        let (principal, slot) =
-            admit(service, caller, Work::Write { bytes: request.len() }).await?;
+        let work = Work::Write { bytes: request.len(), cost };
+        let (principal, slot) = admit(service, caller, work).await?;
         let proposal = pin!(service.backend.propose(principal.attach(request.clone()), Some(slot)));
-        Ok(caller.account.time(Stage::Raft, proposal).await?)
+        let result = caller.account.time(Stage::Raft, proposal).await;
+        if let Err(error) = &result {
+            note_refusal(service, caller, error, Some(&request));
+        }
+        Ok(result?)
     };
     identity::until_current(service, caller, attempt).await
+}
+
+/// Records a write that was rejected at a limit of its caller's tenant. A module's call has no `request`.
+pub(crate) fn note_refusal<C: IdentityBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    error: &RequestError,
+    request: Option<&Bytes>,
+) {
+    let kind = caller.account.notes().user_kind.clone();
+    let (Some(tenant), RequestError::Rejected(rejection)) = (kind.tenant(), error) else { return };
+    if rejection.message.starts_with(TENANT_ROWS_FULL) {
+        return tenant.note_refusal("module-bytes");
+    }
+    let has_alarm = || service.backend.alarms().iter().any(|it| it.kind == AlarmKind::NoSpace);
+    if rejection.message != NO_SPACE || has_alarm() || service.backend.write_room().is_full() {
+        return;
+    }
+    let estimate = request.and_then(|request| estimate(service, request).ok()).unwrap_or_default();
+    let named = ["bytes", "history", "keys", "leases"]
+        .into_iter()
+        .find(|it| *it == estimate.exceeded_limit);
+    tenant.note_refusal(named.unwrap_or("storage"));
+}
+
+/// Keeps the writes of an unknown caller out of the log, where they would be rejected but have no rate limit.
+async fn require_known<C: IdentityBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+) -> Result<(), Status> {
+    // The user may just have been added through another member.
+    service.backend.read_index().await?;
+    identity::require_authenticated(service, caller).await?;
+    if is_unknown(caller) && service.backend.is_authentication_on()? {
+        return Err(Status::new(Code::PermissionDenied, "etcdserver: permission denied"));
+    }
+    Ok(())
+}
+
+fn is_unknown(caller: Caller<'_>) -> bool {
+    matches!(caller.account.notes().user_kind, UserKind::Unknown)
 }
 
 /// Runs a client's query when it is its turn, and its connection has room for the response. A query

@@ -25,6 +25,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::backend::Backend;
+use super::clients::ClientConnection;
 use super::context::Service;
 use super::grpc::backpressure::SendBacklog;
 use super::grpc::poll_gate::PollGate;
@@ -32,7 +33,7 @@ use super::http::body::RequestBody;
 use super::http::client::Client;
 use super::http::loopback::Loopback;
 use super::http::{self as endpoints, http2};
-use super::identity::{Address, CertificateName, admits_certificate};
+use super::identity::{CertificateName, admits_certificate};
 use super::net::drain::{Draining, Shutdown};
 use super::net::listener::{Port, Protocols, Transport};
 use super::net::ping_policy::PingPolicy;
@@ -47,23 +48,34 @@ use crate::limits;
 /// The first bytes of every HTTP/2 connection.
 pub(crate) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Counts a call as in flight, on its connection and on its thread, until dropped.
+/// Counts a call as in flight, on its connection, for its tenant and on its thread, until dropped.
 struct InFlightCall<C> {
     calls: Arc<AtomicUsize>,
+    socket: Arc<ClientConnection>,
     service: Arc<Service<C>>,
 }
 
 impl<C> InFlightCall<C> {
-    /// Returns `None` if the connection has reached its share of calls.
-    fn new(calls: &Arc<AtomicUsize>, service: &Arc<Service<C>>) -> Option<InFlightCall<C>> {
+    /// Returns `None` if the connection or its tenant has reached its share of calls.
+    fn new(
+        calls: &Arc<AtomicUsize>,
+        socket: &Arc<ClientConnection>,
+        service: &Arc<Service<C>>,
+    ) -> Option<InFlightCall<C>> {
         let own = calls.load(Ordering::Relaxed);
         let others = service.open_calls.load(Ordering::Relaxed) - own;
-        if own >= limits::fair_share(limits::OPEN_CALLS, others, limits::MIN_CALLS) {
+        if own >= limits::fair_share(limits::OPEN_CALLS, others, limits::MIN_CALLS)
+            || !socket.begin_call()
+        {
             return None;
         }
         calls.fetch_add(1, Ordering::Relaxed);
         service.open_calls.fetch_add(1, Ordering::Relaxed);
-        Some(InFlightCall { calls: calls.clone(), service: service.clone() })
+        Some(InFlightCall {
+            calls: calls.clone(),
+            socket: socket.clone(),
+            service: service.clone(),
+        })
     }
 }
 
@@ -71,14 +83,31 @@ impl<C> Drop for InFlightCall<C> {
     fn drop(&mut self) {
         self.calls.fetch_sub(1, Ordering::Relaxed);
         self.service.open_calls.fetch_sub(1, Ordering::Relaxed);
+        self.socket.end_call();
     }
 }
 
 /// Serves a connection until it closes. Errors concern only that client, and are logged at debug
 /// level.
 pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientStream, port: Port) {
+    let registered = service.clients.register(remote(&stream));
+    let socket = &registered.connection;
+    let mut closed = pin!(socket.closed());
+    let mut gate = PollGate::default();
+    tokio::select! {
+        biased;
+        () = poll_fn(|cx| gate.poll(cx, |cx| closed.as_mut().poll(cx))) => {}
+        () = serve_socket(service.clone(), socket.clone(), stream, port) => {}
+    }
+}
+
+async fn serve_socket<C: Backend>(
+    service: Arc<Service<C>>,
+    socket: Arc<ClientConnection>,
+    stream: ClientStream,
+    port: Port,
+) {
     let mut stopping = service.stopping.clone();
-    let address = remote(&stream);
     let secured = tokio::select! {
         biased;
         secured = secure(service.acceptor.as_ref(), stream, port.transport) => secured,
@@ -99,9 +128,9 @@ pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientSt
             has_console: port.has_console(service.settings.http.console.mode),
             is_secure,
             certificate_name: certificate_name.clone(),
-            address,
-            loopback: loopback(service.clone(), None, address),
-            console_loopback: loopback(service.clone(), certificate_name.clone(), address),
+            connection: socket.clone(),
+            loopback: loopback(service.clone(), None, socket.clone()),
+            console_loopback: loopback(service.clone(), certificate_name.clone(), socket.clone()),
         })
     };
     match (is_http2, port.protocols) {
@@ -111,7 +140,7 @@ pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientSt
         (true, _) => {
             let http_client = is_secure.then(client);
             let windows = Windows::new(Some(service.wide_connections.clone()));
-            let client = Http2Client { certificate_name, address, http_client };
+            let client = Http2Client { certificate_name, socket, http_client };
             serve_http2(service, io, client, windows, stopping).await;
         }
         (false, _) => {
@@ -123,15 +152,18 @@ pub(crate) async fn serve<C: Backend>(service: Arc<Service<C>>, stream: ClientSt
 }
 
 /// A connection to the gRPC server on this thread, whose client has this certificate name and
-/// address.
+/// socket.
 fn loopback<C: Backend>(
     service: Arc<Service<C>>,
     certificate_name: Option<CertificateName>,
-    address: Address,
+    socket: Arc<ClientConnection>,
 ) -> Loopback {
     Loopback::new(move |io| {
-        let client =
-            Http2Client { certificate_name: certificate_name.clone(), address, http_client: None };
+        let client = Http2Client {
+            certificate_name: certificate_name.clone(),
+            socket: socket.clone(),
+            http_client: None,
+        };
         let stopping = service.stopping.clone();
         tokio::spawn(serve_http2(service.clone(), io, client, Windows::new(None), stopping));
     })
@@ -203,12 +235,12 @@ async fn has_stopped(stopping: &mut watch::Receiver<bool>) {
     let _ = stopping.wait_for(|stopping| *stopping).await;
 }
 
-/// Waits until the server stops, or the connection turns out to be one too many for its tenant.
-async fn must_close(stopping: &mut watch::Receiver<bool>, backlog: &SendBacklog) {
+/// Waits until the server stops, or the connection is one too many or is revoked.
+async fn must_close(stopping: &mut watch::Receiver<bool>, socket: &ClientConnection) {
     tokio::select! {
         biased;
         () = has_stopped(stopping) => {}
-        () = backlog.is_excess.notified() => {}
+        () = socket.closing() => {}
     }
 }
 
@@ -217,6 +249,7 @@ async fn serve_http1<C: Backend>(
     io: Rewind<ServerStream<ClientStream>>,
     mut stopping: watch::Receiver<bool>,
 ) {
+    let socket = client.connection.clone();
     let handler = hyper::service::service_fn(move |request: Request<Incoming>| {
         endpoints::serve(client.clone(), request.map(RequestBody::Http1))
     });
@@ -231,7 +264,7 @@ async fn serve_http1<C: Backend>(
     let ended = tokio::select! {
         biased;
         ended = &mut connection => ended,
-        () = has_stopped(&mut stopping) => {
+        () = must_close(&mut stopping, &socket) => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
@@ -251,7 +284,8 @@ enum Interruption {
 /// The client of an HTTP/2 connection.
 struct Http2Client<C> {
     certificate_name: Option<CertificateName>,
-    address: Address,
+    /// For a loopback connection, that of the HTTP client.
+    socket: Arc<ClientConnection>,
     http_client: Option<Arc<Client<C>>>,
 }
 
@@ -271,7 +305,7 @@ fn wrap_http2<T: AsyncRead + AsyncWrite + Unpin>(
 async fn serve_http2<C: Backend>(
     service: Arc<Service<C>>,
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    Http2Client { certificate_name, address, http_client }: Http2Client<C>,
+    Http2Client { certificate_name, socket, http_client }: Http2Client<C>,
     mut windows: Windows,
     mut stopping: watch::Receiver<bool>,
 ) {
@@ -281,7 +315,7 @@ async fn serve_http2<C: Backend>(
         return;
     }
     let backlog = Arc::new(SendBacklog::default());
-    if certificate_name.as_ref().is_some_and(|name| !admits_certificate(&service, &backlog, name)) {
+    if certificate_name.as_ref().is_some_and(|name| !admits_certificate(&service, &socket, name)) {
         return;
     }
     let settings = service.settings.clone();
@@ -295,7 +329,7 @@ async fn serve_http2<C: Backend>(
         Err(_) => return,
     };
     let mut keepalive_timeout = pin!(keepalive_timeout(connection.ping_pong(), &settings));
-    let mut stopped = pin!(must_close(&mut stopping, &backlog));
+    let mut stopped = pin!(must_close(&mut stopping, &socket));
     let mut gate = PollGate::default();
     let mut large_request = pin!(backlog.large_request.notified());
     loop {
@@ -314,11 +348,11 @@ async fn serve_http2<C: Backend>(
             accepted = connection.accept() => match accepted {
                 Some(Ok((request, response))) => {
                     let request = with_name(request, &certificate_name);
-                    let Some(open) = InFlightCall::new(&calls, &service) else {
-                        router::reject(&service, &backlog, address, request, response);
+                    let Some(open) = InFlightCall::new(&calls, &socket, &service) else {
+                        router::reject(&service, &backlog, &socket, request, response);
                         continue;
                     };
-                    spawn_call(open, &backlog, address, &http_client, request, response);
+                    spawn_call(open, &backlog, &http_client, request, response);
                 }
                 Some(Err(error)) => return logging::debug!(%error, "HTTP/2 connection failed"),
                 None => return,
@@ -329,7 +363,7 @@ async fn serve_http2<C: Backend>(
                 }
                 Interruption::LargeRequest => {
                     large_request.set(backlog.large_request.notified());
-                    windows.widen(&mut connection);
+                    windows.widen(&mut connection, || socket.may_widen(service.clients.has_tenants()));
                 }
                 Interruption::Stopping => {
                     shutdown.begin();
@@ -351,7 +385,6 @@ fn with_name<B>(mut request: Request<B>, certificate_name: &Option<CertificateNa
 fn spawn_call<C: Backend>(
     open: InFlightCall<C>,
     backlog: &Arc<SendBacklog>,
-    address: Address,
     http_client: &Option<Arc<Client<C>>>,
     request: Request<RecvStream>,
     response: SendResponse<Bytes>,
@@ -368,7 +401,13 @@ fn spawn_call<C: Backend>(
         tokio::spawn(served.map(move |()| drop(open)));
         return;
     }
-    let call = router::serve(open.service.clone(), backlog.clone(), address, request, response);
+    let call = router::serve(
+        open.service.clone(),
+        backlog.clone(),
+        open.socket.clone(),
+        request,
+        response,
+    );
     // An `async` block would reserve space for the call's future twice, and copy it.
     tokio::spawn(call.map(move |()| drop(open)));
 }

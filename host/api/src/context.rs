@@ -7,15 +7,15 @@ use instar_console::Console;
 use instar_metrics::Calls;
 use instar_net::tls::Acceptor;
 use instar_node::load::{Leases, LineLimit, RequestLog, Samples, Tally};
-use instar_node::scheduler::Tenants;
 use prost::Message;
 use proto::instar::peer::LoadResponse;
 use proto::instar::v1::TopRequest;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
-use super::auth::passwords::Passwords;
 use super::auth::tokens::Tokens;
 use super::backend::MemberBackend;
+use super::clients::Clients;
+use super::grpc::message_budget::MessageBudget;
 use super::grpc::otel::Spans;
 use super::grpc::wire::{Frame, ResponseHeader};
 use super::settings::Settings;
@@ -44,8 +44,8 @@ impl Load {
 pub(crate) struct Service<C> {
     pub(crate) backend: Arc<C>,
     pub(crate) settings: Arc<Settings>,
-    /// The server-wide budget for large messages, in KiB.
-    pub(crate) large_messages: Arc<Semaphore>,
+    /// The server-wide budget for large messages.
+    pub(crate) large_messages: Arc<MessageBudget>,
     /// Server-wide permits for wide receive windows.
     pub(crate) wide_connections: Arc<Semaphore>,
     /// True once the server accepts calls.
@@ -65,8 +65,7 @@ pub(crate) struct Service<C> {
     pub(crate) spans: Option<Spans>,
     /// Shared by the whole server.
     pub(crate) tokens: Arc<Tokens>,
-    pub(crate) passwords: Arc<Passwords>,
-    pub(crate) tenants: Arc<Tenants>,
+    pub(crate) clients: Arc<Clients>,
     pub(crate) console: Arc<Console>,
     /// The index of this thread.
     pub(crate) thread: usize,

@@ -9,16 +9,15 @@
 //! - A call without credentials costs one header lookup, and nothing is appended to its requests.
 //! - The host's internal requests are flagged (`Principal::host`). A client's request never is.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, USER_AGENT};
 use http::{HeaderMap, HeaderName, HeaderValue, request};
-use instar_apply::{Standby, internal_identity, internal_request};
+use instar_apply::{Standby, internal_identity};
 use instar_config::logging;
 use instar_node::load::{Account, Source};
-use instar_node::scheduler::{ClientId, Tenant};
+use instar_node::scheduler::ClientId;
 use instar_runtime::QueryError;
 use prost::Message;
 use proto::instar::kv;
@@ -27,10 +26,11 @@ use proto::instar::kv::request::Kind;
 
 use super::auth::tokens::Cluster;
 use super::backend::{IdentityBackend, ProcedureBackend, RequestError};
+use super::clients::{Address, ClientConnection};
 use super::context::Service;
 use super::grpc::backpressure::SendBacklog;
 use super::grpc::status::{Code, Status};
-use crate::limits;
+use crate::{limits, users};
 
 const OLD_AUTH_REVISION: &str = "etcdserver: revision of auth store is old";
 const TOKEN: HeaderName = HeaderName::from_static("token");
@@ -44,35 +44,35 @@ pub const FROM_GATEWAY: HeaderName = HeaderName::from_static("grpcgateway-accept
 #[derive(Debug, Clone)]
 pub(crate) struct CertificateName(pub(crate) Arc<str>);
 
-/// The address of a client. `None` for a Unix socket.
-pub(crate) type Address = Option<SocketAddr>;
-
 /// The metadata and credentials of a call.
 #[derive(Clone, Copy)]
 pub(crate) struct Caller<'a> {
     pub(crate) headers: &'a HeaderMap,
     certificate_name: Option<&'a CertificateName>,
-    /// A reference, because a caller is copied into many futures.
-    address: &'a Address,
+    pub(crate) connection: &'a Arc<ClientConnection>,
     pub(crate) account: &'a Account,
     /// That of the HTTP/2 connection on which the response is sent, if there is one.
     pub(crate) backlog: Option<&'a SendBacklog>,
 }
 
 impl<'a> Caller<'a> {
-    pub(crate) fn of(head: &'a request::Parts, address: &'a Address, account: &'a Account) -> Self {
+    pub(crate) fn of(
+        head: &'a request::Parts,
+        connection: &'a Arc<ClientConnection>,
+        account: &'a Account,
+    ) -> Self {
         let is_from_gateway = head.headers.contains_key(FROM_GATEWAY);
         let certificate_name = if is_from_gateway { None } else { head.extensions.get() };
-        Caller { headers: &head.headers, certificate_name, address, account, backlog: None }
+        Caller { headers: &head.headers, certificate_name, connection, account, backlog: None }
     }
 
     /// An HTTP/1.1 client, which can authenticate only with a token.
     pub(crate) fn of_http1(
         headers: &'a HeaderMap,
-        address: &'a Address,
+        connection: &'a Arc<ClientConnection>,
         account: &'a Account,
     ) -> Self {
-        Caller { headers, certificate_name: None, address, account, backlog: None }
+        Caller { headers, certificate_name: None, connection, account, backlog: None }
     }
 
     pub(crate) fn on(self, backlog: &'a SendBacklog) -> Self {
@@ -80,12 +80,12 @@ impl<'a> Caller<'a> {
     }
 
     /// For a read that takes no room on the connection.
-    pub(crate) fn without_connection(self) -> Self {
+    pub(crate) fn without_backlog(self) -> Self {
         Caller { backlog: None, ..self }
     }
 
     pub(crate) fn address(&self) -> Address {
-        *self.address
+        self.connection.address
     }
 
     /// A client is its user, else the name in its certificate, else its IP address.
@@ -93,7 +93,7 @@ impl<'a> Caller<'a> {
         match (user, self.certificate_name) {
             (Some(name), _) => ClientId::User(name),
             (None, Some(CertificateName(name))) => ClientId::Certificate(name.clone()),
-            (None, None) => ClientId::Address(self.address.map(|address| address.ip())),
+            (None, None) => ClientId::Address(self.address().map(|address| address.ip())),
         }
     }
 
@@ -200,51 +200,25 @@ pub(crate) async fn principal<C: IdentityBackend>(
 ) -> Result<Principal, Status> {
     let principal = principal_by(service, Authority::Active, caller).await?;
     if let Some((name, auth_revision)) = principal.user() {
-        let tenant = enter_tenant(service, caller.backlog, name, principal.state_revision)?;
+        let (backend, at) = (&*service.backend, principal.state_revision);
+        let kind = service.clients.identify(backend, caller.connection, name, at)?;
         let mut notes = caller.account.notes();
-        (notes.auth_revision, notes.tenant) = (auth_revision, tenant);
+        (notes.auth_revision, notes.user_kind) = (auth_revision, kind);
     }
     Ok(principal)
-}
-
-/// Finds a user's tenant, and counts the connection for it. A connection that is one too many is closed.
-pub(crate) fn enter_tenant<C: IdentityBackend>(
-    service: &Service<C>,
-    connection: Option<&SendBacklog>,
-    user: &Arc<str>,
-    auth_revision: u64,
-) -> Result<Option<Arc<Tenant>>, RequestError> {
-    let look_up = || record(service, Authority::Active, user, true).map(|record| record.tenant);
-    let tenant = service.tenants.of_user(user, auth_revision, look_up)?;
-    if let (Some(tenant), Some(connection)) = (&tenant, connection)
-        && connection.tenant_permits.get().is_none()
-    {
-        let Some(permits) = tenant.connect() else {
-            let advice = "find the client that leaks them, or raise `instarctl tenant set --max-connections`";
-            tracing::warn!(
-                tenant = tenant.name,
-                advice,
-                "rejected a tenant's client: too many connections"
-            );
-            connection.is_excess.notify_one();
-            return Err(RequestError::TooManyRequests);
-        };
-        connection.tenant_permits.get_or_init(|| permits);
-    }
-    Ok(tenant)
 }
 
 /// Whether a new connection with this certificate may stay open. One that is leaked may never make a call.
 pub(crate) fn admits_certificate<C: IdentityBackend>(
     service: &Service<C>,
-    connection: &SendBacklog,
+    connection: &ClientConnection,
     CertificateName(name): &CertificateName,
 ) -> bool {
     // Any other failure recurs in the first call, which reports it.
     let Ok(kv::AuthUser { enabled: true, auth_revision, .. }) = user(service, "") else {
         return true;
     };
-    let entered = enter_tenant(service, Some(connection), name, auth_revision);
+    let entered = service.clients.identify(&*service.backend, connection, name, auth_revision);
     !matches!(entered, Err(RequestError::TooManyRequests))
 }
 
@@ -310,6 +284,12 @@ pub(crate) fn note_user<C: IdentityBackend>(service: &Service<C>, caller: Caller
         (None, None) => None,
     };
     caller.account.notes().user = principal.and_then(|it| it.user).map(|(name, _)| name);
+}
+
+/// The client of a call that may not be authenticated yet, as far as it is known without waiting.
+pub(crate) fn client_id<C: IdentityBackend>(service: &Service<C>, caller: Caller<'_>) -> ClientId {
+    note_user(service, caller);
+    caller.known_source().client
 }
 
 async fn by_token<C: IdentityBackend>(
@@ -391,28 +371,7 @@ fn user_by<C: IdentityBackend>(
     by: Authority<'_>,
     name: &str,
 ) -> Result<kv::AuthUser, RequestError> {
-    record(service, by, name, false)
-}
-
-fn record<C: IdentityBackend>(
-    service: &Service<C>,
-    by: Authority<'_>,
-    name: &str,
-    with_tenant: bool,
-) -> Result<kv::AuthUser, RequestError> {
-    let query =
-        internal_request(Kind::AuthUser(kv::AuthUserQuery { name: name.to_owned(), with_tenant }));
-    match by.query_local(service, &query) {
-        Ok(body) => kv::AuthUser::decode(body).map_err(|error| {
-            let message = format!("the state machine returned a malformed user record: {error}");
-            RequestError::Internal(message)
-        }),
-        // The state machine predates authentication.
-        Err(RequestError::Rejected(rejection)) if rejection.code == Code::Unimplemented as u32 => {
-            Ok(kv::AuthUser { auth_revision: 1, ..kv::AuthUser::default() })
-        }
-        Err(error) => Err(error),
-    }
+    users::record(|query| by.query_local(service, query), name, false)
 }
 
 /// The cluster's signing key and clock, for issuing and verifying tokens.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! workers > connection > router | http > services > accounting | admission > identity > context
-//!         > auth > grpc | net
+//!         > clients > users | auth > grpc | net
 //! ```
 //!
 //! Each module uses only those to its right, and `backend` and `settings`. A connection passes each
@@ -19,6 +19,7 @@ mod admin;
 mod admission;
 mod auth;
 mod backend;
+mod clients;
 mod connection;
 mod context;
 mod error;
@@ -35,6 +36,7 @@ mod services;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod users;
 mod waiting;
 mod workers;
 

@@ -77,6 +77,25 @@ pub const RESPONSE_MESSAGE_BYTES: usize = i32::MAX as usize;
 /// in flight.
 pub const AUTH_ATTEMPTS: u32 = 1_000;
 
+/// The reserve for one large message of each client, besides their shared budget, as a divisor of that.
+pub const MESSAGE_RESERVE_DIVISOR: usize = 4;
+/// The most that a state machine's estimate adds to the size of a write.
+pub const WRITE_WORK_BYTES: u64 = 64 << 20;
+
+// Limits of connections in a cluster with tenants.
+
+/// Connections without a known user get at least the member's limit divided by this: half of what tenants leave.
+pub const UNIDENTIFIED_DIVISOR: usize = 8;
+/// How long a new connection is exempt from the next two limits.
+pub const LOGIN_TIME: Duration = Duration::from_secs(10);
+/// The connections without a known user that one address keeps, and their calls in flight.
+pub const UNIDENTIFIED_CONNECTIONS: usize = 64;
+pub const UNIDENTIFIED_CALLS: usize = 256;
+/// How often those limits, and the users of idle connections, are checked.
+pub const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the calls of a connection that must close may still take.
+pub const CLOSE_GRACE: Duration = Duration::from_secs(1);
+
 // Limits of the Browse service.
 
 /// Entries in one page of a level.

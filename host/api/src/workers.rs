@@ -18,17 +18,17 @@ use instar_env::{memory, panics};
 use instar_metrics::Calls;
 use instar_net::socket::Accepting;
 use instar_node::load::{RequestLogError, RequestLogWriter, Tally};
-use instar_node::scheduler::Tenants;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::auth::passwords::Passwords;
 use super::auth::tokens::{TokenError, Tokens};
 use super::backend::Backend;
+use super::clients::Clients;
 use super::connection;
 use super::context::{Load, Service, ThreadRequest};
 use super::grpc::descriptors;
+use super::grpc::message_budget::MessageBudget;
 use super::grpc::otel::{Export, ExportError};
 use super::net::connection_limit::ConnectionLimit;
 use super::net::listener::{Listeners, Port};
@@ -100,15 +100,14 @@ pub(crate) fn serve_with<C: Backend>(
     let (stopping, is_stopping) = watch::channel(false);
     let (grace, grace_given) = watch::channel(None);
     let settings = Arc::new(settings);
-    let large_messages = Arc::new(Semaphore::new(settings.large_messages_bytes >> 10));
+    let large_messages = Arc::new(MessageBudget::new(settings.large_messages_bytes));
     let wide_connections = Arc::new(Semaphore::new(limits::WIDE_CONNECTIONS));
     let threads = backends.len();
     let calls =
         Arc::new(Calls::new(descriptors::methods(), threads, settings.grpc.extensive_metrics));
     let tokens = Arc::new(Tokens::new(&settings.auth)?);
-    // Leave half of the CPUs for authenticated clients.
-    let passwords = Arc::new(Passwords::new(settings.auth.bcrypt_cost, threads / 2));
-    let tenants = Arc::new(Tenants::new(ConnectionLimit::of_process().limit));
+    let connections = ConnectionLimit::of_process().limit;
+    let clients = Arc::new(Clients::new(connections, settings.grpc.names_tenants));
     let console = start_console(&listeners, &settings);
     let export = settings.grpc.tracing.as_ref().map(Export::start).transpose()?;
     let (to_threads, load_requests): (_, Vec<_>) =
@@ -136,8 +135,7 @@ pub(crate) fn serve_with<C: Backend>(
             load: load.clone(),
             spans: server.export.as_ref().map(Export::spans),
             tokens: tokens.clone(),
-            passwords: passwords.clone(),
-            tenants: tenants.clone(),
+            clients: clients.clone(),
             console: console.clone(),
             thread: number,
             acceptor: acceptor.clone(),
@@ -298,6 +296,10 @@ async fn serve_connections<C: Backend>(
 ) {
     tokio::spawn(panics::lasting(service.backend.clone().run()));
     tokio::spawn(panics::lasting(cluster_status::serve_peers(service.clone())));
+    if service.thread == 0 {
+        let own = service.clone();
+        tokio::spawn(panics::lasting(async move { own.clients.supervise(&*own.backend).await }));
+    }
     tokio::spawn(memory::release_regularly());
     // Every connection holds a sender, so the channel closes when the last one ends.
     let (connection_alive, mut connections_ended) = mpsc::channel::<()>(1);

@@ -75,6 +75,7 @@ pub use module::query::{ModuleQuery, query_module, would_wait};
 pub use module::reader::{MachineReader, Origin, ReadMode, SharedQuerier};
 pub use module::request_ids::{Fingerprint, fingerprint};
 pub use module::target::{ID_MARK, Target};
+pub use module::tenant_rows::{TENANT_ROWS_FULL, tenant_bytes};
 pub use module::validation::{Checked, check_module_settings};
 pub use module::wait::Wait;
 pub use module::waiters::Waiters;

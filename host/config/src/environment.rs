@@ -188,6 +188,8 @@ pub struct ModuleRules {
     pub allows_shrinking_calls: bool,
     /// Whether calls and timers are limited as under NOSPACE if their entry says that the disks are full.
     pub obeys_full_disks: bool,
+    /// Whether the private rows and timers that a tenant's calls store are counted and limited.
+    pub charges_tenants: bool,
     /// Whether request IDs end at a fixed age, and count for their user. Otherwise they last until
     /// later calls delete them, and all users share one limit.
     pub expires_request_ids: bool,
@@ -293,6 +295,7 @@ const V3: Rules = Rules {
         resumes_activation_hooks: false,
         allows_shrinking_calls: false,
         obeys_full_disks: false,
+        charges_tenants: false,
         expires_request_ids: false,
         guards_former_mounts: false,
         has_transaction_procedures: false,
@@ -384,7 +387,7 @@ const V11: Rules = Rules {
     accepts_interface_3: true,
     tries_migrations_under_load: true,
     activates_without_voters: true,
-    modules: ModuleRules { obeys_full_disks: true, ..V10.modules },
+    modules: ModuleRules { obeys_full_disks: true, charges_tenants: true, ..V10.modules },
     ..V10
 };
 
@@ -471,7 +474,6 @@ mod tests {
             ],
         );
         since(Environment::V6, &[|it| it.state_format >= StateFormat::V2]);
-        since(Environment::V9, &[|it| it.state_format >= StateFormat::V3]);
         since(
             Environment::V7,
             &[
@@ -498,7 +500,8 @@ mod tests {
         since(Environment::V11, &[|it| it.modules.obeys_full_disks, |it| it.accepts_interface_3]);
         since(Environment::V11, &[|it| it.tries_migrations_under_load]);
         since(Environment::V11, &[|it| it.activates_without_voters]);
-        since(Environment::V9, &[|it| it.records_history]);
+        since(Environment::V11, &[|it| it.modules.charges_tenants]);
+        since(Environment::V9, &[|it| it.records_history, |it| it.state_format >= StateFormat::V3]);
         since(Environment::V10, &[|it| it.guards_probation, |it| it.guests.has_checksums]);
         since(Environment::V10, &[|it| it.state_format == StateFormat::V4]);
         since(

@@ -8,7 +8,7 @@ const CHANGES: [(&str, &str); 4] = [
     ("1.0.3", "requests that delete over 4 million keys"),
     ("1.0.4", "much faster compactions"),
     ("1.0.5", "tenants and faster permission checks"),
-    ("1.0.6", "compactions that cost only what they remove"),
+    ("1.0.6", "compactions that cost only what they remove and fair shares for costly writes"),
 ];
 
 pub const NEWEST: &str = CHANGES[CHANGES.len() - 1].0;

@@ -20,5 +20,7 @@ pub use members::{
     disagreements, even_voters, lacks_space, members, serves_linearizable_reads, serving,
 };
 pub use network::{Absence, has_lost_quorum};
-pub use tenants::{modules_of_tenant, tenants, tenants_exceed_quota};
+pub use tenants::{
+    modules_of_tenant, tenants, tenants_exceed_quota, tenants_overlap, tenants_unreported,
+};
 pub use zones::{has_zones, zones};

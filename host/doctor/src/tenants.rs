@@ -1,8 +1,10 @@
 //! The checks of tenants: whether their limits protect the cluster, and whether one is about to reach its own.
 
+use std::collections::BTreeSet;
+
 use proto::instar::v1 as pb;
 
-use crate::Finding;
+use crate::{Finding, not_checked};
 
 /// The part of a limit from which a tenant counts as nearly full, as in the alert.
 const FULL_PERCENT: u64 = 80;
@@ -10,7 +12,7 @@ const FULL_PERCENT: u64 = 80;
 const NAMED_TENANTS: usize = 5;
 
 /// Returns nothing for a cluster without tenants. A quota that is not positive is no limit. `listed`
-/// must have the users.
+/// must have the users and the status.
 pub fn tenants(
     listed: &pb::ListTenantsResponse,
     modules: &[pb::ModuleStatus],
@@ -19,21 +21,23 @@ pub fn tenants(
     if listed.tenants.is_empty() {
         return Vec::new();
     }
-    let mut found = Vec::from_iter(tenants_exceed_quota(listed, quota_bytes));
+    let mut found = Vec::from_iter(tenants_exceed_quota(listed, modules, quota_bytes));
     if !listed.is_enforced {
         let summary = "authentication is off, so the limits of the tenants do not hold".to_owned();
         found.push(Finding::Problem(summary, "run `instarctl auth enable`"));
     }
-    let full = Vec::from_iter(listed.tenants.iter().filter_map(nearly_full));
-    if !full.is_empty() {
-        let mut summary =
-            format!("tenants near a limit: {}", full[..full.len().min(NAMED_TENANTS)].join(", "));
-        if full.len() > NAMED_TENANTS {
-            summary += &format!(" and {} more", full.len() - NAMED_TENANTS);
-        }
-        let advice = "see `instarctl tenant list`: a compaction frees history, and `tenant set` raises a limit";
-        found.push(Finding::Problem(summary, advice));
-    }
+    found.extend(problem(
+        "tenants were refused in the last five minutes",
+        listed.tenants.iter().filter_map(refused),
+        "see `instarctl tenant list NAME`: fix that client, or raise the limit with `tenant set`; for member-connections, raise the member's limit on open files",
+    ));
+    found.extend(problem(
+        "tenants near a limit",
+        listed.tenants.iter().filter_map(nearly_full),
+        "see `instarctl tenant list`: a compaction frees history, and `tenant set` raises a limit",
+    ));
+    found.extend(tenants_overlap(listed, |_| true));
+    found.extend(tenants_unreported(listed));
     if let Some(tenant) = listed.tenants.iter().find(|it| it.is_deleting) {
         let summary = format!("the deletion of the tenant {} has not ended", tenant.name);
         found.push(Finding::Problem(
@@ -48,10 +52,15 @@ pub fn tenants(
         ));
     }
     let with_module = |tenant| Some((tenant, modules_of_tenant(tenant, modules).next()?));
-    if let Some((tenant, module)) = listed.tenants.iter().find_map(with_module) {
+    if !listed.limits_modules
+        && let Some((tenant, module)) = listed.tenants.iter().find_map(with_module)
+    {
         found.push(Finding::Problem(
-            format!("the tenant {} can call the module {}, whose private rows can fill the store", tenant.name, module.name),
-            "limit them in the module's configuration and watch them in `instarctl module list`, or remove its mount and that role",
+            format!(
+                "the tenant {} can call the module {}, whose private rows can fill the store",
+                tenant.name, module.name
+            ),
+            "upgrade the members, and run `instarctl upgrade finalise`",
         ));
     }
     if found.is_empty() {
@@ -80,15 +89,23 @@ pub fn modules_of_tenant<'m>(
 }
 
 /// Reports limits that together allow more than the cluster's quota.
-pub fn tenants_exceed_quota(listed: &pb::ListTenantsResponse, quota_bytes: i64) -> Option<Finding> {
+pub fn tenants_exceed_quota(
+    listed: &pb::ListTenantsResponse,
+    modules: &[pb::ModuleStatus],
+    quota_bytes: i64,
+) -> Option<Finding> {
     let limits = listed.tenants.iter().flat_map(|tenant| tenant.limits);
     let sum: u128 = limits.map(|it| u128::from(it.bytes) + u128::from(it.history_bytes)).sum();
     // Updates may exceed both limits by a tenth.
-    let most = sum + sum / 10;
+    let in_modules = |it: &pb::Tenant| {
+        modules_of_tenant(it, modules).count() as u128
+            * u128::from(it.limits.unwrap_or_default().bytes)
+    };
+    let most = sum + sum / 10 + listed.tenants.iter().map(in_modules).sum::<u128>();
     let quota = u128::try_from(quota_bytes).ok().filter(|quota| (1..most).contains(quota))?;
     Some(Finding::Problem(
         format!(
-            "the tenants may use {} MiB together, with the tenth for updates, but the quota is {} MiB: if they fill it, nobody can write",
+            "the tenants may use {} MiB together, with the tenth for updates and their modules, but the quota is {} MiB: if they fill it, nobody can write",
             most >> 20,
             quota >> 20
         ),
@@ -96,16 +113,71 @@ pub fn tenants_exceed_quota(listed: &pb::ListTenantsResponse, quota_bytes: i64) 
     ))
 }
 
+/// Reports roles that cover another tenant's keys, if `concerns` holds for the name of either tenant.
+pub fn tenants_overlap(
+    listed: &pb::ListTenantsResponse,
+    concerns: impl Fn(&str) -> bool,
+) -> Option<Finding> {
+    let all = listed
+        .tenants
+        .iter()
+        .flat_map(|tenant| tenant.overlaps.iter().map(move |it| (&tenant.name, it)));
+    problem(
+        "tenants can read or write each other's keys",
+        all.filter(|(name, it)| concerns(name) || concerns(&it.tenant))
+            .map(|(name, it)| format!("{name} those of {} (by the role {:?})", it.tenant, it.role)),
+        "see `instarctl role get ROLE`, and revoke that permission",
+    )
+}
+
+/// Says whose part of the status is missing.
+pub fn tenants_unreported(listed: &pb::ListTenantsResponse) -> Option<Finding> {
+    let why = match &listed.unreported_members[..] {
+        _ if listed.tenants.is_empty() => return None,
+        _ if !listed.has_status => "the member runs an older release".to_owned(),
+        [] => return None,
+        members => format!("no report from {}", members.join(", ")),
+    };
+    Some(not_checked("the tenants' connections and refusals", &why))
+}
+
+/// One finding for all tenants that have a problem, if any has.
+fn problem(
+    title: &str,
+    cases: impl Iterator<Item = String>,
+    advice: &'static str,
+) -> Option<Finding> {
+    let cases = Vec::from_iter(cases);
+    let summary = match cases.split_at(cases.len().min(NAMED_TENANTS)) {
+        ([], _) => return None,
+        (named, []) => format!("{title}: {}", named.join(", ")),
+        (named, rest) => format!("{title}: {} and {} more", named.join(", "), rest.len()),
+    };
+    Some(Finding::Problem(summary, advice))
+}
+
+fn refused(tenant: &pb::Tenant) -> Option<String> {
+    let refusals = tenant.members.iter().flat_map(|member| &member.refusals);
+    let limits = Vec::from_iter(BTreeSet::from_iter(refusals.map(|it| &it.limit[..])));
+    if limits.is_empty() { None } else { Some(format!("{} ({})", tenant.name, limits.join(", "))) }
+}
+
 fn nearly_full(tenant: &pb::Tenant) -> Option<String> {
     let (limits, usage) = (tenant.limits?, tenant.usage?);
-    let all = [
+    let mut all = vec![
         ("bytes", usage.bytes, limits.bytes),
         ("history", usage.history_bytes, limits.history_bytes),
         ("keys", usage.keys, limits.keys),
         ("leases", usage.leases, limits.leases),
     ];
-    let percents = all.map(|(name, used, most)| (used.saturating_mul(100) / most.max(1), name));
-    let (percent, limit) = percents.into_iter().max()?;
+    for member in &tenant.members {
+        all.push(("connections", member.connections, member.connection_limit));
+        all.push(("watchers", member.watchers, limits.watchers));
+    }
+    all.extend(tenant.modules.iter().map(|it| ("bytes in a module", it.bytes, limits.bytes)));
+    let percents =
+        all.into_iter().map(|(name, used, most)| (used.saturating_mul(100) / most.max(1), name));
+    let (percent, limit) = percents.max()?;
     (percent >= FULL_PERCENT).then(|| format!("{} ({percent} % of its {limit})", tenant.name))
 }
 
@@ -129,8 +201,12 @@ mod tests {
             users: vec!["alice".to_owned()],
             ..Default::default()
         };
-        let listed =
-            pb::ListTenantsResponse { tenants: vec![red], is_enforced, ..Default::default() };
+        let listed = pb::ListTenantsResponse {
+            tenants: vec![red],
+            is_enforced,
+            has_status: true,
+            ..Default::default()
+        };
         tenants(&listed, &[], quota_mib << 20).iter().map(Finding::line).collect()
     }
 

@@ -13,6 +13,8 @@ pub struct Scheduler {
     refused: IntCounterVec,
     dropped: IntCounterVec,
     pub response_bytes: IntGauge,
+    pub tenant_refused: IntCounterVec,
+    pub unidentified_closed: IntCounter,
 }
 
 impl Scheduler {
@@ -39,6 +41,15 @@ impl Scheduler {
                 "instar_scheduler_dropped_total",
                 "Requests that timed out or were cancelled in their queue, and never ran.",
                 &labels,
+            ),
+            tenant_refused: to.counters(
+                "instar_tenant_refused_total",
+                "Requests and connections of a tenant that were refused at a limit. Without --metrics-tenant-names, `tenant` is empty.",
+                &["tenant", "limit"],
+            ),
+            unidentified_closed: to.counter(
+                "instar_unidentified_connections_closed_total",
+                "Connections without a known user that a cluster with tenants has closed, because their address had too many.",
             ),
             response_bytes: to.gauge(
                 "instar_scheduler_response_bytes",

@@ -108,6 +108,21 @@ pub const WAITING_WRITES_BYTES: usize = 512 << 20;
 pub const IDLE_CLIENTS: usize = 1_024;
 /// Users whose tenant is remembered. Beyond this, all are looked up again.
 pub const KNOWN_USERS: usize = 65_536;
+/// A tenant's calls in flight, besides one for each connection and watcher that it may have.
+pub const TENANT_CALLS: u64 = 10_000;
+/// A tenant's part of the connections with wide receive windows: a quarter.
+pub const TENANT_WIDE_CONNECTIONS: usize = 16;
+/// A tenant's watcher counts once more for each time that its keys have this size.
+pub const TENANT_WATCHER_BYTES: usize = 4 << 10;
+/// The work that is assumed for a tenant's calls of modules until one has ended.
+pub const TENANT_FIRST_CALL_BYTES: usize = 256 << 10;
+/// How long after a refusal `tenant list` and `doctor` report it.
+pub const TENANT_REFUSAL_REPORT: Duration = Duration::from_secs(5 * 60);
+/// Writes that wait for a rate limit may hold `IN_FLIGHT_BYTES` divided by this, shared by `fair_share`.
+/// Further ones are refused.
+pub const THROTTLED_WRITES_DIVISOR: usize = 2;
+/// The share of requests that ask every member.
+pub const PEER_QUERIES_SHARE: usize = 8;
 
 /// Added to the size of each write, for the work that does not depend on its bytes.
 pub const WRITE_OVERHEAD_BYTES: usize = 1 << 10;

@@ -242,6 +242,15 @@ impl ActiveQuerier {
             .call_with_fallback(|reader, fuel| reader.query_within(tables, request, fuel))
     }
 
+    /// Like [`Self::query`], for one that the host can do without. A fault does not count against the machine.
+    pub fn query_optional(
+        &mut self,
+        view: &Arc<View>,
+        request: &[u8],
+    ) -> Result<QueryResponse, QueryError> {
+        Ok(self.switch_for(view).reader.query_within(view, request, u64::MAX)?.0)
+    }
+
     /// See [`Querier::next_task`].
     pub fn next_task(&mut self, view: &Arc<View>) -> Result<Option<Bytes>, QueryError> {
         self.switch_for(view).call_with_fallback(|reader, _| Ok((reader.next_task(view)?, 0)))

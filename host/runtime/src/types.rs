@@ -64,6 +64,8 @@ pub struct Outcome {
     pub fault: Option<Fault>,
     /// Set for the proposer if the response has deferred reads: the view that they must read.
     pub view: Option<PinnedView>,
+    /// The fuel that modules have used for the entry.
+    pub module_fuel: u64,
 }
 
 /// A view that is kept for later reads. It is equal only to itself.

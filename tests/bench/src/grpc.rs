@@ -162,7 +162,8 @@ impl Api {
         body: &serde_json::Value,
     ) -> Result<()> {
         let head = Request::builder().method(method).uri(format!("{}{path}", self.address));
-        let head = head.header("content-type", "application/json").body(())?;
+        let mut head = head.header("content-type", "application/json").body(())?;
+        head.headers_mut().extend(self.token.clone().map(|it| (http::header::AUTHORIZATION, it)));
         let (response, mut sender) =
             self.sender.clone().ready().await?.send_request(head, false)?;
         // The server may respond before it has read the request.

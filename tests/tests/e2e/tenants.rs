@@ -1,5 +1,8 @@
 //! Tenants, as their clients and the operator see them. `guest-kv` tests the counting itself.
 
+mod flood;
+mod isolation;
+
 use std::cell::Cell;
 
 use anyhow::{Context, Result, ensure};
@@ -25,6 +28,10 @@ pub const CASES: &[Case] = &tests::cases![
     tenants::changes_of_users_fail_no_request,
     tenants::usage_survives_restarts_snapshots_and_the_archive: main,
     tenants::backup_restores_in_etcd,
+    flood::others_are_served_while_one_tenant_floods_every_method,
+    isolation::successor_and_deleted_tenant_see_nothing_of_each_other,
+    isolation::limits_hold_on_every_route_and_refusals_are_reported,
+    isolation::rows_in_a_module_are_limited_for_each_tenant,
 ];
 
 pub const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
@@ -46,11 +53,14 @@ pub async fn create(ctl: &Ctl, member: &Member, name: &str, flags: &str) -> Resu
     Ok(member.client().as_user(name, PASSWORD).await?)
 }
 
-/// The tenants, once none is being counted.
+/// The tenants, once none is being counted, without what differs between members.
 pub async fn list(ctl: &Ctl) -> Result<Value> {
     eventually("the tenants are counted", async || {
-        let tenants = ctl.json("tenant list -w json").await?["tenants"].take();
+        let mut tenants = ctl.json("tenant list -w json").await?["tenants"].take();
         ensure!(!tenants.to_string().contains("counting"), "{tenants}");
+        for tenant in tenants.as_array_mut().context("no tenants")? {
+            tenant["members"].take();
+        }
         Ok(tenants)
     })
     .await
@@ -76,7 +86,7 @@ async fn full_tenant_recovers_and_stops_nobody_else(ctx: TestContext) -> Result<
     let red = create(&ctl, &cluster.members[1], "red", "--max-bytes 1MiB").await?;
     let blue = create(&ctl, &cluster.members[2], "blue", "").await?;
     let value = "v".repeat(100_000);
-    for _ in 0..13 {
+    for _ in 0..12 {
         red.put("/red/key", &value).await?;
     }
     ensure!(refusal(red.put("/red/key", &value).await) == NO_SPACE);
@@ -85,7 +95,7 @@ async fn full_tenant_recovers_and_stops_nobody_else(ctx: TestContext) -> Result<
     let series = r#"instar_tenant_limit_used_percent{limit="history",tenant="red"}"#;
     ensure!(metric(&cluster.members[1].address, series).await? >= 100.0);
     ensure!(list(&ctl).await?[1]["state"] == "full");
-    ctl.doctor_says("red").await?;
+    ctl.doctor_says("red (history)").await?;
     ensure!(ctl.succeeds("top --by tenant --once").await?.contains("red"));
     let as_blue = Ctl::instarctl()?.at(&cluster.members[0].address).with_long_timeouts();
     as_blue.as_user("blue", PASSWORD).fails("tenant list", "permission denied").await?;
@@ -96,9 +106,14 @@ async fn full_tenant_recovers_and_stops_nobody_else(ctx: TestContext) -> Result<
     ensure!(red.leases().await?.is_empty() && blue.leases().await? == [lease]);
     ensure!(red.time_to_live(lease).await?.ttl == -1 && red.keep_alive(lease).await?.ttl == 0);
     ensure!(refusal(red.revoke(lease).await) == "etcdserver: requested lease not found");
+    blue.fill("/blue/paged/", 11, 10).await?;
+    let before = revision(blue.get("/blue/key").await?.header);
+    ensure!(ctl.succeeds("del --prefix --paged /blue/paged/").await?.trim() == "1100");
+    ensure!(revision(blue.get("/blue/key").await?.header) == before + 3);
     blue.fill("/blue/", 12, 10).await?;
     let deleted = ctl.json("tenant delete blue --yes -w json").await?;
     ensure!(deleted["deleted_keys"] == 1_201 && deleted["revoked_leases"] == 1, "{deleted}");
+    let blue = cluster.client(2).as_user("blue", PASSWORD).await?;
     ensure!(refusal(blue.put("/blue/key", "").await) == "etcdserver: permission denied");
     ensure!(red.get("/red/key").await?.count == 1);
     Ok(Verdict::Passed)
@@ -111,7 +126,11 @@ async fn operator_is_told_what_limits_do_not_cover(ctx: TestContext) -> Result<V
     let red = create(&ctl, &cluster.members[0], "red", "").await?;
     ctl.fails("tenant create dark --prefix /red/dark/", r#"red has the prefix "/red/""#).await?;
     ctl.succeeds("module install counter --mount /red/count/").await?;
-    ctl.doctor_says("the tenant red can call the module counter").await?;
+    ctl.succeeds("role grant-permission red read /b /c").await?;
+    let (created, overlap) = (ctl.run("tenant create blue").await?, "red those of blue");
+    ensure!(created.stderr.contains(overlap), "{created:?}");
+    ctl.doctor_says(overlap).await?;
+    ctl.succeeds("tenant delete blue --yes").await?;
 
     ctl.succeeds("auth disable").await?;
     red.without_token().put("/red/unseen", "").await?;

@@ -231,3 +231,13 @@ groups:
           summary: >-
             A tenant uses {{ $value }} % of its limit on {{ $labels.limit }}. `instarctl tenant list`
             shows which.
+
+      - alert: InstarTenantRefused
+        expr: sum by (job, tenant, limit) (rate(instar_tenant_refused_total[5m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            A tenant's requests are refused at the limit {{ $labels.limit }}. `instarctl tenant list`
+            shows whose.

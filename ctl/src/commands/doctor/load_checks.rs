@@ -49,7 +49,8 @@ async fn causes(
     found.extend(instar_doctor::load(top, history, quota_bytes).await);
     client.restart_timeout(timeout);
     let tenants = async {
-        let request = pb::ListTenantsRequest { with_users: true, ..Default::default() };
+        let request =
+            pb::ListTenantsRequest { with_users: true, with_status: true, ..Default::default() };
         let listed = rpc!(client, Read, tenants.list(request))?;
         let modules = rpc!(client, Read, module.list(pb::ListModulesRequest {}))?.modules;
         Ok::<_, Failure>(instar_doctor::tenants(&listed, &modules, quota_bytes))

@@ -53,17 +53,26 @@ pub const PUT: Command = Command::new(
 .takes_bytes()
 .run(|invocation| Box::pin(put::run(invocation)));
 
+/// Only instarctl has the last one.
+pub const DEL_FLAGS: &[Flag] = &[
+    flag("prefix", Kind::Bool, "", "delete all keys with this prefix"),
+    flag("prev-kv", Kind::Bool, "", "print the deleted key-value pairs"),
+    flag("from-key", Kind::Bool, "", "delete this key and all keys after it"),
+    flag("range", Kind::Bool, "", "delete a range without the 2-second delay"),
+    flag(
+        "paged",
+        Kind::Bool,
+        "",
+        "delete 500 keys per revision, so that other writers do not wait; not atomic",
+    ),
+];
+
 pub const DEL: Command = Command::new(
     "del",
     "[options] <key> [range_end]",
     "Removes the key, or the keys in [key, range_end)",
 )
 .group(KV)
-.flags(&[
-    flag("prefix", Kind::Bool, "", "delete all keys with this prefix"),
-    flag("prev-kv", Kind::Bool, "", "print the deleted key-value pairs"),
-    flag("from-key", Kind::Bool, "", "delete this key and all keys after it"),
-    flag("range", Kind::Bool, "", "delete a range without the 2-second delay"),
-])
+.flags(DEL_FLAGS.split_at(DEL_FLAGS.len() - 1).0)
 .takes_bytes()
 .run(|invocation| Box::pin(delete::run(invocation)));

@@ -7,6 +7,7 @@ use proto::etcdserverpb as pb;
 use super::get::{TOO_MANY, exclusive, range};
 use crate::command_line::Invocation;
 use crate::command_line::bytes::to_bytes;
+use crate::commands::support::paged_delete::delete_in_pages;
 use crate::commands::{connect, rpc};
 use crate::failure::Failure;
 use crate::go;
@@ -17,9 +18,23 @@ const PAUSE: Duration = Duration::from_secs(2);
 
 pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let request = request(&invocation)?;
+    let is_paged = invocation.flag("paged");
+    // A page that is retried would not return its keys again.
+    exclusive(is_paged && request.prev_kv, "--paged", "--prev-kv")?;
     let (client, output) = connect(&mut invocation).await?;
-    let response = rpc!(client, Never, kv.delete_range(request))?;
-    output.print(&Reply::Delete(response))
+    if !is_paged {
+        return output.print(&Reply::Delete(rpc!(client, Never, kv.delete_range(request))?));
+    }
+    let mut done = pb::DeleteRangeResponse::default();
+    match delete_in_pages(&client, request, invocation.duration("command-timeout"), &mut done).await
+    {
+        Ok(()) => output.print(&Reply::Delete(done)),
+        Err(failure) if done.deleted == 0 => Err(failure),
+        Err(failure) => Err(failure.with_hint(format!(
+            "at least {} keys are deleted: repeat the command for the rest",
+            done.deleted
+        ))),
+    }
 }
 
 /// Builds the request from the arguments and flags. Also used by `txn`.

@@ -4,6 +4,7 @@ pub mod child_process;
 pub mod confirm;
 pub mod interrupts;
 pub mod moment;
+pub mod paged_delete;
 pub mod past_events;
 pub mod progress;
 pub mod project;

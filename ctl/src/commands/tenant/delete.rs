@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use proto::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, RangeRequest};
+use proto::etcdserverpb::{
+    AuthUserGetRequest, DeleteRangeRequest, DeleteRangeResponse, LeaseRevokeRequest, RangeRequest,
+};
+use proto::instar::v1::Tenant;
 use proto::instar::v1::change_tenant_request::Action;
 use proto::prefix_end;
 use tonic::Code;
@@ -17,13 +20,12 @@ use crate::client::Client;
 use crate::command_line::Invocation;
 use crate::commands::rpc;
 use crate::commands::support::confirm::confirm;
+use crate::commands::support::paged_delete::delete_in_pages;
 use crate::commands::support::size::size_text;
 use crate::failure::Failure;
 use crate::go;
 use crate::output::{Format, Object, line};
 
-/// The keys of one delete, which takes a few milliseconds.
-const PAGE_KEYS: i64 = 500;
 const CONCURRENT_REVOCATIONS: usize = 32;
 
 pub async fn delete(mut invocation: Invocation) -> Result<(), Failure> {
@@ -43,6 +45,7 @@ pub async fn delete(mut invocation: Invocation) -> Result<(), Failure> {
                 "Warning: the module {module} keeps what the tenant has stored in it: see `instarctl module list`."
             );
         }
+        warn_of_other_roles(&client, &tenant).await?;
         if !invocation.flag("yes") {
             let usage = tenant.usage.unwrap_or_default();
             let question = format!(
@@ -82,24 +85,24 @@ pub async fn delete(mut invocation: Invocation) -> Result<(), Failure> {
 
 /// Returns the number of deleted keys.
 async fn delete_keys(client: &Client, prefix: &Bytes, timeout: Duration) -> Result<i64, Failure> {
-    let (mut key, end) = (prefix.clone(), prefix_end(prefix));
-    let mut deleted = 0;
-    while key != end {
-        client.restart_timeout(timeout);
-        let page = RangeRequest {
-            key: key.clone(),
-            range_end: end.clone(),
-            limit: PAGE_KEYS + 1,
-            keys_only: true,
-            ..Default::default()
-        };
-        let kvs = rpc!(client, Read, kv.range(page))?.kvs;
-        let next = kvs.get(PAGE_KEYS as usize).map_or(&end, |first_left| &first_left.key).clone();
-        let delete = DeleteRangeRequest { key, range_end: next.clone(), prev_kv: false };
-        deleted += rpc!(client, Idempotent, kv.delete_range(delete))?.deleted;
-        key = next;
+    let all =
+        DeleteRangeRequest { key: prefix.clone(), range_end: prefix_end(prefix), prev_kv: false };
+    let mut done = DeleteRangeResponse::default();
+    delete_in_pages(client, all, timeout, &mut done).await?;
+    Ok(done.deleted)
+}
+
+/// A user with another role is an ordinary one afterwards.
+async fn warn_of_other_roles(client: &Client, tenant: &Tenant) -> Result<(), Failure> {
+    for name in &tenant.users {
+        let user = rpc!(client, Read, auth.user_get(AuthUserGetRequest { name: name.clone() }))?;
+        if let Some(role) = user.roles.iter().find(|role| **role != tenant.name) {
+            eprintln!(
+                "Warning: the user {name:?} keeps the role {role:?}, and will have no limits: delete that user too."
+            );
+        }
     }
-    Ok(deleted)
+    Ok(())
 }
 
 /// Root and modules can still write under the prefix, and repeating the deletion would not stop them.

@@ -91,7 +91,10 @@ pub async fn set(mut invocation: Invocation) -> Result<(), Failure> {
 pub async fn list(mut invocation: Invocation) -> Result<(), Failure> {
     let name = if invocation.arguments.is_empty() { String::new() } else { name(&invocation)? };
     let (client, format) = connect_for_tenants(&mut invocation).await?;
-    let listed = find(&client, &name).await?;
+    let listed = find_with_status(&client, &name).await?;
+    if let Some(Finding::NotChecked(what)) = instar_doctor::tenants_unreported(&listed) {
+        eprintln!("Warning: {what}.");
+    }
     if !listed.is_enforced && !listed.tenants.is_empty() {
         eprintln!(
             "Warning: authentication is off, so nothing is counted or limited: run `instarctl auth enable`."
@@ -102,7 +105,15 @@ pub async fn list(mut invocation: Invocation) -> Result<(), Failure> {
 
 /// One tenant with some of its leases, or all tenants if `name` is empty.
 pub async fn find(client: &Client, name: &str) -> Result<pb::ListTenantsResponse, Failure> {
-    let request = pb::ListTenantsRequest { name: name.to_owned(), with_users: true };
+    let request =
+        pb::ListTenantsRequest { name: name.to_owned(), with_users: true, with_status: false };
+    explained(client, rpc!(client, Read, tenants.list(request))).await
+}
+
+/// Like [`find`], and asks every member.
+async fn find_with_status(client: &Client, name: &str) -> Result<pb::ListTenantsResponse, Failure> {
+    let request =
+        pb::ListTenantsRequest { name: name.to_owned(), with_users: true, with_status: true };
     explained(client, rpc!(client, Read, tenants.list(request))).await
 }
 
@@ -191,14 +202,20 @@ async fn report_change(
     let was_changed = |failure: Failure| {
         failure.map(|why| format!("the tenant {name} is changed, but cannot be shown: {why}"))
     };
-    let listed = find(client, "").await.map_err(was_changed)?;
+    let listed = find_with_status(client, "").await.map_err(was_changed)?;
     let own = Vec::from_iter(listed.tenants.iter().filter(|it| it.name == name).cloned());
     report::print(format, &own, true)?;
     let status = rpc!(client, Read, maintenance.status(StatusRequest {})).map_err(was_changed)?;
-    if let Some(Finding::Problem(summary, advice)) =
-        instar_doctor::tenants_exceed_quota(&listed, status.db_size_quota)
-    {
-        eprintln!("Warning: {summary}; {advice}.");
+    let modules =
+        rpc!(client, Read, module.list(pb::ListModulesRequest {})).map_err(was_changed)?.modules;
+    let found = [
+        instar_doctor::tenants_exceed_quota(&listed, &modules, status.db_size_quota),
+        instar_doctor::tenants_overlap(&listed, |it| it == name),
+    ];
+    for finding in found {
+        if let Some(Finding::Problem(summary, advice)) = finding {
+            eprintln!("Warning: {summary}; {advice}.");
+        }
     }
     let Some(tenant) = own.first().filter(|_| is_new) else { return Ok(()) };
     if listed.compacted_revision == 0 && !compacts_itself(client).await {
@@ -221,9 +238,10 @@ async fn report_change(
             );
         }
     }
-    for module in modules_of(client, tenant).await.map_err(was_changed)? {
+    for module in instar_doctor::modules_of_tenant(tenant, &modules) {
         eprintln!(
-            "Warning: its users can call the module {module}, whose private rows its limits do not cover."
+            "Warning: its users can call the module {}, and reach what others have stored there.",
+            module.name
         );
     }
     if tenant.users.is_empty() {

@@ -23,16 +23,45 @@ pub fn print(format: Format, tenants: &[pb::Tenant], has_details: bool) -> Resul
         return line("No tenants. `instarctl tenant create NAME` creates one.");
     }
     line(text_table(&COLUMNS, &["NAME", "PREFIX", "STATE"], tenants.iter().copied().map(cells)))?;
-    for tenant in tenants.iter().filter(|_| has_details) {
-        let limits = tenant.limits.unwrap_or_default();
-        let users =
-            if tenant.users.is_empty() { "none".to_owned() } else { tenant.users.join(", ") };
+    for tenant in tenants {
+        if has_details {
+            print_details(tenant)?;
+        }
+        for member in &tenant.members {
+            for pb::TenantRefusals { limit, count } in &member.refusals {
+                line(format!(
+                    "Refused recently: {} at the limit {limit} on {} (requests: {count})",
+                    tenant.name, member.member
+                ))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn print_details(tenant: &pb::Tenant) -> Result<(), Failure> {
+    let limits = tenant.limits.unwrap_or_default();
+    let users = if tenant.users.is_empty() { "none".to_owned() } else { tenant.users.join(", ") };
+    line(format!(
+        "\nOn each member: {} connections, {} watchers, and writes of {} per second\nUsers: {}",
+        limits.connections,
+        limits.watchers,
+        size_text(limits.write_bytes_per_second),
+        printable(users.as_bytes())
+    ))?;
+    for pb::TenantOnMember { member, connections, connection_limit, watchers, .. } in
+        &tenant.members
+    {
         line(format!(
-            "\nOn each member: {} connections, {} watchers, and writes of {} per second\nUsers: {}",
-            limits.connections,
-            limits.watchers,
-            size_text(limits.write_bytes_per_second),
-            printable(users.as_bytes())
+            "On {member}: {connections} / {connection_limit} connections, {watchers} / {} watchers",
+            limits.watchers
+        ))?;
+    }
+    for pb::TenantInModule { module, bytes } in &tenant.modules {
+        line(format!(
+            "In the module {module}: {} / {}",
+            size_text(*bytes),
+            size_text(limits.bytes)
         ))?;
     }
     Ok(())
@@ -61,6 +90,7 @@ fn state(tenant: &pb::Tenant) -> &'static str {
         pb::Tenant { is_deleting: true, .. } => "deleting",
         pb::Tenant { is_counting: true, .. } => "counting",
         _ if is_full => "full",
+        _ if tenant.members.iter().any(|it| !it.refusals.is_empty()) => "refused",
         _ => "active",
     }
 }
@@ -85,5 +115,24 @@ fn json(tenant: &pb::Tenant) -> String {
         .raw("usage", stored(usage.bytes, usage.history_bytes, usage.keys, usage.leases).end())
         .raw("limits", limits.end())
         .raw("users", array(tenant.users.iter().map(|user| string(user.as_bytes())).collect()))
+        .raw("members", array(tenant.members.iter().map(member_json).collect()))
+        .raw("modules", array(tenant.modules.iter().map(module_json).collect()))
         .end()
+}
+
+fn member_json(member: &pb::TenantOnMember) -> String {
+    let refusal = |it: &pb::TenantRefusals| {
+        Object::new().quoted("limit", &it.limit).raw("count", it.count).end()
+    };
+    Object::new()
+        .quoted("name", &member.member)
+        .raw("connections", member.connections)
+        .raw("connection_limit", member.connection_limit)
+        .raw("watchers", member.watchers)
+        .raw("refusals", array(member.refusals.iter().map(refusal).collect()))
+        .end()
+}
+
+fn module_json(module: &pb::TenantInModule) -> String {
+    Object::new().quoted("name", &module.module).raw("bytes", module.bytes).end()
 }

@@ -35,6 +35,7 @@ pub trait ProcedureBackend: KvBackend {
         &self,
         call: CallModuleRequest,
         identity: Option<Identity>,
+        slot: Slot,
     ) -> impl Future<Output = Result<CallModuleResponse, RequestError>> + Send;
 
     /// Authorises a module query and computes one page from this member's state. For a linearizable

@@ -20,6 +20,11 @@ pub trait IdentityBackend: MemberBackend {
     /// service. Returns the response body.
     fn query_local(&self, request: &[u8]) -> Result<Bytes, RequestError>;
 
+    /// Like [`Self::query_local`], but a fault is no reason to roll the state machine back.
+    fn query_optional(&self, request: &[u8]) -> Result<Bytes, RequestError> {
+        self.query_local(request)
+    }
+
     /// The cluster's key for signing simple tokens. `None` until the first token is issued.
     fn token_key(&self) -> Result<Option<TokenKey>, RequestError>;
 

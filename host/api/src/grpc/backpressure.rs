@@ -7,10 +7,10 @@
 //! All calls of a connection run on one thread, so a count cannot change between a check and the
 //! wait that follows it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
 
-use instar_node::scheduler::{Connection, Permit};
+use instar_node::scheduler::Connection;
 use tokio::sync::Notify;
 
 use crate::limits;
@@ -25,10 +25,6 @@ pub struct SendBacklog {
     pub(crate) scheduled: Arc<Connection>,
     /// Notifies the connection of each chunk of a large request, so that it widens its windows.
     pub(crate) large_request: Notify,
-    /// Counts the connection for the first tenant that it has served.
-    pub(crate) tenant_permits: OnceLock<[Permit; 2]>,
-    /// Notifies the connection that its tenant has too many, so that it closes.
-    pub(crate) is_excess: Notify,
 }
 
 impl SendBacklog {

@@ -17,11 +17,12 @@ use h2::{Reason, RecvStream, SendStream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use instar_metrics::Call;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use instar_node::scheduler::ClientId;
 use tokio::time::timeout;
 
 use super::backpressure::SendBacklog;
 use super::direct_send::{DirectSender, SharedSendStream};
+use super::message_budget::{MessageBudget, Reserved};
 use super::status::{Code, Status};
 use super::wire::{FRAME_PREFIX_BYTES, Frame};
 use crate::limits;
@@ -38,11 +39,11 @@ const GRPC_MESSAGE: &str = "grpc-message";
 /// A request message, with its share of the budget for large messages.
 pub struct Message<'a> {
     pub bytes: Bytes,
-    _budget: Option<SemaphorePermit<'a>>,
+    _budget: Option<Reserved<'a>>,
 }
 
 impl<'a> Message<'a> {
-    pub(crate) fn into_parts(self) -> (Bytes, Option<SemaphorePermit<'a>>) {
+    pub(crate) fn into_parts(self) -> (Bytes, Option<Reserved<'a>>) {
         (self.bytes, self._budget)
     }
 }
@@ -50,13 +51,19 @@ impl<'a> Message<'a> {
 /// The resources for receiving a message that exceeds the initial window.
 #[derive(Clone, Copy)]
 pub struct LargeMessages<'a> {
-    /// Shared by the whole server, in KiB.
-    pub budget: &'a Semaphore,
+    /// Shared by the whole server.
+    pub budget: &'a MessageBudget,
+    /// Identifies the sender.
+    pub client: &'a (dyn Fn() -> ClientId + Sync),
     /// The backlog of the call's connection.
     pub backlog: &'a SendBacklog,
 }
 
-impl LargeMessages<'_> {
+impl<'a> LargeMessages<'a> {
+    pub(crate) async fn reserve(self, bytes: usize) -> Result<Reserved<'a>, Status> {
+        self.budget.take(bytes, self.client).await
+    }
+
     /// Lets the client send more of a message that has reserved its budget, and asks the connection
     /// to widen its windows.
     pub(crate) fn release(self, body: &mut RecvStream, bytes: usize) {
@@ -80,7 +87,7 @@ pub async fn receive<'a>(
     let length = first.get_u32() as usize;
     if check_prefix(format, length, max_bytes, encoding)? {
         let compressed = receive_rest(body, first, held, length, large_messages).await?.bytes;
-        return inflate(&compressed, max_bytes, large_messages.budget).await;
+        return inflate(&compressed, max_bytes, large_messages).await;
     }
     receive_rest(body, first, held, length, large_messages).await
 }
@@ -100,7 +107,7 @@ async fn receive_rest<'a>(
     }
     let mut budget = None;
     if length + FRAME_PREFIX_BYTES > limits::CALL_WINDOW_BYTES as usize {
-        budget = Some(large_message_budget(length, large_messages.budget).await?);
+        budget = Some(large_messages.reserve(length).await?);
         large_messages.release(body, held);
         held = 0;
     }
@@ -191,9 +198,9 @@ impl Encoding {
 pub(crate) async fn inflate<'a>(
     compressed: &[u8],
     max_bytes: usize,
-    large_messages: &'a Semaphore,
+    large_messages: LargeMessages<'a>,
 ) -> Result<Message<'a>, Status> {
-    let budget = large_message_budget(max_bytes, large_messages).await?;
+    let budget = large_messages.reserve(max_bytes).await?;
     let mut bytes = Vec::new();
     let max = max_bytes as u64 + 1;
     flate2::read::GzDecoder::new(compressed).take(max).read_to_end(&mut bytes).map_err(
@@ -207,21 +214,7 @@ pub(crate) async fn inflate<'a>(
             format!("grpc: received message after decompression larger than max {max_bytes}");
         return Err(Status::new(Code::ResourceExhausted, message));
     }
-    Ok(Message { bytes: bytes.into(), _budget: Some(budget) })
-}
-
-pub(crate) async fn large_message_budget(
-    length: usize,
-    large_messages: &Semaphore,
-) -> Result<SemaphorePermit<'_>, Status> {
-    let kib = u32::try_from(length.div_ceil(1024)).unwrap_or(u32::MAX);
-    match timeout(limits::RECEIVE_STALL, large_messages.acquire_many(kib)).await {
-        Ok(Ok(permit)) => Ok(permit),
-        Ok(Err(_)) | Err(_) => Err(Status::new(
-            Code::ResourceExhausted,
-            "instar: too many large requests at once, try again later",
-        )),
-    }
+    Ok(Message { _budget: budget.shrunk_to(bytes.len()), bytes: bytes.into() })
 }
 
 fn unexpected_end() -> Status {

@@ -5,6 +5,7 @@ pub(crate) mod call;
 pub(crate) mod decode;
 pub(crate) mod descriptors;
 pub(crate) mod direct_send;
+pub(crate) mod message_budget;
 pub(crate) mod method;
 pub(crate) mod otel;
 pub(crate) mod poll_gate;

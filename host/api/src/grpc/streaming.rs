@@ -29,12 +29,12 @@ use h2::RecvStream;
 use instar_env::tunable;
 use instar_metrics::Call;
 use prost::Message;
-use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::call::{self, Disconnected, Encoding, LargeMessages, Responder};
 use super::decode::decode_streamed;
 use super::direct_send::DirectSender;
+use super::message_budget::Reserved;
 use super::poll_gate::PollGate;
 use super::status::{Code, Status};
 use super::wire::{FRAME_PREFIX_BYTES, Frame};
@@ -57,7 +57,7 @@ pub struct Requests<'a> {
     /// A message that awaits decompression.
     compressed: Option<Bytes>,
     /// Budget for a message that exceeds the window. Held until the next message is requested.
-    budget: Option<SemaphorePermit<'a>>,
+    budget: Option<Reserved<'a>>,
     /// The deadline for the next chunk of such a message.
     stall_deadline: Option<Instant>,
     /// Skips polling the body until data arrives. Most wake-ups of a watch are for events, not
@@ -95,6 +95,9 @@ impl<'a> Requests<'a> {
     /// The message is too long, wrongly compressed or truncated. The call must end with this
     /// status, whose text matches grpc-go.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        if self.stall_deadline.is_none() {
+            self.budget = None;
+        }
         self.gate.woken().await;
         loop {
             if let Some(compressed) = self.compressed.clone() {
@@ -143,16 +146,14 @@ impl<'a> Requests<'a> {
         self.meter.received(length);
         self.buffer.advance(FRAME_PREFIX_BYTES);
         let message = self.buffer.split_to(length).freeze();
-        if self.stall_deadline.take().is_none() {
-            self.budget = None;
-        }
+        self.stall_deadline = None;
         self.release(self.held_bytes.saturating_sub(self.buffer.len()));
         message
     }
 
     async fn inflate(&mut self, compressed: &[u8]) -> Result<Bytes, Status> {
         self.budget = None;
-        let message = call::inflate(compressed, self.max_bytes, self.large_messages.budget).await?;
+        let message = call::inflate(compressed, self.max_bytes, self.large_messages).await?;
         let (bytes, budget) = message.into_parts();
         self.budget = budget;
         self.compressed = None;
@@ -169,8 +170,7 @@ impl<'a> Requests<'a> {
         }
         if self.stall_deadline.is_none() {
             self.budget = None;
-            self.budget =
-                Some(call::large_message_budget(length, self.large_messages.budget).await?);
+            self.budget = Some(self.large_messages.reserve(length).await?);
             self.stall_deadline = Some(Instant::now() + limits::RECEIVE_STALL);
         }
         self.large_messages.release(&mut self.body, std::mem::take(&mut self.held_bytes));

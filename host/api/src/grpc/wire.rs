@@ -48,6 +48,7 @@ pub(crate) enum InternalRequest {
     LeaseLeases = 8,
     ChangeTenant = 12,
     ListTenants = 13,
+    EstimateWrite = 14,
 }
 
 const REQUEST_ETCD: u32 = 1;

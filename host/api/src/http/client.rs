@@ -6,8 +6,9 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use super::loopback::Loopback;
+use crate::clients::ClientConnection;
 use crate::context::Service;
-use crate::identity::{Address, CertificateName};
+use crate::identity::CertificateName;
 use crate::net::listener::Protocols;
 
 /// The state of one client connection.
@@ -19,7 +20,7 @@ pub(crate) struct Client<C> {
     /// Whether the connection uses TLS.
     pub(crate) is_secure: bool,
     pub(crate) certificate_name: Option<CertificateName>,
-    pub(crate) address: Address,
+    pub(crate) connection: Arc<ClientConnection>,
     /// The gateway's connection to the gRPC server.
     pub(crate) loopback: Loopback,
     /// The console's, on which `certificate_name` identifies the user.

@@ -1,6 +1,7 @@
 //! Calls and queries of a module's procedures over HTTP. The request body is the argument, and the
 //! response body is the result.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use base64::Engine as _;
@@ -21,10 +22,12 @@ use super::query::Query;
 use super::response::{HttpResponse, JSON, reply};
 use crate::accounting::{self, Ended};
 use crate::backend::ProcedureBackend;
+use crate::clients::ClientConnection;
 use crate::context::Service;
+use crate::grpc::message_budget::Reserved;
 use crate::grpc::method::Method as GrpcMethod;
 use crate::grpc::status::{Code, Status};
-use crate::identity::{self, Address, Caller};
+use crate::identity::{self, Caller};
 use crate::limits;
 use crate::services::checks::reject_learner;
 use crate::services::procedure;
@@ -37,12 +40,12 @@ const EXPOSED: HeaderValue = HeaderValue::from_static("instar-revision, instar-n
 /// `POST /instar/v1/modules/<name>/<procedure>?request_id=ID`. The request ID is optional.
 pub(crate) async fn call<C: ProcedureBackend>(
     service: &Service<C>,
-    address: &Address,
+    connection: &Arc<ClientConnection>,
     path: &str,
     request: Request<RequestBody>,
 ) -> HttpResponse {
     let ((head, body), account) = (request.into_parts(), Account::default());
-    let caller = Caller::of_http1(&head.headers, address, &account);
+    let caller = Caller::of_http1(&head.headers, connection, &account);
     let served = async {
         let (name, mut procedure) = target(path, &head.method)?;
         if let Some(id) = Query::parse(head.uri.query().unwrap_or_default()).first("request_id") {
@@ -51,7 +54,7 @@ pub(crate) async fn call<C: ProcedureBackend>(
         reject_learner(service.backend.raft_status())?;
         // The body of a client without a user is not read.
         identity::of_module_caller(service, caller).await?;
-        let argument = argument(service, caller, body).await?;
+        let (argument, _reserved) = argument(service, caller, body).await?;
         let request = pb::CallModuleRequest { name, procedure, argument };
         let response = procedure::call(service, caller, request).await?;
         Ok(result(response.result, response.revision))
@@ -63,19 +66,19 @@ pub(crate) async fn call<C: ProcedureBackend>(
 /// parameters are optional. The token of the next page, if there is one, is in a response header.
 pub(crate) async fn query<C: ProcedureBackend>(
     service: &Service<C>,
-    address: &Address,
+    connection: &Arc<ClientConnection>,
     path: &str,
     request: Request<RequestBody>,
 ) -> HttpResponse {
     let ((head, body), account) = (request.into_parts(), Account::default());
-    let caller = Caller::of_http1(&head.headers, address, &account);
+    let caller = Caller::of_http1(&head.headers, connection, &account);
     let served = async {
         let (name, procedure) = target(path, &head.method)?;
         let options = options(&Query::parse(head.uri.query().unwrap_or_default()))?;
         if !options.serializable {
             reject_learner(service.backend.raft_status())?;
         }
-        let argument = argument(service, caller, body).await?;
+        let (argument, _reserved) = argument(service, caller, body).await?;
         let request = pb::QueryModuleRequest { name, procedure, argument, ..options };
         let page = procedure::query(service, caller, request, Via::Service).await?;
         let mut response = result(page.result, page.revision);
@@ -143,18 +146,26 @@ fn options(parameters: &Query) -> Result<pb::QueryModuleRequest, Status> {
     Ok(request)
 }
 
-async fn argument<C: ProcedureBackend>(
-    service: &Service<C>,
+/// A large argument holds its part of the budget until the second value is dropped.
+async fn argument<'s, C: ProcedureBackend>(
+    service: &'s Service<C>,
     caller: Caller<'_>,
     body: RequestBody,
-) -> Result<Bytes, Status> {
+) -> Result<(Bytes, Option<Reserved<'s>>), Status> {
     let max_bytes = service.settings.max_request_bytes as usize;
+    let bytes = body.size_hint().upper().unwrap_or(u64::MAX).min(max_bytes as u64) as usize;
+    let mut reserved = None;
+    if bytes > limits::CALL_WINDOW_BYTES as usize {
+        let client = || identity::client_id(service, caller);
+        reserved = Some(service.large_messages.take(bytes, client).await?);
+    }
     let body = Limited::new(body, max_bytes).collect();
     match tokio::time::timeout(limits::RECEIVE_STALL, body).await {
         Ok(Ok(body)) => {
             let argument = body.to_bytes();
             caller.account.notes().request_bytes = argument.len();
-            Ok(argument)
+            let reserved = reserved.and_then(|it| it.shrunk_to(argument.len()));
+            Ok((argument, reserved))
         }
         Ok(Err(_)) => {
             let message = "instar: the argument is too large or truncated";

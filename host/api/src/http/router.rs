@@ -95,8 +95,8 @@ async fn dispatch<C: Backend>(
         Route::Console => console::serve(client, request).await,
         Route::GatewayRoot => redirect(request.method(), "/v3/"),
         Route::Gateway => gateway::serve(client, &format!("/v3/{rest}"), request).await,
-        Route::ModuleCall => module::call(service, &client.address, rest, request).await,
-        Route::ModuleQuery => module::query(service, &client.address, rest, request).await,
+        Route::ModuleCall => module::call(service, &client.connection, rest, request).await,
+        Route::ModuleQuery => module::query(service, &client.connection, rest, request).await,
         Route::Metrics => metrics::metrics(service).await,
         Route::Vars => metrics::vars(service),
         Route::Unknown if client.has_console && is_root_page(&request) => {

@@ -37,10 +37,12 @@ impl Windows {
     pub(crate) fn widen(
         &mut self,
         connection: &mut Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
+        may_take_permit: impl FnOnce() -> bool,
     ) {
         let Some(permits) = &self.permits else { return };
         if self.permit.is_none()
             && let Ok(permit) = permits.clone().try_acquire_owned()
+            && may_take_permit()
         {
             self.permit = Some(permit);
             connection.set_target_window_size(limits::WIDE_CONNECTION_WINDOW_BYTES);

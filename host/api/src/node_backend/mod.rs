@@ -2,6 +2,7 @@
 
 mod paced_view;
 mod procedure;
+mod proposed;
 mod query_pool;
 mod services;
 mod worker;

@@ -1,11 +1,14 @@
 //! Calls and queries of a module's procedures.
 
+use std::sync::Arc;
+
 use instar_apply::{Handle, ID_MARK, MachineDigest, ModuleQuery, Via, Wait};
 use instar_node::scheduler::Slot;
 use instar_runtime::{OUT_OF_FUEL, QueryError, Rejection};
 use proto::instar::log::host_command::Kind;
 use proto::instar::{kv, log as log_pb, v1 as pb};
 
+use super::proposed::Proposed;
 use super::query_pool::QueryPool;
 use crate::admin::module::{is_uploaded, slot};
 use crate::admin::shared::Shared;
@@ -16,7 +19,8 @@ use crate::backend::RequestError;
 /// Calls a procedure through the log.
 pub async fn call(
     shared: &Shared,
-    handle: &Handle,
+    handle: &Arc<Handle>,
+    slot: Slot,
     call: pb::CallModuleRequest,
     identity: Option<kv::Identity>,
 ) -> Result<pb::CallModuleResponse, RequestError> {
@@ -27,7 +31,9 @@ pub async fn call(
         return Err(reject(FAILED_PRECONDITION, message));
     }
     let call = log_pb::CallModule { name: name.clone(), procedure, argument, identity };
+    let proposed = Proposed { handle, slot: Some(slot) };
     let outcome = handle.propose_for_host(Kind::CallModule(call)).await?;
+    proposed.applied(&shared.scheduler, &outcome);
     let result = outcome.response.map_err(|rejection| with_advice(shared, &name, rejection))?;
     Ok(pb::CallModuleResponse { result, revision: outcome.revision as i64 })
 }

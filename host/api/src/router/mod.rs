@@ -18,6 +18,7 @@ use instar_node::load::{Account, Stage};
 
 use super::accounting::{self, Ended};
 use super::backend::{Backend, RequestError};
+use super::clients::ClientConnection;
 use super::context::Service;
 use super::grpc::backpressure::SendBacklog;
 use super::grpc::call::{
@@ -28,7 +29,7 @@ use super::grpc::poll_gate::PollGate;
 use super::grpc::status::{Code, Status};
 use super::grpc::streaming::{self, Requests, Responses};
 use super::grpc::wire::Frame;
-use super::identity::{self, Address, Caller};
+use super::identity::{self, Caller};
 use super::services::checks::check_stream_metadata;
 use super::services::interruption::interrupted;
 use super::services::{
@@ -37,11 +38,11 @@ use super::services::{
 };
 use crate::limits;
 
-/// Rejects a call because its connection has too many in flight.
+/// Rejects a call because its connection or its tenant has too many in flight.
 pub(crate) fn reject<C: Backend>(
     service: &Service<C>,
     backlog: &SendBacklog,
-    address: Address,
+    connection: &Arc<ClientConnection>,
     request: Request<RecvStream>,
     response: SendResponse<Bytes>,
 ) {
@@ -54,7 +55,7 @@ pub(crate) fn reject<C: Backend>(
     meter.handled(status.code, took);
     if let Some(method) = Method::find(path) {
         let ended = Ended { method, path, error: Some(&status), sent_bytes: 0, started, took };
-        accounting::record(service, Caller::of(&head, &address, &account), &ended);
+        accounting::record(service, Caller::of(&head, connection, &account), &ended);
     }
     Responder::new(response, backlog, meter).finish(Err(status));
 }
@@ -63,7 +64,7 @@ pub(crate) fn reject<C: Backend>(
 pub(crate) async fn serve<C: Backend>(
     service: Arc<Service<C>>,
     backlog: Arc<SendBacklog>,
-    address: Address,
+    connection: Arc<ClientConnection>,
     request: Request<RecvStream>,
     response: SendResponse<Bytes>,
 ) {
@@ -86,7 +87,7 @@ pub(crate) async fn serve<C: Backend>(
     let account = Account::default();
     let path = head.uri.path();
     let method = Method::find(path);
-    let caller = Caller::of(&head, &address, &account).on(&backlog);
+    let caller = Caller::of(&head, &connection, &account).on(&backlog);
     let outcome = match method {
         None => Ok(Err(no_such_method(path))),
         Some(method) => {
@@ -183,10 +184,11 @@ async fn run<C: Backend>(
     }
     let backlog = responder.backlog();
     let account = caller.account;
+    let client = &|| identity::client_id(service, caller);
     let receive = async {
         account.time(Stage::Queue, pin!(backlog.wait_for_room())).await;
         let max_bytes = service.max_message_bytes();
-        let large = LargeMessages { budget: &service.large_messages, backlog };
+        let large = LargeMessages { budget: &service.large_messages, backlog, client };
         let message = pin!(call::receive(&mut body, max_bytes, large, encoding));
         account.time(Stage::Receive, message).await
     };
@@ -238,7 +240,9 @@ async fn stream<C: Backend>(
     meter: Call<'_>,
 ) -> Result<Result<(), Status>, Disconnected> {
     let max_bytes = service.max_message_bytes();
-    let large = LargeMessages { budget: &service.large_messages, backlog: responder.backlog() };
+    let client = &|| identity::client_id(service, caller);
+    let large =
+        LargeMessages { budget: &service.large_messages, backlog: responder.backlog(), client };
     let mut requests = Requests::new(body, encoding, max_bytes, large, meter);
     let mut responses = Responses::new(responder);
     serve_stream(service, method, caller, &mut requests, &mut responses).await

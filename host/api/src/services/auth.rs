@@ -3,14 +3,18 @@
 //! The state machine stores the data and serves every method except Authenticate. Passwords never
 //! leave this module: the log, the state and backups contain only hashes.
 
+use std::pin::pin;
+
 use bytes::Bytes;
+use instar_env::thread::spawn_blocking;
+use instar_node::load::Stage;
 use prost::Message;
 use proto::etcdserverpb as pb;
 
 use super::checks::check_metadata;
 use super::kv;
-use crate::auth::passwords::Passwords;
-use crate::backend::AuthBackend;
+use crate::auth::passwords;
+use crate::backend::{AuthBackend, RequestError};
 use crate::context::Service;
 use crate::grpc::decode::decode;
 use crate::grpc::method::AuthMethod;
@@ -38,11 +42,11 @@ pub(crate) async fn unary<C: AuthBackend>(
             let password = std::mem::take(&mut request.password);
             let has_password = !request.options.as_ref().is_some_and(|options| options.no_password);
             if has_password {
-                Passwords::check(&password)?;
+                passwords::check(&password)?;
             }
             check_root(service, caller).await?;
             if has_password {
-                request.hashed_password = service.passwords.hash(password).await?;
+                request.hashed_password = hash(service, caller, password).await?;
             }
             (EtcdRequest::AuthUserAdd, request.encode_to_vec().into())
         }
@@ -50,10 +54,10 @@ pub(crate) async fn unary<C: AuthBackend>(
             let mut request = decode::<pb::AuthUserChangePasswordRequest>(message)?;
             check_metadata(service, caller, false)?;
             let password = std::mem::take(&mut request.password);
-            Passwords::check(&password)?;
+            passwords::check(&password)?;
             check_root(service, caller).await?;
             if !password.is_empty() {
-                request.hashed_password = service.passwords.hash(password).await?;
+                request.hashed_password = hash(service, caller, password).await?;
             }
             (EtcdRequest::AuthUserChangePassword, request.encode_to_vec().into())
         }
@@ -75,6 +79,33 @@ async fn check_root<C: AuthBackend>(
 ) -> Result<(), Status> {
     service.backend.read_index().await?;
     identity::require_root(service, caller).await
+}
+
+async fn hash<C: AuthBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    password: String,
+) -> Result<String, Status> {
+    let cost = service.settings.auth.bcrypt_cost;
+    // No user has an empty name, so new passwords get a share of their own.
+    run_bcrypt(service, caller, "", move || passwords::hash(&password, cost)).await?
+}
+
+/// Runs `work` in a user's turn, which lasts until the work ends even if the client disconnects.
+async fn run_bcrypt<C: AuthBackend, T: Send + 'static>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    user: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, RequestError> {
+    let from = caller.address().map(|address| address.ip());
+    let turn = pin!(service.backend.scheduler().admit_password(user, from));
+    let slots = caller.account.time(Stage::Queue, turn).await?;
+    let working = spawn_blocking(move || {
+        let _slots = slots;
+        work()
+    });
+    working.await.map_err(|_| RequestError::Stopped)
 }
 
 /// Issues a token for a valid password.
@@ -99,10 +130,17 @@ async fn authenticate<C: AuthBackend>(
         let message = "auth: authentication failed, password was given for no password user";
         return rejected(Status::new(Code::Unknown, message));
     }
-    if !user.exists || !service.passwords.verify(password, user.password_hash.clone()).await? {
+    let hash = user.password_hash.clone();
+    let verify = move || passwords::verify(&password, &hash);
+    if !user.exists || !run_bcrypt(service, caller, &name, verify).await? {
         return rejected(Status::wrong_password());
     }
-    identity::enter_tenant(service, caller.backlog, &name.as_str().into(), user.auth_revision)?;
+    service.clients.identify(
+        &*service.backend,
+        caller.connection,
+        &name.as_str().into(),
+        user.auth_revision,
+    )?;
     if service.tokens.need_key() && service.backend.token_key()?.is_none() {
         service.backend.make_token_key().await?;
     }

@@ -18,6 +18,7 @@ use proto::instar::v1::{
 use super::checks::check_metadata;
 use super::cluster;
 use super::maintenance::own_status;
+use crate::admission;
 use crate::backend::{ClusterBackend, MemberRecord, PeerStatus};
 use crate::context::Service;
 use crate::grpc::decode::decode;
@@ -34,7 +35,7 @@ pub(crate) async fn status<C: ClusterBackend>(
 ) -> Result<Frame, Status> {
     decode::<ClusterStatusRequest>(message)?;
     check_metadata(service, caller, true)?;
-    identity::require_authenticated(service, caller).await?;
+    let _slot = admission::admit_peer_query(service, caller).await?;
     let members = service.backend.members().into_iter();
     let members = join_all(members.map(|member| member_status(service, member))).await;
     Ok(service.response(service.backend.revision(), &ClusterStatus { header: None, members }))
@@ -67,7 +68,7 @@ pub(crate) async fn round_trips<C: ClusterBackend>(
 ) -> Result<Frame, Status> {
     decode::<RoundTripsRequest>(message)?;
     check_metadata(service, caller, true)?;
-    identity::require_authenticated(service, caller).await?;
+    let _slot = admission::admit_peer_query(service, caller).await?;
     let members = service.backend.members().into_iter();
     let measured = join_all(members.map(|member| service.backend.round_trips(member.id))).await;
     Ok(Frame::message(&RoundTripsResponse { members: measured.into_iter().flatten().collect() }))

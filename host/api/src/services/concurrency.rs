@@ -23,7 +23,7 @@ use proto::{etcdserverpb as pb, prefix_end};
 use tokio::sync::watch;
 
 use super::quota;
-use crate::backend::{KvBackend, MemberBackend, RequestError, WatchBackend};
+use crate::backend::{KvBackend, RequestError, WatchBackend};
 use crate::context::Service;
 use crate::grpc::method::WATCH;
 use crate::grpc::status::{Code, Status};
@@ -76,7 +76,7 @@ impl<C: KvBackend + WatchBackend> LocalClient<'_, C> {
         let settings = &self.service.settings;
         let backend = &self.service.backend;
         let message = Bytes::from(message.encode_to_vec());
-        let _claim = quota::check(self.service, kind, &message).await?;
+        let _claim = quota::check(self.service, self.caller, kind, &message).await?;
         let bytes = wire::raft_request_bytes(kind, message.len(), settings.member_id);
         if bytes > settings.max_request_bytes as usize {
             return Err(Status::new(Code::InvalidArgument, "etcdserver: request is too large"));
@@ -84,9 +84,10 @@ impl<C: KvBackend + WatchBackend> LocalClient<'_, C> {
         let request = wire::etcd_request(kind, &message);
         let admission = backend.admit(&request)?;
         // The response stays in the server, so it takes no room on the connection.
-        let caller = self.caller.without_connection();
+        let caller = self.caller.without_backlog();
         if admission.route == Route::Write {
-            let proposed = admission::write(self.service, caller, request).await?;
+            let cost = admission::cost(self.service, caller, &request, admission).await?;
+            let proposed = admission::write(self.service, caller, request, cost).await?;
             return Ok((proposed.revision, proposed.body));
         }
         if admission.route == Route::Read {
@@ -169,20 +170,23 @@ impl<C: KvBackend + WatchBackend> LocalClient<'_, C> {
     }
 
     /// Starts a watch with the caller's permissions.
-    pub(crate) async fn watch(&self, request: WatchRequest) -> Result<LocalWatch<'_, C>, Status> {
+    pub(crate) async fn watch(
+        &self,
+        mut request: WatchRequest,
+    ) -> Result<LocalWatch<'_, C>, Status> {
         let keys = KeyRange { key: request.key.clone(), range_end: request.range_end.clone() };
         identity::require(self.service, self.caller, Right::Read(keys)).await.map_err(unknown)?;
-        let backend = &*self.service.backend;
-        let stream = backend.watches().open();
+        admission::admit_watcher(self.caller, &mut request)?;
+        let stream = self.service.backend.watches().open();
         stream.set_owner(self.caller.known_source().row(accounting::method_name(WATCH)));
         stream.create(&request);
-        Ok(LocalWatch { backend, stream })
+        Ok(LocalWatch { client: self, stream })
     }
 }
 
 /// A watch of the local client.
 pub(crate) struct LocalWatch<'a, C> {
-    backend: &'a C,
+    client: &'a LocalClient<'a, C>,
     stream: WatchStream<'a>,
 }
 
@@ -192,12 +196,12 @@ pub(crate) struct ReceivedEvents {
     pub(crate) events: Arc<[Arc<WatchEvent>]>,
 }
 
-impl<C: MemberBackend> LocalWatch<'_, C> {
+impl<C: WatchBackend> LocalWatch<'_, C> {
     /// The next events, or `None` if they have been compacted.
     pub(crate) async fn next(&self) -> Result<Option<ReceivedEvents>, Status> {
         tokio::select! {
             receive = self.receive() => receive,
-            error = self.backend.out_of_service() => Err(error.into()),
+            error = self.client.service.backend.out_of_service() => Err(error.into()),
         }
     }
 
@@ -206,6 +210,8 @@ impl<C: MemberBackend> LocalWatch<'_, C> {
             match self.stream.pop() {
                 None => self.stream.ready().await,
                 Some(WatchMessage::Events { revision, events, .. }) => {
+                    let LocalClient { service, caller } = self.client;
+                    service.clients.check_events(&*service.backend, caller.connection, revision)?;
                     return Ok(Some(ReceivedEvents { revision: revision as u64, events }));
                 }
                 Some(WatchMessage::Compacted { .. }) => return Ok(None),

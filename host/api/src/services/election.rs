@@ -17,7 +17,7 @@ use super::concurrency::{
     LocalClient, LocalWatch, ReleaseGuard, Revisioned, created_in, first_or_last, found, get,
     holder_key, op, put,
 };
-use crate::backend::{KvBackend, WatchBackend};
+use crate::backend::{KvBackend, RequestError, WatchBackend};
 use crate::context::Service;
 use crate::grpc::call::Disconnected;
 use crate::grpc::decode::decode;
@@ -171,21 +171,31 @@ pub(crate) async fn observe<C: KvBackend + WatchBackend>(
     let mut serializable = false;
     loop {
         let next = responses.drive_until(next_leader(&client, &name, serializable)).await?;
-        // As in etcd, the stream ends without an error when a watch is lost.
-        let Ok(Revisioned { revision, message: kv }) = next else { return Ok(Ok(())) };
+        let Revisioned { revision, message: kv } = match next {
+            Ok(leader) => leader,
+            Err(status) => return Ok(end_after(status)),
+        };
         serializable = true;
         let watch = client.watch(WatchRequest {
             key: kv.key.clone(),
             start_revision: revision as i64 + 1,
             ..WatchRequest::default()
         });
-        let Ok(watch) = responses.drive_until(watch).await? else { return Ok(Ok(())) };
+        let watch = match responses.drive_until(watch).await? {
+            Ok(watch) => watch,
+            Err(status) => return Ok(end_after(status)),
+        };
         let response = LeaderResponse { header: None, kv: Some(kv) };
         responses.send(service.response(revision, &response)).await?;
         if !follow(service, &watch, responses).await? {
             return Ok(Ok(()));
         }
     }
+}
+
+/// As in etcd, Observe ends without an error when its watch is lost. A limit must show, however.
+fn end_after(status: Status) -> Result<(), Status> {
+    if status == RequestError::TooManyRequests.into() { Err(status) } else { Ok(()) }
 }
 
 /// The current leader, or the next one if there is none.

@@ -9,6 +9,7 @@ use futures_util::future::{Either, maybe_done, select};
 use instar_apply::Wait;
 use instar_metrics::metrics;
 use instar_node::load::Stage;
+use instar_node::scheduler::WriteCost;
 use instar_runtime::{Admission, Route};
 use proto::etcdserverpb::CompactionRequest;
 
@@ -50,9 +51,9 @@ pub(crate) async fn unary<C: ProcedureBackend>(
     let for_learners = admitted.as_ref().is_ok_and(is_local_range);
     check_metadata(service, caller, for_learners)?;
     if kind == EtcdRequest::Put {
-        return put(service, caller, message, request, admitted.map(drop)).await;
+        return put(service, caller, message, request, admitted).await;
     }
-    let _claim = quota::check(service, kind, message).await?;
+    let _claim = quota::check(service, caller, kind, message).await?;
     let mut admission = admitted?;
     if kind == EtcdRequest::Range {
         // The mounts must be as recent as the keys.
@@ -72,15 +73,15 @@ async fn put<C: ProcedureBackend>(
     caller: Caller<'_>,
     message: &Bytes,
     request: Bytes,
-    admitted: Result<(), RequestError>,
+    admitted: Result<Admission, RequestError>,
 ) -> Result<Frame, Status> {
     let kind = EtcdRequest::Put;
     let mount = match mount::of_put(service, message) {
-        Some(mount) => admitted.map(|()| mount)?,
+        Some(mount) => admitted.map(|_| mount)?,
         None => {
-            let _claim = quota::check(service, kind, message).await?;
-            admitted?;
-            match propose(service, caller, kind, request, message.len()).await {
+            let _claim = quota::check(service, caller, kind, message).await?;
+            let cost = admission::cost(service, caller, &request, admitted?).await?;
+            match propose(service, caller, kind, request, message.len(), cost).await {
                 // This member has learnt of the mount while it applied the put.
                 Err(status) if Wait::parse(status.code, &status.message).is_some() => {
                     mount::of_put(service, message).ok_or(status)?
@@ -89,7 +90,16 @@ async fn put<C: ProcedureBackend>(
             }
         }
     };
-    let again = || propose(service, caller, kind, wire::etcd_request(kind, message), message.len());
+    let again = || {
+        propose(
+            service,
+            caller,
+            kind,
+            wire::etcd_request(kind, message),
+            message.len(),
+            WriteCost::Call,
+        )
+    };
     Box::pin(mount::put(service, caller, mount, message, again)).await
 }
 
@@ -103,7 +113,10 @@ pub(crate) async fn serve<C: KvBackend>(
     admission: Admission,
 ) -> Result<Frame, Status> {
     match admission.route {
-        Route::Write => propose(service, caller, kind, request, message_bytes).await,
+        Route::Write => {
+            let cost = admission::cost(service, caller, &request, admission).await?;
+            propose(service, caller, kind, request, message_bytes, cost).await
+        }
         Route::Read | Route::LocalRead => query(service, caller, request, admission).await,
     }
 }
@@ -123,12 +136,13 @@ pub(crate) async fn unary_admin<C: ProcedureBackend>(
     }
 }
 
-pub(crate) async fn propose<C: KvBackend>(
+async fn propose<C: KvBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     kind: EtcdRequest,
     request: Bytes,
     message_bytes: usize,
+    cost: WriteCost,
 ) -> Result<Frame, Status> {
     let bytes = wire::raft_request_bytes(kind, message_bytes, service.settings.member_id);
     if bytes > service.settings.max_request_bytes as usize {
@@ -136,7 +150,7 @@ pub(crate) async fn propose<C: KvBackend>(
         identity::principal(service, caller).await?;
         return Err(Status::new(Code::InvalidArgument, "etcdserver: request is too large"));
     }
-    let proposed = admission::write(service, caller, request).await?;
+    let proposed = admission::write(service, caller, request, cost).await?;
     Ok(respond(service, caller, proposed.revision, proposed.body))
 }
 
@@ -155,7 +169,7 @@ fn respond<C: KvBackend>(
 
 /// Runs a query once the state is recent enough and the client's backlog is below the limit. The
 /// caller is authenticated only then, because users and permissions may just have changed.
-async fn read<C: KvBackend>(
+pub(super) async fn read<C: KvBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     request: Bytes,
@@ -189,7 +203,9 @@ async fn compact<C: KvBackend>(
     check_metadata(service, caller, false)?;
     let request = wire::etcd_request(EtcdRequest::Compaction, message);
     service.backend.admit(&request)?;
-    let frame = propose(service, caller, EtcdRequest::Compaction, request, message.len()).await?;
+    let frame =
+        propose(service, caller, EtcdRequest::Compaction, request, message.len(), WriteCost::NONE)
+            .await?;
     if compaction.physical {
         service.backend.compacted(compaction.revision).await?;
     }

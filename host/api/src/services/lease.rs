@@ -43,9 +43,10 @@ pub(crate) async fn unary<C: LeaseBackend>(
             let revoke = decode::<pb::LeaseRevokeRequest>(message)?;
             check_metadata(service, caller, false)?;
             let request = wire::etcd_request(EtcdRequest::LeaseRevoke, message);
-            service.backend.admit(&request)?;
+            let admission = service.backend.admit(&request)?;
             accounting::note_revoked_lease(service, caller, revoke.id).await?;
-            kv::propose(service, caller, EtcdRequest::LeaseRevoke, request, message.len()).await
+            kv::serve(service, caller, EtcdRequest::LeaseRevoke, request, message.len(), admission)
+                .await
         }
         Method::LeaseTimeToLive => time_to_live(service, caller, message).await,
         _ => {
@@ -66,19 +67,20 @@ async fn grant<C: LeaseBackend>(
 ) -> Result<Frame, Status> {
     let mut grant = decode::<pb::LeaseGrantRequest>(message)?;
     check_metadata(service, caller, false)?;
-    let _claim = quota::check(service, EtcdRequest::LeaseGrant, message).await?;
+    let _claim = quota::check(service, caller, EtcdRequest::LeaseGrant, message).await?;
     while grant.id == 0 {
         grant.id = rand::random::<i64>() & i64::MAX;
     }
     grant.ttl = grant.ttl.max(service.settings.minimum_lease_ttl_s);
     let request = wire::etcd_request(EtcdRequest::LeaseGrant, &grant.encode_to_vec());
-    if let Err(rejection) = service.backend.admit(&request) {
+    let admission = service.backend.admit(&request);
+    if admission.is_err() {
         // etcd reports an invalid grant only to authenticated clients.
         identity::require_authenticated(service, caller).await?;
-        return Err(rejection.into());
     }
     let bytes = grant.encoded_len();
-    let granted = kv::propose(service, caller, EtcdRequest::LeaseGrant, request, bytes).await?;
+    let granted =
+        kv::serve(service, caller, EtcdRequest::LeaseGrant, request, bytes, admission?).await?;
     service.load.leases.granted(grant.id, caller.known_source().row("Lease/LeaseGrant"));
     Ok(granted)
 }

@@ -20,7 +20,6 @@ use proto::instar::v1 as pb;
 use tokio::sync::{mpsc, oneshot};
 
 use super::checks::check_metadata;
-use crate::accounting;
 use crate::backend::{LoadBackend, MemberRecord, RequestError};
 use crate::context::{Service, ThreadRequest};
 use crate::grpc::call::Disconnected;
@@ -30,6 +29,7 @@ use crate::grpc::streaming::{Requests, Responses};
 use crate::grpc::wire::Frame;
 use crate::identity::{self, Caller};
 use crate::limits;
+use crate::{accounting, admission};
 
 pub(crate) async fn top<C: LoadBackend>(
     service: &Service<C>,
@@ -59,7 +59,7 @@ pub(crate) async fn history<C: LoadBackend>(
 ) -> Result<Frame, Status> {
     let request = LoadRequest { history: Some(decode(message)?), ..LoadRequest::default() };
     check_metadata(service, caller, true)?;
-    identity::require_authenticated(service, caller).await?;
+    let _slot = admission::admit_peer_query(service, caller).await?;
     let history = |(member, part): (_, LoadResponse)| pb::MemberHistory {
         member: Some(member),
         samples: part.samples,
@@ -92,7 +92,7 @@ pub(crate) async fn follow<C>(
 }
 
 /// The part of each member. It is empty if the member has an error.
-async fn ask_all<C: LoadBackend>(
+pub(super) async fn ask_all<C: LoadBackend>(
     service: &Service<C>,
     request: &LoadRequest,
 ) -> Vec<(pb::LoadMember, LoadResponse)> {
@@ -125,6 +125,10 @@ async fn of_member<C: LoadBackend>(service: &Service<C>, request: &LoadRequest) 
             if seconds == 0 { Duration::MAX } else { Duration::from_secs(seconds.into()) };
         response.samples = service.load.samples.recent(Instant::now(), max_age);
         response.archive = service.backend.archive_status();
+    }
+    if request.with_tenants {
+        let tenants = service.clients.tenants.report();
+        response.tenants = Some(pb::ListTenantsResponse { tenants, ..Default::default() });
     }
     response
 }

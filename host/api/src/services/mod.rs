@@ -21,6 +21,7 @@ mod mount;
 pub(crate) mod procedure;
 pub(crate) mod quota;
 pub(crate) mod reflection;
+mod tenant_status;
 pub(crate) mod tenants;
 mod waiting;
 pub(crate) mod watch;

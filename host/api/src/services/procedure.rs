@@ -6,7 +6,7 @@ use std::pin::pin;
 use bytes::Bytes;
 use instar_apply::{Target, Via};
 use instar_node::load::Stage;
-use instar_node::scheduler::{Slot, Work};
+use instar_node::scheduler::{Slot, Work, WriteCost};
 use proto::instar::v1 as pb;
 
 use super::checks::check_metadata;
@@ -65,12 +65,19 @@ async fn propose<C: ProcedureBackend>(
 ) -> Result<pb::CallModuleResponse, Status> {
     let principal = identity::of_module_caller(service, caller).await?;
     check_name(&request.procedure)?;
+    let work = Work::Write { bytes: request.argument.len(), cost: WriteCost::Call };
+    // In the order of a put: otherwise each could hold what the other waits for.
+    if service.backend.scheduler().has_throttled_writes() {
+        admission::wait_for_rate(service, caller, request.argument.len()).await?;
+    }
     let _claim = quota::check_procedure(service, &request.argument).await?;
-    let work = Work::Write { bytes: request.argument.len() };
     let (principal, slot) = admit(service, caller, principal, work).await?;
-    let call = pin!(service.backend.call_module(request, principal.identity()));
-    let response = caller.account.time(Stage::Raft, call).await?;
-    slot.applied(response.result.len());
+    let call = pin!(service.backend.call_module(request, principal.identity(), slot));
+    let response = caller.account.time(Stage::Raft, call).await;
+    if let Err(error) = &response {
+        admission::note_refusal(service, caller, error, None);
+    }
+    let response = response?;
     caller.account.notes().revision = response.revision.cast_unsigned();
     Ok(response)
 }

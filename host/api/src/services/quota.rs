@@ -21,11 +21,12 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::{Alarm, AlarmKind};
 
+use crate::admission;
 use crate::backend::{KvBackend, MemberBackend, RequestError};
 use crate::context::Service;
 use crate::grpc::status::{Code, Status};
 use crate::grpc::wire::{self, EtcdRequest};
-use crate::identity::Principal;
+use crate::identity::{Caller, Principal};
 use crate::settings::Settings;
 
 /// etcd's estimate of the overhead per key.
@@ -46,12 +47,17 @@ pub(crate) fn quota_bytes(settings: &Settings) -> i64 {
 /// Rejects a request that would exceed the quota or the disks. Hold the result until it is applied.
 pub(crate) async fn check<'s, C: KvBackend>(
     service: &'s Service<C>,
+    caller: Caller<'_>,
     kind: EtcdRequest,
     message: &Bytes,
 ) -> Result<Option<Claim<'s>>, Status> {
     let max_cost = max_cost(kind, message.len() as u64);
     if max_cost == 0 {
         return Ok(None);
+    }
+    // A throttled write must not claim room on the disks while it waits.
+    if service.backend.scheduler().has_throttled_writes() && cost(kind, message, 0) > 0 {
+        Box::pin(admission::wait_for_rate(service, caller, message.len())).await?;
     }
     if has_room(service, max_cost)
         && !service.backend.write_room().is_tight()

@@ -1,22 +1,20 @@
 //! The Tenants service, which the state machine serves, and the tenants' metrics.
 
 use bytes::Bytes;
-use instar_apply::internal_request;
 use instar_metrics::TenantGauge;
-use prost::Message;
-use proto::instar::kv::request::Kind;
+use instar_node::scheduler::WriteCost;
 use proto::instar::v1 as pb;
 use proto::instar::v1::change_tenant_request::Action;
 
 use super::checks::check_metadata;
-use super::kv;
-use crate::backend::{IdentityBackend, KvBackend, RequestError};
+use super::{kv, tenant_status};
+use crate::backend::{IdentityBackend, KvBackend, LoadBackend};
 use crate::context::Service;
 use crate::grpc::decode::decode;
 use crate::grpc::status::{Code, Status};
 use crate::grpc::wire::{self, Frame, InternalRequest};
 use crate::identity::Caller;
-use crate::{admission, identity};
+use crate::{admission, identity, users};
 
 pub(crate) async fn change<C: KvBackend>(
     service: &Service<C>,
@@ -30,7 +28,7 @@ pub(crate) async fn change<C: KvBackend>(
     if action == Action::Create {
         check_survives_rollback(service, caller).await?;
     }
-    let changed = admission::write(service, caller, request).await?;
+    let changed = admission::write(service, caller, request, WriteCost::NONE).await?;
     Ok(Frame::response(&service.header(changed.revision), &changed.body))
 }
 
@@ -42,7 +40,7 @@ async fn check_survives_rollback<C: KvBackend>(
     service.backend.read_index().await?;
     identity::require_root(service, caller).await?;
     let Some(previous) = service.backend.previous_machine().await? else { return Ok(()) };
-    if previous.query_local(&list_request()).is_ok() {
+    if previous.query_local(&users::tenants_request()).is_ok() {
         return Ok(());
     }
     let message = "instar: the cluster can still roll back to a state machine without tenants: finalise the \
@@ -50,7 +48,7 @@ async fn check_survives_rollback<C: KvBackend>(
     Err(Status::new(Code::FailedPrecondition, message))
 }
 
-pub(crate) async fn list<C: KvBackend>(
+pub(crate) async fn list<C: KvBackend + LoadBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     message: &Bytes,
@@ -58,40 +56,37 @@ pub(crate) async fn list<C: KvBackend>(
     let request = wire::internal_request(InternalRequest::ListTenants, message);
     let admission = service.backend.admit(&request)?;
     check_metadata(service, caller, false)?;
-    kv::query(service, caller, request, admission).await
-}
-
-fn list_request() -> Bytes {
-    internal_request(Kind::ListTenants(pb::ListTenantsRequest::default()))
+    if !decode::<pb::ListTenantsRequest>(message)?.with_status {
+        return kv::query(service, caller, request, admission).await;
+    }
+    let response = kv::read(service, caller, request, admission).await?;
+    let mut listed = pb::ListTenantsResponse { has_status: true, ..decode(&response.body)? };
+    if !listed.tenants.is_empty() {
+        tenant_status::add(service, &mut listed).await?;
+    }
+    Ok(service.response(response.revision, &listed))
 }
 
 /// How much of each limit the tenants use. Anyone may read the metrics, so without `--metrics-tenant-names`
 /// they have only the highest value.
 pub(crate) fn gauges<C: IdentityBackend>(service: &Service<C>) -> Vec<TenantGauge> {
-    let listed = service.backend.query_local(&list_request()).and_then(|body| {
-        pb::ListTenantsResponse::decode(body)
-            .map_err(|error| RequestError::Internal(error.to_string()))
+    let mut tenants = users::tenants(&*service.backend).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read the tenants' usage");
+        Vec::new()
     });
-    let tenants = match listed {
-        Ok(listed) => listed.tenants,
-        Err(RequestError::Rejected(it)) if it.code == Code::Unimplemented as u32 => Vec::new(),
-        Err(error) => {
-            tracing::warn!(%error, "cannot read the tenants' usage");
-            Vec::new()
-        }
-    };
+    tenant_status::add_member(&mut tenants, "", service.clients.tenants.report());
     let mut gauges = Vec::new();
-    for pb::Tenant { name, limits, usage, .. } in tenants {
+    for pb::Tenant { name, limits, usage, mut members, .. } in tenants {
         let (limits, usage) = (limits.unwrap_or_default(), usage.unwrap_or_default());
-        let (connections, watchers) = service.tenants.open(&name);
+        let here = members.pop().unwrap_or_default();
         let tenant = if service.settings.grpc.names_tenants { name } else { String::new() };
         let all = [
             ("bytes", usage.bytes, limits.bytes),
             ("history", usage.history_bytes, limits.history_bytes),
             ("keys", usage.keys, limits.keys),
             ("leases", usage.leases, limits.leases),
-            ("connections", connections, limits.connections),
-            ("watchers", watchers, limits.watchers),
+            ("connections", here.connections, here.connection_limit),
+            ("watchers", here.watchers, limits.watchers),
         ];
         gauges.extend(all.map(|(limit, used, most)| TenantGauge {
             tenant: tenant.clone(),

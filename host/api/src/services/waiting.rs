@@ -168,7 +168,7 @@ where
         }
         let slot = match admission::admit_as(service, caller, &principal, Work::ModuleQuery).await {
             // Writes have a queue of their own.
-            Err(RequestError::TooManyRequests) => return Ok(None),
+            Err(status) if status == RequestError::TooManyRequests.into() => return Ok(None),
             slot => slot?,
         };
         let run = pin!(service.backend.would_wait(request.clone(), principal.identity(), slot));

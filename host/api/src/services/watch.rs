@@ -9,7 +9,6 @@ use futures_util::FutureExt;
 use instar_apply::WatchEvent;
 use instar_env::panics;
 use instar_metrics::metrics;
-use instar_node::scheduler::{Permit, Tenant};
 use instar_node::watch::{Shortcut, WatchMessage, WatchRequest, WatchStream};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_create_request::FilterType;
@@ -19,7 +18,9 @@ use proto::instar::kv::auth_check::Right;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use crate::accounting::{self, Ended};
+use crate::admission;
 use crate::backend::{RequestError, WatchBackend};
+use crate::clients::{ClientConnection, Clients};
 use crate::context::Service;
 use crate::grpc::call::Disconnected;
 use crate::grpc::decode::decode_streamed;
@@ -69,11 +70,8 @@ pub(crate) async fn serve<C: WatchBackend>(
                 Ok(Some(message)) => match decode_streamed(&message) {
                     Ok(request) => {
                         // Boxed, because requests are rare on a watch stream.
-                        let check = Box::pin(check(service, caller, &stream, &request, message));
-                        match responses.drive_until(check).await? {
-                            Ok(permit) => handle_request(&stream, request, permit),
-                            Err(status) => stream.reject(reason(&status)),
-                        }
+                        let handled = Box::pin(handle(service, caller, &stream, request, message));
+                        responses.drive_until(handled).await?;
                         if stream.wants_progress() != wants_progress {
                             wants_progress = !wants_progress;
                             progress_due.reset();
@@ -91,11 +89,11 @@ pub(crate) async fn serve<C: WatchBackend>(
         if !has_room {
             stream.set_unread(unread_bytes(responses));
         }
-        let last_event = match send_queued(service, &stream, &mut previous_values, responses).await
-        {
-            Ok(last_event) => last_event,
-            Err(status) => return Ok(Err(status)),
-        };
+        let last_event =
+            match send_queued(service, caller, &stream, &mut previous_values, responses).await {
+                Ok(last_event) => last_event,
+                Err(status) => return Ok(Err(status)),
+            };
         // This includes what the hub has sent directly since the last event that came here.
         if let Some(event) = last_event {
             let before = std::mem::replace(&mut recorded_bytes, responses.sent_bytes());
@@ -104,9 +102,7 @@ pub(crate) async fn serve<C: WatchBackend>(
         if !responses.has_room() {
             stream.set_unread(unread_bytes(responses));
         } else if let Some(sender) = responses.direct_sender() {
-            let backend = service.backend.clone();
-            let header = service.header(0);
-            stream.set_shortcut(Box::new(Direct { sender, backend, header }));
+            stream.set_shortcut(Box::new(Direct::new(service, caller, sender)));
         }
     }
 }
@@ -114,6 +110,7 @@ pub(crate) async fn serve<C: WatchBackend>(
 /// Sends the stream's messages while the client has room. Returns the last event among them.
 async fn send_queued<C: WatchBackend>(
     service: &Service<C>,
+    caller: Caller<'_>,
     stream: &WatchStream<'_>,
     previous_values: &mut PreviousValues,
     responses: &mut Responses<'_, '_>,
@@ -123,7 +120,11 @@ async fn send_queued<C: WatchBackend>(
         && let Some(message) = stream.pop()
     {
         let mut previous = Vec::new();
-        if let WatchMessage::Events { events, prev_kv, .. } = &message {
+        if let WatchMessage::Compacted { id, .. } = message {
+            stream.release_compacted(id);
+        }
+        if let WatchMessage::Events { events, prev_kv, revision, .. } = &message {
+            service.clients.check_events(&*service.backend, caller.connection, *revision)?;
             last_event = events.last().cloned();
             if *prev_kv {
                 previous =
@@ -145,6 +146,18 @@ struct Direct<C> {
     backend: Arc<C>,
     /// The revision and the term are set per message.
     header: ResponseHeader,
+    /// `None` if the stream's watchers have no user.
+    owner: Option<(Arc<Clients>, Arc<ClientConnection>)>,
+}
+
+impl<C: WatchBackend> Direct<C> {
+    fn new(service: &Service<C>, caller: Caller<'_>, sender: DirectSender) -> Self {
+        let owner = caller
+            .connection
+            .has_users()
+            .then(|| (service.clients.clone(), caller.connection.clone()));
+        Direct { sender, backend: service.backend.clone(), header: service.header(0), owner }
+    }
 }
 
 impl<C: WatchBackend> Shortcut for Direct<C> {
@@ -153,6 +166,11 @@ impl<C: WatchBackend> Shortcut for Direct<C> {
         let WatchMessage::Events { id, revision, events, prev_kv, .. } = message else {
             return false;
         };
+        if let Some((clients, connection)) = &self.owner
+            && clients.check_events(&*self.backend, connection, *revision).is_err()
+        {
+            return false;
+        }
         // The stream's task makes several lookups, and finds out why one has failed.
         let previous = match &events[..] {
             _ if !prev_kv => None,
@@ -229,27 +247,37 @@ fn with_jitter(interval: Duration) -> Duration {
     interval + interval.mul_f64(rand::random_range(0.0..0.1))
 }
 
-/// Checks that the caller may create a watcher, and records the request. A tenant's watcher gets a permit.
+/// Returns the watcher to create if the caller may, and records the request.
 async fn check<C: WatchBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     stream: &WatchStream<'_>,
-    request: &pb::WatchRequest,
+    create: pb::WatchCreateRequest,
     message: Bytes,
-) -> Result<Option<Permit>, Status> {
-    let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return Ok(None) };
+) -> Result<WatchRequest, Status> {
+    let mut request = WatchRequest {
+        id: create.watch_id,
+        no_put: create.filters.contains(&FilterType::Noput.into()),
+        no_delete: create.filters.contains(&FilterType::Nodelete.into()),
+        key: create.key,
+        range_end: create.range_end,
+        start_revision: create.start_revision,
+        prev_kv: create.prev_kv,
+        fragment: create.fragment,
+        progress_notify: create.progress_notify,
+        ..WatchRequest::default()
+    };
     // The watch hub rejects a negative revision.
-    if create.start_revision < 0 {
-        return Ok(None);
+    if request.start_revision < 0 {
+        return Ok(request);
     }
     let started = std::time::Instant::now();
-    let key = if create.key.is_empty() { FIRST_KEY } else { create.key.clone() };
-    let keys = KeyRange { key, range_end: create.range_end.clone() };
-    let checked = identity::require(service, caller, Right::Read(keys)).await;
-    let checked = checked.and_then(|()| match caller.account.notes().tenant.take() {
-        Some(tenant) => watcher_permit(&tenant).map(Some),
-        None => Ok(None),
-    });
+    let key = if request.key.is_empty() { FIRST_KEY } else { request.key.clone() };
+    let keys = KeyRange { key, range_end: request.range_end.clone() };
+    let mut checked = identity::require(service, caller, Right::Read(keys)).await;
+    if checked.is_ok() {
+        checked = admission::admit_watcher(caller, &mut request).map_err(Status::from);
+    }
     caller.account.received(message);
     let error = checked.as_ref().err();
     let took = started.elapsed();
@@ -258,21 +286,7 @@ async fn check<C: WatchBackend>(
     // The stream lives long, and must not keep the buffer of a request.
     caller.account.received(Bytes::new());
     stream.set_owner(caller.known_source().row(accounting::method_name(WATCH)));
-    checked
-}
-
-fn watcher_permit(tenant: &Tenant) -> Result<Permit, Status> {
-    let Some(permit) = tenant.watch() else {
-        let advice =
-            "find the client that leaks them, or raise `instarctl tenant set --max-watchers`";
-        tracing::warn!(
-            tenant = tenant.name,
-            advice,
-            "rejected a tenant's watcher: too many watchers"
-        );
-        return Err(RequestError::TooManyRequests.into());
-    };
-    Ok(permit)
+    checked.map(|()| request)
 }
 
 /// Why a watcher is not created, in the form that etcd's clients match on. For the first two they
@@ -295,20 +309,20 @@ fn reason(status: &Status) -> &'static str {
     }
 }
 
-fn handle_request(stream: &WatchStream<'_>, request: pb::WatchRequest, permit: Option<Permit>) {
+async fn handle<C: WatchBackend>(
+    service: &Service<C>,
+    caller: Caller<'_>,
+    stream: &WatchStream<'_>,
+    request: pb::WatchRequest,
+    message: Bytes,
+) {
     match request.request_union {
-        Some(RequestUnion::CreateRequest(create)) => stream.create(&WatchRequest {
-            id: create.watch_id,
-            no_put: create.filters.contains(&FilterType::Noput.into()),
-            no_delete: create.filters.contains(&FilterType::Nodelete.into()),
-            key: create.key,
-            range_end: create.range_end,
-            start_revision: create.start_revision,
-            prev_kv: create.prev_kv,
-            fragment: create.fragment,
-            progress_notify: create.progress_notify,
-            guard: permit.map(|permit| Arc::new(permit) as _),
-        }),
+        Some(RequestUnion::CreateRequest(create)) => {
+            match check(service, caller, stream, create, message).await {
+                Ok(request) => stream.create(&request),
+                Err(status) => stream.reject(reason(&status)),
+            }
+        }
         Some(RequestUnion::CancelRequest(cancel)) => stream.cancel(cancel.watch_id),
         Some(RequestUnion::ProgressRequest(_)) => stream.request_progress(),
         // etcd ignores it too.

@@ -86,7 +86,8 @@ impl FakeUsers {
                 Ok(user.encode_to_vec().into())
             }
             Some(Kind::AuthCheck(check)) => check_permission(caller, check.right.unwrap()),
-            Some(Kind::ListTenants(_)) => Ok(Bytes::new()),
+            // No tenants, and no roles.
+            Some(Kind::ListTenants(_) | Kind::Etcd(_)) => Ok(Bytes::new()),
             other => panic!("{other:?}"),
         }
     }

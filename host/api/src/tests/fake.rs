@@ -541,6 +541,7 @@ impl ProcedureBackend for Fake {
         &self,
         _: CallModuleRequest,
         _: Option<Identity>,
+        _: Slot,
     ) -> Result<CallModuleResponse, RequestError> {
         unsupported()
     }

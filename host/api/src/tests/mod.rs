@@ -11,6 +11,7 @@ mod guards;
 mod http1;
 mod keep_alive;
 mod reflection;
+mod resources;
 mod scheduling;
 mod streaming;
 mod tonic_clients;

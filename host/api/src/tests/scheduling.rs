@@ -1,6 +1,6 @@
 //! Tests of how calls reach the scheduler.
 
-use instar_node::scheduler::{Client, ClientId, Work};
+use instar_node::scheduler::{Client, ClientId, Work, WriteCost};
 use tokio::net::TcpSocket;
 
 use super::*;
@@ -27,7 +27,7 @@ async fn large_puts_wait_only_for_those_of_their_own_address() {
     let client = Client::new(ClientId::Address(heavy.parse().ok()));
     // Within the capacity for all clients, whichever of the two shares applies.
     let bytes = limits::LARGE_WRITES_BUSY_SHARE_BYTES;
-    let slot = scheduler.admit(client, Work::Write { bytes }).await.unwrap();
+    let slot = scheduler.admit(client, Work::Write { bytes, cost: WriteCost::NONE }).await.unwrap();
     let put_from = async |source, bytes, timeout: &str| {
         let mut request = grpc_request(PUT);
         request.headers_mut().insert("grpc-timeout", timeout.parse().unwrap());

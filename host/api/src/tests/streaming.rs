@@ -6,7 +6,6 @@ use std::task::Poll;
 
 use h2::client::SendRequest;
 use h2::{RecvStream, SendStream};
-use tokio::sync::Semaphore;
 
 use super::*;
 use crate::grpc::backpressure::SendBacklog;
@@ -15,6 +14,7 @@ use crate::grpc::status::Status;
 use crate::grpc::streaming::{Requests, Responses};
 use crate::grpc::wire::Frame;
 use crate::limits;
+use crate::parsers::{ClientId, LargeMessages, MessageBudget};
 
 /// Responds to every request with `times` copies of it.
 async fn echo(
@@ -44,7 +44,7 @@ async fn echoing(times: usize) -> SendRequest<Bytes> {
         let mut connection = builder.handshake::<_, Bytes>(far).await.unwrap();
         while let Some(Ok((request, response))) = connection.accept().await {
             tokio::spawn(async move {
-                let (backlog, large) = (SendBacklog::default(), Semaphore::new(4 << 10));
+                let (backlog, large) = (SendBacklog::default(), MessageBudget::new(4 << 20));
                 let calls = Calls::new(Arc::default(), 1, false);
                 let meter = calls.begin(0, "/streams");
                 let mut responder = Responder::new(response, &backlog, meter);
@@ -52,7 +52,11 @@ async fn echoing(times: usize) -> SendRequest<Bytes> {
                     request.into_body(),
                     Encoding::Identity,
                     2 << 20,
-                    crate::grpc::call::LargeMessages { budget: &large, backlog: &backlog },
+                    LargeMessages {
+                        budget: &large,
+                        backlog: &backlog,
+                        client: &|| ClientId::Member,
+                    },
                     meter,
                 );
                 let mut responses = Responses::new(&mut responder);

@@ -372,6 +372,7 @@ mod tests {
             task_pending: false,
             fault: None,
             view: None,
+            module_fuel: 0,
             digest: 0,
         }];
 

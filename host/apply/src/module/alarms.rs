@@ -1,4 +1,5 @@
-//! Decides whether a call or a timer may write its rows while an alarm is active, or the disks are full.
+//! Decides whether a call or a timer may write its rows while an alarm is active, the disks are full,
+//! or its tenant is.
 //!
 //! Private rows use space like keys. Writes that add data are therefore rejected if the machine would
 //! reject a put, and others if it would reject a delete. Reactions are exempt, because they may follow
@@ -10,10 +11,14 @@ use bytes::Bytes;
 use instar_runtime::{Rejection, Written};
 use instar_storage::Tables;
 use instar_storage::host_table::HOST_TABLE;
+use proto::instar::kv;
+use proto::instar::kv::request::Kind;
+use proto::instar::v1::Tenant;
 
 use super::active::ActiveModule;
 use super::entry::{EntryContext, Stop};
 use super::reader::ReadMode;
+use super::tenant_rows::{TENANT_ROWS_FULL, added_bytes, tenant_bytes};
 use super::{kv_access, timers};
 use crate::command::{NO_SPACE, RESOURCE_EXHAUSTED};
 
@@ -56,6 +61,30 @@ pub(super) fn check(
     let probe = entry.run_machine(kv_access::txn(&Written { keys, ..Written::default() }));
     entry.draft.roll_back(before)?;
     probe.map(drop)
+}
+
+/// Rejects a call that would take its tenant over its limit. Returns the tenant to charge for the writes.
+pub(super) fn check_tenant(
+    entry: &EntryContext<'_, '_>,
+    module: &ActiveModule,
+    written: &Written,
+    caller: Option<&kv::Identity>,
+) -> Result<Option<Tenant>, Stop> {
+    let Some(caller) = caller else { return Ok(None) };
+    let added = added_bytes(written);
+    if added == 0 || !entry.rules().charges_tenants || !entry.checks_permissions()? {
+        return Ok(None);
+    }
+    let query = Kind::AuthUser(kv::AuthUserQuery { name: caller.user.clone(), with_tenant: true });
+    let user: kv::AuthUser = entry.reader(ReadMode::Before(None))?.ask(query)?;
+    let Some(tenant) = user.tenant else { return Ok(None) };
+    let stored = tenant_bytes(&**entry.draft.tables()?, module.name(), &tenant)?;
+    if stored + added > tenant.limits.unwrap_or_default().bytes && grows(entry, module, written, 0)?
+    {
+        let message = format!("{TENANT_ROWS_FULL} {:?}: remove data there", module.name());
+        return Err(Rejection { code: RESOURCE_EXHAUSTED, message }.into());
+    }
+    Ok(Some(tenant))
 }
 
 /// Whether the rows and timers add more than the writes free. The machine judges the puts of keys.

@@ -61,8 +61,8 @@ pub(crate) fn execute(
         let executed = execute_entry(&mut draft, modules, &command, stamped, &work)?;
         rest = &rest[1..];
         commands.push(command);
+        fuel_used += executed.outcome.module_fuel;
         outcomes.push(executed.outcome);
-        fuel_used += executed.fuel_used;
         has_changed_modules = executed.has_changed_modules;
         if is_alone || has_changed_modules || fuel_used >= MODULE_BATCH_FUEL {
             break;

@@ -31,6 +31,7 @@ pub(super) const REQUEST_BY_TIME: u8 = 22;
 pub(super) const REQUEST_SIZE: u8 = 23;
 pub(super) const FAILED_STEP: u8 = 24;
 pub(super) const FORMER_MOUNTS_ROW: &[u8] = &[25];
+pub(super) const TENANT_ROWS: u8 = 26;
 
 fn slot_key(name: &str) -> Vec<u8> {
     [&[SLOT], name.as_bytes()].concat()
@@ -47,9 +48,18 @@ pub fn row_prefix(name: &str) -> Vec<u8> {
 }
 
 /// The key prefixes of everything that a module has stored.
-pub(super) fn data_prefixes(name: &str) -> [Vec<u8>; 7] {
-    [ROW, TIMER, TIMER_BY_DUE_TIME, REQUEST, REQUEST_BY_TIME, REQUEST_SIZE, FAILED_STEP]
-        .map(|tag| prefix(tag, name))
+pub(super) fn data_prefixes(name: &str) -> [Vec<u8>; 8] {
+    [
+        ROW,
+        TIMER,
+        TIMER_BY_DUE_TIME,
+        REQUEST,
+        REQUEST_BY_TIME,
+        REQUEST_SIZE,
+        FAILED_STEP,
+        TENANT_ROWS,
+    ]
+    .map(|tag| prefix(tag, name))
 }
 
 /// The latest wall-clock time that a module was told.

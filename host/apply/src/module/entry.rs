@@ -14,13 +14,14 @@ use instar_runtime::{
 };
 use instar_storage::{Overlay, StorageError, Tables};
 use proto::instar::log as pb;
+use proto::instar::v1::Tenant;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::active::{ActiveModule, ActiveModules};
 use super::commands::{self, after_failure, write_slot};
 use super::draft::{Checkpoint, Draft};
 use super::reader::{MachineReader, Origin, ReadMode, SharedQuerier};
-use super::timers;
+use super::{tenant_rows, timers};
 use crate::auth_state;
 use crate::command::{Failed, INTERNAL, RESOURCE_EXHAUSTED, reject};
 use crate::failure::ApplyFailure;
@@ -149,7 +150,6 @@ pub(super) struct EntryContext<'a, 'b> {
 /// An executed entry.
 pub(super) struct Executed {
     pub outcome: Outcome,
-    pub fuel_used: u64,
     /// Whether a module's slot was written, so that the modules must be reloaded.
     pub has_changed_modules: bool,
 }
@@ -354,7 +354,18 @@ impl<'a, 'b> EntryContext<'a, 'b> {
 
     /// Writes a module's private rows and timers.
     pub fn store(&mut self, module: &ActiveModule, written: Written) -> Result<(), Stop> {
+        self.store_for(module, written, None)
+    }
+
+    /// Like [`Self::store`], for a call that a tenant may have made.
+    pub fn store_for(
+        &mut self,
+        module: &ActiveModule,
+        written: Written,
+        tenant: Option<&Tenant>,
+    ) -> Result<(), Stop> {
         let overlay = self.draft.overlay()?;
+        tenant_rows::record(overlay, module.name(), &written, tenant)?;
         commands::write_rows(overlay, &module.row_prefix, written.rows)?;
         for (name, timer) in written.timers {
             timers::write(overlay, module.name(), &name, timer, self.time_ms)?;
@@ -394,9 +405,9 @@ impl<'a, 'b> EntryContext<'a, 'b> {
         });
         let merged = merged.ok_or(LocalFailure::Broken)?;
         assert!(response.is_ok() || merged.events.is_empty(), "a rejected entry changes no key");
+        let module_fuel = self.usage.iter().map(|it| it.fuel_used).sum();
         Ok(Executed {
-            outcome: Outcome { response, digest: digest.digest128(), ..merged },
-            fuel_used: self.usage.iter().map(|it| it.fuel_used).sum(),
+            outcome: Outcome { response, digest: digest.digest128(), module_fuel, ..merged },
             has_changed_modules,
         })
     }

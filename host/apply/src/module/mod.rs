@@ -32,6 +32,7 @@ pub mod removal;
 pub(crate) mod request_ids;
 pub(crate) mod settings;
 pub(crate) mod target;
+pub(crate) mod tenant_rows;
 pub mod timers;
 pub(crate) mod validation;
 pub(crate) mod wait;

@@ -223,12 +223,13 @@ fn make_calls<'c>(
             ran => ran?,
         };
         alarms::check(entry, module, &written, 0)?;
+        let tenant = alarms::check_tenant(entry, module, &written, identity)?;
         procedures::grant_leases(entry, &written)?;
         made.parts.push((Some(&mount.module), kv_access::txn(&written)));
         Arc::make_mut(&mut made.keys).append(&mut written.keys);
         made.revoked.extend(written.revoked.drain(..).map(|lease| (mount.module.as_str(), lease)));
         made.results.push(result);
-        entry.store(module, written)?;
+        entry.store_for(module, written, tenant.as_ref())?;
     }
     Ok(made)
 }

@@ -16,7 +16,7 @@ use super::kv_access::{self, effects};
 use super::reader::ReadMode;
 use super::request_ids::{self, Request};
 use super::target::Target;
-use super::{activation, alarms, permissions, timers};
+use super::{activation, alarms, permissions, tenant_rows, timers};
 use crate::command::{FAILED_PRECONDITION, reject};
 
 /// What a client asks of a module.
@@ -60,7 +60,7 @@ pub(super) fn call(entry: &mut EntryContext<'_, '_>, call: &pb::CallModule) -> R
     let invocation =
         Invocation { target, procedure: target.procedure, argument, identity: identity.as_ref() };
     let (result, written) = run(entry, module, invocation, ReadMode::Before(None))?;
-    apply_writes(entry, module, written, 0)?;
+    apply_writes(entry, module, written, 0, identity.as_ref())?;
     Ok(result)
 }
 
@@ -103,12 +103,15 @@ pub(super) fn fire_timer(entry: &mut EntryContext<'_, '_>, name: &str) -> Result
     }
     let repeats = timers::read(&**entry.draft.tables()?, name, &timer)?.is_some();
     let freed_bytes = if repeats { 0 } else { timer.len() + payload.len() };
+    if !repeats {
+        tenant_rows::release_timer(entry.draft.overlay()?, name, &timer)?;
+    }
     let fired = entry.draft.checkpoint()?;
     // Only this text may be stored: those of faults can change between releases.
     let mut own_reason = String::new();
     let applied = match entry.run(module, Hook::Timer { name: &timer, payload: &payload }) {
         Ok(finished) => match finished.reply {
-            Ok(_) => apply_writes(entry, module, finished.written, freed_bytes),
+            Ok(_) => apply_writes(entry, module, finished.written, freed_bytes, None),
             Err(rejection) => {
                 own_reason.clone_from(&rejection.message);
                 Err(rejection.into())
@@ -154,8 +157,10 @@ fn apply_writes(
     module: &ActiveModule,
     mut written: Written,
     freed_bytes: usize,
+    caller: Option<&kv::Identity>,
 ) -> Result<(), Stop> {
     alarms::check(entry, module, &written, freed_bytes)?;
+    let tenant = alarms::check_tenant(entry, module, &written, caller)?;
     grant_leases(entry, &written)?;
     let txn = if written.keys.is_empty() { None } else { Some(kv_access::txn(&written)) };
     let revoked = std::mem::take(&mut written.revoked);
@@ -165,12 +170,12 @@ fn apply_writes(
     } else {
         (written, Written::default())
     };
-    entry.store(module, first)?;
+    entry.store_for(module, first, tenant.as_ref())?;
     match txn {
         Some(txn) => apply_own(entry, module.name(), &txn)?,
         None => entry.draft.host_step(Ok(Bytes::new()))?,
     }
-    entry.store(module, last)?;
+    entry.store_for(module, last, tenant.as_ref())?;
     for id in revoked {
         apply_own(entry, module.name(), &kv_access::lease_revoke(id))?;
     }

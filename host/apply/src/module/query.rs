@@ -29,6 +29,8 @@ use crate::auth_state;
 use crate::command::{Failed, INVALID_ARGUMENT, reject};
 use crate::limits::MODULE_CURSOR_BYTES;
 
+const OUT_OF_RANGE: u32 = 11;
+
 pub struct ModuleQuery {
     pub request: QueryModuleRequest,
     pub identity: Option<kv::Identity>,
@@ -61,6 +63,12 @@ pub fn query_module(
         let rules = &environment_of(&**view)?.rules().modules;
         permissions::check(&roles, &module.settings, procedure, rules)?;
     }
+    if is_authenticated
+        && revision < applied.revision
+        && let Some(identity) = &identity
+    {
+        check_history(&reader, identity, revision)?;
+    }
     let is_restricted = is_authenticated && !module.settings.unrestricted_queries;
     let restricted = if is_restricted { identity } else { None };
     reader.mode = ReadMode::Query {
@@ -88,6 +96,21 @@ pub fn query_module(
         [&revision.to_be_bytes(), &*reply.next].concat().into()
     };
     Ok(QueryModuleResponse { result: reply.body, revision: revision as i64, next_page_token })
+}
+
+/// An unrestricted query reads as the host, and would show a tenant the keys of its predecessor.
+fn check_history(
+    reader: &MachineReader<View>,
+    caller: &kv::Identity,
+    revision: u64,
+) -> Result<(), QueryError> {
+    let query = kv::AuthUserQuery { name: caller.user.clone(), with_tenant: true };
+    let user: kv::AuthUser = reader.ask(kv::request::Kind::AuthUser(query))?;
+    if user.tenant.is_some_and(|tenant| revision.cast_signed() < tenant.first_revision) {
+        let message = "etcdserver: mvcc: required revision has been compacted".to_owned();
+        return Err(Rejection { code: OUT_OF_RANGE, message }.into());
+    }
+    Ok(())
 }
 
 /// Runs a call without applying it, and returns what it would wait for. Returns `None` if it would
@@ -191,7 +214,6 @@ fn position(request: &QueryModuleRequest, latest: u64) -> Result<(u64, &[u8]), R
         }
     };
     if revision > latest {
-        const OUT_OF_RANGE: u32 = 11;
         let message = "etcdserver: mvcc: required revision is a future revision".to_owned();
         return Err(Rejection { code: OUT_OF_RANGE, message });
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use crate::scheduler::Tenant;
+use crate::scheduler::UserKind;
 
 /// What a call can wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,9 +29,11 @@ pub enum Stage {
 #[derive(Debug, Default)]
 pub struct Notes {
     pub user: Option<Arc<str>>,
-    /// The auth revision at which that user was identified, and its tenant.
+    /// The auth revision at which that user was identified, and its limits.
     pub auth_revision: u64,
-    pub tenant: Option<Arc<Tenant>>,
+    pub user_kind: UserKind,
+    /// Whether its next write has already counted towards the rate limits.
+    pub has_waited_for_rate: bool,
     /// It may be left empty if it names no keys.
     pub request: Bytes,
     pub request_bytes: usize,

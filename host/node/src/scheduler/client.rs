@@ -10,7 +10,6 @@ use super::connection::{Connection, Reservation};
 use super::rate_limit::RateLimit;
 use super::tenants::Tenant;
 use super::work::Work;
-use crate::limits;
 
 /// The identity that shares are given to. It is the same on all of a client's connections.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -29,8 +28,8 @@ pub enum ClientId {
 pub struct Client {
     pub(super) id: ClientId,
     pub(super) weight: u32,
-    rate_limit: Option<Arc<RateLimit>>,
-    tenant: Option<Arc<Tenant>>,
+    pub(super) rate_limit: Option<Arc<RateLimit>>,
+    pub(super) tenant: Option<Arc<Tenant>>,
     /// `None` if its responses stay in the server.
     connection: Option<Arc<Connection>>,
 }
@@ -70,15 +69,8 @@ impl Client {
         Client { tenant, ..self }
     }
 
-    /// The rate limits that apply to some work, each with the units that the work takes.
-    pub(super) fn rate_limits(&self, work: Work) -> impl Iterator<Item = (&RateLimit, usize)> {
-        let of_tenant = match (&self.tenant, work) {
-            (Some(tenant), Work::Write { bytes }) => {
-                Some((&tenant.writes, bytes + limits::WRITE_OVERHEAD_BYTES))
-            }
-            _ => None,
-        };
-        self.rate_limit.as_deref().map(|limit| (limit, 1)).into_iter().chain(of_tenant)
+    pub(super) fn has_rate_limit(&self, work: Work) -> bool {
+        self.rate_limit.is_some() || self.tenant.is_some() && matches!(work, Work::Write { .. })
     }
 }
 

@@ -204,9 +204,10 @@ impl<T> FairQueue<T> {
         Some(request)
     }
 
-    /// If too much is waiting, removes the newest request of the client with the most.
-    pub(super) fn refuse_next(&mut self) -> Option<Request<T>> {
-        if self.waiting <= self.limits.waiting {
+    /// If too much is waiting, removes the newest request of the client with the most. `work` is
+    /// the part of the waiting sizes that takes no memory.
+    pub(super) fn refuse_next(&mut self, work: usize) -> Option<Request<T>> {
+        if self.waiting.saturating_sub(work) <= self.limits.waiting {
             return None;
         }
         let (&(_, ticket), id) = self.backlogs.last_key_value()?;

@@ -14,11 +14,12 @@ use instar_metrics::{QueueMetrics, metrics};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::allowance::Allowance;
 use super::client::{Client, ClientId};
 use super::connection::Reservation;
 use super::fair_queue::{FairQueue, Limits, Request, Ticket};
 use super::refused::Refused;
-use super::work::Work;
+use super::work::{Work, WriteCost};
 use super::write_window::{EndedWrite, WriteWindow};
 
 /// A waiting request's client, and where to send its slot.
@@ -30,6 +31,8 @@ pub(super) struct Gate {
     unscheduled_limit: usize,
     /// A copy of [`FairQueue::waiting`].
     waiting: AtomicUsize,
+    /// The part of it that stands for work, and not for bytes.
+    pub(super) waiting_work: Arc<Allowance>,
     state: Mutex<State>,
     metrics: QueueMetrics,
 }
@@ -75,6 +78,7 @@ impl Gate {
             unscheduled: AtomicUsize::new(0),
             unscheduled_limit: unscheduled,
             waiting: AtomicUsize::new(0),
+            waiting_work: Allowance::new(usize::MAX),
             state: Mutex::new(state),
             metrics,
         })
@@ -145,7 +149,8 @@ impl Gate {
         let result = change(&mut state);
         let started = std::iter::from_fn(|| Some((state.queue.start_next()?, state.started())));
         let started: Vec<_> = started.collect();
-        let refused: Vec<_> = std::iter::from_fn(|| state.queue.refuse_next()).collect();
+        let work = self.waiting_work.used();
+        let refused: Vec<_> = std::iter::from_fn(|| state.queue.refuse_next(work)).collect();
         self.waiting.store(state.queue.waiting(), Ordering::Relaxed);
         // Sending fails if the request has just been dropped. That drops its slot, which locks.
         drop(state);
@@ -195,6 +200,8 @@ pub struct Slot {
     place: Option<Place>,
     reservation: Reservation,
     is_applied: bool,
+    pub(super) write_cost: WriteCost,
+    pub(super) is_costly: bool,
 }
 
 struct Place {
@@ -214,7 +221,16 @@ enum Counted {
 impl Slot {
     fn new(client: Client, place: Option<Place>) -> Slot {
         let reservation = Reservation::default();
-        Slot { client, queue_time: None, cost: 0, place, reservation, is_applied: false }
+        Slot {
+            client,
+            queue_time: None,
+            cost: 0,
+            place,
+            reservation,
+            is_applied: false,
+            write_cost: WriteCost::NONE,
+            is_costly: false,
+        }
     }
 
     /// A slot for work that has no gate.
@@ -224,6 +240,11 @@ impl Slot {
 
     pub fn client(&self) -> &Client {
         &self.client
+    }
+
+    /// Whether this is a write that takes longer than its size says.
+    pub fn is_costly(&self) -> bool {
+        self.is_costly
     }
 
     /// How long the request has waited. `None` if it could start at once.

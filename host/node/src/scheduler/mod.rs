@@ -15,6 +15,7 @@
 //! starves. The classes meet in the Raft log and on the CPU. There the large class gives way: it
 //! has few bytes in the log while small requests arrive, and yields the CPU after each slice.
 //!
+//! - A write's size includes the work that it is expected to take, so a short request can be large.
 //! - The scheduler only delays requests. It runs none, and nothing replicated depends on it.
 //! - It delays a request only for the sake of others. A slow [`Connection`] waits for itself, and
 //!   the gates for writes widen while the cluster could take more (`write_window`).
@@ -23,10 +24,12 @@
 //! - Dropping the future of a waiting request removes it from its queue.
 //! - A [`Slot`] is the one record of a request's client, queue time and cost.
 
+mod allowance;
 mod client;
 mod connection;
 mod fair_queue;
 mod gate;
+mod module_costs;
 mod rate_limit;
 mod read;
 mod refused;
@@ -36,6 +39,7 @@ mod tests;
 mod work;
 mod write_window;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -46,17 +50,21 @@ use instar_metrics::{QueueMetrics, metrics};
 use instar_raft::MemberStatus;
 use tokio::time::Instant;
 
+use self::allowance::Allowance;
+pub use self::allowance::Permit;
 use self::client::Users;
 pub use self::client::{Client, ClientId};
 pub use self::connection::{Connection, Reservation, hold_until_sent};
 use self::fair_queue::Limits;
 use self::gate::Gate;
 pub use self::gate::Slot;
+use self::module_costs::ModuleCosts;
+use self::rate_limit::Throttled;
 use self::read::ReadGates;
 pub use self::read::{Interrupted, Read, Unsent};
 pub use self::refused::Refused;
-pub use self::tenants::{Permit, Tenant, Tenants};
-pub use self::work::Work;
+pub use self::tenants::{Tenant, Tenants, UserKind};
+pub use self::work::{Work, WriteCost};
 use self::write_window::WriteWindow;
 use crate::limits;
 
@@ -74,8 +82,14 @@ pub struct Scheduler {
     module_queries: Arc<Gate>,
     scans: Arc<Gate>,
     backups: Arc<Gate>,
+    peer_queries: Arc<Gate>,
+    /// Takes turns among the addresses that try one user's password.
+    logins: Arc<Gate>,
+    /// Shares the CPU time of bcrypt among the users.
+    passwords: Arc<Gate>,
     small_requests: Arc<SmallRequests>,
-    rate_metrics: QueueMetrics,
+    module_costs: ModuleCosts,
+    throttled: Throttled,
     apply_metrics: QueueMetrics,
 }
 
@@ -103,6 +117,8 @@ impl Scheduler {
         // One client leaves room for another, if there is room for two.
         let all_but_one = |all: usize| Limits::new((all - 1).max(1), all, waiting);
         let large_read_limits = large_read_limits(cores, responses_bytes);
+        // Half of the CPUs stay free for authenticated clients.
+        let hashers = (cores / 2).max(1);
         Arc::new(Scheduler {
             large_read_limits,
             request_timeout,
@@ -120,8 +136,18 @@ impl Scheduler {
             module_queries: gate("module_queries", all_but_one(limits::MODULE_QUERIES)),
             scans: gate("scans", all_but_one(limits::BROWSE_SCAN_THREADS)),
             backups: gate("backups", all_but_one(limits::CLIENT_SNAPSHOTS)),
+            peer_queries: gate(
+                "peer_queries",
+                Limits::new(limits::PEER_QUERIES_SHARE, usize::MAX, waiting),
+            ),
+            logins: gate("logins", Limits::new(hashers + 1, usize::MAX, waiting)),
+            passwords: gate("passwords", Limits::new(hashers, hashers, waiting)),
             small_requests,
-            rate_metrics: queue("any", "rate_limit"),
+            module_costs: ModuleCosts::default(),
+            throttled: Throttled {
+                bytes: Allowance::new(responses_bytes / limits::THROTTLED_WRITES_DIVISOR),
+                metrics: queue("any", "rate_limit"),
+            },
             apply_metrics: queue("any", "apply"),
         })
     }
@@ -161,16 +187,11 @@ impl Scheduler {
     /// # Errors
     /// The queue is full, or a write has waited until the request timeout.
     pub async fn admit(&self, client: Client, work: Work) -> Result<Slot, Refused> {
-        if client.rate_limits(work).next().is_none() {
+        if !client.has_rate_limit(work) {
             return self.resume(client, work).await;
         }
         let limited = async {
-            let mut waited = None;
-            for (limit, units) in client.rate_limits(work) {
-                if let Some(time) = limit.wait(units, &self.rate_metrics).await? {
-                    *waited.get_or_insert_default() += time;
-                }
-            }
+            let waited = self.throttle(&client, work).await?;
             let mut slot = self.resume(client.clone(), work).await?;
             slot.add_queue_time(waited);
             Ok(slot)
@@ -179,23 +200,86 @@ impl Scheduler {
         Box::pin(self.with_timeout(work, limited)).await
     }
 
+    /// The first half of [`Self::admit`], which [`Self::resume`] completes.
+    ///
+    /// # Errors
+    /// As for [`Self::admit`].
+    pub async fn wait_for_rate(&self, client: &Client, work: Work) -> Result<(), Refused> {
+        self.with_timeout(work, self.throttle(client, work)).await.map(drop)
+    }
+
+    /// Whether any write waits for a rate limit.
+    pub fn has_throttled_writes(&self) -> bool {
+        self.throttled.bytes.used() > 0
+    }
+
+    /// Returns how long the request has waited, if at all.
+    async fn throttle(&self, client: &Client, work: Work) -> Result<Option<Duration>, Refused> {
+        let bytes = match work {
+            Work::Write { bytes, .. } => bytes + limits::WRITE_OVERHEAD_BYTES,
+            _ => 0,
+        };
+        let mut waited = None;
+        if let Some(limit) = &client.rate_limit {
+            waited = limit.wait(1, bytes, &self.throttled).await?;
+        }
+        if let (Some(tenant), Work::Write { .. }) = (&client.tenant, work) {
+            let refusal = RefusalGuard(tenant);
+            if let Some(time) = tenant.writes.wait(bytes, bytes, &self.throttled).await? {
+                *waited.get_or_insert_default() += time;
+            }
+            std::mem::forget(refusal);
+        }
+        Ok(waited)
+    }
+
+    /// Waits until a password of this user may be hashed. The name is not proven yet, so a flood from one
+    /// address must not delay that user's logins from another.
+    ///
+    /// # Errors
+    /// The queue is full.
+    pub async fn admit_password(
+        &self,
+        user: &str,
+        from: Option<IpAddr>,
+    ) -> Result<[Slot; 2], Refused> {
+        let client = |name: &str| Client::new(ClientId::User(name.into()));
+        let first = pass(&self.logins, client(&format!("{from:?} {user}")), 1).await?;
+        Ok([first, pass(&self.passwords, client(user), 1).await?])
+    }
+
+    /// Records the fuel that modules have used for a write, which predicts its client's next ones.
+    pub fn note_module_fuel(&self, slot: &Slot, fuel: u64) {
+        self.module_costs.observe(slot.client(), slot.write_cost, fuel);
+    }
+
     /// Like [`Self::admit`], for a later part of a request. No rate limit applies.
     ///
     /// # Errors
     /// As for [`Self::admit`].
     pub async fn resume(&self, client: Client, work: Work) -> Result<Slot, Refused> {
-        let Some((gate, size)) = self.gate(work) else { return Ok(Slot::free(client)) };
+        let (write_cost, extra) = match work {
+            Work::Write { cost, .. } => {
+                let rows = if let WriteCost::Rows(rows) = cost { rows } else { 0 };
+                (cost, rows + self.module_costs.expected(&client, cost))
+            }
+            _ => (WriteCost::NONE, 0),
+        };
+        let Some((gate, size)) = self.gate(work, extra) else { return Ok(Slot::free(client)) };
         let entered = match self.awaited_index(work) {
             None => gate.try_enter_with_room(client, work, size),
             Some(_) => Err(client),
         };
-        match entered {
-            Ok(slot) => Ok(slot),
-            // Boxed, to keep the future small for requests that do not wait.
+        let mut slot = match entered {
+            Ok(slot) => slot,
             Err(client) => {
-                Box::pin(self.with_timeout(work, self.wait(client, work, gate, size))).await
+                let _work = gate.waiting_work.take(extra);
+                // Boxed, to keep the future small for requests that do not wait.
+                Box::pin(self.with_timeout(work, self.wait(client, work, gate, size))).await?
             }
-        }
+        };
+        (slot.write_cost, slot.is_costly) = (write_cost, extra > 0);
+        Ok(slot)
     }
 
     /// Waits for the request's connection, then at its gate, and then for this member to apply.
@@ -208,10 +292,7 @@ impl Scheduler {
     ) -> Result<Slot, Refused> {
         let began = Instant::now();
         let reservation = client.reserve(work).await;
-        let mut slot = match gate.try_enter(client, size) {
-            Ok(slot) => slot,
-            Err(client) => gate.enter(client, size).await?,
-        };
+        let mut slot = pass(gate, client, size).await?;
         // It keeps its slot meanwhile, so that later writes wait in the fair order.
         if let Some(index) = self.awaited_index(work) {
             let waiting = self.apply_metrics.begin_wait();
@@ -249,8 +330,8 @@ impl Scheduler {
         Read::new(self.reads.clone(), slot)
     }
 
-    /// The gate for some work, and how much of its capacity the work takes.
-    fn gate(&self, work: Work) -> Option<(&Arc<Gate>, usize)> {
+    /// The gate for some work, and how much of its capacity the work takes. `extra` is added to a write.
+    fn gate(&self, work: Work, extra: usize) -> Option<(&Arc<Gate>, usize)> {
         Some(match work {
             Work::PointRead => {
                 self.small_requests.note();
@@ -260,32 +341,51 @@ impl Scheduler {
                 self.small_requests.note();
                 (&self.small_reads, 1)
             }
-            Work::Write { bytes } if bytes <= limits::SMALL_WRITE_BYTES => {
+            Work::Write { bytes, .. } if bytes + extra <= limits::SMALL_WRITE_BYTES => {
                 self.small_requests.note();
-                (&self.small_writes, bytes + limits::WRITE_OVERHEAD_BYTES)
+                (&self.small_writes, bytes + extra + limits::WRITE_OVERHEAD_BYTES)
             }
-            Work::Write { bytes } => (&self.large_writes, bytes + limits::WRITE_OVERHEAD_BYTES),
+            Work::Write { bytes, .. } => {
+                (&self.large_writes, bytes + extra + limits::WRITE_OVERHEAD_BYTES)
+            }
             Work::LargeRead => (&self.reads.large, 1),
             Work::HugeRead => (&self.reads.huge, 1),
             Work::WatchPage => (&self.reads.slices, 1),
             Work::ModuleQuery => (&self.module_queries, 1),
             Work::ScanStep => (&self.scans, 1),
             Work::Backup => (&self.backups, 1),
+            Work::PeerQuery => (&self.peer_queries, 1),
         })
     }
 
     /// Without a leader no write ends, so those that wait behind them must time out too.
-    async fn with_timeout(
+    async fn with_timeout<T>(
         &self,
         work: Work,
-        admitted: impl Future<Output = Result<Slot, Refused>>,
-    ) -> Result<Slot, Refused> {
+        admitted: impl Future<Output = Result<T, Refused>>,
+    ) -> Result<T, Refused> {
         match work {
             Work::Write { .. } => tokio::time::timeout(self.request_timeout, admitted)
                 .await
                 .unwrap_or(Err(Refused::TimedOut)),
             _ => admitted.await,
         }
+    }
+}
+
+async fn pass(gate: &Arc<Gate>, client: Client, size: usize) -> Result<Slot, Refused> {
+    match gate.try_enter(client, size) {
+        Ok(slot) => Ok(slot),
+        Err(client) => gate.enter(client, size).await,
+    }
+}
+
+/// Counts a throttled write as refused when dropped, which includes one whose client has given up.
+struct RefusalGuard<'a>(&'a Tenant);
+
+impl Drop for RefusalGuard<'_> {
+    fn drop(&mut self) {
+        self.0.note_refusal("write-rate");
     }
 }
 

@@ -1,6 +1,7 @@
 //! A limit on a client's requests, or a tenant's bytes, per second. Requests above it wait, in order of
 //! arrival.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use instar_metrics::QueueMetrics;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
+use super::allowance::Allowance;
 use super::refused::Refused;
 use crate::limits;
 
@@ -24,6 +26,14 @@ pub(super) struct RateLimit {
     /// while it waits, so one that is dropped uses none of the rate.
     paid_until: Mutex<Instant>,
     queue: Semaphore,
+    waiting_bytes: Arc<Allowance>,
+}
+
+/// What the requests that wait for any rate limit share.
+pub(super) struct Throttled {
+    /// The size of the writes among them.
+    pub(super) bytes: Arc<Allowance>,
+    pub(super) metrics: QueueMetrics,
 }
 
 impl RateLimit {
@@ -32,6 +42,7 @@ impl RateLimit {
             per_second: AtomicU64::new(per_second.into()),
             paid_until: Mutex::new(Instant::now()),
             queue: Semaphore::new(tunable!(limits::WAITING_REQUESTS)),
+            waiting_bytes: Allowance::new(usize::MAX),
         }
     }
 
@@ -40,10 +51,12 @@ impl RateLimit {
     }
 
     /// Waits until a request of so many units is allowed. Returns how long that took, if it had to wait.
+    /// `bytes` is its size if it is a write.
     pub(super) async fn wait(
         &self,
         units: usize,
-        metrics: &QueueMetrics,
+        bytes: usize,
+        Throttled { bytes: all_bytes, metrics }: &Throttled,
     ) -> Result<Option<Duration>, Refused> {
         let nanos = (units as u64).saturating_mul(1_000_000_000);
         let cost = Duration::from_nanos(nanos / self.per_second.load(Ordering::Relaxed).max(1))
@@ -51,10 +64,12 @@ impl RateLimit {
         if self.paid_until.try_lock().is_ok_and(|mut until| try_pay(&mut until, cost)) {
             return Ok(None);
         }
-        let Ok(_place) = self.queue.try_acquire() else {
+        let place = self.queue.try_acquire();
+        let memory = self.waiting_bytes.take_from(all_bytes, bytes);
+        if place.is_err() || memory.is_none() && bytes > 0 {
             metrics.refused.inc();
             return Err(Refused::QueueFull);
-        };
+        }
         let waiting = metrics.begin_wait();
         let mut until = self.paid_until.lock().await;
         while !try_pay(&mut until, cost) {

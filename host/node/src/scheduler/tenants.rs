@@ -1,14 +1,18 @@
-//! The limits that hold for a tenant on each member: its connections, its watchers, and the bytes that it
-//! writes per second. The state machine stores them, and enforces the others.
+//! The limits that hold for a tenant on each member, and the record of what this member has refused it. The
+//! state machine stores the limits, and enforces those on stored data.
 //!
-//! Invariant: what a tenant has open stays counted while its limits change.
+//! Invariants:
+//! - What a tenant has open stays counted while its limits change.
+//! - A tenant that is in use is one `Arc`. A later tenant of its name is another.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use instar_metrics::metrics;
 use proto::instar::v1 as pb;
+use tokio::time::Instant;
 
+use super::allowance::{Allowance, Permit};
 use super::rate_limit::RateLimit;
 use crate::limits;
 
@@ -16,6 +20,7 @@ use crate::limits;
 pub struct Tenants {
     /// The connections of all tenants together.
     connections: Arc<Allowance>,
+    names_in_metrics: bool,
     known: Mutex<Known>,
 }
 
@@ -23,117 +28,191 @@ pub struct Tenants {
 struct Known {
     /// The auth revision that `users` is for. A change of a tenant increments it.
     auth_revision: u64,
-    users: BTreeMap<Arc<str>, Option<Arc<Tenant>>>,
-    tenants: BTreeMap<String, Arc<Tenant>>,
+    users: BTreeMap<Arc<str>, UserKind>,
+    /// By name and ID.
+    tenants: BTreeMap<(String, u64), Arc<Tenant>>,
+}
+
+/// Which limits apply to a user.
+#[derive(Debug, Clone, Default)]
+pub enum UserKind<T = Arc<Tenant>> {
+    /// It does not exist, or has no role.
+    #[default]
+    Unknown,
+    OfTenant(T),
+    Ordinary,
+}
+
+impl UserKind {
+    pub fn tenant(&self) -> Option<&Arc<Tenant>> {
+        if let Self::OfTenant(tenant) = self { Some(tenant) } else { None }
+    }
 }
 
 #[derive(Debug)]
 pub struct Tenant {
-    pub name: String,
+    name: String,
+    /// The oldest revision that its users may read.
+    pub first_revision: i64,
+    is_named_in_metrics: bool,
     connections: Arc<Allowance>,
     all_connections: Arc<Allowance>,
+    wide_connections: Arc<Allowance>,
+    calls: Arc<Allowance>,
     watchers: Arc<Allowance>,
     pub(super) writes: RateLimit,
+    refusals: Mutex<Refusals>,
 }
 
-/// A count with a limit that may change.
 #[derive(Debug, Default)]
-struct Allowance {
-    used: AtomicU64,
-    limit: AtomicU64,
-}
-
-/// Counts a connection or a watcher until it is dropped.
-#[derive(Debug)]
-pub struct Permit(Arc<Allowance>);
-
-impl Allowance {
-    fn take(self: &Arc<Self>) -> Option<Permit> {
-        let is_allowed =
-            self.used.fetch_add(1, Ordering::Relaxed) < self.limit.load(Ordering::Relaxed);
-        let permit = Permit(self.clone());
-        is_allowed.then_some(permit)
-    }
-
-    fn used(&self) -> u64 {
-        self.used.load(Ordering::Relaxed)
-    }
-}
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        self.0.used.fetch_sub(1, Ordering::Relaxed);
-    }
+struct Refusals {
+    /// The limits that were in force.
+    limits: pb::TenantLimits,
+    /// The count, and the time of the last one.
+    by_limit: BTreeMap<&'static str, (u64, Instant)>,
 }
 
 impl Tenant {
-    /// `None` if it, or all tenants together, have as many connections as they may.
+    /// `None` if it has as many connections as it may, or half of those that other tenants leave.
     pub fn connect(&self) -> Option<[Permit; 2]> {
-        Some([self.connections.take()?, self.all_connections.take()?])
+        let permits = self.connections.take_from(&self.all_connections, 1);
+        let is_own_limit = self.connections.used() >= self.connections.limit();
+        self.or_refuse(permits, if is_own_limit { "connections" } else { "member-connections" })
+    }
+
+    /// Counts the calls in flight on one connection. `None` if it has as many as it may.
+    pub fn begin_calls(&self, calls: usize) -> Option<Permit> {
+        self.or_refuse(self.calls.take(calls), "calls")
+    }
+
+    /// `None` if it has its part of the connections with wide receive windows.
+    pub fn widen(&self) -> Option<Permit> {
+        self.wide_connections.take(1)
     }
 
     /// `None` if it has as many watchers as it may.
-    pub fn watch(&self) -> Option<Permit> {
-        self.watchers.take()
+    pub fn watch(&self, key_bytes: usize) -> Option<Permit> {
+        self.or_refuse(self.watchers.take(1 + key_bytes / limits::TENANT_WATCHER_BYTES), "watchers")
+    }
+
+    /// Records for the operator that a request was refused at this limit.
+    pub fn note_refusal(&self, limit: &'static str) {
+        let label = if self.is_named_in_metrics { &self.name[..] } else { "" };
+        metrics().scheduler.tenant_refused.with_label_values(&[label, limit]).inc();
+        let mut refusals = self.refusals();
+        let earlier = refusals.by_limit.get(limit).map_or(0, |(count, _)| *count);
+        refusals.by_limit.insert(limit, (earlier + 1, Instant::now()));
+        if earlier == 0 {
+            let advice = "see `instarctl tenant list`";
+            tracing::warn!(tenant = self.name, limit, advice, "refused a tenant's request");
+        }
+    }
+
+    fn or_refuse<T>(&self, permit: Option<T>, limit: &'static str) -> Option<T> {
+        if permit.is_none() {
+            self.note_refusal(limit);
+        }
+        permit
+    }
+
+    /// The recent ones.
+    fn refusals(&self) -> MutexGuard<'_, Refusals> {
+        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        refusals.by_limit.retain(|_, (_, last)| last.elapsed() < limits::TENANT_REFUSAL_REPORT);
+        refusals
+    }
+
+    fn set_limits(&self, limits: pb::TenantLimits) {
+        self.connections.set_limit(limits.connections);
+        self.watchers.set_limit(limits.watchers);
+        let streams = limits.connections.saturating_add(limits.watchers);
+        self.calls.set_limit(streams.saturating_add(limits::TENANT_CALLS));
+        self.writes.set(limits.write_bytes_per_second);
+        let mut refusals = self.refusals();
+        if refusals.limits != limits {
+            *refusals = Refusals { limits, by_limit: BTreeMap::new() };
+        }
+    }
+
+    fn report(&self, id: u64) -> pb::Tenant {
+        let refusals = self.refusals();
+        let refused = refusals.by_limit.iter();
+        let share = self.connections.share_of(&self.all_connections);
+        let on_member = pb::TenantOnMember {
+            member: String::new(),
+            connections: self.connections.used() as u64,
+            connection_limit: share as u64,
+            watchers: self.watchers.used() as u64,
+            refusals: refused
+                .map(|(&limit, &(count, _))| pb::TenantRefusals { limit: limit.to_owned(), count })
+                .collect(),
+        };
+        let (name, limits) = (self.name.clone(), Some(refusals.limits));
+        pb::Tenant { name, id, limits, members: vec![on_member], ..Default::default() }
     }
 }
 
 impl Tenants {
     /// Of the member's `connections`, a quarter stays free for root and the clients of no tenant.
-    pub fn new(connections: usize) -> Self {
-        let limit = AtomicU64::new((connections - connections / 4) as u64);
-        Self {
-            connections: Arc::new(Allowance { limit, ..Allowance::default() }),
-            known: Mutex::default(),
-        }
+    pub fn new(connections: usize, names_in_metrics: bool) -> Self {
+        let connections = Allowance::new(connections - connections / 4);
+        Self { connections, names_in_metrics, known: Mutex::default() }
     }
 
-    /// A user's tenant. `look_up` is called once per user and `auth_revision`.
+    /// `look_up` is called once per user and `auth_revision`.
     ///
     /// # Errors
     /// Those of `look_up`.
-    pub fn of_user<E>(
+    pub fn kind_of<E>(
         &self,
         user: &Arc<str>,
         auth_revision: u64,
-        look_up: impl FnOnce() -> Result<Option<pb::Tenant>, E>,
-    ) -> Result<Option<Arc<Tenant>>, E> {
-        if let Some(tenant) = self.known_at(auth_revision).users.get(user) {
-            return Ok(tenant.clone());
+        look_up: impl FnOnce() -> Result<UserKind<pb::Tenant>, E>,
+    ) -> Result<UserKind, E> {
+        if let Some(kind) = self.known_at(auth_revision).users.get(user) {
+            return Ok(kind.clone());
         }
-        let record = look_up()?;
+        let found = look_up()?;
         let mut known = self.known_at(auth_revision);
         // Otherwise another thread may have seen newer limits meanwhile.
         let is_current = known.auth_revision == auth_revision;
-        let tenant = record.map(|record| self.tenant(&mut known, record, is_current));
+        let kind = match found {
+            UserKind::OfTenant(record) => {
+                UserKind::OfTenant(self.tenant(&mut known, record, is_current))
+            }
+            UserKind::Ordinary => UserKind::Ordinary,
+            UserKind::Unknown => UserKind::Unknown,
+        };
         if is_current {
-            known.users.insert(user.clone(), tenant.clone());
+            known.users.insert(user.clone(), kind.clone());
         }
-        Ok(tenant)
+        Ok(kind)
     }
 
-    /// The connections and the watchers that a tenant has on this member.
-    pub fn open(&self, name: &str) -> (u64, u64) {
-        let known = self.known_at(0);
-        known.tenants.get(name).map_or((0, 0), |it| (it.connections.used(), it.watchers.used()))
+    /// What each tenant has open on this member, and was refused. `connection_limit` is its share alone.
+    pub fn report(&self) -> Vec<pb::Tenant> {
+        self.known_at(0).tenants.iter().map(|((_, id), tenant)| tenant.report(*id)).collect()
     }
 
     fn tenant(&self, known: &mut Known, record: pb::Tenant, is_current: bool) -> Arc<Tenant> {
-        let is_new = !known.tenants.contains_key(&record.name);
-        let tenant = known.tenants.entry(record.name).or_insert_with_key(|name| {
+        let key = (record.name, record.id);
+        let is_new = !known.tenants.contains_key(&key);
+        let tenant = known.tenants.entry(key).or_insert_with_key(|(name, _)| {
             Arc::new(Tenant {
                 name: name.clone(),
+                first_revision: record.first_revision,
+                is_named_in_metrics: self.names_in_metrics,
                 connections: Arc::default(),
                 all_connections: self.connections.clone(),
+                wide_connections: Allowance::new(limits::TENANT_WIDE_CONNECTIONS),
+                calls: Arc::default(),
                 watchers: Arc::default(),
                 writes: RateLimit::new(1),
+                refusals: Mutex::default(),
             })
         });
         if is_new || is_current {
-            let limits = record.limits.unwrap_or_default();
-            tenant.connections.limit.store(limits.connections, Ordering::Relaxed);
-            tenant.watchers.limit.store(limits.watchers, Ordering::Relaxed);
-            tenant.writes.set(limits.write_bytes_per_second);
+            tenant.set_limits(record.limits.unwrap_or_default());
         }
         tenant.clone()
     }
@@ -144,7 +223,9 @@ impl Tenants {
             known.auth_revision = known.auth_revision.max(auth_revision);
             known.users.clear();
             known.tenants.retain(|_, it| {
-                Arc::strong_count(it) > 1 || it.connections.used() + it.watchers.used() > 0
+                Arc::strong_count(it) > 1
+                    || it.connections.used() + it.watchers.used() > 0
+                    || !it.refusals().by_limit.is_empty()
             });
         }
         known
@@ -158,27 +239,37 @@ mod tests {
     fn tenant(tenants: &Tenants, name: &str, auth_revision: u64, connections: u64) -> Arc<Tenant> {
         let limits = Some(pb::TenantLimits { connections, watchers: 1, ..Default::default() });
         let record = pb::Tenant { name: name.to_owned(), limits, ..Default::default() };
-        tenants.of_user(&name.into(), auth_revision, || Ok::<_, ()>(Some(record))).unwrap().unwrap()
+        let kind = tenants
+            .kind_of(&name.into(), auth_revision, || Ok::<_, ()>(UserKind::OfTenant(record)));
+        kind.unwrap().tenant().unwrap().clone()
     }
 
-    #[test]
-    fn open_connections_count_across_a_change_of_the_limit() {
-        let tenants = Tenants::new(100);
+    fn refusals(tenants: &Tenants) -> Vec<String> {
+        let refusals = tenants.report().remove(0).members.remove(0).refusals;
+        refusals.iter().map(|it| format!("{} {}", it.limit, it.count)).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connections_count_across_a_change_of_the_limit_and_refusals_do_not() {
+        let tenants = Tenants::new(100, false);
         let first = tenant(&tenants, "red", 1, 1).connect();
         assert!(first.is_some() && tenant(&tenants, "red", 1, 9).connect().is_none());
         let second = tenant(&tenants, "red", 2, 2).connect();
         assert!(second.is_some() && tenant(&tenants, "red", 2, 2).connect().is_none());
-        assert_eq!(tenants.open("red"), (2, 0));
         drop(first);
         assert!(tenant(&tenants, "red", 3, 2).connect().is_some());
+        assert_eq!(refusals(&tenants), ["connections 1"]);
+        tokio::time::advance(limits::TENANT_REFUSAL_REPORT).await;
+        assert_eq!(refusals(&tenants), [""; 0]);
     }
 
     #[test]
-    fn tenants_together_leave_a_quarter_of_the_connections() {
-        let tenants = Tenants::new(8);
-        let connect = |name| tenant(&tenants, name, 1, 4).connect();
-        let open = Vec::from_iter(["a", "b"].repeat(4).into_iter().filter_map(connect));
-        assert_eq!(open.len(), 6);
-        assert_eq!([tenants.open("a"), tenants.open("b")], [(3, 0); 2]);
+    fn each_tenant_leaves_connections_for_the_next_and_all_leave_a_quarter() {
+        let tenants = Tenants::new(16, false);
+        let all =
+            |name| Vec::from_iter(std::iter::from_fn(|| tenant(&tenants, name, 1, 500).connect()));
+        let open = ["a", "b", "c", "d", "e", "f"].map(all);
+        assert_eq!(open.each_ref().map(Vec::len), [6, 3, 1, 1, 1, 0]);
+        assert_eq!(refusals(&tenants), ["member-connections 1"]);
     }
 }

@@ -9,8 +9,8 @@ use instar_config::{ClientSetting, Subject};
 use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(7);
-const LARGE_PUT: Work = Work::Write { bytes: 1 << 20 };
-const SMALL_PUT: Work = Work::Write { bytes: 100 };
+const LARGE_PUT: Work = Work::Write { bytes: 1 << 20, cost: WriteCost::NONE };
+const SMALL_PUT: Work = Work::Write { bytes: 100, cost: WriteCost::NONE };
 
 fn scheduler(cores: usize) -> Arc<Scheduler> {
     Scheduler::new(cores, limits::IN_FLIGHT_BYTES, TIMEOUT, &[], Arc::new(MemberStatus::new(0)))
@@ -217,7 +217,8 @@ async fn many_unsent_lists_delay_only_the_huge_reads_of_their_client() {
 #[tokio::test]
 async fn small_writes_have_six_mebibytes_in_flight_and_two_more_unscheduled() {
     let scheduler = scheduler(2);
-    let slots = ["a", "b", "c"].map(|name| take_all(&scheduler, name, Work::Write { bytes: 0 }));
+    let slots = ["a", "b", "c"]
+        .map(|name| take_all(&scheduler, name, Work::Write { bytes: 0, cost: WriteCost::NONE }));
     let in_flight = slots.each_ref().map(|slots| slots.len() * limits::WRITE_OVERHEAD_BYTES);
     assert_eq!(in_flight, [(2 + 4) << 20, 2 << 20, 0]);
 }
@@ -248,7 +249,10 @@ async fn burst(writes: usize, bytes: usize, round_trip_ms: u64, rate: f64) -> (u
     let busy_until = std::cell::Cell::new(Instant::now());
     let write = async |_| {
         drop(at_once(&scheduler, "other", Work::PointRead));
-        let slot = scheduler.admit(user("writer"), Work::Write { bytes }).await.ok()?;
+        let slot = scheduler
+            .admit(user("writer"), Work::Write { bytes, cost: WriteCost::NONE })
+            .await
+            .ok()?;
         let began = Instant::now();
         busy_until.set(busy_until.get().max(began) + Duration::from_secs_f64(bytes as f64 / rate));
         tokio::time::sleep_until(busy_until.get() + Duration::from_millis(round_trip_ms)).await;
@@ -278,4 +282,60 @@ fn small_budget_limits_large_reads_on_many_cores_and_leaves_room_beside_a_slow_c
     assert!(least.memory_share_bytes > limits::CONNECTION_RESPONSES_BYTES);
     let most = super::large_read_limits(64, limits::IN_FLIGHT_BYTES);
     assert_eq!(most.share, limits::LARGE_READS_SHARE);
+}
+
+#[tokio::test(start_paused = true)]
+async fn costly_writes_run_one_by_one_beside_small_ones_and_none_is_refused() {
+    let scheduler = scheduler(2);
+    let compare = Work::Write { bytes: 50, cost: WriteCost::Rows(6 << 20) };
+    drop(at_once(&scheduler, "light", SMALL_PUT));
+    let held = take_all(&scheduler, "heavy", compare);
+    assert_eq!(held.len(), 1);
+    let write = async |_| scheduler.admit(user("heavy"), compare).await.map(drop);
+    let mut waiting = pin!(join_all((0..1_000).map(write)));
+    assert!(tokio::time::timeout(TIMEOUT / 100, waiting.as_mut()).await.is_err());
+    assert!(at_once(&scheduler, "heavy", SMALL_PUT).is_some());
+    drop(held);
+    assert!(waiting.await.iter().all(Result::is_ok));
+}
+
+#[tokio::test(start_paused = true)]
+async fn fuel_of_modules_counts_for_as_long_as_a_client_uses_it() {
+    for cost in [WriteCost::Call, WriteCost::NONE] {
+        let (scheduler, work) = (scheduler(2), Work::Write { bytes: 100, cost });
+        let in_flight_after = |fuel| {
+            for _ in 0..100 {
+                scheduler.note_module_fuel(&at_once(&scheduler, "heavy", work).unwrap(), fuel);
+            }
+            ["heavy", "light"].map(|name| take_all(&scheduler, name, work).len())
+        };
+        let [many, _] = in_flight_after(1_000);
+        assert_eq!(in_flight_after(50_000_000), [1, many], "{cost:?}");
+        assert_eq!(in_flight_after(1_000), [many, many], "{cost:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn login_waits_for_few_of_a_flood_even_under_its_own_name() {
+    let (scheduler, began) = (scheduler(2), Instant::now());
+    let log_in = async |(name, host): (&str, u8)| {
+        let _slots = scheduler.admit_password(name, Some([10, 0, 0, host].into())).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        began.elapsed().as_secs()
+    };
+    let floods = (0..200).map(|host| ("red", host)).chain([("root", 1); 200]);
+    let ended = join_all(floods.chain([("blue", 1), ("root", 2)]).map(log_in)).await;
+    assert!(ended[400..].iter().all(|turn| *turn < 10), "{:?}", &ended[400..]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn throttled_writes_hold_a_bounded_part_of_the_memory() {
+    let scheduler = scheduler(2);
+    let mut slow = user("slow");
+    slow.rate_limit = Some(Arc::new(rate_limit::RateLimit::new(1)));
+    let write = async |_| scheduler.admit(slow.clone(), LARGE_PUT).await.map(drop);
+    let results = join_all((0..500).map(write)).await;
+    let queued = results.iter().filter(|it| **it != Err(Refused::QueueFull)).count();
+    assert_eq!(queued, 1 + (limits::IN_FLIGHT_BYTES >> 20) / 4);
+    assert!(!scheduler.has_throttled_writes());
 }

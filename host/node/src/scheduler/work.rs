@@ -16,9 +16,25 @@ pub enum Work {
     /// Proposes a request of this size.
     Write {
         bytes: usize,
+        cost: WriteCost,
     },
     ModuleQuery,
     /// One step of a search by the Browse service.
     ScanStep,
     Backup,
+    /// Asks every member for its status.
+    PeerQuery,
+}
+
+/// What applying a write takes besides its bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteCost {
+    /// The state machine's work on rows that exist, as the size of a put that takes as long.
+    Rows(usize),
+    /// It runs a module's procedure.
+    Call,
+}
+
+impl WriteCost {
+    pub const NONE: Self = Self::Rows(0);
 }

@@ -244,6 +244,21 @@ impl WatchStream<'_> {
         state.deactivate_if_empty(self.hub);
     }
 
+    /// Removes a compacted watcher that counts against a limit. Few clients cancel such a watcher.
+    pub fn release_compacted(&self, id: i64) {
+        let mut guard = self.hub.lock();
+        let state = &mut *guard;
+        if let Some(stream) = state.streams.get_mut(&self.number)
+            && let Some(&key) = stream.watchers.get(&id)
+            && let Some(Watcher { sync_state: SyncState::Compacted, guard: Some(_), .. }) =
+                state.watchers.get(&key)
+        {
+            stream.watchers.remove(&id);
+            state.remove(key);
+            state.deactivate_if_empty(self.hub);
+        }
+    }
+
     /// Requests a progress notification, which is sent once the store's current revision is
     /// delivered. As in etcd, none is sent if a watcher lags.
     pub fn request_progress(&self) {
@@ -364,14 +379,23 @@ impl State {
         stream.reached = stream.reached.max(revision);
         stream.key_bytes += watcher.key_bytes();
         self.key_bytes += watcher.key_bytes();
+        let is_hidden = (1..request.first_revision).contains(&watcher.start_revision);
+        if is_hidden {
+            let compact_revision = request.first_revision;
+            stream.outbox.push(WatchMessage::Compacted { id: watcher.id, compact_revision });
+        }
         let is_past = watcher.start_revision != 0 && watcher.start_revision <= revision;
         watcher.next = watcher.start_revision.max(if is_past { 0 } else { revision + 1 });
+        watcher.next = watcher.next.max(request.first_revision.saturating_add(1));
+        let is_past = is_past && watcher.next <= revision;
         watcher.needs_compaction_check = is_past;
         self.synced.insert(&watcher.key, watcher.end.as_ref(), key);
         self.prefix_filter.add(watcher.prefix());
         self.watchers.insert(key, watcher);
         metrics().watches.watchers.inc();
-        if is_past {
+        if is_hidden {
+            self.set_sync_state(key, SyncState::Compacted);
+        } else if is_past {
             self.set_sync_state(key, SyncState::Lagging);
         }
         Ok(())

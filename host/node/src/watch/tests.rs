@@ -236,6 +236,7 @@ fn random_request(random: &mut StdRng, revision: i64) -> WatchRequest {
         fragment: false,
         progress_notify: random.random(),
         guard: None,
+        first_revision: 0,
     }
 }
 

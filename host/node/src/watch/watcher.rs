@@ -22,6 +22,8 @@ pub struct WatchRequest {
     pub range_end: Bytes,
     /// 0 means after the current revision.
     pub start_revision: i64,
+    /// For this client, earlier revisions count as compacted, and this one has no events.
+    pub first_revision: i64,
     pub prev_kv: bool,
     pub no_put: bool,
     pub no_delete: bool,
@@ -72,7 +74,7 @@ pub struct Watcher {
     pub quiet: bool,
     no_put: bool,
     no_delete: bool,
-    _guard: Option<Arc<dyn Debug + Send + Sync>>,
+    pub guard: Option<Arc<dyn Debug + Send + Sync>>,
 }
 
 impl Watcher {
@@ -101,7 +103,7 @@ impl Watcher {
             quiet: true,
             no_put: request.no_put,
             no_delete: request.no_delete,
-            _guard: request.guard.clone(),
+            guard: request.guard.clone(),
         })
     }
 

@@ -62,6 +62,7 @@ pub fn accept(
         task_pending: unchecked.task_pending,
         digest: 0,
         view: None,
+        module_fuel: 0,
         fault: None,
     };
     Ok(finish(outcome, overlay, environment))
@@ -121,6 +122,7 @@ pub(crate) fn failed(
         task_pending: false,
         digest: 0,
         view: None,
+        module_fuel: 0,
         fault: Some(fault.clone()),
     };
     finish(outcome, overlay, environment)
@@ -151,6 +153,7 @@ impl Outcome {
             task_pending: false,
             digest: 0,
             view: None,
+            module_fuel: 0,
             fault: None,
         };
         finish(outcome, overlay, environment)

@@ -11,11 +11,12 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use h2::RecvStream;
-use instar_api::parsers::{self, Code, Encoding, LargeMessages, Requests, SendBacklog, Status};
+use instar_api::parsers::{
+    self, ClientId, Code, Encoding, LargeMessages, MessageBudget, Requests, SendBacklog, Status,
+};
 use instar_config::limits::{CALL_WINDOW_BYTES, CONNECTION_WINDOW_BYTES, RECEIVE_STALL};
 use instar_metrics::Calls;
 use tokio::io::DuplexStream;
-use tokio::sync::Semaphore;
 
 use super::Target;
 use crate::input::{join, parts, take};
@@ -119,11 +120,12 @@ async fn serve(socket: DuplexStream, settings: Settings) -> Received {
     let (request, _response) = connection.accept().await.expect("a call").expect("a valid call");
     tokio::spawn(async move { connection.accept().await.is_some() });
 
-    let (budget, backlog) = (Semaphore::new(BUDGET_KIB), SendBacklog::default());
-    let large_messages = LargeMessages { budget: &budget, backlog: &backlog };
+    let (budget, backlog) = (MessageBudget::new(BUDGET_KIB << 10), SendBacklog::default());
+    let large_messages =
+        LargeMessages { budget: &budget, backlog: &backlog, client: &|| ClientId::Member };
     let mut messages = Vec::new();
     let ended = receive(request.into_body(), settings, large_messages, &mut messages).await;
-    assert_eq!(budget.available_permits(), BUDGET_KIB);
+    assert_eq!(budget.free_bytes(), BUDGET_KIB << 10);
     (messages, ended.err().map(|status| status.code))
 }
 

@@ -171,5 +171,6 @@ async fn relay<C: MemberBackend>(
     tokio::select! {
         () = responding => {}
         () = reading => {}
+        () = client.connection.closed() => {}
     }
 }

@@ -35,9 +35,10 @@ impl ProcedureBackend for NodeBackend {
         &self,
         call: CallModuleRequest,
         identity: Option<kv::Identity>,
+        slot: Slot,
     ) -> Result<CallModuleResponse, RequestError> {
         self.check_service()?;
-        procedure::call(&self.shared, &self.handle, call, identity).await
+        procedure::call(&self.shared, &self.handle, slot, call, identity).await
     }
 
     async fn query_module(

@@ -25,6 +25,12 @@ impl IdentityBackend for NodeBackend {
         Ok(reply.map_err(|error| self.shared.query_error(error))?.body)
     }
 
+    fn query_optional(&self, request: &[u8]) -> Result<Bytes, RequestError> {
+        let view = self.shared.views.latest();
+        let reply = self.with_reader(|reader| reader.query_optional(&view, request));
+        Ok(reply.map_err(|error| self.shared.query_error(error))?.body)
+    }
+
     fn token_key(&self) -> Result<Option<TokenKey>, RequestError> {
         let view = self.shared.views.latest();
         instar_apply::token_key(&*view).map_err(|error| self.shared.storage_error(&error))

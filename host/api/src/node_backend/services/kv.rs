@@ -20,6 +20,7 @@ use crate::backend::{
     ReadResponse, RequestError, WriteResponse,
 };
 use crate::node_backend::paced_view;
+use crate::node_backend::proposed::Proposed;
 use crate::node_backend::worker::NodeBackend;
 
 const FREED_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -37,21 +38,20 @@ impl KvBackend for NodeBackend {
     ) -> Result<WriteResponse, RequestError> {
         self.check_service()?;
         let guard = FailedProposalGuard;
-        let outcome = match slot.as_ref().and_then(Slot::queue_time) {
+        let proposed = Proposed { handle: &self.handle, slot };
+        let mut outcome = match proposed.slot.as_ref().and_then(Slot::queue_time) {
             None => self.handle.propose(request).await?,
             // Boxed, like the reads below, because it is rare and would enlarge every put's future.
             Some(waited) => Box::pin(self.handle.propose_after(request, waited)).await?,
         };
         std::mem::forget(guard);
         let revision = outcome.revision;
-        let body = outcome.response.map_err(RequestError::Rejected)?;
-        let deferred = outcome.view.map(|view| {
-            (view, slot.as_ref().map_or_else(Client::member, |slot| slot.client().clone()))
+        let deferred = outcome.view.take().map(|view| {
+            (view, proposed.slot.as_ref().map_or_else(Client::member, |slot| slot.client().clone()))
         });
         // Its reads may wait for their connection, and other writes must not wait with them.
-        if let Some(slot) = slot {
-            slot.applied(body.len());
-        }
+        proposed.applied(&self.shared.scheduler, &outcome);
+        let body = outcome.response.map_err(RequestError::Rejected)?;
         let Some((view, client)) = deferred else { return Ok(WriteResponse { revision, body }) };
         match Box::pin(self.complete_response(body, view, client)).await {
             Ok(body) => Ok(WriteResponse { revision, body }),

@@ -54,8 +54,7 @@ pub(crate) async fn level<C: BrowseBackend>(
         revision: request.revision,
         serializable: request.serializable,
     };
-    let (target, slot) =
-        target(service, caller.without_connection(), read, Work::LargeRead).await?;
+    let (target, slot) = target(service, caller.without_backlog(), read, Work::LargeRead).await?;
     let response = service.backend.query_many(Priority::Normal, slot, move |query| {
         level::list(query, target, &request, Instant::now() + limits::BROWSE_SAMPLE_TIME)
     });

@@ -44,6 +44,7 @@ impl Side {
             digest: self.digest,
             fault: None,
             view: None,
+            module_fuel: 0,
         };
         (0..ENTRIES).map(outcome).collect()
     }

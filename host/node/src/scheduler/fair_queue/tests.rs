@@ -123,12 +123,12 @@ fn full_queue_refuses_the_newest_request_of_the_heaviest_client() {
     (0..4).for_each(|request| _ = queue.push(&client(0), 2, request));
     queue.push(&client(1), 1, 10);
     queue.push(&client(1), 1, 11);
-    assert_eq!(queue.refuse_next(), None);
+    assert_eq!(queue.refuse_next(0), None);
     queue.push(&client(1), 1, 12);
-    assert_eq!(queue.refuse_next(), Some(Request { size: 2, item: 3 }));
-    assert_eq!(queue.refuse_next(), None);
+    assert_eq!(queue.refuse_next(0), Some(Request { size: 2, item: 3 }));
+    assert_eq!(queue.refuse_next(0), None);
     queue.push(&client(0), 2, 4);
-    assert_eq!(queue.refuse_next(), Some(Request { size: 2, item: 4 }));
+    assert_eq!(queue.refuse_next(0), Some(Request { size: 2, item: 4 }));
 }
 
 #[test]
@@ -214,7 +214,7 @@ impl Model {
         }
         assert!(!self.waiting.iter().any(|it| self.may_start(it.1, &queue.limits)));
         let total = |model: &Model| (0..CLIENTS).map(|it| model.backlog(it)).sum::<usize>();
-        while let Some(Request { size, item }) = queue.refuse_next() {
+        while let Some(Request { size, item }) = queue.refuse_next(0) {
             assert!(total(self) > queue.limits.waiting);
             assert!((0..CLIENTS).all(|other| self.backlog(other) <= self.backlog(item)));
             let newest = self.waiting.iter().rposition(|it| it.1 == item).expect("it waits");

@@ -26,7 +26,7 @@ use crate::options::Config;
 use crate::{figure, message};
 
 const TENANTS: usize = 100;
-const QUICK_TENANTS: usize = 12;
+const QUICK_TENANTS: usize = ACCIDENTS.len() + 4;
 const API_SERVERS: usize = 2;
 /// Small, so that one tenant's history reaches it in seconds.
 const QUOTA_BYTES: u64 = 256 << 20;

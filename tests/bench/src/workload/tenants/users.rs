@@ -81,6 +81,23 @@ impl Users {
         Ok(user)
     }
 
+    /// Gives a tenant a second user, and returns its login.
+    pub async fn add_with_password(&self, of: &User) -> Result<pb::AuthenticateRequest> {
+        let (name, password) = (format!("{}-login", of.name), "word".to_owned());
+        let add = pb::AuthUserAddRequest {
+            name: name.clone(),
+            password: password.clone(),
+            ..Default::default()
+        };
+        self.auth("UserAdd", &add).await?;
+        self.auth(
+            "UserGrantRole",
+            &pb::AuthUserGrantRoleRequest { user: name.clone(), role: of.name.clone() },
+        )
+        .await?;
+        Ok(pb::AuthenticateRequest { name, password })
+    }
+
     /// Removes a tenant's keys, on etcd with one request.
     pub async fn remove(&self, user: &User) -> Result<()> {
         let Some(instarctl) = &self.instarctl else {

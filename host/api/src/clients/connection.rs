@@ -1,0 +1,204 @@
+//! One client's socket, with the users that it has served on any route: gRPC, the gateway, a WebSocket or the
+//! console.
+//!
+//! Invariants:
+//! - It counts, with all its calls, for the first tenant that it has served.
+//! - Once it is revoked, it stays so, and closes within `limits::CLOSE_GRACE`.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use instar_node::scheduler::{Permit, Tenant, UserKind};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use crate::backend::RequestError;
+use crate::limits;
+
+/// The address of a client. `None` for a Unix socket.
+pub(crate) type Address = Option<SocketAddr>;
+
+pub(crate) struct ClientConnection {
+    pub(crate) address: Address,
+    /// Ascends in the order of arrival.
+    pub(super) number: u64,
+    pub(super) opened: Instant,
+    state: Mutex<State>,
+    phase: watch::Sender<Phase>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Phase {
+    Open,
+    /// Calls in flight may still end.
+    Closing,
+    Closed,
+}
+
+#[derive(Default)]
+struct State {
+    /// Each with the auth revision at which it was looked up.
+    users: BTreeMap<Arc<str>, (u64, UserKind)>,
+    calls: usize,
+    charged: Option<Charged>,
+    is_revoked: bool,
+    /// Whether it has created a watcher for no tenant, and for no user.
+    has_uncounted_watcher: bool,
+    has_anonymous_watcher: bool,
+}
+
+struct Charged {
+    tenant: Arc<Tenant>,
+    _connection: [Permit; 2],
+    calls: Permit,
+    wide: Option<Permit>,
+}
+
+impl ClientConnection {
+    pub(super) fn new(address: Address, number: u64) -> Self {
+        let phase = watch::Sender::new(Phase::Open);
+        Self { address, number, opened: Instant::now(), state: Mutex::default(), phase }
+    }
+
+    /// Counts a call until [`Self::end_call`]. Returns false if its tenant has too many.
+    pub(crate) fn begin_call(&self) -> bool {
+        let mut state = self.state();
+        if let Some(charged) = &mut state.charged
+            && !charged.calls.increment()
+        {
+            charged.tenant.note_refusal("calls");
+            return false;
+        }
+        state.calls += 1;
+        true
+    }
+
+    pub(crate) fn end_call(&self) {
+        let mut state = self.state();
+        state.calls -= 1;
+        if let Some(charged) = &mut state.charged {
+            charged.calls.decrement();
+        }
+    }
+
+    pub(super) fn calls(&self) -> usize {
+        self.state().calls
+    }
+
+    /// Whether it may take one of the member's wide receive windows.
+    pub(crate) fn may_widen(&self, has_tenants: bool) -> bool {
+        let mut state = self.state();
+        let is_known = state.users.values().any(|(_, kind)| !matches!(kind, UserKind::Unknown));
+        let Some(charged) = &mut state.charged else { return is_known || !has_tenants };
+        if charged.wide.is_none() {
+            charged.wide = charged.tenant.widen();
+        }
+        charged.wide.is_some()
+    }
+
+    pub(crate) fn note_uncounted_watcher(&self, user: &UserKind) {
+        let mut state = self.state();
+        state.has_uncounted_watcher = true;
+        state.has_anonymous_watcher |= matches!(user, UserKind::Unknown);
+    }
+
+    /// A watcher from before authentication would see the keys of every tenant.
+    pub(super) fn end_anonymous_watchers(&self) {
+        if self.state().has_anonymous_watcher {
+            self.advance(Phase::Closing);
+        }
+    }
+
+    /// Returns when it must accept no further call.
+    pub(crate) async fn closing(&self) {
+        self.reached(Phase::Closing).await;
+    }
+
+    /// Returns when its socket must be dropped, whatever is in flight.
+    pub(crate) async fn closed(&self) {
+        self.closing().await;
+        // Either outcome ends the grace period.
+        let _ = timeout(limits::CLOSE_GRACE, self.reached(Phase::Closed)).await;
+    }
+
+    async fn reached(&self, phase: Phase) {
+        // Cannot fail, because `self` has the sender.
+        let _ = self.phase.subscribe().wait_for(|it| *it >= phase).await;
+    }
+
+    pub(super) fn advance(&self, phase: Phase) {
+        self.phase.send_modify(|it| *it = phase.max(*it));
+    }
+
+    pub(crate) fn has_users(&self) -> bool {
+        !self.state().users.is_empty()
+    }
+
+    /// Whether a user has lost the rights with which it may have opened streams.
+    pub(super) fn is_revoked(&self) -> bool {
+        self.state().is_revoked
+    }
+
+    /// `None` if the user was not looked up since that auth revision.
+    pub(super) fn kind_of(&self, user: &str, auth_revision: u64) -> Option<UserKind> {
+        match self.state().users.get(user) {
+            Some((at, kind)) if *at >= auth_revision => Some(kind.clone()),
+            _ => None,
+        }
+    }
+
+    pub(super) fn users_before(&self, auth_revision: u64) -> Vec<Arc<str>> {
+        let state = self.state();
+        let outdated = state.users.iter().filter(|(_, (at, _))| *at < auth_revision);
+        outdated.map(|(user, _)| user.clone()).collect()
+    }
+
+    /// Records what a user has turned out to be.
+    ///
+    /// # Errors
+    /// Its tenant has no room for the connection, which then closes.
+    pub(super) fn set_user(
+        &self,
+        user: &Arc<str>,
+        auth_revision: u64,
+        kind: &UserKind,
+        has_tenants: bool,
+    ) -> Result<(), RequestError> {
+        let mut state = self.state();
+        state.is_revoked |= match (state.users.get(user), kind) {
+            (Some((at, _)), _) if *at >= auth_revision => return Ok(()),
+            (Some((_, UserKind::OfTenant(old))), UserKind::OfTenant(new)) => !Arc::ptr_eq(old, new),
+            (Some((_, UserKind::OfTenant(_))), _) => true,
+            (Some((_, UserKind::Ordinary)), UserKind::Unknown) => has_tenants,
+            (Some(_), UserKind::OfTenant(_)) => state.has_uncounted_watcher,
+            _ => false,
+        };
+        let mut result = Ok(());
+        if let (Some(tenant), None) = (kind.tenant(), &state.charged) {
+            state.charged = Charged::new(tenant, state.calls);
+            if state.charged.is_none() {
+                state.is_revoked = true;
+                result = Err(RequestError::TooManyRequests);
+            }
+        }
+        if state.is_revoked {
+            self.advance(Phase::Closing);
+        }
+        if result.is_ok() {
+            state.users.insert(user.clone(), (auth_revision, kind.clone()));
+        }
+        result
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Charged {
+    fn new(tenant: &Arc<Tenant>, calls: usize) -> Option<Self> {
+        let (_connection, calls) = (tenant.connect()?, tenant.begin_calls(calls)?);
+        Some(Self { tenant: tenant.clone(), _connection, calls, wide: None })
+    }
+}

@@ -1,0 +1,116 @@
+//! The memory for request messages that exceed a call's window.
+//!
+//! Invariant: while the shared budget is used up, each client still gets one message at a time from a
+//! reserve. A client whose messages are slow to arrive, or wait for a lock, thus blocks nobody else.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use instar_node::scheduler::ClientId;
+use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::time::timeout;
+
+use super::status::{Code, Status};
+use crate::limits;
+
+/// Its semaphores count KiB.
+pub struct MessageBudget {
+    shared: Semaphore,
+    reserve: Semaphore,
+    reserve_kib: u32,
+    /// One permit for each client that uses the reserve.
+    turns: Mutex<BTreeMap<ClientId, Arc<Semaphore>>>,
+}
+
+/// The memory of one message, until it is dropped.
+pub(crate) struct Reserved<'a> {
+    kib: SemaphorePermit<'a>,
+    _turn: Option<OwnedSemaphorePermit>,
+}
+
+impl MessageBudget {
+    pub fn new(bytes: usize) -> Self {
+        let reserve_kib = kib(bytes / limits::MESSAGE_RESERVE_DIVISOR);
+        let [shared, reserve] = [kib(bytes), reserve_kib].map(|it| Semaphore::new(it as usize));
+        Self { shared, reserve, reserve_kib, turns: Mutex::default() }
+    }
+
+    /// Without the reserve.
+    pub fn free_bytes(&self) -> usize {
+        self.shared.available_permits() << 10
+    }
+
+    /// `client` is called only if the message has to wait.
+    pub(crate) async fn take(
+        &self,
+        bytes: usize,
+        client: impl FnOnce() -> ClientId,
+    ) -> Result<Reserved<'_>, Status> {
+        let wanted = kib(bytes);
+        let either = async {
+            tokio::select! {
+                biased;
+                kib = self.shared.acquire_many(wanted) => Ok(Reserved { kib: kib?, _turn: None }),
+                reserved = self.take_reserve(wanted, client) => reserved,
+            }
+        };
+        // Boxed, to keep the future small for small messages.
+        match Box::pin(timeout(limits::RECEIVE_STALL, either)).await {
+            Ok(Ok(reserved)) => Ok(reserved),
+            Ok(Err(_)) | Err(_) => Err(Status::new(
+                Code::ResourceExhausted,
+                "instar: too many large requests at once, try again later",
+            )),
+        }
+    }
+
+    async fn take_reserve(
+        &self,
+        kib: u32,
+        client: impl FnOnce() -> ClientId,
+    ) -> Result<Reserved<'_>, AcquireError> {
+        let _turn = Some(self.turn_of(client()).acquire_owned().await?);
+        Ok(Reserved { kib: self.reserve.acquire_many(kib.min(self.reserve_kib)).await?, _turn })
+    }
+
+    fn turn_of(&self, client: ClientId) -> Arc<Semaphore> {
+        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+        turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+        turns.entry(client).or_insert_with(|| Arc::new(Semaphore::new(1))).clone()
+    }
+}
+
+impl Reserved<'_> {
+    /// Keeps only what a message of this size needs.
+    pub(crate) fn shrunk_to(mut self, bytes: usize) -> Option<Self> {
+        if bytes <= limits::CALL_WINDOW_BYTES as usize {
+            return None;
+        }
+        drop(self.kib.split(self.kib.num_permits().saturating_sub(kib(bytes) as usize)));
+        Some(self)
+    }
+}
+
+fn kib(bytes: usize) -> u32 {
+    u32::try_from(bytes.div_ceil(1024)).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn client_that_holds_the_budget_blocks_no_other() {
+        let budget = MessageBudget::new(16 << 20);
+        let all = |name: &'static str| {
+            let take = || budget.take(1 << 20, || ClientId::User(name.into())).now_or_never();
+            Vec::from_iter(std::iter::from_fn(take).flatten())
+        };
+        let mut held = all("heavy");
+        assert_eq!((held.len(), all("light").len()), (17, 1));
+        let _half = held.swap_remove(0).shrunk_to(512 << 10);
+        assert_eq!(budget.free_bytes(), 512 << 10);
+    }
+}

@@ -1,0 +1,87 @@
+//! Counts what is in use, against a limit that may change.
+//!
+//! Threads do not lock each other out, so each may exceed a limit by one amount.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::limits;
+
+#[derive(Debug, Default)]
+pub(super) struct Allowance {
+    used: AtomicUsize,
+    limit: AtomicUsize,
+}
+
+/// Counts an amount until it is dropped.
+#[derive(Debug)]
+pub struct Permit {
+    of: Arc<Allowance>,
+    amount: usize,
+}
+
+impl Allowance {
+    pub(super) fn new(limit: usize) -> Arc<Self> {
+        Arc::new(Self { used: AtomicUsize::new(0), limit: AtomicUsize::new(limit) })
+    }
+
+    pub(super) fn set_limit(&self, limit: u64) {
+        self.limit.store(limit.try_into().unwrap_or(usize::MAX), Relaxed);
+    }
+
+    pub(super) fn limit(&self) -> usize {
+        self.limit.load(Relaxed)
+    }
+
+    pub(super) fn used(&self) -> usize {
+        self.used.load(Relaxed)
+    }
+
+    /// `None` if the limit is reached.
+    pub(super) fn take(self: &Arc<Self>, amount: usize) -> Option<Permit> {
+        let before = self.used.fetch_add(amount, Relaxed);
+        let permit = Permit { of: self.clone(), amount };
+        if before < self.limit() { Some(permit) } else { None }
+    }
+
+    /// What this part of `all` may use, so that something remains for others.
+    pub(super) fn share_of(&self, all: &Self) -> usize {
+        limits::fair_share(all.limit(), all.used().saturating_sub(self.used()), 1)
+    }
+
+    /// Takes from both. `None` if a limit or the share is reached.
+    pub(super) fn take_from(
+        self: &Arc<Self>,
+        all: &Arc<Self>,
+        amount: usize,
+    ) -> Option<[Permit; 2]> {
+        if self.used() >= self.share_of(all) {
+            return None;
+        }
+        Some([self.take(amount)?, all.take(amount)?])
+    }
+}
+
+impl Permit {
+    /// Counts one more, unless the limit is reached.
+    pub fn increment(&mut self) -> bool {
+        let has_room = self.of.used() < self.of.limit();
+        if has_room {
+            self.of.used.fetch_add(1, Relaxed);
+            self.amount += 1;
+        }
+        has_room
+    }
+
+    pub fn decrement(&mut self) {
+        self.amount -= 1;
+        self.of.used.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.of.used.fetch_sub(self.amount, Relaxed);
+    }
+}

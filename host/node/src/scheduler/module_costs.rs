@@ -1,0 +1,73 @@
+//! Predicts the work that modules will do for a client's write, from the fuel of its recent ones. Its calls
+//! have one average, and its other writes, for which only hooks run, another.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use super::client::{Client, ClientId};
+use super::work::WriteCost;
+use crate::limits;
+
+/// The fuel that takes about as long as one byte of a write.
+const FUEL_PER_BYTE: u64 = 16;
+/// Less work than this is not worth a lock.
+const LEAST_BYTES: usize = 4 << 10;
+/// Limits how long one write affects the next ones.
+const MOST_BYTES: u64 = 4 << 20;
+/// The last write's part of an average, as a divisor.
+const AVERAGED_WRITES: usize = 8;
+
+#[derive(Default)]
+pub(super) struct ModuleCosts {
+    /// By whether the writes are calls.
+    averages: Mutex<BTreeMap<(bool, ClientId), usize>>,
+    has_costly_hooks: AtomicBool,
+}
+
+impl ModuleCosts {
+    pub(super) fn expected(&self, client: &Client, cost: WriteCost) -> usize {
+        let is_call = cost == WriteCost::Call;
+        if !is_call && !self.has_costly_hooks.load(Ordering::Relaxed) {
+            return 0;
+        }
+        match self.averages().get(&(is_call, client.id.clone())) {
+            Some(&bytes) if bytes >= LEAST_BYTES => bytes,
+            None if is_call && client.tenant.is_some() => limits::TENANT_FIRST_CALL_BYTES,
+            _ => 0,
+        }
+    }
+
+    pub(super) fn observe(&self, client: &Client, cost: WriteCost, fuel: u64) {
+        let bytes = (fuel / FUEL_PER_BYTE).min(MOST_BYTES) as usize;
+        let is_call = match cost {
+            WriteCost::Call => true,
+            // The reactions to a large delete say nothing about the next put, but a tenant pays for them.
+            WriteCost::Rows(rows)
+                if rows > limits::SMALL_WRITE_BYTES && client.tenant.is_none() =>
+            {
+                return;
+            }
+            _ if bytes < LEAST_BYTES && !self.has_costly_hooks.load(Ordering::Relaxed) => return,
+            WriteCost::Rows(_) => false,
+        };
+        let mut averages = self.averages();
+        if averages.len() >= limits::KNOWN_USERS {
+            averages.clear();
+        }
+        let key = (is_call, client.id.clone());
+        let before = averages.get(&key).copied().unwrap_or(if is_call { bytes } else { 0 });
+        let average = (before * (AVERAGED_WRITES - 1) + bytes) / AVERAGED_WRITES;
+        if is_call || average.max(bytes) >= LEAST_BYTES {
+            averages.insert(key, average);
+        } else {
+            averages.remove(&key);
+        }
+        let has_hooks = averages.first_key_value().is_some_and(|((is_call, _), _)| !is_call);
+        self.has_costly_hooks.store(has_hooks, Ordering::Relaxed);
+    }
+
+    fn averages(&self) -> MutexGuard<'_, BTreeMap<(bool, ClientId), usize>> {
+        self.averages.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
