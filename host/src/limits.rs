@@ -51,3 +51,8 @@ pub const ETCD_MEMBER_LIST_BYTES: usize = 1 << 20;
 pub const FORWARD_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// The time for such a check, or for a round trip to that member.
 pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a rehearsal waits for etcd to write an entry that it has committed.
+pub const REHEARSAL_WAL_WAIT: Duration = Duration::from_secs(10);
+/// The requests without a revision that a rehearsal keeps, to name one that should have made a revision.
+pub const REHEARSAL_KEPT_REQUESTS: usize = 256;

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use host::server;
+use host::takeover::rehearsal;
 use include_dir::{Dir, include_dir};
 use instar_api::{Build, ConsoleFile};
 use instar_config::{Config, Invocation, LogConfig, LogFormat, LogLevel, LogOutput, logging};
@@ -30,6 +31,7 @@ fn main() -> ExitCode {
         Ok(Invocation::TestModule(component)) => return test_module(&component),
         Ok(Invocation::TestMachine(component)) => return test_machine(&component),
         Ok(Invocation::ReplayArchive) => return replay_archive(),
+        Ok(Invocation::Rehearse) => return rehearse(),
         Ok(Invocation::Precompile) => return precompile(),
         Ok(Invocation::CheckHost) => return check_host(),
         Ok(Invocation::Version) => return print(&instar_config::version_text(COMMIT)),
@@ -79,17 +81,31 @@ fn test_module(component: &Path) -> ExitCode {
     }
 }
 
-/// The exit code reports whether the checks ran, not whether they passed. Warnings are logged,
-/// because a state machine's panic message reaches only the log.
+/// A state machine's panic message reaches only the log.
 fn test_machine(component: &Path) -> ExitCode {
-    let (level, format) = (LogLevel::Warn, LogFormat::Console);
-    let config = LogConfig { level, format, outputs: vec![LogOutput::Stderr], rotation: None };
+    with_warnings(LogFormat::Console, || {
+        machine_test::test_machine(component, io::stdin().lock(), io::stdout().lock())
+    })
+}
+
+/// `instarctl` reports the warnings as those of a start.
+fn rehearse() -> ExitCode {
+    with_warnings(LogFormat::Json, || rehearsal::run(io::stdin().lock(), io::stdout().lock()))
+}
+
+/// Runs checks, and logs their warnings. The exit code reports whether they ran, not whether they passed.
+fn with_warnings<E: std::error::Error>(
+    format: LogFormat,
+    checks: impl FnOnce() -> Result<(), E>,
+) -> ExitCode {
+    let outputs = vec![LogOutput::Stderr];
+    let config = LogConfig { level: LogLevel::Warn, format, outputs, rotation: None };
     let Ok(log) = logging::set_up(&config).inspect_err(|error| print_error(error)) else {
         return ExitCode::FAILURE;
     };
-    let tested = machine_test::test_machine(component, io::stdin().lock(), io::stdout().lock());
+    let checked = checks();
     log.flush();
-    match tested.inspect_err(|error| print_error(error)) {
+    match checked.inspect_err(|error| print_error(error)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) => ExitCode::FAILURE,
     }

@@ -15,6 +15,7 @@ pub mod machine;
 pub mod migrate;
 pub mod module;
 pub mod offline;
+pub mod rehearse;
 pub mod shell;
 pub mod snapshot;
 pub mod support;

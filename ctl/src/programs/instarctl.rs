@@ -1,14 +1,14 @@
 //! instarctl's commands: those of etcdctl and etcdutl, plus Instar's own.
 
 use super::machine::MACHINE;
-use super::module::MODULE;
+use super::module::{MODULE, SERVER};
 use super::recovery::{ARCHIVE, HISTORY, UNDO};
 use super::tenant::TENANT;
 use super::{etcdctl, etcdutl};
 use crate::command_line::{Command, Kind, flag};
 use crate::commands::cluster::upgrade;
 use crate::commands::kv::definitions::{DEL, DEL_FLAGS};
-use crate::commands::{console, doctor, migrate, top};
+use crate::commands::{console, doctor, migrate, rehearse, top};
 
 pub static ROOT: Command =
     Command::new("instarctl", "", "Command-line client for Instar and etcd clusters.")
@@ -31,7 +31,7 @@ const HASHKV: Command = etcdutl::HASHKV.group(etcdctl::MAINTENANCE);
 const MIGRATE: Command = Command::new(
     "migrate",
     "<endpoints of the new cluster>",
-    "Migrates a live etcd cluster to Instar, and verifies the copy with HashKV",
+    "Keeps a verified copy of a live cluster, from etcd to Instar or back",
 )
 .group(etcdctl::MAINTENANCE)
 .flags(&[
@@ -45,6 +45,7 @@ const MIGRATE: Command = Command::new(
     etcdutl::INITIAL_CLUSTER,
     etcdutl::INITIAL_CLUSTER_TOKEN,
     etcdutl::DROP_AUTH,
+    flag("verify-every", Kind::Duration, "10m", "how often to compare the clusters by HashKV"),
     flag("wait", Kind::Duration, "5m", "how long to wait for the new cluster to start"),
     flag(
         "until-level",
@@ -54,6 +55,26 @@ const MIGRATE: Command = Command::new(
     ),
 ])
 .run(|invocation| Box::pin(migrate::run(invocation)));
+
+const REHEARSE: Command = Command::new(
+    "rehearse",
+    "[options] <file> | -- <etcd's flags>",
+    "Tries a take-over beside a running etcd member, and changes nothing",
+)
+.group(etcdctl::MAINTENANCE)
+.examples(&[
+    ("instarctl rehearse /etc/kubernetes/manifests/etcd.yaml", "with kubeadm's manifest"),
+    ("instarctl rehearse --for 10m /etc/etcd/etcd.conf.yml", "with etcd's configuration file"),
+    ("instarctl rehearse -- --name=one --data-dir=/var/lib/etcd", "with etcd's flags"),
+])
+.flags(&[
+    flag("data-dir", Kind::Text, "", "etcd's data directory, if its flags name another path"),
+    flag("for", Kind::Duration, "1m", "how long to replay etcd's writes"),
+    flag("scratch-dir", Kind::Text, "/var/tmp", "where to keep a temporary copy of the data"),
+    flag("machine", Kind::Text, "", "file of a state machine to try in place of the built-in one"),
+    SERVER,
+])
+.run(|invocation| Box::pin(rehearse::run(invocation)));
 
 const DOCTOR: Command =
     Command::new("doctor", "", "Checks this host and the cluster, and suggests fixes")
@@ -120,9 +141,9 @@ const UPGRADE: Command =
             .run(|invocation| Box::pin(upgrade::finalise(invocation))),
         ]);
 
-static ALL: [Command; etcdctl::COMMANDS + 12] = {
+static ALL: [Command; etcdctl::COMMANDS + 13] = {
     let commands = etcdctl::commands(DEL.flags(DEL_FLAGS), DEFRAG);
-    let mut all = [HASHKV; etcdctl::COMMANDS + 12];
+    let mut all = [HASHKV; etcdctl::COMMANDS + 13];
     all[etcdctl::COMMANDS + 1] = MIGRATE;
     all[etcdctl::COMMANDS + 2] = DOCTOR;
     all[etcdctl::COMMANDS + 3] = MACHINE;
@@ -134,6 +155,7 @@ static ALL: [Command; etcdctl::COMMANDS + 12] = {
     all[etcdctl::COMMANDS + 9] = ARCHIVE;
     all[etcdctl::COMMANDS + 10] = CONSOLE;
     all[etcdctl::COMMANDS + 11] = TENANT;
+    all[etcdctl::COMMANDS + 12] = REHEARSE;
     let mut at = 0;
     while at < commands.len() {
         all[at] = commands[at];

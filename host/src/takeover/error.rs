@@ -9,6 +9,9 @@ use instar_raft::RepairError;
 
 use crate::startup::StartupError;
 
+const FOR_A_COPY: &str = "to try Instar, run `instarctl rehearse` beside etcd; to serve a copy as a \
+    separate cluster, add --force-new-cluster";
+
 #[derive(Debug, thiserror::Error)]
 pub enum TakeoverError {
     #[error(transparent)]
@@ -22,6 +25,15 @@ pub enum TakeoverError {
          which has {free_mib} MiB; free some space, or start etcd again and compact its history"
     )]
     NoSpace { path: PathBuf, needed_mib: u64, free_mib: u64 },
+    #[error(
+        "cannot take over etcd's data: it is a copy, and its member still runs at {0}; {FOR_A_COPY}"
+    )]
+    OriginalRuns(String),
+    #[error(
+        "cannot take over etcd's data: its member has the peer URL {0}, which does not lead to this \
+         process; to replace that member, keep its host and flags; {FOR_A_COPY}"
+    )]
+    OtherAddress(String),
     #[error("cannot join the members that took over from etcd: {0}")]
     Unsupported(#[from] Unsupported),
     #[error("cannot join the members that took over from etcd: {0}")]

@@ -12,7 +12,7 @@ use instar_etcd::member::{EtcdMember, MemberError};
 use instar_raft::log::begin::begin_log;
 use instar_raft::{PeerConnector, RepairError, StartRepair};
 use instar_storage::takeover::TakeoverDir;
-use instar_storage::{DataDir, Identity, Log, files};
+use instar_storage::{DataDir, Log, files};
 use proto::instar::peer::takeover_status::Phase;
 use proto::instar::peer::{AcceptedState, MembersResponse, TakeoverRecord, TakeoverStatus};
 use tokio::sync::watch;
@@ -25,7 +25,7 @@ use super::replay::Replay;
 use super::survey::{Survey, client_urls};
 use crate::limits;
 use crate::startup::checks::check_name_among;
-use crate::startup::settings::{local_identity, minimum_lease_ttl_s, urls};
+use crate::startup::settings::{local_identity, urls};
 use crate::startup::systemd;
 use crate::takeover::agreement::{Exchange, RunningPeer, Step, TransferError, next_step};
 
@@ -85,13 +85,7 @@ impl<'a> Member<'a> {
         let peers = EtcdPeers { connector: connector.clone(), cluster_id };
         let survey = Arc::new(Survey { peers, exchange: exchange.clone() });
         tokio::spawn(survey.clone().follow(member_id, etcd.members.clone(), cluster));
-        let replay = Replay {
-            etcd: Arc::new(etcd),
-            identity: Identity { cluster_id, member_id, incarnation: rand::random() },
-            machine_cache_dir: config.machine_cache_dir.clone(),
-            caches: config.caches,
-            minimum_ttl_s: minimum_lease_ttl_s(config),
-        };
+        let replay = Replay::new(config, etcd);
         Ok(Self {
             config,
             directory,

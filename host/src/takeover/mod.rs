@@ -8,6 +8,8 @@
 //! fenced    etcd cannot run here; the members agree on one state (`agreement`)
 //! ```
 //!
+//! `rehearsal` makes the same checks and the same conversion beside a running etcd member.
+//!
 //! A member that finds a peer already running copies that peer's state, and is fenced afterwards.
 //!
 //! `instarctl` reads the same files, so their formats are below the server: etcd's in `instar-etcd`,
@@ -22,8 +24,10 @@ mod error;
 mod forward;
 mod member;
 mod notice;
+mod own_address;
 pub mod parsers;
 mod preflight;
+pub mod rehearsal;
 mod remaining;
 mod replay;
 mod survey;
@@ -75,6 +79,15 @@ fn run_with(
     let mut record = directory.record()?;
     if !record.is_chosen {
         let etcd = read(config, &directory, free_bytes)?;
+        // A member that is alone has nobody to forward to.
+        let is_alone = config.force_new_cluster
+            || etcd.peer_urls().is_empty() && config.initial_cluster.members.len() == 1;
+        if !is_alone
+            && !directory.is_fenced()
+            && check_own_address(config, &etcd, peers, connector, signals)?.is_break()
+        {
+            return Ok(ControlFlow::Break(()));
+        }
         let runtime = Runtime::new()?;
         let chosen: Result<_, TakeoverError> = runtime.block_on(async {
             let stop_signal = signals.listen()?;
@@ -100,6 +113,27 @@ fn run_with(
     directory.finish(&record)?;
     tracing::info!(backup = %backup.display(), took = ?started.elapsed(), "took over from etcd");
     Ok(ControlFlow::Continue(()))
+}
+
+fn check_own_address(
+    config: &Config,
+    etcd: &EtcdMember,
+    listeners: &Listeners,
+    connector: &Arc<PeerConnector>,
+    signals: &mut StopSignals,
+) -> Result<ControlFlow<()>, TakeoverError> {
+    let peers = EtcdPeers { connector: connector.clone(), cluster_id: etcd.cluster_id };
+    let runtime = Runtime::new()?;
+    let checked = runtime.block_on(async {
+        let stop_signal = signals.listen()?;
+        let check = own_address::check(config, etcd, listeners.try_clone()?, &peers);
+        tokio::select! {
+            checked = check => checked.map(ControlFlow::Continue),
+            () = stop_signal => Ok(ControlFlow::Break(())),
+        }
+    });
+    runtime.shutdown_background();
+    checked
 }
 
 /// Reads etcd's files. Until they are fenced, also makes the checks of `preflight`.
@@ -128,6 +162,6 @@ fn read(
     }
     // An earlier start may have been killed during its dry run.
     directory.abandon()?;
-    preflight::check(config, directory, &etcd, free_bytes)?;
+    preflight::check(config, &snap, &etcd, free_bytes)?;
     Ok(etcd)
 }

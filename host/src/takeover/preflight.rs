@@ -13,7 +13,6 @@ use instar_config::Config;
 use instar_etcd::member::EtcdMember;
 use instar_runtime::Runtime;
 use instar_storage::Identity;
-use instar_storage::takeover::TakeoverDir;
 
 use super::error::TakeoverError;
 use crate::limits;
@@ -24,9 +23,10 @@ use crate::startup::process::lock_memory;
 /// Returns the free space on a directory's disk.
 pub type FreeBytes<'a> = &'a dyn Fn(&Path) -> io::Result<u64>;
 
+/// `snap` is etcd's directory of that name. Changes no file.
 pub fn check(
     config: &Config,
-    directory: &TakeoverDir,
+    snap: &Path,
     etcd: &EtcdMember,
     free_bytes: FreeBytes,
 ) -> Result<(), TakeoverError> {
@@ -38,7 +38,7 @@ pub fn check(
         instar_api::check_tracing(tracing).map_err(ServeError::from)?;
     }
     check_memory(config)?;
-    check_rows_and_space(config, directory, etcd, free_bytes)
+    check_rows_and_space(config, snap, etcd, free_bytes)
 }
 
 /// A member that joins a running cluster makes no dry run, which would show this too.
@@ -54,7 +54,7 @@ fn check_memory(config: &Config) -> Result<(), TakeoverError> {
 
 fn check_rows_and_space(
     config: &Config,
-    directory: &TakeoverDir,
+    snap: &Path,
     etcd: &EtcdMember,
     free_bytes: FreeBytes,
 ) -> Result<(), TakeoverError> {
@@ -74,7 +74,7 @@ fn check_rows_and_space(
             free_mib: free >> 20,
         })
     };
-    let (reserve, (snap, _)) = (limits::TAKEOVER_DISK_RESERVE_BYTES, directory.etcd_directories());
-    require(&snap, &config.data_dir, row_bytes * limits::TAKEOVER_DISK_PERCENT / 100 + reserve)?;
+    let reserve = limits::TAKEOVER_DISK_RESERVE_BYTES;
+    require(snap, &config.data_dir, row_bytes * limits::TAKEOVER_DISK_PERCENT / 100 + reserve)?;
     config.wal_dir.as_deref().map_or(Ok(()), |wal| require(wal, wal, reserve))
 }

@@ -3,19 +3,19 @@
 //! The entries are applied by the built-in state machine, one at a time, so that each result can be
 //! checked. There are few: etcd commits its database every 100 ms.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use instar_apply::{RecoveredState, internal_request};
-use instar_config::{ARCHITECTURE, Caches, Environment};
+use instar_config::{ARCHITECTURE, Caches, Config, Environment};
 use instar_etcd::member::{EtcdMember, MemberError, Replayed, Write};
 use instar_node::open_state;
-use instar_runtime::{Entry, Machine};
+use instar_runtime::{Entry, Machine, Outcome};
 use instar_storage::host_table::{HOST_TABLE, SLOTS_ROW, TAKEN_OVER_ROW, with_host_tables};
 use instar_storage::takeover::Staged;
 use instar_storage::{
-    AppliedId, AppliedState, DataDir, DataDirError, Identity, LogBatch, State, View,
-    create_data_dir,
+    AppliedId, AppliedState, DataDir, DataDirError, Identity, LogBatch, State, create_data_dir,
 };
 use prost::Message;
 use proto::instar::kv::request::Kind;
@@ -23,6 +23,7 @@ use proto::instar::kv::{AuthUser, AuthUserQuery};
 use proto::instar::log as pb;
 
 use super::error::TakeoverError;
+use crate::startup::settings::minimum_lease_ttl_s;
 
 /// What a replay needs, so that it can run on another thread.
 #[derive(Clone)]
@@ -34,12 +35,64 @@ pub struct Replay {
     pub minimum_ttl_s: i64,
 }
 
+/// etcd's database as an open state.
+pub struct Converted {
+    pub state: State,
+    pub machine: Machine,
+    _data: DataDir,
+}
+
+impl Converted {
+    /// Applies and commits one command.
+    pub fn apply(&mut self, command: Bytes) -> Result<Outcome, TakeoverError> {
+        let Self { state, machine, .. } = self;
+        let before = state.view().applied_state().clone();
+        // Index 0 marks a lease as one of etcd's, like those in the database.
+        let entry = Entry { index: 0, time_ms: 0, command };
+        let mut applied =
+            machine.apply(state.overlay(), before.revision, &[entry]).map_err(failed)?;
+        let outcome = applied.outcomes.pop().ok_or_else(|| failed("an entry has no outcome"))?;
+        let (revision, digest) = (outcome.revision, before.digest ^ outcome.digest);
+        state.commit(applied.overlay.into_writes(), AppliedState { revision, digest, ..before })?;
+        state.flush_if_filling()?;
+        Ok(outcome)
+    }
+
+    pub fn revision(&self) -> u64 {
+        self.state.view().applied_state().revision
+    }
+
+    pub fn query<R: Message + Default>(&self, kind: Kind) -> Result<R, TakeoverError> {
+        let response = self.machine.reader().query(&self.state.view(), &internal_request(kind));
+        R::decode(response.map_err(failed)?.body).map_err(failed)
+    }
+}
+
 impl Replay {
-    /// Creates a durable staged directory with the state after the last entry.
-    pub fn run(&self, staged: &Staged, environment: Environment) -> Result<(), TakeoverError> {
-        self.convert_database(staged, environment)?;
-        let data = DataDir::open(staged.path(), self.identity)?;
-        let RecoveredState { mut state, running, stall, .. } = open_state::open(
+    pub fn new(config: &Config, etcd: EtcdMember) -> Self {
+        let EtcdMember { cluster_id, member_id, .. } = etcd;
+        Self {
+            etcd: Arc::new(etcd),
+            identity: Identity { cluster_id, member_id, incarnation: rand::random() },
+            machine_cache_dir: config.machine_cache_dir.clone(),
+            caches: config.caches,
+            minimum_ttl_s: minimum_lease_ttl_s(config),
+        }
+    }
+
+    /// Creates a data directory from the database alone, for the built-in state machine or for `machine`.
+    pub fn convert(
+        &self,
+        path: &Path,
+        environment: Environment,
+        machine: Option<&[u8]>,
+    ) -> Result<Converted, TakeoverError> {
+        self.convert_database(path, environment)?;
+        let data = DataDir::open(path, self.identity)?;
+        if let Some(component) = machine {
+            data.keep_first_machine(component)?;
+        }
+        let RecoveredState { state, running, stall, .. } = open_state::open(
             &data,
             self.machine_cache_dir.clone(),
             &self.caches,
@@ -48,10 +101,16 @@ impl Replay {
         if let Some((_, reason)) = stall {
             return Err(TakeoverError::Machine(reason.to_string()));
         }
+        Ok(Converted { state, machine: running.machine, _data: data })
+    }
+
+    /// Creates a durable staged directory with the state after the last entry.
+    pub fn run(&self, staged: &Staged, environment: Environment) -> Result<(), TakeoverError> {
+        let mut converted = self.convert(staged.path(), environment, None)?;
         for write in &self.etcd.writes {
-            self.apply(write, &running.machine, &mut state)?;
+            self.apply(write, &mut converted)?;
         }
-        let machine = running.machine.digest();
+        let (machine, state) = (converted.machine.digest(), &mut converted.state);
         let applied_state = AppliedState { machine, ..state.view().applied_state().clone() };
         state.commit(state.overlay().into_writes(), applied_state)?;
         // No member then has to rebuild the key index.
@@ -62,11 +121,7 @@ impl Replay {
         Ok(())
     }
 
-    fn convert_database(
-        &self,
-        staged: &Staged,
-        environment: Environment,
-    ) -> Result<(), TakeoverError> {
+    fn convert_database(&self, path: &Path, environment: Environment) -> Result<(), TakeoverError> {
         let architecture = if environment.rules().pins_architecture { ARCHITECTURE } else { "" };
         let slots = pb::Slots {
             environment: environment.to_string(),
@@ -74,7 +129,7 @@ impl Replay {
             ..pb::Slots::default()
         };
         let start = (self.applied_state(), with_host_tables(&instar_etcd::backup::tables()));
-        Ok(create_data_dir(staged.path(), &self.identity, start, |mut builder| {
+        Ok(create_data_dir(path, &self.identity, start, |mut builder| {
             let rows = self.etcd.rows(&mut |table, key, value| Ok(builder.put(table, key, value)?));
             let revision = rows.map_err(|error| DataDirError::Source(error.into()))?;
             builder.put(HOST_TABLE, SLOTS_ROW, &slots.encode_to_vec())?;
@@ -103,41 +158,24 @@ impl Replay {
         }
     }
 
-    fn apply(
-        &self,
-        write: &Write,
-        machine: &Machine,
-        state: &mut State,
-    ) -> Result<(), TakeoverError> {
+    fn apply(&self, write: &Write, converted: &mut Converted) -> Result<(), TakeoverError> {
         let refused = |reason: &str| TakeoverError::from(MemberError::entry(write.index, reason));
-        let view = state.view();
-        let before = view.applied_state().clone();
-        let auth_revision = auth_revision(machine, &view)?;
-        // Index 0 marks a lease as one of etcd's, like those in the database.
-        let entry = Entry { index: 0, time_ms: 0, command: write.command(self.minimum_ttl_s) };
-        let applied = machine.apply(state.overlay(), before.revision, &[entry]).map_err(failed)?;
-        let outcome = applied.outcomes.first().ok_or_else(|| failed("an entry has no outcome"))?;
+        let before = converted.revision();
+        let auth: AuthUser = converted.query(Kind::AuthUser(AuthUserQuery::default()))?;
+        let outcome = converted.apply(write.command(self.minimum_ttl_s))?;
         if let Some(fault) = &outcome.fault {
             return Err(refused(&format!("it exceeds a limit of Instar ({fault})")));
         }
-        let rejection = outcome.response.as_ref().err().map(|rejection| rejection.code);
-        let revision = outcome.revision;
-        let digest = before.digest ^ outcome.digest;
-        let changed_keys = revision != before.revision;
-        if let Some(reason) = write.ambiguity(Replayed { rejection, changed_keys, auth_revision }) {
-            return Err(refused(reason));
+        let replayed = Replayed {
+            rejection: outcome.response.err().map(|rejection| rejection.code),
+            changed_keys: outcome.revision != before,
+            auth_revision: auth.enabled.then_some(auth.auth_revision),
+        };
+        match write.ambiguity(replayed) {
+            Some(reason) => Err(refused(reason)),
+            None => Ok(()),
         }
-        state.commit(applied.overlay.into_writes(), AppliedState { revision, digest, ..before })?;
-        Ok(state.flush_if_filling()?)
     }
-}
-
-/// The auth revision, if authentication is on.
-fn auth_revision(machine: &Machine, view: &Arc<View>) -> Result<Option<u64>, TakeoverError> {
-    let request = internal_request(Kind::AuthUser(AuthUserQuery::default()));
-    let response = machine.reader().query(view, &request).map_err(failed)?;
-    let status = AuthUser::decode(response.body).map_err(failed)?;
-    Ok(status.enabled.then_some(status.auth_revision))
 }
 
 fn failed(error: impl ToString) -> TakeoverError {

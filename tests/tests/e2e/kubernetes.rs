@@ -45,7 +45,11 @@ impl ControlPlane {
     }
 
     /// `flags` are for the API server.
-    async fn start_with(directory: &Path, cluster: &Cluster, flags: &[String]) -> Result<Self> {
+    pub(crate) async fn start_with(
+        directory: &Path,
+        cluster: &Cluster,
+        flags: &[String],
+    ) -> Result<Self> {
         let programs =
             std::env::var_os(PROGRAMS).with_context(|| format!("{PROGRAMS} is not set"))?;
         let mut plane = Self {
@@ -74,6 +78,14 @@ impl ControlPlane {
         Ok(plane)
     }
 
+    /// Returns once no process can write any more.
+    pub(crate) async fn stop(mut self) -> Result<()> {
+        for process in &mut self.running {
+            process.kill().await?;
+        }
+        Ok(())
+    }
+
     fn file(&self, name: &str) -> String {
         self.directory.join(name).display().to_string()
     }
@@ -94,8 +106,10 @@ impl ControlPlane {
     }
 
     fn start_api_server(&mut self, port: u16, cluster: &Cluster, more: &[String]) -> Result<()> {
+        let scheme =
+            if more.iter().any(|it| it.starts_with("--etcd-cafile")) { "https" } else { "http" };
         let members: Vec<_> =
-            cluster.members.iter().map(|member| format!("http://{}", member.address)).collect();
+            cluster.members.iter().map(|member| format!("{scheme}://{}", member.address)).collect();
         let flags = [
             format!("--etcd-servers={}", members.join(",")),
             format!("--secure-port={port}"),

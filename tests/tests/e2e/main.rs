@@ -165,6 +165,8 @@ const CASES: &[Case] = &tests::cases![
     migration::round_trip_preserves_content: slow,
     migration::live_cluster_is_migrated: main,
     migration::unresponsive_source_is_reported,
+    migration::etcd_is_a_standby_of_instar,
+    migration::instar_is_a_standby_of_etcd: slow,
     migration::drop_auth_omits_users,
     deployment_tools::installers_form_clusters,
     deployment_tools::kubeadm_upgrades_a_founder_that_rejoined,
@@ -328,6 +330,7 @@ const KUBERNETES_CASES: &[Case] = &tests::cases![
     kubernetes::control_plane_survives_failover_and_upgrade,
     kubernetes::deleted_namespace_is_undone,
     kubernetes::recipes_work,
+    takeover::control_plane_moves_to_instar_and_back: alone,
     takeover::control_plane_keeps_running: alone,
 ];
 

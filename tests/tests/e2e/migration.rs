@@ -2,6 +2,9 @@
 //! backup.
 
 mod live;
+pub mod process;
+pub mod standby;
+pub mod writes;
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -19,6 +22,7 @@ use tests::{needs_etcd, needs_instar};
 use super::restore::{AS_ROOT, Content, enable_auth, etcdctl, restored, save, start_migration};
 
 pub use live::live_cluster_is_migrated;
+pub use standby::{etcd_is_a_standby_of_instar, instar_is_a_standby_of_etcd};
 
 const KEYS: u64 = 100_000;
 /// Puts per transaction. etcd allows 128 operations.

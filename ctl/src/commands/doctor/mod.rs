@@ -14,8 +14,8 @@ mod lag;
 mod load_checks;
 mod ports;
 mod report;
-mod servers;
-mod take_over;
+pub mod servers;
+pub mod take_over;
 mod view;
 mod waiting;
 
@@ -141,8 +141,11 @@ async fn check_services(
         found.push(not_checked("the components and the load", "no endpoint is in service"));
     }
     found.extend(instar_checks::check(&serving, timeout).await);
+    let directory = servers.invocation.text("data-dir");
+    let files = (Path::new(&directory), None);
     found.extend(
-        take_over::check(servers, serving.first().copied(), &responding, &best.members).await,
+        take_over::check(servers, serving.first().copied(), &responding, &best.members, files)
+            .await,
     );
     let others = view.cluster.members.iter().flat_map(|member| &member.status);
     let statuses = Vec::from_iter([&best.status].into_iter().chain(others));

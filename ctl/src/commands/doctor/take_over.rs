@@ -53,12 +53,13 @@ pub async fn explain_failure(servers: Servers<'_>, address: &str) -> Option<Find
 }
 
 /// Returns nothing if every member that responds is served by Instar itself. `client` is connected
-/// to a voter that has a leader.
+/// to a voter that has a leader. The last argument is a member's data directory and `--wal-dir`.
 pub async fn check(
     servers: Servers<'_>,
     client: Option<&Client>,
     endpoints: &[Endpoint<'_>],
     members: &[pb::Member],
+    (directory, wal): (&Path, Option<&Path>),
 ) -> Vec<Finding> {
     let surveyed = join_all(members.iter().map(|member| survey(servers, endpoints, member))).await;
     if responses(&surveyed).all(|(.., server)| *server == Server::Instar) {
@@ -83,9 +84,8 @@ pub async fn check(
         found.extend(count_of_forwarding(surveyed, &count, &reports));
     }
     let statuses: Vec<&pb::StatusResponse> = statuses.iter().collect();
-    let directory = servers.invocation.text("data-dir");
     let cluster_id = statuses.iter().find_map(|status| Some(status.header.as_ref()?.cluster_id));
-    found.extend(count_of_files(Path::new(&directory), cluster_id, &count, &reports));
+    found.extend(count_of_files(directory, wal, cluster_id, &count, &reports));
     found.extend(obstacles(&statuses));
     found.extend(majority(&count, members));
     if let Some(client) = client {
@@ -98,8 +98,8 @@ pub async fn check(
     let in_use = statuses.iter().map(|status| status.db_size_in_use).max().unwrap_or(0);
     let in_use = u64::try_from(in_use).unwrap_or(0);
     // The disk check has already reported a directory that cannot be used.
-    let free = instar_storage::free_bytes(Path::new(&directory)).ok().flatten();
-    found.extend([disk_space(in_use, &directory, free), pause(in_use)]);
+    let free = instar_storage::free_bytes(directory).ok().flatten();
+    found.extend([disk_space(in_use, &directory.to_string_lossy(), free), pause(in_use)]);
     found
 }
 
@@ -206,20 +206,21 @@ fn count_of_forwarding(
 /// Counts the voters as the server would, if `directory` is the data directory of an etcd member.
 fn count_of_files(
     directory: &Path,
+    wal: Option<&Path>,
     cluster_id: Option<u64>,
     count: &Count,
     reports: &[EtcdReport],
 ) -> Option<Finding> {
-    if !TakeoverDir::is_needed(directory, None) {
+    if !TakeoverDir::is_needed(directory, wal) {
         return None;
     }
     let subject = format!("the files in {}", directory.display());
     let unchecked = |why: &str| not_checked(&format!("take-over: {subject}"), why);
     let snap = directory.join("member/snap");
-    let wal = directory.join("member/wal");
+    let wal = wal.map_or_else(|| directory.join("member/wal"), Path::to_owned);
     // The limit on learners is not known here, and decides nothing about voters.
     let flags = Flags { max_learners: u32::MAX, force_new_cluster: false };
-    Some(match EtcdMember::read_unlocked(&snap, &wal, flags) {
+    Some(match EtcdMember::read_unlocked(&snap, &snap, &wal, flags) {
         Err(error) => unchecked(&error.to_string()),
         Ok(etcd) if Some(etcd.cluster_id) != cluster_id => unchecked("they are another cluster's"),
         Ok(etcd) => {
@@ -356,9 +357,13 @@ fn authentication(is_enabled: Result<bool, Failure>, uses_tls: bool) -> Vec<Find
     notes.into_iter().flatten().map(note).collect()
 }
 
+pub fn needed_disk_bytes(in_use: u64) -> u64 {
+    in_use.saturating_mul(TAKEOVER_DISK_PERCENT) / 100 + TAKEOVER_DISK_RESERVE_BYTES
+}
+
 /// etcd does not report its free space, so only the local `directory` can be compared.
 fn disk_space(in_use: u64, directory: &str, free: Option<u64>) -> Finding {
-    let needed = in_use.saturating_mul(TAKEOVER_DISK_PERCENT) / 100 + TAKEOVER_DISK_RESERVE_BYTES;
+    let needed = needed_disk_bytes(in_use);
     let summary =
         format!("take-over: each member needs about {} of free disk space", go::size(needed));
     match free {
@@ -370,9 +375,13 @@ fn disk_space(in_use: u64, directory: &str, free: Option<u64>) -> Finding {
     }
 }
 
-fn pause(in_use: u64) -> Finding {
+pub fn expected_pause(in_use: u64) -> Duration {
     let copying = PAUSE_PER_GB.as_secs().saturating_mul(in_use).saturating_add(GB / 2) / GB;
-    let pause = go::duration(PAUSE_FIXED + Duration::from_secs(copying));
+    PAUSE_FIXED + Duration::from_secs(copying)
+}
+
+fn pause(in_use: u64) -> Finding {
+    let pause = go::duration(expected_pause(in_use));
     Finding::Ok(format!("take-over: writes pause for about {pause} ({} in use)", go::size(in_use)))
 }
 

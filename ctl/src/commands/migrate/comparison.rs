@@ -1,15 +1,74 @@
-//! Verifies that both clusters hold the same data at a revision.
+//! Verifies that both clusters hold the same data at a revision, for which they need the same compaction.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
 
-use super::replay::START_OVER;
+use super::replay::{OWN_WRITES, START_OVER};
+use super::retry::retried;
 use crate::client::Client;
 use crate::commands::rpc;
+use crate::commands::support::revisions::{self, COMPACTED};
+use crate::commands::support::watch_stream::{WatchStream, key_request};
 use crate::failure::Failure;
 
 /// The number of keys per range request.
 const BATCH_KEYS: i64 = 1000;
+
+/// etcd answers a watcher of a compacted revision within 100 ms.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The revision to which a cluster is compacted, if that is after `known`.
+pub async fn compaction_after(client: &Client, known: i64) -> Result<Option<i64>, Failure> {
+    match revisions::read_at(client, known).await {
+        Err(failure) if failure.message.ends_with(COMPACTED) => {}
+        result => return result.map(|_| None),
+    }
+    // Only a watch and HashKV report the number.
+    let mut stream =
+        WatchStream::open(client, key_request(Bytes::from_static(b"\0"), known)).await?;
+    let response = tokio::time::timeout(WATCH_TIMEOUT, stream.next(client)).await;
+    let response = response.map_err(|_| Failure::deadline())??;
+    Ok(response.map(|it| it.compact_revision).filter(|revision| *revision > known))
+}
+
+/// Does nothing if the cluster is compacted that far.
+pub async fn compact(client: &Client, revision: i64) -> Result<(), Failure> {
+    match rpc!(client, Idempotent, kv.compact(pb::CompactionRequest { revision, physical: false }))
+    {
+        Err(failure) if !failure.message.ends_with(COMPACTED) => Err(failure),
+        _ => Ok(()),
+    }
+}
+
+/// A quick check, before anything is written, that the new cluster is a copy of the old one at `revision`.
+pub async fn check_is_copy(old: &Client, new: &Client, revision: i64) -> Result<(), Failure> {
+    let (key, range_end) = (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
+    let request = pb::RangeRequest {
+        key,
+        range_end,
+        revision,
+        limit: BATCH_KEYS,
+        keys_only: true,
+        ..Default::default()
+    };
+    let expected = match rpc!(old, Read, kv.range(request.clone())) {
+        // The replay reports it, unless the next revision is still there.
+        Err(failure) if failure.message.ends_with(COMPACTED) => return Ok(()),
+        result => result?,
+    };
+    let found = rpc!(new, Read, kv.range(request))?;
+    let keys = |it: pb::RangeResponse| {
+        (it.count, Vec::from_iter(it.kvs.into_iter().map(|it| (it.key, it.mod_revision))))
+    };
+    if keys(found) == keys(expected) {
+        return Ok(());
+    }
+    let message = format!("the new cluster is not a copy of the old one at revision {revision}");
+    Err(Failure::error(message)
+        .with_hint(format!("check the endpoints; if {OWN_WRITES}, {START_OVER}")))
+}
 
 /// Compares the clusters by HashKV, after compacting the new one to the old one's compaction
 /// revision.
@@ -18,13 +77,13 @@ pub async fn compare(
     new_cluster: &Client,
     revision: i64,
 ) -> Result<(), Failure> {
-    let request = pb::HashKvRequest { revision };
-    let old = rpc!(old_cluster, Read, maintenance.hash_kv(request))?;
-    let mut new = rpc!(new_cluster, Read, maintenance.hash_kv(request))?;
+    let hash = async |client: &Client| {
+        rpc!(client, Read, maintenance.hash_kv(pb::HashKvRequest { revision }))
+    };
+    let (old, mut new) = tokio::try_join!(hash(old_cluster), hash(new_cluster))?;
     if old.compact_revision > new.compact_revision {
-        let compaction = pb::CompactionRequest { revision: old.compact_revision, physical: true };
-        rpc!(new_cluster, Never, kv.compact(compaction))?;
-        new = rpc!(new_cluster, Read, maintenance.hash_kv(request))?;
+        compact(new_cluster, old.compact_revision).await?;
+        new = hash(new_cluster).await?;
     }
     let is_equal = if old.compact_revision == new.compact_revision {
         old.hash == new.hash
@@ -65,4 +124,16 @@ async fn has_same_keys(
             _ => return Ok(true),
         }
     }
+}
+
+/// Returns the new cluster's revision, which must not be ahead of the old one's.
+pub async fn revision_of_copy(old: &Client, new: &Client) -> Result<i64, Failure> {
+    let new_revision = retried(async || revisions::current(new).await).await?;
+    let old_revision = retried(async || revisions::current(old).await).await?;
+    if new_revision > old_revision {
+        let message =
+            format!("the new cluster is at revision {new_revision}, the old one at {old_revision}");
+        return Err(Failure::error(message).with_hint(format!("{OWN_WRITES}: {START_OVER}")));
+    }
+    Ok(new_revision)
 }

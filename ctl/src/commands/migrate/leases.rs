@@ -2,19 +2,32 @@
 //! expires there.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
 
+use futures_util::{TryStreamExt, stream};
 use proto::etcdserverpb as pb;
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
 
+use super::retry::warn;
 use crate::client::Client;
-use crate::commands::lease::renewal::renew_all;
+use crate::commands::lease::renewal::{duration, renew_all};
 use crate::commands::rpc;
+use crate::commands::support::revisions;
 use crate::failure::Failure;
+use crate::settings::Settings;
 
 /// etcd's minimum TTL is two seconds.
-const RENEW_INTERVAL: Duration = Duration::from_millis(500);
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RENEW_INTERVAL: Duration = Duration::from_millis(250);
+/// After a crash, nine tenths of a TTL are therefore left to start again.
+const RENEWALS_PER_TTL: u32 = 10;
+const RENEWAL_BATCH: usize = 100;
+/// After this long, renewals move to another member. A frozen one keeps its connection for longer than a TTL.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The grants or revocations in flight.
+const IN_FLIGHT: usize = 256;
 /// The TTL for a lease that the old cluster has already deleted. Its keys will be deleted soon.
 const FALLBACK_TTL_S: i64 = 60;
 
@@ -22,62 +35,107 @@ pub struct LeaseMirror<'a> {
     old: &'a Client,
     new: &'a Client,
     /// The leases that exist on the new cluster.
-    leases: RefCell<BTreeSet<i64>>,
+    leases: RefCell<BTreeMap<i64, Lease>>,
+    /// Orders the grant of an ID after its revocation.
+    changing: Mutex<()>,
+}
+
+#[derive(Default)]
+struct Lease {
+    /// `None` until the first renewal has shown its TTL.
+    renewal_due: Option<Instant>,
+    /// The last revision that attaches a key to it.
+    last_use: i64,
 }
 
 impl<'a> LeaseMirror<'a> {
     /// Starts from the leases that the new cluster already has.
     pub async fn load(old: &'a Client, new: &'a Client) -> Result<Self, Failure> {
-        let listed = rpc!(new, Read, lease.lease_leases(pb::LeaseLeasesRequest {}))?;
-        let leases = listed.leases.iter().map(|lease| lease.id).collect();
-        Ok(Self { old, new, leases: RefCell::new(leases) })
+        let leases = list(new).await?.into_iter().map(|id| (id, Lease::default())).collect();
+        Ok(Self { old, new, leases: RefCell::new(leases), changing: Mutex::default() })
     }
 
     /// Renews all leases independently of the old cluster, which may be unavailable for longer than
-    /// a TTL.
-    pub async fn renew(&self) -> Result<(), Failure> {
+    /// a TTL, and on a connection of its own.
+    pub async fn renew(&self, settings: &Settings) -> Infallible {
+        let (mut warned, mut limit) = (None, RENEWAL_TIMEOUT);
         loop {
-            let ids: Vec<i64> = self.leases.borrow().iter().copied().collect();
-            if !ids.is_empty() {
-                for gone in renew_all(self.new, &ids).await?.iter().filter(|it| it.ttl <= 0) {
-                    self.leases.borrow_mut().remove(&gone.id);
+            let Err(failure) = self.renew_through_one_member(settings, &mut limit).await;
+            warn("cannot renew the new cluster's leases", &failure, &mut warned);
+            // The cluster may only be far away.
+            limit += RENEWAL_TIMEOUT;
+            sleep(RENEW_INTERVAL).await;
+        }
+    }
+
+    async fn renew_through_one_member(
+        &self,
+        settings: &Settings,
+        limit: &mut Duration,
+    ) -> Result<Infallible, Failure> {
+        let client = Client::connect(settings, None).await?;
+        loop {
+            let now = Instant::now();
+            let is_due = |(_, lease): &(_, &Lease)| lease.renewal_due <= Some(now);
+            let ids = Vec::from_iter(self.leases.borrow().iter().filter(is_due).map(|it| *it.0));
+            for batch in ids.chunks(RENEWAL_BATCH) {
+                let began = Instant::now();
+                let renewed = timeout(*limit, renew_all(&client, batch)).await;
+                let mut leases = self.leases.borrow_mut();
+                for pb::LeaseKeepAliveResponse { id, ttl, .. } in
+                    renewed.map_err(|_| Failure::deadline())??
+                {
+                    if ttl <= 0 {
+                        leases.remove(&id);
+                    } else if let Some(lease) = leases.get_mut(&id) {
+                        lease.renewal_due = Some(began + duration(ttl) / RENEWALS_PER_TTL);
+                    }
                 }
+                *limit = RENEWAL_TIMEOUT + began.elapsed() * 2;
             }
-            tokio::time::sleep(RENEW_INTERVAL).await;
+            sleep(RENEW_INTERVAL).await;
         }
     }
 
-    /// Polls the lease list, because leases without keys do not appear in any revision.
-    pub async fn follow(&self, replayed: &impl Fn() -> i64) -> Result<(), Failure> {
-        loop {
-            self.sync(replayed).await?;
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    /// Grants and revokes leases to match the old cluster. `replayed` returns the new cluster's
-    /// current revision.
-    pub async fn sync(&self, replayed: &impl Fn() -> i64) -> Result<(), Failure> {
+    /// Grants and revokes leases to match the old cluster: those without keys appear in no revision.
+    /// `replayed` waits until the new cluster has a revision.
+    pub async fn sync(&self, replayed: impl AsyncFn(i64)) -> Result<(), Failure> {
         // Copy the set before the request, so that a lease missing from the response must have been
         // deleted.
-        let known = self.leases.borrow().clone();
-        let listed = rpc!(self.old, Read, lease.lease_leases(pb::LeaseLeasesRequest {}))?;
-        let old: BTreeSet<i64> = listed.leases.iter().map(|lease| lease.id).collect();
-        for id in old.difference(&known) {
-            self.grant(*id).await?;
-        }
-        // Revisions not yet replayed may attach keys to a lease that has since expired.
-        if replayed() >= listed.header.map_or(i64::MAX, |header| header.revision) {
-            for id in known.difference(&old) {
-                self.revoke(*id).await?;
-            }
-        }
-        Ok(())
+        let known = BTreeSet::from_iter(self.leases.borrow().keys().copied());
+        let old = list(self.old).await?;
+        let revision = revisions::current(self.old).await?;
+        self.grant(&old - &known).await?;
+        // The revisions until then may attach keys to a lease that has since expired.
+        replayed(revision).await;
+        let _changing = self.changing.lock().await;
+        let gone = stream::iter(known.difference(&old).map(Ok));
+        gone.try_for_each_concurrent(IN_FLIGHT, |id| self.revoke(*id, revision)).await
     }
 
-    /// Grants the lease on the new cluster, unless it exists.
-    pub async fn grant(&self, id: i64) -> Result<(), Failure> {
-        if self.leases.borrow().contains(&id) {
+    /// Records which revision uses which lease, and returns those that the new cluster lacks.
+    pub fn note_uses(&self, uses: impl Iterator<Item = (i64, i64)>) -> BTreeSet<i64> {
+        let (mut leases, mut missing) = (self.leases.borrow_mut(), BTreeSet::new());
+        for (id, revision) in uses {
+            if let Some(lease) = leases.get_mut(&id) {
+                lease.last_use = lease.last_use.max(revision);
+            } else {
+                missing.insert(id);
+            }
+        }
+        missing
+    }
+
+    /// Grants the leases on the new cluster, unless they exist.
+    pub async fn grant(&self, ids: BTreeSet<i64>) -> Result<(), Failure> {
+        let _changing = self.changing.lock().await;
+        stream::iter(ids.into_iter().map(Ok))
+            .try_for_each_concurrent(IN_FLIGHT, |id| self.grant_one(id))
+            .await
+    }
+
+    async fn grant_one(&self, id: i64) -> Result<(), Failure> {
+        if self.leases.borrow().contains_key(&id) {
             return Ok(());
         }
         let request = pb::LeaseTimeToLiveRequest { id, keys: false };
@@ -87,18 +145,19 @@ impl<'a> LeaseMirror<'a> {
         match rpc!(self.new, Idempotent, lease.lease_grant(request)) {
             Err(failure) if !failure.message.ends_with("lease already exists") => Err(failure),
             _ => {
-                self.leases.borrow_mut().insert(id);
+                self.leases.borrow_mut().entry(id).or_default();
                 Ok(())
             }
         }
     }
 
-    /// Revokes a lease that the old cluster no longer has.
-    async fn revoke(&self, id: i64) -> Result<(), Failure> {
+    /// Revokes a lease that the old cluster no longer had at `revision`, unless its ID is in use again.
+    async fn revoke(&self, id: i64, revision: i64) -> Result<(), Failure> {
         let request = pb::LeaseTimeToLiveRequest { id, keys: true };
         let left = rpc!(self.new, Read, lease.lease_time_to_live(request))?;
-        // The revision that deletes its keys has not been replayed yet.
-        if !left.keys.is_empty() {
+        if !left.keys.is_empty()
+            || self.leases.borrow().get(&id).is_some_and(|it| it.last_use > revision)
+        {
             return Ok(());
         }
         self.leases.borrow_mut().remove(&id);
@@ -107,4 +166,11 @@ impl<'a> LeaseMirror<'a> {
             _ => Ok(()),
         }
     }
+}
+
+async fn list(client: &Client) -> Result<BTreeSet<i64>, Failure> {
+    // etcd lists the leases of the member, which may lag.
+    revisions::current(client).await?;
+    let listed = rpc!(client, Read, lease.lease_leases(pb::LeaseLeasesRequest {}))?;
+    Ok(listed.leases.iter().map(|lease| lease.id).collect())
 }

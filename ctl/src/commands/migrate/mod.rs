@@ -15,65 +15,95 @@
 //! no lease expires in between. Nothing else may write to the new cluster until the clients are
 //! switched over.
 //!
-//! Users, roles and the auth setting are copied only by the snapshot, because changes to them
-//! create no revision. Later changes must be repeated on the new cluster; the command warns of this
-//! at the end.
+//! Compactions, users and roles create no revision, and are polled (`supervisor`, `users`). Either cluster may
+//! run etcd.
 
 mod comparison;
 mod leases;
 mod replay;
+mod retry;
+mod revision;
+mod supervisor;
+mod users;
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use bytes::Bytes;
 use instar_etcd::backup::ExtraSelection;
 use instar_storage::NewMember;
-use proto::etcdserverpb as pb;
+use proto::instar::v1::ListModulesRequest;
 use tempfile::TempPath;
+use tonic::Code;
 
 use self::leases::LeaseMirror;
-use self::replay::{Replayer, START_OVER};
+use self::replay::Replayer;
+use self::retry::poll;
+use self::supervisor::Migration;
+use self::users::UserMirror;
 use super::rpc;
 use super::snapshot::restore::{self, RestoreOptions};
 use super::snapshot::save::save_to;
-use super::support::interrupts::Interrupts;
+use super::support::revisions;
 use crate::client::Client;
 use crate::command_line::Invocation;
-use crate::failure::{self, Failure};
+use crate::failure::Failure;
 use crate::go;
 use crate::output::line;
-use crate::settings::Settings;
-
-/// The new cluster counts as caught up if it lags by no more than this.
-const LAG_MAX: Duration = Duration::from_secs(1);
-/// The interval between progress reports.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-/// The old cluster's clients count as stopped after this long without a write.
-const QUIET_PERIOD: Duration = Duration::from_millis(200);
+use crate::settings::{Settings, authority, is_socket};
 
 pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let [destination] = invocation.arguments.clone().try_into().map_err(|_| {
         Failure::arguments("migrate takes one argument: the endpoints of the new cluster")
     })?;
     let settings = Settings::read(&mut invocation)?;
+    let new_settings = new_cluster(&settings, &destination);
+    let is_old = |new: &&String| {
+        !is_socket(new) && settings.endpoints.iter().any(|old| authority(old) == authority(new))
+    };
+    if let Some(both) = new_settings.endpoints.iter().find(is_old) {
+        return Err(Failure::arguments(format!(
+            "{both} is also in --endpoints, which names the old cluster"
+        )));
+    }
     let old = old_cluster(&settings, invocation.duration("command-timeout")).await?;
     if !invocation.text("data-dir").is_empty() {
         create_data_dirs(&invocation, &settings).await?;
     }
-    let new = wait_for_cluster(&new_cluster(&settings, &destination), invocation.duration("wait"))
-        .await?;
+    let new = wait_for_cluster(&new_settings, invocation.duration("wait")).await?;
     let leases = LeaseMirror::load(&old, &new).await?;
-    let replayer = Replayer::new(&old, &new, &leases, start_revision(&old, &new).await?);
-    let replayed = || replayer.revision();
-    let keeps_users = !invocation.flag("drop-auth");
-    let migration =
-        Migration { old: &old, new: &new, leases: &leases, replayer: &replayer, keeps_users };
-    // The first three run until they fail. `supervise` returns when the migration is complete.
     tokio::select! {
-        result = replayer.run() => result,
-        result = leases.renew() => result,
-        result = leases.follow(&replayed) => result,
+        never = leases.renew(&new_settings) => match never {},
+        result = follow(&invocation, &old, &new, &leases) => result,
+    }
+}
+
+/// Returns when the migration is complete.
+async fn follow(
+    invocation: &Invocation,
+    old: &Client,
+    new: &Client,
+    leases: &LeaseMirror<'_>,
+) -> Result<(), Failure> {
+    let revision = comparison::revision_of_copy(old, new).await?;
+    comparison::check_is_copy(old, new, revision).await?;
+    let replayer = &Replayer::new(new, leases, revision);
+    if let Some(names) = modules(old).await? {
+        let names = if names.is_empty() { "none is enabled".to_owned() } else { names.join(", ") };
+        eprintln!(
+            "Note: the copy gets all keys, leases, users and roles, but not the rules and private rows of \
+             modules ({names}) or of an own state machine, and not the tenants' limits."
+        );
+    }
+    let is_etcd = modules(new).await?.is_none();
+    let users = (!invocation.flag("drop-auth")).then(|| UserMirror::new(old, new));
+    let verify_every = invocation.duration("verify-every");
+    let migration =
+        Migration { old, new, leases, replayer, users, verify_every, compacted: 1.into() };
+    tokio::select! {
+        failure = replayer.receive(old) => Err(failure),
+        Err(failure) = replayer.send(is_etcd) => Err(failure),
+        never = poll("leases", async || migration.sync_leases().await) => match never {},
+        never = poll("compactions", async || migration.sync_compaction().await) => match never {},
         result = migration.supervise(invocation.flag("until-level")) => result,
     }
 }
@@ -83,7 +113,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
 async fn old_cluster(settings: &Settings, timeout: Duration) -> Result<Client, Failure> {
     let connected = async {
         let client = Client::connect(settings, Some(timeout)).await?;
-        revision(&client).await?;
+        revisions::current(&client).await?;
         Ok::<_, Failure>(client.without_deadline())
     };
     connected.await.map_err(|failure| {
@@ -143,7 +173,12 @@ fn new_cluster(settings: &Settings, destination: &str) -> Settings {
         endpoint if endpoint.contains(":/") => endpoint.to_owned(),
         endpoint => format!("http://{endpoint}"),
     });
-    Settings { endpoints: endpoints.collect(), ..settings.clone() }
+    // Only the server's limit applies to a revision.
+    Settings {
+        endpoints: endpoints.collect(),
+        request_bytes_max: i32::MAX as usize,
+        ..settings.clone()
+    }
 }
 
 /// Waits for the new cluster to start.
@@ -157,164 +192,13 @@ async fn wait_for_cluster(settings: &Settings, wait: Duration) -> Result<Client,
     })?
 }
 
-/// Returns the new cluster's revision, which must not be ahead of the old one's.
-async fn start_revision(old: &Client, new: &Client) -> Result<i64, Failure> {
-    let new_revision = revision(new).await?;
-    let old_revision = revision(old).await?;
-    if new_revision > old_revision {
-        let message =
-            format!("the new cluster is at revision {new_revision}, the old one at {old_revision}");
-        let why = "another client wrote to the new cluster, or its leases expired";
-        return Err(Failure::error(message).with_hint(format!("{why}: {START_OVER}")));
-    }
-    Ok(new_revision)
-}
-
-/// Tracks how far the new cluster has caught up, and guides the operator through the switch.
-struct Migration<'a> {
-    old: &'a Client,
-    new: &'a Client,
-    leases: &'a LeaseMirror<'a>,
-    replayer: &'a Replayer<'a>,
-    /// Whether the old cluster's users are meant to be copied.
-    keeps_users: bool,
-}
-
-impl Migration<'_> {
-    /// Reports progress, and returns when the clients can be switched over. Without
-    /// `--until-level`, the operator decides when.
-    async fn supervise(&self, until_synced: bool) -> Result<(), Failure> {
-        let began = Instant::now();
-        let first = self.replayer.revision();
-        let synced = self.sync_and_verify().await?;
-        let took = go::duration(began.elapsed());
-        line(format!(
-            "in sync at revision {synced}: {} revisions replayed in {took}",
-            synced - first
-        ))?;
-        if until_synced {
-            while !self.is_final().await? {}
-            return self.finish().await;
+/// The names of a cluster's enabled modules. `None` if it runs etcd.
+async fn modules(client: &Client) -> Result<Option<Vec<String>>, Failure> {
+    match rpc!(client, Read, module.list(ListModulesRequest {})) {
+        Ok(listed) => {
+            Ok(Some(listed.modules.into_iter().filter(|it| it.enabled).map(|it| it.name).collect()))
         }
-        line("HashKV matches. Still replaying writes and renewing the new cluster's leases.")?;
-        line(
-            "To switch over: stop the clients, press Ctrl-C, then start them on the new cluster.",
-        )?;
-        self.until_switched().await
+        Err(failure) if failure.has_code(Code::Unimplemented) => Ok(None),
+        Err(failure) => Err(failure),
     }
-
-    /// Runs until the operator interrupts, then checks whether the clients can be switched over.
-    async fn until_switched(&self) -> Result<(), Failure> {
-        let mut interrupts = Interrupts::install()?;
-        let mut warned = false;
-        loop {
-            tokio::select! {
-                () = interrupts.next() => {}
-                failed = self.report_progress() => return failed,
-            }
-            let is_final = tokio::select! {
-                () = interrupts.next() => false,
-                is_final = self.is_final() => is_final?,
-            };
-            if is_final {
-                return self.finish().await;
-            }
-            // A second interrupt exits in any case.
-            if warned {
-                let message =
-                    format!("the old cluster is ahead of revision {}", self.replayer.revision());
-                let hint = "run this again right away, without --data-dir, before leases expire";
-                return Err(Failure::new(failure::INTERRUPTED, message).with_hint(hint));
-            }
-            line(
-                "The old cluster is still receiving writes. Stop its clients, then interrupt again.",
-            )?;
-            warned = true;
-        }
-    }
-
-    async fn finish(&self) -> Result<(), Failure> {
-        let pause = Duration::from_millis(self.replayer.since_last_write().as_millis() as u64);
-        let at = self.replayer.revision();
-        let pause = go::duration(pause);
-        line(format!(
-            "Both clusters are at revision {at} with the same HashKV. The last write was {pause} \
-             ago."
-        ))?;
-        if self.keeps_users && auth_status(self.old).await? != auth_status(self.new).await? {
-            line("Users or roles of the old cluster have changed since the snapshot:")?;
-            line("make the same changes on the new cluster before you switch the clients over.")?;
-        }
-        line("Switch the clients over now: from here on they must renew their own leases.")
-    }
-
-    /// Periodically prints the current revision, if it has changed.
-    async fn report_progress(&self) -> Result<(), Failure> {
-        let mut reported = self.replayer.revision();
-        loop {
-            tokio::time::sleep(PROGRESS_INTERVAL).await;
-            let synced = self.catch_up().await?;
-            if synced != reported {
-                line(format!("in sync at revision {synced}"))?;
-                reported = synced;
-            }
-        }
-    }
-
-    /// Waits until the new cluster has caught up, and returns the revision it reached.
-    async fn catch_up(&self) -> Result<i64, Failure> {
-        let mut reported: Option<Instant> = None;
-        loop {
-            let goal = revision(self.old).await?;
-            let reached = self.replayer.wait_for(goal);
-            if tokio::time::timeout(LAG_MAX, reached).await.is_ok() {
-                return Ok(goal);
-            }
-            if reported.is_none_or(|reported| reported.elapsed() >= PROGRESS_INTERVAL) {
-                let at = self.replayer.revision();
-                line(format!("at revision {at}, {} behind the old cluster", goal - at))?;
-                reported = Some(Instant::now());
-            }
-        }
-    }
-
-    /// Catches up and verifies that both clusters match. Returns the verified revision.
-    async fn sync_and_verify(&self) -> Result<i64, Failure> {
-        loop {
-            let synced = self.catch_up().await?;
-            match comparison::compare(self.old, self.new, synced).await {
-                // A client compacted past this revision. Retry at a later one.
-                Err(failure) if failure.message.ends_with("revision has been compacted") => {}
-                compared => return compared.map(|()| synced),
-            }
-        }
-    }
-
-    /// Whether writes to the old cluster have stopped and the new cluster has all of them.
-    async fn is_final(&self) -> Result<bool, Failure> {
-        // This comes first, because the replay may never catch up with clients that still write.
-        let last = revision(self.old).await?;
-        tokio::time::sleep(QUIET_PERIOD).await;
-        if revision(self.old).await? != last {
-            return Ok(false);
-        }
-        self.catch_up().await?;
-        self.leases.sync(&|| self.replayer.revision()).await?;
-        let agreed = self.sync_and_verify().await?;
-        Ok(revision(self.old).await? == agreed)
-    }
-}
-
-/// Reads a cluster's revision with a linearizable request.
-async fn revision(client: &Client) -> Result<i64, Failure> {
-    let request =
-        pb::RangeRequest { key: Bytes::from_static(b"\0"), count_only: true, ..Default::default() };
-    let response = rpc!(client, Read, kv.range(request))?;
-    Ok(response.header.map_or(0, |header| header.revision))
-}
-
-/// Returns whether authentication is enabled, and the auth revision.
-async fn auth_status(client: &Client) -> Result<(bool, u64), Failure> {
-    let status = rpc!(client, Read, auth.auth_status(pb::AuthStatusRequest {}))?;
-    Ok((status.enabled, status.auth_revision))
 }

@@ -1,52 +1,59 @@
-//! Replays the old cluster's revisions on the new one. Each revision becomes one request, whatever
-//! its size.
+//! Replays the old cluster's revisions on the new one, with many in flight.
 //!
-//! Every request is idempotent, so it can be retried after a lost connection.
+//! A transaction that overtakes its predecessor has no effect (`revision`), and is sent again with all after it.
+//! The window then shrinks.
+//!
+//! Invariant: the queue starts with the revision after the last one that the new cluster has confirmed.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesOrdered;
 use proto::etcdserverpb as pb;
-use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
-use proto::mvccpb::Event;
-use proto::mvccpb::event::EventType;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
+use tokio::time::{MissedTickBehavior, interval};
 
 use super::leases::LeaseMirror;
+use super::retry::retried;
+use super::revision::Revision;
 use crate::client::Client;
 use crate::commands::rpc;
-use crate::commands::support::watch_stream::WatchStream;
+use crate::commands::support::revisions::{self, COMPACTED};
 use crate::failure::Failure;
 
 /// The hint for a copy that can no longer equal the original.
 pub const START_OVER: &str = "start over with new data directories";
+pub const OWN_WRITES: &str = "another client wrote to the new cluster, or its leases expired";
 
-/// The default `--max-txn-ops`. Nested transactions share this limit.
-const OPERATIONS_MAX: usize = 128;
+/// The revisions that wait in memory. Later ones wait in the old cluster, until it is compacted.
+const QUEUE_BYTES: usize = 256 << 20;
+const IN_FLIGHT: usize = 1_000;
+const IN_FLIGHT_BYTES: usize = 1 << 20;
+/// etcd reorders requests that arrive closer together.
+const ETCD_SPACING: Duration = Duration::from_millis(1);
 
 pub struct Replayer<'a> {
-    old: &'a Client,
     new: &'a Client,
     leases: &'a LeaseMirror<'a>,
     /// The revision up to which the new cluster has everything.
     revision: watch::Sender<i64>,
+    queue: RefCell<VecDeque<Revision>>,
+    queue_bytes: Cell<usize>,
+    arrived: Notify,
     /// When the old cluster's latest revision was received.
     written: Cell<Instant>,
 }
 
 impl<'a> Replayer<'a> {
     /// `revision` is the new cluster's current revision.
-    pub fn new(
-        old: &'a Client,
-        new: &'a Client,
-        leases: &'a LeaseMirror<'a>,
-        revision: i64,
-    ) -> Self {
-        let revision = watch::Sender::new(revision);
-        let written = Cell::new(Instant::now());
-        Self { old, new, leases, revision, written }
+    pub fn new(new: &'a Client, leases: &'a LeaseMirror<'a>, revision: i64) -> Self {
+        let (queue, queue_bytes, arrived) = Default::default();
+        let (revision, written) = (watch::Sender::new(revision), Cell::new(Instant::now()));
+        Self { new, leases, revision, queue, queue_bytes, arrived, written }
     }
 
     /// The last revision replayed.
@@ -64,179 +71,173 @@ impl<'a> Replayer<'a> {
         self.written.get().elapsed()
     }
 
-    /// Watches the old cluster and replays each revision.
-    pub async fn run(&self) -> Result<(), Failure> {
-        let request = pb::WatchCreateRequest {
-            key: Bytes::from_static(b"\0"),
-            range_end: Bytes::from_static(b"\0"),
-            start_revision: self.revision() + 1,
-            ..Default::default()
-        };
-        let mut stream = WatchStream::open(self.old, request).await?;
-        while let Some(response) = stream.next(self.old).await? {
-            if response.compact_revision != 0 {
-                let message = "the old cluster was compacted past the new cluster's revision";
-                return Err(Failure::error(message).with_hint(START_OVER));
-            }
-            if response.canceled {
-                let message =
-                    format!("the old cluster ended the watch: {}", response.cancel_reason);
-                return Err(Failure::error(message));
-            }
-            for events in response.events.chunk_by(|a, b| revision(a) == revision(b)) {
-                self.replay_revision(revision(&events[0]), events).await?;
-            }
-        }
-        Err(Failure::error("the old cluster ended the watch"))
+    /// For how long the oldest revision in the queue has waited.
+    pub fn lag(&self) -> Duration {
+        self.queue.borrow().front().map_or(Duration::ZERO, |it| it.received.elapsed())
     }
 
-    async fn replay_revision(&self, revision: i64, events: &[Event]) -> Result<(), Failure> {
-        self.written.set(Instant::now());
-        for event in events {
-            let lease = event.kv.as_ref().map_or(0, |pair| pair.lease);
-            if lease != 0 {
-                self.leases.grant(lease).await?;
+    /// Fills the queue from the old cluster.
+    pub async fn receive(&self, old: &Client) -> Failure {
+        let add = async |number, events| {
+            let revision = Revision::new(number, events);
+            self.written.set(revision.received);
+            self.queue_bytes.update(|bytes| bytes + revision.bytes);
+            self.queue.borrow_mut().push_back(revision);
+            self.arrived.notify_one();
+            while self.queue_bytes.get() > QUEUE_BYTES {
+                self.wait_for(self.revision() + 1).await;
             }
-        }
-        let header = match self.whole_range(events).await? {
-            Some(request) => {
-                rpc!(self.new, Idempotent, kv.delete_range(request)).map(|response| response.header)
-            }
-            None => {
-                let request = transaction(revision, events);
-                rpc!(self.new, Idempotent, kv.txn(request)).map(|response| response.header)
-            }
+            Ok(())
         };
-        let header = header.map_err(|failure| {
-            let hint = "if the request is too large, give the new cluster the old one's \
-                 --max-request-bytes";
-            failure.map(|why| format!("revision {revision}: {why}")).with_hint(hint)
-        })?;
-        let made = header.map_or(0, |header| header.revision);
-        if made != revision {
-            let message = format!(
-                "revision {revision} was replayed as {made}: another client wrote to the new cluster"
-            );
-            return Err(Failure::error(message).with_hint(START_OVER));
+        let last = || self.revision() + self.queue.borrow().len() as i64;
+        let Err(failure) = retried(async || revisions::follow(old, last(), &add).await).await;
+        if failure.message.ends_with(COMPACTED) {
+            let message = "the old cluster was compacted past the new cluster's revision";
+            return Failure::error(message).with_hint(START_OVER);
         }
-        self.revision.send_replace(revision);
+        failure.map(|why| format!("the old cluster: {why}"))
+    }
+
+    /// Empties the queue into the new cluster.
+    pub async fn send(&self, is_etcd: bool) -> Result<Infallible, Failure> {
+        let mut window = 1;
+        // The last revision whose response was lost.
+        let unconfirmed = Cell::new(0);
+        loop {
+            let last = self.send_many(&mut window, is_etcd).await?;
+            unconfirmed.update(|it| it.max(last));
+            retried(async || self.send_alone(&unconfirmed).await).await?;
+        }
+    }
+
+    /// Returns when the next revision must be sent alone, and nothing is in flight. The result is the last
+    /// revision that may have been applied.
+    async fn send_many(&self, window: &mut usize, is_etcd: bool) -> Result<i64, Failure> {
+        let (mut in_flight, mut bytes) = (FuturesOrdered::new(), 0);
+        let mut spacing = interval(ETCD_SPACING);
+        spacing.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let mut is_due = true;
+        loop {
+            let sent = in_flight.len();
+            if sent == 0 && self.queue.borrow().front().is_some_and(Revision::goes_alone) {
+                return Ok(self.revision());
+            }
+            if (is_due || sent == 0)
+                && sent < *window
+                && bytes < IN_FLIGHT_BYTES
+                && let Some((request, size)) = self.next_request(sent)
+            {
+                self.grant_leases(sent).await?;
+                let mut kv = self.new.kv(self.new.service());
+                in_flight.push_back(async move {
+                    (kv.txn(request).await.map(|it| it.into_inner()), size)
+                });
+                (bytes, is_due) = (bytes + size, !is_etcd);
+                continue;
+            }
+            let (response, size) = tokio::select! {
+                biased;
+                Some(ended) = in_flight.next() => ended,
+                _ = spacing.tick(), if !is_due => {
+                    is_due = true;
+                    continue;
+                }
+                () = self.arrived.notified() => continue,
+            };
+            if let Ok(pb::TxnResponse { succeeded: true, header, .. }) = response {
+                self.confirm(header.unwrap_or_default().revision, self.revision() + 1)?;
+                (*window, bytes) = ((*window + 1).min(IN_FLIGHT), bytes - size);
+                continue;
+            }
+            // If an error lasts, `send_alone` reports it.
+            let mut is_lost = response.is_err();
+            while let Some((later, _)) = in_flight.next().await {
+                is_lost |= !later.is_ok_and(|it| !it.succeeded);
+            }
+            *window = sent.div_ceil(2);
+            return Ok(self.revision() + if is_lost { sent as i64 } else { 0 });
+        }
+    }
+
+    /// The request that may follow the `sent` ones in flight, and its size.
+    fn next_request(&self, sent: usize) -> Option<(pb::TxnRequest, usize)> {
+        let queue = self.queue.borrow();
+        let next = queue.get(sent).filter(|it| !it.goes_alone())?;
+        let previous_applied = match sent {
+            0 => None,
+            _ => Some(queue[sent - 1].applied(queue.range(..sent))?),
+        };
+        Some((next.transaction(previous_applied), next.bytes))
+    }
+
+    /// If the revision at this place in the queue lacks a lease, grants those of the next ones with it.
+    async fn grant_leases(&self, place: usize) -> Result<(), Failure> {
+        let missing = |count| {
+            let queue = self.queue.borrow();
+            let used = queue
+                .range(place..)
+                .take(count)
+                .flat_map(|it| it.leases().map(|id| (id, it.number)));
+            self.leases.note_uses(used)
+        };
+        while !missing(1).is_empty() {
+            retried(async || self.leases.grant(missing(IN_FLIGHT)).await).await?;
+        }
         Ok(())
     }
 
-    /// Returns a single range deletion for a large revision that deletes every key between its
-    /// first and last.
-    async fn whole_range(
-        &self,
-        events: &[Event],
-    ) -> Result<Option<pb::DeleteRangeRequest>, Failure> {
-        let is_range = events.len() > OPERATIONS_MAX
-            && events.iter().all(is_deletion)
-            && events.is_sorted_by(|a, b| key(a) < key(b));
-        let (Some(first), Some(last), true) = (events.first(), events.last(), is_range) else {
-            return Ok(None);
+    /// Sends the next revision with retries. Those up to `unconfirmed` may have been applied already.
+    async fn send_alone(&self, unconfirmed: &Cell<i64>) -> Result<(), Failure> {
+        let next = self.revision() + 1;
+        let reached = revisions::current(self.new).await?;
+        if reached >= next {
+            return self.confirm(reached, unconfirmed.get());
+        }
+        unconfirmed.update(|last| last.max(next));
+        self.grant_leases(0).await?;
+        let (mut request, range) = {
+            let revision = &self.queue.borrow()[0];
+            (revision.transaction(None), revision.deleted_range())
         };
-        let key_range = (key(first), Bytes::from([&key(last)[..], b"\0"].concat()));
-        let (key, range_end) = key_range.clone();
-        let request = pb::RangeRequest { key, range_end, count_only: true, ..Default::default() };
-        let found = rpc!(self.new, Read, kv.range(request))?;
-        let (key, range_end) = key_range;
-        let request = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
-        Ok((usize::try_from(found.count) == Ok(events.len())).then_some(request))
-    }
-}
-
-fn revision(event: &Event) -> i64 {
-    event.kv.as_ref().map_or(0, |pair| pair.mod_revision)
-}
-
-fn key(event: &Event) -> Bytes {
-    event.kv.as_ref().map(|pair| pair.key.clone()).unwrap_or_default()
-}
-
-fn is_deletion(event: &Event) -> bool {
-    event.r#type == EventType::Delete as i32
-}
-
-/// Converts the events of a revision into one transaction, in order.
-fn transaction(revision: i64, events: &[Event]) -> pb::TxnRequest {
-    // Deletions are idempotent already. Puts need a guard.
-    let first_put = events.iter().find(|event| !is_deletion(event));
-    let is_new = first_put.map(|event| pb::Compare {
-        result: CompareResult::Less as i32,
-        target: CompareTarget::Mod as i32,
-        key: key(event),
-        range_end: Bytes::new(),
-        target_union: Some(TargetUnion::ModRevision(revision)),
-    });
-    let operations = events.iter().map(operation).collect();
-    pb::TxnRequest {
-        compare: is_new.into_iter().collect(),
-        success: nested(operations),
-        failure: Vec::new(),
-    }
-}
-
-fn operation(event: &Event) -> pb::RequestOp {
-    let pair = event.kv.clone().unwrap_or_default();
-    let key = pair.key;
-    let value = pair.value;
-    let lease = pair.lease;
-    let request = if is_deletion(event) {
-        Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() })
-    } else {
-        Request::RequestPut(pb::PutRequest { key, value, lease, ..Default::default() })
-    };
-    pb::RequestOp { request: Some(request) }
-}
-
-/// Fits any number of operations within `OPERATIONS_MAX` by nesting transactions.
-fn nested(mut operations: Vec<pb::RequestOp>) -> Vec<pb::RequestOp> {
-    let is_enough = |levels: &usize| {
-        let length = OPERATIONS_MAX / levels;
-        length.saturating_pow(u32::try_from(*levels).unwrap_or(u32::MAX)) >= operations.len()
-    };
-    let levels = (1..OPERATIONS_MAX / 2).find(is_enough).unwrap_or(1);
-    let length = OPERATIONS_MAX / levels;
-    while operations.len() > length {
-        let lists = operations.chunks(length).map(|list| {
-            let list = pb::TxnRequest { success: list.to_vec(), ..Default::default() };
-            pb::RequestOp { request: Some(Request::RequestTxn(list)) }
-        });
-        operations = lists.collect();
-    }
-    operations
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Collects the keys in order, and checks etcd's limit: each level may use what the outer
-    /// levels leave.
-    fn flat(operations: &[pb::RequestOp], allowed: usize, keys: &mut Vec<Bytes>) {
-        assert!(operations.len() <= allowed, "{} operations, limit {allowed}", operations.len());
-        for operation in operations {
-            match &operation.request {
-                Some(Request::RequestDeleteRange(delete)) => keys.push(delete.key.clone()),
-                Some(Request::RequestTxn(txn)) => {
-                    flat(&txn.success, allowed - operations.len(), keys);
-                }
-                other => panic!("{other:?}"),
+        if let Some((delete, keys)) = range {
+            let pb::DeleteRangeRequest { key, range_end, .. } = delete.clone();
+            let count = pb::RangeRequest { key, range_end, count_only: true, ..Default::default() };
+            if rpc!(self.new, Read, kv.range(count))?.count == keys as i64 {
+                request.success =
+                    vec![pb::RequestOp { request: Some(Request::RequestDeleteRange(delete)) }];
             }
         }
+        let response =
+            rpc!(self.new, Idempotent, kv.txn(request)).map_err(|it| explained(it, next))?;
+        self.confirm(response.header.unwrap_or_default().revision, unconfirmed.get())
     }
 
-    #[test]
-    fn revision_of_any_size_fits_in_one_transaction() {
-        for count in [0, 1, 128, 129, 4_096, 4_097, 80_000] {
-            let expected: Vec<Bytes> = (0..count).map(|at: u32| at.to_string().into()).collect();
-            let delete = |key: &Bytes| {
-                let delete = pb::DeleteRangeRequest { key: key.clone(), ..Default::default() };
-                pb::RequestOp { request: Some(Request::RequestDeleteRange(delete)) }
-            };
-            let mut keys = Vec::new();
-            flat(&nested(expected.iter().map(delete).collect()), OPERATIONS_MAX, &mut keys);
-            assert!(keys == expected, "{count} operations");
+    /// Records that the new cluster has advanced to `reached`, which must not be after the last that was `sent`.
+    fn confirm(&self, reached: i64, sent: i64) -> Result<(), Failure> {
+        let next = self.revision() + 1;
+        if !(next..=sent).contains(&reached) {
+            let message = format!("revision {next} was replayed as {reached}: {OWN_WRITES}");
+            return Err(Failure::error(message).with_hint(START_OVER));
         }
+        for revision in self.queue.borrow_mut().drain(..=(reached - next) as usize) {
+            self.queue_bytes.update(|bytes| bytes - revision.bytes);
+        }
+        self.revision.send_replace(reached);
+        Ok(())
+    }
+}
+
+fn explained(failure: Failure, revision: i64) -> Failure {
+    let flags = [
+        ("space exceeded", "--quota-backend-bytes, run `alarm disarm` there"),
+        ("too many operations", "--max-txn-ops"),
+        ("large", "--max-request-bytes"),
+    ];
+    let failure = failure.map(|why| format!("the new cluster rejected revision {revision}: {why}"));
+    match flags.iter().find(|(part, _)| failure.message.contains(part)) {
+        Some((_, flag)) => {
+            failure.with_hint(format!("raise its {flag}, and run this again without --data-dir"))
+        }
+        None => failure,
     }
 }

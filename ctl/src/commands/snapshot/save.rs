@@ -115,8 +115,14 @@ pub async fn save_to(
     Ok(version)
 }
 
-/// Writes the stream to a file and verifies the trailing checksum.
 async fn receive(client: &Client, file: &mut impl Write) -> Result<(u64, String), Failure> {
+    let (bytes, version) = download(client, file).await?;
+    warn_about_quota(client, bytes).await;
+    Ok((bytes, version))
+}
+
+/// Writes a snapshot to a file and verifies the trailing checksum. Returns its size and version.
+pub async fn download(client: &Client, file: &mut impl Write) -> Result<(u64, String), Failure> {
     let mut stream = rpc!(client, Read, maintenance.snapshot(pb::SnapshotRequest {}))?;
     let mut bytes = 0u64;
     let mut version = String::new();
@@ -146,7 +152,6 @@ async fn receive(client: &Client, file: &mut impl Write) -> Result<(u64, String)
     if digest.finish().as_ref() != tail {
         return Err(Failure::error("the snapshot was corrupted in transit: SHA-256 mismatch"));
     }
-    warn_about_quota(client, bytes).await;
     Ok((bytes, version))
 }
 

@@ -9,6 +9,7 @@ pub mod past_events;
 pub mod progress;
 pub mod project;
 pub mod revision_times;
+pub mod revisions;
 pub mod size;
 pub mod text_table;
 pub mod watch_stream;

@@ -56,8 +56,9 @@ const TLS_FLAGS: [&str; 8] = [
 ];
 
 /// Flags that cannot be set in a file.
-const NO_KEYS: [&str; 8] = [
+const NO_KEYS: [&str; 9] = [
     "config-file",
+    "rehearse",
     "discovery-fallback",
     "test-module",
     "test-machine",

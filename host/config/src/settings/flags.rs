@@ -755,6 +755,14 @@ pub(super) static FLAGS: &[Flag] = &[
          file, with options from standard input. Used by `instarctl machine test`.",
     ),
     flag(
+        "rehearse",
+        Program,
+        Boolean,
+        "false",
+        "Instead of starting a server, rehearse a take-over, with options from standard input. Used \
+         by `instarctl rehearse`.",
+    ),
+    flag(
         "replay-archive",
         Program,
         Boolean,

@@ -104,6 +104,8 @@ pub enum Invocation {
     TestMachine(PathBuf),
     /// Replay an archive for `instarctl archive export` or `verify`.
     ReplayArchive,
+    /// Convert and replay a running etcd member's data for `instarctl rehearse`.
+    Rehearse,
     /// Compile the built-in state machine to a file next to the executable.
     Precompile,
     /// Check that the host can run compiled code.
@@ -307,6 +309,9 @@ impl Config {
         }
         if boolean(&given, "check-host") {
             return Ok(Invocation::CheckHost);
+        }
+        if boolean(&given, "rehearse") {
+            return Ok(Invocation::Rehearse);
         }
         if boolean(&given, "replay-archive") {
             return Ok(Invocation::ReplayArchive);

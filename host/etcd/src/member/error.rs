@@ -34,6 +34,10 @@ pub enum MemberError {
          member, wait until it serves requests, stop it with SIGTERM, and try again"
     )]
     Entry { index: u64, reason: String },
+    #[error(
+        "etcd's WAL no longer has entry {0}; try again while etcd has fewer writes, or raise its --max-wals"
+    )]
+    Purged(u64),
     #[error("cannot write the converted rows: {0}; check the disk")]
     Sink(crate::backup::BoxError),
 }

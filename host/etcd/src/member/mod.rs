@@ -13,6 +13,7 @@ mod members;
 mod recovery;
 mod request;
 mod snap;
+mod tail;
 #[cfg(test)]
 mod tests;
 mod wal;
@@ -31,8 +32,12 @@ pub use self::members::Members;
 use self::recovery::{Recovered, recover};
 use self::request::Effect;
 pub use self::request::{Replayed, Write};
+pub use self::tail::Tail;
 use crate::backup::rows::without_checkpoint;
 use crate::backup::{Backup, BackupError, RowSink};
+
+/// How often a running member's files are read. etcd's writes can look like damage for a moment.
+const UNLOCKED_READS: usize = 3;
 
 /// The flags that decide how etcd would apply the membership changes in its log.
 #[derive(Clone, Copy, Debug)]
@@ -66,21 +71,37 @@ pub struct EtcdMember {
 impl EtcdMember {
     /// Reads etcd's `snap` and WAL directories. Most of the database is read only by `rows`.
     pub fn read(snap: &Path, wal: &Path, flags: Flags) -> Result<Self, MemberError> {
-        Self::read_with(snap, wal, flags, Locking::Exclusive)
+        Self::read_with(Database::newest(snap, Locking::Exclusive)?, snap, wal, flags)
     }
 
-    /// Like `read`, while etcd may be running. Its writes can then look like damage.
-    pub fn read_unlocked(snap: &Path, wal: &Path, flags: Flags) -> Result<Self, MemberError> {
-        Self::read_with(snap, wal, flags, Locking::None)
-    }
-
-    fn read_with(
+    /// Like `read`, while etcd may be running. The database is in the directory `database`, which must
+    /// hold a snapshot if the caller needs `rows`.
+    pub fn read_unlocked(
+        database: &Path,
         snap: &Path,
         wal: &Path,
         flags: Flags,
-        locking: Locking,
     ) -> Result<Self, MemberError> {
-        let database = Database::newest(snap, locking)?;
+        let read = || Self::read_with(Database::newest(database, Locking::None)?, snap, wal, flags);
+        for _ in 1..UNLOCKED_READS {
+            if let Ok(member) = read() {
+                return Ok(member);
+            }
+        }
+        read()
+    }
+
+    /// Follows the writes after the database.
+    pub fn tail(&self, wal: &Path) -> Result<Tail, MemberError> {
+        Tail::open(wal, self.database.applied.index, self.minor_version.unwrap_or(5))
+    }
+
+    fn read_with(
+        database: Database,
+        snap: &Path,
+        wal: &Path,
+        flags: Flags,
+    ) -> Result<Self, MemberError> {
         let applied = database.applied;
         let log = Log::read(wal, applied)?;
         let Recovered { members, minor_version, has_v2_keys } =
@@ -122,10 +143,7 @@ impl EtcdMember {
                     let minor_version = self.minor_version.unwrap_or(5);
                     self.writes.push(Write { index, request: *request, minor_version });
                 }
-                Effect::WriteV2Key => {
-                    let reason = "it writes a key of the v2 API, which Instar does not have";
-                    return Err(refused(reason.to_owned()));
-                }
+                Effect::WriteV2Key => return Err(refused(request::V2_KEY.to_owned())),
                 Effect::Publish { member_id, name, client_urls } => {
                     self.members.publish(member_id, name, client_urls);
                 }

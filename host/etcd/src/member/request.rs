@@ -17,6 +17,8 @@ const INVALID_ARGUMENT: u32 = 3;
 const PERMISSION_DENIED: u32 = 7;
 const OUT_OF_RANGE: u32 = 11;
 
+pub const V2_KEY: &str = "it writes a key of the v2 API, which Instar does not have";
+
 /// A request of the v2 API. etcd 3.5 and 3.6 publish members and versions with those.
 #[derive(Clone, PartialEq, Message)]
 pub struct V2Request {
@@ -155,6 +157,60 @@ impl Write {
         let caller = kv::Asker { identity: Some(identity), by_host };
         let request = kv::Request { kind: Some(kv::request::Kind::Etcd(request)) };
         [request.encode_to_vec(), caller.encode_to_vec()].concat().into()
+    }
+
+    pub fn is_compaction(&self) -> bool {
+        self.request.compaction.is_some()
+    }
+
+    /// Whether one of its operations covers the key.
+    pub fn may_change(&self, key: &[u8]) -> bool {
+        self.request.lease_revoke.is_some()
+            || self
+                .ranges()
+                .iter()
+                .any(|(start, end)| *start == key || *start < key && (*end == b"\0" || key < *end))
+    }
+
+    /// Names the entry, its kind, its first key and its caller. A value may be a secret, and is left out.
+    pub fn describe(&self) -> String {
+        let request = &self.request;
+        let kinds = [
+            (request.put.is_some(), "put"),
+            (request.delete_range.is_some(), "delete"),
+            (request.txn.is_some(), "transaction"),
+            (request.compaction.is_some(), "compaction"),
+            (request.lease_grant.is_some(), "lease grant"),
+            (request.lease_revoke.is_some(), "lease revocation"),
+            (request.alarm.is_some(), "change of alarms"),
+        ];
+        let kind = kinds.iter().find(|(is, _)| *is).map_or("change of users or roles", |it| it.1);
+        let mut text = format!("entry {}, a {kind}", self.index);
+        if let Some((key, _)) = self.ranges().first() {
+            text += &format!(" of \"{}\"", key.escape_ascii());
+        }
+        if let Some(header) = request.header.as_ref().filter(|it| !it.username.is_empty()) {
+            text += &format!(" by {:?}", header.username);
+        }
+        text
+    }
+
+    /// The keys and range ends that it writes, in any branch.
+    fn ranges(&self) -> Vec<(&[u8], &[u8])> {
+        let mut ranges = Vec::from_iter(self.request.put.iter().map(|it| (&it.key[..], &[][..])));
+        ranges.extend(self.request.delete_range.iter().map(|it| (&it.key[..], &it.range_end[..])));
+        let mut txns = Vec::from_iter(&self.request.txn);
+        while let Some(txn) = txns.pop() {
+            for operation in operations(txn) {
+                match operation {
+                    Operation::RequestPut(it) => ranges.push((&it.key, &[])),
+                    Operation::RequestDeleteRange(it) => ranges.push((&it.key, &it.range_end)),
+                    Operation::RequestTxn(nested) => txns.push(nested),
+                    Operation::RequestRange(_) => {}
+                }
+            }
+        }
+        ranges
     }
 
     /// Why some release of etcd may have decided differently, if any may.

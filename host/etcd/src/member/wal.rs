@@ -12,14 +12,12 @@ use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use crc::{CRC_32_ISCSI, Crc, Table};
 use instar_storage::takeover::FENCE;
 use prost::Message;
 
 use super::error::MemberError;
 use crate::limits;
 
-static CRC_32C: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 const HEADER_BYTES: u64 = 8;
 const SECTOR_BYTES: u64 = 512;
 
@@ -67,7 +65,7 @@ pub fn read(
 }
 
 /// The WAL files in order. Their names start with consecutive numbers.
-fn files(directory: &Path) -> Result<Vec<PathBuf>, MemberError> {
+pub fn files(directory: &Path) -> Result<Vec<PathBuf>, MemberError> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         entries => entries.and_then(Iterator::collect),
@@ -90,7 +88,7 @@ fn files(directory: &Path) -> Result<Vec<PathBuf>, MemberError> {
     }
 }
 
-enum Frame {
+pub enum Frame {
     Valid(Record),
     End,
     Torn,
@@ -98,7 +96,7 @@ enum Frame {
 }
 
 /// Reads the frame at `offset`, and advances `offset` and `crc` if it is valid.
-fn next(file: &mut impl Read, offset: &mut u64, crc: &mut u32) -> io::Result<Frame> {
+pub fn next(file: &mut impl Read, offset: &mut u64, crc: &mut u32) -> io::Result<Frame> {
     let header = read_up_to(file, HEADER_BYTES)?;
     if header.iter().all(|byte| *byte == 0) {
         return Ok(Frame::End);
@@ -141,10 +139,7 @@ fn read_up_to(file: &mut impl Read, bytes: u64) -> io::Result<Vec<u8>> {
 }
 
 pub fn continue_crc(crc: u32, data: &[u8]) -> u32 {
-    // The initial value is in the algorithm's own form: unreflected, and before the final XOR.
-    let mut digest = CRC_32C.digest_with_initial((!crc).reverse_bits());
-    digest.update(data);
-    digest.finalize()
+    crc32c::crc32c_append(crc, data)
 }
 
 /// Whether a sector's part of `frame`, which starts at `offset` in the file, is all zeros.

@@ -89,8 +89,7 @@ pub async fn backups_keep_users(ctx: TestContext) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// A migration copies users. A user added during the migration is not copied, and the command warns
-/// about it.
+/// A migration copies users. That includes one that is added meanwhile.
 pub async fn migration_keeps_users(ctx: TestContext) -> Result<Verdict> {
     needs_etcd!();
     needs_instar!(ctx, "migration creates Instar data directories");
@@ -103,7 +102,7 @@ pub async fn migration_keeps_users(ctx: TestContext) -> Result<Verdict> {
     };
     let destination = ctx.directory.join("first");
     let (first, output) = migrate(&etcd, &destination, &[AS_ROOT], write).await?;
-    ensure!(!output.contains("Users or roles"), "{output}");
+    ensure!(!output.contains("copied the users"), "{output}");
     let client = first.client(0);
     let found = client.as_user(ROOT.0, ROOT.1).await?.get("k").await?.kvs;
     ensure!(found.len() == 1 && found[0].value == "replayed", "{found:?}");
@@ -115,7 +114,7 @@ pub async fn migration_keeps_users(ctx: TestContext) -> Result<Verdict> {
     };
     let destination = ctx.directory.join("second");
     let (second, output) = migrate(&etcd, &destination, &[AS_ROOT], add).await?;
-    ensure!(output.contains("Users or roles of the old cluster have changed"), "{output}");
-    ensure!(second.client(0).authenticate("carol", "hers").await.is_err(), "carol was migrated");
+    ensure!(output.contains("copied the users"), "{output}");
+    second.client(0).authenticate("carol", "hers").await?;
     Ok(Verdict::Passed)
 }

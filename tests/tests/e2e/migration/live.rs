@@ -6,25 +6,20 @@
 //! - Deleting a prefix or revoking a lease must be replayed even if it affects more keys than the
 //!   128 operations that a transaction allows.
 
-use std::process::Output;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
-use tests::cluster::{Cluster, ClusterSpec, Program};
-use tests::condition::Condition;
+use tests::cluster::{ClusterSpec, Program};
 use tests::ctl::Ctl;
 use tests::wait::until;
 use tests::{needs_etcd, needs_instar};
-use tokio::io::{AsyncBufReadExt, BufReader, Lines};
-use tokio::process::{Child, ChildStdout};
 use tokio::task::JoinHandle;
 
+use super::process::Migration;
 use crate::restore::{Content, migrate_arguments};
 
 const LEASE_TTL_S: i64 = 5;
@@ -37,8 +32,6 @@ const REVOKED: i64 = 8;
 const ABANDONED: i64 = 9;
 const RENEW_EVERY: Duration = Duration::from_millis(500);
 const WRITE_EVERY: Duration = Duration::from_millis(20);
-/// The timeout for the next expected line of output.
-const LINE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Writes in the background until it is stopped.
 struct Writer {
@@ -77,48 +70,6 @@ fn keep_alive_in_background(client: Client, id: i64) -> JoinHandle<()> {
     })
 }
 
-/// A running `instarctl migrate` process.
-struct Migration {
-    child: Child,
-    lines: Lines<BufReader<ChildStdout>>,
-}
-
-impl Migration {
-    fn start(old: &Cluster, new: &Cluster) -> Result<Self> {
-        let mut words = migrate_arguments(old, new, true);
-        words.retain(|word| word != "--until-level");
-        let mut child = Ctl::instarctl()?.spawn(&words)?;
-        let lines = BufReader::new(child.stdout.take().context("standard output")?).lines();
-        Ok(Self { child, lines })
-    }
-
-    async fn expect_line(&mut self, expected: &str) -> Result<()> {
-        let reading = async {
-            while let Some(line) = self.lines.next_line().await? {
-                if line.contains(expected) {
-                    return Ok(true);
-                }
-            }
-            Ok::<bool, anyhow::Error>(false)
-        };
-        let found = tokio::time::timeout(LINE_TIMEOUT, reading).await;
-        ensure!(
-            found.with_context(|| format!("migrate never printed {expected:?}"))??,
-            "migrate exited early"
-        );
-        Ok(())
-    }
-
-    fn interrupt(&self) -> Result<()> {
-        let id = i32::try_from(self.child.id().context("migrate has exited")?)?;
-        kill(Pid::from_raw(id), Signal::SIGINT).context("interrupt migrate")
-    }
-
-    async fn end(self) -> Result<Output> {
-        Ok(self.child.wait_with_output().await?)
-    }
-}
-
 /// Writes leased keys interleaved with other keys, and one contiguous prefix.
 async fn write_keys(client: &Client) -> Result<()> {
     for id in [HELD, REVOKED, ABANDONED] {
@@ -142,9 +93,6 @@ async fn write_keys(client: &Client) -> Result<()> {
 pub async fn live_cluster_is_migrated(ctx: TestContext) -> Result<Verdict> {
     needs_etcd!();
     needs_instar!(ctx, "creates Instar data directories");
-    if Condition::round_trip() > WRITE_EVERY {
-        return Ok(Verdict::Skipped("migrate replays one revision per round trip".into()));
-    }
     let etcd = ClusterSpec::new(Program::Etcd, 1, &ctx.directory.join("etcd")).start().await?;
     let old = etcd.client(0);
     write_keys(&old).await?;
@@ -152,7 +100,9 @@ pub async fn live_cluster_is_migrated(ctx: TestContext) -> Result<Verdict> {
         [HELD, REVOKED, ABANDONED].map(|id| keep_alive_in_background(old.clone(), id));
     let writer = Writer::start(old.clone());
     let mut cluster = ClusterSpec::new(Program::Instar, 3, &ctx.directory.join("new")).prepare()?;
-    let mut migration = Migration::start(&etcd, &cluster)?;
+    let mut words = migrate_arguments(&etcd, &cluster, true);
+    words.retain(|word| word != "--until-level");
+    let mut migration = Migration::start(&Ctl::instarctl()?.flags(&words))?;
     for _ in &cluster.members {
         migration.expect_line("with it now").await?;
     }
@@ -171,12 +121,8 @@ pub async fn live_cluster_is_migrated(ctx: TestContext) -> Result<Verdict> {
     migration.expect_line("The old cluster is still receiving writes").await?;
     writer.stop().await?;
     let stopped = Instant::now();
-    migration.interrupt()?;
-    migration.expect_line("The last write was").await?;
-    migration.expect_line("Switch the clients over now").await?;
+    migration.finish().await?;
     ctx.note(format!("write pause: {:?}", stopped.elapsed()));
-    let ended = migration.end().await?;
-    ensure!(ended.status.success(), "{ended:?}");
     // Keep the lease alive on both clusters while they are compared.
     keep_alive_in_background(cluster.client(0), HELD);
     let past = old.get("any").await?.header.context("a header")?.revision;

@@ -33,7 +33,11 @@ impl Certificates {
 
     /// Starts a cluster with mutual TLS for clients and peers. The members' certificate names the
     /// root user, so a request that is forwarded under it succeeds where it must not.
-    pub async fn start(&self, mut spec: ClusterSpec) -> Result<Cluster> {
+    pub async fn start(&self, spec: ClusterSpec) -> Result<Cluster> {
+        self.start_with_https(self.with_flags(spec)?).await
+    }
+
+    pub fn with_flags(&self, mut spec: ClusterSpec) -> Result<ClusterSpec> {
         let own = self.authority.sign(ROOT.0, |_| {})?;
         for prefix in ["", "peer-"] {
             spec = spec
@@ -42,17 +46,22 @@ impl Certificates {
                 .flag(&format!("{prefix}trusted-ca-file"), &self.authority.file)
                 .flag(&format!("{prefix}client-cert-auth"), true);
         }
-        self.start_with_https(spec).await
+        Ok(spec)
     }
 
     /// Starts a cluster whose flags name its certificates already.
     pub async fn start_with_https(&self, spec: ClusterSpec) -> Result<Cluster> {
+        let mut cluster = self.prepare(spec)?;
+        cluster.start_all().await?;
+        Ok(cluster)
+    }
+
+    pub fn prepare(&self, spec: ClusterSpec) -> Result<Cluster> {
         let mut cluster = spec.prepare()?;
         for member in &mut cluster.members {
             member.flags.iter_mut().for_each(|flag| *flag = flag.replace("=http://", "=https://"));
             member.target = Some(self.target(member, &self.client)?);
         }
-        cluster.start_all().await?;
         Ok(cluster)
     }
 

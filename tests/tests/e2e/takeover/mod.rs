@@ -12,6 +12,7 @@ mod logs;
 mod pause;
 mod quorum;
 mod refusals;
+mod rehearsal;
 mod state;
 
 use std::collections::BTreeMap;
@@ -33,7 +34,9 @@ use self::clients::{
     leases_last_while_a_voter_runs_etcd, manual_steps_keep_locks_and_watches,
     member_that_cannot_forward_says_so,
 };
-pub use self::control_plane::control_plane_keeps_running;
+pub use self::control_plane::{
+    control_plane_keeps_running, control_plane_moves_to_instar_and_back,
+};
 use self::forwarding::{
     certificate_callers_are_not_forwarded, member_forwards_until_the_majority,
     member_forwards_with_its_client_certificate,
@@ -59,6 +62,10 @@ use self::quorum::{
 use self::refusals::{
     cluster_that_split_from_etcd_is_not_joined, flags_are_refused_before_the_fence,
     majority_that_etcd_contradicts_is_refused, relative_directories_are_taken_over,
+};
+use self::rehearsal::{
+    copy_never_forwards, rehearsal_agrees_with_each_release,
+    rehearsal_names_the_request_that_differs, rehearsal_passes_only_what_it_has_checked,
 };
 use self::state::{
     etcd_3_5_is_taken_over_and_put_back, etcd_3_6_is_taken_over_and_put_back,
@@ -97,6 +104,10 @@ pub const CASES: &[Case] = &tests::cases![
     takeover::leases_last_while_a_voter_runs_etcd,
     takeover::member_that_cannot_forward_says_so: slow,
     takeover::peer_of_the_first_release_lowers_the_environment,
+    takeover::copy_never_forwards,
+    takeover::rehearsal_agrees_with_each_release,
+    takeover::rehearsal_passes_only_what_it_has_checked,
+    takeover::rehearsal_names_the_request_that_differs: slow,
     takeover::one_member_under_load,
     takeover::three_members_under_load,
     takeover::three_members_at_once_under_load,

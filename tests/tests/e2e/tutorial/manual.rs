@@ -42,7 +42,8 @@ const PAGES: [(&str, &str); 12] = [
     page!("docs/tls.md"),
     page!("docs/undo.md"),
 ];
-const MIGRATION_PAGES: [(&str, &str); 2] = [page!("docs/takeover.md"), page!("docs/migration.md")];
+const MIGRATION_PAGES: [(&str, &str); 3] =
+    [page!("docs/from-etcd.md"), page!("docs/takeover.md"), page!("docs/migration.md")];
 /// What the README's skipped build commands would produce.
 const BUILT_FILES: [(&str, &[u8]); 2] = [
     ("target/machines/kv-1.1.6.wasm", machines::KV_1_1),

@@ -1,0 +1,204 @@
+//! Reports a migration's lag, verifies it from time to time, and makes its last step. It never switches clients.
+
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use tokio::sync::Mutex;
+
+use super::comparison;
+use super::leases::LeaseMirror;
+use super::replay::Replayer;
+use super::retry::{poll, retried};
+use super::users::UserMirror;
+use crate::client::Client;
+use crate::commands::support::interrupts::Interrupts;
+use crate::commands::support::revisions::{self, COMPACTED};
+use crate::failure::{self, Failure};
+use crate::go;
+use crate::output::line;
+
+/// The new cluster counts as caught up if it lags by no more than this.
+const LAG_MAX: Duration = Duration::from_secs(1);
+/// The interval between progress reports.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// The old cluster's clients count as stopped after this long without a write.
+const QUIET_PERIOD: Duration = Duration::from_millis(200);
+
+pub struct Migration<'a> {
+    pub old: &'a Client,
+    pub new: &'a Client,
+    pub leases: &'a LeaseMirror<'a>,
+    pub replayer: &'a Replayer<'a>,
+    /// `None` with `--drop-auth`.
+    pub users: Option<UserMirror<'a>>,
+    pub verify_every: Duration,
+    /// The last compaction that was repeated, or 1. A comparison holds it, because the hashes depend on it.
+    pub compacted: Mutex<i64>,
+}
+
+impl Migration<'_> {
+    pub async fn sync_leases(&self) -> Result<(), Failure> {
+        self.leases.sync(async |revision| self.replayer.wait_for(revision).await).await
+    }
+
+    pub async fn sync_compaction(&self) -> Result<(), Failure> {
+        let mut compacted = self.compacted.lock().await;
+        if let Some(revision) = comparison::compaction_after(self.old, *compacted).await? {
+            let revision = revision.min(self.replayer.revision());
+            comparison::compact(self.new, revision).await?;
+            *compacted = revision;
+        }
+        Ok(())
+    }
+
+    /// Call it only after a comparison has shown that the new cluster is the copy.
+    async fn sync_users(&self) -> Result<(), Failure> {
+        match &self.users {
+            Some(users) => retried(async || users.sync().await).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Reports progress, and returns when the clients can be switched over. Without
+    /// `--until-level`, the operator decides when.
+    pub async fn supervise(&self, until_synced: bool) -> Result<(), Failure> {
+        let began = Instant::now();
+        let first = self.replayer.revision();
+        let synced = self.sync_and_verify().await?;
+        let took = go::duration(began.elapsed());
+        line(format!(
+            "in sync at revision {synced}: {} revisions replayed in {took}",
+            synced - first
+        ))?;
+        if until_synced {
+            while !self.is_final().await? {}
+            return self.finish().await;
+        }
+        let interrupts = Interrupts::install()?;
+        line("HashKV matches. Still replaying writes and renewing the new cluster's leases.")?;
+        line(
+            "To switch over: stop the clients, press Ctrl-C, then start them on the new cluster.",
+        )?;
+        tokio::select! {
+            result = self.until_switched(interrupts) => result,
+            never = poll("users", async || self.sync_users().await) => match never {},
+        }
+    }
+
+    /// Runs until the operator interrupts, then checks whether the clients can be switched over.
+    async fn until_switched(&self, mut interrupts: Interrupts) -> Result<(), Failure> {
+        let mut warned = false;
+        loop {
+            tokio::select! {
+                () = interrupts.next() => {}
+                Err(failure) = self.report_progress() => return Err(failure),
+            }
+            let is_final = tokio::select! {
+                () = interrupts.next() => false,
+                is_final = self.is_final() => is_final?,
+            };
+            if is_final {
+                return self.finish().await;
+            }
+            // A second interrupt exits in any case.
+            if warned {
+                let message =
+                    format!("the old cluster is ahead of revision {}", self.replayer.revision());
+                let hint = "run this again right away, without --data-dir, before leases expire";
+                return Err(Failure::new(failure::INTERRUPTED, message).with_hint(hint));
+            }
+            line(
+                "The old cluster is still receiving writes. Stop its clients, then interrupt again.",
+            )?;
+            warned = true;
+        }
+    }
+
+    async fn finish(&self) -> Result<(), Failure> {
+        let pause = in_milliseconds(self.replayer.since_last_write());
+        let at = self.replayer.revision();
+        line(format!(
+            "Both clusters are at revision {at} with the same HashKV. The last write was {pause} \
+             ago."
+        ))?;
+        line("Switch the clients over now: from here on they must renew their own leases.")
+    }
+
+    /// Periodically prints the current revision, if it has changed.
+    async fn report_progress(&self) -> Result<Infallible, Failure> {
+        let (mut reported, mut verified) = (self.replayer.revision(), Instant::now());
+        loop {
+            tokio::time::sleep(self.verify_every.clamp(LAG_MAX, PROGRESS_INTERVAL)).await;
+            let synced = self.catch_up().await?;
+            if synced != reported {
+                let lag = in_milliseconds(self.replayer.lag());
+                line(format!("in sync at revision {synced}, with a lag of {lag}"))?;
+                reported = synced;
+            }
+            if verified.elapsed() >= self.verify_every {
+                line(format!("HashKV matches at revision {}", self.sync_and_verify().await?))?;
+                verified = Instant::now();
+            }
+        }
+    }
+
+    /// Waits until the new cluster has caught up, and returns the revision it reached.
+    async fn catch_up(&self) -> Result<i64, Failure> {
+        let mut reported: Option<Instant> = None;
+        loop {
+            let goal = revision(self.old).await?;
+            let reached = self.replayer.wait_for(goal);
+            if tokio::time::timeout(LAG_MAX, reached).await.is_ok() {
+                return Ok(goal);
+            }
+            if reported.is_none_or(|reported| reported.elapsed() >= PROGRESS_INTERVAL) {
+                let at = self.replayer.revision();
+                let lag = in_milliseconds(self.replayer.lag());
+                line(format!(
+                    "at revision {at}, {} behind the old cluster, with a lag of {lag}",
+                    goal - at
+                ))?;
+                reported = Some(Instant::now());
+            }
+        }
+    }
+
+    /// Catches up and verifies that both clusters match. Returns the verified revision.
+    async fn sync_and_verify(&self) -> Result<i64, Failure> {
+        loop {
+            let synced = self.catch_up().await?;
+            let _compacted = self.compacted.lock().await;
+            match retried(async || comparison::compare(self.old, self.new, synced).await).await {
+                // A client compacted past this revision. Retry at a later one.
+                Err(failure) if failure.message.ends_with(COMPACTED) => {}
+                Err(failure) => return Err(failure),
+                Ok(()) => {
+                    return comparison::revision_of_copy(self.old, self.new).await.map(|_| synced);
+                }
+            }
+        }
+    }
+
+    /// Whether writes to the old cluster have stopped and the new cluster has all of them.
+    async fn is_final(&self) -> Result<bool, Failure> {
+        // This comes first, because the replay may never catch up with clients that still write.
+        let last = revision(self.old).await?;
+        tokio::time::sleep(QUIET_PERIOD).await;
+        if revision(self.old).await? != last {
+            return Ok(false);
+        }
+        self.catch_up().await?;
+        self.sync_users().await?;
+        let agreed = self.sync_and_verify().await?;
+        retried(async || self.sync_leases().await).await?;
+        Ok(revision(self.old).await? == agreed)
+    }
+}
+
+async fn revision(client: &Client) -> Result<i64, Failure> {
+    retried(async || revisions::current(client).await).await
+}
+
+fn in_milliseconds(time: Duration) -> String {
+    go::duration(Duration::from_millis(time.as_millis() as u64))
+}

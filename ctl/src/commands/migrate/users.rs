@@ -1,0 +1,196 @@
+//! Mirrors users, roles and whether authentication is on. Their changes make no revision.
+//!
+//! Only a snapshot has the hashes of the passwords, so one is read whenever the auth revision has changed.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use prost::Message;
+use proto::authpb::{Role, User, UserAddOptions};
+use proto::etcdserverpb as pb;
+use tokio::sync::Mutex;
+
+use crate::client::Client;
+use crate::commands::rpc;
+use crate::commands::snapshot::save::download;
+use crate::failure::Failure;
+use crate::output::line;
+
+pub struct UserMirror<'a> {
+    old: &'a Client,
+    new: &'a Client,
+    /// The statuses of both clusters when they last agreed.
+    agreed: Mutex<Option<[Status; 2]>>,
+}
+
+/// Whether authentication is on, and the auth revision.
+type Status = (bool, u64);
+
+#[derive(Default, PartialEq)]
+struct Accounts {
+    users: BTreeMap<String, User>,
+    roles: BTreeMap<String, Role>,
+}
+
+impl<'a> UserMirror<'a> {
+    pub fn new(old: &'a Client, new: &'a Client) -> Self {
+        Self { old, new, agreed: Mutex::default() }
+    }
+
+    pub async fn sync(&self) -> Result<(), Failure> {
+        let mut agreed = self.agreed.lock().await;
+        let [old, new] = [status(self.old).await?, status(self.new).await?];
+        if *agreed == Some([old, new]) {
+            return Ok(());
+        }
+        let wanted = Accounts::read(self.old, old).await?;
+        let found = Accounts::read(self.new, new).await?;
+        if new.0 && !old.0 {
+            rpc!(self.new, Idempotent, auth.auth_disable(pb::AuthDisableRequest {}))?;
+        }
+        for (name, role) in &wanted.roles {
+            self.copy_role(name, role, found.roles.get(name)).await?;
+        }
+        for (name, user) in &wanted.users {
+            self.copy_user(name, user, found.users.get(name)).await?;
+        }
+        for name in found.users.keys().filter(|name| !wanted.users.contains_key(*name)).cloned() {
+            rpc!(self.new, Never, auth.user_delete(pb::AuthUserDeleteRequest { name }))?;
+        }
+        for role in found.roles.keys().filter(|name| !wanted.roles.contains_key(*name)).cloned() {
+            rpc!(self.new, Never, auth.role_delete(pb::AuthRoleDeleteRequest { role }))?;
+        }
+        if old.0 && !new.0 {
+            rpc!(self.new, Idempotent, auth.auth_enable(pb::AuthEnableRequest {}))?;
+        }
+        *agreed = Some([old, status(self.new).await?]);
+        if wanted != found || old.0 != new.0 {
+            line(format!("copied the users and roles of auth revision {}", old.1))?;
+        }
+        Ok(())
+    }
+
+    async fn copy_role(
+        &self,
+        name: &str,
+        wanted: &Role,
+        found: Option<&Role>,
+    ) -> Result<(), Failure> {
+        if found.is_none() {
+            rpc!(self.new, Never, auth.role_add(pb::AuthRoleAddRequest { name: name.to_owned() }))?;
+        }
+        let mut held = found.map(|role| role.key_permission.clone()).unwrap_or_default();
+        while let Some(gone) = held.iter().find(|it| !wanted.key_permission.contains(it)).cloned() {
+            // A role may have a range twice, and one request revokes both.
+            held.retain(|it| (&it.key, &it.range_end) != (&gone.key, &gone.range_end));
+            let request = pb::AuthRoleRevokePermissionRequest {
+                role: name.to_owned(),
+                key: gone.key,
+                range_end: gone.range_end,
+            };
+            rpc!(self.new, Never, auth.role_revoke_permission(request))?;
+        }
+        for added in wanted.key_permission.iter().filter(|it| !held.contains(it)) {
+            let request = pb::AuthRoleGrantPermissionRequest {
+                name: name.to_owned(),
+                perm: Some(added.clone()),
+            };
+            rpc!(self.new, Never, auth.role_grant_permission(request))?;
+        }
+        Ok(())
+    }
+
+    async fn copy_user(
+        &self,
+        name: &str,
+        wanted: &User,
+        mut found: Option<&User>,
+    ) -> Result<(), Failure> {
+        let has_none = |user: &User| user.options.is_some_and(|it| it.no_password);
+        if found.take_if(|found| has_none(found) != has_none(wanted)).is_some() {
+            rpc!(
+                self.new,
+                Never,
+                auth.user_delete(pb::AuthUserDeleteRequest { name: name.to_owned() })
+            )?;
+        }
+        let no_password = has_none(wanted);
+        if found.is_none() {
+            // This request takes no hash.
+            let password =
+                if no_password { String::new() } else { rand::random::<u128>().to_string() };
+            let options = Some(UserAddOptions { no_password });
+            let request = pb::AuthUserAddRequest {
+                name: name.to_owned(),
+                password,
+                options,
+                ..Default::default()
+            };
+            rpc!(self.new, Never, auth.user_add(request))?;
+        }
+        if !no_password && found.is_none_or(|found| found.password != wanted.password) {
+            let hashed_password = STANDARD.encode(&wanted.password);
+            let request = pb::AuthUserChangePasswordRequest {
+                name: name.to_owned(),
+                hashed_password,
+                ..Default::default()
+            };
+            rpc!(self.new, Never, auth.user_change_password(request))?;
+        }
+        let held = found.map_or(&[][..], |user| &user.roles);
+        for role in held.iter().filter(|role| !wanted.roles.contains(role)).cloned() {
+            let request = pb::AuthUserRevokeRoleRequest { name: name.to_owned(), role };
+            rpc!(self.new, Never, auth.user_revoke_role(request))?;
+        }
+        for role in wanted.roles.iter().filter(|role| !held.contains(role)).cloned() {
+            let request = pb::AuthUserGrantRoleRequest { user: name.to_owned(), role };
+            rpc!(self.new, Never, auth.user_grant_role(request))?;
+        }
+        Ok(())
+    }
+}
+
+impl Accounts {
+    async fn read(client: &Client, (_, auth_revision): Status) -> Result<Self, Failure> {
+        // It has never had a user or a role.
+        if auth_revision <= 1 {
+            return Ok(Self::default());
+        }
+        let saved = async {
+            let mut file = tempfile::tempfile()?;
+            download(client, &mut file).await.map(|_| file)
+        };
+        let file = saved.await.map_err(|failure: Failure| {
+            failure.map(|why| format!("cannot save a snapshot in $TMPDIR to read its users: {why}"))
+        })?;
+        let database = bolt::Database::open(file).map_err(unreadable)?;
+        Ok(Self { users: rows(&database, b"authUsers")?, roles: rows(&database, b"authRoles")? })
+    }
+}
+
+fn rows<M: Message + Default>(
+    database: &bolt::Database<File>,
+    bucket: &[u8],
+) -> Result<BTreeMap<String, M>, Failure> {
+    let mut found = BTreeMap::new();
+    if let Some(mut rows) = database.rows(bucket).map_err(unreadable)? {
+        while let Some((name, value)) = rows.next().map_err(unreadable)? {
+            found.insert(
+                String::from_utf8(name.to_vec()).map_err(unreadable)?,
+                M::decode(value).map_err(unreadable)?,
+            );
+        }
+    }
+    Ok(found)
+}
+
+fn unreadable(error: impl std::fmt::Display) -> Failure {
+    Failure::error(format!("cannot read the users in a snapshot: {error}"))
+}
+
+async fn status(client: &Client) -> Result<Status, Failure> {
+    let status = rpc!(client, Read, auth.auth_status(pb::AuthStatusRequest {}))?;
+    Ok((status.enabled, status.auth_revision))
+}

@@ -1,0 +1,104 @@
+//! The server's part of `instarctl rehearse`: makes the checks of a start, converts a snapshot of a running
+//! etcd member, and replays its WAL from there (`comparison`).
+//!
+//! Invariant: it opens no socket, and writes only in the job's scratch directory.
+
+mod comparison;
+
+use std::fs;
+use std::io::{self, BufRead, Write};
+use std::path::Path;
+
+use instar_config::{Config, Environment, OwnCertificate, logging};
+use instar_etcd::member::{EtcdMember, Flags};
+use instar_etcd::rehearsal::{Job, Reply};
+use instar_net::tls::{Acceptor, Connector};
+
+use self::comparison::Comparison;
+use super::preflight;
+use super::replay::Replay;
+
+/// Reads a job and its rounds, and replies to each.
+pub fn run(input: impl BufRead, mut output: impl Write) -> io::Result<()> {
+    let mut lines = input.lines();
+    let job: Job = serde_json::from_str(&lines.next().transpose()?.unwrap_or_default())?;
+    let mut send = |reply: Reply| {
+        writeln!(output, "{}", serde_json::to_string(&reply)?).and_then(|()| output.flush())
+    };
+    let mut comparison = match prepare(&job) {
+        Ok(comparison) => comparison,
+        Err(reply) => return send(reply),
+    };
+    send(Reply::Converted { revision: comparison.revision() })?;
+    for line in lines {
+        match comparison.replay(serde_json::from_str(&line?)?) {
+            Ok(requests) => send(Reply::Replayed { requests })?,
+            Err(reply) => return send(reply),
+        }
+    }
+    Ok(())
+}
+
+fn prepare(job: &Job) -> Result<Comparison, Reply> {
+    let config = job.flags.config().map_err(refused)?;
+    let mut config = config.ok_or_else(|| refused("the flags start no server"))?;
+    config.machine_cache_dir = Some(job.scratch.join("machines"));
+    logging::announce(&config);
+    check_start(&config)?;
+
+    let snap = config.data_dir.join("member/snap");
+    let wal = config.wal_dir.clone().unwrap_or_else(|| config.data_dir.join("member/wal"));
+    let flags = Flags { max_learners: config.max_learners, force_new_cluster: false };
+    let mut etcd = EtcdMember::read_unlocked(&job.scratch, &snap, &wal, flags).map_err(refused)?;
+    if etcd.member_id != job.member_id {
+        return Err(Reply::Failed(format!(
+            "the files are those of member {:x}, and the endpoint is member {:x}; pass the member's own \
+             client URL in --endpoints",
+            etcd.member_id, job.member_id
+        )));
+    }
+    if etcd.has_v2_keys {
+        tracing::warn!("etcd has keys of the v2 API, which are not taken over");
+    }
+    if config.force_new_cluster {
+        tracing::warn!("--force-new-cluster is still set, so this member would leave its cluster");
+    }
+    // Some of them may be uncommitted.
+    etcd.writes = Vec::new();
+    let tail = etcd.tail(&wal).map_err(comparison::failed)?;
+    let free_bytes = |it: &Path| Ok(instar_storage::free_bytes(it)?.unwrap_or(u64::MAX));
+    preflight::check(&config, &snap, &etcd, &free_bytes).map_err(refused)?;
+
+    let machine = job.machine.as_ref().map(fs::read).transpose();
+    let machine =
+        machine.map_err(|error| Reply::Failed(format!("cannot read --machine: {error}")))?;
+    let replay = Replay::new(&config, etcd);
+    let converted =
+        replay.convert(&job.scratch.join("data"), Environment::NEWEST, machine.as_deref());
+    let converted = converted.map_err(refused)?;
+    fs::remove_file(job.scratch.join("db")).map_err(comparison::failed)?;
+    Ok(Comparison::new(converted, tail, replay.minimum_ttl_s))
+}
+
+/// What a start checks before it reads the data directory, except for the ports.
+fn check_start(config: &Config) -> Result<(), Reply> {
+    instar_runtime::check_host().map_err(refused)?;
+    instar_api::check_tokens(&config.auth).map_err(refused)?;
+    for (security, side) in [(&config.security.clients, "client"), (&config.security.peers, "peer")]
+    {
+        let mut security = security.clone();
+        // A missing one would be generated in etcd's directory.
+        if let OwnCertificate::SelfSigned(wanted) = &security.certificate
+            && !["cert.pem", "key.pem"].iter().all(|name| wanted.directory.join(name).exists())
+        {
+            security.certificate = OwnCertificate::None;
+        }
+        Acceptor::new(&security, side).map_err(refused)?;
+        Connector::new(&security).map_err(refused)?;
+    }
+    Ok(())
+}
+
+fn refused(error: impl ToString) -> Reply {
+    Reply::Refused(error.to_string())
+}

@@ -1,0 +1,122 @@
+//! Trying Instar beside a running etcd: with `instarctl rehearse`, or by mistake on a copy.
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tests::case::{TestContext, Verdict};
+use tests::cluster::{Member, Program};
+use tests::ctl::{Ctl, text};
+use tests::etcd::Release;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::Child;
+
+use super::access::{Certificates, Sessions};
+use super::{Files, etcd, must_be_refused, without_etcd};
+use crate::migration::writes;
+
+pub fn rehearse(ctx: &TestContext, member: &Member, options: &str) -> Result<Ctl> {
+    fs::create_dir_all(ctx.directory.join("scratch"))?;
+    let ctl = Ctl::instarctl()?.in_directory(&ctx.directory).with_long_timeouts();
+    let ctl = ctl.flags("rehearse --scratch-dir=scratch").flags(options);
+    Ok(ctl.flags(&["--server", &text(&Program::Instar.binary()?), "--"]).flags(&member.flags))
+}
+
+/// Returns once the rehearsal has converted the snapshot.
+async fn replaying(command: &Ctl) -> Result<Child> {
+    let mut child = command.spawn(&[""; 0])?;
+    let mut lines = BufReader::new(child.stderr.as_mut().context("standard error")?).lines();
+    while lines.next_line().await?.is_some_and(|line| !line.starts_with("replaying")) {}
+    Ok(child)
+}
+
+async fn must_end(ctx: &TestContext, child: Child, code: i32, parts: &[&str]) -> Result<()> {
+    let output = child.wait_with_output().await?;
+    let printed = String::from_utf8_lossy(&output.stdout);
+    ensure!(output.status.code() == Some(code), "{output:?}");
+    ensure!(parts.iter().all(|part| printed.contains(part)), "not all of {parts:?} in {printed}");
+    ensure!(fs::read_dir(ctx.directory.join("scratch"))?.count() == 0, "scratch files are left");
+    Ok(())
+}
+
+pub async fn rehearsal_agrees_with_each_release(ctx: TestContext) -> Result<Verdict> {
+    if let Some(skipped) = without_etcd() {
+        return Ok(skipped);
+    }
+    let certificates = Certificates::new(&ctx.directory)?;
+    for release in Release::ALL {
+        let spec = etcd(release, 1, &ctx.directory.join(format!("{release:?}")))?;
+        let mut cluster = certificates.start(spec.flag("max-snapshots", 7)).await?;
+        let _sessions = Sessions::enable(&mut cluster).await?;
+        let (member, clients) = (&cluster.members[0], [cluster.client(0)]);
+        let kept = clients[0].put("kept", "").await?.header.unwrap_or_default().revision;
+        let before = Files::of(member)?.1;
+        let rehearsed = async {
+            let child = replaying(&rehearse(&ctx, member, "--for=1500ms -w json")?).await?;
+            clients[0].compact(kept).await?;
+            must_end(&ctx, child, 0, &[r#""verdict":"passed""#, "--max-snapshots"]).await
+        };
+        writes::during(&clients, ctx.seed, rehearsed).await.context(format!("{release:?}"))?;
+        ensure!(Files::of(member)?.1.keys().eq(before.keys()), "etcd has other files");
+        ensure!(clients[0].get("kept").await?.kvs[0].mod_revision == kept);
+    }
+    Ok(Verdict::Passed)
+}
+
+pub async fn rehearsal_passes_only_what_it_has_checked(ctx: TestContext) -> Result<Verdict> {
+    if let Some(skipped) = without_etcd() {
+        return Ok(skipped);
+    }
+    let cluster = etcd(Release::V3_7, 1, &ctx.directory)?.start().await?;
+    let (member, client) = (&cluster.members[0], cluster.client(0));
+    let revision = client.put("key", "").await?.header.unwrap_or_default().revision;
+    let brief = rehearse(&ctx, member, "--for=0s")?;
+    must_end(&ctx, replaying(&brief).await?, 1, &["etcd got none", "Verdict: incomplete"]).await?;
+    for flags in ["--no-such-flag", "--auth-token=jwt,priv-key=missing,sign-method=RS256"] {
+        must_end(&ctx, brief.spawn(flags)?, 1, &["would not start", "Verdict: failed"]).await?;
+    }
+    let child = replaying(&rehearse(&ctx, member, "--for=1h")?).await?;
+    kill(Pid::from_raw(child.id().context("it has exited")?.cast_signed()), Signal::SIGINT)?;
+    must_end(&ctx, child, 5, &[]).await?;
+    ensure!(client.get("key").await?.header.unwrap_or_default().revision == revision);
+    Ok(Verdict::Passed)
+}
+
+/// The request comes after etcd has begun a new WAL file.
+pub async fn rehearsal_names_the_request_that_differs(ctx: TestContext) -> Result<Verdict> {
+    if let Some(skipped) = without_etcd() {
+        return Ok(skipped);
+    }
+    let cluster = etcd(Release::V3_7, 1, &ctx.directory)?.start().await?;
+    let client = cluster.client(0);
+    fs::write(ctx.directory.join("wrong.wasm"), hostile::kv("row-numbers"))?;
+    let child =
+        replaying(&rehearse(&ctx, &cluster.members[0], "--for=1h --machine=wrong.wasm")?).await?;
+    for _ in 0..70 {
+        client.put("large", &"v".repeat(1 << 20)).await?;
+    }
+    client.put("provoke", "").await?;
+    let entry =
+        format!("differs is entry {}, a put of \"provoke\"", client.status().await?.raft_index);
+    client.put("later", "").await?;
+    must_end(&ctx, child, 1, &[&entry, "Verdict: failed"]).await?;
+    Ok(Verdict::Passed)
+}
+
+/// The copy is refused whether or not its member runs.
+pub async fn copy_never_forwards(ctx: TestContext) -> Result<Verdict> {
+    if let Some(skipped) = without_etcd() {
+        return Ok(skipped);
+    }
+    let mut cluster = etcd(Release::V3_7, 3, &ctx.directory.join("real"))?.start().await?;
+    let mut copies = etcd(Release::V3_7, 1, &ctx.directory.join("copy"))?.prepare()?;
+    let (original, copy) = (&mut cluster.members[0], &mut copies.members[0]);
+    original.kill();
+    let directories = [text(&original.data_directory), text(&copy.data_directory)];
+    Ctl::new("cp").flags("-rT").succeeds(&directories).await?;
+    must_be_refused(copy, "which does not lead to this process").await?;
+    original.start().await?;
+    must_be_refused(copy, "it is a copy").await?;
+    Ok(Verdict::Passed)
+}
