@@ -167,6 +167,13 @@ impl Client {
         Ok(client)
     }
 
+    /// Connects anew, to the first endpoint that responds.
+    pub async fn reconnect(&self) -> Result<(), Failure> {
+        let channel = dial(&self.settings, self.deadline.get(), None).await?;
+        self.channel.replace(channel);
+        Ok(())
+    }
+
     /// Removes the deadline for later calls.
     pub fn without_deadline(self) -> Self {
         self.deadline.set(None);

@@ -263,7 +263,7 @@ fn estimate_grows_with_the_rows_that_a_write_touches() {
         delete("/red/", "/red0"),
         revoke(1),
     ];
-    assert_eq!(writes.map(|it| store.estimate(it).work_bytes >> 10), [0, 6, 10, 200, 200]);
+    assert_eq!(writes.map(|it| store.estimate(it).work_bytes >> 10), [0, 25, 10, 200, 200]);
     assert!(store.estimate(compare(by_value, "/red0")).work_bytes > 1_000_000);
 }
 

@@ -31,7 +31,7 @@ pub enum TakeoverError {
     OriginalRuns(String),
     #[error(
         "cannot take over etcd's data: its member has the peer URL {0}, which does not lead to this \
-         process; to replace that member, keep its host and flags; {FOR_A_COPY}"
+         process; to replace that member, keep its host, flags and certificates; {FOR_A_COPY}"
     )]
     OtherAddress(String),
     #[error("cannot join the members that took over from etcd: {0}")]

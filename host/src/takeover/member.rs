@@ -21,6 +21,7 @@ use tokio::time::sleep;
 use super::error::TakeoverError;
 use super::forward::{EtcdCluster, EtcdPeers, Forwarder};
 use super::notice::Notice;
+use super::own_address::peer_urls;
 use super::replay::Replay;
 use super::survey::{Survey, client_urls};
 use crate::limits;
@@ -56,11 +57,7 @@ impl<'a> Member<'a> {
         peers: Listeners,
         connector: &'a Arc<PeerConnector>,
     ) -> Result<Self, TakeoverError> {
-        // The flags may name members that were added after this one's last entry.
-        let flagged = config.initial_cluster.members.iter().filter(|it| it.name != config.name);
-        let mut peer_urls: Vec<String> = flagged.flat_map(|it| urls(&it.peer_urls)).collect();
-        peer_urls.extend(etcd.peer_urls());
-
+        let peer_urls = peer_urls(config, &etcd);
         let (phase, record) = if directory.is_fenced() {
             (Phase::Fenced, directory.record()?)
         } else {

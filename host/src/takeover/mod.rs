@@ -79,10 +79,7 @@ fn run_with(
     let mut record = directory.record()?;
     if !record.is_chosen {
         let etcd = read(config, &directory, free_bytes)?;
-        // A member that is alone has nobody to forward to.
-        let is_alone = config.force_new_cluster
-            || etcd.peer_urls().is_empty() && config.initial_cluster.members.len() == 1;
-        if !is_alone
+        if !config.force_new_cluster
             && !directory.is_fenced()
             && check_own_address(config, &etcd, peers, connector, signals)?.is_break()
         {

@@ -1,6 +1,6 @@
 //! Checks that this process has taken the place of the member whose data it has, and does not run on a copy.
 //!
-//! The evidence is a connection to its peer port. It connects to the member's peer URLs itself, and so do the
+//! The evidence is a member's request on its peer port. It sends one to the member's peer URLs itself, and so do the
 //! other members, which covers a host that cannot reach its own public address.
 //!
 //! Invariant: until then it neither forwards a client nor counts towards a majority.
@@ -10,16 +10,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::join_all;
 use instar_api::Listeners;
-use instar_api::proxying::serve_each;
+use instar_api::proxying::{Detached, Port, secure, serve_each};
 use instar_config::{Config, Url};
 use instar_etcd::member::EtcdMember;
-use tokio::time::{Instant, sleep};
+use instar_net::tls::Acceptor;
+use tokio::io::AsyncReadExt;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::error::TakeoverError;
 use super::forward::EtcdPeers;
 use super::notice::Notice;
 use crate::limits;
 use crate::startup::settings::urls;
+
+/// How the requests of members begin, and those of health checks do not.
+const PEER_REQUESTS: [&[u8]; 3] = [b"GET /members", b"GET /raft/", b"POST /raft"];
 
 /// Closes every connection to `listeners` until the runtime stops.
 pub async fn check(
@@ -32,35 +37,63 @@ pub async fn check(
         Some(own) => own.peer_urls.clone(),
         None => urls(&config.advertise_peer_urls),
     };
-    let has_connection = Arc::new(AtomicBool::new(false));
-    let noted = has_connection.clone();
-    serve_each(listeners, move |_, _| {
-        noted.store(true, Ordering::Relaxed);
-        async {}
+    let others = peer_urls(config, etcd);
+    let has_request = Arc::new(AtomicBool::new(false));
+    let (noted, acceptor) = (has_request.clone(), listeners.acceptor());
+    serve_each(listeners, move |stream, port| {
+        let (noted, acceptor) = (noted.clone(), acceptor.clone());
+        async move {
+            let start =
+                timeout(limits::FIRST_BYTES_TIMEOUT, first_bytes(acceptor, stream, port)).await;
+            if let Ok(Some(start)) = start
+                && PEER_REQUESTS.iter().any(|it| start.starts_with(it))
+            {
+                noted.store(true, Ordering::Relaxed);
+            }
+        }
     })?;
     let (began, mut notice, urls) = (Instant::now(), Notice::default(), own.join(","));
     loop {
         if runs_etcd(peers, &own).await {
             return Err(TakeoverError::OriginalRuns(urls));
         }
-        if has_connection.load(Ordering::Relaxed) {
+        if has_request.load(Ordering::Relaxed) {
             return Ok(());
         }
-        // The others may be waiting for a connection too.
-        runs_etcd(peers, &etcd.peer_urls()).await;
+        // This is also the request that the others may be waiting for. A sole member has only former peers.
+        if !runs_etcd(peers, &others).await && etcd.members.present.len() == 1 {
+            return Ok(());
+        }
         let error = TakeoverError::OtherAddress(urls.clone());
         // With the member's own flags, the network may only be late.
         if began.elapsed() >= limits::TAKEOVER_PEER_TIMEOUT
-            && !has_connection.load(Ordering::Relaxed)
+            && !has_request.load(Ordering::Relaxed)
             && !Url::same_places(&Url::parse_valid(&own), &config.advertise_peer_urls)
         {
             return Err(error);
         }
         if notice.is_due(&urls) {
-            tracing::warn!(%error, "waiting for a connection to the peer port");
+            tracing::warn!(%error, "waiting for a request on the peer port");
         }
         sleep(limits::TAKEOVER_POLL_INTERVAL).await;
     }
+}
+
+/// Those of the other members. The flags may name members that were added after this one's last entry.
+pub fn peer_urls(config: &Config, etcd: &EtcdMember) -> Vec<String> {
+    let flagged = config.initial_cluster.members.iter().filter(|it| it.name != config.name);
+    flagged.flat_map(|it| urls(&it.peer_urls)).chain(etcd.peer_urls()).collect()
+}
+
+async fn first_bytes(
+    acceptor: Option<Arc<Acceptor>>,
+    stream: Detached,
+    port: Port,
+) -> Option<[u8; 12]> {
+    let mut stream = secure(acceptor.as_ref(), stream.attach().ok()?, port.transport).await?;
+    let mut start = [0; 12];
+    stream.read_exact(&mut start).await.ok()?;
+    Some(start)
 }
 
 async fn runs_etcd(peers: &EtcdPeers, urls: &[String]) -> bool {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proto::etcdserverpb as pb;
 
 use super::replay::{OWN_WRITES, START_OVER};
-use super::retry::retried;
+use super::retry::{self, retried};
 use crate::client::Client;
 use crate::commands::rpc;
 use crate::commands::support::revisions::{self, COMPACTED};
@@ -35,8 +35,7 @@ pub async fn compaction_after(client: &Client, known: i64) -> Result<Option<i64>
 
 /// Does nothing if the cluster is compacted that far.
 pub async fn compact(client: &Client, revision: i64) -> Result<(), Failure> {
-    match rpc!(client, Idempotent, kv.compact(pb::CompactionRequest { revision, physical: false }))
-    {
+    match rpc!(client, Idempotent, kv.compact(pb::CompactionRequest { revision, physical: true })) {
         Err(failure) if !failure.message.ends_with(COMPACTED) => Err(failure),
         _ => Ok(()),
     }
@@ -80,7 +79,12 @@ pub async fn compare(
     let hash = async |client: &Client| {
         rpc!(client, Read, maintenance.hash_kv(pb::HashKvRequest { revision }))
     };
-    let (old, mut new) = tokio::try_join!(hash(old_cluster), hash(new_cluster))?;
+    let (mut old, mut new) = tokio::try_join!(hash(old_cluster), hash(new_cluster))?;
+    // While no key is live, etcd also hashes the rows that a compaction has yet to remove.
+    if old.compact_revision == new.compact_revision && old.hash != new.hash {
+        tokio::time::sleep(retry::INTERVAL).await;
+        (old, new) = tokio::try_join!(hash(old_cluster), hash(new_cluster))?;
+    }
     if old.compact_revision > new.compact_revision {
         compact(new_cluster, old.compact_revision).await?;
         new = hash(new_cluster).await?;
@@ -133,7 +137,8 @@ pub async fn revision_of_copy(old: &Client, new: &Client) -> Result<i64, Failure
     if new_revision > old_revision {
         let message =
             format!("the new cluster is at revision {new_revision}, the old one at {old_revision}");
-        return Err(Failure::error(message).with_hint(format!("{OWN_WRITES}: {START_OVER}")));
+        return Err(Failure::error(message)
+            .with_hint(format!("unless the endpoints are swapped, {OWN_WRITES}: {START_OVER}")));
     }
     Ok(new_revision)
 }

@@ -23,7 +23,7 @@ use crate::settings::Settings;
 const RENEW_INTERVAL: Duration = Duration::from_millis(250);
 /// After a crash, nine tenths of a TTL are therefore left to start again.
 const RENEWALS_PER_TTL: u32 = 10;
-const RENEWAL_BATCH: usize = 100;
+const RENEWAL_BATCH: usize = 1_000;
 /// After this long, renewals move to another member. A frozen one keeps its connection for longer than a TTL.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The grants or revocations in flight.
@@ -42,8 +42,8 @@ pub struct LeaseMirror<'a> {
 
 #[derive(Default)]
 struct Lease {
-    /// `None` until the first renewal has shown its TTL.
-    renewal_due: Option<Instant>,
+    /// Its last renewal, and its TTL.
+    renewed: Option<(Instant, Duration)>,
     /// The last revision that attaches a key to it.
     last_use: i64,
 }
@@ -75,26 +75,38 @@ impl<'a> LeaseMirror<'a> {
     ) -> Result<Infallible, Failure> {
         let client = Client::connect(settings, None).await?;
         loop {
-            let now = Instant::now();
-            let is_due = |(_, lease): &(_, &Lease)| lease.renewal_due <= Some(now);
-            let ids = Vec::from_iter(self.leases.borrow().iter().filter(is_due).map(|it| *it.0));
-            for batch in ids.chunks(RENEWAL_BATCH) {
-                let began = Instant::now();
-                let renewed = timeout(*limit, renew_all(&client, batch)).await;
+            let (began, ids) = (Instant::now(), self.due());
+            if !ids.is_empty() {
+                let renewed = timeout(*limit, renew_all(&client, &ids)).await;
+                let renewed = renewed.map_err(|_| Failure::deadline())??;
                 let mut leases = self.leases.borrow_mut();
-                for pb::LeaseKeepAliveResponse { id, ttl, .. } in
-                    renewed.map_err(|_| Failure::deadline())??
-                {
+                for pb::LeaseKeepAliveResponse { id, ttl, .. } in renewed {
                     if ttl <= 0 {
                         leases.remove(&id);
                     } else if let Some(lease) = leases.get_mut(&id) {
-                        lease.renewal_due = Some(began + duration(ttl) / RENEWALS_PER_TTL);
+                        lease.renewed = Some((began, duration(ttl)));
                     }
                 }
                 *limit = RENEWAL_TIMEOUT + began.elapsed() * 2;
             }
-            sleep(RENEW_INTERVAL).await;
+            if ids.len() < RENEWAL_BATCH {
+                sleep(RENEW_INTERVAL).await;
+            }
         }
+    }
+
+    /// The next leases to renew: those that would expire first.
+    fn due(&self) -> Vec<i64> {
+        let (now, mut due) = (Instant::now(), Vec::new());
+        for (id, lease) in self.leases.borrow().iter() {
+            match lease.renewed {
+                Some((at, ttl)) if now < at + ttl / RENEWALS_PER_TTL => {}
+                Some((at, ttl)) => due.push((at + ttl, *id)),
+                None => due.push((now + RENEWAL_TIMEOUT, *id)),
+            }
+        }
+        due.sort_unstable();
+        due.into_iter().take(RENEWAL_BATCH).map(|(_, id)| id).collect()
     }
 
     /// Grants and revokes leases to match the old cluster: those without keys appear in no revision.
@@ -166,6 +178,14 @@ impl<'a> LeaseMirror<'a> {
             _ => Ok(()),
         }
     }
+}
+
+pub async fn renew_once(settings: &Settings, timeout: Duration) -> Result<(), Failure> {
+    let client = Client::connect(settings, Some(timeout)).await?;
+    for batch in Vec::from_iter(list(&client).await?).chunks(RENEWAL_BATCH) {
+        renew_all(&client, batch).await?;
+    }
+    Ok(())
 }
 
 async fn list(client: &Client) -> Result<BTreeSet<i64>, Failure> {

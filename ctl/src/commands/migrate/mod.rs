@@ -51,6 +51,8 @@ use crate::go;
 use crate::output::line;
 use crate::settings::{Settings, authority, is_socket};
 
+const SETTLE_TIME: Duration = Duration::from_millis(500);
+
 pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let [destination] = invocation.arguments.clone().try_into().map_err(|_| {
         Failure::arguments("migrate takes one argument: the endpoints of the new cluster")
@@ -65,7 +67,16 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             "{both} is also in --endpoints, which names the old cluster"
         )));
     }
-    let old = old_cluster(&settings, invocation.duration("command-timeout")).await?;
+    let timeout = invocation.duration("command-timeout");
+    let old = old_cluster(&settings, timeout).await;
+    // A supervisor's restarts then keep a standby intact until the old cluster is back.
+    if old.is_err()
+        && invocation.text("data-dir").is_empty()
+        && let Err(failure) = leases::renew_once(&new_settings, timeout).await
+    {
+        eprintln!("Warning: cannot renew the new cluster's leases: {failure}");
+    }
+    let old = old?;
     if !invocation.text("data-dir").is_empty() {
         create_data_dirs(&invocation, &settings).await?;
     }
@@ -84,7 +95,12 @@ async fn follow(
     new: &Client,
     leases: &LeaseMirror<'_>,
 ) -> Result<(), Failure> {
-    let revision = comparison::revision_of_copy(old, new).await?;
+    let mut revision = 0;
+    // The requests of a run that was killed may still be in flight.
+    while revision != revisions::current(new).await? {
+        revision = comparison::revision_of_copy(old, new).await?;
+        tokio::time::sleep(SETTLE_TIME).await;
+    }
     comparison::check_is_copy(old, new, revision).await?;
     let replayer = &Replayer::new(new, leases, revision);
     if let Some(names) = modules(old).await? {
@@ -96,12 +112,17 @@ async fn follow(
     }
     let is_etcd = modules(new).await?.is_none();
     let users = (!invocation.flag("drop-auth")).then(|| UserMirror::new(old, new));
+    if let Some(users) = &users
+        && !invocation.text("data-dir").is_empty()
+    {
+        users.note_restored().await?;
+    }
     let verify_every = invocation.duration("verify-every");
     let migration =
         Migration { old, new, leases, replayer, users, verify_every, compacted: 1.into() };
     tokio::select! {
         failure = replayer.receive(old) => Err(failure),
-        Err(failure) = replayer.send(is_etcd) => Err(failure),
+        Err(failure) = replayer.send(is_etcd, !invocation.flag("until-level")) => Err(failure),
         never = poll("leases", async || migration.sync_leases().await) => match never {},
         never = poll("compactions", async || migration.sync_compaction().await) => match never {},
         result = migration.supervise(invocation.flag("until-level")) => result,

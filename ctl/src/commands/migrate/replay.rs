@@ -15,12 +15,11 @@ use futures_util::stream::FuturesOrdered;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use tokio::sync::{Notify, watch};
-use tokio::time::{MissedTickBehavior, interval};
 
 use super::leases::LeaseMirror;
-use super::retry::retried;
+use super::retry::{self, retried, warn};
 use super::revision::Revision;
-use crate::client::Client;
+use crate::client::{self, Client};
 use crate::commands::rpc;
 use crate::commands::support::revisions::{self, COMPACTED};
 use crate::failure::Failure;
@@ -98,15 +97,25 @@ impl<'a> Replayer<'a> {
         failure.map(|why| format!("the old cluster: {why}"))
     }
 
-    /// Empties the queue into the new cluster.
-    pub async fn send(&self, is_etcd: bool) -> Result<Infallible, Failure> {
+    /// Empties the queue into the new cluster. A standby waits at a limit that the operator can raise, because
+    /// its leases would expire after an exit.
+    pub async fn send(&self, is_etcd: bool, is_standby: bool) -> Result<Infallible, Failure> {
         let mut window = 1;
         // The last revision whose response was lost.
         let unconfirmed = Cell::new(0);
         loop {
             let last = self.send_many(&mut window, is_etcd).await?;
             unconfirmed.update(|it| it.max(last));
-            retried(async || self.send_alone(&unconfirmed).await).await?;
+            let mut warned = None;
+            while let Err(failure) = retried(async || self.send_alone(&unconfirmed).await).await {
+                let Some(remedy) = remedy(&failure) else { return Err(failure) };
+                if !is_standby {
+                    return Err(failure
+                        .with_hint(format!("{remedy}; then run this again without --data-dir")));
+                }
+                warn(remedy, &failure, &mut warned);
+                tokio::time::sleep(retry::INTERVAL).await;
+            }
         }
     }
 
@@ -114,9 +123,7 @@ impl<'a> Replayer<'a> {
     /// revision that may have been applied.
     async fn send_many(&self, window: &mut usize, is_etcd: bool) -> Result<i64, Failure> {
         let (mut in_flight, mut bytes) = (FuturesOrdered::new(), 0);
-        let mut spacing = interval(ETCD_SPACING);
-        spacing.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let mut is_due = true;
+        let (mut is_due, mut last_sent) = (true, Instant::now());
         loop {
             let sent = in_flight.len();
             if sent == 0 && self.queue.borrow().front().is_some_and(Revision::goes_alone) {
@@ -127,18 +134,19 @@ impl<'a> Replayer<'a> {
                 && bytes < IN_FLIGHT_BYTES
                 && let Some((request, size)) = self.next_request(sent)
             {
-                self.grant_leases(sent).await?;
+                // If this fails, so does the request, and `send_alone` reports why.
+                drop(self.grant_leases(sent).await);
                 let mut kv = self.new.kv(self.new.service());
                 in_flight.push_back(async move {
                     (kv.txn(request).await.map(|it| it.into_inner()), size)
                 });
-                (bytes, is_due) = (bytes + size, !is_etcd);
+                (bytes, is_due, last_sent) = (bytes + size, false, Instant::now());
                 continue;
             }
             let (response, size) = tokio::select! {
                 biased;
                 Some(ended) = in_flight.next() => ended,
-                _ = spacing.tick(), if !is_due => {
+                () = spacing(last_sent, is_etcd), if !is_due => {
                     is_due = true;
                     continue;
                 }
@@ -153,6 +161,9 @@ impl<'a> Replayer<'a> {
             let mut is_lost = response.is_err();
             while let Some((later, _)) = in_flight.next().await {
                 is_lost |= !later.is_ok_and(|it| !it.succeeded);
+            }
+            if response.as_ref().is_err_and(client::is_lost) {
+                self.new.reconnect().await?;
             }
             *window = sent.div_ceil(2);
             return Ok(self.revision() + if is_lost { sent as i64 } else { 0 });
@@ -207,8 +218,9 @@ impl<'a> Replayer<'a> {
                     vec![pb::RequestOp { request: Some(Request::RequestDeleteRange(delete)) }];
             }
         }
-        let response =
-            rpc!(self.new, Idempotent, kv.txn(request)).map_err(|it| explained(it, next))?;
+        let response = rpc!(self.new, Idempotent, kv.txn(request)).map_err(|it| {
+            it.map(|why| format!("the new cluster rejected revision {next}: {why}"))
+        })?;
         self.confirm(response.header.unwrap_or_default().revision, unconfirmed.get())
     }
 
@@ -216,8 +228,12 @@ impl<'a> Replayer<'a> {
     fn confirm(&self, reached: i64, sent: i64) -> Result<(), Failure> {
         let next = self.revision() + 1;
         if !(next..=sent).contains(&reached) {
-            let message = format!("revision {next} was replayed as {reached}: {OWN_WRITES}");
-            return Err(Failure::error(message).with_hint(START_OVER));
+            let message = format!(
+                "the replay had reached revision {}, and cannot continue at the new cluster's {reached}",
+                next - 1
+            );
+            let hint = format!("unless a second `migrate` runs, {OWN_WRITES}: {START_OVER}");
+            return Err(Failure::error(message).with_hint(hint));
         }
         for revision in self.queue.borrow_mut().drain(..=(reached - next) as usize) {
             self.queue_bytes.update(|bytes| bytes - revision.bytes);
@@ -227,17 +243,24 @@ impl<'a> Replayer<'a> {
     }
 }
 
-fn explained(failure: Failure, revision: i64) -> Failure {
-    let flags = [
-        ("space exceeded", "--quota-backend-bytes, run `alarm disarm` there"),
-        ("too many operations", "--max-txn-ops"),
-        ("large", "--max-request-bytes"),
-    ];
-    let failure = failure.map(|why| format!("the new cluster rejected revision {revision}: {why}"));
-    match flags.iter().find(|(part, _)| failure.message.contains(part)) {
-        Some((_, flag)) => {
-            failure.with_hint(format!("raise its {flag}, and run this again without --data-dir"))
-        }
-        None => failure,
+/// Waits until the next request is unlikely to overtake the last.
+async fn spacing(last_sent: Instant, is_etcd: bool) {
+    if is_etcd {
+        tokio::time::sleep_until((last_sent + ETCD_SPACING).into()).await;
+    } else {
+        // The connection's tasks write the whole request meanwhile. They would interleave the frames of several.
+        tokio::task::yield_now().await;
     }
+}
+
+fn remedy(failure: &Failure) -> Option<&'static str> {
+    let known = [
+        (
+            "space exceeded",
+            "give the new cluster more --quota-backend-bytes or disk space, and run `alarm disarm` there",
+        ),
+        ("too many operations", "raise the new cluster's --max-txn-ops"),
+        ("large", "raise the new cluster's --max-request-bytes"),
+    ];
+    known.into_iter().find(|(part, _)| failure.message.contains(part)).map(|(_, remedy)| remedy)
 }

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use crate::failure::Failure;
 use crate::logging;
 
-const INTERVAL: Duration = Duration::from_secs(1);
+pub const INTERVAL: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Parts of the errors of a busy member, of one that lags or stops, and of a token that a change has outdated.
 const TRANSIENT: [&str; 8] = [

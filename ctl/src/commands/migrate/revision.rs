@@ -1,7 +1,8 @@
 //! One revision of the old cluster, and the transaction that repeats it, whatever its size.
 //!
 //! etcd's API has no condition on the store's revision. Conditions on the keys of this revision and of the one
-//! before take its place, so that a transaction has no effect if it arrives twice or too early.
+//! before take its place, so that a transaction has no effect if it arrives twice or too early. The exception is a
+//! second copy of a creation that arrives after the deletion of its key, which counts as another client's write.
 
 use std::time::Instant;
 

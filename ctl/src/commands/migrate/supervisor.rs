@@ -74,6 +74,7 @@ impl Migration<'_> {
             while !self.is_final().await? {}
             return self.finish().await;
         }
+        self.sync_users().await?;
         let interrupts = Interrupts::install()?;
         line("HashKV matches. Still replaying writes and renewing the new cluster's leases.")?;
         line(
@@ -93,6 +94,7 @@ impl Migration<'_> {
                 () = interrupts.next() => {}
                 Err(failure) = self.report_progress() => return Err(failure),
             }
+            eprintln!("Checking both clusters; both must respond.");
             let is_final = tokio::select! {
                 () = interrupts.next() => false,
                 is_final = self.is_final() => is_final?,

@@ -39,14 +39,33 @@ impl<'a> UserMirror<'a> {
         Self { old, new, agreed: Mutex::default() }
     }
 
+    /// For a new cluster that was just restored, an equal auth revision means equal users.
+    pub async fn note_restored(&self) -> Result<(), Failure> {
+        let old = status(self.old).await?;
+        if old == status(self.new).await? {
+            *self.agreed.lock().await = Some([old; 2]);
+        }
+        Ok(())
+    }
+
     pub async fn sync(&self) -> Result<(), Failure> {
         let mut agreed = self.agreed.lock().await;
         let [old, new] = [status(self.old).await?, status(self.new).await?];
-        if *agreed == Some([old, new]) {
+        // If the old cluster has never had users, those of the new one are the operator's.
+        if *agreed == Some([old, new]) || old.1 <= 1 {
             return Ok(());
         }
         let wanted = Accounts::read(self.old, old).await?;
         let found = Accounts::read(self.new, new).await?;
+        let removes = new.0 && !old.0
+            || found.users.keys().any(|name| !wanted.users.contains_key(name))
+            || found.roles.keys().any(|name| !wanted.roles.contains_key(name));
+        if agreed.is_none() && removes && new.1 > old.1 {
+            let message =
+                "the new cluster has users, roles or authentication that the old one lacks";
+            let hint = "unless the endpoints are swapped, remove them there, or pass --drop-auth to keep them";
+            return Err(Failure::error(message).with_hint(hint));
+        }
         if new.0 && !old.0 {
             rpc!(self.new, Idempotent, auth.auth_disable(pb::AuthDisableRequest {}))?;
         }

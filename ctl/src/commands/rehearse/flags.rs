@@ -70,9 +70,10 @@ fn of_file(path: &str, text: &str) -> Result<EtcdFlags, Failure> {
     let runs_etcd = |container: &Value| container["command"][0].as_str().is_some_and(is_program);
     let container = list(&manifest["spec"]["containers"]).into_iter().find(runs_etcd);
     let container = container.ok_or_else(|| unusable("is not a Pod whose command is etcd"))?;
+    let on_host = |word: String| host_path(&manifest, &container, &word).unwrap_or(word);
     let mut flags = EtcdFlags::default();
     for word in list(&container["command"]).iter().skip(1).chain(&list(&container["args"])) {
-        flags.arguments.push(literal(word)?);
+        flags.arguments.push(on_host(literal(word)?));
     }
     if !container["envFrom"].is_null() {
         return Err(unusable("has variables that only the kubelet knows"));
@@ -80,10 +81,24 @@ fn of_file(path: &str, text: &str) -> Result<EtcdFlags, Failure> {
     for variable in list(&container["env"]) {
         let name = literal(&variable["name"])?;
         if name.starts_with("ETCD_") {
-            flags.variables.push((name, literal(&variable["value"])?));
+            flags.variables.push((name, on_host(literal(&variable["value"])?)));
         }
     }
     Ok(flags)
+}
+
+/// Translates a path in the container, or a flag with such a value.
+fn host_path(pod: &Value, container: &Value, word: &str) -> Option<String> {
+    let (flag, path) = word.split_at(word.find('=').map_or(0, |at| at + 1));
+    let mounts = container["volumeMounts"].as_array()?.iter();
+    let below = |mount: &Value| Path::new(path).strip_prefix(mount["mountPath"].as_str()?).ok();
+    let mounts = mounts.filter_map(|mount| Some((mount, below(mount)?)));
+    let (mount, rest) = mounts.min_by_key(|(_, rest)| rest.as_os_str().len())?;
+    let volume =
+        pod["spec"]["volumes"].as_array()?.iter().find(|it| it["name"] == mount["name"])?;
+    let mut path = Path::new(volume["hostPath"]["path"].as_str()?).to_owned();
+    path.extend(rest);
+    Some(format!("{flag}{}", path.display()))
 }
 
 /// Unless the operator gives others, uses the member's advertised URL and its own certificate.
@@ -123,10 +138,15 @@ mod tests {
     #[test]
     fn manifest_gives_flags_and_variables_unless_the_kubelet_computes_them() {
         let pod = |container: &str| {
-            of_file("f", &format!("{{kind: Pod, spec: {{containers: [{container}]}}}}"))
+            of_file(
+                "f",
+                &format!(
+                    "{{kind: Pod, spec: {{volumes: [{{name: v, hostPath: {{path: /host}}}}], containers: [{container}]}}}}"
+                ),
+            )
         };
-        let flags = pod("{command: [/bin/etcd, --name=a], args: [--data-dir, /x/etcd], env: [{name: ETCD_A, value: b}]}").unwrap();
-        assert_eq!(flags.arguments, ["--name=a", "--data-dir", "/x/etcd"]);
+        let flags = pod("{command: [/bin/etcd, --name=a], args: [--data-dir, /x/etcd], volumeMounts: [{name: v, mountPath: /x}], env: [{name: ETCD_A, value: b}]}").unwrap();
+        assert_eq!(flags.arguments, ["--name=a", "--data-dir", "/host/etcd"]);
         assert_eq!(flags.variables, [("ETCD_A".to_owned(), "b".to_owned())]);
         for unusable in [
             "{command: [sh, -c, etcd]}",

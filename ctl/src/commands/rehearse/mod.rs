@@ -169,8 +169,8 @@ impl Rehearsal<'_> {
         let etcd =
             Etcd { client: client.without_deadline(), changes: RefCell::default(), received };
         let compared = async {
-            let took = self.convert(&etcd.client, &job).await?;
-            self.replay(&etcd).await?;
+            let (revision, took) = self.convert(&etcd.client, &job).await?;
+            self.replay(&etcd, revision).await?;
             self.report.needs = Some(Needs {
                 pause: expected_pause(in_use).max(Duration::from_secs(took.as_secs() + 1)),
                 disk_bytes: needed_disk_bytes(in_use),
@@ -184,8 +184,8 @@ impl Rehearsal<'_> {
         }
     }
 
-    /// Returns the time that the checks and the conversion took.
-    async fn convert(&mut self, client: &Client, job: &Job) -> Result<Duration, Stopped> {
+    /// Returns the snapshot's revision, and the time that the checks and the conversion took.
+    async fn convert(&mut self, client: &Client, job: &Job) -> Result<(u64, Duration), Stopped> {
         eprintln!("saving a snapshot in {}", job.scratch.display());
         let (bytes, _) =
             download(client, &mut File::create(job.scratch.join("db")).map_err(Failure::from)?)
@@ -201,10 +201,10 @@ impl Rehearsal<'_> {
             Finding::Ok("Instar accepts the flags, the certificates and this host".to_owned()),
             Finding::Ok(format!("converted revision {revision} in {took:.1?}")),
         ]);
-        Ok(took)
+        Ok((revision, took))
     }
 
-    async fn replay(&mut self, etcd: &Etcd) -> Result<(), Stopped> {
+    async fn replay(&mut self, etcd: &Etcd, first_revision: u64) -> Result<(), Stopped> {
         let (period, began) = (self.servers.invocation.duration("for"), Instant::now());
         eprintln!("replaying etcd's writes for {}", go::duration(period));
         let mut reported = began;
@@ -225,14 +225,15 @@ impl Rehearsal<'_> {
                 eprintln!("{} requests agree, {} left", self.report.requests, go::duration(left));
             }
         };
+        let count = self.report.requests;
         self.report.findings.extend([
-            match self.report.requests {
-                0 => {
-                    not_checked("write requests", "etcd got none; rehearse while its clients write")
-                }
-                count => Finding::Ok(format!(
+            // A health check puts a request into the WAL too.
+            if revision == first_revision {
+                not_checked("write requests", "etcd got none; rehearse while its clients write")
+            } else {
+                Finding::Ok(format!(
                     "replayed {count} write requests, and each revision equals etcd's"
-                )),
+                ))
             },
             Finding::Ok(format!("HashKV at revision {revision} is {hash}, as in etcd")),
         ]);

@@ -71,7 +71,9 @@ pub struct EtcdMember {
 impl EtcdMember {
     /// Reads etcd's `snap` and WAL directories. Most of the database is read only by `rows`.
     pub fn read(snap: &Path, wal: &Path, flags: Flags) -> Result<Self, MemberError> {
-        Self::read_with(Database::newest(snap, Locking::Exclusive)?, snap, wal, flags)
+        let database = Database::newest(snap, Locking::Exclusive)?;
+        wal::check_unused(wal)?;
+        Self::read_with(database, snap, wal, flags)
     }
 
     /// Like `read`, while etcd may be running. The database is in the directory `database`, which must

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use instar_storage::takeover::FENCE;
 use prost::Message;
+use rustix::process::{FlockType, fcntl_getlk};
 
 use super::error::MemberError;
 use crate::limits;
@@ -62,6 +63,17 @@ pub fn read(
         }
     }
     Ok(())
+}
+
+/// A copy of a data directory may still name the `--wal-dir` of a running member, which locks its newest file.
+pub fn check_unused(directory: &Path) -> Result<(), MemberError> {
+    let Some(path) = files(directory)?.pop() else { return Ok(()) };
+    let file = File::open(&path).map_err(MemberError::io(&path))?;
+    match fcntl_getlk(&file, &FlockType::ReadLock.into()) {
+        Ok(Some(_)) => Err(MemberError::InUse(path)),
+        // On a file system without such locks, etcd holds none either.
+        Ok(None) | Err(_) => Ok(()),
+    }
 }
 
 /// The WAL files in order. Their names start with consecutive numbers.

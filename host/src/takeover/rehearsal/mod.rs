@@ -15,6 +15,7 @@ use instar_etcd::rehearsal::{Job, Reply};
 use instar_net::tls::{Acceptor, Connector};
 
 use self::comparison::Comparison;
+use super::error::TakeoverError;
 use super::preflight;
 use super::replay::Replay;
 
@@ -75,7 +76,11 @@ fn prepare(job: &Job) -> Result<Comparison, Reply> {
     let replay = Replay::new(&config, etcd);
     let converted =
         replay.convert(&job.scratch.join("data"), Environment::NEWEST, machine.as_deref());
-    let converted = converted.map_err(refused)?;
+    let converted = converted.map_err(|error| match error {
+        TakeoverError::Machine(_) => refused(error),
+        // The rows have passed their checks.
+        _ => Reply::Failed(format!("in --scratch-dir: {error}")),
+    })?;
     fs::remove_file(job.scratch.join("db")).map_err(comparison::failed)?;
     Ok(Comparison::new(converted, tail, replay.minimum_ttl_s))
 }

@@ -118,5 +118,8 @@ pub async fn copy_never_forwards(ctx: TestContext) -> Result<Verdict> {
     must_be_refused(copy, "which does not lead to this process").await?;
     original.start().await?;
     must_be_refused(copy, "it is a copy").await?;
+    copy.set_flag("force-new-cluster", "true");
+    copy.set_flag("wal-dir", &text(&original.data_directory.join("member/wal")));
+    must_be_refused(copy, ".wal is in use").await?;
     Ok(Verdict::Passed)
 }
