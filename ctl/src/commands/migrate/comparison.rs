@@ -66,7 +66,7 @@ pub async fn check_is_copy(old: &Client, new: &Client, revision: i64) -> Result<
     }
     let message = format!("the new cluster is not a copy of the old one at revision {revision}");
     Err(Failure::error(message)
-        .with_hint(format!("check the endpoints; if {OWN_WRITES}, {START_OVER}")))
+        .with_hint(format!("if the endpoints are right, the clusters have diverged: {START_OVER}")))
 }
 
 /// Compares the clusters by HashKV, after compacting the new one to the old one's compaction

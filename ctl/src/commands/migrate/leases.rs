@@ -28,8 +28,9 @@ const RENEWAL_BATCH: usize = 1_000;
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The grants or revocations in flight.
 const IN_FLIGHT: usize = 256;
-/// The TTL for a lease that the old cluster has already deleted. Its keys will be deleted soon.
-const FALLBACK_TTL_S: i64 = 60;
+/// The TTL for a lease that the old cluster has already deleted. Its keys will be deleted soon. The number is
+/// unusual, so that a later run recognises it.
+const FALLBACK_TTL_S: i64 = 607;
 
 pub struct LeaseMirror<'a> {
     old: &'a Client,
@@ -46,6 +47,8 @@ struct Lease {
     renewed: Option<(Instant, Duration)>,
     /// The last revision that attaches a key to it.
     last_use: i64,
+    /// If it has the fallback TTL: a revision after which the old cluster lacked it. Its ID may be granted again.
+    gone_after: Option<i64>,
 }
 
 impl<'a> LeaseMirror<'a> {
@@ -85,6 +88,9 @@ impl<'a> LeaseMirror<'a> {
                         leases.remove(&id);
                     } else if let Some(lease) = leases.get_mut(&id) {
                         lease.renewed = Some((began, duration(ttl)));
+                        if ttl == FALLBACK_TTL_S {
+                            lease.gone_after.get_or_insert(0);
+                        }
                     }
                 }
                 *limit = RENEWAL_TIMEOUT + began.elapsed() * 2;
@@ -117,12 +123,26 @@ impl<'a> LeaseMirror<'a> {
         let known = BTreeSet::from_iter(self.leases.borrow().keys().copied());
         let old = list(self.old).await?;
         let revision = revisions::current(self.old).await?;
-        self.grant(&old - &known).await?;
+        self.grant(&old - &known, revision).await?;
         // The revisions until then may attach keys to a lease that has since expired.
         replayed(revision).await;
+        let reused = self.reused(old.iter().copied(), i64::MAX);
+        self.revoke_all(&(&known - &old) | &reused, revision).await?;
+        self.grant(reused, revision).await
+    }
+
+    /// Those of the IDs that have the fallback TTL, and may belong to another lease at `revision`.
+    pub fn reused(&self, ids: impl Iterator<Item = i64>, revision: i64) -> BTreeSet<i64> {
+        let leases = self.leases.borrow();
+        let gone_after = |id: &i64| leases.get(id)?.gone_after;
+        ids.filter(|id| gone_after(id).is_some_and(|it| it < revision)).collect()
+    }
+
+    /// Leaves out those that have keys, or that a revision after `revision` uses.
+    pub async fn revoke_all(&self, ids: BTreeSet<i64>, revision: i64) -> Result<(), Failure> {
         let _changing = self.changing.lock().await;
-        let gone = stream::iter(known.difference(&old).map(Ok));
-        gone.try_for_each_concurrent(IN_FLIGHT, |id| self.revoke(*id, revision)).await
+        let ids = stream::iter(ids.into_iter().map(Ok));
+        ids.try_for_each_concurrent(IN_FLIGHT, |id| self.revoke(id, revision)).await
     }
 
     /// Records which revision uses which lease, and returns those that the new cluster lacks.
@@ -138,15 +158,15 @@ impl<'a> LeaseMirror<'a> {
         missing
     }
 
-    /// Grants the leases on the new cluster, unless they exist.
-    pub async fn grant(&self, ids: BTreeSet<i64>) -> Result<(), Failure> {
+    /// Grants the leases on the new cluster, unless they exist. The old cluster has reached `revision`.
+    pub async fn grant(&self, ids: BTreeSet<i64>, revision: i64) -> Result<(), Failure> {
         let _changing = self.changing.lock().await;
         stream::iter(ids.into_iter().map(Ok))
-            .try_for_each_concurrent(IN_FLIGHT, |id| self.grant_one(id))
+            .try_for_each_concurrent(IN_FLIGHT, |id| self.grant_one(id, revision))
             .await
     }
 
-    async fn grant_one(&self, id: i64) -> Result<(), Failure> {
+    async fn grant_one(&self, id: i64, revision: i64) -> Result<(), Failure> {
         if self.leases.borrow().contains_key(&id) {
             return Ok(());
         }
@@ -157,13 +177,13 @@ impl<'a> LeaseMirror<'a> {
         match rpc!(self.new, Idempotent, lease.lease_grant(request)) {
             Err(failure) if !failure.message.ends_with("lease already exists") => Err(failure),
             _ => {
-                self.leases.borrow_mut().entry(id).or_default();
+                self.leases.borrow_mut().entry(id).or_default().gone_after =
+                    (known.granted_ttl <= 0).then_some(revision);
                 Ok(())
             }
         }
     }
 
-    /// Revokes a lease that the old cluster no longer had at `revision`, unless its ID is in use again.
     async fn revoke(&self, id: i64, revision: i64) -> Result<(), Failure> {
         let request = pb::LeaseTimeToLiveRequest { id, keys: true };
         let left = rpc!(self.new, Read, lease.lease_time_to_live(request))?;

@@ -88,8 +88,8 @@ impl<'a> Replayer<'a> {
             }
             Ok(())
         };
-        let last = || self.revision() + self.queue.borrow().len() as i64;
-        let Err(failure) = retried(async || revisions::follow(old, last(), &add).await).await;
+        let Err(failure) =
+            retried(async || revisions::follow(old, self.last_received(), &add).await).await;
         if failure.message.ends_with(COMPACTED) {
             let message = "the old cluster was compacted past the new cluster's revision";
             return Failure::error(message).with_hint(START_OVER);
@@ -126,7 +126,7 @@ impl<'a> Replayer<'a> {
         let (mut is_due, mut last_sent) = (true, Instant::now());
         loop {
             let sent = in_flight.len();
-            if sent == 0 && self.queue.borrow().front().is_some_and(Revision::goes_alone) {
+            if sent == 0 && self.queue.borrow().front().is_some_and(|it| self.goes_alone(it)) {
                 return Ok(self.revision());
             }
             if (is_due || sent == 0)
@@ -170,10 +170,18 @@ impl<'a> Replayer<'a> {
         }
     }
 
+    fn goes_alone(&self, revision: &Revision) -> bool {
+        revision.goes_alone() || !self.leases.reused(revision.leases(), revision.number).is_empty()
+    }
+
+    fn last_received(&self) -> i64 {
+        self.revision() + self.queue.borrow().len() as i64
+    }
+
     /// The request that may follow the `sent` ones in flight, and its size.
     fn next_request(&self, sent: usize) -> Option<(pb::TxnRequest, usize)> {
         let queue = self.queue.borrow();
-        let next = queue.get(sent).filter(|it| !it.goes_alone())?;
+        let next = queue.get(sent).filter(|it| !self.goes_alone(it))?;
         let previous_applied = match sent {
             0 => None,
             _ => Some(queue[sent - 1].applied(queue.range(..sent))?),
@@ -192,7 +200,8 @@ impl<'a> Replayer<'a> {
             self.leases.note_uses(used)
         };
         while !missing(1).is_empty() {
-            retried(async || self.leases.grant(missing(IN_FLIGHT)).await).await?;
+            retried(async || self.leases.grant(missing(IN_FLIGHT), self.last_received()).await)
+                .await?;
         }
         Ok(())
     }
@@ -205,6 +214,8 @@ impl<'a> Replayer<'a> {
             return self.confirm(reached, unconfirmed.get());
         }
         unconfirmed.update(|last| last.max(next));
+        let reused = self.leases.reused(self.queue.borrow()[0].leases(), next);
+        self.leases.revoke_all(reused, i64::MAX).await?;
         self.grant_leases(0).await?;
         let (mut request, range) = {
             let revision = &self.queue.borrow()[0];
