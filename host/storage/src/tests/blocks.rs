@@ -116,6 +116,10 @@ fn every_kind_of_read_returns_what_was_written() {
         }
     }
     state.persist().unwrap();
+    // Deleted rows count until they are removed.
+    while state.has_removals() {
+        state.remove_slice().unwrap();
+    }
     let bytes: usize = model.values().flatten().map(|value| 4 + value.len()).sum();
     assert_eq!(state.contents.totals.bytes, bytes as u64);
 }
