@@ -167,7 +167,7 @@ impl Client {
         Ok(client)
     }
 
-    /// Connects anew, to the first endpoint that responds.
+    /// Reconnects to the first endpoint that responds.
     pub async fn reconnect(&self) -> Result<(), Failure> {
         let channel = dial(&self.settings, self.deadline.get(), None).await?;
         self.channel.replace(channel);
