@@ -274,6 +274,14 @@ impl Cluster {
         self.harness.members.iter().filter_map(Member::pid).collect()
     }
 
+    pub fn leader_pid(&self) -> Option<u32> {
+        self.harness.members[self.leader].pid()
+    }
+
+    pub fn is_instar(&self) -> bool {
+        self.program == Program::Instar
+    }
+
     /// Every member's client address.
     pub fn members(&self) -> Vec<Endpoint> {
         let tls = self.tls.map(|tls| &tls.connector);

@@ -35,7 +35,7 @@ pub struct Options {
     /// pods-random, sizes, start, delay]
     #[arg(long, value_name = "A,B", value_delimiter = ',', value_parser = workload_filter)]
     workloads: Vec<String>,
-    /// Cluster sizes [default: per workload, see docs/benchmark-method.md]
+    /// Cluster sizes [default: per workload, see docs/benchmark.md]
     #[arg(long, value_name = "1,3", value_delimiter = ',', value_parser = up_to::<usize>(7))]
     members: Option<Vec<usize>>,
     /// Measure one server only; floor is a minimal server
@@ -58,14 +58,14 @@ pub struct Options {
     #[arg(long, value_name = "N", value_parser = up_to::<usize>(1_000))]
     runs: Option<usize>,
     /// Measured time per run, after a warm-up of 1 s [default: 2; for the steady phase of
-    /// `kubernetes` and `browse` 20, of `pods` 10, of `steady` and `delay` 5, of `neighbours` at least 4]
+    /// `kubernetes`, `cold-store` and `browse` 20, of `pods` 10, of `steady` and `delay` 5, of `neighbours` at least 4]
     #[arg(long, value_name = "S", value_parser = up_to::<u64>(3_600))]
     seconds: Option<u64>,
     /// Keys of `load`, `browse`, `tools` and `machine-prepare` [default: 1000000], and of `scale`
     /// [default: 10000000]. The sizes of `neighbours` are in proportion to it [default: 1000000]
     #[arg(long, value_name = "N", value_parser = up_to::<u64>(100_000_000))]
     keys: Option<u64>,
-    /// Pods of the `pods` workloads [default: 40000]
+    /// Pods of the `pods` workloads [default: 40000], and of `cold-store` [default: 30000]
     #[arg(long, value_name = "N", value_parser = up_to::<u64>(1_000_000))]
     pods: Option<u64>,
     /// Revisions that `watch-catchup` catches up on [default: 100000]
@@ -77,7 +77,7 @@ pub struct Options {
     /// State machine switches in `machine-switch` [default: 100]
     #[arg(long, value_name = "N", value_parser = up_to::<u64>(1_000_000))]
     switches: Option<u64>,
-    /// Run `kubernetes`, `pods` and `steady` without mutual TLS
+    /// Run the workloads that stand for Kubernetes without mutual TLS
     #[arg(long)]
     pub plaintext: bool,
     /// Tell Instar this memory limit, and fail if a member's resident memory ever exceeds it
@@ -130,6 +130,7 @@ pub struct Config {
     pub keys: u64,
     pub scale_keys: u64,
     pub pods: usize,
+    pub cold_pods: usize,
     pub revisions: u64,
     pub leases: u64,
     pub switches: u64,
@@ -180,6 +181,7 @@ impl Options {
             keys: size(self.keys, 50_000, 1_000_000),
             scale_keys: size(self.keys, 50_000, 10_000_000),
             pods: size(self.pods, 4_000, 40_000) as usize,
+            cold_pods: size(self.pods, 3_000, 30_000) as usize,
             revisions: size(self.revisions, 10_000, 100_000),
             leases: size(self.leases, 2_000, 100_000),
             switches: size(self.switches, 10, 100),

@@ -61,6 +61,8 @@ const TARGETS: &[Target] = &[
     ratio("kubernetes", STREAMED_LIST, Near(0.6)),
     ratio("kubernetes", BACKUP_P99, Near(1.0)),
     ratio("kubernetes", ANONYMOUS, Near(1.0)),
+    ratio("cold-store", UPDATE_CPU, AtMost(0.6)),
+    own("threads", BUSIEST_THREAD, AtMost(30.0)),
     ratio("steady", UPDATE_CPU, Near(0.5)),
     ratio("pods", CREATE_CPU, Near(0.4)),
     ratio("pods", UPDATE_CPU, Near(0.5)),

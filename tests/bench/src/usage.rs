@@ -1,6 +1,7 @@
 //! Reads the CPU, memory and disk usage of processes from the kernel. Linux only, like etcd's own
 //! process metrics.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
@@ -50,6 +51,28 @@ fn columns(text: &str, positions: &[usize]) -> Option<u64> {
 /// The user and system time that a process has used.
 pub fn cpu_of(pid: u32) -> Result<Duration> {
     Ok(Duration::from_millis(read(&format!("/proc/{pid}/stat"), stat_ticks)? * TICK_MS))
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub struct Thread {
+    id: u64,
+    pub name: String,
+}
+
+/// The user and system time of each thread of a process.
+pub fn cpu_of_threads(pid: u32) -> Result<BTreeMap<Thread, Duration>> {
+    let parse = |text: &str| {
+        let name = text.rsplit_once(')')?.0.split_once('(')?.1.to_owned();
+        Some((Thread { id: columns(text, &[0])?, name }, stat_ticks(text)?))
+    };
+    let mut threads = BTreeMap::new();
+    for entry in fs::read_dir(format!("/proc/{pid}/task"))? {
+        // A thread may exit at any time.
+        let Ok(text) = fs::read_to_string(entry?.path().join("stat")) else { continue };
+        let (thread, ticks) = parse(&text).with_context(|| format!("cannot parse {text:?}"))?;
+        threads.insert(thread, Duration::from_millis(ticks * TICK_MS));
+    }
+    Ok(threads)
 }
 
 /// utime + stime (fields 14 and 15). The command name (field 2) may contain spaces and parentheses.

@@ -41,7 +41,8 @@ pub async fn workloads_run_to_completion(ctx: TestContext) -> Result<Verdict> {
 pub async fn scenarios_run_to_completion(ctx: TestContext) -> Result<Verdict> {
     // Each workload, with the figure of one of its last phases.
     let mut expected = vec![
-        ("kubernetes-500", "member replacement, s"),
+        ("kubernetes-500-leases", "member replacement, s"),
+        ("cold-store", "CPU per update, µs"),
         ("pods-random", "restart after SIGKILL, ms"),
     ];
     expected.extend(ctx.is_instar().then_some(("scale", "new member, s")));

@@ -2,18 +2,20 @@
 //! needed to check lists and watches.
 
 use std::cell::{Cell, RefCell};
+use std::collections::HashSet;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
 use proto::etcdserverpb::{self as pb, request_op};
 
 use super::calls::Listing;
 use super::objects::{Objects, stamp_of};
 use crate::generator::{RETRY_DELAY, closed_loop};
 use crate::grpc::{self, Api, Endpoint, Rejected};
-use crate::message::{conflict, guarded, operation};
+use crate::message::{conflict, guarded, operation, put};
 use crate::meter::{Failures, now_ns};
 
 /// The requests in flight in a closed-loop phase.
@@ -26,6 +28,15 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// An API server attaches at most this many events to one lease.
 const OBJECTS_PER_LEASE: usize = 1_000;
 const LEASE_TTL_S: i64 = 3_600;
+/// The replacement of an object has the key of the number that is this much higher.
+const REPLACEMENT_OFFSET: usize = 1 << 40;
+
+/// How objects that expire are attached to leases.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Leases {
+    Shared,
+    OnePerObject,
+}
 
 /// A summary of a set of revisions, to compare those written with those that a watcher received.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
@@ -46,6 +57,10 @@ pub struct Resource {
     revisions: RefCell<Vec<i64>>,
     /// Objects are attached to the leases with IDs from 1 to this.
     leases: Cell<usize>,
+    /// Whether each write first grants a lease of its own.
+    grants_leases: Cell<bool>,
+    /// The objects that were deleted. They have another key when they are written again.
+    replaced: RefCell<HashSet<usize>>,
     /// The revisions of all acknowledged writes.
     pub written: Cell<Tally>,
     /// The key and value bytes of all acknowledged writes, and of the objects that exist.
@@ -61,6 +76,8 @@ impl Resource {
             objects,
             revisions: RefCell::default(),
             leases: Cell::default(),
+            grants_leases: Cell::default(),
+            replaced: RefCell::default(),
             written: Cell::default(),
             put_bytes: Cell::default(),
             live_bytes: Cell::default(),
@@ -78,8 +95,12 @@ impl Resource {
         Listing { prefix, keys: self.count(), payload_bytes }
     }
 
-    /// Grants leases for about `objects` objects. Later writes share them.
-    pub async fn use_leases(&self, api: &Api, objects: usize) -> Result<()> {
+    /// Attaches later writes to leases. Shared ones are granted now, for about `objects` objects.
+    pub async fn use_leases(&self, api: &Api, leases: Leases, objects: usize) -> Result<()> {
+        if leases == Leases::OnePerObject {
+            self.grants_leases.set(true);
+            return Ok(());
+        }
         self.leases.set(objects / OBJECTS_PER_LEASE + 1);
         for id in 1..=self.leases.get() as i64 {
             let grant = pb::LeaseGrantRequest { ttl: LEASE_TTL_S, id };
@@ -111,12 +132,10 @@ impl Resource {
         let deadline = Instant::now() + WRITE_TIMEOUT;
         let mut expected = self.revisions.borrow().get(number).copied().unwrap_or(0);
         let revision = loop {
-            let request = guarded(self.put_request(number, stamp), expected);
-            match api.call::<pb::TxnResponse>(grpc::TXN, &request).await {
+            match self.try_write(api, number, stamp, expected).await {
                 Ok(done) if done.succeeded => break done.header.unwrap_or_default().revision,
                 Ok(failed) => {
-                    let lost =
-                        || format!("{:?} lost revision {expected}", self.objects.key(number));
+                    let lost = || format!("{:?} lost revision {expected}", self.key(number));
                     let row = conflict(failed).with_context(lost)?;
                     // An attempt that returned an error was applied after all.
                     if stamp_of(&row.value) == Some(stamp) {
@@ -134,6 +153,43 @@ impl Resource {
         };
         self.record(number, revision);
         Ok(())
+    }
+
+    async fn try_write(
+        &self,
+        api: &Api,
+        number: usize,
+        stamp: u64,
+        expected: i64,
+    ) -> Result<pb::TxnResponse> {
+        let mut put = self.put_request(number, stamp);
+        if self.grants_leases.get() {
+            let grant = pb::LeaseGrantRequest { ttl: LEASE_TTL_S, id: 0 };
+            put.lease = api.call::<pb::LeaseGrantResponse>(grpc::LEASE_GRANT, &grant).await?.id;
+        }
+        api.call(grpc::TXN, &guarded(put, expected)).await
+    }
+
+    /// Deletes an object that has no write in flight, and creates it again under another name.
+    pub async fn replace(&self, api: &Api, number: usize) -> Result<()> {
+        let key = self.key(number);
+        let expected = std::mem::take(&mut self.revisions.borrow_mut()[number]);
+        let delete = pb::DeleteRangeRequest { key: key.clone(), ..Default::default() };
+        let request = pb::TxnRequest {
+            success: vec![operation(request_op::Request::RequestDeleteRange(delete))],
+            ..guarded(put(key, ""), expected)
+        };
+        let done: pb::TxnResponse = api.call(grpc::TXN, &request).await?;
+        ensure!(done.succeeded, "{:?} lost revision {expected}", self.key(number));
+        self.written.set(self.written.get().with(done.header.unwrap_or_default().revision));
+        self.live_bytes.set(self.live_bytes.get() - self.objects.payload_bytes(number));
+        self.replaced.borrow_mut().insert(number);
+        self.write(api, number, now_ns()).await
+    }
+
+    fn key(&self, number: usize) -> Bytes {
+        let offset = if self.replaced.borrow().contains(&number) { REPLACEMENT_OFFSET } else { 0 };
+        self.objects.key(number + offset)
     }
 
     /// Puts an object unconditionally.
@@ -158,7 +214,7 @@ impl Resource {
     fn put_request(&self, number: usize, stamp: u64) -> pb::PutRequest {
         let lease = (number / OBJECTS_PER_LEASE).checked_rem(self.leases.get());
         pb::PutRequest {
-            key: self.objects.key(number),
+            key: self.key(number),
             value: self.objects.value(number, stamp),
             lease: lease.map_or(0, |lease| lease as i64 + 1),
             ..Default::default()

@@ -23,26 +23,27 @@ use crate::meter::{Histogram, now_ns};
 const API_SERVERS: usize = 3;
 
 /// The writes to one resource.
+#[derive(Clone)]
 pub struct Flow {
     pub resource: Rc<Resource>,
-    writes_per_s: f64,
+    pub writes_per_s: f64,
     /// Whether each write creates an object instead of updating one.
     creates: bool,
     /// The next object to create, or the number of updates so far.
-    turn: Cell<usize>,
+    turn: Rc<Cell<usize>>,
 }
 
 impl Flow {
     pub fn updates(resource: &Rc<Resource>, writes_per_s: f64) -> Self {
-        Self { resource: resource.clone(), writes_per_s, creates: false, turn: Cell::new(0) }
+        Self { resource: resource.clone(), writes_per_s, creates: false, turn: Rc::default() }
     }
 
     pub fn creates(resource: &Rc<Resource>, writes_per_s: f64) -> Self {
-        let turn = Cell::new(resource.count());
+        let turn = Rc::new(Cell::new(resource.count()));
         Self { resource: resource.clone(), writes_per_s, creates: true, turn }
     }
 
-    fn next_object(&self) -> usize {
+    pub fn next_object(&self) -> usize {
         let turn = self.turn.replace(self.turn.get() + 1);
         if self.creates { turn } else { scattered(turn, self.resource.count()) }
     }
@@ -63,6 +64,7 @@ impl Flow {
     }
 }
 
+#[derive(Clone)]
 pub struct Traffic {
     pub flows: Vec<Flow>,
     /// For each watch that an API server holds on each resource, whether it has `prev_kv`.

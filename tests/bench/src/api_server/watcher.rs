@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use proto::mvccpb::event::EventType;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
@@ -85,18 +86,23 @@ impl Watcher {
             revision = revision.max(response.header.as_ref().map_or(0, |it| it.revision));
         }
         for event in &response.events {
-            let stamped = event.kv.as_ref().and_then(|row| Some((row, stamp_of(&row.value)?)));
-            let (row, stamp) = stamped.ok_or_else(|| self.error("received an invalid event"))?;
+            let invalid = || self.error("received an invalid event");
+            let row = event.kv.as_ref().ok_or_else(invalid)?;
             if row.mod_revision <= revision {
                 return Err(self.error(&format!("received {} after {revision}", row.mod_revision)));
             }
             let previous = event.prev_kv.as_ref().map(|previous| previous.version);
-            if previous != (self.has_prev_kv && row.version > 1).then_some(row.version - 1) {
+            let is_right = if event.r#type() == EventType::Delete {
+                previous.is_some() == self.has_prev_kv
+            } else {
+                delays.record_since(stamp_of(&row.value).ok_or_else(invalid)?);
+                previous == (self.has_prev_kv && row.version > 1).then_some(row.version - 1)
+            };
+            if !is_right {
                 return Err(self.error(&format!("has a wrong prev_kv at {}", row.mod_revision)));
             }
             revision = row.mod_revision;
             self.received.set(self.received.get().with(revision));
-            delays.record_since(stamp);
         }
         self.revision.send_replace(revision);
         Ok(())

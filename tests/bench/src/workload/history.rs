@@ -62,7 +62,8 @@ async fn write_sized(
     let transactions = 0..puts / PUTS_PER_TRANSACTION;
     closed_loop(&cluster.members(), WRITERS, transactions, async move |api: &Api, number| {
         let put = |turn| {
-            let value = Vec::from_iter(rand::random_iter().take(value_bytes));
+            let mut value = vec![0_u8; value_bytes];
+            rand::fill(&mut value[..]);
             let put = message::put(message::key(scattered(turn, keys) as u64), value);
             message::operation(Request::RequestPut(pb::PutRequest { lease, ..put }))
         };

@@ -1,5 +1,5 @@
-//! The `kubernetes` workloads: the traffic of a control plane, with a backup and the replacement of
-//! a member while it goes on.
+//! The `kubernetes` workloads: the traffic of a control plane, with a rollout, a backup and the
+//! replacement of a member while it goes on.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 
 use crate::api_server::calls::Listing;
 use crate::api_server::objects::{Content, Objects};
-use crate::api_server::resource::{Resource, scattered};
+use crate::api_server::resource::{CLIENTS, Leases, Resource, scattered};
 use crate::api_server::traffic::{Flow, Traffic};
 use crate::cluster::Cluster;
 use crate::figure;
@@ -27,13 +27,15 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const CYCLES: usize = 3;
 const CYCLE_S: f64 = 300.0;
 const CYCLE_CLIENTS: usize = 8;
+/// The updates of a new pod: its binding to a node, and its status until it is ready. Each has an event.
+const ROLLOUT_UPDATES: usize = 3;
 
 struct Kind {
     prefix: &'static str,
     value_bytes: usize,
     per_node: f64,
     writes_per_s: f64,
-    /// Events are never updated, and expire with shared leases.
+    /// Events are never updated, and expire with leases.
     is_event: bool,
 }
 
@@ -44,22 +46,27 @@ const fn kind(prefix: &'static str, value_bytes: usize, per_node: f64, writes_pe
 /// Pods come first, because revision probes wait for the first resource's watch.
 const KINDS: [Kind; 4] = [
     kind("/registry/pods/", 9_600, 30.0, 42.0),
-    kind("/registry/minions/", 55_000, 1.0, 98.0),
-    kind("/registry/leases/", 869, 1.0, 1_115.0),
+    // By default a kubelet reports its status every five minutes, and renews its lease every 10 s.
+    kind("/registry/minions/", 55_000, 1.0, MIX_NODES / 300.0),
+    kind("/registry/leases/", 869, 1.0, MIX_NODES / 10.0),
     // The events of one hour, which is their TTL.
     Kind { is_event: true, ..kind("/registry/events/", 1_000, 3.6, 25.0) },
 ];
+const PODS: usize = 0;
+const NODES: usize = 1;
+const EVENTS: usize = 3;
 
 pub async fn run(
     cluster: &mut Cluster,
     config: &Config,
     nodes: usize,
     content: Content,
+    leases: Leases,
 ) -> Result<Sample> {
     let stored_nodes = if config.is_quick { nodes.div_ceil(QUICK_DIVISOR) } else { nodes };
     let (meter, mut flows) = (Meter::start(&cluster.pids())?, Vec::new());
     for kind in &KINDS {
-        let resource = load(cluster, kind, stored_nodes, content).await?;
+        let resource = load(cluster, kind, stored_nodes, content, leases).await?;
         let flow = if kind.is_event { Flow::creates } else { Flow::updates };
         flows.push(flow(&resource, kind.writes_per_s * nodes as f64 / MIX_NODES));
     }
@@ -76,6 +83,7 @@ pub async fn run(
     sample.add(figure::SIZE, cluster.database_bytes()? as f64 / payload as f64);
     sample.add("initial load, s", loading.elapsed.as_secs_f64());
     sample.add("initial load: CPU, s", loading.cpu.as_secs_f64());
+    roll_out(&mut sample, cluster, &traffic, stored_nodes).await?;
     back_up(&mut sample, cluster, &traffic).await?;
     replace_member(&mut sample, cluster, &traffic).await?;
     sample.add_restarts(cluster).await?;
@@ -89,7 +97,7 @@ pub async fn cycles(cluster: &mut Cluster, config: &Config, nodes: usize) -> Res
     let nodes = if config.is_quick { nodes.div_ceil(QUICK_DIVISOR) } else { nodes };
     let mut resources = Vec::new();
     for kind in &KINDS {
-        resources.push(load(cluster, kind, nodes, Content::Realistic).await?);
+        resources.push(load(cluster, kind, nodes, Content::Realistic, Leases::Shared).await?);
     }
     let api = cluster.connect().await?;
     let put_bytes = || resources.iter().map(|it| it.put_bytes.get()).sum::<u64>();
@@ -138,20 +146,21 @@ async fn load(
     kind: &Kind,
     nodes: usize,
     content: Content,
+    leases: Leases,
 ) -> Result<Rc<Resource>> {
     // The mix gives mean sizes.
     let sizes = kind.value_bytes * 3 / 4..=kind.value_bytes * 5 / 4;
     let resource = Resource::new(Objects::new(kind.prefix, sizes, content));
     let count = (kind.per_node * nodes as f64) as usize;
     if kind.is_event {
-        resource.use_leases(&cluster.connect().await?, count).await?;
+        resource.use_leases(&cluster.connect().await?, leases, count).await?;
     }
     resource.grow_to(count, &cluster.members()).await?;
     Ok(resource)
 }
 
 async fn steady(cluster: &Cluster, traffic: &Traffic, time: Duration) -> Result<Sample> {
-    let listed = [0, 1].map(|flow| traffic.flows[flow].resource.listing());
+    let listed = [PODS, NODES].map(|flow| traffic.flows[flow].resource.listing());
     let (disk, put_before) = (DiskMeter::start(cluster)?, traffic.put_bytes());
     let (meter, chores) =
         (Meter::start(&cluster.pids())?, list_and_compact(cluster.leader(), listed, time));
@@ -208,6 +217,37 @@ async fn list_and_compact(
         eighth(4 * round + 4).await;
     }
     Ok(times)
+}
+
+/// Replaces pods as fast as the cluster takes it. The latencies are those of the other traffic.
+async fn roll_out(
+    sample: &mut Sample,
+    cluster: &Cluster,
+    traffic: &Traffic,
+    count: usize,
+) -> Result<()> {
+    let mut traffic = traffic.clone();
+    traffic.flows[PODS].writes_per_s = 0.0;
+    let (pods, events) = (traffic.flows[PODS].resource.clone(), traffic.flows[EVENTS].clone());
+    let replace = async move |api: &Api, turn| {
+        let pod = scattered(turn, pods.count());
+        // The old pod is first marked as terminating.
+        pods.write(api, pod, now_ns()).await?;
+        pods.replace(api, pod).await?;
+        for _ in 0..ROLLOUT_UPDATES {
+            pods.write(api, pod, now_ns()).await?;
+            events.resource.write(api, events.next_object(), now_ns()).await?;
+        }
+        Ok(())
+    };
+    let (members, meter) = (cluster.members(), Meter::start(&cluster.pids())?);
+    let rollout = closed_loop(&members, CLIENTS, 0..count, replace);
+    let ((), latencies) = traffic.during(&members, rollout).await?;
+    let cost = meter.cost(&cluster.pids())?;
+    sample.add("rollout, s", cost.elapsed.as_secs_f64());
+    sample.add("rollout: CPU, s", cost.cpu.as_secs_f64());
+    sample.add("rollout: other writes' p99, ms", latencies.writes.take().quantile_ms(0.99));
+    Ok(())
 }
 
 async fn back_up(sample: &mut Sample, cluster: &Cluster, traffic: &Traffic) -> Result<()> {

@@ -20,6 +20,7 @@ mod sites;
 mod sizes;
 mod steady;
 mod tenants;
+mod threads;
 mod tools;
 mod watches;
 
@@ -27,6 +28,7 @@ use ::tests::cluster::Fault;
 use anyhow::Result;
 
 use crate::api_server::objects::Content;
+use crate::api_server::resource::Leases;
 use crate::cluster::{self, Cluster, Setup};
 use crate::figure;
 use crate::generator::Group;
@@ -44,8 +46,10 @@ const STARTS: usize = 5;
 /// What a workload does. The function that `measure` calls for it has the details.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Shape {
-    /// The number of nodes, and the content of their objects.
-    Kubernetes(usize, Content),
+    /// The number of nodes, the content of their objects, and the leases of their events.
+    Kubernetes(usize, Content, Leases),
+    ColdStore,
+    Threads,
     Pods(Content),
     Steady,
     /// The number of nodes.
@@ -113,13 +117,18 @@ pub const DEFAULT_WORKLOADS: [&str; 5] =
 
 /// All workloads, in run order.
 pub static WORKLOADS: &[Workload] = {
+    use Leases::{OnePerObject, Shared};
     use Shape::*;
     use Target::{All, Follower, Leader};
     &[
-        on(&[3], "kubernetes-5000", Kubernetes(5_000, Content::Realistic)),
-        on(&[3], "kubernetes-5000-random", Kubernetes(5_000, Content::Random)),
-        on(&[3], "kubernetes-500", Kubernetes(500, Content::Realistic)),
-        on(&[3], "kubernetes-500-random", Kubernetes(500, Content::Random)),
+        on(&[3], "kubernetes-5000", Kubernetes(5_000, Content::Realistic, Shared)),
+        on(&[3], "kubernetes-5000-random", Kubernetes(5_000, Content::Random, Shared)),
+        on(&[3], "kubernetes-5000-leases", Kubernetes(5_000, Content::Realistic, OnePerObject)),
+        on(&[3], "kubernetes-500", Kubernetes(500, Content::Realistic, Shared)),
+        on(&[3], "kubernetes-500-random", Kubernetes(500, Content::Random, Shared)),
+        on(&[3], "kubernetes-500-leases", Kubernetes(500, Content::Realistic, OnePerObject)),
+        on(&[3], "cold-store", ColdStore),
+        on(&[3], "threads", Threads),
         on(&[1], "pods-realistic", Pods(Content::Realistic)),
         on(&[1], "pods-random", Pods(Content::Random)),
         on(&[1, 3], "steady", Steady),
@@ -251,10 +260,8 @@ impl Workload {
 
     /// Whether it stands for Kubernetes, which uses mutual TLS.
     pub fn has_tls(&self) -> bool {
-        matches!(
-            self.shape,
-            Shape::Kubernetes(..) | Shape::Pods(_) | Shape::Steady | Shape::Tenants
-        )
+        use Shape::*;
+        matches!(self.shape, Kubernetes(..) | ColdStore | Threads | Pods(_) | Steady | Tenants)
     }
 
     pub fn has_victim(&self) -> bool {
@@ -311,7 +318,11 @@ impl Workload {
     ) -> Result<Sample> {
         use Shape::*;
         match self.shape {
-            Kubernetes(nodes, content) => kubernetes::run(cluster, config, nodes, content).await,
+            Kubernetes(nodes, content, leases) => {
+                kubernetes::run(cluster, config, nodes, content, leases).await
+            }
+            ColdStore => pods::cold_store(cluster, config).await,
+            Threads => threads::run(cluster, config).await,
             Pods(content) => pods::run(cluster, config, content).await,
             Steady => steady::run(cluster, config).await,
             Cycles(nodes) => kubernetes::cycles(cluster, config, nodes).await,
