@@ -1,4 +1,4 @@
-//! A line of the request log. docs/top-and-request-logs.md describes it.
+//! A line of the request log. docs/overload.md describes it.
 
 use std::cell::LazyCell;
 
