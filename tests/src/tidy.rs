@@ -142,11 +142,13 @@ fn expect_none(rule: &str, broken: &[String]) {
     assert!(broken.is_empty(), "{rule}:\n  {}", broken.join("\n  "));
 }
 
-/// docs/etcd-known-bugs.md names, for each of etcd's known bugs, the test that would catch it here.
+/// docs/contributing/testing.md names the test that would catch each of etcd's known bugs here.
 #[test]
 fn track_record_names_existing_tests() {
-    let record = fs::read_to_string(root().join("docs/etcd-known-bugs.md")).expect("the record");
-    let rows = record.lines().filter(|line| line.starts_with("| ")).skip(1);
+    let record =
+        fs::read_to_string(root().join("docs/contributing/testing.md")).expect("the record");
+    let table = record.lines().skip_while(|line| !line.starts_with("| etcd issue"));
+    let rows = table.skip(2).take_while(|line| line.starts_with("| "));
     let sources = sources();
     let mut missing = Vec::new();
     let mut count = 0;

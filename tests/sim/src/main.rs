@@ -1,4 +1,4 @@
-//! Deterministic simulation of Instar clusters. See docs/simulation.md.
+//! Deterministic simulation of Instar clusters. See docs/contributing/testing.md.
 //!
 //! ```text
 //! runner > scenario > operator > faults, recovery > work > world > plan

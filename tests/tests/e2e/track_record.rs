@@ -1,5 +1,5 @@
 //! Regression tests for etcd's known correctness bugs, named after their etcd issue numbers.
-//! Single-member watch bugs are in `watch`. docs/etcd-known-bugs.md lists them all.
+//! Single-member watch bugs are in `watch`. docs/contributing/testing.md lists them all.
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;

@@ -1,4 +1,4 @@
-//! Randomised runs with several faults at once; docs/testing.md describes them.
+//! Randomised runs with several faults at once; docs/contributing/testing.md describes them.
 
 mod fault_log;
 mod harness;
