@@ -1,6 +1,6 @@
 //! Decides what a starting member does. Nothing here reads, waits or changes anything.
 //!
-//! docs/operations.md has the rules, and `tests` checks these rules for every combination of facts:
+//! docs/failures.md has the rules, and `tests` checks these rules for every combination of facts:
 //! - With incomplete evidence, the member keeps its data and waits.
 //! - It founds a cluster only if nothing says that one exists.
 //! - It sets data aside only for a cluster that continues it, and deletes no other data.
