@@ -170,6 +170,28 @@ fn track_record_names_existing_tests() {
     expect_none("the track record names tests that do not exist", &missing);
 }
 
+/// Operators search the index for the text that they see. A quote must fit one line of the source.
+#[test]
+fn troubleshooting_quotes_existing_messages() {
+    let page = fs::read_to_string(root().join("docs/troubleshooting.md")).expect("the page");
+    let index = page.split("\n## ").find(|it| it.starts_with("Error messages")).expect("the index");
+    let cells = index.lines().filter_map(|row| row.split('|').nth(1));
+    let quotes = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
+    let mut missing: Vec<String> = quotes.map(str::to_owned).collect();
+    assert!(!missing.is_empty(), "the index has no messages");
+    for source in sources() {
+        let is_server = source.path.starts_with("host/") || source.path.starts_with("guest-kv/");
+        if !is_server || source.is_test() {
+            continue;
+        }
+        let lines = source.text.lines().take(source.product_code().lines().count());
+        for line in lines.filter(|line| !line.trim_start().starts_with("//")) {
+            missing.retain(|quote| !line.contains(quote.as_str()));
+        }
+    }
+    expect_none("docs/troubleshooting.md quotes messages that the server lacks", &missing);
+}
+
 #[test]
 fn no_import_cycle_includes_a_subfolder() {
     expect_none("import cycles", &imports::cycles(&sources()));
