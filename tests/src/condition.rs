@@ -98,6 +98,11 @@ impl Condition {
         }
     }
 
+    /// Whether `preload.c` makes this condition. The harness makes the others from outside.
+    pub fn needs_preload(self) -> bool {
+        !matches!(self, Self::Distant(_) | Self::ForeignBytes | Self::SmallVolume(_))
+    }
+
     pub fn has_names(self) -> bool {
         matches!(self, Self::SlowNames | Self::StaleNames | Self::LateNames)
     }
@@ -108,7 +113,12 @@ impl Host {
         CURRENT.with_borrow(Clone::clone)
     }
 
-    /// False if the case has started no member, the server is linked statically, or a mount has failed.
+    /// Records that a member runs under the condition, as `preload.c` does when it is loaded.
+    pub fn note_effect(&self) -> Result<()> {
+        fs::write(self.directory.join("loaded"), "").context("record the condition's effect")
+    }
+
+    /// False if no member has run under the condition, or a mount has failed.
     pub fn took_effect(&self) -> bool {
         self.directory.join("loaded").exists()
             && self.volumes.lock().expect("no panic").iter().all(Result::is_ok)

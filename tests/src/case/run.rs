@@ -15,7 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::select::{Pair, is_selected, with_conditions};
 use super::{Case, Schedule, TestContext, Verdict, logs, print_line};
-use crate::cluster::Program;
+use crate::cluster::{Program, StaticServer};
 
 /// The timeout of a case, before it is multiplied by `INSTAR_CAMPAIGN`.
 const CASE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -231,6 +231,9 @@ fn run_one((case, condition): Pair<'_>, seed: u64) -> Result<Verdict> {
         }
     });
     let verdict = match thread.join() {
+        Ok(Err(error)) if error.is::<StaticServer>() => {
+            Ok(Verdict::Skipped(StaticServer.to_string()))
+        }
         Ok(verdict) => verdict,
         Err(panic) => Err(anyhow!("panicked: {}", panic_text(panic.as_ref()))),
     };

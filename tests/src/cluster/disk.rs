@@ -14,7 +14,7 @@ use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use super::Member;
-use super::preload::preload;
+use super::preload::{preload, require_dynamic_server};
 
 /// The unit in which unused space is skipped when a bit is chosen.
 const SECTOR_BYTES: usize = 512;
@@ -82,6 +82,9 @@ impl Member {
     /// Requires `ClusterSpec::with_disks`.
     pub fn set_fsync(&self, fsync: Fsync) -> Result<()> {
         ensure!(self.has_disk_faults, "set_fsync requires a cluster created `with_disks`");
+        if fsync != Fsync::Normal {
+            require_dynamic_server()?;
+        }
         let delay_ms = match fsync {
             Fsync::Normal => 0,
             Fsync::Slow(delay) => delay.as_millis(),

@@ -15,7 +15,7 @@ use nix::unistd::Pid;
 use tonic::transport::Endpoint;
 
 use super::links::PeerPort;
-use super::preload::preload;
+use super::preload::{preload, require_dynamic_server};
 use super::{READY_TIMEOUT, dialers, free_port};
 use crate::client::{Client, Target, Token, within};
 use crate::condition::Host;
@@ -180,7 +180,13 @@ impl Member {
             }
         }
         if let Some(host) = &self.host {
-            preload(command.envs(host.variables()))?;
+            command.envs(host.variables());
+            if host.condition.needs_preload() {
+                require_dynamic_server()?;
+                preload(&mut command)?;
+            } else {
+                host.note_effect()?;
+            }
             if self.log_start > 0 {
                 host.note_restart(&self.peer_url())?;
             }
