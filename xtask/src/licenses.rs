@@ -1,17 +1,14 @@
-//! Checks the licences and sources of all dependencies, and collects the licence texts of the code
-//! that the binaries contain.
+//! Collects the licence texts of the code that the binaries contain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use crate::dist::{copy, create_dir, write};
 use crate::setup::{self, at};
-use crate::skip::skip;
 
 /// Each workspace, and the packages of it that the binaries contain.
-const BUNDLED: [(&str, &[&str]); 2] = [
+pub const BUNDLED: [(&str, &[&str]); 2] = [
     (".", &["--package=host", "--package=ctl", "--package=guest-kv"]),
     ("modules", &["--workspace"]),
 ];
@@ -34,36 +31,6 @@ pub fn run(options: &[String]) -> Result<(), String> {
     match options {
         [directory] => collect(Path::new(directory)),
         _ => Err("usage: cargo xtask licenses DIRECTORY".to_owned()),
-    }
-}
-
-/// Runs cargo-deny with `deny.toml`.
-pub fn check() -> Result<(), String> {
-    let Some(program) = setup::conda_program("cargo-deny", "cargo-deny", &["cargo-deny=0.19"])?
-    else {
-        return skip("cargo-deny not found; install it, or micromamba to have it downloaded");
-    };
-    let deny = |workspace: &str, command: &str| {
-        let mut deny = Command::new(&program);
-        deny.current_dir(setup::workspace().join(workspace));
-        deny.args(["--workspace", "--locked", command, "--config"]);
-        deny.arg(setup::workspace().join("deny.toml"));
-        deny
-    };
-    let fetched = setup::output(deny(".", "fetch").arg("db"));
-    for (workspace, _) in BUNDLED {
-        let mut check = deny(workspace, "check");
-        check.args(["--allow=license-not-encountered", "licenses", "sources"]);
-        if fetched.is_ok() {
-            check.arg("advisories");
-        }
-        setup::run(&mut check)?;
-    }
-    match fetched {
-        Ok(_) => Ok(()),
-        Err(why) => skip(&format!(
-            "only licences and sources were checked; advisories need RustSec's database: {why}"
-        )),
     }
 }
 

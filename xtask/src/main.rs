@@ -8,6 +8,7 @@ mod cluster;
 mod compat;
 mod console;
 mod container;
+mod deny;
 mod dist;
 mod e2e;
 mod fuzz;

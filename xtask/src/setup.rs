@@ -75,6 +75,21 @@ pub fn at(path: &Path) -> impl FnOnce(std::io::Error) -> String {
     move |error| format!("{}: {error}", path.display())
 }
 
+/// `None` if the file that `result` is about does not exist.
+pub fn if_exists<T>(path: &Path, result: std::io::Result<T>) -> Result<Option<T>, String> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(at(path)(error)),
+    }
+}
+
+/// Creates a directory, or empties it.
+pub fn empty_directory(path: &Path) -> Result<(), String> {
+    if_exists(path, std::fs::remove_dir_all(path))?;
+    std::fs::create_dir_all(path).map_err(at(path))
+}
+
 /// Finds a program in `PATH`, or else installs `packages` from conda-forge into `target/DIRECTORY`.
 /// Returns `None` if that would take micromamba, and it is missing too.
 pub fn conda_program(

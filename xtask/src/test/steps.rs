@@ -9,8 +9,8 @@ use self::Phase::{Background, Compile, Test};
 use self::Tier::{Ci, Default, Full};
 use crate::skip::skip;
 use crate::{
-    aarch64, alerts, compat, console, e2e, fuzz, go, kubeadm, kubernetes, library, licenses,
-    manifests, pulley, python, robustness, setup, sim, typescript,
+    aarch64, alerts, compat, console, deny, e2e, fuzz, go, kubeadm, kubernetes, library, manifests,
+    pulley, python, robustness, setup, sim, typescript,
 };
 
 pub struct Step {
@@ -135,7 +135,13 @@ pub const STEPS: &[Step] = &[
     step("k8s-suites", (Full, Test), "Kubernetes' storage tests, and envtest", kubernetes::suites),
     step("kubeadm", (Full, Test), "kubeadm and the chart, on a real node", || kubeadm::run(&[])),
     step("memory", (Full, Test), "Kubernetes' traffic and heavy clients in 512 MiB", memory),
-    step("deny", (Full, Background), "licences, sources and advisories", licenses::check),
+    step(
+        "deny",
+        (Full, Background),
+        "the dependencies' licences and sources",
+        deny::licenses_and_sources,
+    ),
+    step("advisories", (Full, Background), "those in INSTAR_ADVISORY_DB", deny::advisories),
     step("s3", (Full, Test), "the archive on a real S3 server", s3),
     step(
         "e2e-release",
