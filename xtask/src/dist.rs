@@ -50,26 +50,24 @@ pub fn build() -> Result<Programs, String> {
         eprintln!("building dynamic binaries, which need this system's C library: {why}");
         setup::host_target()
     })?;
-    shipped::server(&target)?;
-    shipped::client(&target)?;
-    let directory = shipped::directory(&target);
-    for program in PROGRAMS.iter().filter(|_| is_static) {
-        check_static(&directory.join(program))?;
+    let directory = shipped::native(&target)?;
+    if is_static {
+        for program in PROGRAMS {
+            check_static(&directory.join(program))?;
+        }
     }
     Ok(Programs { directory, is_static, emulator: None })
 }
 
 fn build_for_aarch64() -> Result<Programs, String> {
     let emulator = Some(aarch64::prepare()?);
-    shipped::for_aarch64()?;
-    Ok(Programs { directory: shipped::directory(aarch64::TARGET), is_static: false, emulator })
+    Ok(Programs { directory: shipped::for_aarch64()?, is_static: false, emulator })
 }
 
 /// Checks that a binary names no dynamic loader.
 pub fn check_static(program: &Path) -> Result<(), String> {
-    let headers = Command::new("readelf").arg("--program-headers").arg(program).output();
-    let headers = headers.map_err(|error| format!("cannot start readelf: {error}"))?;
-    if String::from_utf8_lossy(&headers.stdout).contains("INTERP") {
+    let headers = setup::output(Command::new("readelf").arg("--program-headers").arg(program))?;
+    if headers.contains("INTERP") {
         Err(format!("{} is not static", program.display()))
     } else {
         Ok(())

@@ -13,6 +13,7 @@ mod dist;
 mod e2e;
 mod fuzz;
 mod go;
+mod inputs;
 mod install;
 mod kubeadm;
 mod kubernetes;
@@ -124,17 +125,17 @@ fn bench(options: &[String]) -> Result<(), String> {
         return Err("--pgo builds the server to measure; it cannot be used with --instar".into());
     }
     let mut bench = Command::new(setup::build_bench()?);
-    if !["--instar", "--help", "--list"].into_iter().any(has) {
-        let server = if has("--pgo") {
-            let target = setup::host_target()?;
-            if has("--tools") {
-                shipped::client(&target)?;
-            }
-            shipped::server(&target)?
-        } else {
-            setup::build_server()?
-        };
-        bench.arg("--instar").arg(server);
+    let measures = !has("--help") && !has("--list");
+    if measures && has("--pgo") {
+        let directory = dist::build()?.directory;
+        bench.arg("--instar").arg(directory.join("instar"));
+        bench.arg("--instarctl").arg(directory.join("instarctl"));
+    } else if measures {
+        // It installs the standard modules.
+        setup::build_release(&["instarctl"])?;
+        if !has("--instar") {
+            bench.arg("--instar").arg(setup::build_server()?);
+        }
     }
     setup::run(bench.args(options.iter().filter(|option| *option != "--pgo")))
 }

@@ -158,9 +158,16 @@ pub fn build_server() -> Result<PathBuf, String> {
     Ok(build_release(&["instar"])?.join("instar"))
 }
 
-/// Builds the benchmark and returns its path. It needs `instarctl` for the standard modules.
+/// Builds the benchmark on the test build's dependencies, and returns its path. Its own crate is
+/// optimised, so that it can keep a server busy.
+pub fn build_quick_bench() -> Result<PathBuf, String> {
+    build_for_tests(&["--bin=bench", "--config=profile.dev.package.bench.opt-level=2"])?;
+    Ok(test_directory().join("bench"))
+}
+
+/// Builds the benchmark for published results, and returns its path.
 pub fn build_bench() -> Result<PathBuf, String> {
-    build_release(&["instarctl"])?;
+    wasm_target()?;
     run(cargo().args(["build", "--release", "--package", "bench"]))?;
     Ok(release_directory().join("bench"))
 }

@@ -1,0 +1,154 @@
+//! Says which files a build or a check depends on, and hashes them into the key of its result.
+//!
+//! Invariant: a file is an input unless a rule here excludes it. So a new kind of file can cost a
+//! run, but cannot keep a stale result.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::process::Command;
+
+use crate::setup;
+
+/// The files of xtask that decide how the distributed binaries are compiled.
+const RECIPE: [&str; 3] = ["xtask/src/aarch64.rs", "xtask/src/setup.rs", "xtask/src/shipped.rs"];
+/// These only record and present results.
+const REPORTING: [&str; 4] = [
+    "xtask/src/archive.md",
+    "xtask/src/release/journal.rs",
+    "xtask/src/release/notes.rs",
+    "xtask/src/release/table.rs",
+];
+/// Prefixes of the variables that change what the compilers produce.
+const BUILD_VARIABLES: [&str; 5] =
+    ["RUSTFLAGS", "CARGO_ENCODED_RUSTFLAGS", "CARGO_PROFILE_", "CFLAGS", "INSTAR_GIT_SHA"];
+
+/// A set of files. Each includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Inputs {
+    /// What `instar` and `instarctl` are compiled from. `shipped` checks this against Cargo's list.
+    Binaries,
+    /// Everything but the end-to-end cases and the pages.
+    Code,
+    /// Also the end-to-end cases.
+    Cases,
+    /// Also the pages from which long cases take their settings.
+    Reference,
+    All,
+}
+
+impl Inputs {
+    /// The smallest set that has a file.
+    pub fn of(path: &str) -> Self {
+        let is_below = |prefixes: &[&str]| prefixes.iter().any(|it| path.starts_with(it));
+        let is_top_page = path.ends_with(".md") && !path.contains('/');
+        let is_test = path.contains("/tests/") || path.ends_with("/tests.rs");
+        if is_below(&["docs/library/", "docs/differences.md"]) {
+            Self::Reference
+        } else if is_below(&["docs/", ".ci/"]) || is_top_page || REPORTING.contains(&path) {
+            Self::All
+        } else if is_below(&["tests/tests/"]) {
+            Self::Cases
+        } else if RECIPE.contains(&path) {
+            Self::Binaries
+        } else if is_test
+            || path.ends_with("/README.md")
+            || is_below(&["tests/", "xtask/", "compose/", "deny.toml", "Dockerfile"])
+        {
+            Self::Code
+        } else {
+            Self::Binaries
+        }
+    }
+}
+
+/// The files of `HEAD`, and the compiler with its settings.
+pub struct Tree {
+    /// From `git ls-tree -z`: each entry has a file's mode and hash, a tab, and its path.
+    listing: String,
+    settings: Vec<String>,
+}
+
+impl Tree {
+    pub fn of_head() -> Result<Self, String> {
+        let mut rustc = Command::new("rustc");
+        let mut settings = vec![setup::output(rustc.arg("-vV").current_dir(setup::workspace()))?];
+        for (name, value) in std::env::vars_os() {
+            if BUILD_VARIABLES.iter().any(|start| name.to_string_lossy().starts_with(start)) {
+                settings.push(format!("{name:?}={value:?}"));
+            }
+        }
+        settings.sort();
+        Ok(Self { listing: git(&["ls-tree", "-r", "-z", "HEAD"])?, settings })
+    }
+
+    /// `further` describes the inputs that are not in git. The hash function changes only with the
+    /// compiler, which is an input anyway.
+    pub fn key(&self, inputs: Inputs, further: &str) -> String {
+        let mut hasher = DefaultHasher::new();
+        self.settings.hash(&mut hasher);
+        further.hash(&mut hasher);
+        for entry in self.listing.split('\0') {
+            match entry.split_once('\t') {
+                Some((_, path)) if Inputs::of(path) > inputs => {}
+                _ => entry.hash(&mut hasher),
+            }
+        }
+        format!("{:016x}", hasher.finish())
+    }
+}
+
+/// The files among `inputs` that differ from `HEAD`, new ones included.
+pub fn uncommitted(inputs: Inputs) -> Result<Vec<String>, String> {
+    let changed = git(&["diff", "--name-only", "--no-renames", "HEAD"])?;
+    let new = git(&["ls-files", "--others", "--exclude-standard"])?;
+    let paths = changed.lines().chain(new.lines());
+    Ok(paths.filter(|path| Inputs::of(path) <= inputs).map(str::to_owned).collect())
+}
+
+/// The commit, as the binaries abbreviate it.
+pub fn head() -> Result<String, String> {
+    Ok(git(&["rev-parse", "HEAD"])?.chars().take(8).collect())
+}
+
+fn git(arguments: &[&str]) -> Result<String, String> {
+    setup::output(Command::new("git").current_dir(setup::workspace()).args(arguments))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Inputs::{All, Binaries, Cases, Code, Reference};
+    use super::*;
+
+    fn tree(path: &str, hash: &str) -> Tree {
+        Tree { listing: format!("100644 blob {hash}\t{path}\0"), settings: Vec::new() }
+    }
+
+    #[test]
+    fn change_voids_exactly_the_sets_that_have_the_file() {
+        for (path, smallest) in [
+            ("Cargo.lock", Binaries),
+            ("unknown/page.md", Binaries),
+            ("sdk/src/testing.rs", Binaries),
+            ("xtask/src/shipped.rs", Binaries),
+            ("host/api/src/tests/grpc.rs", Code),
+            ("tests/bench/src/main.rs", Code),
+            ("xtask/src/release/steps.rs", Code),
+            ("tests/tests/e2e/main.rs", Cases),
+            ("docs/library/ttl.md", Reference),
+            ("docs/undo.md", All),
+            ("README.md", All),
+        ] {
+            for inputs in [Binaries, Code, Cases, Reference, All] {
+                let is_void = tree(path, "a").key(inputs, "") != tree(path, "b").key(inputs, "");
+                assert_eq!(is_void, inputs >= smallest, "{path} in {inputs:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn name_settings_and_further_inputs_change_the_key() {
+        let key = tree("a.rs", "a").key(Code, "");
+        assert_ne!(key, tree("b.rs", "a").key(Code, ""));
+        assert_ne!(key, tree("a.rs", "a").key(Code, "another binary"));
+        assert_ne!(key, Tree { settings: vec!["flag".into()], ..tree("a.rs", "a") }.key(Code, ""));
+    }
+}
