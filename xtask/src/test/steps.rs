@@ -42,6 +42,9 @@ pub const BUILD: &str = "build";
 /// Their tests compile in a minute, so that a first result comes long before the rest is built.
 const SMALLEST_CRATES: [&str; 4] = ["bolt", "instar-doctor", "instar-env", "xtask"];
 const CI_CRATES: [&str; 2] = ["fuzz", "instar-commit"];
+/// They have their own step, so that a release need not repeat the others when a page changes.
+const PAGE_TESTS: [&str; 5] =
+    ["tidy::", "programs::tests::", "tests::flags_page::", "tests::page::", "tests::resources::"];
 
 const fn step(
     name: &'static str,
@@ -68,7 +71,12 @@ pub const STEPS: &[Step] = &[
     step("etcd-older", (Ci, Background), "compiles older releases of etcd", || {
         build_etcd(&["tests/etcd-3.5", "tests/etcd-3.5.15", "tests/etcd-3.6"])
     }),
-    step("unit", (Default, Test), "the other unit tests, and the source rules", unit),
+    step("unit-pages", (Default, Test), "the source rules, and unit tests that read pages", || {
+        setup::run(other_unit_tests().args(PAGE_TESTS))
+    }),
+    step("unit", (Default, Test), "the other unit tests", || {
+        setup::run(other_unit_tests().args(PAGE_TESTS.map(|name| format!("--skip={name}"))))
+    }),
     step(
         "unit-ci",
         (Ci, Test),
@@ -188,9 +196,10 @@ fn unit_first() -> Result<(), String> {
     setup::run(unit_tests("package", &SMALLEST_CRATES).args(["--", "--quiet"]))
 }
 
-fn unit() -> Result<(), String> {
+fn other_unit_tests() -> Command {
     let mut test = unit_tests("exclude", &[&SMALLEST_CRATES[..], &CI_CRATES].concat());
-    setup::run(test.args(["--workspace", "--tests", "--", "--quiet", "--skip=e2e::"]))
+    test.args(["--workspace", "--tests", "--", "--quiet", "--skip=e2e::"]);
+    test
 }
 
 fn memory() -> Result<(), String> {
