@@ -53,6 +53,11 @@ pub fn test() -> Result<(), String> {
     setup::run(cross_compiling(&mut build).env("CARGO_INCREMENTAL", "0"))?;
     let server = setup::target_directory().join(TARGET).join("debug/instar");
     setup::run(emulated(&emulator, &server).arg("--precompile"))?;
+    test_server(&emulator, &server)
+}
+
+/// The same with a server that is built and precompiled.
+pub fn test_server(emulator: &Path, server: &Path) -> Result<(), String> {
     let script = server.with_extension("sh");
     let emulator = emulator.display();
     let text = format!("#!/bin/sh\nexec '{emulator}' -L {SYSTEM_ROOT} \"${{0%.sh}}\" \"$@\"\n");

@@ -29,7 +29,7 @@ const CERTIFICATES: &str = "/etc/ssl/certs/ca-certificates.crt";
 /// Builds and tests the image. `--quick` uses the dynamic release build and its libraries.
 pub fn run(options: &[String]) -> Result<(), String> {
     let engine = engine()?;
-    let context = setup::workspace().join("target").join("dist").join("image");
+    let context = setup::target_directory().join("image");
     let programs = match options {
         [] => dist::build()?,
         // The test build's binaries would exceed the size limit.
@@ -53,7 +53,7 @@ pub fn run(options: &[String]) -> Result<(), String> {
 
 /// Fills a new directory with the last stage of the Dockerfile, and the files that it copies.
 pub fn lay_out(programs: &dist::Programs, context: &Path) -> Result<(), String> {
-    fs::remove_dir_all(context).ok();
+    setup::empty_directory(context)?;
     let to = context.join("programs");
     dist::install(programs, &to.join("usr/local/bin"))?;
     if !programs.is_static {

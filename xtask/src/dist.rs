@@ -7,7 +7,8 @@ use std::process::Command;
 
 use crate::{aarch64, setup, shipped};
 
-const PROGRAMS: [&str; 2] = ["instar", "instarctl"];
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub const PROGRAMS: [&str; 2] = ["instar", "instarctl"];
 /// etcd's names for the binaries, which existing scripts use.
 const LINKS: [(&str, &str); 3] =
     [("instar", "etcd"), ("instarctl", "etcdctl"), ("instarctl", "etcdutl")];
@@ -91,20 +92,51 @@ pub fn install(programs: &Programs, to: &Path) -> Result<(), String> {
     setup::run(programs.command(&to.join("instar")).arg("--precompile"))
 }
 
-/// Builds the archive in `target/dist`.
+/// The directory of the files to upload.
+pub fn directory() -> PathBuf {
+    setup::workspace().join("target/dist")
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Archive {
+    machine: &'static str,
+    is_static: bool,
+}
+
+impl Archive {
+    pub const NATIVE: Self = Self { machine: std::env::consts::ARCH, is_static: true };
+    pub const AARCH64: Self = Self { machine: "aarch64", is_static: false };
+
+    pub fn name(self) -> String {
+        let kind = if self.is_static { "static" } else { "dynamic" };
+        format!("instar-{VERSION}-{}-{}-{kind}", std::env::consts::OS, self.machine)
+    }
+
+    pub fn file_name(self) -> String {
+        format!("{}.tar.gz", self.name())
+    }
+
+    /// Where `run` leaves what it has unpacked from the finished archive.
+    pub fn unpacked(self) -> PathBuf {
+        setup::target_directory().join("unpacked").join(self.name())
+    }
+
+    pub fn binaries(self) -> PathBuf {
+        self.unpacked().join("bin")
+    }
+}
+
+/// Builds the archive in `target/dist`, and unpacks it for tests.
 pub fn run(options: &[String]) -> Result<(), String> {
     let (programs, machine) = match options {
         [] => (build()?, std::env::consts::ARCH),
         [option] if option == "--aarch64" => (build_for_aarch64()?, "aarch64"),
         _ => return Err(format!("the only option is --aarch64, not {options:?}")),
     };
-    let version = env!("CARGO_PKG_VERSION");
-    let system = std::env::consts::OS;
-    let kind = if programs.is_static { "static" } else { "dynamic" };
-    let name = format!("instar-{version}-{system}-{machine}-{kind}");
-    let dist = setup::workspace().join("target").join("dist");
-    let root = dist.join(&name);
-    fs::remove_dir_all(&root).ok();
+    let archive = Archive { machine, is_static: programs.is_static };
+    let staging = setup::target_directory().join("staging");
+    let root = staging.join(archive.name());
+    setup::empty_directory(&root)?;
     for part in ["completions", "man"] {
         create_dir(&root.join(part))?;
     }
@@ -124,7 +156,8 @@ pub fn run(options: &[String]) -> Result<(), String> {
         write(&root.join("man").join(format!("{program}.1")), &page)?;
     }
     let help = output("instar", &["--help"])?;
-    write(&root.join("man").join("instar.8"), &man_page(version, &help))?;
+    write(&root.join("man").join("instar.8"), &man_page(VERSION, &help))?;
+    write(&root.join("VERSION"), &output("instar", &["--version"])?)?;
     for document in DOCUMENTS {
         let from = setup::workspace().join(document);
         setup::run(Command::new("cp").arg("-r").arg(from).arg(&root))?;
@@ -135,7 +168,8 @@ pub fn run(options: &[String]) -> Result<(), String> {
         let image = stages_from(&dockerfile()?, IMAGE_STAGE, IMAGE_PROGRAMS)?;
         write(&root.join("Dockerfile"), &image)?;
     }
-    pack(&dist, &name)
+    pack(&staging, archive)?;
+    unpack(archive)
 }
 
 pub fn dockerfile() -> Result<String, String> {
@@ -155,26 +189,29 @@ pub fn stages_from(
     Ok(format!("{first}{}", rest.replace(there, here)))
 }
 
-fn pack(dist: &Path, name: &str) -> Result<(), String> {
-    let archive = format!("{name}.tar.gz");
+fn pack(staging: &Path, archive: Archive) -> Result<(), String> {
+    create_dir(&directory())?;
+    let file = directory().join(archive.file_name());
     // These options make the archive reproducible.
     let same = ["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--mtime=@0"];
     let mut tar = Command::new("tar");
-    tar.current_dir(dist).args(same).args(["-czf", &archive, name]);
-    setup::run(&mut tar)?;
-    let sum = Command::new("sha256sum")
-        .current_dir(dist)
-        .arg(&archive)
-        .output()
-        .map_err(|error| format!("cannot start sha256sum: {error}"))?;
-    if !sum.status.success() {
-        return Err("sha256sum failed".to_owned());
-    }
-    let sums = dist.join(format!("{archive}.sha256"));
-    write(&sums, &String::from_utf8_lossy(&sum.stdout))?;
-    println!("{}", dist.join(&archive).display());
-    println!("{}", sums.display());
+    setup::run(tar.current_dir(staging).args(same).arg("-czf").arg(&file).arg(archive.name()))?;
+    let sum = file.with_added_extension("sha256");
+    write(&sum, &checksum(&directory(), &archive.file_name())?)?;
+    println!("{}\n{}", file.display(), sum.display());
     Ok(())
+}
+
+fn unpack(archive: Archive) -> Result<(), String> {
+    setup::empty_directory(&archive.unpacked())?;
+    let mut tar = Command::new("tar");
+    tar.current_dir(archive.unpacked()).args(["--strip-components=1", "-xzf"]);
+    setup::run(tar.arg(directory().join(archive.file_name())))
+}
+
+/// A line for `sha256sum --check`.
+pub fn checksum(directory: &Path, name: &str) -> Result<String, String> {
+    Ok(setup::output(Command::new("sha256sum").current_dir(directory).arg(name))? + "\n")
 }
 
 /// Converts the server's help to a man page. Headings end with a colon, and a flag's description

@@ -18,7 +18,7 @@ pub fn on_release_build() -> Result<Command, String> {
 }
 
 /// `directory` has `instar` and `instarctl`.
-fn against(directory: &Path) -> Command {
+pub fn against(directory: &Path) -> Command {
     let mut test = setup::cargo();
     test.args(["test", "--package=tests", "--test", "e2e", "--", "--require-match"]);
     test.env("INSTAR_BINARY", directory.join("instar"));

@@ -65,7 +65,8 @@ usage: cargo xtask COMMAND [ARGUMENTS]
   licenses DIRECTORY
                     write the licences of Instar and of the code that it contains
   release [--list | STEP…]
-                    run everything that a release must pass; continues where it was stopped
+                    run everything that a release must pass, and leave the files to upload in
+                    target/dist; keeps each result while the step's inputs are the same
   fuzz [SECONDS] [TARGET]
                     fuzz the parsers of untrusted bytes (default: all, for 60 seconds in total)
   manifests         validate the Helm chart and the Kubernetes, Compose and systemd files in

@@ -57,6 +57,24 @@ pub fn helm() -> Result<Option<PathBuf>, String> {
     setup::conda_program("helm", "helm", &HELM)
 }
 
+/// The name that Helm gives the packaged chart, if that has Instar's version.
+pub const PACKAGE: &str = concat!("instar-", env!("CARGO_PKG_VERSION"), ".tgz");
+
+/// Writes `PACKAGE` to a directory.
+pub fn package(directory: &Path) -> Result<(), String> {
+    let chart = setup::workspace().join(CHART);
+    let file = chart.join("Chart.yaml");
+    let text = fs::read_to_string(&file).map_err(at(&file))?;
+    for field in ["version", "appVersion"] {
+        let expected = format!("{field}: {}", crate::dist::VERSION);
+        if !text.lines().any(|line| line == expected) {
+            return Err(format!("{CHART}/Chart.yaml needs the line {expected:?}"));
+        }
+    }
+    let Some(helm) = helm()? else { return skip(&format!("{CHART} needs helm or micromamba")) };
+    setup::run(Command::new(helm).arg("package").arg(chart).arg("--destination").arg(directory))
+}
+
 /// Checks the chart and the manifest that is generated from it. Returns files with its output.
 fn chart(program: &Path) -> Result<Vec<PathBuf>, String> {
     let helm = |arguments: &[&str]| {

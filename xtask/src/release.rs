@@ -1,200 +1,184 @@
-//! `cargo xtask release`: runs everything that a release must pass, on one commit.
+//! `cargo xtask release`: runs everything that a release must pass, and leaves the files to upload
+//! in `target/dist`. It takes hours, so another run continues from the journal.
 //!
-//! It takes hours, so each result is appended to a journal, and another run continues from there.
-//!
-//! Invariant: a result names the commit that it is of. Nothing runs with uncommitted changes.
+//! Invariants: nothing runs with uncommitted changes. A step tests an archive only if that is of the
+//! current sources. A run leaves `SHA256SUMS` only if no step has failed, is outdated or has not run.
 
-use std::collections::BTreeMap;
-use std::fs::{self, OpenOptions};
-use std::io::{ErrorKind, Write};
-use std::path::Path;
-use std::process::Command;
+mod journal;
+mod keys;
+mod notes;
+mod steps;
+mod table;
+
+use std::fs;
 use std::time::Instant;
 
-use crate::dist::create_dir;
-use crate::setup::{self, at};
-use crate::test;
+use self::journal::{Journal, Outcome, Status};
+use self::keys::Keys;
+use self::steps::{Step, Subject};
+use crate::dist::{self, create_dir, write};
+use crate::inputs::{self, Inputs};
+use crate::setup::{self, at, if_exists};
+use crate::{deny, skip, test};
 
-const SEED_GROUPS: u64 = 10;
-const SEEDS_PER_GROUP: u64 = 100;
+const TABLE: &str = "CHECKS.txt";
+const SUMS: &str = "SHA256SUMS";
+/// The other variables of the tests select cases, shorten them, or replace the server.
+const ALLOWED_VARIABLES: [&str; 2] = [deny::DATABASE_VARIABLE, "INSTAR_CHROMIUM"];
 
-/// A name, and the arguments of this program that run it.
-type Step = (String, Vec<String>);
-
-/// The newest result of a step.
-#[derive(Debug, PartialEq)]
-struct Outcome {
-    commit: String,
-    has_passed: bool,
-    seconds: u64,
-}
-
-/// `[--list | STEP…]`. Without arguments, runs the steps that have not passed on this commit.
-pub fn run(arguments: &[String]) -> Result<(), String> {
-    let commit = git(&["rev-parse", "--short=8", "HEAD"])?;
-    let steps = steps(&commit)?;
-    create_dir(&setup::target_directory())?;
-    let journal = setup::target_directory().join("release-journal.txt");
-    let chosen = choose(arguments, &steps, &read(&journal)?, &commit)?;
-    let mut failed = Vec::new();
-    for (name, words) in chosen {
-        check_unchanged(&commit)?;
-        eprintln!("== release: {name}");
-        let started = Instant::now();
-        let mut command = setup::cargo();
-        // A test that cannot run has not passed.
-        command.arg("xtask").args(words).env("CI", "true");
-        let result = setup::run(&mut command);
-        check_unchanged(&commit)?;
-        let verdict = if result.is_ok() { "passed" } else { "FAILED" };
-        let line = format!("{name} {commit} {verdict} {}\n", started.elapsed().as_secs());
-        let file = OpenOptions::new().create(true).append(true).open(&journal);
-        file.and_then(|mut file| file.write_all(line.as_bytes())).map_err(at(&journal))?;
-        if result.is_err() {
-            failed.push(name.as_str());
-        }
-    }
-    print!("{}", table(&steps, &read(&journal)?, &commit));
-    if failed.is_empty() { Ok(()) } else { Err(format!("failed: {}", failed.join(", "))) }
-}
-
-fn steps(commit: &str) -> Result<Vec<Step>, String> {
-    let step =
-        |name: &str, line: &str| (name.to_owned(), line.split(' ').map(Into::into).collect());
-    let mut steps: Vec<Step> =
-        test::names().map(|name| step(name, &format!("test {name}"))).collect();
-    // Further finds would only measure how hard each bug is to find.
-    steps.push(step("sim-bugs", "sim --release --bugs 1 --from 1"));
-    // Each commit has its own seeds, and a run that is resumed has the same ones.
-    let number = u64::from_str_radix(&commit[..8], 16).map_err(|error| error.to_string())?;
-    for group in 0..SEED_GROUPS {
-        let from = first_seed(number, group);
-        let line = format!("sim --release --from {from} --seeds {SEEDS_PER_GROUP}");
-        steps.push(step(&format!("seeds-{}", group + 1), &line));
-    }
-    steps.push(step("dist", "dist"));
-    steps.push(step("dist-aarch64", "dist --aarch64"));
-    Ok(steps)
-}
-
-/// Above the seeds that the tests use, and below those of the simulator's long runs.
-fn first_seed(commit: u64, group: u64) -> u64 {
-    const ABOVE_TESTS: u64 = 1_000_000;
-    const COMMITS: u64 = 900_000;
-    ABOVE_TESTS + (commit % COMMITS * SEED_GROUPS + group) * SEEDS_PER_GROUP
-}
-
-fn choose<'s>(
-    arguments: &[String],
+struct Release<'s> {
     steps: &'s [Step],
-    outcomes: &BTreeMap<String, Outcome>,
-    commit: &str,
-) -> Result<Vec<&'s Step>, String> {
+    commit: String,
+    journal: Journal,
+    keys: Keys,
+}
+
+/// `[--list | STEP…]`. Without arguments, runs the steps that are due.
+pub fn run(arguments: &[String]) -> Result<(), String> {
+    create_dir(&setup::target_directory())?;
+    let steps = steps::all()?;
+    let journal = Journal::open(setup::target_directory().join("release-results.txt"))?;
+    let mut release =
+        Release { steps: &steps, commit: inputs::head()?, journal, keys: Keys::new()? };
     if arguments == ["--list"] {
-        return Ok(Vec::new());
+        print!("{}", release.table()?);
+        return Ok(());
     }
-    if let Some(unknown) = arguments.iter().find(|word| steps.iter().all(|step| step.0 != **word)) {
+    if let Some(unknown) = arguments.iter().find(|word| steps.iter().all(|it| it.name != **word)) {
         return Err(format!("unknown step {unknown:?}; `cargo xtask release --list` shows them"));
     }
-    let is_chosen = |name: &String| {
-        if arguments.is_empty() {
-            outcomes.get(name).is_none_or(|last| !last.has_passed || last.commit != commit)
-        } else {
-            arguments.contains(name)
-        }
-    };
-    Ok(steps.iter().filter(|step| is_chosen(&step.0)).collect())
-}
-
-fn git(arguments: &[&str]) -> Result<String, String> {
-    setup::output(Command::new("git").current_dir(setup::workspace()).args(arguments))
-}
-
-fn check_unchanged(commit: &str) -> Result<(), String> {
-    let changes = git(&["status", "--short"])?;
-    if !changes.is_empty() {
-        return Err(format!("commit these changes first:\n{changes}"));
+    check_variables()?;
+    release.check_unchanged()?;
+    create_dir(&dist::directory())?;
+    for file in [SUMS, TABLE].map(|name| dist::directory().join(name)) {
+        if_exists(&file, fs::remove_file(&file))?;
     }
-    if git(&["rev-parse", "--short=8", "HEAD"])? != commit {
-        return Err(format!("HEAD is no longer {commit}; run `cargo xtask release` again"));
+    let result = release.run_steps(arguments);
+    let mut open = release.finish()?;
+    result?;
+    if !arguments.is_empty() {
+        open.retain(|name| arguments.contains(name));
+    }
+    if open.is_empty() { Ok(()) } else { Err(format!("still to pass: {}", open.join(", "))) }
+}
+
+fn check_variables() -> Result<(), String> {
+    for (name, _) in std::env::vars_os() {
+        let name = name.to_string_lossy();
+        if name.starts_with("INSTAR_") && !ALLOWED_VARIABLES.contains(&&*name) {
+            return Err(format!("unset {name}: it could change what the steps check"));
+        }
     }
     Ok(())
 }
 
-fn read(journal: &Path) -> Result<BTreeMap<String, Outcome>, String> {
-    match fs::read_to_string(journal) {
-        Ok(text) => Ok(parse(&text)),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(BTreeMap::new()),
-        Err(error) => Err(at(journal)(error)),
+impl Release<'_> {
+    fn status(&mut self, step: &Step) -> Result<Status, String> {
+        Ok(self.journal.status(&step.name, &self.keys.of(step)?))
     }
-}
 
-/// A line that was cut short counts as a step that has not run.
-fn parse(journal: &str) -> BTreeMap<String, Outcome> {
-    let mut outcomes = BTreeMap::new();
-    for line in journal.lines() {
-        if let [name, commit, verdict, seconds] = line.split(' ').collect::<Vec<_>>()[..]
-            && let Ok(seconds) = seconds.parse()
-        {
-            let outcome =
-                Outcome { commit: commit.into(), has_passed: verdict == "passed", seconds };
-            outcomes.insert(name.to_owned(), outcome);
+    /// Runs the named steps and what they need, or without names, all that are due.
+    fn run_steps(&mut self, names: &[String]) -> Result<(), String> {
+        let steps = self.steps;
+        for step in steps {
+            let is_needed = names.is_empty()
+                || steps.iter().any(|it| names.contains(&it.name) && it.needs(step));
+            let is_due = is_needed && self.journal.is_due(&step.name, &self.keys.of(step)?);
+            if !is_due && !names.contains(&step.name) {
+                continue;
+            }
+            if let Some(needed) = steps.iter().find(|it| step.needs(it))
+                && self.status(needed)? != Status::Passed
+            {
+                eprintln!("== release: {} cannot run until {} passes", step.name, needed.name);
+                continue;
+            }
+            self.run_step(step)?;
         }
+        Ok(())
     }
-    outcomes
-}
 
-fn table(steps: &[Step], outcomes: &BTreeMap<String, Outcome>, commit: &str) -> String {
-    let mut text = format!("\nThe release checks of {commit}:\n");
-    for (name, _) in steps {
-        let Some(last) = outcomes.get(name) else {
-            text += &format!("  {name:<14}not run\n");
-            continue;
+    fn run_step(&mut self, step: &Step) -> Result<(), String> {
+        self.check_unchanged()?;
+        eprintln!("== release: {}", step.name);
+        if matches!(step.subject, Subject::TestBuild | Subject::Unpacked(_)) {
+            test::steps::build().map_err(|error| format!("the test build failed: {error}"))?;
+        }
+        let started = Instant::now();
+        let file = setup::target_directory().join(format!("skipped-{}", std::process::id()));
+        let (result, skipped) = skip::collect(&file, &step.run).map_err(at(&file))?;
+        if let Err(error) = &result {
+            eprintln!("{error}");
+        }
+        self.check_unchanged()?;
+        if step.upload().is_some() {
+            self.keys = Keys::new()?;
+        }
+        let (status, reasons) = journal::judge(result, skipped);
+        let seconds = started.elapsed().as_secs();
+        eprintln!("== release: {}, {seconds} s: {}", step.name, status.text());
+        let key = self.keys.of(step)?;
+        let outcome = Outcome {
+            step: step.name.clone(),
+            key,
+            commit: self.commit.clone(),
+            status,
+            seconds,
+            reasons,
         };
-        let verdict = if last.has_passed { "passed" } else { "FAILED" };
-        let earlier =
-            if last.commit == commit { String::new() } else { format!("  on {}", last.commit) };
-        text += &format!("  {name:<14}{verdict}{:>7} s{earlier}\n", last.seconds);
-    }
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const COMMIT: &str = "0000000b";
-    const JOURNAL: &str = "format 0000000b FAILED 1\nformat 0000000b passed 2\n\
-        lints 0000000a passed 500\nbuild 0000000b FAILED 3\ngo 0000000b pass";
-
-    fn chosen(arguments: &[&str]) -> Result<Vec<String>, String> {
-        let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
-        let steps = steps(COMMIT)?;
-        let chosen = choose(&arguments, &steps, &parse(JOURNAL), COMMIT)?;
-        Ok(chosen.into_iter().map(|step| step.0.clone()).collect())
+        self.journal.append(outcome)
     }
 
-    #[test]
-    fn resumed_run_omits_only_what_has_passed_on_this_commit() {
-        let resumed = chosen(&[]).unwrap();
-        assert_eq!(resumed[..4], ["lints", "unit-first", "build", "go"]);
-        assert_eq!(resumed.len(), steps(COMMIT).unwrap().len() - 1);
-        assert_eq!(chosen(&["dist", "format"]).unwrap(), ["format", "dist"]);
-        assert!(chosen(&["--list"]).unwrap().is_empty());
-        assert!(chosen(&["formt"]).unwrap_err().contains("--list"));
+    fn check_unchanged(&self) -> Result<(), String> {
+        let changes = inputs::uncommitted(Inputs::All)?;
+        if !changes.is_empty() {
+            return Err(format!("commit these changes first:\n{}", changes.join("\n")));
+        }
+        if inputs::head()? != self.commit {
+            return Err(format!("HEAD is no longer {}; run the release again", self.commit));
+        }
+        Ok(())
     }
 
-    #[test]
-    fn table_names_an_earlier_commit() {
-        let table = table(&steps(COMMIT).unwrap()[..4], &parse(JOURNAL), COMMIT);
-        let words =
-            table.lines().skip(2).map(|line| Vec::from_iter(line.split_whitespace()).join(" "));
-        let expected = [
-            "format passed 2 s",
-            "lints passed 500 s on 0000000a",
-            "unit-first not run",
-            "build FAILED 3 s",
-        ];
-        assert_eq!(Vec::from_iter(words), expected);
+    fn table(&mut self) -> Result<String, String> {
+        let mut table = table::Table::new(&self.commit);
+        for step in self.steps {
+            let key = self.keys.of(step)?;
+            let status = self.journal.status(&step.name, &key);
+            table.add(&step.name, status, self.journal.find(&step.name, &key));
+            if let Subject::Archive(archive) = step.subject
+                && status == Status::Passed
+            {
+                let file = archive.unpacked().join("VERSION");
+                table.add_binaries(&fs::read_to_string(&file).map_err(at(&file))?)?;
+            }
+        }
+        Ok(table.finish())
+    }
+
+    /// Prints the table, and completes `target/dist` if no step is open. Returns the open steps.
+    fn finish(&mut self) -> Result<Vec<String>, String> {
+        let table = self.table()?;
+        print!("\n{table}");
+        let mut open = Vec::new();
+        let mut uploads = vec![TABLE.to_owned()];
+        for step in self.steps {
+            match self.status(step)? {
+                Status::Passed => uploads.extend(step.upload()),
+                Status::NotChecked if step.upload().is_none() => {}
+                _ => open.push(step.name.clone()),
+            }
+        }
+        if open.is_empty() {
+            let directory = dist::directory();
+            write(&directory.join(TABLE), &table)?;
+            let mut sums = String::new();
+            for name in uploads {
+                sums += &dist::checksum(&directory, &name)?;
+            }
+            write(&directory.join(SUMS), &sums)?;
+            println!("Upload {} and the files that it lists.", directory.join(SUMS).display());
+        }
+        Ok(open)
     }
 }

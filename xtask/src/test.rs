@@ -1,7 +1,7 @@
 //! `cargo xtask test`: selects steps and runs them.
 
 mod report;
-mod steps;
+pub mod steps;
 
 use std::time::Instant;
 
@@ -36,11 +36,6 @@ pub fn run(arguments: &[String]) -> Result<(), String> {
         of(Phase::Test).for_each(|step| _ = report.run(step));
     }
     report.finish(&steps, started.elapsed())
-}
-
-/// The names of the steps of all tiers.
-pub fn names() -> impl Iterator<Item = &'static str> {
-    STEPS.iter().map(|step| step.name)
 }
 
 /// The steps that the arguments ask for, in the order of `STEPS`.

@@ -1,8 +1,9 @@
 //! The steps of `cargo xtask test`, and their tiers.
 //!
-//! The default tier needs only Rust and a C compiler. CI runs it and then its own tier, and must stay
-//! under 55 minutes from a clean checkout on two cores, so both compile the server in one profile only.
+//! The default tier needs only Rust and a C compiler. CI runs it and then its own tier, and aims at
+//! 55 minutes from a clean checkout on two cores, so both compile the server in one profile only.
 
+use std::path::Path;
 use std::process::Command;
 
 use self::Phase::{Background, Compile, Test};
@@ -142,7 +143,9 @@ pub const STEPS: &[Step] = &[
     step("kubernetes", (Full, Test), "a Kubernetes control plane", || kubernetes::run(&[])),
     step("k8s-suites", (Full, Test), "Kubernetes' storage tests, and envtest", kubernetes::suites),
     step("kubeadm", (Full, Test), "kubeadm and the chart, on a real node", || kubeadm::run(&[])),
-    step("memory", (Full, Test), "Kubernetes' traffic and heavy clients in 512 MiB", memory),
+    step("memory", (Full, Test), "Kubernetes' traffic and heavy clients in 512 MiB", || {
+        memory(&setup::test_directory())
+    }),
     step(
         "deny",
         (Full, Background),
@@ -151,12 +154,9 @@ pub const STEPS: &[Step] = &[
     ),
     step("advisories", (Full, Background), "those in INSTAR_ADVISORY_DB", deny::advisories),
     step("s3", (Full, Test), "the archive on a real S3 server", s3),
-    step(
-        "e2e-release",
-        (Full, Test),
-        "all end-to-end tests on the binaries that users get",
-        || setup::run(e2e::on_release_build()?.arg("--include-ignored")),
-    ),
+    step("e2e-release", (Full, Test), "all end-to-end tests on the binaries of `install`", || {
+        setup::run(e2e::on_release_build()?.arg("--include-ignored"))
+    }),
 ];
 
 fn cargo(arguments: &[&str]) -> Result<(), String> {
@@ -179,7 +179,7 @@ fn lints() -> Result<(), String> {
     library::lint()
 }
 
-fn build() -> Result<(), String> {
+pub fn build() -> Result<(), String> {
     setup::build_for_tests(&["--bins", "--tests", "--exclude=fuzz"])
 }
 
@@ -202,8 +202,10 @@ fn other_unit_tests() -> Command {
     test
 }
 
-fn memory() -> Result<(), String> {
+/// `binaries` has the server.
+pub fn memory(binaries: &Path) -> Result<(), String> {
     let mut bench = Command::new(setup::test_directory().join("bench"));
+    bench.arg("--instar").arg(binaries.join("instar"));
     bench.args(["--program=instar", "--busy-host", "--memory-limit=512", "--workloads"]);
     setup::run(bench.arg("kubernetes-500,neighbours-lists,neighbours-burst,neighbours-watchers"))
 }

@@ -1,0 +1,256 @@
+//! The steps of a release in their order, and what each depends on.
+//!
+//! Invariants: a step of `cargo xtask test` is a step here unless `REPLACED` names it, and depends on
+//! every file unless `inputs_of` names it. No step uses the profile `release`.
+
+use std::path::Path;
+use std::process::Command;
+
+use super::notes;
+use crate::dist::{self, Archive, VERSION};
+use crate::inputs::Inputs::{self, All, Cases, Code, Reference};
+use crate::skip::skip;
+use crate::test::steps::{Phase, STEPS, memory};
+use crate::{aarch64, console, e2e, go, manifests, setup, shipped, sim};
+
+const SEED_GROUPS: u64 = 10;
+const SEEDS_PER_GROUP: u64 = 100;
+/// Steps of `cargo xtask test`, each with the step that does its work here.
+const REPLACED: [(&str, &str); 10] = [
+    ("e2e-main", "e2e"),
+    ("e2e", "e2e"),
+    ("e2e-slow", "e2e-slow"),
+    ("e2e-release", "dist-e2e"),
+    ("conditions", "conditions-all"),
+    ("console", "console"),
+    ("console-auth", "console"),
+    ("sim-long", "seeds-1"),
+    ("memory", "dist-memory"),
+    ("aarch64", "aarch64"),
+];
+/// The end-to-end cases that run the commands on the pages.
+const PAGE_CASES: [&str; 1] = ["tutorial::"];
+/// Those that read the pages of `Inputs::Reference`.
+const REFERENCE_CASES: [&str; 2] = ["library::", "starts::"];
+/// See `Condition::needs_preload` in the tests.
+const STATIC_CONDITIONS: &str = "distant,foreign-bytes,small-volume";
+
+pub struct Step {
+    pub name: String,
+    pub inputs: Inputs,
+    pub subject: Subject,
+    pub run: Box<dyn Fn() -> Result<(), String>>,
+}
+
+/// What a step checks or makes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Subject {
+    Sources,
+    Advisories,
+    TestBuild,
+    /// Makes this archive.
+    Archive(Archive),
+    /// Checks the binaries that were unpacked from it.
+    Unpacked(Archive),
+    /// Makes another file to upload.
+    File(&'static str),
+}
+
+impl Step {
+    /// The name of the file that it leaves in `target/dist`.
+    pub fn upload(&self) -> Option<String> {
+        match self.subject {
+            Subject::Archive(archive) => Some(archive.file_name()),
+            Subject::File(name) => Some(name.to_owned()),
+            _ => None,
+        }
+    }
+
+    pub fn needs(&self, other: &Self) -> bool {
+        matches!(self.subject, Subject::Unpacked(it) if other.subject == Subject::Archive(it))
+    }
+}
+
+fn step(
+    name: &str,
+    inputs: Inputs,
+    subject: Subject,
+    run: impl Fn() -> Result<(), String> + 'static,
+) -> Step {
+    Step { name: name.to_owned(), inputs, subject, run: Box::new(run) }
+}
+
+pub fn all() -> Result<Vec<Step>, String> {
+    let native = Subject::Unpacked(Archive::NATIVE);
+    let mut steps = vec![
+        step("dist", All, Subject::Archive(Archive::NATIVE), native_archive),
+        step("chart", Code, Subject::File(manifests::PACKAGE), || {
+            manifests::package(&dist::directory())
+        }),
+        step("notes", All, Subject::File(notes::FILE), notes::write),
+    ];
+    steps.extend(end_to_end("dist-e2e", native, &Archive::NATIVE.binaries()));
+    steps.push(step("dist-conditions", Cases, native, static_conditions));
+    steps.push(step("dist-memory", Code, native, || memory(&Archive::NATIVE.binaries())));
+    steps.push(step("dist-bench", Code, native, benchmark));
+    steps.extend(end_to_end("e2e", Subject::TestBuild, &setup::test_directory()));
+    steps.push(step("console", Code, Subject::TestBuild, || console::run(&[])));
+    for test in STEPS.iter().filter(|it| REPLACED.iter().all(|(name, _)| *name != it.name)) {
+        let subject = match test.phase {
+            Phase::Test => Subject::TestBuild,
+            _ if test.name == "advisories" => Subject::Advisories,
+            _ => Subject::Sources,
+        };
+        steps.push(step(test.name, inputs_of(test.name), subject, test.run));
+    }
+    // Further finds would only measure how hard each bug is to find.
+    steps.push(step("sim-bugs", Code, Subject::TestBuild, || sim::run(&["--bugs=1", "--from=1"])));
+    for group in 0..SEED_GROUPS {
+        let from = first_seed(VERSION)? + group * SEEDS_PER_GROUP;
+        let options = [format!("--from={from}"), format!("--seeds={SEEDS_PER_GROUP}")];
+        let name = format!("seeds-{}", group + 1);
+        steps.push(step(&name, Code, Subject::TestBuild, move || sim::run(&options)));
+    }
+    // Last, so that a fix for another step does not cost this build again.
+    steps.push(step("dist-aarch64", All, Subject::Archive(Archive::AARCH64), || {
+        match aarch64::prepare() {
+            Ok(_) => dist::run(&["--aarch64".to_owned()]),
+            Err(why) => skip(&why),
+        }
+    }));
+    steps.push(step("aarch64", Cases, Subject::Unpacked(Archive::AARCH64), || {
+        aarch64::test_server(&aarch64::prepare()?, &Archive::AARCH64.binaries().join("instar"))
+    }));
+    Ok(steps)
+}
+
+fn inputs_of(test_step: &str) -> Inputs {
+    match test_step {
+        "go" | "python" | "manifests" | "alerts" | "etcd" | "etcd-older" | "unit" | "unit-ci"
+        | "library" | "sim-few" | "sim" | "crashes" | "fuzz" | "fuel" | "robustness"
+        | "k8s-suites" | "kubeadm" | "deny" | "advisories" => Code,
+        "format" | "typescript" | "conditions-all" | "differential" | "pulley" | "s3" => Cases,
+        "compat" | "kubernetes" => Reference,
+        _ => All,
+    }
+}
+
+/// Without its tools, `dist` would spend an hour on binaries that are not the ones to release.
+fn native_archive() -> Result<(), String> {
+    if let Err(why) = setup::static_target() {
+        return skip(&why);
+    }
+    if let Err(why) = setup::llvm_tool(shipped::PROFILE_MERGER) {
+        return skip(&why);
+    }
+    dist::run(&[])
+}
+
+/// Steps that together run each case once.
+fn end_to_end(name: &str, subject: Subject, binaries: &Path) -> [Step; 4] {
+    let part = |suffix: &str, inputs, arguments: Vec<String>| {
+        let binaries = binaries.to_owned();
+        step(&format!("{name}{suffix}"), inputs, subject, move || {
+            setup::run(e2e::against(&binaries).args(&arguments))
+        })
+    };
+    let readers = PAGE_CASES.iter().chain(&REFERENCE_CASES);
+    let others: Vec<String> = readers.map(|word| format!("--skip={word}")).collect();
+    [
+        part("", Cases, others.clone()),
+        part("-slow", Cases, [others, vec!["--ignored".to_owned()]].concat()),
+        part("-reference", Reference, REFERENCE_CASES.map(String::from).into()),
+        part("-pages", All, PAGE_CASES.map(String::from).into()),
+    ]
+}
+
+fn static_conditions() -> Result<(), String> {
+    let mut cases = e2e::against(&Archive::NATIVE.binaries());
+    setup::run(cases.arg("--main").arg(format!("--under={STATIC_CONDITIONS}")))?;
+    skip(&format!(
+        "all conditions but {STATIC_CONDITIONS}: a static server cannot load preload.c; \
+         conditions-all runs them on the test build"
+    ))
+}
+
+/// The default workloads must complete. Their results are for a person to judge.
+fn benchmark() -> Result<(), String> {
+    if !go::is_installed()? {
+        return Ok(());
+    }
+    let mut bench = Command::new(setup::build_quick_bench()?);
+    for program in dist::PROGRAMS {
+        bench.arg(format!("--{program}")).arg(Archive::NATIVE.binaries().join(program));
+    }
+    let path = setup::target_directory().join("release-benchmark.md");
+    eprintln!("the results go to {}", path.display());
+    let file = std::fs::File::create(&path).map_err(setup::at(&path))?;
+    setup::run(bench.arg("--markdown").stdout(file))
+}
+
+/// Above the seeds that the tests use, and below those of the simulator's long runs. A pre-release
+/// has the seeds of its release.
+fn first_seed(version: &str) -> Result<u64, String> {
+    const ABOVE_TESTS: u64 = 1_000_000;
+    const VERSIONS: u64 = 900_000;
+    let mut number = 0;
+    for part in version.split(['.', '-', '+']).take(3) {
+        let part: u64 = part.parse().map_err(|error| format!("version {version}: {error}"))?;
+        number = number * 100 + part;
+    }
+    Ok(ABOVE_TESTS + number % VERSIONS * SEED_GROUPS * SEEDS_PER_GROUP)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_unique_and_archives_precede_their_tests() {
+        let steps = all().unwrap();
+        assert_eq!(steps[0].name, "dist");
+        for (index, step) in steps.iter().enumerate() {
+            assert!(steps[..index].iter().all(|it| it.name != step.name), "{}", step.name);
+            let has_archive = steps[..index].iter().any(|it| step.needs(it));
+            assert_eq!(has_archive, matches!(step.subject, Subject::Unpacked(_)), "{}", step.name);
+        }
+        for (old, new) in REPLACED {
+            assert!(STEPS.iter().any(|it| it.name == old), "{old}");
+            assert!(steps.iter().any(|it| it.name == new), "{new}");
+        }
+    }
+
+    #[test]
+    fn each_version_has_its_own_seeds() {
+        assert_eq!(first_seed("0.6.0"), Ok(1_600_000));
+        assert_eq!(first_seed("0.6.1-rc.1"), Ok(1_601_000));
+        assert_eq!(first_seed("1.0.0"), Ok(11_000_000));
+    }
+
+    /// Otherwise a change to a page could break a test whose result is kept.
+    #[test]
+    fn only_known_files_name_the_path_of_a_page() {
+        const READERS: [&str; 10] = [
+            "ctl/src/programs/tests.rs",
+            "host/api/src/tests/resources.rs",
+            "host/config/src/settings/tests/flags_page.rs",
+            "host/metrics/src/tests/page.rs",
+            "tests/src/tidy",
+            "tests/tests/e2e/kubernetes/recipes.rs",
+            "tests/tests/e2e/library.rs",
+            "tests/tests/e2e/starts.rs",
+            "tests/tests/e2e/tutorial",
+            "xtask/",
+        ];
+        let mut grep = Command::new("grep");
+        grep.current_dir(setup::workspace()).args(["-rlE", r#""[./]*docs["/]|\.\./[A-Z]+\.md""#]);
+        grep.args(["rs", "go", "js", "py"].map(|kind| format!("--include=*.{kind}")));
+        grep.args(["target", "node_modules", ".git"].map(|name| format!("--exclude-dir={name}")));
+        for file in setup::output(grep.arg(".")).unwrap().lines() {
+            assert!(
+                READERS.iter().any(|it| file.trim_start_matches("./").starts_with(it)),
+                "{file} reads a page: add its tests to PAGE_TESTS or PAGE_CASES, and list it here"
+            );
+        }
+    }
+}
