@@ -2,6 +2,7 @@
 
 pub mod child_process;
 pub mod confirm;
+mod host_zone;
 pub mod interrupts;
 pub mod moment;
 pub mod paged_delete;

@@ -7,6 +7,7 @@ use chrono::{
 use instar_archive::{Target, format_time};
 use instar_config::parse_duration;
 
+use super::host_zone::unknown_tz;
 use crate::command_line::Invocation;
 use crate::failure::Failure;
 
@@ -58,7 +59,18 @@ const ZONES: [(i32, &str); 26] = [
 
 /// Reads a flag with a time, and says on stderr how it was read.
 pub fn of_flag(invocation: &Invocation, flag: &str) -> Result<u64, Failure> {
-    let (time_ms, reading) = parse(flag, &invocation.text(flag), &chrono::Local::now())?;
+    let text = invocation.text(flag);
+    let now = chrono::Local::now();
+    if needs_host_zone(&text)
+        && let Some(tz) = unknown_tz(now)
+    {
+        let message =
+            format!("cannot read --{flag} {text:?}: this host does not know the zone TZ={tz:?}");
+        let hint =
+            "set TZ to a name in /usr/share/zoneinfo, or add an offset such as +01:00 to the time";
+        return Err(Failure::arguments(message).with_hint(hint));
+    }
+    let (time_ms, reading) = parse(flag, &text, &now)?;
     eprintln!("{reading}");
     Ok(time_ms)
 }
@@ -80,6 +92,16 @@ pub fn target(invocation: &Invocation, name: &str) -> Result<Option<Target>, Fai
     }
 }
 
+fn normalised(text: &str) -> String {
+    text.trim().trim_matches('"').to_lowercase()
+}
+
+/// Whether the text has no zone, or a name that several zones use.
+fn needs_host_zone(text: &str) -> bool {
+    let lower = normalised(text);
+    since_1970(&lower).is_none() && age(&lower).is_none() && split_zone(&lower).1.len() != 1
+}
+
 /// Returns milliseconds since 1970, and a sentence that says how the text was read.
 fn parse<Z: TimeZone>(flag: &str, text: &str, now: &DateTime<Z>) -> Result<(u64, String), Failure> {
     let invalid = |why: &str| Failure::arguments(format!("--{flag} {text:?} {why}"));
@@ -87,7 +109,7 @@ fn parse<Z: TimeZone>(flag: &str, text: &str, now: &DateTime<Z>) -> Result<(u64,
         let hint = "write '2030-01-31 14:05', '14:05:30', '2030-01-31T14:05:00+01:00' or '10m ago'";
         invalid("is not a time").with_hint(hint)
     };
-    let lower = text.trim().trim_matches('"').to_lowercase();
+    let lower = normalised(text);
     let (rest, offsets) = split_zone(&lower);
     let in_zone = |offset: &FixedOffset| {
         let local = without_zone(&rest, now.with_timezone(offset).naive_local())?;
@@ -279,6 +301,16 @@ mod tests {
             let (time, reading) = read(text).unwrap();
             assert_eq!(time, format!("2030-01-{expected}Z"), "{text}");
             assert!(reading.contains("+02:00") && reading.contains(&time), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_times_without_a_definite_zone_need_tz() {
+        for text in ["14:05", "2030-01-31", "Thu Jan 31 01:05:00 CST 2030"] {
+            assert!(needs_host_zone(text), "{text}");
+        }
+        for text in ["10m ago", "1896091500", "2030-01-31T12:05:00Z", "14:05 +01:00", "14:05 CET"] {
+            assert!(!needs_host_zone(text), "{text}");
         }
     }
 
