@@ -37,6 +37,14 @@ pub struct Summary {
     pub missing: Option<String>,
 }
 
+impl Summary {
+    /// Compares with a range of the same history that is listed before it. The index decides, because a clock
+    /// can be wrong, unless a later chain has begun at a lower one: then the cluster has lost entries.
+    pub fn is_newer_than(&self, before: &Self) -> bool {
+        self.end.index >= before.end.index || self.start.time_ms > before.end.time_ms
+    }
+}
+
 /// A base, and the segments after it. The target is within them, or at their end.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Plan {
@@ -204,14 +212,11 @@ fn correct_times(objects: &mut [Object]) {
     }
 }
 
-/// The range that the cluster continued last. The index decides, because a clock can be wrong,
-/// unless a later chain has begun at a lower one: then the cluster has lost entries.
+/// The range that the cluster continued last.
 fn newest(ranges: &[Range]) -> Option<&Range> {
-    ranges.iter().reduce(|newest, next| {
-        let (before, after) = (&newest.summary, &next.summary);
-        let follows = after.start.time_ms > before.end.time_ms;
-        if after.end.index >= before.end.index || follows { next } else { newest }
-    })
+    ranges.iter().reduce(
+        |newest, next| if next.summary.is_newer_than(&newest.summary) { next } else { newest },
+    )
 }
 
 /// Whether the cluster wrote an object after a range of another chain. Two of three signs decide,
