@@ -6,6 +6,7 @@
 mod proxy;
 
 use std::net::Ipv4Addr;
+use std::pin::pin;
 use std::sync::Arc;
 
 use hyper::server::conn::http1;
@@ -41,6 +42,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     line(format!("http://{}{}/ui/", listener.local_addr()?, proxy.prefix()))?;
     eprintln!("Open this address in a browser, and keep it secret. Ctrl-C ends the console.");
     let mut connections = JoinSet::new();
+    let mut fail_over = pin!(proxy.fail_over());
     loop {
         tokio::select! {
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
@@ -51,6 +53,7 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             }
             // A browser closes connections at any time, and reports their errors itself.
             Some(_) = connections.join_next() => {}
+            never = &mut fail_over => match never {},
             () = interrupts.next() => return Ok(()),
         }
     }

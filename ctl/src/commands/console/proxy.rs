@@ -4,21 +4,27 @@
 //! request's origin, so only this proxy's own origin is translated.
 
 use std::convert::Infallible;
+use std::future::pending;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use bytes::Bytes;
+use futures_util::future::select;
 use http_body_util::{Either, Empty, Full};
 use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{HOST, HeaderMap, HeaderValue, ORIGIN};
 use hyper::{Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
+use tokio::time::{sleep, timeout};
 
 use crate::http_client;
 use crate::settings::Settings;
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The member's response, or an error of the proxy.
 type Reply = Response<Either<Incoming, Full<Bytes>>>;
@@ -26,11 +32,17 @@ type Reply = Response<Either<Incoming, Full<Bytes>>>;
 pub struct Proxy {
     settings: Settings,
     prefix: String,
+    /// The index of the endpoint that new connections try first.
+    current: watch::Sender<usize>,
 }
 
 impl Proxy {
     pub fn new(settings: Settings) -> Proxy {
-        Proxy { settings, prefix: format!("/{:032x}", rand::random::<u128>()) }
+        Proxy {
+            settings,
+            prefix: format!("/{:032x}", rand::random::<u128>()),
+            current: watch::Sender::new(0),
+        }
     }
 
     pub fn prefix(&self) -> &str {
@@ -44,12 +56,43 @@ impl Proxy {
         if rest.starts_with("/ui/") { rest.parse().ok() } else { None }
     }
 
-    /// Connects to the first endpoint that is up.
+    /// Moves to another member whenever the current one stops responding. The kernel of a frozen member still
+    /// accepts connections, and requests cannot have a timeout, because some take minutes.
+    pub async fn fail_over(&self) -> Infallible {
+        let count = self.settings.endpoints.len();
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            let current = *self.current.borrow();
+            for next in (1..count).map(|step| (current + step) % count) {
+                if self.responds(current).await {
+                    break;
+                }
+                // A move ends the requests in flight, so one late response is not enough.
+                if self.responds(next).await && !self.responds(current).await {
+                    self.current.send_replace(next);
+                    let endpoints = &self.settings.endpoints;
+                    eprintln!("{} does not respond; using {}", endpoints[current], endpoints[next]);
+                    break;
+                }
+            }
+        }
+    }
+
+    async fn responds(&self, index: usize) -> bool {
+        let probe = has_console(&self.settings, &self.settings.endpoints[index]);
+        matches!(timeout(self.settings.dial_timeout, probe).await, Ok(Ok(true)))
+    }
+
+    /// Connects to the first endpoint that is up, starting with the current one.
     async fn connect(&self) -> io::Result<SendRequest<Incoming>> {
         let mut last = io::Error::from(io::ErrorKind::TimedOut);
-        for endpoint in &self.settings.endpoints {
-            let connecting = connect(&self.settings, endpoint);
-            match tokio::time::timeout(self.settings.dial_timeout, connecting).await {
+        let endpoints = &self.settings.endpoints;
+        let current = self.current.subscribe();
+        let first = *current.borrow();
+        for index in (first..endpoints.len()).chain(0..first) {
+            let connecting =
+                connect(&self.settings, &endpoints[index], moved_away(current.clone(), index));
+            match timeout(self.settings.dial_timeout, connecting).await {
                 Ok(Ok(sender)) => return Ok(sender),
                 Ok(Err(error)) => last = error,
                 Err(_) => {}
@@ -100,18 +143,33 @@ pub async fn has_console(settings: &Settings, endpoint: &str) -> io::Result<bool
     // A member without TLS accepts this name, whatever it is called in the endpoint.
     let request = Request::head("/ui/").header(HOST, "127.0.0.1").body(Empty::<Bytes>::new());
     let request = request.map_err(io::Error::other)?;
-    let response = connect(settings, endpoint).await?.send_request(request).await.map_err(cause)?;
+    let response =
+        connect(settings, endpoint, pending()).await?.send_request(request).await.map_err(cause)?;
     Ok(response.status().is_success())
 }
 
-async fn connect<B>(settings: &Settings, endpoint: &str) -> io::Result<SendRequest<B>>
+/// Returns when the proxy moves to an endpoint other than `index`.
+async fn moved_away(mut current: watch::Receiver<usize>, index: usize) {
+    while current.changed().await.is_ok() {
+        if *current.borrow() != index {
+            return;
+        }
+    }
+}
+
+/// The connection is closed when `until` completes, which fails its request.
+async fn connect<B>(
+    settings: &Settings,
+    endpoint: &str,
+    until: impl Future<Output = ()> + Send + 'static,
+) -> io::Result<SendRequest<B>>
 where
     B: Body<Data: Send, Error: std::error::Error + Send + Sync> + Send + 'static,
 {
     let stream = TokioIo::new(http_client::connect(settings, endpoint).await?);
     let (sender, connection) = http1::handshake(stream).await.map_err(cause)?;
     // Its errors reach the requests.
-    tokio::spawn(connection);
+    tokio::spawn(select(Box::pin(connection), Box::pin(until)));
     Ok(sender)
 }
 

@@ -48,3 +48,21 @@ pub async fn console_is_served_through_mutual_tls(ctx: TestContext) -> Result<Ve
     ctl.fails("console", "start the member with --console=on").await?;
     Ok(Verdict::Passed)
 }
+
+pub async fn console_leaves_a_frozen_member(ctx: TestContext) -> Result<Verdict> {
+    let spec = ClusterSpec::new(Program::Instar, 2, &ctx.directory).flag("console", "on");
+    let mut cluster = spec.start().await?;
+    let mut console = Ctl::instarctl()?.at(&cluster.addresses().join(",")).spawn("console")?;
+    let url = next_lines(&mut printed(&mut console)?, 1).await?.remove(0);
+    let (address, path) = url.trim_start_matches("http://").split_once('/').context("a path")?;
+    let path = format!("/{path}");
+    for member in &mut cluster.members {
+        member.pause()?;
+        // The request that reached the frozen member must end too.
+        let first = http(address, "GET", &path).await?.status;
+        ensure!(first == "502" || first == "200", "{first}");
+        ensure!(http(address, "GET", &path).await?.status == "200");
+        member.resume()?;
+    }
+    Ok(Verdict::Passed)
+}

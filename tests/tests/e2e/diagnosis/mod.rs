@@ -16,6 +16,7 @@ pub const CASES: &[Case] = &tests::cases![
     hints::each_connection_mistake_has_its_own_hint,
     hints::healthy_cluster_with_tls_passes_and_reports_its_certificates,
     console::console_is_served_through_mutual_tls,
+    console::console_leaves_a_frozen_member: slow,
     top::top_fits_the_terminal_outlives_its_endpoint_and_quits,
     top::client_is_limited_by_the_name_that_top_prints,
 ];
