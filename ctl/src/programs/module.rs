@@ -220,9 +220,9 @@ pub const MODULE: Command = Command::new(
         "unique ID of the call; a repeat gets the first result, and is not applied again",
     )])
     .examples(&[
-        ("instarctl module call counter add 2", "print the result"),
+        (r#"instarctl module call counter add '{"key":"/counters/a"}'"#, "print the result"),
         (
-            "instarctl module call counter add 2 -w json",
+            r#"instarctl module call counter add '{"key":"/counters/a"}' -w json"#,
             "print it as JSON: other text as a string, binary data as {\"base64\":\"...\"}",
         ),
     ])

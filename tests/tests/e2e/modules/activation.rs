@@ -30,5 +30,15 @@ pub async fn activation_waits_for_all_voters(ctx: TestContext) -> Result<Verdict
     let add = r#"call counter add {"key":"/counters/a"}"#;
     let sum = module.with_long_timeouts().trimmed(add).await?;
     ensure!(sum == r#"{"value":1}"#, "{sum}");
+    let mut sums = Vec::new();
+    for line in module.succeeds("call --help").await?.lines() {
+        if let Some((_, example)) = line.split_once("instarctl module call counter ") {
+            let arguments = example.split("  ").next().unwrap_or_default().replace('\'', "");
+            sums.push(
+                module.with_long_timeouts().trimmed(&format!("call counter {arguments}")).await?,
+            );
+        }
+    }
+    ensure!(sums == [r#"{"value":2}"#, r#"{"value":3}"#], "the help's examples gave {sums:?}");
     Ok(Verdict::Passed)
 }
