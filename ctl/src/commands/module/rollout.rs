@@ -62,16 +62,21 @@ impl Activation {
         name: Option<&str>,
     ) -> Result<(String, pb::Modules), Failure> {
         self.check_supported(client).await?;
+        let before = rpc!(client, Read, module.list(pb::ListModulesRequest {}))?;
         let renamed = name.map(|name| instance::renamed(component, name));
         let compiled = upload_and_compile(client, output, renamed.as_ref().unwrap_or(component));
         let compiled = compiled.await.map_err(advise_repeating)?;
         // An older server ignores the name, and would replace the first instance.
         if name.is_some_and(|name| name != compiled.name) {
+            discard(client, &before, &compiled).await;
             return Err(
                 Failure::error("this cluster is too old for --as").with_hint(settings::UPGRADE)
             );
         }
-        let modules = self.activate(client, output, &compiled.name, compiled.digest).await;
+        let modules = self.activate(client, output, &compiled.name, compiled.digest.clone()).await;
+        if modules.as_ref().is_err_and(is_rejection) {
+            discard(client, &before, &compiled).await;
+        }
         Ok((compiled.name, modules.map_err(advise_repeating)?))
     }
 
@@ -107,6 +112,34 @@ impl Activation {
             settings::check_applied(&modules, name, changes)?;
         }
         Ok(modules)
+    }
+}
+
+/// After other errors, such as a timeout, the activation may still be applied.
+fn is_rejection(failure: &Failure) -> bool {
+    [Code::InvalidArgument, Code::FailedPrecondition, Code::ResourceExhausted]
+        .into_iter()
+        .any(|code| failure.has_code(code))
+}
+
+/// Removes an upload that was not activated, unless its name was in use `before`: the server removes all
+/// components and private data of a name together.
+async fn discard(client: &Client, before: &pb::Modules, upload: &pb::ModuleComponent) {
+    let name = &upload.name;
+    // A component has no name until it is compiled.
+    if before.modules.iter().any(|it| it.name == *name)
+        || before
+            .components
+            .iter()
+            .any(|it| it.name == *name || it.name.is_empty() && it.refusal.is_empty())
+    {
+        return;
+    }
+    let request = pb::RemoveModuleRequest { name: name.clone() };
+    if let Err(failure) = rpc!(client, Never, module.remove(request)) {
+        eprintln!(
+            "warning: cannot remove the upload ({failure}): run `instarctl module remove {name}`"
+        );
     }
 }
 

@@ -14,10 +14,19 @@ const LIMITS: &str = "{buckets: [{rate: 2, per: 100d, per_user: true}], \
 pub async fn second_instance_is_independent(users: &Users<'_>) -> Result<()> {
     let (root, config) = (&users.root, users.config("second", "max_length: 2")?);
     root.fails(&["module", "install", "queue", "--as=ttl"], "would replace").await?;
+    let invalid = users.config("invalid", "max_length: x")?;
+    let rejected = ["module", "install", "queue", "--as=second", &invalid];
+    root.fails(&rejected, "rejects its configuration").await?;
+    let listed = root.succeeds("module list").await?;
+    ensure!(!listed.lines().any(|it| it.starts_with("second ")), "{listed}");
     root.succeeds(&["module", "install", "queue", "--as=second", &config]).await?;
     let batch = json!({"queue": "mail", "jobs": [{"body": 1}, {"body": 2}]});
     let pushed = root.module("call second push", batch.clone()).await?;
     ensure!(pushed == json!({"ids": [1, 2]}), "{pushed}");
+    // A rejected installation keeps the jobs of a disabled module.
+    root.succeeds("module disable second").await?;
+    root.fails(&rejected, "rejects its configuration").await?;
+    root.succeeds("module activate second").await?;
     root.fails(&["module", "call", "second", "push", &batch.to_string()], "is full").await?;
     let length = root.module("query queue length", json!({"queue": "mail"})).await?;
     ensure!(length == json!({"length": 0}), "{length}");
