@@ -45,6 +45,13 @@ const MIGRATE: Command = Command::new(
     etcdutl::INITIAL_CLUSTER,
     etcdutl::INITIAL_CLUSTER_TOKEN,
     etcdutl::DROP_AUTH,
+    flag(
+        "follow-auth",
+        Kind::Bool,
+        "",
+        "also copy later changes of users, roles and authentication, and undo those made on the \
+         new cluster",
+    ),
     flag("verify-every", Kind::Duration, "10m", "how often to compare the clusters by HashKV"),
     flag("wait", Kind::Duration, "5m", "how long to wait for the new cluster to start"),
     flag(

@@ -15,8 +15,8 @@
 //! no lease expires in between. Nothing else may write to the new cluster until the clients are
 //! switched over.
 //!
-//! Compactions, users and roles create no revision, and are polled (`supervisor`, `users`). Either cluster may
-//! run etcd.
+//! Compactions, users and roles create no revision, and are polled (`supervisor`, `users`). Users and roles
+//! are followed only with `--follow-auth`. Either cluster may run etcd.
 
 mod comparison;
 mod leases;
@@ -39,7 +39,7 @@ use self::leases::LeaseMirror;
 use self::replay::Replayer;
 use self::retry::poll;
 use self::supervisor::Migration;
-use self::users::UserMirror;
+use self::users::{UserMirror, Users};
 use super::rpc;
 use super::snapshot::restore::{self, RestoreOptions};
 use super::snapshot::save::save_to;
@@ -57,6 +57,9 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let [destination] = invocation.arguments.clone().try_into().map_err(|_| {
         Failure::arguments("migrate takes one argument: the endpoints of the new cluster")
     })?;
+    if invocation.flag("drop-auth") && invocation.flag("follow-auth") {
+        return Err(Failure::arguments("give only one of --drop-auth and --follow-auth"));
+    }
     let settings = Settings::read(&mut invocation)?;
     let new_settings = new_cluster(&settings, &destination);
     let is_old = |new: &&String| {
@@ -111,8 +114,14 @@ async fn follow(
         );
     }
     let is_etcd = modules(new).await?.is_none();
-    let users = (!invocation.flag("drop-auth")).then(|| UserMirror::new(old, new));
-    if let Some(users) = &users
+    let users = if invocation.flag("follow-auth") {
+        Users::Followed(UserMirror::new(old, new))
+    } else if invocation.flag("drop-auth") {
+        Users::Dropped
+    } else {
+        Users::FromSnapshot
+    };
+    if let Users::Followed(users) = &users
         && !invocation.text("data-dir").is_empty()
     {
         users.note_restored().await?;

@@ -9,7 +9,7 @@ use super::comparison;
 use super::leases::LeaseMirror;
 use super::replay::Replayer;
 use super::retry::{poll, retried};
-use super::users::UserMirror;
+use super::users::{Users, have_changed};
 use crate::client::Client;
 use crate::commands::support::interrupts::Interrupts;
 use crate::commands::support::revisions::{self, COMPACTED};
@@ -29,8 +29,7 @@ pub struct Migration<'a> {
     pub new: &'a Client,
     pub leases: &'a LeaseMirror<'a>,
     pub replayer: &'a Replayer<'a>,
-    /// `None` with `--drop-auth`.
-    pub users: Option<UserMirror<'a>>,
+    pub users: Users<'a>,
     pub verify_every: Duration,
     /// The last compaction that was repeated, or 1. A comparison holds it, because the hashes depend on it.
     pub compacted: Mutex<i64>,
@@ -54,8 +53,8 @@ impl Migration<'_> {
     /// Call it only after a comparison has shown that the new cluster is the copy.
     async fn sync_users(&self) -> Result<(), Failure> {
         match &self.users {
-            Some(users) => retried(async || users.sync().await).await,
-            None => Ok(()),
+            Users::Followed(users) => retried(async || users.sync().await).await,
+            Users::Dropped | Users::FromSnapshot => Ok(()),
         }
     }
 
@@ -123,6 +122,13 @@ impl Migration<'_> {
             "Both clusters are at revision {at} with the same HashKV. The last write was {pause} \
              ago."
         ))?;
+        if matches!(self.users, Users::FromSnapshot)
+            && retried(async || have_changed(self.old, self.new).await).await?
+        {
+            line("Users or roles of the old cluster have changed since the snapshot:")?;
+            line("make the same changes on the new cluster before you switch the clients over.")?;
+            line("To overwrite the new cluster's instead, resume with --follow-auth.")?;
+        }
         line("Switch the clients over now: from here on they must renew their own leases.")
     }
 

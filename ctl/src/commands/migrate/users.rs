@@ -18,6 +18,13 @@ use crate::commands::snapshot::save::download;
 use crate::failure::Failure;
 use crate::output::line;
 
+/// Where the new cluster's users and roles come from.
+pub enum Users<'a> {
+    Dropped,
+    FromSnapshot,
+    Followed(UserMirror<'a>),
+}
+
 pub struct UserMirror<'a> {
     old: &'a Client,
     new: &'a Client,
@@ -63,7 +70,7 @@ impl<'a> UserMirror<'a> {
         if agreed.is_none() && removes && new.1 > old.1 {
             let message =
                 "the new cluster has users, roles or authentication that the old one lacks";
-            let hint = "unless the endpoints are swapped, remove them there, or pass --drop-auth to keep them";
+            let hint = "unless the endpoints are swapped, remove them there, or omit --follow-auth to keep them";
             return Err(Failure::error(message).with_hint(hint));
         }
         if new.0 && !old.0 {
@@ -207,6 +214,11 @@ fn rows<M: Message + Default>(
 
 fn unreadable(error: impl std::fmt::Display) -> Failure {
     Failure::error(format!("cannot read the users in a snapshot: {error}"))
+}
+
+/// Judges by the auth revisions, and by whether authentication is on.
+pub async fn have_changed(old: &Client, new: &Client) -> Result<bool, Failure> {
+    Ok(status(old).await? != status(new).await?)
 }
 
 async fn status(client: &Client) -> Result<Status, Failure> {

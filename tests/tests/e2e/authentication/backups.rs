@@ -8,11 +8,12 @@ use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
 use tests::client::Client;
 use tests::cluster::{Cluster, ClusterSpec, Program};
+use tests::ctl::Ctl;
 use tests::{needs_etcd, needs_instar};
 
 use super::{ALICE, ROOT, check_permissions, enable_auth, user_add};
 use crate::migration::migrate;
-use crate::restore::{etcdctl, restored};
+use crate::restore::{etcdctl, migrate_arguments, restored};
 
 const AS_ROOT: &str = "--user=root:root's";
 
@@ -89,7 +90,7 @@ pub async fn backups_keep_users(ctx: TestContext) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// A migration copies users. That includes one that is added meanwhile.
+/// A migration copies users. It changes them later only with `--follow-auth`, and warns otherwise.
 pub async fn migration_keeps_users(ctx: TestContext) -> Result<Verdict> {
     needs_etcd!();
     needs_instar!(ctx, "migration creates Instar data directories");
@@ -102,7 +103,7 @@ pub async fn migration_keeps_users(ctx: TestContext) -> Result<Verdict> {
     };
     let destination = ctx.directory.join("first");
     let (first, output) = migrate(&etcd, &destination, &[AS_ROOT], write).await?;
-    ensure!(!output.contains("copied the users"), "{output}");
+    ensure!(!output.contains("Users or roles"), "{output}");
     let client = first.client(0);
     let found = client.as_user(ROOT.0, ROOT.1).await?.get("k").await?.kvs;
     ensure!(found.len() == 1 && found[0].value == "replayed", "{found:?}");
@@ -114,7 +115,13 @@ pub async fn migration_keeps_users(ctx: TestContext) -> Result<Verdict> {
     };
     let destination = ctx.directory.join("second");
     let (second, output) = migrate(&etcd, &destination, &[AS_ROOT], add).await?;
-    ensure!(output.contains("copied the users"), "{output}");
-    second.client(0).authenticate("carol", "hers").await?;
+    ensure!(output.contains("Users or roles of the old cluster have changed"), "{output}");
+    let client = second.client(0);
+    user_add(("carol", "another")).send(&client.as_user(ROOT.0, ROOT.1).await?).await?;
+    let resume = Ctl::instarctl()?.flags(&migrate_arguments(&etcd, &second, false));
+    resume.succeeds(&[AS_ROOT]).await?;
+    client.authenticate("carol", "another").await?;
+    resume.succeeds(&[AS_ROOT, "--follow-auth"]).await?;
+    client.authenticate("carol", "hers").await?;
     Ok(Verdict::Passed)
 }

@@ -40,7 +40,8 @@ async fn run(ctx: TestContext, from: Program, to: Program) -> Result<Verdict> {
     }
     ctl.at(&old.members[0].address).save(&backup).await?;
     let mut new = restored(to, 3, &ctx.directory.join("new"), &backup, &[]).await?;
-    let migrate = on_old.flags(&["migrate", "--verify-every=1s", &endpoints(&new, "http")]);
+    let migrate =
+        on_old.flags(&["migrate", "--follow-auth", "--verify-every=1s", &endpoints(&new, "http")]);
     let clients = Vec::from_iter(old.members.iter().map(Member::client));
     let disturbed = async {
         let mut migration = Migration::start(&migrate)?;

@@ -64,8 +64,11 @@ pub async fn control_plane_moves_to_instar_and_back(ctx: TestContext) -> Result<
     let backup = ctx.directory.join("backup.db");
     ctl.at(&cluster.members[0].address).save(&backup).await?;
     Ctl::etcdutl()?.restore(&standby, &backup, &[]).await?;
-    let migrate =
-        ctl.at(&endpoints(&cluster, "https")).flags(&["migrate", &endpoints(&standby, "https")]);
+    let migrate = ctl.at(&endpoints(&cluster, "https")).flags(&[
+        "migrate",
+        "--follow-auth",
+        &endpoints(&standby, "https"),
+    ]);
     let mut migration = Migration::start(&migrate)?;
     standby.start_all().await?;
     migration.expect_line("To switch over").await?;
