@@ -342,6 +342,9 @@ pub async fn migration_replays_later_writes(ctx: TestContext) -> Result<Verdict>
     cluster.wait_equal().await?;
     let expected = Content::of(&old, 1_180).await?;
     Content::of(&cluster.client(2), 1_180).await?.must_equal(&expected)?;
+    old.grant(77, LEASE_TTL_S).await?;
+    ctl.succeeds(&migrate_arguments(&cluster, &etcd, false)).await?;
+    ensure!(old.leases().await?.contains(&77), "swapped endpoints have revoked a lease");
     check_offline_commands(&mut cluster).await?;
     // Divergent writes to the two clusters are detected.
     cluster.client(0).put("own", "1").await?;

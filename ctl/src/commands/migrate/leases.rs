@@ -1,7 +1,7 @@
-//! Mirrors leases. A lease exists on the new cluster for as long as on the old one, and never
-//! expires there.
+//! Mirrors leases. A lease exists on the new cluster for as long as on the old one, and does not
+//! expire there before.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -39,6 +39,8 @@ pub struct LeaseMirror<'a> {
     leases: RefCell<BTreeMap<i64, Lease>>,
     /// Orders the grant of an ID after its revocation.
     changing: Mutex<()>,
+    /// Whether the new cluster is known to be the copy. At an equal revision, the endpoints may be swapped.
+    is_direction_known: Cell<bool>,
 }
 
 #[derive(Default)]
@@ -55,7 +57,18 @@ impl<'a> LeaseMirror<'a> {
     /// Starts from the leases that the new cluster already has.
     pub async fn load(old: &'a Client, new: &'a Client) -> Result<Self, Failure> {
         let leases = list(new).await?.into_iter().map(|id| (id, Lease::default())).collect();
-        Ok(Self { old, new, leases: RefCell::new(leases), changing: Mutex::default() })
+        Ok(Self {
+            old,
+            new,
+            leases: RefCell::new(leases),
+            changing: Mutex::default(),
+            is_direction_known: Cell::new(false),
+        })
+    }
+
+    /// Call it if this run has created the new cluster, or the old one is ahead of it.
+    pub fn confirm_direction(&self) {
+        self.is_direction_known.set(true);
     }
 
     /// Renews all leases independently of the old cluster, which may be unavailable for longer than
@@ -192,7 +205,12 @@ impl<'a> LeaseMirror<'a> {
         {
             return Ok(());
         }
-        self.leases.borrow_mut().remove(&id);
+        let removed = self.leases.borrow_mut().remove(&id);
+        let has_fallback_ttl = removed.is_some_and(|it| it.gone_after.is_some());
+        if !self.is_direction_known.get() && !has_fallback_ttl {
+            // It expires unless a client renews it. Without keys, that makes no revision.
+            return Ok(());
+        }
         match rpc!(self.new, Idempotent, lease.lease_revoke(pb::LeaseRevokeRequest { id })) {
             Err(failure) if !failure.message.ends_with("lease not found") => Err(failure),
             _ => Ok(()),

@@ -85,6 +85,9 @@ pub async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     }
     let new = wait_for_cluster(&new_settings, invocation.duration("wait")).await?;
     let leases = LeaseMirror::load(&old, &new).await?;
+    if !invocation.text("data-dir").is_empty() {
+        leases.confirm_direction();
+    }
     tokio::select! {
         never = leases.renew(&new_settings) => match never {},
         result = follow(&invocation, &old, &new, &leases) => result,

@@ -79,6 +79,7 @@ impl<'a> Replayer<'a> {
     pub async fn receive(&self, old: &Client) -> Failure {
         let add = async |number, events| {
             let revision = Revision::new(number, events);
+            self.leases.confirm_direction();
             self.written.set(revision.received);
             self.queue_bytes.update(|bytes| bytes + revision.bytes);
             self.queue.borrow_mut().push_back(revision);
