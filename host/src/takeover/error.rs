@@ -34,6 +34,8 @@ pub enum TakeoverError {
          process; to replace that member, keep its host, flags and certificates; {FOR_A_COPY}"
     )]
     OtherAddress(String),
+    #[error("{0} is in use; stop etcd first, or give this member another --wal-dir")]
+    WalInUse(PathBuf),
     #[error("cannot join the members that took over from etcd: {0}")]
     Unsupported(#[from] Unsupported),
     #[error("cannot join the members that took over from etcd: {0}")]

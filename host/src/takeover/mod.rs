@@ -41,7 +41,7 @@ use std::time::Instant;
 use instar_api::Listeners;
 use instar_config::Config;
 use instar_env::{Runtime, StopSignals};
-use instar_etcd::member::{EtcdMember, Flags};
+use instar_etcd::member::{EtcdMember, Flags, MemberError, check_unused};
 use instar_raft::PeerConnector;
 use instar_storage::takeover::TakeoverDir;
 
@@ -51,7 +51,8 @@ use self::member::Member;
 use self::preflight::FreeBytes;
 pub(crate) use self::remaining::watch as watch_remaining;
 
-/// Does nothing unless the data directory is etcd's. Returns `Break` on a stop signal.
+/// Refuses the `--wal-dir` of a running etcd, and does nothing else unless the data directory is etcd's.
+/// Returns `Break` on a stop signal.
 pub(crate) fn run(
     config: &Config,
     clients: &Listeners,
@@ -71,6 +72,12 @@ fn run_with(
     signals: &mut StopSignals,
     free_bytes: FreeBytes,
 ) -> Result<ControlFlow<()>, TakeoverError> {
+    // Other faults of etcd's WAL matter only to a take-over, which reports them when it reads it.
+    if let Some(wal_dir) = &config.wal_dir
+        && let Err(MemberError::InUse(file)) = check_unused(wal_dir)
+    {
+        return Err(TakeoverError::WalInUse(file));
+    }
     if !TakeoverDir::is_needed(&config.data_dir, config.wal_dir.as_deref()) {
         return Ok(ControlFlow::Continue(()));
     }

@@ -33,6 +33,7 @@ use self::recovery::{Recovered, recover};
 use self::request::Effect;
 pub use self::request::{Replayed, Write};
 pub use self::tail::Tail;
+pub use self::wal::check_unused;
 use crate::backup::rows::without_checkpoint;
 use crate::backup::{Backup, BackupError, RowSink};
 
@@ -72,7 +73,7 @@ impl EtcdMember {
     /// Reads etcd's `snap` and WAL directories. Most of the database is read only by `rows`.
     pub fn read(snap: &Path, wal: &Path, flags: Flags) -> Result<Self, MemberError> {
         let database = Database::newest(snap, Locking::Exclusive)?;
-        wal::check_unused(wal)?;
+        check_unused(wal)?;
         Self::read_with(database, snap, wal, flags)
     }
 

@@ -13,7 +13,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Child;
 
 use super::access::{Certificates, Sessions};
-use super::{Files, etcd, must_be_refused, without_etcd};
+use super::{Files, TOOK_OVER, etcd, must_be_refused, replace, without_etcd};
 use crate::migration::writes;
 
 pub fn rehearse(ctx: &TestContext, member: &Member, options: &str) -> Result<Ctl> {
@@ -119,7 +119,16 @@ pub async fn copy_never_forwards(ctx: TestContext) -> Result<Verdict> {
     original.start().await?;
     must_be_refused(copy, "it is a copy").await?;
     copy.set_flag("force-new-cluster", "true");
-    copy.set_flag("wal-dir", &text(&original.data_directory.join("member/wal")));
+    let own_flags = copy.flags.clone();
+    let wal = text(&original.data_directory.join("member/wal"));
+    copy.set_flag("wal-dir", &wal);
+    must_be_refused(copy, ".wal is in use").await?;
+    // The same holds once the copy is converted.
+    copy.flags = own_flags;
+    replace(copy)?;
+    copy.wait_logged(TOOK_OVER).await?;
+    copy.kill();
+    copy.set_flag("wal-dir", &wal);
     must_be_refused(copy, ".wal is in use").await?;
     Ok(Verdict::Passed)
 }
