@@ -21,6 +21,9 @@ use crate::commands::support::interrupts::Interrupts;
 use crate::failure::{self, Failure};
 use crate::go;
 
+/// Starts the name of a replay's work directory.
+const PREFIX: &str = "instar-archive-";
+
 /// An archive, with the flags that say how to read it.
 pub struct Replayer {
     server: PathBuf,
@@ -62,7 +65,7 @@ impl Replayer {
 
     /// Exports to a temporary directory in `parent`, and prints the warnings.
     pub async fn export(&self, target: Target, parent: &Path) -> Result<Export, Failure> {
-        let directory = directory_in(parent)?;
+        let directory = directory_in(parent, PREFIX)?;
         let file = directory.path().join("backup");
         let task = Task::Export(target, file.clone());
         let Message::Exported(exported) = self.run(task, &directory).await? else {
@@ -82,14 +85,20 @@ impl Replayer {
     }
 
     pub async fn verify(&self, from: Option<Target>, to: Target) -> Result<Verified, Failure> {
-        match self.run(Task::Verify { from, to }, &directory_in(&std::env::temp_dir())?).await? {
+        match self
+            .run(Task::Verify { from, to }, &directory_in(&std::env::temp_dir(), PREFIX)?)
+            .await?
+        {
             Message::Verified(verified) => Ok(verified),
             _ => Err(unusable(&self.server, "it did not verify")),
         }
     }
 
     pub async fn list(&self, filter: RevisionFilter) -> Result<Listed, Failure> {
-        match self.run(Task::ListRevisions(filter), &directory_in(&std::env::temp_dir())?).await? {
+        match self
+            .run(Task::ListRevisions(filter), &directory_in(&std::env::temp_dir(), PREFIX)?)
+            .await?
+        {
             Message::Listed(listed) => Ok(listed),
             _ => Err(unusable(&self.server, "it did not list revisions")),
         }
@@ -98,7 +107,7 @@ impl Replayer {
     /// Compares the state machine in a file with the one that was active since a time.
     pub async fn compare(&self, component: &Path, since_ms: u64) -> Result<Compared, Failure> {
         let task = Task::Compare { component: component.to_owned(), since_ms };
-        match self.run(task, &directory_in(&std::env::temp_dir())?).await? {
+        match self.run(task, &directory_in(&std::env::temp_dir(), PREFIX)?).await? {
             Message::Compared(compared) => Ok(compared),
             _ => Err(unusable(&self.server, "it did not compare")),
         }
@@ -119,9 +128,9 @@ impl Replayer {
 }
 
 /// A work directory. It holds decrypted data, so only its owner may read it.
-pub fn directory_in(parent: &Path) -> Result<TempDir, Failure> {
+pub fn directory_in(parent: &Path, prefix: &str) -> Result<TempDir, Failure> {
     let mut builder = tempfile::Builder::new();
-    builder.prefix("instar-archive-").permissions(Permissions::from_mode(0o700));
+    builder.prefix(prefix).permissions(Permissions::from_mode(0o700));
     // Its own error would name a directory that the user has not chosen.
     parent.metadata().and_then(|_| builder.tempdir_in(parent)).map_err(|error| {
         let why = go::io_error(&error);

@@ -61,7 +61,11 @@ pub async fn run(
     // From here on, a signal must not leave the restored data behind.
     let mut interrupts = Interrupts::install()?;
     let has_backup = invocation.is_given("from-backup");
-    let directory = if has_backup { Some(directory_in(&std::env::temp_dir())?) } else { None };
+    let directory = if has_backup {
+        Some(directory_in(&std::env::temp_dir(), "instar-machine-")?)
+    } else {
+        None
+    };
     let data_dir = directory.as_ref().map(|it| it.path().join("data"));
     if let Some(data_dir) = &data_dir {
         restore::for_inspection(invocation, "from-backup", data_dir)?;

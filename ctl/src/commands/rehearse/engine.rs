@@ -1,7 +1,6 @@
 //! Runs `instar --rehearse` at a low priority, in a scratch directory that is removed afterwards.
 
-use std::fs::{self, File, Permissions};
-use std::os::unix::fs::PermissionsExt;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -14,6 +13,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 
 use crate::command_line::Invocation;
+use crate::commands::archive::job::directory_in;
 use crate::commands::support::child_process::{exit_text, server_program};
 use crate::failure::Failure;
 use crate::go;
@@ -34,12 +34,8 @@ pub struct Engine {
 impl Engine {
     pub fn start(invocation: &Invocation) -> Result<Self, Failure> {
         let parent = invocation.text("scratch-dir");
-        let mut builder = tempfile::Builder::new();
-        builder.prefix("instar-rehearsal-").permissions(Permissions::from_mode(0o700));
-        let scratch = builder.tempdir_in(&parent).map_err(|error| {
-            Failure::error(go::path_error("mkdir in", &parent, &error))
-                .with_hint("pass another --scratch-dir")
-        })?;
+        let scratch = directory_in(Path::new(&parent), "instar-rehearsal-")
+            .map_err(|failure| failure.with_hint("pass another --scratch-dir"))?;
         let mut command = Command::new(server_program(&invocation.text("server"))?);
         command.arg("--rehearse").stdin(Stdio::piped()).stdout(Stdio::piped());
         command.stderr(File::create(scratch.path().join(LOG))?);
