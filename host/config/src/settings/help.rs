@@ -28,9 +28,9 @@ Getting started:
   instarctl put greeting hello
     Write a first key, in another terminal.
 
-Every flag but --test-module, --test-machine, --precompile, --check-host, --version and --help can
-also be set by an environment variable: ETCD_, and the flag's name in capitals with underscores for
-dashes. Setting both the flag and its variable is an error.
+Every flag but --test-module, --test-machine, --rehearse, --replay-archive, --precompile,
+--check-host, --version and --help can also be set by an environment variable: ETCD_, and the flag's
+name in capitals with underscores for dashes. Setting both the flag and its variable is an error.
 ";
 
 /// The output of `--help`.

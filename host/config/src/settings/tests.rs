@@ -754,3 +754,17 @@ fn version_and_help_are_printed() {
         assert!(help.contains(&format!("\n  --{}", flag.name)), "{}", flag.name);
     }
 }
+
+/// Only a flag whose variable is never read can be given together with it.
+#[test]
+fn help_names_the_flags_without_a_variable() {
+    let text = help::help();
+    let listed = text.split_once("Every flag but").unwrap().1.split_once("can also").unwrap().0;
+    for flag in flags::all() {
+        let name = format!("--{}", flag.name);
+        let variable = flag.environment_variable();
+        let both = read(&[&format!("{name}=true")], &[(variable.as_str(), "true")]);
+        let has_none = both.is_ok_and(|it| !matches!(it, Invocation::Serve(_)));
+        assert_eq!(listed.split([' ', ',', '\n']).any(|it| it == name), has_none, "{name}");
+    }
+}
