@@ -1,14 +1,18 @@
 //! Trying Instar beside a running etcd: with `instarctl rehearse`, or by mistake on a copy.
 
+use std::collections::BTreeMap;
 use std::fs;
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
 use tests::cluster::{Member, Program};
 use tests::ctl::{Ctl, text};
 use tests::etcd::Release;
+use tests::wait::until;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Child;
 
@@ -38,6 +42,44 @@ async fn must_end(ctx: &TestContext, child: Child, code: i32, parts: &[&str]) ->
     ensure!(parts.iter().all(|part| printed.contains(part)), "not all of {parts:?} in {printed}");
     ensure!(fs::read_dir(ctx.directory.join("scratch"))?.count() == 0, "scratch files are left");
     Ok(())
+}
+
+/// What an idle etcd has on disk. A rehearsal's AuthStatus request is an entry in etcd's log, so etcd itself
+/// fills some of the WAL's zeros, and writes a new index to its database.
+struct Stored {
+    /// Covers all buckets, but not that index.
+    database_hash: u32,
+    other_files: BTreeMap<PathBuf, Vec<u8>>,
+}
+
+impl Stored {
+    async fn of(member: &Member) -> Result<Self> {
+        let database_hash =
+            member.client().maintenance.hash(pb::HashRequest {}).await?.into_inner().hash;
+        let mut other_files = BTreeMap::new();
+        for path in Files::of(member)?.1.into_keys() {
+            if path.is_file() && !path.ends_with("snap/db") {
+                other_files.insert(path.clone(), fs::read(path)?);
+            }
+        }
+        Ok(Self { database_hash, other_files })
+    }
+
+    fn must_keep(&self, before: &Self) -> Result<()> {
+        ensure!(self.database_hash == before.database_hash, "etcd's database has changed");
+        ensure!(self.other_files.keys().eq(before.other_files.keys()), "etcd has other files");
+        for (path, old) in &before.other_files {
+            let new = &self.other_files[path];
+            ensure!(new.len() == old.len(), "{path:?} has another length");
+            let is_wal = path.extension().is_some_and(|it| it == "wal");
+            for (old, new) in old.chunks(4096).zip(new.chunks(4096)).filter(|(old, new)| old != new)
+            {
+                let mut rest = old.iter().zip(new).skip_while(|(old, new)| old == new);
+                ensure!(is_wal && rest.all(|(old, _)| *old == 0), "{path:?} has changed");
+            }
+        }
+        Ok(())
+    }
 }
 
 pub async fn rehearsal_agrees_with_each_release(ctx: TestContext) -> Result<Verdict> {
@@ -71,6 +113,9 @@ pub async fn rehearsal_passes_only_what_it_has_checked(ctx: TestContext) -> Resu
     let cluster = etcd(Release::V3_7, 1, &ctx.directory)?.start().await?;
     let (member, client) = (&cluster.members[0], cluster.client(0));
     let revision = client.put("key", "").await?.header.unwrap_or_default().revision;
+    let is_idle = async || Ok(!client.status().await?.storage_version.is_empty());
+    until("etcd has stored its version", is_idle).await?;
+    let before = Stored::of(member).await?;
     let brief = rehearse(&ctx, member, "--for=0s")?;
     must_end(&ctx, replaying(&brief).await?, 1, &["etcd got none", "Verdict: incomplete"]).await?;
     for flags in ["--no-such-flag", "--auth-token=jwt,priv-key=missing,sign-method=RS256"] {
@@ -80,6 +125,7 @@ pub async fn rehearsal_passes_only_what_it_has_checked(ctx: TestContext) -> Resu
     kill(Pid::from_raw(child.id().context("it has exited")?.cast_signed()), Signal::SIGINT)?;
     must_end(&ctx, child, 5, &[]).await?;
     ensure!(client.get("key").await?.header.unwrap_or_default().revision == revision);
+    Stored::of(member).await?.must_keep(&before)?;
     Ok(Verdict::Passed)
 }
 
