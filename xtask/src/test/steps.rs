@@ -120,10 +120,11 @@ pub const STEPS: &[Step] = &[
         let cases = ["differential::", "watch::random_streams"];
         setup::run(e2e::on_test_build()?.args(cases).env("INSTAR_CAMPAIGN", "4"))
     }),
-    step("crashes", (Full, Test), "four times as many crashes while entries are applied", || {
+    step("crashes", (Full, Test), "twelve times as many crashes and power losses", || {
         let mut test = setup::cargo();
-        test.args(["test", "--quiet", "--package=instar-apply", "crashes_at_every_step"]);
-        setup::run(test.env("INSTAR_CAMPAIGN", "4"))
+        test.args(["test", "--quiet", "--package=instar-apply", "--package=instar-storage"]);
+        test.args(["--", "crashes_at_every_step", "power_loss_never"]);
+        setup::run(test.env("INSTAR_CAMPAIGN", "12"))
     }),
     step("sim-long", (Full, Test), "five minutes of further seeds", || {
         sim::run(&["--from", "1000", "--seconds", "300"])

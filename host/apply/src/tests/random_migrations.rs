@@ -16,7 +16,7 @@ use crate::component_gc;
 use crate::host_table::{self, MachineDigest};
 use crate::machine::schema;
 
-const RUNS: u64 = 30;
+const RUNS: u64 = 15;
 const STEPS: usize = 60;
 /// The number of initial keys, enough for several migration steps, and how many of them one entry
 /// writes.

@@ -23,7 +23,7 @@ use crate::host_table::MachineDigest;
 use crate::limits::{MODULE_EVENTS, MODULE_FAILURES, MODULE_FUEL};
 use crate::module::commands::module_slots;
 
-const RUNS: u64 = 40;
+const RUNS: u64 = 15;
 const STEPS: usize = 120;
 /// The number of chunks per upload.
 const CHUNKS: usize = 2;

@@ -15,7 +15,7 @@ use super::fake_log::{Log, digest_of};
 use super::{expect_equal, twin};
 use crate::host_table::MachineDigest;
 
-const RUNS: u64 = 80;
+const RUNS: u64 = 30;
 /// The number of chunks per upload.
 const CHUNKS: usize = 4;
 

@@ -20,7 +20,7 @@ use super::power_loss_state::StateWork;
 use super::seed;
 use crate::testing::disk::{Content, Disk, Faults};
 
-const IMAGES: u64 = 20_000;
+const IMAGES: u64 = 5_000;
 /// The number of images per point in time.
 const IMAGES_AT_SYNC: usize = 6;
 const IMAGES_BETWEEN: usize = 2;
