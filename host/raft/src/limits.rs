@@ -110,6 +110,12 @@ pub const PEER_STATUS_TIMEOUT: Duration = Duration::from_millis(700);
 /// Concurrent streams on a peer connection; further requests wait. Each in-flight forwarded batch
 /// has a long-lived stream, and a few more are for other requests.
 pub const PEER_STREAMS: u32 = FORWARDED_BATCHES as u32 + 16;
+/// The largest HTTP/2 frame from a peer. Each frame is one write of the sender, and a ping waits behind one.
+pub const PEER_FRAME_BYTES: u32 = 256 << 10;
+/// From this size on, encrypting and sending a write costs more than passing it to another thread.
+pub const PEER_OFFLOAD_BYTES: usize = 32 << 10;
+/// The read buffer of a connection from a peer. rustls alone would make a system call for each 4 KiB.
+pub const PEER_READ_BYTES: usize = 32 << 10;
 /// Chunks of a snapshot that are queued between the disk and the connection.
 pub const SNAPSHOT_CHUNKS: usize = 32;
 /// The rate, in bytes per second, down to which a snapshot is sent straight from the state. What a

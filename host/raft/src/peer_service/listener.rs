@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use futures_util::{Stream, StreamExt};
 use instar_net::socket::{self, Accepting};
 use instar_net::tls::{Acceptor, ServerStream};
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, DuplexStream, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Sleep, sleep};
 use tokio_util::either::Either;
@@ -59,6 +59,9 @@ async fn handshake(
     acceptor: Option<Arc<Acceptor>>,
 ) -> Option<io::Result<PeerStream>> {
     let remote = socket::remote(&stream);
+    // Reads bypass a buffer that is smaller than they are.
+    let buffer_bytes = if acceptor.is_some() { limits::PEER_READ_BYTES } else { 1 };
+    let stream = BufReader::with_capacity(buffer_bytes, stream);
     let stream = match acceptor {
         None => ServerStream::Plain(stream),
         Some(acceptor) => acceptor.accept(stream, remote).await?,
@@ -74,7 +77,7 @@ pub fn tunnelled(end: DuplexStream) -> io::Result<PeerStream> {
 
 /// A connection from a peer.
 pub struct PeerStream {
-    stream: Either<ServerStream<socket::Stream>, DuplexStream>,
+    stream: Either<ServerStream<BufReader<socket::Stream>>, DuplexStream>,
     /// The timeout for the first read. After that, HTTP/2 keepalive takes over.
     first_read_timeout: Option<Pin<Box<Sleep>>>,
     _slot: Option<OwnedSemaphorePermit>,

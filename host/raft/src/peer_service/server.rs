@@ -90,6 +90,7 @@ pub(super) fn serve_with_tunnels(
     }
     let router = Server::builder()
         .max_concurrent_streams(limits::PEER_STREAMS)
+        .max_frame_size(limits::PEER_FRAME_BYTES)
         .initial_stream_window_size(tunable!(limits::PEER_STREAM_WINDOW_BYTES))
         .initial_connection_window_size(limits::PEER_STREAM_WINDOW_BYTES * 2)
         .http2_keepalive_interval(Some(Duration::from_secs(5)))

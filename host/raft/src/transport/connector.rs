@@ -24,6 +24,7 @@ use tokio_util::io::InspectReader;
 
 use super::channel::Channel;
 use super::error::DialError;
+use super::offload::Offloaded;
 use crate::limits;
 
 /// The TLS settings, source address and timeouts of peer connections.
@@ -166,7 +167,8 @@ impl PeerConnector {
             first_read.get_or_init(|| bytes.starts_with(b"HTTP/1"));
         });
         let (_starting, is_starting) = watch::channel(());
-        let channel = Channel::new(stream, Some(url), target.ping_timeout, is_starting).await;
+        let channel =
+            Channel::new(Offloaded::new(stream), Some(url), target.ping_timeout, is_starting).await;
         let channel = channel.map_err(io::Error::other)?;
 
         let mut identity = target.identity.clone();

@@ -10,6 +10,7 @@ pub(crate) mod error;
 pub(crate) mod lazy_replication;
 mod link;
 pub(crate) mod message_age;
+mod offload;
 pub(crate) mod peer_state;
 pub(super) mod rejection;
 pub(crate) mod snapshot;
