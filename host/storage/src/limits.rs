@@ -45,6 +45,15 @@ pub const WRITE_BUFFER_ROWS: usize = 1_024;
 pub const WRITE_BUFFER_BYTES: usize = 4 << 20;
 /// The size from which it is flushed after a batch. Compressing that much takes about a millisecond.
 pub const WRITE_BUFFER_FLUSH_BYTES: usize = 256 << 10;
+/// The transactions that wait to be written, and their size unless there is only one. Each
+/// adds a search to a read.
+pub const STATE_JOBS: usize = 16;
+pub const STATE_JOBS_BYTES: usize = 4 << 20;
+/// The threads that write them, if there are as many cores. Compression, which they do in parallel, is
+/// about two thirds of their work.
+pub const STATE_JOB_THREADS: usize = 4;
+/// The blocks that are deleted together. They must fit in the smallest cache.
+pub const DELETED_BLOCKS_BYTES: usize = 512 << 10;
 /// The keys of deleted rows that wait to be removed from the file: about two million. Further rows are
 /// removed when they are deleted.
 pub const REMOVALS_BYTES: usize = 32 << 20;
@@ -70,6 +79,9 @@ pub const OVERLAY_ARENA_BYTES: usize = 64 << 10;
 pub const OVERLAY_FIRST_ARENA_BYTES: usize = 1 << 10;
 /// The unit in which the log file grows and is reused.
 pub const LOG_SEGMENT_BYTES: u64 = 4 << 20;
+/// A new segment is not filled with zeros if recent frames have this size on average. The zeros would double the
+/// bytes written, and the journal commit that they save is small beside such frames.
+pub const LOG_UNFILLED_FRAME_BYTES: u64 = 32 << 10;
 /// Free segments that are kept for reuse. Further ones are truncated from the end of the file.
 pub const LOG_FREE_SEGMENTS: usize = 16;
 /// The largest frame buffer that is kept for the next write.

@@ -85,6 +85,8 @@ pub struct Log {
     sequence: u64,
     /// A reusable buffer for encoding frames.
     buffer: Vec<u8>,
+    /// A moving average over the last frames.
+    mean_frame_bytes: u64,
     failure: Option<StorageError>,
     corrected_bits: usize,
     last_write_time: Duration,
@@ -163,6 +165,7 @@ impl Log {
             meta: recovered.meta,
             sequence: recovered.sequence,
             buffer: Vec::new(),
+            mean_frame_bytes: 0,
             failure: None,
             corrected_bits: recovered.corrected_bits,
             last_write_time: Duration::ZERO,
@@ -216,6 +219,7 @@ impl Log {
         frame.resize(FRAME_HEAD_BYTES, 0);
         let mut payload_bytes = batch.records().map(|record| record.bytes()).sum::<usize>();
         let with_seal = |payload_bytes| frame_bytes(payload_bytes + CODE_BYTES) + SECTOR_BYTES;
+        self.mean_frame_bytes = (15 * self.mean_frame_bytes + payload_bytes as u64) / 16;
         if !self.segments.has_room(with_seal(payload_bytes)) {
             self.encode_start(&mut frame);
             payload_bytes += frame.len() - FRAME_HEAD_BYTES;
@@ -310,7 +314,9 @@ impl Log {
         let file = &self.shared.file;
         let extent = self.segments.behind_end(self.header.segment_bytes, frame_bytes);
         let mut offset = extent.offset;
-        if self.budget.room_for(DataFile::Log) < extent.bytes {
+        if self.mean_frame_bytes >= limits::LOG_UNFILLED_FRAME_BYTES
+            || self.budget.room_for(DataFile::Log) < extent.bytes
+        {
             // A hole reads as zeros too, and takes space only as frames are written.
             file.set_len(extent.offset).map_err(failed)?;
             file.set_len(extent.end()).map_err(failed)?;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 
 use crate::limits::{LOG_FREE_SEGMENTS, LOG_SEARCHED_FRAME_BYTES};
-use crate::testing::disk::{Disk, StorageBackend};
+use crate::testing::disk::{Disk, Faults, StorageBackend};
 use crate::{FileOpener, Log, LogBatch};
 
 fn entries(indices: std::ops::Range<u64>) -> Vec<(u64, Bytes)> {
@@ -310,4 +310,18 @@ fn read_honours_max_bytes_but_returns_at_least_one_entry() {
     assert_eq!(read(20, 23, 1000), [20, 21, 22]);
     assert!(read(30, 20, 1000).is_empty());
     assert!(read(100, u64::MAX, 1000).is_empty());
+}
+
+#[test]
+fn only_a_segment_for_small_frames_is_filled_with_zeros() {
+    for (bytes, is_filled) in [(100, true), (16 * crate::limits::LOG_UNFILLED_FRAME_BYTES, false)] {
+        let disk = Disk::default();
+        let (mut log, _) = Log::open(Path::new(""), &disk.opener()).unwrap();
+        // The zeros take 64 writes.
+        disk.set_faults(Faults { operations_left: Some(16), ..Faults::default() });
+        let entries = vec![(1, Bytes::from(vec![7; bytes as usize]))];
+        assert_eq!(log.write(&LogBatch { entries, ..LogBatch::default() }).is_err(), is_filled);
+        let (_, found) = Log::open(Path::new(""), &Disk::holding(disk.current()).opener()).unwrap();
+        assert_eq!(found.last_index, if is_filled { None } else { Some(1) });
+    }
 }
