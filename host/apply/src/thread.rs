@@ -58,6 +58,7 @@ pub struct ApplyThread {
 impl ApplyThread {
     pub fn start(mut applier: Applier) -> io::Result<(Self, JoinHandle<()>)> {
         applier.report_damage();
+        applier.write_in_background()?;
         let (sender, tasks) = mpsc::sync_channel(limits::APPLY_TASKS);
         let handle = thread::spawn_steps("apply", ApplyLoop { applier, tasks })?;
         Ok((Self { tasks: sender }, handle))

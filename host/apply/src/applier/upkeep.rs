@@ -20,12 +20,16 @@ const CHECKPOINT_ENTRIES: u64 = 5_000;
 const LOW_DISK_CHECKPOINT_INTERVAL: Duration = Duration::from_millis(100);
 /// How often an idle thread checks whether the disk needs space.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+/// How often it checks whether queued transactions have been written.
+const WRITTEN_INTERVAL: Duration = Duration::from_millis(1);
 /// How often a due checkpoint is retried while the disk is busy.
 const BUSY_DISK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The pause between two slices of the derived tables that are saved. It limits their share of the
 /// apply thread to about a tenth.
 const SAVE_INTERVAL: Duration = Duration::from_millis(10);
+/// The same during a compaction, which is about to delete many of the rows that would be saved.
+const COMPACTION_SAVE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long deleted rows wait for the end of the state machine's task, which may delete their neighbours.
 /// Compactions can follow each other without a pause.
 const REMOVAL_DELAY: Duration = Duration::from_secs(10);
@@ -45,6 +49,11 @@ impl Unpersisted {
 }
 
 impl Applier {
+    /// Leaves the file's transactions to another thread. `tick` takes their results.
+    pub(crate) fn write_in_background(&mut self) -> io::Result<()> {
+        self.state.write_in_background().map_err(io::Error::other)
+    }
+
     /// How long the thread may wait for a task before it must call `tick`.
     pub(crate) fn idle_timeout(&mut self) -> Duration {
         if self.damage().is_some() {
@@ -63,7 +72,11 @@ impl Applier {
         let save = self.until_save().unwrap_or(Duration::MAX);
         let removal = self.until_removal().unwrap_or(Duration::MAX);
         let repack = self.until_repack().unwrap_or(Duration::MAX);
-        let idle = tick::next(IDLE_INTERVAL).saturating_duration_since(Instant::now());
+        let idle = if self.state.is_writing() {
+            WRITTEN_INTERVAL
+        } else {
+            tick::next(IDLE_INTERVAL).saturating_duration_since(Instant::now())
+        };
         checkpoint.min(resumption).min(save).min(removal).min(repack).min(idle)
     }
 
@@ -88,7 +101,7 @@ impl Applier {
 
     /// The time until the next slice of deleted rows is due, if there are any.
     fn until_removal(&self) -> Option<Duration> {
-        if !self.state.has_removals() {
+        if !self.state.can_remove() {
             return None;
         }
         if self.state.must_not_rewrite() {
@@ -120,7 +133,12 @@ impl Applier {
         if !self.state.has_derived_to_save() {
             return None;
         }
-        Some(SAVE_INTERVAL.saturating_sub(self.last_save.elapsed()))
+        let interval = if self.removals_wait_until.is_some() {
+            COMPACTION_SAVE_INTERVAL
+        } else {
+            SAVE_INTERVAL
+        };
+        Some(interval.saturating_sub(self.last_save.elapsed()))
     }
 
     /// Does the work that is due between two tasks: this module's, and the recovery from a stall.
@@ -134,7 +152,7 @@ impl Applier {
             self.resume();
             self.unpersisted.add(self.applied_index() - before);
         }
-        if let Err(error) = self.write_slices() {
+        if let Err(error) = self.state.take_written().and_then(|()| self.write_slices()) {
             self.raft.status.exit.storage_failed(&error);
         }
         if self.is_checkpoint_due()
@@ -145,6 +163,11 @@ impl Applier {
             }
             // Do not retry: every later task fails with the same error.
             self.unpersisted = Unpersisted::default();
+        }
+        match self.state.grow_cache() {
+            Ok(Some(bytes)) => tracing::info!(bytes, "enlarged the cache of the state file"),
+            Ok(None) => {}
+            Err(error) => self.raft.status.exit.storage_failed(&error),
         }
         if self.unpersisted.since.is_none() && self.state.has_pages_to_free() {
             self.unpersisted.add(0);
@@ -212,7 +235,8 @@ impl Applier {
         &mut self,
         done: impl FnOnce(io::Result<Option<Arc<View>>>) + Send + 'static,
     ) {
-        match self.start_checkpoint() {
+        let started = self.start_checkpoint();
+        match started.and_then(|()| self.state.wait_until_written().map_err(io::Error::other)) {
             _ if self.damage().is_some() => done(Ok(None)),
             Ok(()) => {
                 let view = Some(self.state.view());

@@ -164,8 +164,8 @@ pub(super) static FLAGS: &[Flag] = &[
         Unsigned64,
         "0",
         "Total size (in bytes) of the caches for the database, the Raft log and watch events. At \
-         least 8 MiB. 0 means 12 MiB for a small store, and for a large one 48 MiB or an \
-         eighth of the memory limit if that is less.",
+         least 8 MiB. 0 means 12 MiB for a small store, and for a large one up to 39 MiB, or \
+         less under a low memory limit.",
     ),
     flag(
         "memory-limit-bytes",

@@ -46,6 +46,11 @@ impl Pins {
         self.lock().unpinned_bytes()
     }
 
+    /// The number of read transactions that have views.
+    pub fn count(&self) -> usize {
+        self.lock().pins.values().sum()
+    }
+
     pub fn pinned_bytes(&self) -> u64 {
         let counts = self.lock();
         counts.replaced_bytes - counts.unpinned_bytes()

@@ -42,7 +42,7 @@ const BLOCKS: TableDefinition<'static, Number, &[u8]> = TableDefinition::new(BLO
 const UNUSED: TableDefinition<'static, Number, u32> = TableDefinition::new("blocks-unused");
 
 /// A shorter value stays in its row, where it wastes at most an eighth of a page.
-const PACKED_FROM_BYTES: usize = 512;
+pub(super) const PACKED_FROM_BYTES: usize = 512;
 /// What redb adds to a page with one block: a header, the key and the value's length.
 const PAGE_OVERHEAD_BYTES: usize = 16;
 /// The size of a block that values share. A smaller one takes more reads for each value, and a
@@ -226,12 +226,14 @@ impl<'t> BlockWriter<'t> {
     /// Stores a value in blocks and returns its pointer, or `None` if it belongs in its row.
     pub(super) fn add(&mut self, value: Value<'_>) -> Result<Option<Vec<u8>>, StorageError> {
         let is_short = value.bytes.len() < PACKED_FROM_BYTES;
-        if value.plain_length.is_some() || is_short || self.packing.saved_bytes.is_none() {
+        let is_ready = value.plain_length.is_some() || value.crc.is_some();
+        if is_ready || is_short || self.packing.saved_bytes.is_none() {
             return self.add_unchanged(value);
         }
         let mut buffer = std::mem::take(&mut self.compressed);
         let crc = self.has_crcs.then(|| Checksum::part_of(value.bytes));
-        let pointer = self.store(Value::compress(value.bytes, &mut buffer), crc);
+        let pointer =
+            self.add_unchanged(Value { crc, ..Value::compress(value.bytes, &mut buffer) });
         self.compressed = buffer;
         pointer
     }
@@ -241,16 +243,8 @@ impl<'t> BlockWriter<'t> {
         &mut self,
         value: Value<'_>,
     ) -> Result<Option<Vec<u8>>, StorageError> {
-        self.store(value, None)
-    }
-
-    fn store(
-        &mut self,
-        value: Value<'_>,
-        crc: Option<u32>,
-    ) -> Result<Option<Vec<u8>>, StorageError> {
         let marker = self.packing.marker;
-        let Value { bytes, plain_length } = value;
+        let Value { bytes, plain_length, crc } = value;
         let fits_row = plain_length.is_none() && bytes.len() < PACKED_FROM_BYTES;
         if fits_row && Pointer::decode(bytes, &marker).is_none() {
             return Ok(None);
@@ -324,6 +318,8 @@ impl<'t> BlockWriter<'t> {
             return Ok(self.packing);
         }
         let mut unused = self.transaction.open_table(UNUSED).map_err(failed)?;
+        let mut dead = Vec::new();
+        let mut dead_bytes = 0;
         for (block, (mut freed, block_bytes)) in std::mem::take(&mut self.freed) {
             let key = block.to_be_bytes();
             if freed < block_bytes {
@@ -334,9 +330,28 @@ impl<'t> BlockWriter<'t> {
                 }
                 unused.remove(&key).map_err(failed)?;
             }
-            self.blocks()?.remove(&key).map_err(failed)?.ok_or_else(|| missing(block))?;
+            dead.push(block);
+            dead_bytes += block_bytes;
+            if dead_bytes >= limits::DELETED_BLOCKS_BYTES {
+                self.delete(&std::mem::take(&mut dead))?;
+                dead_bytes = 0;
+            }
         }
+        self.delete(&dead)?;
         Ok(self.packing)
+    }
+
+    /// Reads all the blocks before it deletes any. redb makes room for a read by evicting dirty pages, so
+    /// each block would otherwise cost a write and a read of the branches above it.
+    fn delete(&mut self, dead: &[u64]) -> Result<(), StorageError> {
+        let blocks = self.blocks()?;
+        for block in dead {
+            blocks.get(&block.to_be_bytes()).map_err(failed)?.ok_or_else(|| missing(*block))?;
+        }
+        for block in dead {
+            blocks.remove(&block.to_be_bytes()).map_err(failed)?;
+        }
+        Ok(())
     }
 
     fn blocks(&mut self) -> Result<&mut Table<'t, Number, &'static [u8]>, StorageError> {
@@ -393,7 +408,7 @@ impl<'a> BlockReader<'a> {
     pub(super) fn value<'v>(&'v mut self, stored: &'v [u8]) -> Result<&'v [u8], StorageError> {
         let Some(pointer) = self.pointer(stored) else { return Ok(stored) };
         self.join(pointer)?;
-        let value = Value { bytes: &self.joined, plain_length: pointer.plain_length };
+        let value = Value { bytes: &self.joined, plain_length: pointer.plain_length, crc: None };
         value.decompress(&mut self.plain).ok_or_else(|| {
             StorageError::corrupt(
                 FILE,
@@ -409,7 +424,7 @@ impl<'a> BlockReader<'a> {
     ) -> Result<Value<'v>, StorageError> {
         let Some(pointer) = self.pointer(stored) else { return Ok(Value::plain(stored)) };
         self.join(pointer)?;
-        Ok(Value { bytes: &self.joined, plain_length: pointer.plain_length })
+        Ok(Value { bytes: &self.joined, plain_length: pointer.plain_length, crc: None })
     }
 
     /// Adds the value of a row to a checksum.

@@ -16,6 +16,7 @@ use std::sync::Once;
 use redb::Database;
 
 use super::pages::VerifiedFile;
+use super::revocable::RevocableFile;
 use super::write_behind::WriteBehindFile;
 use crate::StorageError;
 
@@ -26,6 +27,15 @@ pub(super) fn guarded<T>(
 ) -> Result<T, StorageError> {
     without_report(work)
         .unwrap_or_else(|_| Err(StorageError::corrupt(file, "its content is inconsistent")))
+}
+
+/// Waits inside `guarded`. The threads of a simulation share their thread-locals, so the panics of others
+/// would otherwise go unreported meanwhile.
+pub(super) fn unguarded<T>(wait: impl FnOnce() -> T) -> T {
+    let outer = EXPECTED.replace(false);
+    let result = wait();
+    EXPECTED.set(outer);
+    result
 }
 
 thread_local! {
@@ -66,22 +76,27 @@ pub(super) fn without_report<T>(work: impl FnOnce() -> T) -> std::thread::Result
 /// A database whose `drop` does not panic, even if the file is damaged.
 pub(crate) struct GuardedDatabase {
     database: Option<Database>,
-    file: VerifiedFile,
+    file: RevocableFile,
 }
 
 impl GuardedDatabase {
-    pub(super) fn new(database: Database, file: VerifiedFile) -> Self {
+    pub(super) fn new(database: Database, file: RevocableFile) -> Self {
         Self { database: Some(database), file }
     }
 
     /// The underlying file.
     pub(super) fn file(&self) -> &WriteBehindFile {
-        self.file.unverified()
+        self.file.pages.unverified()
     }
 
     /// The same file with page verification, as redb reads it.
     pub(crate) fn pages(&self) -> &VerifiedFile {
-        &self.file
+        &self.file.pages
+    }
+
+    /// Leaves the file to another instance. Open read transactions stay usable.
+    pub(super) fn revoke_writes(&self) {
+        self.file.revoke_writes();
     }
 }
 
@@ -96,6 +111,7 @@ impl Deref for GuardedDatabase {
 
 impl Drop for GuardedDatabase {
     fn drop(&mut self) {
+        self.file.prepare_to_close();
         let database = self.database.take();
         if without_report(|| drop(database)).is_err() {
             tracing::warn!("failed to close a damaged database cleanly");

@@ -18,6 +18,7 @@ use super::catch_panic::{GuardedDatabase, guarded, without_report};
 use super::chunk::Chunk;
 use super::pages::VerifiedFile;
 use super::removals::Removals;
+use super::revocable::RevocableFile;
 use super::row_writer::{Contents, PACKING, ROWS_BYTES, RowWriter};
 use super::size::Totals;
 use super::snapshot::SnapshotReader;
@@ -91,12 +92,25 @@ pub(super) fn open_state(
     cache_bytes: usize,
 ) -> Result<GuardedDatabase, StorageError> {
     let database = open_database(path, opener, cache_bytes)?;
-    // A checkpoint queues all dirty pages, which take at most half of the cache.
-    database
-        .file()
-        .write_behind(instar_env::simulator::limit("STATE_QUEUE_BYTES", cache_bytes / 2))
-        .map_err(|error| StorageError::path(path, error))?;
+    let started = database.file().write_behind(queue_bytes(cache_bytes));
+    started.map_err(|error| StorageError::path(path, error))?;
     Ok(database)
+}
+
+/// Takes a state file over from `earlier`, at its last checkpoint.
+pub(super) fn reopen(
+    path: &Path,
+    earlier: &GuardedDatabase,
+    cache_bytes: usize,
+) -> Result<GuardedDatabase, StorageError> {
+    earlier.revoke_writes();
+    earlier.file().set_queue_bytes(queue_bytes(cache_bytes));
+    open_verified(path, FILE, earlier.pages(), cache_bytes)
+}
+
+/// A checkpoint queues all dirty pages, which take at most half of the cache.
+fn queue_bytes(cache_bytes: usize) -> usize {
+    instar_env::simulator::limit("STATE_QUEUE_BYTES", cache_bytes / 2)
 }
 
 /// Opens a file that is to be filled, in place of any earlier one. Its writes are queued, so that
@@ -116,11 +130,20 @@ fn open_shielded(
     cache_bytes: usize,
 ) -> Result<GuardedDatabase, StorageError> {
     let file = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-    let backend = VerifiedFile::open(&file, backend)?;
+    open_verified(path, &file, &VerifiedFile::open(&file, backend)?, cache_bytes)
+}
+
+fn open_verified(
+    path: &Path,
+    file: &str,
+    pages: &VerifiedFile,
+    cache_bytes: usize,
+) -> Result<GuardedDatabase, StorageError> {
+    let backend = RevocableFile::new(pages.clone());
     let opened = without_report(|| {
         redb::Builder::new().set_cache_size(cache_bytes).create_with_backend(backend.clone())
     });
-    if let Some(damage) = backend.damage() {
+    if let Some(damage) = pages.damage() {
         return Err(damage.clone());
     }
     match opened {
@@ -131,8 +154,8 @@ fn open_shielded(
         {
             Err(StorageError::path(path, error))
         }
-        Ok(Err(error)) => Err(StorageError::corrupt(&file, error)),
-        Err(_) => Err(StorageError::corrupt(&file, "its content is inconsistent")),
+        Ok(Err(error)) => Err(StorageError::corrupt(file, error)),
+        Err(_) => Err(StorageError::corrupt(file, "its content is inconsistent")),
     }
 }
 

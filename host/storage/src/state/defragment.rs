@@ -20,6 +20,7 @@ use super::chunk::Chunk;
 use super::database::{failed, open_fresh, write_applied_state};
 use super::overlay::Writes;
 use super::row_writer::{Contents, RowWriter};
+use super::value::Value;
 use super::view::{View, Views};
 use crate::file::remove_if_exists;
 use crate::limits;
@@ -238,7 +239,7 @@ fn recopy(
     for (table, key) in keys {
         let mut found = None;
         view.get(*table, key, &mut |value| found = Some(value.to_vec()))?;
-        writer.write(*table, [(&key[..], found.as_deref())].into_iter())?;
+        writer.write(*table, [(&key[..], found.as_deref().map(Value::plain))].into_iter())?;
     }
     Ok(())
 }

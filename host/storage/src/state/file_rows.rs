@@ -5,9 +5,10 @@ use std::ops::{Bound, ControlFlow};
 use redb::{AccessGuard, ReadOnlyTable, ReadableTable, ReadableTableMetadata};
 
 use super::blocks::BlockReader;
+use super::buffered_rows::BufferedRows;
 use super::database::failed;
+use super::pages::VerifiedFile;
 use super::removals::Removals;
-use super::write_buffer::BufferedRows;
 use crate::StorageError;
 use crate::tables::{Visit, VisitValue};
 
@@ -73,28 +74,28 @@ impl<'a> FileRows<'a> {
     /// Counts a range with the writes of `buffer`. It may stop above `limit`.
     pub(super) fn count(
         self,
+        file: &VerifiedFile,
         buffer: &BufferedRows,
         bounds: Bounds<'_>,
         limit: u64,
     ) -> Result<u64, StorageError> {
-        let table = self.within(bounds);
-        let mut added = 0;
-        let mut replaced = 0;
-        for (key, written) in buffer.range(bounds) {
-            added += u64::from(written.is_some());
-            replaced += u64::from(table.get(key)?.is_some());
-        }
-        if table.removals.is_none() && matches!(bounds, (Bound::Included([]), Bound::Unbounded)) {
-            return Ok(self.rows.len().map_err(failed)? + added - replaced);
-        }
-        let mut stored = 0;
-        for row in ReadableTable::range::<&[u8]>(self.rows, bounds).map_err(failed)? {
-            stored += u64::from(!table.hides(row.map_err(failed)?.0.value()));
-            if stored > limit.saturating_add(replaced) {
-                break;
+        let is_whole =
+            self.removals.is_none() && matches!(bounds, (Bound::Included([]), Bound::Unbounded));
+        if is_whole && limit >= buffer.writes() as u64 {
+            let mut count = self.rows.len().map_err(failed)?;
+            for (key, written) in buffer.rows() {
+                count = count + u64::from(written.is_some()) - u64::from(self.get(key)?.is_some());
             }
+            return Ok(count);
         }
-        Ok(stored + added - replaced)
+        let mut count = 0;
+        let below =
+            &mut |visit: Visit<'_>| self.scan(BlockReader::new(None, file), bounds, false, visit);
+        buffer.scan(bounds, false, below, &mut |_, _| {
+            count += 1;
+            if count > limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        Ok(count)
     }
 
     /// Looks up keys by advancing a cursor if the next row matches, and by searching otherwise. Opening

@@ -1,107 +1,136 @@
-//! Brings the durable rows of a commit into the write buffer or the file.
+//! Brings the durable rows of a commit into the write buffer, and from there into the file.
+//!
+//! Invariants:
+//! - The buffer has sealed rows for exactly the queued jobs. They leave it at the moment at which views
+//!   begin to read the job's transaction, so no read depends on how far the queue has come.
+//! - While the disk is short of space, no job stays queued. The budget's estimates then have no lag.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use redb::Durability;
+use instar_env::{RarePath, mpsc};
 
-use super::database::{META, PEAK_BYTES, failed, read, write_applied_state};
-use super::removals::{self, Removals};
-use super::row_writer::{RowWriter, SEARCH_WORK_BYTES};
-use super::write_buffer::WriteBuffer;
-use super::{Size, State, Writes};
-use crate::{AppliedState, StateFormat, StorageError, TableId};
+use super::database::read;
+use super::file_writer::{Job, Write, Written};
+use super::job_queue::Kind;
+use super::row_writer::SEARCH_WORK_BYTES;
+use super::saved_derived::Update;
+use super::write_buffer::Batch;
+use super::{Size, State, Writes, removals};
+use crate::{AppliedState, StateFormat, StorageError};
 
-/// The pages that any transaction with rows replaces: the roots, and the paths to the ends of tables.
-const TRANSACTION_BYTES: usize = 32 << 10;
-
-/// What a transaction of the file is for. Each also writes the buffered rows.
-#[derive(Clone, Copy)]
-pub(super) enum Write<'a> {
-    /// The batch that is being committed.
-    Batch(&'a Writes),
-    Buffer,
-    /// A slice of the removals, with the bytes that it may read or write.
-    Removals(usize),
-    /// Adjacent rows of a table, to write again.
-    Repack(TableId, &'a [(Vec<u8>, Vec<u8>)]),
-    /// The only kind that is durable.
-    Checkpoint,
-}
+/// The memory of a written row, apart from its key and value.
+const ROW_HANDLE_BYTES: usize = 64;
 
 impl State {
-    /// Buffers a batch's durable rows, or writes them and the buffer to the file.
-    pub(super) fn write_durable(
-        &mut self,
-        writes: &Writes,
-        applied_state: &AppliedState,
-    ) -> Result<(), StorageError> {
-        let mut rows = 0;
-        let mut bytes = 0;
-        let mut removed = 0;
-        let mut put = self.put;
-        for (table, key, value) in writes.rows().filter(|(table, ..)| !self.is_derived(*table)) {
-            if !self.specs.iter().any(|spec| spec.id == table) {
-                return Err(StorageError::NoTable(table));
-            }
-            rows += 1;
-            bytes += key.len() + value.map_or(0, Bytes::len);
-            match value {
-                Some(value) => put.add(key.len() + value.len()),
-                None => removed += 1,
-            }
-        }
-        self.remove_below_puts(writes)?;
-        if self.stored.removals().is_empty() {
-            self.reclaim.put_at_slice = put;
-        }
-        self.budget
-            .note_put(put.bytes - self.put.bytes + (put.rows - self.put.rows) * Size::ROW_BYTES);
-        self.put = put;
-        self.written_bytes += bytes;
-        if self.buffer.has_room(rows, bytes) {
-            self.reclaim.rewritten_bytes += removed * SEARCH_WORK_BYTES as u64;
-            // The quota must see at once what a compaction has freed.
-            let mut deleted_bytes = 0;
-            for (table, key, value) in writes.rows() {
-                if value.is_none()
-                    && !self.is_derived(table)
-                    && let Some(value_bytes) = self.latest.value_bytes(table, key)?
-                {
-                    deleted_bytes += key.len() + value_bytes;
-                }
-            }
-            self.budget.note_freed(deleted_bytes as u64);
-            let derived = &self.derived;
-            self.buffer
-                .add(writes, deleted_bytes, |table| derived.iter().all(|(id, _)| *id != table));
-            return Ok(());
-        }
-        self.write_file(Write::Batch(writes), applied_state)
+    /// From now on, other threads write the file's transactions. The caller must then call
+    /// `take_written` regularly while `is_writing`.
+    pub fn write_in_background(&mut self) -> Result<(), StorageError> {
+        self.queue.start()
     }
 
-    /// Finishes all removals if a batch puts a row among them. A state machine only appends to that table,
-    /// except in a repair.
-    fn remove_below_puts(&mut self, writes: &Writes) -> Result<(), StorageError> {
-        if self.stored.removals().is_empty() {
-            return Ok(());
-        }
-        let keys = removals::table_of(&self.specs);
-        let rows = writes.tables.iter().filter(|(table, _)| Some(*table) == keys);
-        let first_put = rows.flat_map(|(_, rows)| rows).find(|(_, value)| value.is_some());
-        while first_put.is_some_and(|(key, _)| self.stored.removals().reach(key)) {
-            self.flush(Write::Removals(usize::MAX))?;
+    /// Whether transactions are queued.
+    pub fn is_writing(&self) -> bool {
+        !self.queue.is_empty() && self.failure().is_none()
+    }
+
+    /// Lets views read the transactions that have been written meanwhile.
+    pub fn take_written(&mut self) -> Result<(), StorageError> {
+        while self.is_writing()
+            && let Some((kind, written)) = self.queue.try_pop()
+        {
+            self.between_batches(|state| written.map(|written| state.adopt(kind, written)))?;
         }
         Ok(())
     }
 
+    /// Waits until no transaction is queued. That does not wait for an fsync.
+    pub fn wait_until_written(&mut self) -> Result<(), StorageError> {
+        if self.queue.is_empty() {
+            return self.check_writable();
+        }
+        self.between_batches(|state| state.wait_while(|_| true))
+    }
+
+    /// Buffers a batch's durable rows, or writes them and the buffer to the file.
+    pub(super) fn write_durable(
+        &mut self,
+        writes: &Arc<Writes>,
+        applied_state: &AppliedState,
+    ) -> Result<(), StorageError> {
+        let batch = self.durable_part(writes, applied_state.applied_index())?;
+        let put_rows = (batch.rows - batch.deleted_rows) as u64;
+        self.put.rows += put_rows;
+        self.put.bytes += batch.put_bytes as u64;
+        if self.stored.removals().is_empty() {
+            self.reclaim.put_at_slice = self.put;
+        }
+        self.budget.note_put(batch.put_bytes as u64 + put_rows * Size::ROW_BYTES);
+        self.written_bytes += batch.bytes;
+        if !self.buffer.has_room(batch.rows, batch.bytes) {
+            return self.write_file(Write::Rows, Some(batch), applied_state.clone());
+        }
+        self.reclaim.rewritten_bytes += (batch.deleted_rows * SEARCH_WORK_BYTES) as u64;
+        // The quota must see at once what a compaction has freed.
+        let mut deleted_bytes = 0;
+        for (table, rows) in batch.tables() {
+            for (key, _) in rows.iter().filter(|(_, value)| value.is_none()) {
+                if let Some(value_bytes) = self.latest.value_bytes(*table, key)? {
+                    deleted_bytes += key.len() + value_bytes;
+                }
+            }
+        }
+        self.budget.note_freed(deleted_bytes as u64);
+        self.buffer.add(&batch, deleted_bytes);
+        Ok(())
+    }
+
+    fn durable_part(&self, writes: &Arc<Writes>, index: u64) -> Result<Batch, StorageError> {
+        let mut batch = Batch {
+            writes: writes.clone(),
+            tables: Vec::new(),
+            index,
+            rows: 0,
+            deleted_rows: 0,
+            bytes: 0,
+            put_bytes: 0,
+        };
+        for (at, (table, rows)) in writes.tables.iter().enumerate() {
+            if rows.is_empty() || self.is_derived(*table) {
+                continue;
+            }
+            if !self.specs.iter().any(|spec| spec.id == *table) {
+                return Err(StorageError::NoTable(*table));
+            }
+            batch.tables.push(at);
+            batch.rows += rows.len();
+            for (key, value) in rows {
+                let bytes = key.len() + value.as_ref().map_or(0, |value| value.len());
+                batch.bytes += bytes;
+                match value {
+                    Some(_) => batch.put_bytes += bytes,
+                    None => batch.deleted_rows += 1,
+                }
+            }
+        }
+        Ok(batch)
+    }
+
     /// Writes to the file between two batches.
-    pub(super) fn flush(&mut self, write: Write<'_>) -> Result<(), StorageError> {
+    pub(super) fn flush(&mut self, write: Write) -> Result<(), StorageError> {
+        self.between_batches(|state| {
+            state.write_file(write, None, state.latest.applied_state().clone())
+        })
+    }
+
+    /// Changes how the same rows are stored, and renews the views.
+    pub(super) fn between_batches(
+        &mut self,
+        change: impl FnOnce(&mut Self) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
         self.unless_failed(|state| {
             let is_published = Arc::ptr_eq(&state.views.latest(), &state.latest);
-            let applied_state = state.latest.applied_state().clone();
-            state.write_file(write, &applied_state)?;
-            state.refresh(applied_state);
+            change(state)?;
+            state.refresh(state.latest.applied_state().clone());
             // An idle member's readers would otherwise keep old pages in use, and an old size.
             if is_published {
                 state.views.publish(state.view());
@@ -114,68 +143,78 @@ impl State {
     /// being committed or, between batches, what has changed in the derived tables.
     fn write_file(
         &mut self,
-        write: Write<'_>,
-        applied_state: &AppliedState,
+        write: Write,
+        batch: Option<Batch>,
+        applied_state: AppliedState,
     ) -> Result<(), StorageError> {
-        let mut transaction = self.database.begin_write().map_err(failed)?;
-        let is_durable = matches!(write, Write::Checkpoint);
-        let durability = if is_durable { Durability::Immediate } else { Durability::None };
-        transaction.set_durability(durability).map_err(failed)?;
-        // Reopening then takes milliseconds, regardless of size.
-        transaction.set_quick_repair(is_durable);
-        let mut writer = RowWriter::new(&transaction, self.contents, applied_state.format)?;
-        for (table, rows) in self.buffer.tables() {
-            writer.write(*table, rows.rows())?;
+        let has_unrecorded_changes = batch.is_some() && self.saver.is_started();
+        let derived = if has_unrecorded_changes {
+            Update::default()
+        } else {
+            self.saver.take(&applied_state)
+        };
+        let batch_bytes = batch.as_ref().map_or(0, |batch| self.queued_bytes(batch));
+        let bytes = batch_bytes + self.buffer.unsealed_bytes() + derived.bytes();
+        if !self.queue.has_room(bytes) {
+            RarePath::StateJobsFull.reached();
+            self.wait_while(|state| !state.queue.has_room(bytes))?;
         }
-        let mut removals = self.stored.removals().clone();
-        match (write, removals::table_of(&self.specs)) {
-            (Write::Batch(batch), keys) => {
-                for (table, rows) in &batch.tables {
-                    let mut rows = &rows[..];
-                    if Some(*table) == keys && applied_state.format >= StateFormat::V4 {
-                        rows =
-                            removals.collect(&mut writer, rows, applied_state.applied_index())?;
-                    }
-                    if !rows.is_empty() && !self.is_derived(*table) {
-                        writer.write_sorted(*table, rows)?;
-                    }
-                }
-            }
-            (Write::Removals(work_bytes), Some(keys)) => {
-                removals.remove_slice(&mut writer, keys, work_bytes)?;
-            }
-            (Write::Repack(table, rows), _) => writer.repack(table, rows)?,
-            (Write::Buffer | Write::Removals(_) | Write::Checkpoint, _) => {}
+        let (to_next, next) = mpsc::sync_channel(1);
+        let job = Job {
+            from_previous: std::mem::replace(&mut self.writer, next),
+            to_next,
+            database: self.database.clone(),
+            specs: self.specs.clone(),
+            in_use: self.usage.in_use.clone(),
+            budget: self.budget.clone(),
+            layers: self.buffer.seal(batch),
+            derived,
+            applied_state,
+            write,
+        };
+        self.queue.push(job, bytes)?;
+        self.wait_while(|state| !state.queue.is_started() || state.budget.is_tight())
+    }
+
+    /// The memory that a large batch keeps while it is queued, and the pages that its deletions may rewrite.
+    fn queued_bytes(&self, batch: &Batch) -> usize {
+        let collects = self.latest.applied_state().format >= StateFormat::V4
+            && !self.stored.removals().is_full();
+        let collected = if collects { removals::table_of(&self.specs) } else { None };
+        let others = batch.tables().filter(|(table, _)| Some(*table) != collected);
+        let removed = others.flat_map(|(_, rows)| rows).filter(|(_, value)| value.is_none());
+        let memory_bytes = batch.writes.bytes() + batch.writes.rows().count() * ROW_HANDLE_BYTES;
+        memory_bytes + removed.count() * SEARCH_WORK_BYTES
+    }
+
+    /// Waits for the oldest job, as long as there is one and the condition holds.
+    fn wait_while(&mut self, condition: impl Fn(&Self) -> bool) -> Result<(), StorageError> {
+        while condition(self)
+            && let Some((kind, written)) = self.queue.pop()
+        {
+            self.adopt(kind, written?);
         }
-        if !self.saver.is_started() {
-            self.saver.invalidate(&transaction)?;
-        } else if !matches!(write, Write::Batch(_)) {
-            self.saver.write(&transaction, &mut writer, applied_state)?;
+        Ok(())
+    }
+
+    fn adopt(&mut self, kind: Kind, written: Written) {
+        self.buffer.release();
+        self.stored = written.stored;
+        self.contents = written.contents;
+        self.peak_bytes = written.peak_bytes;
+        self.is_at_checkpoint = kind == Kind::Checkpoint;
+        if !self.is_at_checkpoint && !self.queue.has(Kind::Checkpoint) {
+            self.reclaim.rewritten_bytes += written.rewritten_bytes;
         }
-        self.reclaim.rewritten_bytes += writer.rewritten_bytes as u64;
-        self.budget.note_freed(writer.freed_bytes as u64);
-        // Counting an empty checkpoint would make each call for another.
-        if !is_durable || self.buffer.rows() > 0 {
-            let replaced_bytes = TRANSACTION_BYTES + writer.rewritten_bytes + writer.freed_bytes;
-            self.budget.pins().note_replaced(replaced_bytes as u64);
-        }
-        let contents = writer.finish()?;
-        self.peak_bytes = self.peak_bytes.max(contents.totals.bytes);
-        if is_durable {
-            let mut meta = transaction.open_table(META).map_err(failed)?;
-            meta.insert(PEAK_BYTES, self.peak_bytes.to_le_bytes().as_slice()).map_err(failed)?;
-        }
-        write_applied_state(&transaction, applied_state)?;
-        transaction.commit().map_err(failed)?;
-        self.contents = contents;
-        self.buffer = WriteBuffer::default();
-        self.read_file(removals)
     }
 
     /// Makes later views read the file as it is now.
-    pub(super) fn read_file(&mut self, removals: Removals) -> Result<(), StorageError> {
+    pub(super) fn read_file(&mut self) -> Result<(), StorageError> {
+        assert!(self.queue.is_empty(), "the file is being written");
         let Self { database, specs, contents, usage, budget, .. } = self;
-        self.stored = read(database, specs, contents, Some(removals), &usage.in_use, budget)?;
+        let removals = Some(self.stored.removals().clone());
+        self.stored = read(database, specs, contents, removals, &usage.in_use, budget)?;
+        self.is_at_checkpoint = false;
         Ok(())
     }
 }

@@ -1,6 +1,8 @@
 //! Merges newer writes over older rows during a scan.
 
-use std::ops::ControlFlow;
+use std::ops::{Bound, ControlFlow};
+
+use bytes::Bytes;
 
 use crate::StorageError;
 use crate::tables::Visit;
@@ -18,6 +20,26 @@ pub(super) fn scan<'a>(
     } else {
         merge(written, |next, key| next <= key, below, visit)
     }
+}
+
+/// The part of a range that is in `rows`, whose keys ascend.
+pub(super) fn within<'r, V>(
+    rows: &'r [(Bytes, V)],
+    (start, end): (Bound<&[u8]>, Bound<&[u8]>),
+) -> &'r [(Bytes, V)] {
+    let before = |key: &[u8]| rows.partition_point(|(own, _)| &own[..] < key);
+    let through = |key: &[u8]| rows.partition_point(|(own, _)| &own[..] <= key);
+    let first = match start {
+        Bound::Included(key) => before(key),
+        Bound::Excluded(key) => through(key),
+        Bound::Unbounded => 0,
+    };
+    let end = match end {
+        Bound::Included(key) => through(key),
+        Bound::Excluded(key) => before(key),
+        Bound::Unbounded => rows.len(),
+    };
+    &rows[first..end]
 }
 
 fn merge<'a>(

@@ -6,8 +6,8 @@
 //! the Raft log is replayed from there. The log must therefore not be purged past the entry that
 //! `persist` returned.
 //!
-//! `persist_in_background` only queues the buffered writes. A background thread writes and syncs
-//! them (`write_behind`), and only log purging waits for it.
+//! In a running member, background threads turn committed rows into pages (`job_queue`), and another
+//! writes and syncs those (`write_behind`). Only log purging waits for them, unless a queue is full.
 //!
 //! Invariants:
 //! - A commit never decreases the applied index, the revision or the format.
@@ -19,14 +19,19 @@
 //!   stay valid until they are dropped.
 
 mod blocks;
+mod buffered_rows;
+mod cache;
 mod catalog;
 mod catch_panic;
 pub(crate) mod chunk;
+mod compressed;
 pub(crate) mod database;
 mod defragment;
 mod derived;
 mod file_rows;
+mod file_writer;
 mod file_writes;
+mod job_queue;
 mod layers;
 mod overlay;
 pub(crate) mod pages;
@@ -34,6 +39,7 @@ mod rebuild;
 mod reclaim;
 mod removals;
 mod replace;
+mod revocable;
 mod row_writer;
 mod saved_derived;
 mod scrub;
@@ -55,12 +61,14 @@ use instar_env::Bug;
 use instar_env::mpsc::{self, Receiver, SyncSender};
 use redb::Durability;
 
-use self::catch_panic::{GuardedDatabase, guarded};
+use self::cache::cache_bytes;
+use self::catch_panic::{GuardedDatabase, guarded, unguarded};
 use self::database::{FILE, Prepared, check_database, failed, open_state, prepare, read};
 pub use self::defragment::Defragmentation;
 use self::defragment::DirtyKeys;
 use self::derived::{DerivedTable, RowSet};
-use self::file_writes::Write;
+use self::file_writer::{FileWriter, Write};
+use self::job_queue::{JobQueue, Kind};
 pub use self::overlay::{Overlay, Savepoint, Writes};
 use self::pages::{DamageListener, free_list};
 pub use self::rebuild::Rebuild;
@@ -83,7 +91,11 @@ pub struct State {
     path: Arc<Path>,
     opener: FileOpener,
     budget: DiskBudget,
-    database: GuardedDatabase,
+    /// Dropped before `database`, whose transactions it holds.
+    queue: JobQueue,
+    /// The next transaction gets the writer from here.
+    writer: Receiver<FileWriter>,
+    database: Arc<GuardedDatabase>,
     /// The bounds on the size of the page cache, and its size for this file.
     cache_bounds: RangeInclusive<usize>,
     cache_bytes: usize,
@@ -97,6 +109,8 @@ pub struct State {
     saver: Saver,
     /// The rows in the file.
     stored: Arc<Stored>,
+    /// Whether they are those of a checkpoint.
+    is_at_checkpoint: bool,
     pub(crate) contents: Contents,
     /// The highest total size of rows that the file has held.
     peak_bytes: u64,
@@ -153,8 +167,7 @@ impl State {
         )
     }
 
-    /// Like `open`, with bounds on the size of the page cache. redb fixes that size when it opens a file,
-    /// so it follows the store only at a start, a snapshot install or a defragmentation. Queued writes take up to half as much again.
+    /// Like `open`, with bounds on the size of the page cache. Queued writes take up to half as much again.
     pub fn open_with_cache(
         directory: &Path,
         opener: &FileOpener,
@@ -176,7 +189,7 @@ impl State {
         let database = open_state(
             &path,
             &free_list::opener(opener, &budget),
-            cache_bytes(&path, &cache_bounds),
+            cache_bytes(&DiskUsage::new(&path), &cache_bounds),
         )?;
         let file = database.pages().clone();
         guarded(FILE, || {
@@ -193,12 +206,12 @@ impl State {
         specs: &[TableSpec],
         cache_bounds: RangeInclusive<usize>,
     ) -> Result<Self, StorageError> {
-        let cache_bytes = cache_bytes(&path, &cache_bounds);
         let Prepared { applied_state, contents, peak_bytes, specs, are_recorded } =
             prepare(&database, specs)?;
         let derived = empty_derived(specs.iter(), applied_state.revision);
         let usage = Usage::new();
         let disk_usage = DiskUsage::new(&path);
+        let cache_bytes = cache_bytes(&disk_usage, &cache_bounds);
         let stored = read(&database, &specs, &contents, None, &usage.in_use, &budget)?;
         let buffer = WriteBuffer::default();
         let size = size(&contents, peak_bytes, &buffer, &derived, &disk_usage);
@@ -207,7 +220,9 @@ impl State {
             path,
             opener,
             budget,
-            database,
+            queue: JobQueue::default(),
+            writer: FileWriter::first(contents, stored.removals().clone(), peak_bytes)?,
+            database: Arc::new(database),
             cache_bounds,
             cache_bytes,
             usage,
@@ -217,6 +232,7 @@ impl State {
             derived,
             saver: Saver::open(stored.transaction())?,
             stored,
+            is_at_checkpoint: false,
             contents,
             peak_bytes,
             put: Totals::default(),
@@ -287,6 +303,7 @@ impl State {
         assert_advances(self.latest.applied_state(), &applied_state);
         let latest_index = self.latest.applied_state().applied_index();
         assert_eq!(writes.base_index, latest_index, "commit of a batch that read an older view");
+        let writes = Arc::new(writes);
         let view = self.unless_failed(|state| {
             state.write_durable(&writes, &applied_state)?;
             state.write_derived(&writes, applied_state.revision);
@@ -300,7 +317,7 @@ impl State {
                 written.note(&writes, |table| !state.is_derived(table));
             }
             if state.saver.is_full() {
-                state.flush(Write::Buffer)?;
+                state.flush(Write::Rows)?;
             }
             Ok(state.view())
         })?;
@@ -360,6 +377,7 @@ impl State {
     /// Loads the derived tables from the file, and publishes them. Returns false if the file does
     /// not hold them for its applied state; `rebuild` is then needed.
     pub fn load_derived(&mut self) -> Result<bool, StorageError> {
+        self.wait_until_written()?;
         self.unless_failed(|state| {
             let ids: Vec<TableId> = state.derived.iter().map(|(id, _)| *id).collect();
             let applied_state = state.latest.applied_state();
@@ -397,7 +415,7 @@ impl State {
         if self.has_room_for_derived() {
             self.saver.prepare_slice(&self.derived);
         }
-        self.flush(Write::Buffer)
+        self.flush(Write::Rows)
     }
 
     fn has_room_for_derived(&self) -> bool {
@@ -416,6 +434,7 @@ impl State {
         if specs.iter().all(|spec| self.specs.contains(spec)) {
             return Ok(());
         }
+        self.wait_until_written()?;
         self.unless_failed(|state| {
             let kept = catalog::with_room_for(&state.specs, specs, &state.latest);
             let specs = catalog::joined(&kept, specs.iter().cloned())?;
@@ -428,7 +447,7 @@ impl State {
             state.derived.extend(empty_derived(specs.iter().filter(is_new), revision));
             state.specs = specs.into();
             state.are_recorded = true;
-            state.read_file(state.stored.removals().clone())?;
+            state.read_file()?;
             state.refresh(state.latest.applied_state().clone());
             Ok(())
         })
@@ -447,7 +466,7 @@ impl State {
 
     /// Flushes the write buffer to the file if it is filling. Call it when idle.
     pub fn flush_if_filling(&mut self) -> Result<(), StorageError> {
-        if self.buffer.is_filling() { self.flush(Write::Buffer) } else { Ok(()) }
+        if self.buffer.is_filling() { self.flush(Write::Rows) } else { Ok(()) }
     }
 
     /// Makes all commits durable. Returns the last entry that is now on disk.
@@ -458,45 +477,46 @@ impl State {
     }
 
     /// Calls `notice` once all earlier `persist_in_background` calls have completed or failed. It
-    /// must be quick.
+    /// must be quick. Call `wait_until_written` first.
     pub fn when_on_disk(&self, notice: impl FnOnce(Result<(), StorageError>) + Send + 'static) {
+        assert!(self.queue.is_empty(), "a checkpoint may still be queued");
         self.database.file().when_done(|done| notice(done.map_err(failed)));
     }
 
     /// Blocks until all earlier `persist_in_background` calls have completed.
     pub fn wait_for_disk(&mut self) -> Result<(), StorageError> {
-        self.unless_failed(|state| state.database.file().wait_until_done().map_err(failed))
+        self.wait_until_written()?;
+        self.unless_failed(|state| {
+            unguarded(|| state.database.file().wait_until_done()).map_err(failed)
+        })
     }
 
     /// Whether background writes are pending.
     pub fn is_busy(&self) -> bool {
-        self.database.file().is_busy()
+        self.queue.has(Kind::Checkpoint) || self.database.file().is_busy()
     }
 
-    /// Starts to make all commits durable. `on_disk` receives the last durable entry, or the error.
+    /// Starts to make all commits durable. `on_disk` receives the last durable entry, or the disk's
+    /// error. It is dropped if the transaction itself fails.
     pub fn persist_in_background(
         &mut self,
         on_disk: impl FnOnce(Result<Option<AppliedId>, StorageError>) + Send + 'static,
     ) -> Result<(), StorageError> {
         let unpinned_bytes = self.budget.pins().unpinned_bytes();
-        self.flush(Write::Checkpoint)?;
-        assert_eq!(self.buffer.rows(), 0, "a checkpoint would lack committed rows");
+        let applied = self.latest.applied_state().applied;
+        let disk_usage = self.disk_usage.clone();
+        let path = self.path.clone();
+        let budget = self.budget.clone();
+        let put_bytes = budget.put_bytes();
+        self.flush(Write::Checkpoint(Box::new(move |done| {
+            budget.note_stored(put_bytes);
+            disk_usage.read(&path);
+            on_disk(done.map(|()| applied).map_err(failed));
+        })))?;
         assert!(!self.saver.has_unwritten(), "a checkpoint would lack changes to derived tables");
-        self.unless_failed(|state| {
-            state.reclaim.note_checkpoint(unpinned_bytes);
-            state.written_bytes = 0;
-            let applied = state.latest.applied_state().applied;
-            let disk_usage = state.disk_usage.clone();
-            let path = state.path.clone();
-            let budget = state.budget.clone();
-            let put_bytes = budget.put_bytes();
-            state.when_on_disk(move |done| {
-                budget.note_stored(put_bytes);
-                disk_usage.read(&path);
-                on_disk(done.map(|()| applied));
-            });
-            Ok(())
-        })
+        self.reclaim.note_checkpoint(unpinned_bytes);
+        self.written_bytes = 0;
+        Ok(())
     }
 
     fn unless_failed<T>(
@@ -507,7 +527,7 @@ impl State {
         let result = guarded(FILE, || {
             let extra_bytes =
                 || if self.budget.has_waiting_writes() { limits::FULL_DISK_QUEUE_BYTES } else { 0 };
-            self.database.file().wait_for_room_with(extra_bytes).map_err(failed)?;
+            unguarded(|| self.database.file().wait_for_room_with(extra_bytes)).map_err(failed)?;
             write(self)
         });
         let result = result.map_err(|error| self.database.pages().explain(error));
@@ -559,11 +579,6 @@ impl State {
         let size = Size { put: self.put, ..size };
         View::new(applied_state, &self.specs, &self.stored, &self.buffer, derived, size)
     }
-}
-
-fn cache_bytes(path: &Path, bounds: &RangeInclusive<usize>) -> usize {
-    let wanted = DiskUsage::new(path).bytes() / limits::STATE_CACHE_DIVISOR;
-    usize::try_from(wanted).unwrap_or(usize::MAX).clamp(*bounds.start(), *bounds.end())
 }
 
 fn empty_derived<'a>(

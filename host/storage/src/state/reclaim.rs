@@ -15,7 +15,8 @@ use std::ops::ControlFlow;
 
 use instar_env::tunable;
 
-use super::file_writes::Write;
+use super::file_writer::Write;
+use super::job_queue::Kind;
 use super::size::Totals;
 use super::{State, removals};
 use crate::budget::DataFile;
@@ -81,7 +82,13 @@ impl State {
 
     /// Whether deleted rows are still in the file, and count in its size: see `removals`.
     pub fn has_removals(&self) -> bool {
-        !self.stored.removals().is_empty() && self.failure().is_none()
+        !self.latest.has_freed(u64::MAX) && self.failure().is_none()
+    }
+
+    /// Whether some of those rows are known to the file, and no slice of them is being removed.
+    pub fn can_remove(&self) -> bool {
+        let has_rows = !self.stored.removals().is_empty();
+        has_rows && !self.queue.has(Kind::Removals) && self.failure().is_none()
     }
 
     /// Whether `remove_slice` gains nothing by waiting for more deletions.
@@ -144,7 +151,7 @@ impl State {
                 rows.push((key.to_vec(), value.to_vec()));
                 ControlFlow::Continue(())
             })?;
-            self.flush(Write::Repack(table, &rows))?;
+            self.flush(Write::Repack(table, rows))?;
             self.reclaim.repack_from = next;
         }
         self.reclaim.freed_at_repack = Some(self.budget.freed_bytes());

@@ -17,13 +17,13 @@ use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 use std::ops::Range;
 
-use bytes::Bytes;
 use redb::{ReadableTable, TableDefinition, TableError};
 
 use super::blocks::BlockReader;
 use super::database::{FILE, failed};
 use super::derived::{Leaf, Part};
 use super::row_writer::RowWriter;
+use super::value::Row;
 use crate::StorageError;
 use crate::limits;
 use crate::tables::{TableId, TableKind, TableSpec};
@@ -97,7 +97,7 @@ impl Removals {
         !self.due.runs.is_empty() || self.is_full()
     }
 
-    fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.collected.runs.iter().map(Leaf::bytes).sum::<usize>() >= limits::REMOVALS_BYTES
     }
 
@@ -130,15 +130,15 @@ impl Removals {
     pub(super) fn collect<'r>(
         &mut self,
         writer: &mut RowWriter<'_>,
-        rows: &'r [(Bytes, Option<Bytes>)],
+        rows: &'r [Row<'r>],
         index: u64,
-    ) -> Result<&'r [(Bytes, Option<Bytes>)], StorageError> {
+    ) -> Result<&'r [Row<'r>], StorageError> {
         let count = rows.iter().take_while(|(_, value)| value.is_none()).count();
         if count < LEAST_ROWS || self.is_full() {
             return Ok(rows);
         }
         let (deleted, rest) = rows.split_at(count);
-        let keys = deleted.iter().map(|(key, _)| &key[..]);
+        let keys = deleted.iter().map(|(key, _)| *key);
         let record = lz4_flex::compress_prepend_size(&encode(keys.clone()));
         let number = self.collected.records.end.to_be_bytes();
         writer.write_records(TABLE, [(&number[..], Some(&record[..]))].into_iter())?;

@@ -8,11 +8,14 @@ use std::sync::Arc;
 
 use instar_env::{RarePath, mpsc, thread};
 
+use super::cache::cache_bytes;
 use super::catch_panic::{GuardedDatabase, guarded};
 use super::database::{FILE, META, failed, open_state, replace_from};
-use super::file_writes::Write;
+use super::file_writer::Write;
 use super::pages::free_list;
-use super::{Defragmentation, State, Usage, View, cache_bytes, catalog};
+use super::size::DiskUsage;
+use super::view::Stored;
+use super::{Defragmentation, State, Usage, View, catalog};
 use crate::budget::{DataFile, Purpose};
 use crate::file::sync_directory;
 use crate::limits;
@@ -55,7 +58,7 @@ impl State {
     /// Starts a defragmentation. This invalidates any earlier one, and installing a snapshot
     /// invalidates this one.
     pub fn begin_defragment(&mut self) -> Result<Defragmentation, StorageError> {
-        self.check_writable()?;
+        self.wait_until_written()?;
         // The earlier one used the same file name.
         if self.written.take().is_some() {
             tracing::warn!("the previous defragmentation did not finish");
@@ -82,7 +85,8 @@ impl State {
             let reason = "the state was replaced during the defragmentation; defragment again";
             return Err(StorageError::io(FILE, reason));
         }
-        self.flush(Write::Buffer)?;
+        self.flush(Write::Rows)?;
+        self.wait_until_written()?;
         let fresh = work.seal(&self.latest, &self.specs, self.are_recorded)?.to_owned();
         self.unless_failed(|state| {
             let derived = state.derived.clone();
@@ -114,6 +118,7 @@ impl State {
     }
 
     fn put_in_place(&mut self, fresh: &Path, specs: &[TableSpec]) -> Result<(), StorageError> {
+        self.queue.discard();
         let budget = self.budget.clone();
         budget.pins().note_replaced(self.disk_usage.bytes());
         budget.note_stored(budget.put_bytes());
@@ -123,9 +128,10 @@ impl State {
         let renewed =
             Self::with_database(path, opener, budget, database, specs, self.cache_bounds.clone())?;
         let old = std::mem::replace(self, renewed);
+        self.queue = old.queue;
         self.views = old.views;
         self.listener = old.listener;
-        retire(old.database, old.usage)
+        retire(old.database, old.usage, None)
     }
 
     /// Renames a complete file to the state file's name, and opens it.
@@ -133,7 +139,7 @@ impl State {
         fs::rename(fresh, &self.path)
             .and_then(|()| sync_directory(&self.path))
             .map_err(|error| StorageError::path(&self.path, error))?;
-        let cache_bytes = cache_bytes(&self.path, &self.cache_bounds);
+        let cache_bytes = cache_bytes(&DiskUsage::new(&self.path), &self.cache_bounds);
         let opener = free_list::opener(&self.opener, &self.budget);
         let database = open_state(&self.path, &opener, cache_bytes).map_err(failed)?;
         // Damage that old views find in the old file no longer affects this state.
@@ -143,13 +149,17 @@ impl State {
     }
 }
 
-/// Closes a replaced file once its last view is dropped. This runs on its own thread, because
-/// closing waits for the disk.
-fn retire(database: GuardedDatabase, Usage { in_use, unused }: Usage) -> Result<(), StorageError> {
+/// Closes a replaced database once its last view is dropped, and keeps `pinned` until then. This runs on
+/// its own thread, because closing waits for the disk.
+pub(super) fn retire(
+    database: Arc<GuardedDatabase>,
+    Usage { in_use, unused }: Usage,
+    pinned: Option<Arc<Stored>>,
+) -> Result<(), StorageError> {
     drop(in_use);
     let close = move || {
         let Err(mpsc::RecvError) = unused.recv();
-        drop(database);
+        drop((database, pinned));
     };
     thread::spawn("state-retired", close).map(drop).map_err(failed)
 }

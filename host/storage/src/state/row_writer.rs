@@ -2,13 +2,12 @@
 
 use std::ops::Bound;
 
-use bytes::Bytes;
 use redb::{ReadableTable, TableDefinition, WriteTransaction};
 
 use super::blocks::{BlockWriter, Marker, Packing};
 use super::database::{META, failed, table_name};
 use super::size::{Size, Totals};
-use super::value::Value;
+use super::value::{Row, Value};
 use crate::limits;
 use crate::tables::TableId;
 use crate::{StateFormat, StorageError};
@@ -100,7 +99,7 @@ impl<'t> RowWriter<'t> {
     pub(super) fn write<'a>(
         &mut self,
         table: TableId,
-        rows: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+        rows: impl Iterator<Item = Row<'a>>,
     ) -> Result<(), StorageError> {
         self.totals = self.write_named(&table_name(table), rows, self.totals, BlockWriter::add)?;
         Ok(())
@@ -112,6 +111,7 @@ impl<'t> RowWriter<'t> {
         name: &str,
         rows: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
     ) -> Result<(), StorageError> {
+        let rows = rows.map(|(key, record)| (key, record.map(Value::plain)));
         self.write_named(name, rows, Totals::default(), BlockWriter::add_unchanged).map(drop)
     }
 
@@ -120,25 +120,25 @@ impl<'t> RowWriter<'t> {
     pub(super) fn write_sorted(
         &mut self,
         table: TableId,
-        rows: &[(Bytes, Option<Bytes>)],
+        rows: &[Row<'_>],
     ) -> Result<(), StorageError> {
         let name = table_name(table);
         let definition = TableDefinition::<&[u8], &[u8]>::new(&name);
         let stored = self.transaction.open_table(definition).map_err(failed)?;
         let last = stored.last().map_err(failed)?;
         let within =
-            last.map_or(0, |(last, _)| rows.partition_point(|(key, _)| key <= last.value()));
+            last.map_or(0, |(last, _)| rows.partition_point(|(key, _)| *key <= last.value()));
         let (within, after) = rows.split_at(within);
         let deleted = within.iter().filter(|(_, value)| value.is_none());
         drop(stored);
-        self.remove(table, deleted.map(|(key, _)| &key[..]), usize::MAX)?;
+        self.remove(table, deleted.map(|(key, _)| *key), usize::MAX)?;
         let put = within.iter().filter(|(_, value)| value.is_some());
-        self.write(table, put.map(|(key, value)| (&key[..], value.as_deref())))?;
+        self.write(table, put.copied())?;
         if after.is_empty() {
             return Ok(());
         }
-        let put = after.iter().filter_map(|(key, value)| Some((key, value.as_deref()?)));
-        self.append(table, put.map(|(key, value)| (&key[..], Value::plain(value))))
+        let put = after.iter().filter_map(|(key, value)| Some((*key, (*value)?)));
+        self.append(table, put)
     }
 
     /// Deletes the rows of keys that ascend, until that has read or written about `work_bytes`. Returns
@@ -205,7 +205,7 @@ impl<'t> RowWriter<'t> {
     fn write_named<'a>(
         &mut self,
         name: &str,
-        rows: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+        rows: impl Iterator<Item = Row<'a>>,
         mut totals: Totals,
         add: AddToBlocks<'t>,
     ) -> Result<Totals, StorageError> {
@@ -214,8 +214,8 @@ impl<'t> RowWriter<'t> {
         for (key, value) in rows {
             let before = match value {
                 Some(value) => {
-                    totals.add(key.len() + value.len());
-                    self.store(Value::plain(value), add, |stored| table.insert(key, stored))?
+                    totals.add(key.len() + value.plain_bytes());
+                    self.store(value, add, |stored| table.insert(key, stored))?
                 }
                 None => table.remove(key),
             };

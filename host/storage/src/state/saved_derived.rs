@@ -157,7 +157,7 @@ impl Saver {
         self.changes.len() >= limits::DERIVED_RECORD_BYTES
     }
 
-    /// Whether `write` has not taken all changes and slices yet.
+    /// Whether `take` has not taken all changes and slices yet.
     pub(super) fn has_unwritten(&self) -> bool {
         !self.changes.is_empty() || self.slice.is_some()
     }
@@ -167,7 +167,7 @@ impl Saver {
         self.is_started && self.complete.is_none()
     }
 
-    /// Whether `prepare_slice` and `write` have more to do than to record changes.
+    /// Whether `prepare_slice` and `take` have more to do than to record changes.
     pub(super) fn has_work(&self, tables: &Tables, may_copy: bool) -> bool {
         self.is_started && (may_copy && self.needs_slice(tables) || !self.obsolete().is_empty())
     }
@@ -187,7 +187,7 @@ impl Saver {
         self.records.start..first_needed
     }
 
-    /// Reads the next slice, if a copy is due or in progress. `write` must follow.
+    /// Reads the next slice, if a copy is due or in progress. `take` must follow.
     pub(super) fn prepare_slice(&mut self, tables: &Tables) {
         assert!(self.is_started, "incomplete derived tables would be saved");
         assert!(self.slice.is_none(), "the previous slice was not written");
@@ -216,47 +216,71 @@ impl Saver {
         }
     }
 
-    /// Writes the pending records and the header, and deletes some obsolete records. All changes
-    /// up to `applied_state` must have been recorded.
-    pub(super) fn write(
-        &mut self,
-        transaction: &WriteTransaction,
-        writer: &mut RowWriter<'_>,
-        applied_state: &AppliedState,
-    ) -> Result<(), StorageError> {
+    /// Takes the pending records, the header and the deletion of some obsolete records, for the next
+    /// transaction. All changes up to `applied_state` must have been recorded.
+    pub(super) fn take(&mut self, applied_state: &AppliedState) -> Update {
+        let mut update = Update::default();
+        if !self.is_started {
+            update.removes_header = self.saved_at.take().is_some();
+            return update;
+        }
         let changes = Some(std::mem::take(&mut self.changes)).filter(|it| !it.is_empty());
-        let mut rows = Vec::new();
         for (kind, content) in [(CHANGES, changes), (SLICE, self.slice.take())] {
             let Some(content) = content else { continue };
-            let record = [&[kind], &lz4_flex::compress_prepend_size(&content)[..]].concat();
-            rows.push((self.records.end.to_be_bytes(), Some(record)));
+            update.added.push((self.records.end, kind, content));
             self.records.end += 1;
         }
         if let Some(copied) = self.copying.take_if(|copying| copying.next.is_none()) {
             self.complete = Some(copied.first_record..self.records.end);
         }
-        for number in self.obsolete().take(limits::DERIVED_DELETED_RECORDS) {
-            rows.push((number.to_be_bytes(), None));
-            self.records.start += 1;
+        update.deleted = self.obsolete().take(limits::DERIVED_DELETED_RECORDS).collect();
+        self.records.start += update.deleted.len() as u64;
+        match &self.complete {
+            Some(complete) => {
+                let saved_at = *self.saved_at.insert(checksum(applied_state));
+                update.header = Some([complete.start, complete.end, saved_at]);
+            }
+            None => update.removes_header = self.saved_at.take().is_some(),
         }
+        update
+    }
+}
+
+/// What one transaction changes of the saved tables.
+#[derive(Default)]
+pub(super) struct Update {
+    /// The number, kind and content of each record.
+    added: Vec<(u64, u8, Vec<u8>)>,
+    deleted: Vec<u64>,
+    header: Option<[u64; 3]>,
+    removes_header: bool,
+}
+
+impl Update {
+    pub(super) fn bytes(&self) -> usize {
+        self.added.iter().map(|(.., content)| content.len()).sum()
+    }
+
+    pub(super) fn write(
+        &self,
+        transaction: &WriteTransaction,
+        writer: &mut RowWriter<'_>,
+    ) -> Result<(), StorageError> {
+        let mut rows = Vec::new();
+        for (number, kind, content) in &self.added {
+            let record = [&[*kind], &lz4_flex::compress_prepend_size(content)[..]].concat();
+            rows.push((number.to_be_bytes(), Some(record)));
+        }
+        rows.extend(self.deleted.iter().map(|number| (number.to_be_bytes(), None)));
         if !rows.is_empty() {
             let rows = rows.iter().map(|(key, record)| (&key[..], record.as_deref()));
             writer.write_records(TABLE, rows)?;
         }
-        let Some(complete) = &self.complete else { return self.invalidate(transaction) };
-        let saved_at = *self.saved_at.insert(checksum(applied_state));
-        let header = [complete.start, complete.end, saved_at].map(u64::to_le_bytes);
-        let mut meta = transaction.open_table(META).map_err(failed)?;
-        meta.insert(HEADER, header.as_flattened()).map(drop).map_err(failed)
-    }
-
-    /// Removes the header, for a writer whose changes are not recorded.
-    pub(super) fn invalidate(
-        &mut self,
-        transaction: &WriteTransaction,
-    ) -> Result<(), StorageError> {
-        if self.saved_at.take().is_some() {
-            transaction.open_table(META).map_err(failed)?.remove(HEADER).map_err(failed)?;
+        let meta = || transaction.open_table(META).map_err(failed);
+        if let Some(header) = self.header {
+            meta()?.insert(HEADER, header.map(u64::to_le_bytes).as_flattened()).map_err(failed)?;
+        } else if self.removes_header {
+            meta()?.remove(HEADER).map_err(failed)?;
         }
         Ok(())
     }

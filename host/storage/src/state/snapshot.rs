@@ -554,7 +554,11 @@ mod tests {
         let verified = |version, format, plain_length: u32, bytes: &[u8]| {
             let head = head(version, &AppliedState { format, ..AppliedState::default() }, &tables);
             let (mut rows, mut sum) = (Chunk::default(), Xxh3::new());
-            rows.push_stored(1, b"key", Value { bytes, plain_length: Some(plain_length) });
+            rows.push_stored(
+                1,
+                b"key",
+                Value { bytes, plain_length: Some(plain_length), crc: None },
+            );
             sum.update(rows.bytes());
             let file = [&head, rows.bytes(), &end(sum, &head, 1)].concat();
             verify_stream(&file[..], file.len() as u64, Path::new("snapshot")).is_ok()

@@ -93,28 +93,12 @@ impl TableWrites {
         self.run.retain(|(_, written)| written.entry < entry);
     }
 
-    fn run_within(&self, (start, end): Bounds<'_>) -> &[(Bytes, Written)] {
-        let before = |key: &[u8]| self.find(key).unwrap_or_else(|at| at);
-        let through = |key: &[u8]| self.find(key).map_or_else(|at| at, |at| at + 1);
-        let first = match start {
-            Bound::Included(key) => before(key),
-            Bound::Excluded(key) => through(key),
-            Bound::Unbounded => 0,
-        };
-        let end = match end {
-            Bound::Included(key) => through(key),
-            Bound::Excluded(key) => before(key),
-            Bound::Unbounded => self.run.len(),
-        };
-        &self.run[first..end]
-    }
-
     /// The writes of a range, in ascending order.
     pub(super) fn range(
         &self,
         bounds: Bounds<'_>,
     ) -> impl Iterator<Item = (&Bytes, &Written)> + use<'_> {
-        let run = self.run_within(bounds).iter().map(|(key, written)| (key, written));
+        let run = layers::within(&self.run, bounds).iter().map(|(key, written)| (key, written));
         merged(self.tree.range::<[u8], _>(bounds), run)
     }
 
@@ -128,7 +112,9 @@ impl TableWrites {
     ) -> Result<(), StorageError> {
         let tree =
             self.tree.range::<[u8], _>(bounds).map(|(key, it)| (&key[..], it.value.as_deref()));
-        let run = self.run_within(bounds).iter().map(|(key, it)| (&key[..], it.value.as_deref()));
+        let run = layers::within(&self.run, bounds)
+            .iter()
+            .map(|(key, it)| (&key[..], it.value.as_deref()));
         if run.len() == 0 {
             return layers::scan(tree, reverse, below, visit);
         }

@@ -10,16 +10,21 @@ pub(super) const LENGTH_BYTES: usize = size_of::<u32>();
 /// A value is compressed if that saves at least this fraction of it.
 const LEAST_SAVING_DIVISOR: usize = 8;
 
+/// A key, and its value or `None` for a deletion.
+pub(super) type Row<'a> = (&'a [u8], Option<Value<'a>>);
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Value<'a> {
     pub(super) bytes: &'a [u8],
     /// The length of the value, if `bytes` are compressed.
     pub(super) plain_length: Option<u32>,
+    /// `Checksum::part_of` the plain value. If it is set, compression has been tried.
+    pub(super) crc: Option<u32>,
 }
 
 impl<'a> Value<'a> {
     pub(crate) fn plain(bytes: &'a [u8]) -> Self {
-        Self { bytes, plain_length: None }
+        Self { bytes, plain_length: None, crc: None }
     }
 
     /// Leaves the value plain if too little is saved, as with an encrypted one.
@@ -31,7 +36,7 @@ impl<'a> Value<'a> {
         if length + LENGTH_BYTES >= plain.len() - plain.len() / LEAST_SAVING_DIVISOR {
             return Self::plain(plain);
         }
-        Self { bytes: &buffer[..length], plain_length: Some(plain.len() as u32) }
+        Self { bytes: &buffer[..length], plain_length: Some(plain.len() as u32), crc: None }
     }
 
     /// Returns `None` if the bytes are not an LZ4 block of the stated length.
@@ -52,7 +57,7 @@ impl<'a> Value<'a> {
         let (length, bytes) = encoded.split_first_chunk()?;
         let length = u32::from_le_bytes(*length);
         let is_valid = !bytes.is_empty() && encoded.len() < length as usize;
-        is_valid.then_some(Self { bytes, plain_length: Some(length) })
+        is_valid.then_some(Self { bytes, plain_length: Some(length), crc: None })
     }
 
     pub(super) fn plain_bytes(self) -> usize {

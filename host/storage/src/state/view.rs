@@ -9,18 +9,18 @@ use instar_env::mpsc::SyncSender;
 use redb::{ReadTransaction, TableDefinition};
 
 use super::blocks::{BlockReader, Blocks, Marker, open_blocks};
+use super::buffered_rows::BufferedRows;
 use super::catch_panic::guarded;
 use super::database::{FILE, failed, table_name};
 use super::derived::{DerivedTable, RowSet};
 use super::file_rows::{FileRows, Rows};
-use super::layers;
 use super::overlay::Writes;
 use super::pages::VerifiedFile;
 use super::removals::{self, Removals};
 use super::row_writer::Contents;
 use super::size::{Size, Totals};
 use super::value::Value;
-use super::write_buffer::{BufferedRows, WriteBuffer};
+use super::write_buffer::WriteBuffer;
 use crate::budget::{DiskBudget, Pin};
 use crate::tables::{
     Checksum, ChecksumRequest, PastCount, TableId, TableKind, TableSpec, Tables, Visit, VisitValue,
@@ -144,6 +144,8 @@ pub struct View {
     stored: Arc<Stored>,
     tables: Vec<(TableId, TableView)>,
     size: Size,
+    /// See `WriteBuffer::first_uncounted_deletion`.
+    deleted_at: Option<u64>,
 }
 
 impl std::fmt::Debug for View {
@@ -166,7 +168,15 @@ impl View {
             None => (spec.id, TableView::Durable(buffer.table(spec.id))),
         };
         let tables = specs.iter().map(table).collect();
-        Self { applied_state, specs: specs.clone(), stored: stored.clone(), tables, size }
+        let deleted_at = buffer.first_uncounted_deletion();
+        Self {
+            applied_state,
+            specs: specs.clone(),
+            stored: stored.clone(),
+            tables,
+            size,
+            deleted_at,
+        }
     }
 
     pub fn applied_state(&self) -> &AppliedState {
@@ -194,7 +204,7 @@ impl View {
 
     /// Whether the rows that were deleted up to this applied index have left the file, and so the size.
     pub fn has_freed(&self, index: u64) -> bool {
-        self.stored.removals.first_index().is_none_or(|first| first > index)
+        self.stored.removals.first_index().or(self.deleted_at).is_none_or(|first| first > index)
     }
 
     /// Looks up a durable table by name.
@@ -262,6 +272,7 @@ impl View {
             stored: self.stored.clone(),
             tables: self.tables.clone(),
             size: self.size.clone(),
+            deleted_at: self.deleted_at,
         }
     }
 
@@ -327,12 +338,12 @@ impl View {
             return Err(StorageError::NoTable(table));
         };
         let bounds = (Bound::Included(start), Bound::Unbounded);
-        let unresolved = BlockReader::new(None, &self.stored.file);
-        let below = |visit: Visit<'_>| rows.scan(unresolved, bounds, false, visit);
+        let unresolved = || BlockReader::new(None, &self.stored.file);
+        let below = &mut |visit: Visit<'_>| rows.scan(unresolved(), bounds, false, visit);
         let mut values = self.stored.values();
         self.stored.read(|| {
             let mut result = Ok(());
-            layers::scan(buffer.range(bounds), false, below, &mut |key, bytes| {
+            buffer.scan(bounds, false, below, &mut |key, bytes| {
                 if buffer.get(key).is_some() {
                     return visit(key, Value::plain(bytes));
                 }
@@ -428,15 +439,11 @@ impl Tables for View {
                 Ok(())
             }
             Open::Durable(rows, buffer) => {
-                let below = |visit: Visit<'_>| {
+                let below = &mut |visit: Visit<'_>| {
                     let values = self.stored.values();
                     self.stored.read(|| rows.scan(values, bounds, reverse, visit))
                 };
-                if buffer.is_empty() {
-                    below(visit)
-                } else {
-                    layers::scan(buffer.range(bounds), reverse, below, visit)
-                }
+                buffer.scan(bounds, reverse, below, visit)
             }
         }
     }
@@ -451,7 +458,9 @@ impl Tables for View {
     ) -> Result<u64, StorageError> {
         let Some(bounds) = bounds(start, end) else { return Ok(0) };
         match self.table(table)? {
-            Open::Durable(rows, buffer) => self.stored.read(|| rows.count(buffer, bounds, limit)),
+            Open::Durable(rows, buffer) => {
+                self.stored.read(|| rows.count(&self.stored.file, buffer, bounds, limit))
+            }
             Open::Derived(derived) => Ok(derived.rows.count(start, end)),
         }
     }
@@ -467,14 +476,14 @@ impl Tables for View {
         else {
             return request.by_scan(self, table);
         };
-        let unresolved = BlockReader::new(None, &self.stored.file);
-        let below = |visit: Visit<'_>| rows.scan(unresolved, bounds, false, visit);
-        let first_buffered = buffer.range(bounds).next().map(|(key, _)| key);
+        let unresolved = || BlockReader::new(None, &self.stored.file);
+        let below = &mut |visit: Visit<'_>| rows.scan(unresolved(), bounds, false, visit);
+        let first_buffered = buffer.first();
         let mut values = self.stored.values();
         let mut checksum = Checksum::default();
         self.stored.read(|| {
             let mut result = Ok(());
-            layers::scan(buffer.range(bounds), false, below, &mut |key, bytes| {
+            buffer.scan(bounds, false, below, &mut |key, bytes| {
                 checksum.begin_row(key, request)?;
                 if first_buffered.is_some_and(|first| first <= key) && buffer.get(key).is_some() {
                     checksum.add(bytes);

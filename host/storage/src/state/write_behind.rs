@@ -195,6 +195,13 @@ impl WriteBehindFile {
         Ok(())
     }
 
+    /// Changes that limit.
+    pub fn set_queue_bytes(&self, queue_bytes: usize) {
+        if let Mode::Behind(most) = &mut self.0.lock().mode {
+            *most = queue_bytes;
+        }
+    }
+
     /// Calls `callback` once all operations so far have completed or failed. Callbacks run in order
     /// and under the queue's lock, so they must be quick and must not use the file.
     pub fn when_done(&self, callback: impl FnOnce(io::Result<()>) + Send + 'static) {
@@ -248,6 +255,12 @@ impl WriteBehindFile {
         let Some(queue_state) = self.0.queue_state()? else { return read_file(out) };
         let (there, ahead) = queue_state.pending_in(offset, offset + out.len() as u64)?;
         drop(queue_state);
+        if let Some(Pending::Write(at, data)) = ahead.last()
+            && (*at, data.len()) == (offset, out.len())
+        {
+            out.copy_from_slice(data);
+            return Ok(());
+        }
         let (on_disk, beyond) = out.split_at_mut((there - offset) as usize);
         // Some backends reject even an empty read beyond their end.
         if !on_disk.is_empty() {
@@ -318,6 +331,13 @@ impl Inner {
 
     fn push_write(&self, queue_state: &mut Queue, offset: u64, data: Arc<[u8]>) {
         let end = offset + data.len() as u64;
+        // With a full cache, redb writes a dirty page for each that it reads, so the same ones many times.
+        if let Some(earlier) = queue_state.open.0.get_mut(&offset)
+            && earlier.len() == data.len()
+        {
+            *earlier = data;
+            return;
+        }
         if queue_state.open.overlapping(offset, end).next().is_some() {
             self.submit(queue_state);
         }

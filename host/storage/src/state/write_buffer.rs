@@ -2,16 +2,16 @@
 //!
 //! A redb transaction costs as much as hundreds of rows. Small batches are therefore buffered in
 //! memory, and flushed together when the buffer is full, when a large batch arrives, or on persist.
-//! Views layer them over the file's rows.
+//! A flush *seals* them. Views layer all of them over the file's rows, until the transaction of the
+//! sealed ones has been written.
 
-use std::borrow::Borrow;
-use std::cmp::Ordering;
-use std::ops::Bound;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use bytes::Bytes;
 use instar_env::tunable;
 
+use super::buffered_rows::{BufferedRows, Layer, RowMap};
 use super::overlay::Writes;
 use crate::limits;
 use crate::tables::TableId;
@@ -19,110 +19,12 @@ use crate::tables::TableId;
 /// Lower in this crate's tests, so that their batches of a few rows take both paths.
 const SMALL_BATCH_ROWS: usize = if cfg!(test) { 4 } else { limits::SMALL_BATCH_ROWS };
 
-/// `[key length: u32][key][value]` in one allocation, ordered by key.
-#[derive(Debug, Clone)]
-struct Row(Arc<[u8]>);
-
-const PREFIX: usize = 4;
-
-impl Row {
-    fn new(key: &[u8], value: &[u8]) -> Self {
-        // Collecting an exact-size iterator allocates once.
-        let length = PREFIX + key.len() + value.len();
-        let mut row: Arc<[u8]> = std::iter::repeat_n(0, length).collect();
-        if let Some(bytes) = Arc::get_mut(&mut row) {
-            let (prefix, rest) = bytes.split_at_mut(PREFIX);
-            let (key_part, value_part) = rest.split_at_mut(key.len());
-            prefix.copy_from_slice(&(key.len() as u32).to_le_bytes());
-            key_part.copy_from_slice(key);
-            value_part.copy_from_slice(value);
-        }
-        Self(row)
-    }
-
-    /// Returns the key and the value.
-    fn split(&self) -> (&[u8], &[u8]) {
-        let (length, rest) = self.0.split_first_chunk::<PREFIX>().unwrap_or((&[0; PREFIX], &[]));
-        rest.split_at(u32::from_le_bytes(*length) as usize)
-    }
-
-    fn key(&self) -> &[u8] {
-        self.split().0
-    }
-}
-
-impl Borrow<[u8]> for Row {
-    fn borrow(&self) -> &[u8] {
-        self.key()
-    }
-}
-
-impl PartialEq for Row {
-    fn eq(&self, other: &Self) -> bool {
-        self.key() == other.key()
-    }
-}
-
-impl Eq for Row {}
-
-impl PartialOrd for Row {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Row {
-    fn cmp(&self, other: &Self) -> Ordering {
-        self.key().cmp(other.key())
-    }
-}
-
-/// One table's buffered rows; false marks a deletion. A clone is a snapshot, so each batch copies a
-/// few dozen rows on write, at one reference count increment each.
-#[derive(Clone, Default)]
-pub(super) struct BufferedRows(OrdMap<Row, bool>);
-
-impl BufferedRows {
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// The buffered write for a key: `Some(None)` for a deletion.
-    pub(super) fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
-        self.0.get_key_value(key).map(written).map(|(_, value)| value)
-    }
-
-    /// Buffers a row, or with `None` its deletion.
-    pub(super) fn set(&mut self, key: &[u8], value: Option<&[u8]>) {
-        self.0.insert(Row::new(key, value.unwrap_or_default()), value.is_some());
-    }
-
-    /// The lowest key.
-    pub(super) fn first(&self) -> Option<&[u8]> {
-        self.0.get_min().map(|(row, _)| row.key())
-    }
-
-    pub(super) fn rows(&self) -> impl DoubleEndedIterator<Item = (&[u8], Option<&[u8]>)> {
-        self.range((Bound::Unbounded, Bound::Unbounded))
-    }
-
-    pub(super) fn range(
-        &self,
-        bounds: (Bound<&[u8]>, Bound<&[u8]>),
-    ) -> impl DoubleEndedIterator<Item = (&[u8], Option<&[u8]>)> {
-        self.0.range::<_, [u8]>(bounds).map(written)
-    }
-}
-
-fn written<'a>((row, exists): (&'a Row, &bool)) -> (&'a [u8], Option<&'a [u8]>) {
-    let (key, value) = row.split();
-    (key, exists.then_some(value))
-}
-
 /// The buffered rows of all durable tables.
 #[derive(Default)]
 pub(super) struct WriteBuffer {
-    tables: Vec<(TableId, BufferedRows)>,
+    /// Oldest first. The other fields describe only the rows that are not sealed.
+    sealed: VecDeque<Sealed>,
+    tables: Vec<(TableId, RowMap)>,
     /// The number of buffered writes. A row that two batches wrote counts twice.
     rows: usize,
     /// The size of their keys and values.
@@ -131,25 +33,89 @@ pub(super) struct WriteBuffer {
     growth_bytes: i64,
 }
 
+/// The rows of one transaction of the file.
+struct Sealed {
+    /// Oldest first.
+    layers: Vec<(TableId, Layer)>,
+    rows: usize,
+    /// It lacks the deletions of a large batch.
+    growth_bytes: i64,
+    /// The applied index of that batch, if it has any.
+    deleted_at: Option<u64>,
+}
+
+/// The durable writes of a batch.
+pub(super) struct Batch {
+    pub(super) writes: Arc<Writes>,
+    /// The positions of the durable tables that it writes.
+    pub(super) tables: Vec<usize>,
+    pub(super) index: u64,
+    pub(super) rows: usize,
+    pub(super) deleted_rows: usize,
+    /// The size of all its keys and values, and of those that it puts.
+    pub(super) bytes: usize,
+    pub(super) put_bytes: usize,
+}
+
+impl Batch {
+    pub(super) fn tables(&self) -> impl Iterator<Item = &(TableId, Vec<(Bytes, Option<Bytes>)>)> {
+        self.tables.iter().map(|at| &self.writes.tables[*at])
+    }
+}
+
 impl WriteBuffer {
     pub(super) fn table(&self, table: TableId) -> BufferedRows {
-        let found = self.tables.iter().find(|(id, _)| *id == table);
-        found.map(|(_, rows)| rows.clone()).unwrap_or_default()
-    }
-
-    pub(super) fn tables(&self) -> &[(TableId, BufferedRows)] {
-        &self.tables
+        let sealed = self.sealed.iter().flat_map(|it| &it.layers).filter(|(id, _)| *id == table);
+        let open = self.tables.iter().filter(|(id, _)| *id == table);
+        let open = open.map(|(_, rows)| Layer::Small(rows.clone()));
+        BufferedRows(sealed.map(|(_, layer)| layer.clone()).chain(open).collect())
     }
 
     pub(super) fn rows(&self) -> usize {
-        self.rows
+        self.rows + self.sealed.iter().map(|it| it.rows).sum::<usize>()
     }
 
     pub(super) fn growth_bytes(&self) -> i64 {
-        self.growth_bytes
+        self.growth_bytes + self.sealed.iter().map(|it| it.growth_bytes).sum::<i64>()
     }
 
-    /// Whether it is time to flush. A write waits for the flush before it, so that must be short.
+    pub(super) fn unsealed_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The applied index of the first batch whose deletions `growth_bytes` lacks.
+    pub(super) fn first_uncounted_deletion(&self) -> Option<u64> {
+        self.sealed.iter().find_map(|it| it.deleted_at)
+    }
+
+    /// Seals the buffered rows, and a large batch after them. Returns them, oldest first.
+    pub(super) fn seal(&mut self, batch: Option<Batch>) -> Vec<(TableId, Layer)> {
+        let Self { mut sealed, tables, rows, growth_bytes, .. } = std::mem::take(self);
+        let layers = tables.into_iter().map(|(id, rows)| (id, Layer::Small(rows))).collect();
+        let mut newest = Sealed { layers, rows, growth_bytes, deleted_at: None };
+        if let Some(batch) = batch {
+            for at in batch.tables {
+                newest
+                    .layers
+                    .push((batch.writes.tables[at].0, Layer::Batch(batch.writes.clone(), at)));
+            }
+            newest.rows += batch.rows - batch.deleted_rows;
+
+            newest.growth_bytes += batch.put_bytes as i64;
+            newest.deleted_at = (batch.deleted_rows > 0).then_some(batch.index);
+        }
+        let layers = newest.layers.clone();
+        sealed.push_back(newest);
+        self.sealed = sealed;
+        layers
+    }
+
+    /// Forgets the oldest sealed rows, which are now in the file.
+    pub(super) fn release(&mut self) {
+        assert!(self.sealed.pop_front().is_some(), "a transaction had no sealed rows");
+    }
+
+    /// Whether it is time to flush.
     pub(super) fn is_filling(&self) -> bool {
         self.rows >= tunable!(limits::WRITE_BUFFER_ROWS) / 2
             || self.bytes >= limits::WRITE_BUFFER_FLUSH_BYTES
@@ -163,28 +129,17 @@ impl WriteBuffer {
             && self.bytes + bytes <= limits::WRITE_BUFFER_BYTES
     }
 
-    /// Adds a batch's writes to durable tables. `deleted_bytes` is the size of the rows that it
-    /// deletes.
-    pub(super) fn add(
-        &mut self,
-        writes: &Writes,
-        deleted_bytes: usize,
-        is_durable: impl Fn(TableId) -> bool,
-    ) {
-        self.growth_bytes -= deleted_bytes as i64;
-        for (table, rows) in &writes.tables {
-            if rows.is_empty() || !is_durable(*table) {
-                continue;
-            }
+    /// Adds a small batch. `deleted_bytes` is the size of the rows that it deletes.
+    pub(super) fn add(&mut self, batch: &Batch, deleted_bytes: usize) {
+        self.rows += batch.rows;
+        self.bytes += batch.bytes;
+        self.growth_bytes += batch.put_bytes as i64 - deleted_bytes as i64;
+        for (table, rows) in batch.tables() {
             let at = self.tables.iter().position(|(id, _)| id == table).unwrap_or_else(|| {
-                self.tables.push((*table, BufferedRows::default()));
+                self.tables.push((*table, RowMap::default()));
                 self.tables.len() - 1
             });
             for (key, value) in rows {
-                let content = value.as_deref().unwrap_or(&[]);
-                self.rows += 1;
-                self.bytes += key.len() + content.len();
-                self.growth_bytes += value.as_ref().map_or(0, |it| key.len() + it.len()) as i64;
                 self.tables[at].1.set(key, value.as_deref());
             }
         }

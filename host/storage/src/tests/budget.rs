@@ -35,8 +35,11 @@ struct Trial {
 
 impl Trial {
     fn new() -> Self {
+        Self::with_cache(1 << 20..=1 << 20)
+    }
+
+    fn with_cache(cache: std::ops::RangeInclusive<usize>) -> Self {
         let (directory, budget) = directory_with_budget();
-        let cache = 1 << 20..=1 << 20;
         let state =
             State::open_within(directory.path(), &unsynced_files(), &specs(), cache, budget);
         let random = StdRng::seed_from_u64(seed());
@@ -92,7 +95,8 @@ fn assert_holds(view: &View, rows: &Rows) {
 
 #[test]
 fn released_pages_are_in_no_view_and_no_checkpoint() {
-    let mut trial = Trial::new();
+    let mut trial = Trial::with_cache(1 << 10..=1 << 20);
+    let mut reopened = 0;
     let mut old = (trial.state.view(), Rows::new());
     let mut durable = Rows::new();
     let mut releases = 0;
@@ -110,6 +114,10 @@ fn released_pages_are_in_no_view_and_no_checkpoint() {
             5 => {
                 trial.state.persist_in_background(drop).unwrap();
                 durable = trial.rows.clone();
+                if trial.random.random_bool(0.7) {
+                    old = (trial.state.view(), trial.rows.clone());
+                }
+                reopened += u32::from(trial.state.grow_cache().unwrap().is_some());
             }
             6 => old = (trial.state.view(), trial.rows.clone()),
             _ => {
@@ -125,6 +133,7 @@ fn released_pages_are_in_no_view_and_no_checkpoint() {
         assert_holds(&trial.state.view(), &trial.rows);
     }
     assert!(releases > 0, "no page was found free");
+    assert!(reopened > 0, "the cache never grew");
 }
 
 #[test]

@@ -3,11 +3,13 @@
 mod bit_flips;
 mod blocks;
 mod budget;
+mod cache;
 mod catalog;
 mod data_dir;
 mod defragment;
 mod faults;
 mod files;
+mod job_queue;
 mod log;
 mod overlay;
 mod pages;
@@ -65,6 +67,7 @@ fn applied_state(index: u64) -> AppliedState {
 fn finish_removals(state: &mut State) -> Result<(), StorageError> {
     while state.has_removals() {
         state.remove_slice()?;
+        state.wait_until_written()?;
     }
     Ok(())
 }

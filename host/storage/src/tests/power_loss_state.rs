@@ -113,6 +113,7 @@ impl Work for StateWork {
     fn start(disk: &Disk, expected: Arc<Mutex<Option<StateExpected>>>) -> Self {
         let mut state = open(disk).expect("a new state");
         state.rebuild(Ok::<_, StorageError>).expect("empty derived tables");
+        state.write_in_background().expect("a thread");
         let model = Model::new();
         let commits = Arc::new(Mutex::new(vec![sum_of_model(&model)]));
         *expected.lock().unwrap() = Some(StateExpected { commits: commits.clone(), persisted: 0 });
@@ -120,6 +121,9 @@ impl Work for StateWork {
     }
 
     fn step(&mut self, random: &mut StdRng) {
+        if random.random_bool(0.2) {
+            self.state.take_written().expect("the disk works");
+        }
         if self.state.has_removals() && random.random() {
             self.state.remove_slice().expect("the disk works");
         }

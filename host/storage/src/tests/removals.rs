@@ -75,11 +75,21 @@ impl Trial {
 
 #[test]
 fn views_equal_a_model_through_passes_restarts_and_copies() {
+    compare_with_model(|_| ());
+}
+
+#[test]
+fn views_equal_that_model_while_transactions_are_queued() {
+    compare_with_model(|state| state.write_in_background().unwrap());
+}
+
+fn compare_with_model(set_up: fn(&mut State)) {
     let directory = tempfile::tempdir().unwrap();
     let mut trial = Trial::new(directory.path());
+    set_up(&mut trial.state);
     trial.append(&[], 3_000);
-    for _ in 0..120 {
-        match trial.random.random_range(0..16) {
+    for _ in 0..90 {
+        match trial.random.random_range(0..17) {
             0..7 => {
                 let deleted = trial.old_keys(400);
                 trial.append(&deleted, 200);
@@ -90,7 +100,9 @@ fn views_equal_a_model_through_passes_restarts_and_copies() {
                 trial.state.persist().unwrap();
                 drop(trial.state);
                 trial.state = State::open(directory.path(), &files(), &specs()).unwrap();
+                set_up(&mut trial.state);
             }
+            15 => trial.state.take_written().unwrap(),
             13 => {
                 let mut work = trial.state.begin_defragment().unwrap();
                 work.copy().unwrap();

@@ -337,6 +337,12 @@ fn low_limits(random: &mut StdRng) -> BTreeMap<&'static str, u64> {
     if let Some(&slice) = limits.get("READ_SLICE_WORK") {
         limits.insert("LARGE_READ_WORK", 4 * slice);
     }
+    if let Some(&entries) = limits.get("APPLY_BATCH_ENTRIES") {
+        limits.insert("STATE_JOBS", entries);
+    }
+    if let Some(&bytes) = limits.get("SEND_BUFFER_BYTES") {
+        limits.insert("PEER_OFFLOAD_BYTES", bytes);
+    }
     // Only together do these make a small snapshot wait for its receiver.
     if random.random_ratio(1, 3) {
         // HTTP/2's initial window. Before 0.4.21, h2 can stall a stream whose window shrinks.

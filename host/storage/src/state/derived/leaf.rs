@@ -77,10 +77,12 @@ impl Leaf {
         self.content().len()
     }
 
+    #[inline]
     pub fn key(&self, at: usize) -> &[u8] {
         &self.content()[self.start(2 * at)..self.start(2 * at + 1)]
     }
 
+    #[inline]
     pub fn value(&self, at: usize) -> &[u8] {
         &self.content()[self.start(2 * at + 1)..self.start(2 * at + 2)]
     }

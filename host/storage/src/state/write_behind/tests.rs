@@ -123,6 +123,19 @@ fn adjacent_and_overlapping_writes_keep_their_order() {
 }
 
 #[test]
+fn page_that_is_written_again_takes_no_more_room() {
+    let (file, bytes, _releaser) = slow();
+    for _ in 0..QUEUE_BYTES {
+        file.write(0, b"earlier").unwrap();
+    }
+    file.write(0, b"the end").unwrap();
+    assert!(!file.is_busy() && !file.is_half_full());
+    assert_eq!(content(&file), b"the end");
+    file.close().unwrap();
+    assert_eq!(*bytes.lock().unwrap(), b"the end");
+}
+
+#[test]
 fn failure_stops_all_later_operations() {
     let (file, bytes, releaser) = slow();
     file.sync_data().unwrap();

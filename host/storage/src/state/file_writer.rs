@@ -1,0 +1,170 @@
+//! Writes the transactions of the state file: compresses values, stores rows and removes deleted ones.
+//!
+//! A [`Job`] owns all that it needs, so any thread can run it.
+//!
+//! Invariants:
+//! - Transactions run in the order in which their jobs were made: each passes the `FileWriter` to the next.
+//! - One that fails drops the writer, so no later one writes to a file that lacks a batch.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+
+use instar_env::mpsc::{self, Receiver, SyncSender};
+use redb::Durability;
+
+use super::buffered_rows::Layer;
+use super::catch_panic::{GuardedDatabase, guarded};
+use super::compressed::Compressed;
+use super::database::{FILE, META, PEAK_BYTES, failed, read, write_applied_state};
+use super::removals::{self, Removals};
+use super::row_writer::{Contents, RowWriter};
+use super::saved_derived::Update;
+use super::view::Stored;
+use crate::{AppliedState, DiskBudget, StateFormat, StorageError, TableId, TableSpec};
+
+/// The pages that any transaction with rows replaces: the roots, and the paths to the ends of tables.
+const TRANSACTION_BYTES: usize = 32 << 10;
+
+/// What a transaction does after it has written the committed rows.
+pub(super) enum Write {
+    Rows,
+    /// A slice of the removals, with the bytes that it may read or write.
+    Removals(usize),
+    /// Adjacent rows of a table, to write again.
+    Repack(TableId, Vec<(Vec<u8>, Vec<u8>)>),
+    /// The only kind that is durable. If it commits, the callback gets the result of its fsync.
+    Checkpoint(Box<dyn FnOnce(io::Result<()>) + Send>),
+}
+
+/// What each transaction of a file leaves for the next.
+pub(super) struct FileWriter {
+    contents: Contents,
+    removals: Removals,
+    /// The highest total size of rows that the file has held.
+    peak_bytes: u64,
+}
+
+/// One transaction.
+pub(super) struct Job {
+    pub(super) from_previous: Receiver<FileWriter>,
+    pub(super) to_next: SyncSender<FileWriter>,
+    pub(super) database: Arc<GuardedDatabase>,
+    pub(super) specs: Arc<[TableSpec]>,
+    pub(super) in_use: SyncSender<Infallible>,
+    pub(super) budget: DiskBudget,
+    /// Oldest first.
+    pub(super) layers: Vec<(TableId, Layer)>,
+    pub(super) derived: Update,
+    pub(super) applied_state: AppliedState,
+    pub(super) write: Write,
+}
+
+/// The file after a transaction.
+pub(super) struct Written {
+    pub(super) stored: Arc<Stored>,
+    pub(super) contents: Contents,
+    pub(super) peak_bytes: u64,
+    /// See `RowWriter::rewritten_bytes`.
+    pub(super) rewritten_bytes: u64,
+}
+
+impl Job {
+    pub(super) fn run(self) -> Result<Written, StorageError> {
+        let format = self.applied_state.format;
+        let layers = self.layers.iter().map(|(table, it)| (*table, Compressed::new(it, format)));
+        let layers = Vec::from_iter(layers);
+        let mut writer =
+            self.from_previous.recv().map_err(|_| failed("an earlier write failed"))?;
+        let written = guarded(FILE, || writer.write(&self, &layers))?;
+        if let Write::Checkpoint(on_disk) = self.write {
+            self.database.file().when_done(on_disk);
+        }
+        self.to_next.send(writer).map_err(failed)?;
+        Ok(written)
+    }
+}
+
+impl FileWriter {
+    /// Where the first job of an opened file finds its writer.
+    pub(super) fn first(
+        contents: Contents,
+        removals: Removals,
+        peak_bytes: u64,
+    ) -> Result<Receiver<Self>, StorageError> {
+        let (sender, receiver) = mpsc::sync_channel(1);
+        sender.send(Self { contents, removals, peak_bytes }).map_err(failed)?;
+        Ok(receiver)
+    }
+
+    fn write(
+        &mut self,
+        job: &Job,
+        layers: &[(TableId, Compressed<'_>)],
+    ) -> Result<Written, StorageError> {
+        let Job { database, specs, budget, applied_state, .. } = job;
+        let mut transaction = database.begin_write().map_err(failed)?;
+        let is_durable = matches!(job.write, Write::Checkpoint(_));
+        let durability = if is_durable { Durability::Immediate } else { Durability::None };
+        transaction.set_durability(durability).map_err(failed)?;
+        // Reopening then takes milliseconds, regardless of size.
+        transaction.set_quick_repair(is_durable);
+        let mut writer = RowWriter::new(&transaction, self.contents, applied_state.format)?;
+        for (table, layer) in layers {
+            self.write_layer(&mut writer, job, *table, layer)?;
+        }
+        match (&job.write, removals::table_of(specs)) {
+            (Write::Removals(work_bytes), Some(keys)) if !self.removals.is_empty() => {
+                self.removals.remove_slice(&mut writer, keys, *work_bytes)?;
+            }
+            (Write::Repack(table, rows), _) => writer.repack(*table, rows)?,
+            (Write::Rows | Write::Removals(_) | Write::Checkpoint(_), _) => {}
+        }
+        job.derived.write(&transaction, &mut writer)?;
+        let rewritten_bytes = writer.rewritten_bytes as u64;
+        budget.note_freed(writer.freed_bytes as u64);
+        // Counting an empty checkpoint would make each call for another.
+        if !is_durable || !job.layers.is_empty() {
+            let replaced_bytes = TRANSACTION_BYTES + writer.rewritten_bytes + writer.freed_bytes;
+            budget.pins().note_replaced(replaced_bytes as u64);
+        }
+        self.contents = writer.finish()?;
+        self.peak_bytes = self.peak_bytes.max(self.contents.totals.bytes);
+        let Self { contents, peak_bytes, .. } = *self;
+        if is_durable {
+            let mut meta = transaction.open_table(META).map_err(failed)?;
+            meta.insert(PEAK_BYTES, peak_bytes.to_le_bytes().as_slice()).map_err(failed)?;
+        }
+        write_applied_state(&transaction, applied_state)?;
+        transaction.commit().map_err(failed)?;
+        let removals = Some(self.removals.clone());
+        let stored = read(database, specs, &contents, removals, &job.in_use, budget)?;
+        Ok(Written { stored, contents, peak_bytes, rewritten_bytes })
+    }
+
+    fn write_layer(
+        &mut self,
+        writer: &mut RowWriter<'_>,
+        job: &Job,
+        table: TableId,
+        layer: &Compressed<'_>,
+    ) -> Result<(), StorageError> {
+        let rows = layer.rows();
+        let has_removals = Some(table) == removals::table_of(&job.specs);
+        // No row may be put among the removals. A state machine only appends to that table, except in a
+        // repair.
+        if has_removals && let Some((key, _)) = rows.iter().find(|(_, value)| value.is_some()) {
+            while self.removals.reach(key) {
+                self.removals.remove_slice(writer, table, usize::MAX)?;
+            }
+        }
+        if !layer.is_batch() {
+            return writer.write(table, rows.into_iter());
+        }
+        let mut rows = &rows[..];
+        if has_removals && job.applied_state.format >= StateFormat::V4 {
+            rows = self.removals.collect(writer, rows, job.applied_state.applied_index())?;
+        }
+        if rows.is_empty() { Ok(()) } else { writer.write_sorted(table, rows) }
+    }
+}

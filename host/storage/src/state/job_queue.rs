@@ -1,0 +1,149 @@
+//! The threads that write the state file's transactions while the next batches are applied.
+//!
+//! Invariants:
+//! - Results come in the order of their jobs.
+//! - A job is dropped before its result is sent, so these threads never close a file.
+//! - Each thread gets its jobs in order, so the oldest job never waits behind a later one.
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+
+use instar_env::mpsc::{self, Receiver, SyncSender, TryRecvError};
+use instar_env::thread::{self, Steps};
+use instar_env::{memory, tunable};
+
+use super::catch_panic::unguarded;
+use super::compressed::large_values;
+use super::database::failed;
+use super::file_writer::{Job, Write, Written};
+use crate::{StorageError, limits};
+
+type Outcome = Result<Written, StorageError>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Rows,
+    Removals,
+    Checkpoint,
+}
+
+impl Kind {
+    pub(super) fn of(write: &Write) -> Self {
+        match write {
+            Write::Rows | Write::Repack(..) => Self::Rows,
+            Write::Removals(_) => Self::Removals,
+            Write::Checkpoint(_) => Self::Checkpoint,
+        }
+    }
+}
+
+/// The jobs whose results have not been taken. Dropping it waits for them.
+#[derive(Default)]
+pub(super) struct JobQueue {
+    /// Empty until `start`.
+    threads: Vec<SyncSender<(Job, SyncSender<Outcome>)>>,
+    pending: VecDeque<Pending>,
+}
+
+struct Pending {
+    kind: Kind,
+    bytes: usize,
+    thread: usize,
+    outcome: Receiver<Outcome>,
+}
+
+impl JobQueue {
+    pub(super) fn start(&mut self) -> Result<(), StorageError> {
+        for number in 0..thread::cores().min(limits::STATE_JOB_THREADS) {
+            let (sender, jobs) = mpsc::sync_channel(limits::STATE_JOBS);
+            thread::spawn_steps(&format!("state-rows-{number}"), Worker(jobs)).map_err(failed)?;
+            self.threads.push(sender);
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_started(&self) -> bool {
+        !self.threads.is_empty()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    /// An empty queue has room for a job of any size.
+    pub(super) fn has_room(&self, bytes: usize) -> bool {
+        let bytes = bytes + self.pending.iter().map(|it| it.bytes).sum::<usize>();
+        self.is_empty()
+            || self.pending.len() < tunable!(limits::STATE_JOBS)
+                && bytes <= limits::STATE_JOBS_BYTES
+    }
+
+    pub(super) fn has(&self, kind: Kind) -> bool {
+        self.pending.iter().any(|it| it.kind == kind)
+    }
+
+    /// Queues a job, or runs it if there is no thread.
+    pub(super) fn push(&mut self, job: Job, bytes: usize) -> Result<(), StorageError> {
+        assert!(self.has_room(bytes), "too many transactions are queued");
+        // Each thread that works keeps some megabytes, so only compression under load is spread.
+        let has_work_to_share = job.layers.iter().any(|(_, it)| large_values(it).next().is_some());
+        let threads = if has_work_to_share { self.threads.len() } else { 1 };
+        let load = |thread: &usize| {
+            self.pending.iter().filter(|it| it.thread == *thread).map(|it| it.bytes).sum::<usize>()
+        };
+        let thread = (0..threads).min_by_key(load).unwrap_or(0);
+        let (done, outcome) = mpsc::sync_channel(1);
+        self.pending.push_back(Pending { kind: Kind::of(&job.write), bytes, thread, outcome });
+        match self.threads.get(thread) {
+            Some(thread) => thread.send((job, done)).map_err(|_| stopped()),
+            None => done.send(job.run()).map_err(|_| stopped()),
+        }
+    }
+
+    /// Takes the oldest result, if there is one.
+    pub(super) fn try_pop(&mut self) -> Option<(Kind, Outcome)> {
+        let outcome = match self.pending.front()?.outcome.try_recv() {
+            Ok(outcome) => outcome,
+            Err(TryRecvError::Empty) => return None,
+            Err(TryRecvError::Disconnected) => Err(stopped()),
+        };
+        Some((self.pending.pop_front()?.kind, outcome))
+    }
+
+    /// Waits for the result of the oldest job, if there is one.
+    pub(super) fn pop(&mut self) -> Option<(Kind, Outcome)> {
+        let Pending { kind, outcome, .. } = self.pending.pop_front()?;
+        Some((kind, unguarded(|| outcome.recv()).unwrap_or_else(|_| Err(stopped()))))
+    }
+
+    /// Waits for the jobs of a file that is no longer needed.
+    pub(super) fn discard(&mut self) {
+        while self.pop().is_some() {}
+    }
+}
+
+impl Drop for JobQueue {
+    fn drop(&mut self) {
+        self.discard();
+    }
+}
+
+fn stopped() -> StorageError {
+    failed("the thread that writes it has stopped")
+}
+
+struct Worker(Receiver<(Job, SyncSender<Outcome>)>);
+
+impl Steps for Worker {
+    fn step(&mut self) -> ControlFlow<()> {
+        let next = self.0.recv_timeout(memory::RELEASE_INTERVAL);
+        memory::release_freed();
+        let Ok((job, done)) = next.or_else(|_| self.0.recv()) else {
+            return ControlFlow::Break(());
+        };
+        if done.send(job.run()).is_err() {
+            return ControlFlow::Break(());
+        }
+        ControlFlow::Continue(())
+    }
+}

@@ -1,0 +1,80 @@
+//! One redb instance's access to a file, which can be revoked when another instance takes it over.
+//!
+//! Invariant: once `revoke_writes` has returned, that instance neither changes the file nor closes it.
+
+use std::io;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+
+use redb::StorageBackend;
+
+use super::pages::VerifiedFile;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Access {
+    None,
+    Read,
+    Write,
+}
+
+/// Clones share the access.
+#[derive(Debug, Clone)]
+pub(super) struct RevocableFile {
+    pub(super) pages: VerifiedFile,
+    access: Arc<RwLock<Access>>,
+}
+
+impl RevocableFile {
+    pub(super) fn new(pages: VerifiedFile) -> Self {
+        Self { pages, access: Arc::new(RwLock::new(Access::Write)) }
+    }
+
+    pub(super) fn revoke_writes(&self) {
+        *self.access.write().unwrap_or_else(PoisonError::into_inner) = Access::Read;
+    }
+
+    /// redb reads its own tables when it closes. The other instance may have reused their pages, which
+    /// would look like damage.
+    pub(super) fn prepare_to_close(&self) {
+        let mut access = self.access.write().unwrap_or_else(PoisonError::into_inner);
+        if *access == Access::Read {
+            *access = Access::None;
+        }
+    }
+
+    fn require(&self, needed: Access) -> io::Result<RwLockReadGuard<'_, Access>> {
+        let access = self.access.read().unwrap_or_else(PoisonError::into_inner);
+        if *access < needed { Err(io::ErrorKind::PermissionDenied.into()) } else { Ok(access) }
+    }
+}
+
+impl StorageBackend for RevocableFile {
+    fn len(&self) -> io::Result<u64> {
+        self.pages.len()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        drop(self.require(Access::Read)?);
+        self.pages.read(offset, out)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        let _access = self.require(Access::Write)?;
+        self.pages.set_len(len)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        let _access = self.require(Access::Write)?;
+        self.pages.sync_data()
+    }
+
+    /// A read may try to write a dirty page, to make room in the cache. redb ignores its failure.
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        let _access = self.require(Access::Write)?;
+        self.pages.write(offset, data)
+    }
+
+    fn close(&self) -> io::Result<()> {
+        let _access = self.require(Access::Write)?;
+        self.pages.close()
+    }
+}
