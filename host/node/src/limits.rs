@@ -202,7 +202,9 @@ pub const WATCH_STREAM_MIN_BYTES: usize = 16 << 10;
 pub const WATCH_PAGE_BYTES: usize = 256 << 10;
 /// Such pages that are cached for the watchers of other worker threads.
 pub const WATCH_CACHED_PAGES: usize = 16;
-/// Under write load, catch-up pauses for this multiple of the time that it worked.
+/// Catch-up pauses for the time that it worked, once for each multiple of this rate of writes, up to the
+/// factor.
+pub const WATCH_PAUSE_WRITES_PER_S: f64 = 200.0;
 pub const WATCH_PAUSE_FACTOR: u32 = 29;
 /// How often a paused catch-up checks for writes. If there were none, the pause ends.
 pub const WATCH_IDLE_CHECK: Duration = Duration::from_millis(10);

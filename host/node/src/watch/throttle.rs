@@ -2,7 +2,7 @@
 //!
 //! A segment takes tens of milliseconds on a worker thread, usually on all workers at once. Done in
 //! one go, it would delay every put by that long. It is therefore done in slices, with a pause
-//! after each.
+//! after each. The pause grows with the rate of writes: a few writers need short slices, but little CPU.
 //!
 //! Invariant: a pause ends once half as many revisions have been written as were caught up, so
 //! watchers always gain on writers.
@@ -14,17 +14,23 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::limits;
 
+/// The longest time over which the rate of writes is averaged.
+const RATE_WINDOW: Duration = Duration::from_secs(1);
+
 /// Paces the work on successive segments.
 pub struct Throttle<'f> {
     feed: &'f EventFeed,
     /// Writes after this revision count against the current segment.
     before: i64,
     slice_began: Instant,
+    /// The time and the revision from which the rate of writes is measured.
+    measured_from: (Instant, i64),
 }
 
 impl<'f> Throttle<'f> {
     pub fn new(feed: &'f EventFeed) -> Self {
-        Throttle { feed, before: feed.revision(), slice_began: Instant::now() }
+        let (now, revision) = (Instant::now(), feed.revision());
+        Throttle { feed, before: revision, slice_began: now, measured_from: (now, revision) }
     }
 
     /// Yields, and pauses if the slice is used up. `caught_up` is the progress on this segment, in
@@ -37,7 +43,7 @@ impl<'f> Throttle<'f> {
             return;
         }
         let mut revision = self.feed.revision();
-        let pause = Pause::after(busy, caught_up, revision - self.before, self.before);
+        let pause = Pause::after(busy, caught_up, self.writes_per_s(revision), self.before);
         while !pause.has_ended(revision) {
             sleep_until(pause.until.min(Instant::now() + limits::WATCH_IDLE_CHECK)).await;
             if std::mem::replace(&mut revision, self.feed.revision()) == revision {
@@ -45,6 +51,14 @@ impl<'f> Throttle<'f> {
             }
         }
         self.slice_began = Instant::now();
+    }
+
+    fn writes_per_s(&mut self, revision: i64) -> f64 {
+        let (since, first) = self.measured_from;
+        if since.elapsed() >= RATE_WINDOW {
+            self.measured_from = (Instant::now(), revision);
+        }
+        (revision - first) as f64 / since.elapsed().as_secs_f64()
     }
 
     /// Ends a segment of `caught_up` revisions. Pauses end slightly late, so writes beyond this
@@ -61,12 +75,10 @@ struct Pause {
 }
 
 impl Pause {
-    /// The pause after catching up `caught_up` revisions in `busy` time, while `written` revisions
-    /// were written since `revision`.
-    fn after(busy: Duration, caught_up: i64, written: i64, revision: i64) -> Pause {
-        // An idle server has no writers to yield to.
-        let is_idle = written * 1_000 <= caught_up;
-        let pause = if is_idle { Duration::ZERO } else { busy * limits::WATCH_PAUSE_FACTOR };
+    /// The pause after catching up `caught_up` revisions in `busy` time. Writes count from `revision`.
+    fn after(busy: Duration, caught_up: i64, writes_per_s: f64, revision: i64) -> Pause {
+        let factor = (writes_per_s / limits::WATCH_PAUSE_WRITES_PER_S) as u32;
+        let pause = busy * factor.min(limits::WATCH_PAUSE_FACTOR);
         Pause { until: Instant::now() + pause, until_revision: revision + caught_up / 2 }
     }
 
@@ -108,6 +120,7 @@ mod tests {
         assert_eq!(paused(0, 0).await, Duration::ZERO);
         assert_eq!(paused(100, 0).await, limits::WATCH_IDLE_CHECK);
         assert_eq!(paused(100, 1).await, WORK * limits::WATCH_PAUSE_FACTOR);
+        assert_eq!(paused(3, 1).await, WORK * 3);
         assert_eq!(paused(100, 10).await, Duration::from_millis(40));
         assert_eq!(paused(500, 10).await, Duration::ZERO);
     }
@@ -135,10 +148,10 @@ mod tests {
     fn pause_ends_before_writers_outrun_the_catch_up() {
         let (busy, revision) = (Duration::from_secs(10), 5_000);
         let after = |written| Pause::after(busy, 1_000, written, revision);
-        for idle in [-5, 0, 1] {
+        for idle in [-5.0, 0.0, 150.0] {
             assert!(after(idle).has_ended(revision));
         }
-        for written in [2, 900] {
+        for written in [200.0, 90_000.0] {
             assert!(!after(written).has_ended(revision));
             assert!(!after(written).has_ended(revision + 499));
             // At least two revisions are read per revision written.
