@@ -1,5 +1,5 @@
 //! The benchmark: compares Instar with etcd, or with another Instar build, under one load
-//! generator. See `--help` and docs/benchmark-method.md.
+//! generator. See `--help` and docs/benchmark.md.
 //!
 //! The servers take turns at each run of a `workload`. A run starts a fresh `cluster`, on which
 //! `generator` runs clients that use `grpc`, while a `meter` reads the cost. `report` prints the
