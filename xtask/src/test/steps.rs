@@ -1,7 +1,7 @@
 //! The steps of `cargo xtask test`, and their tiers.
 //!
-//! The default tier needs only Rust and a C compiler. CI runs it and then its own tier, and aims at
-//! 55 minutes from a clean checkout on two cores, so both compile the server in one profile only.
+//! The default tier needs only Rust and a C compiler. CI runs it and then its own tier, and must stay
+//! under 55 minutes from a clean checkout on two cores, so both compile the server in one profile only.
 
 use std::path::Path;
 use std::process::Command;
