@@ -135,12 +135,24 @@ async fn discard(client: &Client, before: &pb::Modules, upload: &pb::ModuleCompo
     {
         return;
     }
-    let request = pb::RemoveModuleRequest { name: name.clone() };
-    if let Err(failure) = rpc!(client, Never, module.remove(request)) {
+    if let Err(failure) = remove_unless_used(client, upload).await {
         eprintln!(
             "warning: cannot remove the upload ({failure}): run `instarctl module remove {name}`"
         );
     }
+}
+
+/// Another caller may have installed the same name while this upload was compiled.
+async fn remove_unless_used(client: &Client, upload: &pb::ModuleComponent) -> Result<(), Failure> {
+    let now = rpc!(client, Read, module.list(pb::ListModulesRequest {}))?;
+    let name = upload.name.clone();
+    let is_used = now.modules.iter().any(|it| it.name == name)
+        || now.components.iter().any(|it| it.name == name && it.digest != upload.digest);
+    if !is_used {
+        let request = pb::RemoveModuleRequest { name };
+        rpc!(client, Never, module.remove(request))?;
+    }
+    Ok(())
 }
 
 /// After a timeout the component may be uploaded, but only an activation stores the settings.
