@@ -42,6 +42,7 @@ fn try_execute(
     match command.ok_or_else(unknown_command)? {
         Kind::PutChunk(chunk) => uploads::put_chunk(&chunk, overlay, context),
         Kind::Ready(ready) => uploads::record_ready(&ready, overlay),
+        Kind::DiscardUpload(discard) => uploads::discard(&discard, overlay),
         Kind::Activate(activate) => machine_commands::activate(&activate, overlay, context),
         Kind::Rollback(rollback) => machine_commands::roll_back(&rollback, overlay, context),
         Kind::Finalise(finalise) => schema::finalise(&finalise, overlay, context),

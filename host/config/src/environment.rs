@@ -199,6 +199,8 @@ pub struct ModuleRules {
     pub has_transaction_procedures: bool,
     /// Whether a role that may use a procedure may use it with any path.
     pub permissions_cover_paths: bool,
+    /// Whether one unused component can be removed by its digest.
+    pub discards_uploads: bool,
 }
 
 impl ModuleRules {
@@ -300,6 +302,7 @@ const V3: Rules = Rules {
         guards_former_mounts: false,
         has_transaction_procedures: false,
         permissions_cover_paths: false,
+        discards_uploads: false,
     },
 };
 
@@ -387,7 +390,12 @@ const V11: Rules = Rules {
     accepts_interface_3: true,
     tries_migrations_under_load: true,
     activates_without_voters: true,
-    modules: ModuleRules { obeys_full_disks: true, charges_tenants: true, ..V10.modules },
+    modules: ModuleRules {
+        obeys_full_disks: true,
+        charges_tenants: true,
+        discards_uploads: true,
+        ..V10.modules
+    },
     ..V10
 };
 
@@ -501,6 +509,7 @@ mod tests {
         since(Environment::V11, &[|it| it.tries_migrations_under_load]);
         since(Environment::V11, &[|it| it.activates_without_voters]);
         since(Environment::V11, &[|it| it.modules.charges_tenants]);
+        since(Environment::V11, &[|it| it.modules.discards_uploads]);
         since(Environment::V9, &[|it| it.records_history, |it| it.state_format >= StateFormat::V3]);
         since(Environment::V10, &[|it| it.guards_probation, |it| it.guests.has_checksums]);
         since(Environment::V10, &[|it| it.state_format == StateFormat::V4]);

@@ -122,37 +122,22 @@ fn is_rejection(failure: &Failure) -> bool {
         .any(|code| failure.has_code(code))
 }
 
-/// Removes an upload that was not activated, unless its name was in use `before`: the server removes all
-/// components and private data of a name together.
+/// Removes an upload that was not activated, unless it was listed `before`. The server keeps it if
+/// another caller has activated it.
 async fn discard(client: &Client, before: &pb::Modules, upload: &pb::ModuleComponent) {
-    let name = &upload.name;
-    // A component has no name until it is compiled.
-    if before.modules.iter().any(|it| it.name == *name)
-        || before
-            .components
-            .iter()
-            .any(|it| it.name == *name || it.name.is_empty() && it.refusal.is_empty())
-    {
+    if before.components.iter().any(|it| it.digest == upload.digest) {
         return;
     }
-    if let Err(failure) = remove_unless_used(client, upload).await {
+    let request = pb::DiscardUploadRequest { digest: upload.digest.clone() };
+    let Err(failure) = rpc!(client, Never, module.discard(request)) else { return };
+    if failure.has_code(Code::Unimplemented) || failure.has_code(Code::FailedPrecondition) {
         eprintln!(
-            "warning: cannot remove the upload ({failure}): run `instarctl module remove {name}`"
+            "note: the upload stays in `instarctl module list`: a cluster can remove it only once \
+             its upgrade to 0.6.0 is finalised"
         );
+    } else {
+        eprintln!("warning: cannot remove the upload: {failure}");
     }
-}
-
-/// Another caller may have installed the same name while this upload was compiled.
-async fn remove_unless_used(client: &Client, upload: &pb::ModuleComponent) -> Result<(), Failure> {
-    let now = rpc!(client, Read, module.list(pb::ListModulesRequest {}))?;
-    let name = upload.name.clone();
-    let is_used = now.modules.iter().any(|it| it.name == name)
-        || now.components.iter().any(|it| it.name == name && it.digest != upload.digest);
-    if !is_used {
-        let request = pb::RemoveModuleRequest { name };
-        rpc!(client, Never, module.remove(request))?;
-    }
-    Ok(())
 }
 
 /// After a timeout the component may be uploaded, but only an activation stores the settings.

@@ -76,6 +76,14 @@ pub async fn remove(
     wait_removed(shared, &name).await
 }
 
+pub async fn discard(
+    Admin { shared, handle }: Admin<'_>,
+    pb::DiscardUploadRequest { digest }: pb::DiscardUploadRequest,
+) -> Result<(), RequestError> {
+    upgrade::require(shared, |rules| rules.modules.discards_uploads, "removals of single uploads")?;
+    propose(handle, Kind::DiscardUpload(log_pb::DiscardUpload { digest })).await
+}
+
 /// Rejects a failure policy that is unknown, or that the cluster's environment does not support.
 fn check_policy(shared: &Shared, number: i32) -> Result<(), RequestError> {
     let Ok(policy) = pb::FailurePolicy::try_from(number) else {

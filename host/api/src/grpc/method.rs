@@ -79,6 +79,7 @@ methods! {
     "/instar.v1.Module/Activate" => ModuleActivate,
     "/instar.v1.Module/Disable" => ModuleDisable,
     "/instar.v1.Module/Remove" => ModuleRemove,
+    "/instar.v1.Module/Discard" => ModuleDiscard,
     "/instar.v1.Module/Call" => ModuleCall,
     "/instar.v1.Module/Query" => ModuleQuery,
     "/instar.v1.Module/Configure" => ModuleConfigure,
@@ -148,7 +149,8 @@ impl Method {
             MachinePut | MachinePrepare | MachineActivate | MachineRollback | MachineFinalise => {
                 true
             }
-            ModulePut | ModuleActivate | ModuleConfigure | ModuleDisable | ModuleRemove => true,
+            ModulePut | ModuleActivate | ModuleConfigure | ModuleDisable | ModuleRemove
+            | ModuleDiscard => true,
             Auth(AuthMethod::Authenticate) => false,
             Auth(AuthMethod::Other(request)) => !matches!(
                 request,

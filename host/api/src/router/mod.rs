@@ -405,6 +405,7 @@ async fn dispatch_rare<C: Backend>(
         | Method::ModuleActivate
         | Method::ModuleDisable
         | Method::ModuleRemove
+        | Method::ModuleDiscard
         | Method::ModuleConfigure
         | Method::ModuleStatistics => module::unary(service, method, caller, message).await,
         Method::ModuleCall => procedure::unary_call(service, caller, message).await,

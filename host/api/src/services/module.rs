@@ -37,6 +37,7 @@ pub(crate) async fn unary<C: AdminBackend>(
         Method::ModuleConfigure => module::configure(admin, decode(message)?).await?,
         Method::ModuleDisable => module::disable(admin, decode(message)?).await?,
         Method::ModuleRemove => module::remove(admin, decode(message)?).await?,
+        Method::ModuleDiscard => module::discard(admin, decode(message)?).await?,
         _ => return Ok(Frame::message(&module::list_with_usage(admin.shared).await?)),
     }
     Ok(Frame::message(&module::list(admin.shared)?))

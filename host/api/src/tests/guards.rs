@@ -66,7 +66,7 @@ fn decision(route: Route, has_gateway: bool) -> (&'static [Role], Guard, &'stati
 }
 
 /// Instar's own methods, and whether each needs `--machine-upgrades` on a public address.
-const METHODS: [(&str, bool); 37] = [
+const METHODS: [(&str, bool); 38] = [
     ("Browse/Level", false),
     ("Browse/Measure", false),
     ("Browse/Search", false),
@@ -95,6 +95,7 @@ const METHODS: [(&str, bool); 37] = [
     ("Module/Call", false),
     ("Module/Configure", true),
     ("Module/Disable", true),
+    ("Module/Discard", true),
     ("Module/Get", false),
     ("Module/List", false),
     ("Module/Logs", false),

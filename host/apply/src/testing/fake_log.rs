@@ -327,6 +327,11 @@ impl Log {
         self.host(Kind::RemoveModuleStep(pb::RemoveModuleStep { name: name.to_owned() }))
     }
 
+    pub fn discard_upload(&mut self, digest: MachineDigest) -> u64 {
+        let digest = Bytes::copy_from_slice(&digest);
+        self.host(Kind::DiscardUpload(pb::DiscardUpload { digest }))
+    }
+
     pub fn remove_component_step(&mut self, step: pb::RemoveComponentStep) -> u64 {
         self.host(Kind::RemoveComponentStep(step))
     }

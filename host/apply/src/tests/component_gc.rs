@@ -1,6 +1,7 @@
 //! Tests that superseded components are removed promptly. Otherwise they enlarge every snapshot and
 //! count against the quota.
 
+use instar_config::Environment;
 use instar_runtime::BUILT_IN;
 
 use super::fake_log::{Log, digest_of};
@@ -144,4 +145,42 @@ fn uploads_do_not_evict_the_rollback_version() {
     let blobs = blobs(&*replica.view()).expect("components");
     assert_eq!(blobs.len(), MODULE_BLOBS);
     assert!(versions.iter().all(|digest| blobs.contains_key(digest)), "one of the two is gone");
+}
+
+#[test]
+fn only_unused_module_uploads_are_discarded() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut log = Log::new();
+    log.settle(None, Environment::V11);
+    let machine = digest_of(BUILT_IN);
+    log.put_component(BUILT_IN);
+    let [previous, current, unused, other] =
+        [1, 2, 3, 4].map(|number| log.put_module(&version(number), "hostile"));
+    log.activate_module("hostile", previous, "/hostile/");
+    log.activate_module("hostile", current, "/hostile/");
+    log.discard_upload(current);
+    log.disable_module("hostile");
+    for digest in [machine, previous, current, unused, unused] {
+        let index = log.discard_upload(digest);
+        replica.apply_to(&log, index);
+        assert_eq!(replica.rejection(index), None);
+    }
+    assert_eq!(remaining(&mut replica, &mut log), sorted([machine, previous, current, other]));
+}
+
+/// Release 0.5.0 decodes the command as one without a kind.
+#[test]
+fn discarding_is_unknown_in_released_environments() {
+    let cache = tempfile::tempdir().expect("a directory");
+    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut log = Log::new();
+    log.settle(None, Environment::V10);
+    let unused = log.put_module(&version(1), "hostile");
+    let discarded = log.discard_upload(unused);
+    let unknown = log.host_command(None);
+    replica.apply_to(&log, unknown);
+    assert!(replica.rejection(discarded).is_some());
+    assert_eq!(replica.rejection(discarded), replica.rejection(unknown));
+    assert_eq!(remaining(&mut replica, &mut log), [unused]);
 }

@@ -26,6 +26,13 @@ pub async fn second_instance_is_independent(users: &Users<'_>) -> Result<()> {
     // A rejected installation keeps the jobs of a disabled module.
     root.succeeds("module disable second").await?;
     root.fails(&rejected, "rejects its configuration").await?;
+    // So does a rejected upgrade to another component, which leaves no upload.
+    let before = root.json("module list -w json").await?;
+    let malformed = users.config("malformed", "buckets: x")?;
+    let upgrade = ["module", "install", "rate-limit", "--as=second", &malformed];
+    root.fails(&upgrade, "rejects its configuration").await?;
+    let after = root.json("module list -w json").await?;
+    ensure!(after["components"] == before["components"], "{after}");
     root.succeeds("module activate second").await?;
     root.fails(&["module", "call", "second", "push", &batch.to_string()], "is full").await?;
     let length = root.module("query queue length", json!({"queue": "mail"})).await?;
