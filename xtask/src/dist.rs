@@ -116,9 +116,9 @@ impl Archive {
         format!("{}.tar.gz", self.name())
     }
 
-    /// Where `run` leaves what it has unpacked from the finished archive.
+    /// Where `run` leaves what it has unpacked from the finished archive. Scripts rely on this place.
     pub fn unpacked(self) -> PathBuf {
-        setup::target_directory().join("unpacked").join(self.name())
+        directory().join(self.name())
     }
 
     pub fn binaries(self) -> PathBuf {
@@ -126,7 +126,7 @@ impl Archive {
     }
 }
 
-/// Builds the archive in `target/dist`, and unpacks it for tests.
+/// Builds the archive in `target/dist`, and unpacks it there.
 pub fn run(options: &[String]) -> Result<(), String> {
     let (programs, machine) = match options {
         [] => (build()?, std::env::consts::ARCH),
