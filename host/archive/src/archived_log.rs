@@ -38,9 +38,16 @@ pub struct Summary {
 }
 
 impl Summary {
+    /// Of the ranges of one history, in their listed order, the one that the cluster continued last.
+    pub fn newest<T>(ranges: &[T], summary: fn(&T) -> &Self) -> Option<&T> {
+        ranges.iter().reduce(|newest, next| {
+            if summary(next).is_newer_than(summary(newest)) { next } else { newest }
+        })
+    }
+
     /// Compares with a range of the same history that is listed before it. The index decides, because a clock
     /// can be wrong, unless a later chain has begun at a lower one: then the cluster has lost entries.
-    pub fn is_newer_than(&self, before: &Self) -> bool {
+    fn is_newer_than(&self, before: &Self) -> bool {
         self.end.index >= before.end.index || self.start.time_ms > before.end.time_ms
     }
 }
@@ -212,11 +219,8 @@ fn correct_times(objects: &mut [Object]) {
     }
 }
 
-/// The range that the cluster continued last.
 fn newest(ranges: &[Range]) -> Option<&Range> {
-    ranges.iter().reduce(
-        |newest, next| if next.summary.is_newer_than(&newest.summary) { next } else { newest },
-    )
+    Summary::newest(ranges, |range| &range.summary)
 }
 
 /// Whether the cluster wrote an object after a range of another chain. Two of three signs decide,

@@ -54,9 +54,7 @@ pub async fn run(invocation: Invocation) -> Result<(), Failure> {
 fn holes(ranges: &[Summary]) -> Option<String> {
     let mut parts = Vec::new();
     for history in ranges.chunk_by(|a, b| a.cluster == b.cluster) {
-        let newest = history
-            .iter()
-            .reduce(|newest, next| if next.is_newer_than(newest) { next } else { newest })?;
+        let newest = Summary::newest(history, |summary| summary)?;
         let end = newest.end;
         let broken = history.iter().filter(|range| range.missing.is_some());
         let points = Vec::from_iter(broken.map(|range| range.end.to_string()));
