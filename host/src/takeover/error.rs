@@ -36,6 +36,8 @@ pub enum TakeoverError {
     OtherAddress(String),
     #[error("{0} is in use; stop etcd first, or give this member another --wal-dir")]
     WalInUse(PathBuf),
+    #[error("--wal-dir is unusable: {0}")]
+    WalUnreadable(MemberError),
     #[error("cannot join the members that took over from etcd: {0}")]
     Unsupported(#[from] Unsupported),
     #[error("cannot join the members that took over from etcd: {0}")]

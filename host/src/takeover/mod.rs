@@ -72,11 +72,12 @@ fn run_with(
     signals: &mut StopSignals,
     free_bytes: FreeBytes,
 ) -> Result<ControlFlow<()>, TakeoverError> {
-    // Other faults of etcd's WAL matter only to a take-over, which reports them when it reads it.
-    if let Some(wal_dir) = &config.wal_dir
-        && let Err(MemberError::InUse(file)) = check_unused(wal_dir)
-    {
-        return Err(TakeoverError::WalInUse(file));
+    if let Some(wal_dir) = &config.wal_dir {
+        match check_unused(wal_dir) {
+            Ok(()) => {}
+            Err(MemberError::InUse(file)) => return Err(TakeoverError::WalInUse(file)),
+            Err(error) => return Err(TakeoverError::WalUnreadable(error)),
+        }
     }
     if !TakeoverDir::is_needed(&config.data_dir, config.wal_dir.as_deref()) {
         return Ok(ControlFlow::Continue(()));

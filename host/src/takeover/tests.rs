@@ -1,4 +1,4 @@
-//! The check of the free disk space. The end-to-end tests cover the rest, with real etcd.
+//! The checks of the free disk space and of `--wal-dir`. The end-to-end tests cover the rest, with real etcd.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -97,4 +97,33 @@ fn too_little_disk_space_is_refused_before_anything_changes() {
     // The refusal has released the locks, and the space that it asks for is enough.
     let directory = TakeoverDir::lock(root, None).unwrap();
     assert_eq!(read(&config, &directory, &|_| Ok(35 * MIB)).unwrap().cluster_id, 9);
+}
+
+#[test]
+fn wal_dir_may_lack_files_but_must_be_readable() {
+    let root = tempfile::tempdir().unwrap();
+    let root = root.path();
+    let start = |wal_dir: &str| {
+        let arguments = [
+            "--data-dir".into(),
+            root.join("data").into(),
+            "--wal-dir".into(),
+            root.join(wal_dir).into(),
+        ];
+        let Ok(Invocation::Serve(config)) = Config::from_args_and_environment(arguments, []) else {
+            panic!("the flags are rejected");
+        };
+        let connector =
+            PeerConnector::new(&config.security.peers, None, config.election_timeout()).unwrap();
+        let none = Listeners::none(false);
+        let result = run(&config, &none, &none, &Arc::new(connector), &mut StopSignals::default());
+        result.map_err(|error| error.to_string())
+    };
+    assert_eq!(start("wal"), Ok(ControlFlow::Continue(())));
+    fs::create_dir(root.join("wal")).unwrap();
+    for file in ["wal/0-0.wal", "wal/2-0.wal", "file"] {
+        fs::write(root.join(file), "").unwrap();
+    }
+    assert_eq!(start("wal"), Ok(ControlFlow::Continue(())));
+    assert!(start("file").unwrap_err().starts_with("--wal-dir is unusable"));
 }

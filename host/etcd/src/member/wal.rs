@@ -66,9 +66,13 @@ pub fn read(
 }
 
 /// A copy of a data directory may still name the `--wal-dir` of a running member, which locks its newest file.
+/// Missing files are no error here: `read` reports them.
 pub fn check_unused(directory: &Path) -> Result<(), MemberError> {
-    let Some(path) = files(directory)?.pop() else { return Ok(()) };
-    let file = File::open(&path).map_err(MemberError::io(&path))?;
+    let Some((_, path)) = numbered_files(directory)?.pop() else { return Ok(()) };
+    let file = match File::open(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        file => file.map_err(MemberError::io(&path))?,
+    };
     match fcntl_getlk(&file, &FlockType::ReadLock.into()) {
         Ok(Some(_)) => Err(MemberError::InUse(path)),
         // On a file system without such locks, etcd holds none either.
@@ -76,8 +80,8 @@ pub fn check_unused(directory: &Path) -> Result<(), MemberError> {
     }
 }
 
-/// The WAL files in order. Their names start with consecutive numbers.
-pub fn files(directory: &Path) -> Result<Vec<PathBuf>, MemberError> {
+/// The WAL files in order, each with the number in its name. A missing directory has none.
+fn numbered_files(directory: &Path) -> Result<Vec<(u64, PathBuf)>, MemberError> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         entries => entries.and_then(Iterator::collect),
@@ -90,6 +94,12 @@ pub fn files(directory: &Path) -> Result<Vec<PathBuf>, MemberError> {
     let entries: Vec<fs::DirEntry> = entries.map_err(MemberError::io(directory))?;
     let mut files: Vec<(u64, PathBuf)> = entries.iter().filter_map(sequence).collect();
     files.sort();
+    Ok(files)
+}
+
+/// The WAL files in order. Their names start with consecutive numbers.
+pub fn files(directory: &Path) -> Result<Vec<PathBuf>, MemberError> {
+    let files = numbered_files(directory)?;
     if let Some(pair) = files.windows(2).find(|pair| pair[1].0 - pair[0].0 != 1) {
         return Err(MemberError::damaged(&pair[1].1, "the file before it is missing"));
     }
