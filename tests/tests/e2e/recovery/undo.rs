@@ -242,8 +242,8 @@ pub async fn million_keys_return_from_a_backup(ctx: TestContext) -> Result<Verdi
 /// The values take more memory than the command may. It is interrupted, and run again. A test build
 /// is too slow for a million keys.
 async fn undo_a_million(ctx: TestContext, source: fn(i64) -> String) -> Result<Verdict> {
-    let is_release = Program::Instar.binary()?.parent().is_some_and(|it| it.ends_with("release"));
-    let (keys, value_bytes) = if is_release { (1_000_000, 300) } else { (100_000, 3_000) };
+    let is_test_build = Program::Instar.binary()?.parent().is_some_and(|it| it.ends_with("debug"));
+    let (keys, value_bytes) = if is_test_build { (100_000, 3_000) } else { (1_000_000, 300) };
     let (_cluster, client, ctl) = start(&ctx, ctx.subject).await?;
     fill(&client, keys, &"v".repeat(value_bytes)).await?;
     ctl.succeeds("snapshot save backup.db").await?;
