@@ -45,10 +45,10 @@ pub const WRITE_BUFFER_ROWS: usize = 1_024;
 pub const WRITE_BUFFER_BYTES: usize = 4 << 20;
 /// The size from which it is flushed after a batch. Compressing that much takes about a millisecond.
 pub const WRITE_BUFFER_FLUSH_BYTES: usize = 256 << 10;
-/// The transactions that wait to be written, and their size unless there is only one. Each
-/// adds a search to a read.
+/// The transactions that wait to be written, and their size per thread unless there is only one.
+/// Each adds a search to a read.
 pub const STATE_JOBS: usize = 16;
-pub const STATE_JOBS_BYTES: usize = 4 << 20;
+pub const STATE_JOBS_BYTES: usize = 1 << 20;
 /// The threads that write them, if there are as many cores. Compression, which they do in parallel, is
 /// about two thirds of their work.
 pub const STATE_JOB_THREADS: usize = 4;

@@ -75,7 +75,7 @@ impl JobQueue {
         let bytes = bytes + self.pending.iter().map(|it| it.bytes).sum::<usize>();
         self.is_empty()
             || self.pending.len() < tunable!(limits::STATE_JOBS)
-                && bytes <= limits::STATE_JOBS_BYTES
+                && bytes <= limits::STATE_JOBS_BYTES * self.threads.len()
     }
 
     pub(super) fn has(&self, kind: Kind) -> bool {
