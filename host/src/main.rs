@@ -10,6 +10,8 @@ use include_dir::{Dir, include_dir};
 use instar_api::{Build, ConsoleFile};
 use instar_config::{Config, Invocation, LogConfig, LogFormat, LogLevel, LogOutput, logging};
 use instar_env::panics;
+// Only the linker uses it.
+use instar_musl as _;
 use instar_offline::{machine_test, module_test, replay};
 use instar_runtime::{BUILT_IN, BuiltInCode};
 
