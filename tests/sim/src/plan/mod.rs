@@ -285,7 +285,7 @@ impl Plan {
                 format!("--archive-retention={}s", archive.retention_s),
             ]
         });
-        let common = [
+        let mut common = vec![
             format!("--election-timeout={election_timeout_ms}"),
             format!("--heartbeat-interval={}", election_timeout_ms / 10),
             format!("--snapshot-count={}", self.snapshot_entries),
@@ -298,6 +298,11 @@ impl Plan {
             "--console=off".to_owned(),
             format!("--auto-join={}", self.has_auto_join()),
         ];
+        let mistake = self.operator.as_ref().and_then(|operator| operator.mistake);
+        if mistake == Some(Mistake::RemovedMemberStarts) {
+            // The default outlasts the mistake, and would hide a removed member that asks to join.
+            common.push("--auto-join-new-address-delay=0".to_owned());
+        }
         let placement = self.placements.get(host).into_iter().flat_map(|(zone, priority)| {
             [format!("--zone={zone}"), format!("--leader-priority={priority}")]
         });
