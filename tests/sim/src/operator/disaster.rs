@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::try_join_all;
+use instar_config::limits::SLOW_PEER_ALLOWANCE;
 use rand::Rng;
 use rand::seq::SliceRandom;
 use tests::check::{Rows, Timeline};
@@ -57,7 +58,11 @@ pub async fn run(
         }
         Ok(latest.clone())
     };
-    let duration = Duration::from_secs(actor.random.random_range(4..14));
+    let mut duration = Duration::from_secs(actor.random.random_range(4..14));
+    if disaster == Disaster::LostMajority {
+        // The end of the faults would cut its outage short.
+        duration += SLOW_PEER_ALLOWANCE;
+    }
     let expected = tokio::select! {
         biased;
         expected = faults::during(actor.fork(), duration, events) => expected?,
@@ -106,7 +111,8 @@ impl DisasterSteps<'_> {
         announce("wipe a majority", wiped);
         wiped.iter().try_for_each(|host| world().members[*host].wipe())?;
         self.ledger.end(Ledger::FIRST);
-        let outage = REACTION_TIME.mul_f64(self.actor.random.random());
+        // Members with host names wait that much longer before they found a cluster.
+        let outage = SLOW_PEER_ALLOWANCE + REACTION_TIME.mul_f64(self.actor.random.random());
         if self.actor.random.random() {
             faults::separate(&self.actor, wiped, survivors, outage);
         }
@@ -152,7 +158,7 @@ impl DisasterSteps<'_> {
                 voters()
                     .into_iter()
                     .for_each(|host| world().members[host].deploy(founding_flags()));
-                tokio::time::sleep(REACTION_TIME).await;
+                tokio::time::sleep(SLOW_PEER_ALLOWANCE + REACTION_TIME).await;
             }
             announce("delete all that is left of the cluster", &hosts());
             self.delete_voters(&hosts())?;

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use anyhow::{Result, ensure};
+use instar_config::limits::SLOW_PEER_ALLOWANCE;
 use tests::client::{Client, within};
 use tokio::time::sleep;
 
@@ -58,6 +59,8 @@ async fn list_only_itself(actor: &mut Actor, host: usize) -> Result<()> {
     let member = &world().members[host];
     member.retire()?;
     member.deploy(vec![format!("--initial-cluster={}", initial_cluster([host].into_iter()))]);
+    // A member with a host name waits that much longer before it founds a cluster.
+    sleep(SLOW_PEER_ALLOWANCE).await;
     let_it_last().await;
     let read = within(world().plan.election_timeout, actor.client(host).get("any")).await;
     ensure!(read.is_err(), "{} has founded a second cluster", member.name());
