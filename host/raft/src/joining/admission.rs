@@ -199,6 +199,7 @@ impl Admission {
         let survey = Survey { connector, request: request.clone(), needs_machine: false };
         // Before 0.5.0, a joiner neither expects a place nor identifies itself in its responses.
         if claims_same_urls && request.expected_member_id.is_none()
+            || Bug::LiveMemberReplaced.is_planted()
             || survey.finds_itself(&Url::parse_valid(urls)).await
         {
             return Ok(());
