@@ -359,7 +359,15 @@ async fn public_client_listener_stops_uploads_on_every_listener() {
                 let console =
                     browser.send("POST", &format!("/ui/api{path}"), Some(Page::Own)).await;
                 let console = console.unwrap().into_body().collect().await.unwrap().to_bytes();
-                for response in [&*grpc, &*String::from_utf8_lossy(&console)] {
+                let console = String::from_utf8_lossy(&console);
+                let mut responses = vec![&*grpc];
+                // The console offers only what its pages call.
+                if name == "Module/Discard" {
+                    assert!(console.contains("no such path"), "{console}");
+                } else {
+                    responses.push(&console);
+                }
+                for response in responses {
                     let is_rejected = response.contains("--machine-upgrades");
                     assert_eq!(
                         is_rejected,
