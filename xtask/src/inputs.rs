@@ -80,15 +80,18 @@ impl Tree {
         Ok(Self { listing: git(&["ls-tree", "-r", "-z", "HEAD"])?, settings })
     }
 
-    /// `further` describes the inputs that are not in git. The hash function changes only with the
-    /// compiler, which is an input anyway.
-    pub fn key(&self, inputs: Inputs, further: &str) -> String {
+    /// Leaves out the test files in the directories `unread`. `further` describes the inputs that
+    /// are not in git. The hash function changes only with the compiler, which is an input anyway.
+    pub fn key(&self, inputs: Inputs, unread: &[&str], further: &str) -> String {
+        let is_unread = |path: &str| {
+            Inputs::of(path) != Inputs::Binaries && unread.iter().any(|it| path.starts_with(it))
+        };
         let mut hasher = DefaultHasher::new();
         self.settings.hash(&mut hasher);
         further.hash(&mut hasher);
         for entry in self.listing.split('\0') {
             match entry.split_once('\t') {
-                Some((_, path)) if Inputs::of(path) > inputs => {}
+                Some((_, path)) if Inputs::of(path) > inputs || is_unread(path) => {}
                 _ => entry.hash(&mut hasher),
             }
         }
@@ -138,7 +141,8 @@ mod tests {
             ("README.md", All),
         ] {
             for inputs in [Binaries, Code, Cases, Reference, All] {
-                let is_void = tree(path, "a").key(inputs, "") != tree(path, "b").key(inputs, "");
+                let is_void =
+                    tree(path, "a").key(inputs, &[], "") != tree(path, "b").key(inputs, &[], "");
                 assert_eq!(is_void, inputs >= smallest, "{path} in {inputs:?}");
             }
         }
@@ -146,9 +150,22 @@ mod tests {
 
     #[test]
     fn name_settings_and_further_inputs_change_the_key() {
-        let key = tree("a.rs", "a").key(Code, "");
-        assert_ne!(key, tree("b.rs", "a").key(Code, ""));
-        assert_ne!(key, tree("a.rs", "a").key(Code, "another binary"));
-        assert_ne!(key, Tree { settings: vec!["flag".into()], ..tree("a.rs", "a") }.key(Code, ""));
+        let key = tree("a.rs", "a").key(Code, &[], "");
+        assert_ne!(key, tree("b.rs", "a").key(Code, &[], ""));
+        assert_ne!(key, tree("a.rs", "a").key(Code, &[], "another binary"));
+        assert_ne!(
+            key,
+            Tree { settings: vec!["flag".into()], ..tree("a.rs", "a") }.key(Code, &[], "")
+        );
+    }
+
+    #[test]
+    fn only_test_files_of_an_unread_directory_are_left_out() {
+        for (path, is_input) in
+            [("host/src/tests.rs", false), ("host/src/main.rs", true), ("ctl/src/tests.rs", true)]
+        {
+            let key = |hash| tree(path, hash).key(Code, &["host/"], "");
+            assert_eq!(key("a") != key("b"), is_input, "{path}");
+        }
     }
 }

@@ -101,7 +101,7 @@ impl Release<'_> {
     fn run_step(&mut self, step: &Step) -> Result<(), String> {
         self.check_unchanged()?;
         eprintln!("== release: {}", step.name);
-        if matches!(step.subject, Subject::TestBuild | Subject::Unpacked(_)) {
+        if step.runs_binaries() {
             test::steps::build().map_err(|error| format!("the test build failed: {error}"))?;
         }
         let started = Instant::now();

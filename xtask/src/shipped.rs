@@ -90,7 +90,7 @@ fn current_key(method: &Method) -> Result<Option<String>, String> {
     if !has_repository() || !inputs::uncommitted(Inputs::Binaries)?.is_empty() {
         return Ok(None);
     }
-    Ok(Some(Tree::of_head()?.key(Inputs::Binaries, &format!("{method:?}"))))
+    Ok(Some(Tree::of_head()?.key(Inputs::Binaries, &[], &format!("{method:?}"))))
 }
 
 /// Read once, so that both binaries report the same commit even if `HEAD` moves during the build.

@@ -40,7 +40,7 @@ impl Keys {
             further += &setup::output(&mut git)
                 .map_err(|error| format!("{}: {error}", deny::DATABASE_VARIABLE))?;
         }
-        Ok(self.tree.key(step.inputs, &further))
+        Ok(self.tree.key(step.inputs, &step.unread(), &further))
     }
 
     fn checksum(&mut self, directory: &Path, name: &str) -> Result<&str, String> {

@@ -28,6 +28,18 @@ const REPLACED: [(&str, &str); 10] = [
     ("memory", "dist-memory"),
     ("aarch64", "aarch64"),
 ];
+/// Directories whose test files few steps use, each with the prefixes of those steps' names. The
+/// unit tests and the checks of the sources depend on all of them.
+const SUITES: [(&str, &[&str]); 8] = [
+    ("console/", &["console"]),
+    ("host/", &["crashes", "fuel", "pulley"]),
+    ("tests/bench/", &["dist-bench", "dist-memory", "dist-e2e-slow", "e2e-slow"]),
+    ("tests/fuzz/", &["fuzz"]),
+    ("tests/kubeadm/", &["kubeadm"]),
+    ("tests/kubernetes-suites/", &["k8s-suites"]),
+    ("tests/robustness/", &["robustness"]),
+    ("tests/sim/", &["sim", "seeds", "pulley"]),
+];
 /// The end-to-end cases that run the commands on the pages.
 const PAGE_CASES: [&str; 1] = ["tutorial::"];
 /// Those that read the pages of `Inputs::Reference`.
@@ -64,6 +76,19 @@ impl Step {
             Subject::File(name) => Some(name.to_owned()),
             _ => None,
         }
+    }
+
+    pub fn runs_binaries(&self) -> bool {
+        matches!(self.subject, Subject::TestBuild | Subject::Unpacked(_))
+    }
+
+    /// The directories of `SUITES` whose test files cannot change its result.
+    pub fn unread(&self) -> Vec<&'static str> {
+        if !self.runs_binaries() || self.name.starts_with("unit") {
+            return Vec::new();
+        }
+        let is_among = |users: &[&str]| users.iter().any(|it| self.name.starts_with(it));
+        SUITES.iter().filter(|(_, users)| !is_among(users)).map(|(path, _)| *path).collect()
     }
 
     pub fn needs(&self, other: &Self) -> bool {
@@ -217,6 +242,20 @@ mod tests {
         for (old, new) in REPLACED {
             assert!(STEPS.iter().any(|it| it.name == old), "{old}");
             assert!(steps.iter().any(|it| it.name == new), "{new}");
+        }
+    }
+
+    #[test]
+    fn suite_is_an_input_of_its_own_steps_and_of_the_source_checks() {
+        let steps = all().unwrap();
+        let unread =
+            |name: &str| steps.iter().find(|it| it.name.starts_with(name)).unwrap().unread();
+        for (directory, users) in SUITES {
+            assert!(setup::workspace().join(directory).is_dir(), "{directory}");
+            for name in users.iter().chain(&["unit", "format", "go"]) {
+                assert!(!unread(name).contains(&directory), "{name} uses {directory}");
+            }
+            assert!(unread("compat").contains(&directory), "{directory}");
         }
     }
 
