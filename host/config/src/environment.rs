@@ -117,6 +117,8 @@ pub struct Rules {
     pub accepts_interface_3: bool,
     /// Whether every dry run of a migration includes requests, and its report counts them.
     pub tries_migrations_under_load: bool,
+    /// Whether a dry run prefers the newest requests, and authenticates their callers again.
+    pub replays_newest_requests: bool,
     /// Whether an activation can leave out voters that have not prepared the state machine.
     pub activates_without_voters: bool,
     pub guests: GuestRules,
@@ -267,6 +269,7 @@ const V3: Rules = Rules {
     guards_probation: false,
     accepts_interface_3: false,
     tries_migrations_under_load: false,
+    replays_newest_requests: false,
     activates_without_voters: false,
     guests: GuestRules {
         ruleset: Ruleset::Original,
@@ -389,6 +392,7 @@ const V11: Rules = Rules {
     name: "instar/11",
     accepts_interface_3: true,
     tries_migrations_under_load: true,
+    replays_newest_requests: true,
     activates_without_voters: true,
     modules: ModuleRules {
         obeys_full_disks: true,
@@ -507,6 +511,7 @@ mod tests {
         since(Environment::V8, &[|it| it.has_placement]);
         since(Environment::V11, &[|it| it.modules.obeys_full_disks, |it| it.accepts_interface_3]);
         since(Environment::V11, &[|it| it.tries_migrations_under_load]);
+        since(Environment::V11, &[|it| it.replays_newest_requests]);
         since(Environment::V11, &[|it| it.activates_without_voters]);
         since(Environment::V11, &[|it| it.modules.charges_tenants]);
         since(Environment::V11, &[|it| it.modules.discards_uploads]);

@@ -205,8 +205,7 @@ pub const MODULE_TIMERS_AT_ONCE: usize = 100;
 pub const DRY_RUN_MEMORY_BYTES: u64 = 64 << 20;
 /// Recent log entries that a dry run replays.
 pub const REPLAYED_ENTRIES: u64 = 1_000;
-/// The size of the commands that a dry run replays, excluding the last one.
-/// Later entries are skipped.
+/// The size of the commands that a dry run replays, excluding the one that crosses it.
 pub const REPLAYED_BYTES: usize = 1 << 20;
 /// Lines that one state machine call may log. Further ones are dropped.
 pub const LOG_LINES_PER_CALL: u32 = 16;

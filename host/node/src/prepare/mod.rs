@@ -242,7 +242,7 @@ impl Preparer {
         // Read the log first: it may be purged during compilation.
         let recent = match &upload_view {
             Some(state) => {
-                replay::read_commands(&self.log, self.status.indices.first(), state).await
+                replay::read_commands(&self.log, self.status.indices.first(), state.clone()).await
             }
             None => replay::Recent::default(),
         };

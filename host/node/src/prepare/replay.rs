@@ -24,11 +24,12 @@ use std::time::Instant;
 use bytes::Bytes;
 use instar_apply::entries::command_of;
 use instar_apply::machine::probation::Regression;
-use instar_apply::machine::readable;
 use instar_apply::machine::trial::Trial;
 use instar_apply::machine::trial::load::SAMPLES;
+use instar_apply::machine::trial::recent::RecentRequests;
 use instar_apply::machine::trial::requests::{etcd_request, recreating, without_comparisons};
 use instar_apply::machine::whole_state::{Progress, Unproven};
+use instar_apply::machine::{environment, readable};
 use instar_env::thread::spawn_blocking;
 use instar_raft::log::store::LogStore;
 use instar_raft::types::Entry;
@@ -49,11 +50,10 @@ pub struct Recent {
 }
 
 /// The commands for an upload view, from a log that begins at `first`. Empty if it cannot be read.
-pub(crate) async fn read_commands(log: &LogStore, first: u64, upload_view: &View) -> Recent {
+pub(crate) async fn read_commands(log: &LogStore, first: u64, upload_view: Arc<View>) -> Recent {
     let log = log.clone();
-    let applied_state = upload_view.applied_state().clone();
-    let is_whole = first <= first_replayed(&applied_state);
-    let read = move || last_commands(|from, to| log.read_chunk(from, to), first, &applied_state);
+    let is_whole = first <= first_replayed(upload_view.applied_state());
+    let read = move || last_commands(|from, to| log.read_chunk(from, to), first, &upload_view);
     match spawn_blocking(read).await {
         Ok(Ok(commands)) => Recent { commands, is_whole },
         Ok(Err(error)) => {
@@ -69,37 +69,46 @@ fn first_replayed(applied_state: &AppliedState) -> u64 {
     (applied_state.applied_index() + 1).saturating_sub(limits::REPLAYED_ENTRIES).max(1)
 }
 
-/// The commands of the last entries up to `applied_state`, renumbered to follow it. Empty if the
+/// The commands of the last entries up to a view, renumbered to follow it. Empty if the
 /// log lacks any of them from `first` on. `log` reads a range of entries, and may return only a non-empty prefix of
 /// it.
 pub fn last_commands(
     log: impl Fn(u64, u64) -> io::Result<Vec<Entry>>,
     first: u64,
-    applied_state: &AppliedState,
+    view: &View,
 ) -> io::Result<Vec<instar_runtime::Entry>> {
+    let rules = environment::of(&instar_apply::slots(view).map_err(io::Error::other)?).rules();
+    let applied_state = view.applied_state();
     let last = applied_state.applied_index();
+    let renumbered = |commands: Vec<Bytes>| {
+        let time_ms = applied_state.time_ms;
+        let entry = |(index, command)| instar_runtime::Entry { index, time_ms, command };
+        (last + 1..).zip(commands).map(entry).collect()
+    };
     let mut next = first_replayed(applied_state).max(first);
-    let mut commands = Vec::new();
-    let mut bytes = 0;
+    let mut newest = RecentRequests::default();
+    // Members of earlier releases replay these, and their digests are compared with this one's.
+    let mut oldest = Vec::new();
+    let mut oldest_bytes = 0;
     while next <= last {
         let chunk = log(next, last)?;
         if chunk.first().is_none_or(|first| first.log_id.index != next) {
             return Ok(Vec::new());
         }
         next += chunk.len() as u64;
+        // The limits must not depend on chunk boundaries, which differ between members.
         for command in chunk.iter().filter_map(command_of).filter(|command| !command.for_host) {
-            // The limit must not depend on chunk boundaries, which differ between members.
-            if bytes >= limits::REPLAYED_BYTES {
-                return Ok(commands);
+            if rules.replays_newest_requests {
+                newest.push(command.request.clone());
+            } else if oldest_bytes < limits::REPLAYED_BYTES {
+                oldest_bytes += command.request.len();
+                oldest.push(command.request.clone());
+            } else {
+                return Ok(renumbered(oldest));
             }
-            bytes += command.request.len();
-            let index = last + 1 + commands.len() as u64;
-            let time_ms = applied_state.time_ms;
-            let command = command.request.clone();
-            commands.push(instar_runtime::Entry { index, time_ms, command });
         }
     }
-    Ok(commands)
+    Ok(renumbered(if rules.replays_newest_requests { newest.to_repeat() } else { oldest }))
 }
 
 /// The result of a replay.

@@ -5,15 +5,18 @@ use std::sync::Arc;
 
 use instar_apply::host_table;
 use instar_apply::machine::schema;
+use instar_apply::machine::trial::requests::{encoded, etcd_request};
 use instar_apply::testing::fake_log::{Log, digest_of};
 use instar_apply::testing::{Replica, machines, twin};
+use instar_config::Environment;
 use instar_runtime::{BUILT_IN, ComponentRegistry, Description, Machine};
-use instar_storage::{AppliedId, AppliedState};
+use proto::etcdserverpb as etcd;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcdserverpb::{
     AlarmType, Compare, InternalRaftRequest, PutRequest, RequestOp, TxnRequest, request_op,
 };
+use proto::instar::kv::{Asker, Identity};
 use proto::instar::log as pb;
 use proto::instar::v1::dry_run::Status;
 
@@ -32,7 +35,7 @@ fn dry_run_of(
 ) -> Option<pb::Rehearsal> {
     let view = replica.view();
     let read = |from: u64, to: u64| Ok(log.entries(from.max(first), to.min(from + chunk_len - 1)));
-    let commands = last_commands(read, 0, view.applied_state()).expect("a log");
+    let commands = last_commands(read, 0, &view).expect("a log");
     let replayed =
         replay(machine, machine, &view, &commands, &mut |_, _| ControlFlow::Continue(()));
     replayed.expect("a dry run").rehearsal
@@ -149,7 +152,7 @@ fn report_of(
     };
     let view = replica.view();
     let read = |first, last| Ok(log.entries(first, last));
-    let commands = last_commands(read, 0, view.applied_state()).expect("a log");
+    let commands = last_commands(read, 0, &view).expect("a log");
     let machine = registry.compile(component).expect("a machine");
     let mut subject = runner.subject(&machine, view, commands).expect("it can take over");
     change(&mut subject);
@@ -306,19 +309,49 @@ fn stale_dry_run_blocks_activation() {
 
 /// Only some large commands are replayed, and every member picks the same ones.
 #[test]
-fn replayed_commands_do_not_depend_on_read_size() {
-    let mut log = Log::new();
+fn replayed_commands_depend_on_the_environment_but_not_on_read_size() {
+    let cache = tempfile::tempdir().expect("a directory");
     let value = "x".repeat(limits::REPLAYED_BYTES / 4);
-    for _ in 0..8 {
-        log.put("large", &value);
+    for (environment, expected) in [(Environment::V10, "0123"), (Environment::V11, "4567")] {
+        let mut log = Log::new();
+        log.settle(None, environment);
+        for number in 0..8 {
+            log.put(&number.to_string(), &value);
+        }
+        let mut replica = Replica::new(1, machines(cache.path()));
+        replica.apply_to(&log, log.last_index());
+        for chunk_len in [1, 100] {
+            let read = |from: u64, to: u64| Ok(log.entries(from, to.min(from + chunk_len - 1)));
+            let commands = last_commands(read, 0, &replica.view()).expect("a log");
+            let indices = commands.iter().map(|it| it.index - log.last_index());
+            assert!(indices.eq(1..=4), "they are renumbered to follow the state");
+            let puts = commands.iter().filter_map(|it| etcd_request(&it.command)?.put);
+            assert_eq!(Vec::from_iter(puts.flat_map(|it| it.key)), expected.as_bytes());
+        }
     }
-    let applied = Some(AppliedId { term: 1, leader_id: 1, index: log.last_index() });
-    let applied_state = AppliedState { applied, ..AppliedState::default() };
-    let indices = |chunk_len: u64| -> Vec<u64> {
-        let read = |from: u64, to: u64| Ok(log.entries(from, to.min(from + chunk_len - 1)));
-        let commands = last_commands(read, 0, &applied_state).expect("a log");
-        commands.iter().map(|command| command.index).collect()
-    };
-    assert_eq!(indices(1), [10, 11, 12, 13], "they are renumbered to follow the state");
-    assert_eq!(indices(100), indices(1));
+}
+
+#[test]
+fn permitted_writes_reach_the_machine_around_a_change_of_roles() {
+    let mut log = Log::new();
+    log.settle(None, Environment::NEWEST);
+    let host = Asker { identity: None, by_host: true };
+    let root = || "root".to_owned();
+    let options = Some(proto::authpb::UserAddOptions { no_password: true });
+    for request in [
+        encoded(etcd::AuthUserAddRequest { name: root(), options, ..Default::default() }, &host),
+        encoded(etcd::AuthUserGrantRoleRequest { user: root(), role: root() }, &host),
+        encoded(etcd::AuthEnableRequest {}, &host),
+    ] {
+        log.command(request.into());
+    }
+    for (user, auth_revision) in [("root", 3), ("root", 4), ("stranger", 5)] {
+        log.identity = Some(Identity { user: user.to_owned(), auth_revision });
+        log.put("key", "value");
+        let role = etcd::AuthRoleAddRequest { name: auth_revision.to_string() };
+        log.command(encoded(role, &host).into());
+    }
+    let cache = tempfile::tempdir().expect("a directory");
+    let Report { dry_run, .. } = report_of(&machines(cache.path()), &log, &twin(), |_| ());
+    assert_eq!((dry_run.status(), dry_run.puts), (Status::Complete, 2));
 }

@@ -7,13 +7,11 @@
 //!
 //! If the machine has a migration of its own, that then runs on the last state, with the last requests.
 
-use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Instant;
 use std::{fs, io, slice};
 
-use bytes::Bytes;
 use instar_apply::Replay;
 use instar_apply::entries::{command_of, commands_of, kind_of};
 use instar_apply::machine::load;
@@ -21,6 +19,7 @@ use instar_apply::machine::schema::{Incompatible, check_description};
 use instar_apply::machine::shadow::{Comparison, ShadowBatch};
 use instar_apply::machine::trial::load::Load;
 use instar_apply::machine::trial::migration::Plan;
+use instar_apply::machine::trial::recent::RecentRequests;
 use instar_apply::machine::trial::{Room, Trial};
 use instar_archive::job::Compared;
 use instar_archive::{Catalog, PlanError, Target};
@@ -31,7 +30,7 @@ use proto::instar::log::host_command::Kind;
 use proto::instar::v1::ShadowReport;
 
 use super::replayer::{ReplayError, Replayer};
-use crate::limits::{DRY_RUN_MEMORY_BYTES, REPLAYED_BYTES, REPLAYED_ENTRIES};
+use crate::limits::DRY_RUN_MEMORY_BYTES;
 
 pub fn run(
     replayer: &mut Replayer<'_>,
@@ -55,8 +54,7 @@ pub fn run(
         machine,
         comparison: Comparison::default(),
         report: Default::default(),
-        recent: VecDeque::new(),
-        recent_bytes: 0,
+        recent: RecentRequests::default(),
     };
     let mut has_begun = false;
     for segment in segments {
@@ -86,20 +84,10 @@ struct Run {
     machine: Machine,
     comparison: Comparison,
     report: ShadowReport,
-    /// The last requests, and their size.
-    recent: VecDeque<Bytes>,
-    recent_bytes: usize,
+    recent: RecentRequests,
 }
 
 impl Run {
-    fn remember(&mut self, request: Bytes) {
-        while self.recent.len() as u64 >= REPLAYED_ENTRIES || self.recent_bytes >= REPLAYED_BYTES {
-            self.recent_bytes -= self.recent.pop_front().map_or(0, |oldest| oldest.len());
-        }
-        self.recent_bytes += request.len();
-        self.recent.push_back(request);
-    }
-
     /// Says what has run during and after the machine's migration, or why that failed. `None` if it has none.
     fn migrate(
         &self,
@@ -115,8 +103,7 @@ impl Run {
         if let Err(why) = check_description(&slots, active.description(), machine.description()) {
             return Ok(Some(Err(format!("it cannot take over at the end of the archive: {why}"))));
         }
-        let load =
-            Load { trusted: active, prefixes: Vec::new(), recent: self.recent.clone().into() };
+        let load = Load { trusted: active, prefixes: Vec::new(), recent: self.recent.to_repeat() };
         let unwatched = &mut |_, _| ControlFlow::Continue(());
         let steps = plan.measure(&view, unwatched).map(|(_, measured)| measured.steps);
         Ok(Some(
@@ -169,7 +156,7 @@ impl Run {
             trial.run(&active, Default::default(), &commands).map_err(io::Error::other)?
         };
         if applied.outcomes.iter().all(|outcome| outcome.fault.is_none()) {
-            self.remember(command.request.clone());
+            self.recent.push(command.request.clone());
         }
         let (outcomes, writes) = (applied.outcomes, applied.overlay.into_writes());
         let batch = ShadowBatch { view, commands, outcomes, writes, cost: applied.cost };

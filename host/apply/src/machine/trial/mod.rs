@@ -7,6 +7,7 @@ mod disk_copy;
 mod driver;
 pub mod load;
 pub mod migration;
+pub mod recent;
 pub mod requests;
 pub mod workload;
 
