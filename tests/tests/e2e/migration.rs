@@ -172,6 +172,18 @@ pub async fn drop_auth_omits_users(ctx: TestContext) -> Result<Verdict> {
     let (migrated, _) = migrate(&etcd, &ctx.directory.join("migrated"), &flags, write).await?;
     let found = migrated.client(0).get("k").await?.kvs;
     ensure!(found.len() == 1 && found[0].value == "replayed", "{found:?}");
+
+    // The last step must not send the clients to a cluster that refuses their writes.
+    let alarm = pb::AlarmRequest {
+        action: pb::alarm_request::AlarmAction::Activate.into(),
+        alarm: pb::AlarmType::Nospace.into(),
+        member_id: 1,
+    };
+    migrated.client(0).maintenance.clone().alarm(alarm).await?;
+    let ctl = Ctl::instarctl()?.with_long_timeouts().at(&etcd.members[0].address);
+    let resume = ctl.flags(&["migrate", &migrated.members[0].address]).flags(&flags);
+    let output = resume.succeeds("--until-level").await?;
+    ensure!(output.contains("alarm NOSPACE") && !output.contains("over now"), "{output}");
     Ok(Verdict::Passed)
 }
 

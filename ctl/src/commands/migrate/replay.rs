@@ -70,9 +70,9 @@ impl<'a> Replayer<'a> {
         self.written.get().elapsed()
     }
 
-    /// For how long the oldest revision in the queue has waited.
-    pub fn lag(&self) -> Duration {
-        self.queue.borrow().front().map_or(Duration::ZERO, |it| it.received.elapsed())
+    /// For how long the oldest revision in the queue has waited. `None` if the queue is empty.
+    pub fn lag(&self) -> Option<Duration> {
+        self.queue.borrow().front().map(|it| it.received.elapsed())
     }
 
     /// Fills the queue from the old cluster.

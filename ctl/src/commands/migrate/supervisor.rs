@@ -11,6 +11,7 @@ use super::replay::Replayer;
 use super::retry::{poll, retried};
 use super::users::{Users, have_changed};
 use crate::client::Client;
+use crate::commands::cluster::alarm;
 use crate::commands::support::interrupts::Interrupts;
 use crate::commands::support::revisions::{self, COMPACTED};
 use crate::failure::{self, Failure};
@@ -129,6 +130,13 @@ impl Migration<'_> {
             line("make the same changes on the new cluster before you switch the clients over.")?;
             line("To overwrite the new cluster's instead, resume with --follow-auth.")?;
         }
+        if let Some(raised) = retried(async || alarm::all(self.new).await).await?.alarms.first() {
+            return line(format!(
+                "The new cluster has the alarm {}, and refuses writes. Remove its cause, run `alarm \
+                 disarm` there, and switch the clients over before their leases expire.",
+                raised.alarm().as_str_name()
+            ));
+        }
         line("Switch the clients over now: from here on they must renew their own leases.")
     }
 
@@ -139,7 +147,7 @@ impl Migration<'_> {
             tokio::time::sleep(self.verify_every.clamp(LAG_MAX, PROGRESS_INTERVAL)).await;
             let synced = self.catch_up().await?;
             if synced != reported {
-                let lag = in_milliseconds(self.replayer.lag());
+                let lag = in_milliseconds(self.replayer.lag().unwrap_or_default());
                 line(format!("in sync at revision {synced}, with a lag of {lag}"))?;
                 reported = synced;
             }
@@ -161,11 +169,8 @@ impl Migration<'_> {
             }
             if reported.is_none_or(|reported| reported.elapsed() >= PROGRESS_INTERVAL) {
                 let at = self.replayer.revision();
-                let lag = in_milliseconds(self.replayer.lag());
-                line(format!(
-                    "at revision {at}, {} behind the old cluster, with a lag of {lag}",
-                    goal - at
-                ))?;
+                let delay = delay_text(self.replayer.lag(), self.replayer.since_last_write());
+                line(format!("at revision {at}, {} behind the old cluster, {delay}", goal - at))?;
                 reported = Some(Instant::now());
             }
         }
@@ -207,6 +212,25 @@ async fn revision(client: &Client) -> Result<i64, Failure> {
     retried(async || revisions::current(client).await).await
 }
 
+/// Revisions that have not arrived have no known age.
+fn delay_text(lag: Option<Duration>, since_last_write: Duration) -> String {
+    match lag {
+        Some(lag) => format!("with a lag of {}", in_milliseconds(lag)),
+        None => format!("which has sent nothing for {}", in_milliseconds(since_last_write)),
+    }
+}
+
 fn in_milliseconds(time: Duration) -> String {
     go::duration(Duration::from_millis(time.as_millis() as u64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stalled_watch_is_not_reported_as_no_lag() {
+        assert_eq!(delay_text(None, Duration::from_secs(9)), "which has sent nothing for 9s");
+        assert_eq!(delay_text(Some(Duration::from_secs(2)), Duration::ZERO), "with a lag of 2s");
+    }
 }
