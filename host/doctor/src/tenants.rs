@@ -38,28 +38,24 @@ pub fn tenants(
     ));
     found.extend(tenants_overlap(listed, |_| true));
     found.extend(tenants_unreported(listed));
-    if let Some(tenant) = listed.tenants.iter().find(|it| it.is_deleting) {
-        let summary = format!("the deletion of the tenant {} has not ended", tenant.name);
-        found.push(Finding::Problem(
-            summary,
-            "unless it is still running, repeat `instarctl tenant delete`",
-        ));
-    }
-    if let Some(tenant) = listed.tenants.iter().find(|it| it.users.is_empty() && !it.is_deleting) {
-        found.push(Finding::Problem(
-            format!("the tenant {} has no user", tenant.name),
-            "grant its role to a user; if the role was deleted, run `instarctl tenant delete --keep-keys` and `tenant create`",
-        ));
-    }
-    let with_module = |tenant| Some((tenant, modules_of_tenant(tenant, modules).next()?));
-    if !listed.limits_modules
-        && let Some((tenant, module)) = listed.tenants.iter().find_map(with_module)
-    {
-        found.push(Finding::Problem(
-            format!(
-                "the tenant {} can call the module {}, whose private rows can fill the store",
-                tenant.name, module.name
-            ),
+    let name = |tenant: &pb::Tenant| tenant.name.clone();
+    found.extend(problem(
+        "tenants whose deletion has not ended",
+        listed.tenants.iter().filter(|it| it.is_deleting).map(name),
+        "unless it is still running, repeat `instarctl tenant delete`",
+    ));
+    found.extend(problem(
+        "tenants without a user",
+        listed.tenants.iter().filter(|it| it.users.is_empty() && !it.is_deleting).map(name),
+        "grant each one's role to a user; if the role was deleted, run `instarctl tenant delete --keep-keys` and `tenant create`",
+    ));
+    if !listed.limits_modules {
+        let with_module = |it: &pb::Tenant| {
+            Some(format!("{} ({})", it.name, modules_of_tenant(it, modules).next()?.name))
+        };
+        found.extend(problem(
+            "tenants can call a module whose private rows can fill the store",
+            listed.tenants.iter().filter_map(with_module),
             "upgrade the members, and run `instarctl upgrade finalise`",
         ));
     }

@@ -138,7 +138,7 @@ async fn operator_is_told_what_limits_do_not_cover(ctx: TestContext) -> Result<V
     open.succeeds("auth enable").await?;
     ensure!(list(&ctl).await?[0]["usage"]["keys"] == 1);
     ctl.succeeds("role delete red").await?;
-    ctl.doctor_says("the tenant red has no user").await?;
+    ctl.doctor_says("tenants without a user: red").await?;
     let deleted = ctl.run("tenant delete red --yes").await?;
     ensure!(deleted.succeeded() && deleted.stderr.contains("counter"), "{deleted:?}");
     Ok(Verdict::Passed)
