@@ -100,7 +100,12 @@ impl Journal {
         Ok(Self { path, outcomes })
     }
 
+    /// Keeps the results that another run has added meanwhile.
     pub fn append(&mut self, outcome: Outcome) -> Result<(), String> {
+        let lock_path = self.path.with_extension("lock");
+        let lock = fs::File::create(&lock_path).map_err(at(&lock_path))?;
+        lock.lock().map_err(at(&lock_path))?;
+        *self = Self::open(self.path.clone())?;
         self.outcomes.push(outcome);
         let text: String = self.outcomes.iter().map(Outcome::line).collect();
         let new = self.path.with_extension("new");
@@ -174,5 +179,17 @@ mod tests {
         outcome.reasons.push("a\nb\tc".into());
         assert_eq!(Outcome::parse(outcome.line().trim_end()).unwrap().reasons, ["a b c"]);
         assert_eq!(Outcome::parse("go\tk\tc\tpass"), None);
+    }
+
+    #[test]
+    fn run_keeps_the_failure_that_another_has_recorded() {
+        let directory = std::env::temp_dir().join(format!("instar-journal-{}", std::process::id()));
+        crate::setup::empty_directory(&directory).unwrap();
+        let open = || Journal::open(directory.join("results")).unwrap();
+        let [mut first, mut second] = [open(), open()];
+        first.append(Outcome::parse("go\tk\tc\tFAILED\t1").unwrap()).unwrap();
+        second.append(Outcome::parse("s3\tk\tc\tpassed\t1").unwrap()).unwrap();
+        assert_eq!(["go", "s3"].map(|it| open().status(it, "k")), [Status::Failed, Status::Passed]);
+        fs::remove_dir_all(&directory).unwrap();
     }
 }
