@@ -200,7 +200,9 @@ pub fn append_request(
         if entry.log_id.index != index || entry.log_id.leader_id.term < term {
             return Err(DecodeError::Gap(entry.log_id.index));
         }
-        if types::membership(entry).is_some_and(|it| it.get_joint_config().is_empty()) {
+        if let Some(sets) = types::membership(entry).map(|it| it.get_joint_config())
+            && (sets.is_empty() || sets.iter().any(|voters| voters.is_empty()))
+        {
             return Err(DecodeError::Missing("voters"));
         }
         (term, index) = after(entry.log_id)?;
@@ -250,5 +252,24 @@ mod tests {
         assert!(!is_accepted(Some(u64::MAX), &[0]));
         assert!(!is_accepted(Some(u64::MAX), &[]));
         assert!(!is_accepted(Some(u64::MAX - 1), &[u64::MAX]));
+    }
+
+    #[test]
+    fn each_set_of_voters_must_have_one() {
+        for (sets, is_valid) in
+            [(vec![vec![1]], true), (vec![], false), (vec![vec![], vec![1]], false)]
+        {
+            let sets = sets.into_iter().map(|ids| ids.into_iter().collect()).collect();
+            let membership = types::Membership::new_with_defaults(sets, [1]);
+            let log_id = LogId { leader_id: LeaderId { term: 1, node_id: 1 }, index: 0 };
+            let entry =
+                types::Entry { log_id, payload: openraft::EntryPayload::Membership(membership) };
+            let request = pb::AppendRequest {
+                vote: Some(types::vote_to_pb(&Vote::new_committed(1, 1))),
+                entries: vec![types::entry_to_pb(&entry)],
+                ..pb::AppendRequest::default()
+            };
+            assert_eq!(append_request(request).is_ok(), is_valid, "{entry:?}");
+        }
     }
 }
