@@ -182,8 +182,7 @@ pub async fn drop_auth_omits_users(ctx: TestContext) -> Result<Verdict> {
     migrated.client(0).maintenance.clone().alarm(alarm).await?;
     let ctl = Ctl::instarctl()?.with_long_timeouts().at(&etcd.members[0].address);
     let resume = ctl.flags(&["migrate", &migrated.members[0].address]).flags(&flags);
-    let output = resume.succeeds("--until-level").await?;
-    ensure!(output.contains("alarm NOSPACE") && !output.contains("over now"), "{output}");
+    resume.fails("--until-level", "has the alarm NOSPACE").await?;
     Ok(Verdict::Passed)
 }
 

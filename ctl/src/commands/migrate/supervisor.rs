@@ -131,10 +131,11 @@ impl Migration<'_> {
             line("To overwrite the new cluster's instead, resume with --follow-auth.")?;
         }
         if let Some(raised) = retried(async || alarm::all(self.new).await).await?.alarms.first() {
-            return line(format!(
-                "The new cluster has the alarm {}, and refuses writes. Remove its cause, run `alarm \
-                 disarm` there, and switch the clients over before their leases expire.",
-                raised.alarm().as_str_name()
+            let alarm = raised.alarm().as_str_name();
+            let message = format!("the new cluster has the alarm {alarm}, and refuses writes");
+            return Err(Failure::error(message).with_hint(
+                "to keep its leases, run this again right away, without --data-dir and \
+                 --until-level; then remove the cause, and run `alarm disarm` there",
             ));
         }
         line("Switch the clients over now: from here on they must renew their own leases.")
