@@ -29,6 +29,9 @@ pub const TAKEOVER_PEERS: usize = 256;
 pub const TAKEOVER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A peer that has not responded for this long is taken to be down.
 pub const TAKEOVER_PEER_TIMEOUT: Duration = Duration::from_secs(3);
+/// For how long a member's name may lead to another member: twice the 30 s for which Kubernetes' DNS
+/// caches an address.
+pub const TAKEOVER_STALE_NAME_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a condition must last before it is logged, because the peers may be starting too.
 pub const TAKEOVER_NOTICE_DELAY: Duration = Duration::from_millis(500);
 /// How often a condition that lasts is logged again.

@@ -53,24 +53,33 @@ pub async fn check(
         }
     })?;
     let (began, mut notice, urls) = (Instant::now(), Notice::default(), own.join(","));
+    let is_sole = etcd.members.present.len() == 1;
+    // With the member's own flags, the network may only be late.
+    let has_own_flags = Url::same_places(&Url::parse_valid(&own), &config.advertise_peer_urls);
     loop {
+        let error;
         if runs_etcd(peers, &own).await {
-            return Err(TakeoverError::OriginalRuns(urls));
-        }
-        if has_request.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-        // This is also the request that the others may be waiting for. A sole member has only former peers.
-        if !runs_etcd(peers, &others).await && etcd.members.present.len() == 1 {
-            return Ok(());
-        }
-        let error = TakeoverError::OtherAddress(urls.clone());
-        // With the member's own flags, the network may only be late.
-        if began.elapsed() >= limits::TAKEOVER_PEER_TIMEOUT
-            && !has_request.load(Ordering::Relaxed)
-            && !Url::same_places(&Url::parse_valid(&own), &config.advertise_peer_urls)
-        {
-            return Err(error);
+            error = TakeoverError::OriginalRuns(urls.clone());
+            // The response does not say which member has sent it, and a stale name can lead to another.
+            if is_sole || !has_own_flags || began.elapsed() >= limits::TAKEOVER_STALE_NAME_TIMEOUT {
+                return Err(error);
+            }
+            has_request.store(false, Ordering::Relaxed);
+        } else {
+            if has_request.load(Ordering::Relaxed) {
+                return Ok(());
+            }
+            // This is also the request that the others may be waiting for. A sole member has only former peers.
+            if !runs_etcd(peers, &others).await && is_sole {
+                return Ok(());
+            }
+            error = TakeoverError::OtherAddress(urls.clone());
+            if began.elapsed() >= limits::TAKEOVER_PEER_TIMEOUT
+                && !has_request.load(Ordering::Relaxed)
+                && !has_own_flags
+            {
+                return Err(error);
+            }
         }
         if notice.is_due(&urls) {
             tracing::warn!(%error, "waiting for a request on the peer port");
