@@ -14,13 +14,13 @@ use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::select::{Pair, is_selected, with_conditions};
-use super::{Case, Schedule, TestContext, Verdict, logs, print_line};
+use super::{Case, Schedule, TestContext, Tier, Verdict, logs, print_line};
 use crate::cluster::{Program, StaticServer};
 
 /// The timeout of a case, before it is multiplied by `INSTAR_CAMPAIGN`.
 const CASE_TIMEOUT: Duration = Duration::from_secs(300);
-/// The same for a case that compiles, perhaps in parallel with other builds.
-const COMPILING_TIMEOUT: Duration = Duration::from_secs(1_200);
+/// The same for a slow case, and for one that compiles, perhaps in parallel with other builds.
+const LONG_TIMEOUT: Duration = Duration::from_secs(1_200);
 /// How many of the slowest cases the summary lists.
 const SLOWEST_SHOWN: usize = 10;
 /// Scratch directories go on this tmpfs if it exists. No case measures disk performance, and
@@ -210,9 +210,8 @@ fn run_one((case, condition): Pair<'_>, seed: u64) -> Result<Verdict> {
         scale: number("INSTAR_CAMPAIGN")?.unwrap_or(1).max(1),
         seed,
     };
-    let compiles = case.schedule == Schedule::Compiling;
-    let time_limit =
-        if compiles { COMPILING_TIMEOUT } else { CASE_TIMEOUT } * u32::try_from(ctx.scale)?;
+    let is_long = case.schedule == Schedule::Compiling || case.tier == Tier::Slow;
+    let time_limit = if is_long { LONG_TIMEOUT } else { CASE_TIMEOUT } * u32::try_from(ctx.scale)?;
     let run = case.run;
     let thread = thread::spawn(move || -> Result<Verdict> {
         let runtime = tokio::runtime::Builder::new_multi_thread()

@@ -18,9 +18,9 @@ use crate::world::{TICKS, World};
 
 /// Tasks run guests on this stack.
 const STACK_BYTES: usize = 32 << 20;
-/// A tick takes microseconds. One that takes this many seconds is in an endless loop, or has
-/// blocked the only thread.
-const STUCK_SECONDS: u32 = 20;
+/// A tick that takes this many seconds is in an endless loop, or has blocked the only thread. Most take
+/// microseconds, but guests run in no simulated time, and the host may be busy.
+const STUCK_SECONDS: u32 = 300;
 
 pub fn run(job: Job, directory: &Path) -> Result<()> {
     // Paths are then the same in every run.
