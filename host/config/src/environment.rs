@@ -510,11 +510,10 @@ mod tests {
         assert!(pinning.eq(Environment::ALL[1..6].iter().copied()), "environments 4 to 8");
         since(Environment::V8, &[|it| it.has_placement]);
         since(Environment::V11, &[|it| it.modules.obeys_full_disks, |it| it.accepts_interface_3]);
-        since(Environment::V11, &[|it| it.tries_migrations_under_load]);
-        since(Environment::V11, &[|it| it.replays_newest_requests]);
-        since(Environment::V11, &[|it| it.activates_without_voters]);
-        since(Environment::V11, &[|it| it.modules.charges_tenants]);
-        since(Environment::V11, &[|it| it.modules.discards_uploads]);
+        let v11 = Environment::V11;
+        since(v11, &[|it| it.tries_migrations_under_load, |it| it.replays_newest_requests]);
+        since(v11, &[|it| it.activates_without_voters]);
+        since(v11, &[|it| it.modules.charges_tenants, |it| it.modules.discards_uploads]);
         since(Environment::V9, &[|it| it.records_history, |it| it.state_format >= StateFormat::V3]);
         since(Environment::V10, &[|it| it.guards_probation, |it| it.guests.has_checksums]);
         since(Environment::V10, &[|it| it.state_format == StateFormat::V4]);
