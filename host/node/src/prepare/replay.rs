@@ -26,7 +26,7 @@ use instar_apply::entries::command_of;
 use instar_apply::machine::probation::Regression;
 use instar_apply::machine::trial::Trial;
 use instar_apply::machine::trial::load::SAMPLES;
-use instar_apply::machine::trial::recent::RecentRequests;
+use instar_apply::machine::trial::recent::reauthenticated;
 use instar_apply::machine::trial::requests::{etcd_request, recreating, without_comparisons};
 use instar_apply::machine::whole_state::{Progress, Unproven};
 use instar_apply::machine::{environment, readable};
@@ -53,7 +53,7 @@ pub struct Recent {
 pub(crate) async fn read_commands(log: &LogStore, first: u64, upload_view: Arc<View>) -> Recent {
     let log = log.clone();
     let is_whole = first <= first_replayed(upload_view.applied_state());
-    let read = move || last_commands(|from, to| log.read_chunk(from, to), first, &upload_view);
+    let read = move || last_commands(|at| Ok(log.read_chunk(at, at)?.pop()), first, &upload_view);
     match spawn_blocking(read).await {
         Ok(Ok(commands)) => Recent { commands, is_whole },
         Ok(Err(error)) => {
@@ -70,45 +70,37 @@ fn first_replayed(applied_state: &AppliedState) -> u64 {
 }
 
 /// The commands of the last entries up to a view, renumbered to follow it. Empty if the
-/// log lacks any of them from `first` on. `log` reads a range of entries, and may return only a non-empty prefix of
-/// it.
+/// log lacks any of them from `first` on. `log` reads the entry with an index.
 pub fn last_commands(
-    log: impl Fn(u64, u64) -> io::Result<Vec<Entry>>,
+    log: impl Fn(u64) -> io::Result<Option<Entry>>,
     first: u64,
     view: &View,
 ) -> io::Result<Vec<instar_runtime::Entry>> {
     let rules = environment::of(&instar_apply::slots(view).map_err(io::Error::other)?).rules();
     let applied_state = view.applied_state();
     let last = applied_state.applied_index();
-    let renumbered = |commands: Vec<Bytes>| {
-        let time_ms = applied_state.time_ms;
-        let entry = |(index, command)| instar_runtime::Entry { index, time_ms, command };
-        (last + 1..).zip(commands).map(entry).collect()
-    };
-    let mut next = first_replayed(applied_state).max(first);
-    let mut newest = RecentRequests::default();
-    // Members of earlier releases replay these, and their digests are compared with this one's.
-    let mut oldest = Vec::new();
-    let mut oldest_bytes = 0;
-    while next <= last {
-        let chunk = log(next, last)?;
-        if chunk.first().is_none_or(|first| first.log_id.index != next) {
-            return Ok(Vec::new());
+    let mut indices = Vec::from_iter(first_replayed(applied_state).max(first)..=last);
+    // Members of earlier releases replay the oldest, and their digests are compared with this one's.
+    if rules.replays_newest_requests {
+        indices.reverse();
+    }
+    let (mut commands, mut bytes) = (Vec::new(), 0);
+    for index in indices {
+        let Some(entry) = log(index)? else { return Ok(Vec::new()) };
+        if let Some(command) = command_of(&entry).filter(|command| !command.for_host) {
+            bytes += command.request.len();
+            commands.push(command.request.clone());
         }
-        next += chunk.len() as u64;
-        // The limits must not depend on chunk boundaries, which differ between members.
-        for command in chunk.iter().filter_map(command_of).filter(|command| !command.for_host) {
-            if rules.replays_newest_requests {
-                newest.push(command.request.clone());
-            } else if oldest_bytes < limits::REPLAYED_BYTES {
-                oldest_bytes += command.request.len();
-                oldest.push(command.request.clone());
-            } else {
-                return Ok(renumbered(oldest));
-            }
+        if bytes >= limits::REPLAYED_BYTES {
+            break;
         }
     }
-    Ok(renumbered(if rules.replays_newest_requests { newest.to_repeat() } else { oldest }))
+    if rules.replays_newest_requests {
+        commands = commands.iter().rev().map(reauthenticated).collect();
+    }
+    let time_ms = applied_state.time_ms;
+    let renumbered = |(index, command)| instar_runtime::Entry { index, time_ms, command };
+    Ok((last + 1..).zip(commands).map(renumbered).collect())
 }
 
 /// The result of a replay.

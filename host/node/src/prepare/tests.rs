@@ -25,16 +25,15 @@ use super::job::{Runner, slots_and_machine};
 use super::replay::{last_commands, replay};
 use crate::limits;
 
-/// The replay result of a member whose log starts at `first` and is read in chunks of `chunk_len`
-/// entries.
+/// The replay result of a member whose log starts at `first`.
 fn dry_run_of(
     replica: &Replica,
     machine: &Machine,
     log: &Log,
-    (first, chunk_len): (u64, u64),
+    first: u64,
 ) -> Option<pb::Rehearsal> {
     let view = replica.view();
-    let read = |from: u64, to: u64| Ok(log.entries(from.max(first), to.min(from + chunk_len - 1)));
+    let read = |at: u64| Ok(if at < first { None } else { log.entries(at, at).pop() });
     let commands = last_commands(read, 0, &view).expect("a log");
     let replayed =
         replay(machine, machine, &view, &commands, &mut |_, _| ControlFlow::Continue(()));
@@ -62,16 +61,16 @@ fn replay_digest_is_equal_or_absent() {
     let shared = machines(cache.path());
     let machine = shared.compile(&twin()).expect("a machine");
     let log = log_with(&twin());
-    let dry_runs = [(1, 1, 1), (2, 5, 3), (3, 1_000, 1_000)].map(|(id, batch, chunk_len)| {
+    let dry_runs = [(1, 1), (2, 5), (3, 1_000)].map(|(id, batch)| {
         let mut replica = Replica::new(id, shared.clone());
         while replica.applied_index() < log.last_index() {
             let index = replica.applied_index() + batch;
             replica.apply_to(&log, index);
         }
         let before = replica.keys();
-        let rehearsal = dry_run_of(&replica, &machine, &log, (1, chunk_len)).expect("a digest");
+        let rehearsal = dry_run_of(&replica, &machine, &log, 1).expect("a digest");
         assert_eq!(replica.keys(), before, "it has written something");
-        assert_eq!(dry_run_of(&replica, &machine, &log, (4, chunk_len)), None, "its log is purged");
+        assert_eq!(dry_run_of(&replica, &machine, &log, 4), None, "its log is purged");
         pb::Rehearsal { took_us: 0, ..rehearsal }
     });
     // The membership entry and the two uploads are not replayed.
@@ -91,7 +90,7 @@ fn differing_replay_blocks_activation() {
     let odd = ::hostile::kv("answer");
     let arrived = [(1, twin()), (2, twin()), (3, odd)].map(|(id, component)| {
         let machine = shared.compile(&component).expect("a machine");
-        (id, dry_run_of(&replica, &machine, &log, (1, 10)))
+        (id, dry_run_of(&replica, &machine, &log, 1))
     });
     for (id, rehearsal) in arrived {
         log.ready_after_dry_run(digest, id, rehearsal);
@@ -151,7 +150,7 @@ fn report_of(
         turn: Arc::default(),
     };
     let view = replica.view();
-    let read = |first, last| Ok(log.entries(first, last));
+    let read = |at| Ok(log.entries(at, at).pop());
     let commands = last_commands(read, 0, &view).expect("a log");
     let machine = registry.compile(component).expect("a machine");
     let mut subject = runner.subject(&machine, view, commands).expect("it can take over");
@@ -307,9 +306,9 @@ fn stale_dry_run_blocks_activation() {
     assert!(reason.contains("has not rehearsed this machine since"), "{reason}");
 }
 
-/// Only some large commands are replayed, and every member picks the same ones.
+/// Only some large commands are replayed, and the others are not read.
 #[test]
-fn replayed_commands_depend_on_the_environment_but_not_on_read_size() {
+fn replayed_commands_depend_on_the_environment() {
     let cache = tempfile::tempdir().expect("a directory");
     let value = "x".repeat(limits::REPLAYED_BYTES / 4);
     for (environment, expected) in [(Environment::V10, "0123"), (Environment::V11, "4567")] {
@@ -320,14 +319,15 @@ fn replayed_commands_depend_on_the_environment_but_not_on_read_size() {
         }
         let mut replica = Replica::new(1, machines(cache.path()));
         replica.apply_to(&log, log.last_index());
-        for chunk_len in [1, 100] {
-            let read = |from: u64, to: u64| Ok(log.entries(from, to.min(from + chunk_len - 1)));
-            let commands = last_commands(read, 0, &replica.view()).expect("a log");
-            let indices = commands.iter().map(|it| it.index - log.last_index());
-            assert!(indices.eq(1..=4), "they are renumbered to follow the state");
-            let puts = commands.iter().filter_map(|it| etcd_request(&it.command)?.put);
-            assert_eq!(Vec::from_iter(puts.flat_map(|it| it.key)), expected.as_bytes());
-        }
+        let read = |at: u64| {
+            assert_eq!(at + 4 > log.last_index(), environment == Environment::V11, "entry {at}");
+            Ok(log.entries(at, at).pop())
+        };
+        let commands = last_commands(read, 0, &replica.view()).expect("a log");
+        let indices = commands.iter().map(|it| it.index - log.last_index());
+        assert!(indices.eq(1..=4), "they are renumbered to follow the state");
+        let puts = commands.iter().filter_map(|it| etcd_request(&it.command)?.put);
+        assert_eq!(Vec::from_iter(puts.flat_map(|it| it.key)), expected.as_bytes());
     }
 }
 

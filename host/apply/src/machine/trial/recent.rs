@@ -29,14 +29,15 @@ impl RecentRequests {
         }
     }
 
-    /// Oldest first. The callers keep their permissions, but count as newly authenticated: otherwise
-    /// one change to a role would have the state machine reject them all.
+    /// Oldest first.
     pub fn to_repeat(&self) -> Vec<Bytes> {
         self.requests.iter().map(reauthenticated).collect()
     }
 }
 
-fn reauthenticated(request: &Bytes) -> Bytes {
+/// The caller keeps its permissions, but counts as newly authenticated: otherwise one change to a
+/// role would have the state machine reject all earlier requests.
+pub fn reauthenticated(request: &Bytes) -> Bytes {
     match Asker::decode(&request[..]) {
         Ok(Asker { identity: Some(caller), by_host }) if caller.auth_revision != 0 => {
             let identity = Some(Identity { auth_revision: NEVER_OUTDATED, ..caller });
