@@ -295,6 +295,11 @@ pub fn membership_to_pb(membership: &Membership) -> pb::Membership {
 }
 
 pub fn membership_from_pb(membership: pb::Membership) -> Result<Membership, DecodeError> {
+    // openraft does not check this.
+    if membership.configs.is_empty() || membership.configs.iter().any(|it| it.member_ids.is_empty())
+    {
+        return Err(DecodeError::Missing("voters"));
+    }
     let configs = membership
         .configs
         .into_iter()

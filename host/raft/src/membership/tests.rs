@@ -175,3 +175,11 @@ fn replicas_have_their_own_limit_and_need_no_spare_voter() {
     members.push(replica(100));
     assert_eq!(checked(&members, &[2], &add_replica(5, 5)), Err(ChangeRejected::TooManyReplicas));
 }
+
+#[test]
+fn snapshot_with_an_empty_set_of_voters_is_rejected() {
+    let sets = vec![BTreeSet::new(), BTreeSet::from([1])];
+    let stored = StoredMembership::new(None, Membership::new_with_defaults(sets, [1]));
+    let encoded = types::stored_membership_to_pb(&stored).encode_to_vec();
+    assert!(AppliedMembership::decode(&encoded.into()).unwrap_err().to_string().contains("voters"));
+}

@@ -179,7 +179,7 @@ impl AppendService {
 }
 
 /// Decodes a request. Rejects what openraft checks for in debug builds only, or not at all: gaps,
-/// falling terms, an index without a successor, and a membership without voters.
+/// falling terms, and an index without a successor.
 pub fn append_request(
     request: pb::AppendRequest,
 ) -> Result<AppendEntriesRequest<TypeConfig>, DecodeError> {
@@ -199,11 +199,6 @@ pub fn append_request(
     for entry in &request.entries {
         if entry.log_id.index != index || entry.log_id.leader_id.term < term {
             return Err(DecodeError::Gap(entry.log_id.index));
-        }
-        if let Some(sets) = types::membership(entry).map(|it| it.get_joint_config())
-            && (sets.is_empty() || sets.iter().any(|voters| voters.is_empty()))
-        {
-            return Err(DecodeError::Missing("voters"));
         }
         (term, index) = after(entry.log_id)?;
     }
