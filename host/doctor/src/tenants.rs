@@ -218,4 +218,32 @@ mod tests {
         assert!(lines(7, 110, false)[0].starts_with("MEND authentication is off"));
         assert_eq!(tenants(&pb::ListTenantsResponse::default(), &[], 1), []);
     }
+
+    #[test]
+    fn finding_names_each_affected_tenant() {
+        let tenant = |(name, is_deleting): (&str, bool)| pb::Tenant {
+            name: name.to_owned(),
+            is_deleting,
+            ..Default::default()
+        };
+        let all = [("a", true), ("b", false), ("c", true), ("d", false)].map(tenant).into();
+        let listed = pb::ListTenantsResponse {
+            tenants: all,
+            is_enforced: true,
+            has_status: true,
+            ..Default::default()
+        };
+        let settings =
+            Some(pb::ModuleSettings { mount: Some("/queue/".to_owned()), ..Default::default() });
+        let module = pb::ModuleStatus { name: "queue".to_owned(), settings, ..Default::default() };
+        assert_eq!(
+            Vec::from_iter(tenants(&listed, &[module], 0).iter().map(Finding::line)),
+            [
+                "MEND tenants whose deletion has not ended: a, c",
+                "MEND tenants without a user: b, d",
+                "MEND tenants can call a module whose private rows can fill the store: a (queue), \
+                 b (queue), c (queue), d (queue)",
+            ]
+        );
+    }
 }
