@@ -57,14 +57,18 @@ pub async fn check(
     // With the member's own flags, the network may only be late.
     let has_own_flags = Url::same_places(&Url::parse_valid(&own), &config.advertise_peer_urls);
     loop {
-        let error;
         if runs_etcd(peers, &own).await {
-            error = TakeoverError::OriginalRuns(urls.clone());
             // The response does not say which member has sent it, and a stale name can lead to another.
             if is_sole || !has_own_flags || began.elapsed() >= limits::TAKEOVER_STALE_NAME_TIMEOUT {
-                return Err(error);
+                return Err(TakeoverError::OriginalRuns(urls));
             }
             has_request.store(false, Ordering::Relaxed);
+            if notice.is_due(&urls) {
+                tracing::warn!(
+                    %urls,
+                    "etcd responds at this member's peer URL; waiting in case its DNS name is stale"
+                );
+            }
         } else {
             if has_request.load(Ordering::Relaxed) {
                 return Ok(());
@@ -73,16 +77,16 @@ pub async fn check(
             if !runs_etcd(peers, &others).await && is_sole {
                 return Ok(());
             }
-            error = TakeoverError::OtherAddress(urls.clone());
+            let error = TakeoverError::OtherAddress(urls.clone());
             if began.elapsed() >= limits::TAKEOVER_PEER_TIMEOUT
                 && !has_request.load(Ordering::Relaxed)
                 && !has_own_flags
             {
                 return Err(error);
             }
-        }
-        if notice.is_due(&urls) {
-            tracing::warn!(%error, "waiting for a request on the peer port");
+            if notice.is_due(&urls) {
+                tracing::warn!(%error, "waiting for a request on the peer port");
+            }
         }
         sleep(limits::TAKEOVER_POLL_INTERVAL).await;
     }

@@ -64,8 +64,9 @@ use self::refusals::{
     majority_that_etcd_contradicts_is_refused, relative_directories_are_taken_over,
 };
 use self::rehearsal::{
-    copy_never_forwards, rehearsal_agrees_with_each_release,
-    rehearsal_names_the_request_that_differs, rehearsal_passes_only_what_it_has_checked,
+    copy_never_forwards, copy_with_the_original_flags_waits_and_is_refused,
+    rehearsal_agrees_with_each_release, rehearsal_names_the_request_that_differs,
+    rehearsal_passes_only_what_it_has_checked,
 };
 use self::state::{
     etcd_3_5_is_taken_over_and_put_back, etcd_3_6_is_taken_over_and_put_back,
@@ -105,6 +106,7 @@ pub const CASES: &[Case] = &tests::cases![
     takeover::member_that_cannot_forward_says_so: slow,
     takeover::peer_of_the_first_release_lowers_the_environment,
     takeover::copy_never_forwards,
+    takeover::copy_with_the_original_flags_waits_and_is_refused: slow,
     takeover::rehearsal_agrees_with_each_release,
     takeover::rehearsal_passes_only_what_it_has_checked,
     takeover::rehearsal_names_the_request_that_differs: slow,

@@ -9,7 +9,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::etcdserverpb as pb;
 use tests::case::{TestContext, Verdict};
-use tests::cluster::{Member, Program};
+use tests::cluster::{Member, Program, READY_TIMEOUT};
 use tests::ctl::{Ctl, text};
 use tests::etcd::Release;
 use tests::wait::until;
@@ -176,5 +176,32 @@ pub async fn copy_never_forwards(ctx: TestContext) -> Result<Verdict> {
     copy.kill();
     copy.set_flag("wal-dir", &wal);
     must_be_refused(copy, ".wal is in use").await?;
+    Ok(Verdict::Passed)
+}
+
+/// For a minute, this looks like a stale DNS name, for which `--force-new-cluster` would be wrong.
+pub async fn copy_with_the_original_flags_waits_and_is_refused(
+    ctx: TestContext,
+) -> Result<Verdict> {
+    if let Some(skipped) = without_etcd() {
+        return Ok(skipped);
+    }
+    let mut cluster = etcd(Release::V3_7, 3, &ctx.directory.join("real"))?.start().await?;
+    let mut copies = etcd(Release::V3_7, 1, &ctx.directory.join("copy"))?.prepare()?;
+    let (original, copy) = (&mut cluster.members[0], &mut copies.members[0]);
+    original.kill();
+    let directories = [text(&original.data_directory), text(&copy.data_directory)];
+    Ctl::new("cp").flags("-rT").succeeds(&directories).await?;
+    original.start().await?;
+    copy.set_flag("initial-advertise-peer-urls", &original.peer_url());
+    copy.set_flag("initial-cluster", &format!("{}={}", copy.name, original.peer_url()));
+    let files = Files::of(copy)?;
+    replace(copy)?;
+    let status = copy.wait_exit(READY_TIMEOUT * 3).await?.status;
+    let log = copy.log();
+    ensure!(status.code().is_some_and(|code| code != 0), "{status}: {log}");
+    let (before, _) = log.split_once("it is a copy").with_context(|| log.clone())?;
+    ensure!(before.contains("in case its DNS name is stale"), "{log}");
+    files.must_be_unchanged()?;
     Ok(Verdict::Passed)
 }
