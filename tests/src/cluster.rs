@@ -25,7 +25,7 @@ pub use disk::{Flip, Fsync};
 pub use faults::Fault;
 pub use member::{Exit, Member};
 pub use ports::free_port;
-pub use preload::StaticServer;
+pub use preload::{StaticServer, require_dynamic_server};
 pub use program::{Program, etcd_programs, instarctl};
 pub use proxy::Proxy;
 pub use wire::Shape;

@@ -16,7 +16,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 pub struct StaticServer;
 
 /// Fails if the server under test ignores the library. One that the harness builds never does.
-pub(super) fn require_dynamic_server() -> Result<()> {
+pub fn require_dynamic_server() -> Result<()> {
     if let Some(server) = std::env::var_os("INSTAR_BINARY")
         && is_static(Path::new(&server)).context("read INSTAR_BINARY")?
     {

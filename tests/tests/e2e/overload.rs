@@ -224,7 +224,7 @@ pub async fn leaked_connections_leave_descriptors_for_peers(ctx: TestContext) ->
     let peer_address = member.peer_url().replace("http://", "");
     ensure!(raw::http(&peer_address, "GET", "/version").await?.status.contains("200"));
     client.maintenance.clone().defragment(pb::DefragmentRequest {}).await?;
-    ensure!(!member.log().contains("oo many open files"), "it ran out of descriptors");
+    ensure!(!member.log().contains("(os error 24)"), "it ran out of descriptors");
     Ok(Verdict::Passed)
 }
 

@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use tests::case::{TestContext, Verdict};
 use tests::check::{Recording, check_among_other_writes};
 use tests::client::Client;
-use tests::cluster::{ClusterSpec, Program};
+use tests::cluster::{ClusterSpec, Program, require_dynamic_server};
 use tests::load::Recorder;
 
 use super::fault_log::FaultLog;
@@ -45,7 +45,12 @@ pub async fn on_five_members(ctx: TestContext) -> Result<Verdict> {
 async fn run(ctx: &TestContext, size: usize) -> Result<Verdict> {
     let mut random = StdRng::seed_from_u64(ctx.seed);
     let length = LENGTH * u32::try_from(ctx.scale)?;
-    let faults = schedule::draw(&mut random, size, length);
+    let mut faults = schedule::draw(&mut random, size, length);
+    // A static server must pass with the other faults, before the case counts as skipped.
+    let disk_support = require_dynamic_server();
+    if disk_support.is_err() {
+        faults.retain(|fault| !matches!(fault.kind, schedule::Kind::Disk(_)));
+    }
     let count = faults.len();
     // A member that misses a second of writes needs a snapshot.
     let plan = ClusterSpec::new(Program::Instar, size, &ctx.directory)
@@ -89,6 +94,7 @@ async fn run(ctx: &TestContext, size: usize) -> Result<Verdict> {
         recording.operations.len(),
         watched.changes,
     ));
+    disk_support?;
     Ok(Verdict::Passed)
 }
 
