@@ -14,6 +14,8 @@ pub const NO_LOAD_SERVICE: &str =
 pub const LOAD_REQUESTS: u32 = 8;
 /// A cluster is overloaded if requests wait this long on average, and at least one is always waiting.
 const QUEUE_SECONDS: f64 = 0.01;
+/// Two sums of the same rates differ by less.
+const ROUNDING: f64 = 1e-6;
 /// The revisions by which a watcher may lag.
 const LAG: u64 = 1_000;
 /// Growth is fast if, at its rate over the first number of seconds, it fills the quota within the
@@ -42,7 +44,10 @@ pub async fn load<E: Display, F: Future<Output = Result<pb::TopResponse, E>>>(
         let mut finding = overload(&total, &heaviest);
         if matches!(finding, Finding::Problem(..)) {
             let sort = if total.refused > 0.0 { Sort::Refused } else { Sort::QueueTime };
-            let held_back = culprit(&top, sort, top(first(By::Client, sort)).await?).await?;
+            let clients = top(first(By::Client, sort)).await?;
+            // Rates can be compared only within one response: each covers its own period.
+            let total = clients.total.unwrap_or_default();
+            let held_back = culprit(&top, sort, clients).await?;
             finding = own_limit(&total, &heaviest.0, &held_back).unwrap_or(finding);
         }
         found.push(finding);
@@ -126,7 +131,8 @@ fn own_limit(
     heaviest: &pb::Usage,
     (usage, names): &(pb::Usage, String),
 ) -> Option<Finding> {
-    let is_alone = total.refused <= usage.refused && total.queue_time - usage.queue_time < 1.0;
+    let is_alone =
+        total.refused - usage.refused < ROUNDING && total.queue_time - usage.queue_time < 1.0;
     let is_held_back = |usage: &pb::Usage| usage.refused > 0.0 || usage.queue_time >= 1.0;
     (is_alone && !is_held_back(heaviest)).then(|| {
         Finding::Problem(
@@ -244,8 +250,16 @@ mod tests {
         let (client, user_agent, key) = ("alice".to_owned(), "app/1".to_owned(), "/a/".into());
         let row = pb::TopRow { client, user_agent, key, usage: Some(usage), ..Default::default() };
         let top = pb::TopResponse { rows: vec![row], total: Some(usage), ..Default::default() };
+        problems_of(|_| top.clone(), history)
+    }
+
+    fn problems_of(
+        top: impl Fn(Sort) -> pb::TopResponse,
+        history: pb::MemberHistory,
+    ) -> Vec<String> {
         let history = pb::HistoryResponse { header: None, members: vec![history] };
-        let check = pin!(load(|_| std::future::ready(Ok::<_, u8>(top.clone())), &history, QUOTA));
+        let top = |request: pb::TopRequest| std::future::ready(Ok::<_, u8>(top(request.sort())));
+        let check = pin!(load(top, &history, QUOTA));
         let Poll::Ready(found) = check.poll(&mut Context::from_waker(Waker::noop())) else {
             panic!("nothing is to be waited for")
         };
@@ -300,5 +314,21 @@ mod tests {
         let sawtooth = history(|seconds| 300.0 + f64::from(seconds % 300) / 2.0);
         assert_eq!(growth(&sawtooth, QUOTA), None);
         assert_eq!(growth(&sudden, -1), None, "there is no quota");
+    }
+
+    #[test]
+    fn falling_rate_of_one_clients_refusals_is_not_overload() {
+        let usage = |refused| Some(pb::Usage { refused, ..Default::default() });
+        let top = |sort| {
+            let (client, own, total) =
+                if sort == Sort::Work { ("root", 0.0, 0.21) } else { ("red", 0.2, 0.2) };
+            let row =
+                pb::TopRow { client: client.to_owned(), usage: usage(own), ..Default::default() };
+            pb::TopResponse { rows: vec![row], total: usage(total), ..Default::default() }
+        };
+        assert_eq!(
+            problems_of(top, history(|_| 100.0)),
+            ["requests of red wait or are refused, and those of other clients do not"]
+        );
     }
 }
