@@ -129,7 +129,6 @@ impl Client {
             });
         }
         let has_upstream = self.proxy.upstream.borrow().is_some();
-        let failed = |message| error(StatusCode::SERVICE_UNAVAILABLE, message);
         let is_api = |path: &str| path == "/version" || path.starts_with("/v3");
         match request.uri().path() {
             "/health" if has_upstream => {
@@ -148,9 +147,12 @@ impl Client {
                 && !is_for_metrics
                 && !headers.contains_key(UPGRADE) =>
             {
-                self.gateway(request).await.unwrap_or_else(failed)
+                self.gateway(request).await.unwrap_or_else(gateway_unavailable)
             }
-            _ => failed("instar: this member is taking over from etcd"),
+            _ => error(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "instar: this member is taking over from etcd",
+            ),
         }
     }
 
@@ -213,6 +215,12 @@ impl Client {
         drop(connection);
         target.send(&mut sender, request.map(BodyExt::boxed_unsync)).await.map_err(lost)
     }
+}
+
+/// Clients of the JSON gateway parse its errors too. The code is gRPC's `Unavailable`.
+fn gateway_unavailable(message: &str) -> HttpResponse {
+    let body = serde_json::json!({ "code": 14, "message": message });
+    reply(StatusCode::SERVICE_UNAVAILABLE, JSON, body.to_string())
 }
 
 fn lost(error: std::io::Error) -> &'static str {

@@ -15,6 +15,7 @@ use super::{
     DOES_NOT_VOTE, Files, REFUSAL_TIMEOUT, TOOK_OVER, doctor_prints, etcd, is_forwarded, put,
     replace, replace_and_forward, replace_the_rest, replace_together, without_etcd,
 };
+use crate::raw::http_with;
 
 /// The flags of the first members no longer match the membership: one was added, one removed, and
 /// one is a learner.
@@ -88,6 +89,10 @@ pub async fn even_cluster_waits_for_a_majority(ctx: TestContext) -> Result<Verdi
     cluster.members[0].wait_logged(advice).await?;
     doctor_prints(&cluster.members[3], &[], &["(2 do), and etcd has lost its quorum", advice])
         .await?;
+    let range =
+        http_with(&cluster.members[0].address, "POST", "/v3/kv/range", &[], r#"{"key":"YQ=="}"#)
+            .await?;
+    ensure!(range.status == "503" && range.body.contains(r#""code":14"#), "{range:?}");
 
     replace_the_rest(&mut cluster).await?;
     before.must_be_in(&mut cluster).await?;
