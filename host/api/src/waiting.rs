@@ -17,7 +17,9 @@ use tokio::sync::watch;
 
 use super::connection::secure;
 use super::http::cors::check_host;
+use super::http::gateway;
 use super::http::response::{HttpResponse, TEXT, error, reply};
+use super::http::routes::Route;
 use super::net::listener::{Listeners, Port, Protocols};
 use super::net::socket::Detached;
 use super::workers::serve_each;
@@ -52,7 +54,8 @@ impl Waiting {
         let service = hyper::service::service_fn(|request: Request<Incoming>| {
             let rejection =
                 if checks_host { check_host(&self.http, request.headers()) } else { None };
-            let response = rejection.unwrap_or_else(|| self.respond(request.uri().path()));
+            let response =
+                rejection.unwrap_or_else(|| self.respond(request.uri().path(), port.protocols));
             std::future::ready(Ok::<_, Infallible>(response))
         });
         let mut builder = http1::Builder::new();
@@ -62,13 +65,21 @@ impl Waiting {
         }
     }
 
-    fn respond(&self, path: &str) -> HttpResponse {
+    fn respond(&self, path: &str, protocols: Protocols) -> HttpResponse {
         let awaited = self.awaited.borrow().clone();
-        let body = match path {
+        let (route, _) = Route::find(path, protocols, self.http.gateway);
+        let body = match route {
             // A restart would not help.
-            _ if path.starts_with("/livez") => return reply(StatusCode::OK, TEXT, "ok\n"),
-            _ if path.starts_with("/readyz") => format!("[-]linearizable_read failed: {awaited}\n"),
-            "/health" => serde_json::json!({ "health": "false", "reason": awaited }).to_string(),
+            Route::Checks if path.starts_with("/livez") => {
+                return reply(StatusCode::OK, TEXT, "ok\n");
+            }
+            Route::Checks => format!("[-]linearizable_read failed: {awaited}\n"),
+            Route::Health => {
+                serde_json::json!({ "health": "false", "reason": awaited }).to_string()
+            }
+            Route::Gateway | Route::ModuleCall | Route::ModuleQuery => {
+                return gateway::unavailable(&awaited);
+            }
             _ => awaited,
         };
         error(StatusCode::SERVICE_UNAVAILABLE, &body)

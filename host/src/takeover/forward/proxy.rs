@@ -16,7 +16,8 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use instar_api::Protocols;
 use instar_api::proxying::{
-    self, Detached, HttpResponse, JSON, Port, TEXT, check_host, check_origin, error, reply, secure,
+    self, Detached, HttpResponse, JSON, Port, TEXT, check_host, check_origin, error,
+    gateway_unavailable, reply, secure,
 };
 use instar_config::{HttpConfig, logging};
 use instar_etcd::majority::{NO_UPSTREAM, VOTERS_HEADER};
@@ -215,12 +216,6 @@ impl Client {
         drop(connection);
         target.send(&mut sender, request.map(BodyExt::boxed_unsync)).await.map_err(lost)
     }
-}
-
-/// Clients of the JSON gateway parse its errors too. The code is gRPC's `Unavailable`.
-fn gateway_unavailable(message: &str) -> HttpResponse {
-    let body = serde_json::json!({ "code": 14, "message": message });
-    reply(StatusCode::SERVICE_UNAVAILABLE, JSON, body.to_string())
 }
 
 fn lost(error: std::io::Error) -> &'static str {

@@ -13,6 +13,7 @@ use tests::load::Ledger;
 use tests::needs_instar;
 
 use super::{must_fail_with, wait_unready, wipe};
+use crate::raw::http_with;
 use crate::upgrades::version::copy_directory;
 
 pub(super) fn spec(ctx: &TestContext) -> ClusterSpec {
@@ -214,6 +215,8 @@ pub async fn roles_are_kept_and_live_or_removed_members_are_left_alone(
     new.flags.push("--initial-cluster-token=another".to_owned());
     new.spawn()?;
     wait_unready(&new, &["another --initial-cluster-token"]).await?;
+    let range = http_with(&new.address, "POST", "/v3/kv/range", &[], "").await?;
+    ensure!(range.status == "503" && range.body.starts_with(r#"{"code":14,"#), "{range:?}");
     new.kill();
     new.flags.pop();
     new.start().await?;

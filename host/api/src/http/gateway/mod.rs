@@ -177,6 +177,11 @@ pub(crate) fn reject(status: &Status) -> HttpResponse {
     reply
 }
 
+/// The response of a member that cannot serve the gateway yet. Its clients parse errors too.
+pub fn unavailable(message: &str) -> HttpResponse {
+    reject(&Status::new(Code::Unavailable, message))
+}
+
 /// Adds `WWW-Authenticate` to an authentication failure.
 fn add_challenge(reply: &mut HttpResponse, status: &Status) {
     if status.code == Code::Unauthenticated as u32
