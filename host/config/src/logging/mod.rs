@@ -169,7 +169,7 @@ impl Log {
             LogLevel::Error => LogLevel::Fatal,
             level => level,
         };
-        let is_suppressed = self.level > LogLevel::Debug && is_per_message_failure(metadata);
+        let is_suppressed = self.level > LogLevel::Debug && is_handled_failure(metadata);
         !is_suppressed && level >= self.level && (is_ours(metadata) || level >= LogLevel::Warn)
     }
 }
@@ -183,11 +183,12 @@ fn level_of(metadata: &Metadata<'_>) -> LogLevel {
     }
 }
 
-/// Whether this is openraft's report of one failed message. There are many per second while a peer
-/// is down.
-fn is_per_message_failure(metadata: &Metadata<'_>) -> bool {
+/// Whether openraft reports a failure that the Raft layer retries or reports itself: that of one
+/// message, of which there are many per second while a peer is down, or that of a membership change.
+fn is_handled_failure(metadata: &Metadata<'_>) -> bool {
     let target = metadata.target();
     target.starts_with("openraft::replication")
+        || target == "openraft::raft::api::management"
         || target.starts_with("openraft") && *metadata.level() == Level::WARN
 }
 

@@ -76,14 +76,15 @@ fn errors_of_other_crates_become_warnings() {
 
 /// While a peer is down, openraft would log dozens of lines per second.
 #[test]
-fn failed_raft_messages_are_logged_only_at_debug() {
+fn handled_raft_failures_are_logged_only_at_debug() {
     let all = || {
         tracing::warn!(target: "openraft::core::heartbeat::worker", "a heartbeat");
         tracing::warn!(target: "openraft::replication", "entries");
         tracing::warn!(target: "openraft::core::raft_core", "a vote");
+        tracing::error!(target: "openraft::raft::api::management", "a membership change");
     };
     assert!(logged(LogLevel::Info, all).is_empty());
-    assert_eq!(logged(LogLevel::Debug, all).len(), 3);
+    assert_eq!(logged(LogLevel::Debug, all).len(), 4);
 }
 
 #[test]
