@@ -88,9 +88,11 @@ impl Count {
         if self.replaced() < self.replaceable() {
             "replace one voter, which leaves etcd its quorum".to_owned()
         } else {
-            // One that is left running would keep its clients, and could not serve them.
+            // One that is left running would keep its clients, and could not serve them. A leader
+            // that is stopped tries for 7 s to hand over, which would add to the pause.
             format!(
-                "stop all remaining etcd members ({}), and only then start Instar on them",
+                "stop all remaining etcd members ({}) together, and start Instar on them once the \
+                 followers have exited",
                 on_etcd.join(", ")
             )
         }

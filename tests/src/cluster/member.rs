@@ -292,7 +292,7 @@ impl Member {
         Ok(())
     }
 
-    fn signal(&self, signal: Signal) -> Result<()> {
+    pub fn signal(&self, signal: Signal) -> Result<()> {
         let pid = self.pid().with_context(|| format!("{} is not running", self.name))?;
         kill(Pid::from_raw(i32::try_from(pid)?), signal).context("send a signal")
     }

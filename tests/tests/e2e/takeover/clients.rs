@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use nix::sys::signal::Signal;
 use proto::mvccpb::KeyValue;
 use tests::case::{TestContext, Verdict};
 use tests::client::prefix;
-use tests::cluster::{Member, free_port};
+use tests::cluster::{Member, READY_TIMEOUT, free_port};
 use tests::ctl::Ctl;
 use tests::etcd::Release;
 use tests::wait::until;
@@ -16,7 +17,7 @@ use tests::wait::until;
 use super::access::Sessions;
 use super::{
     doctor_prints, etcd, is_forwarded, put, replace, replace_and_forward, replace_the_rest,
-    replace_together, without_etcd,
+    without_etcd,
 };
 use crate::raw::http;
 use crate::restore::AS_ROOT;
@@ -61,7 +62,13 @@ pub async fn manual_steps_keep_locks_and_watches(ctx: TestContext) -> Result<Ver
     cluster.members[0].wait_logged("stop all remaining etcd members").await?;
     put(&cluster.members[0], "signal", "forwarded").await?;
     all_see("forwarded").await?;
-    replace_together(&mut cluster).await?;
+    cluster.members[1..].iter().try_for_each(|member| member.signal(Signal::SIGTERM))?;
+    // The follower is first, so the take-over may begin while etcd's leader still exits.
+    for member in &mut cluster.members[1..] {
+        member.wait_exit(READY_TIMEOUT).await?;
+        replace(member)?;
+    }
+    replace_the_rest(&mut cluster).await?;
     put(&cluster.members[0], "signal", "on Instar").await?;
     all_see("on Instar").await?;
 

@@ -189,7 +189,7 @@ async fn replace_the_rest(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Stops all members that still run etcd, and only then starts Instar on them, as the manual says.
+/// Kills all members that still run etcd, and only then starts Instar on them.
 async fn replace_together(cluster: &mut Cluster) -> Result<()> {
     let instar = Program::Instar.binary()?;
     let mut rest: Vec<_> = cluster.members.iter_mut().filter(|it| it.binary != instar).collect();
