@@ -138,7 +138,8 @@ async fn check_services(
         responding.push((*address, status.clone()));
     }
     if serving.is_empty() {
-        found.push(not_checked("the components and the load", "no endpoint is in service"));
+        let why = "each endpoint that responds has no leader, or reports an error";
+        found.push(not_checked("the components and the load", why));
     }
     found.extend(instar_checks::check(&serving, timeout).await);
     let directory = servers.invocation.text("data-dir");
