@@ -183,3 +183,10 @@ fn snapshot_with_an_empty_set_of_voters_is_rejected() {
     let encoded = types::stored_membership_to_pb(&stored).encode_to_vec();
     assert!(AppliedMembership::decode(&encoded.into()).unwrap_err().to_string().contains("voters"));
 }
+
+/// A member that has joined, but has received no entry, stores this.
+#[test]
+fn state_without_a_membership_is_accepted() {
+    let decoded = AppliedMembership::decode(&AppliedMembership::default().encode()).unwrap();
+    assert_eq!(decoded.records(), []);
+}
