@@ -69,8 +69,9 @@ fn first_replayed(applied_state: &AppliedState) -> u64 {
     (applied_state.applied_index() + 1).saturating_sub(limits::REPLAYED_ENTRIES).max(1)
 }
 
-/// The commands of the last entries up to a view, renumbered to follow it. Empty if the
-/// log lacks any of them from `first` on. `log` reads the entry with an index.
+/// The commands of the last entries up to a view, renumbered to follow it. Entries before
+/// `first` are left out. Empty if the log lacks an entry that would be replayed. `log` reads the
+/// entry with an index.
 pub fn last_commands(
     log: impl Fn(u64) -> io::Result<Option<Entry>>,
     first: u64,
