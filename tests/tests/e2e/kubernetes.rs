@@ -278,7 +278,7 @@ pub async fn deleted_namespace_is_undone(ctx: TestContext) -> Result<Verdict> {
     let prefixes = keys.lines().filter_map(|key| Some(key.split_once("/shop/")?.0));
     let prefixes = String::from_iter(prefixes.map(|kind| format!(" --prefix {kind}/shop/")));
     ctl.succeeds(&format!(
-        "undo --to-rev {revision} -y --prefix /registry/namespaces/shop{prefixes}"
+        "undo --to-rev {revision} -y --only-key /registry/namespaces/shop{prefixes}"
     ))
     .await?;
 
