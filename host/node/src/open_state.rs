@@ -44,7 +44,8 @@ pub fn open(
 ) -> Result<RecoveredState, OpenError> {
     let built_in = BuiltInCode::of_process();
     let runtime = match shared_cache {
-        Some(directory) => Runtime::with_shared_cache(directory)?
+        Some(directory) => Runtime::new(Some(directory))?
+            .sharing_cache()
             .with_built_in(BuiltInCode { user_cache: None, ..built_in }),
         None => Runtime::new(Some(data.machines()))?.with_built_in(built_in),
     };

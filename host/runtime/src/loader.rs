@@ -68,13 +68,10 @@ impl Runtime {
         Self::with_budgets(cache_dir, Budgets::PINNED)
     }
 
-    /// Like [`Self::new`], with a cache shared with other processes. Nothing is deleted from it.
-    ///
-    /// # Errors
-    ///
-    /// See [`Self::new`].
-    pub fn with_shared_cache(cache_dir: PathBuf) -> Result<Self, RuntimeError> {
-        Ok(Runtime { cache_access: Access::Shared, ..Self::new(Some(cache_dir))? })
+    /// Shares the cache with other runtimes and processes. Nothing is deleted from it.
+    #[must_use]
+    pub fn sharing_cache(self) -> Self {
+        Runtime { cache_access: Access::Shared, ..self }
     }
 
     /// Looks for the built-in state machine's code in these places if the cache lacks it.

@@ -5,7 +5,7 @@ pub mod fake_log;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,13 +35,29 @@ pub fn twin() -> Vec<u8> {
     component
 }
 
-pub fn machines(cache: &Path) -> Arc<ComponentRegistry> {
-    machines_with(cache, Budgets::SMALL)
+/// Compiled components, next to the test binary, so that its tests compile each only once. A newer
+/// binary empties the directory, because it may compile them differently.
+fn cache() -> &'static Path {
+    static CACHE: OnceLock<PathBuf> = OnceLock::new();
+    CACHE.get_or_init(|| {
+        let binary = std::env::current_exe().expect("the test binary");
+        let cache = binary.with_extension("compiled");
+        let modified = |path: &Path| fs::metadata(path).and_then(|it| it.modified()).ok();
+        if cache.exists() && modified(&cache) < modified(&binary) {
+            fs::remove_dir_all(&cache).expect("the old cache is removed");
+        }
+        cache
+    })
 }
 
-pub fn machines_with(cache: &Path, budgets: Budgets) -> Arc<ComponentRegistry> {
-    let runtime = Runtime::with_budgets(Some(cache.to_owned()), budgets).expect("an engine");
-    let runtime = runtime.with_built_in(instar_runtime::BuiltInCode::of_process());
+/// The registry of one member.
+pub fn machines() -> Arc<ComponentRegistry> {
+    machines_with(Budgets::SMALL)
+}
+
+pub fn machines_with(budgets: Budgets) -> Arc<ComponentRegistry> {
+    let runtime = Runtime::with_budgets(Some(cache().to_owned()), budgets).expect("an engine");
+    let runtime = runtime.sharing_cache().with_built_in(instar_runtime::BuiltInCode::of_process());
     let runtime = runtime.preferring(instar_config::Environment::OLDEST);
     let machine = runtime.load(BUILT_IN).expect("the built-in machine loads");
     ComponentRegistry::new(runtime, machine, None)

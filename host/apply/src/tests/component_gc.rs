@@ -30,8 +30,7 @@ fn sorted<const COUNT: usize>(mut digests: [MachineDigest; COUNT]) -> [MachineDi
 
 #[test]
 fn old_schema_machines_are_removed_after_migration() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     let mut replica = Replica::new(1, shared.clone());
     let mut log = Log::new();
     let put = |log: &mut Log, component: &[u8]| {
@@ -87,8 +86,7 @@ fn version(number: u8) -> Vec<u8> {
 
 #[test]
 fn module_versions_before_the_rollback_version_are_removed() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut replica = Replica::new(1, machines());
     let mut log = Log::new();
     let [first, second, third, fourth] =
         [1, 2, 3, 4].map(|number| log.put_module(&version(number), "hostile"));
@@ -112,8 +110,7 @@ fn module_versions_before_the_rollback_version_are_removed() {
 /// activation still picked the broken one.
 #[test]
 fn repeated_upload_counts_as_the_newest() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut replica = Replica::new(1, machines());
     let mut log = Log::new();
     let [before, broken] = [1, 2].map(|number| log.put_module(&version(number), "hostile"));
     let mut last = |log: &Log| {
@@ -131,8 +128,7 @@ fn repeated_upload_counts_as_the_newest() {
 /// Regression test: a module's rollback version was evicted to make room for other uploads.
 #[test]
 fn uploads_do_not_evict_the_rollback_version() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut replica = Replica::new(1, machines());
     let mut log = Log::new();
     let versions = [1, 2].map(|number| log.put_module(&version(number), "hostile"));
     for digest in versions {
@@ -149,8 +145,7 @@ fn uploads_do_not_evict_the_rollback_version() {
 
 #[test]
 fn only_unused_module_uploads_are_discarded() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut replica = Replica::new(1, machines());
     let mut log = Log::new();
     log.settle(None, Environment::V11);
     let machine = digest_of(BUILT_IN);
@@ -172,8 +167,7 @@ fn only_unused_module_uploads_are_discarded() {
 /// Release 0.5.0 decodes the command as one without a kind.
 #[test]
 fn discarding_is_unknown_in_released_environments() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut replica = Replica::new(1, machines());
     let mut log = Log::new();
     log.settle(None, Environment::V10);
     let unused = log.put_module(&version(1), "hostile");

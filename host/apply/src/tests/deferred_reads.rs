@@ -7,7 +7,6 @@ use bytes::Bytes;
 use instar_config::Environment::{self, V6, V7};
 use instar_runtime::{Budgets, ComponentRegistry, Machine, Outcome};
 use instar_storage::View;
-use instar_storage::testing::scratch;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest,
@@ -121,8 +120,7 @@ fn completed_responses_equal_those_without_deferred_reads() {
     let seed = std::env::var("INSTAR_SEED").ok().and_then(|seed| seed.parse().ok());
     let seed = seed.unwrap_or_else(rand::random);
     println!("INSTAR_SEED={seed}");
-    let cache = scratch();
-    let shared = machines_with(cache.path(), Budgets::PINNED);
+    let shared = machines_with(Budgets::PINNED);
     let [direct, deferred] = [V6, V7].map(|environment| responses(&shared, environment, seed));
     assert_eq!(direct.len(), deferred.len());
     for (at, (direct, deferred)) in direct.iter().zip(&deferred).enumerate().skip(1) {

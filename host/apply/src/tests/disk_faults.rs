@@ -8,7 +8,6 @@ use instar_raft::Apply;
 use instar_storage::State;
 use instar_storage::host_table::with_host_tables;
 use instar_storage::testing::disk::{Disk, Faults};
-use instar_storage::testing::scratch;
 
 use super::fake_log::Log;
 use super::{Replica, machines};
@@ -24,8 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// the log and never got a response.
 #[tokio::test]
 async fn member_stops_when_its_state_cannot_be_written() {
-    let cache = scratch();
-    let shared = machines(cache.path());
+    let shared = machines();
     let mut log = Log::new();
     let last = log.put("a", "1");
     let mut members = Vec::new();
@@ -54,8 +52,7 @@ async fn member_stops_when_its_state_cannot_be_written() {
 /// the next write, or forever if it was out of service and waiting for a new state.
 #[tokio::test]
 async fn member_stops_when_its_state_file_cannot_be_replaced() {
-    let cache = scratch();
-    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut replica = Replica::new(1, machines());
     let applier = replica.running.take().expect("the replica is running");
     let status = applier.status().clone();
     let (apply, thread) = ApplyThread::start(applier).expect("a thread");

@@ -39,8 +39,7 @@ fn append_history(log: &mut Log) {
 /// members raise CORRUPT.
 #[test]
 fn version_3_matches_the_released_digests() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut replica = Replica::new(1, machines());
     let mut log = Log::new();
     log.settle(None, V3);
     append_history(&mut log);
@@ -57,8 +56,7 @@ fn version_3_matches_the_released_digests() {
 /// different texts.
 #[test]
 fn version_4_digests_ignore_rejection_texts() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     let run = |environment, (module, request, fault): (&str, &InternalRaftRequest, &str)| {
         let mut replica = Replica::new(1, shared.clone());
         let mut log = Log::new();
@@ -87,8 +85,7 @@ fn version_4_digests_ignore_rejection_texts() {
 /// snapshot.
 #[test]
 fn members_switch_at_the_same_entry_and_never_back() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let mut replicas = [1, 2, 3].map(|id| Replica::new(id, machines(cache.path())));
+    let mut replicas = [1, 2, 3].map(|id| Replica::new(id, machines()));
     let mut log = Log::new();
     log.settle(None, V3);
     let digest = log.put_module(::modules::HOSTILE, "hostile");
@@ -121,8 +118,7 @@ fn members_switch_at_the_same_entry_and_never_back() {
 
 #[test]
 fn member_with_another_architecture_catches_up_once_any_will_do() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut replica = Replica::new(1, machines());
     let mut log = Log::new();
     log.settle_elsewhere(V8);
     log.put("/key", "value");
@@ -136,8 +132,7 @@ fn member_with_another_architecture_catches_up_once_any_will_do() {
 
 #[test]
 fn member_with_another_architecture_stalls() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut replica = Replica::new(1, machines());
     let mut log = Log::new();
     let switch = log.settle_elsewhere(V4);
     log.put("/key", "value");
@@ -153,8 +148,7 @@ fn member_stalls_at_a_module_whose_fuel_it_cannot_count() {
     let composed = r#"(component
         (core module $m (func (export "f"))) (core instance $m (instantiate $m))
         (func $f (canon lift (core func $m "f"))) (core func (canon lower (func $f))))"#;
-    let cache = tempfile::tempdir().expect("a directory");
-    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut replica = Replica::new(1, machines());
     let mut log = Log::new();
     let digest = log.put_module(&wat::parse_str(composed).expect("valid text"), "composed");
     log.activate_module("composed", digest, "/config/");

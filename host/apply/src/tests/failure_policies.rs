@@ -48,8 +48,7 @@ impl Fixture {
 
 #[test]
 fn only_the_disable_policy_lets_failures_disable_a_module() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     for policy in [Unspecified, Reject, Ignore, Disable] {
         for value in ["admit:panic", "react:write-and-panic", "admit:loop"] {
             let mut fixture = Fixture::new(&shared, policy);
@@ -73,8 +72,7 @@ fn only_the_disable_policy_lets_failures_disable_a_module() {
 
 #[test]
 fn no_policy_blocks_lease_expiry_or_disabling() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     for policy in [Reject, Ignore, Disable] {
         let mut fixture = Fixture::new(&shared, policy);
         let granted = fixture.log.grant(1);
@@ -88,8 +86,7 @@ fn no_policy_blocks_lease_expiry_or_disabling() {
 
 #[test]
 fn activation_keeps_the_previous_policy() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let mut fixture = Fixture::new(&machines(cache.path()), Unspecified);
+    let mut fixture = Fixture::new(&machines(), Unspecified);
     assert_eq!(fixture.slot().failure_policy(), Reject);
     for (named, expected) in [(Ignore, Ignore), (Unspecified, Ignore), (Reject, Reject)] {
         fixture.activate(named);

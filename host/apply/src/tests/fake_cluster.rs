@@ -1,6 +1,5 @@
 //! Three replicas of one log with random faults: they crash, lag, and install snapshots.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use instar_runtime::ComponentRegistry;
@@ -24,8 +23,8 @@ pub struct Members {
 }
 
 /// One component registry per member, shared between runs.
-pub fn registries(cache: &Path) -> [Arc<ComponentRegistry>; 3] {
-    [(); 3].map(|()| machines(cache))
+pub fn registries() -> [Arc<ComponentRegistry>; 3] {
+    [(); 3].map(|()| machines())
 }
 
 fn number(name: &str) -> Option<u64> {

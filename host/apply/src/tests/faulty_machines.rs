@@ -100,8 +100,7 @@ fn provoked(mode: &str, shared: &Arc<ComponentRegistry>) -> [Replica; 3] {
 
 #[test]
 fn fault_rolls_back_to_the_previous_machine() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     for mode in FAULTS {
         let replicas = provoked(mode, &shared);
         assert_eq!(replicas[0].active(), digest_of(BUILT_IN), "{mode}: it is still active");
@@ -111,8 +110,7 @@ fn fault_rolls_back_to_the_previous_machine() {
 
 #[test]
 fn harmless_misbehaviour_causes_no_rollback() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     for mode in HARMLESS {
         let replicas = provoked(mode, &shared);
         let machine = digest_of(&::hostile::kv(mode));
@@ -126,8 +124,7 @@ fn harmless_misbehaviour_causes_no_rollback() {
 /// deleting a thousand keys.
 #[test]
 fn probation_fuel_scales_with_the_previous_machines_cost() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     let component = ::hostile::kv("slow");
     let (built_in, machine) = (digest_of(BUILT_IN), digest_of(&component));
     for (keys, expected) in [(1_000, machine), (1, built_in)] {
@@ -161,8 +158,7 @@ fn probation_fuel_scales_with_the_previous_machines_cost() {
 /// is reported.
 #[test]
 fn previous_machine_serves_a_faulting_query() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     for mode in ["query", "query-loop"] {
         let component = ::hostile::kv(mode);
         let (built_in, machine) = (digest_of(BUILT_IN), digest_of(&component));
@@ -201,8 +197,7 @@ fn previous_machine_serves_a_faulting_query() {
 /// shadow run on live entries finds it even if the dry run did not trigger it.
 #[test]
 fn shadow_run_detects_hidden_state() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     for (mode, is_found) in [("answer", false), ("hidden", true)] {
         let mut replica = Replica::new(1, shared.clone());
         let machine = shared.compile(&::hostile::kv(mode)).expect("a machine");

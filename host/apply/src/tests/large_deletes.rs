@@ -4,7 +4,6 @@
 use instar_config::Environment::{self, V6, V7};
 use instar_runtime::{BUILT_IN, Budgets};
 use instar_storage::Tables;
-use instar_storage::testing::scratch;
 use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest};
 
 use super::fake_log::Log;
@@ -35,8 +34,7 @@ fn revision(replica: &Replica) -> u64 {
 /// The cluster keeps its old state machine, as it does when only the binaries are upgraded.
 #[test]
 fn lease_that_could_not_expire_does_so_after_the_upgrade() {
-    let cache = scratch();
-    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut replica = Replica::new(1, machines());
     let mut log = start(V6);
     let built_in = replica.machines.active();
     let machine = replica.machines.compile(::machines::ONE_ENTRY_A_CALL).expect("it loads");
@@ -64,8 +62,7 @@ fn lease_that_could_not_expire_does_so_after_the_upgrade() {
 
 #[test]
 fn large_delete_has_one_result_however_it_is_batched() {
-    let cache = scratch();
-    let shared = machines(cache.path());
+    let shared = machines();
     let mut replicas = [1, 2].map(|id| Replica::new(id, shared.clone()));
     let mut log = start(V7);
     log.grant(LEASE);
@@ -84,8 +81,7 @@ fn large_delete_has_one_result_however_it_is_batched() {
 /// The digest covers the events, which the state machine lists only in the older environment.
 #[test]
 fn prefix_event_stands_for_the_events_that_it_replaces() {
-    let cache = scratch();
-    let shared = machines(cache.path());
+    let shared = machines();
     let digests = [V6, V7].map(|environment| {
         let (mut replica, mut log) = (Replica::new(1, shared.clone()), start(environment));
         let granted = [1, 2].map(|id| (id, log.grant(id)));
@@ -101,8 +97,7 @@ fn prefix_event_stands_for_the_events_that_it_replaces() {
 
 #[test]
 fn delete_may_write_more_bytes_than_other_entries() {
-    let cache = scratch();
-    let (mut replica, mut log) = (Replica::new(1, machines(cache.path())), start(V7));
+    let (mut replica, mut log) = (Replica::new(1, machines()), start(V7));
     // A delete writes each key four times.
     let name = "k".repeat(1 << 20);
     for number in 0..=ENTRY_WRITE_BYTES >> 22 {
@@ -116,8 +111,7 @@ fn delete_may_write_more_bytes_than_other_entries() {
 /// In the history, such a key is longer than the limit: because of its revision, or its escaping.
 #[test]
 fn longest_keys_can_be_deleted_and_compacted_and_no_longer_one_can_be_put() {
-    let cache = scratch();
-    let machines = machines_with(cache.path(), Budgets::PINNED);
+    let machines = machines_with(Budgets::PINNED);
     let (mut replica, mut log) = (Replica::new(1, machines), start(V7));
     let keys = ["k".repeat(ROW_KEY_BYTES), format!("\0\0{}", "k".repeat(ROW_KEY_BYTES - 19))];
     let too_long = log.put(&"k".repeat(ROW_KEY_BYTES + 1), "");

@@ -22,15 +22,12 @@ mod random_upgrades;
 mod snapshots;
 mod whole_state;
 
-use instar_storage::testing::scratch;
-
 use crate::testing::fake_log::{self, Log};
 use crate::testing::{Replica, expect_equal, machines, machines_with, range, twin};
 
 #[test]
 fn gap_in_the_log_is_an_error_and_applies_nothing() {
-    let cache = scratch();
-    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut replica = Replica::new(1, machines());
     let mut log = Log::new();
     let [first, _, third] = ["1", "2", "3"].map(|value| log.put("key", value));
     replica.apply_to(&log, first);

@@ -15,8 +15,7 @@ const ROWS: usize = 1_000;
 /// because only the machine checked alarms and such a call never reached it.
 #[test]
 fn alarm_that_blocks_puts_blocks_module_rows() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     let mut replica = Replica::new(1, shared.clone());
     let mut log = Log::new();
     let digest = log.put_module(::modules::HOSTILE, "hostile");
@@ -46,8 +45,7 @@ fn alarm_that_blocks_puts_blocks_module_rows() {
 
 #[test]
 fn full_disks_block_module_rows_from_environment_11() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut replica = Replica::new(1, machines());
     let mut log = Log::new();
     log.settle(None, Environment::V10);
     let digest = log.put_module(::modules::HOSTILE, "hostile");

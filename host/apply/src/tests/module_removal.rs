@@ -23,8 +23,7 @@ pub fn rows_of(replica: &Replica, module: &str) -> usize {
 
 #[test]
 fn removal_takes_steps_and_keeps_a_later_module_of_the_same_name() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     let mut replica = Replica::new(1, shared.clone());
     let mut log = Log::new();
     let digest = log.put_module(::modules::HOSTILE, "hostile");
@@ -71,8 +70,7 @@ fn removal_takes_steps_and_keeps_a_later_module_of_the_same_name() {
 fn large_component_is_removed_in_steps_from_its_end() {
     const AT_ONCE: usize = MODULE_REMOVED_BYTES / MACHINE_CHUNK_BYTES;
     const CHUNKS: usize = AT_ONCE + 4;
-    let cache = tempfile::tempdir().expect("a directory");
-    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut replica = Replica::new(1, machines());
     let mut log = Log::new();
     let bytes = vec![7_u8; CHUNKS * MACHINE_CHUNK_BYTES];
     let digest = digest_of(&bytes);
@@ -102,8 +100,7 @@ fn large_component_is_removed_in_steps_from_its_end() {
 
 #[test]
 fn removal_frees_a_module_slot() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut replica = Replica::new(1, machines());
     let mut log = Log::new();
     // The same component, reported under a different name each time.
     let activate = |log: &mut Log, name: &str| {

@@ -60,8 +60,7 @@ fn faults(replica: &Replica, shared: &ComponentRegistry) -> (u64, bool) {
 
 #[test]
 fn invalid_row_is_a_fault_on_probation() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     let built_in = digest_of(BUILT_IN);
     for mode in ["row-field", "row-twice", "row-future", "revision-skip"] {
         let mut log = log_in(Environment::V10);
@@ -80,8 +79,7 @@ fn invalid_row_is_a_fault_on_probation() {
 /// Logs of earlier releases must replay as they did. Their clusters get the repair after an upgrade.
 #[test]
 fn row_from_an_earlier_environment_is_repaired() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     for (mode, found) in
         [("row-field", (1, true)), ("revision-skip", (0, true)), ("index", (0, true))]
     {
@@ -116,8 +114,7 @@ fn row_from_an_earlier_environment_is_repaired() {
 
 #[test]
 fn second_attempt_keeps_the_finalised_machine_as_the_fallback() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     let built_in = digest_of(BUILT_IN);
     for (environment, is_guarded) in [(Environment::V9, false), (Environment::V10, true)] {
         let mut log = log_in(environment);
@@ -136,8 +133,7 @@ fn second_attempt_keeps_the_finalised_machine_as_the_fallback() {
 
 #[test]
 fn table_that_was_rolled_back_is_free_again() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     let next = shared.compile(::machines::KV_1_1).expect("a machine");
     let mut other = next.description().clone();
     let renamed = TableSpec { id: 13, name: "sizes".to_owned(), kind: TableKind::Durable };
@@ -166,8 +162,7 @@ fn migration_stops_at_its_limit_until_another_machine_resumes_it() {
         slots = schema::after_step(&slots, Ok(instar_runtime::Migrated::More("next".into())));
         assert_eq!(schema::next_step(&slots).is_some(), has_next);
     }
-    let cache = tempfile::tempdir().expect("a directory");
-    let replica = Replica::new(1, machines(cache.path()));
+    let replica = Replica::new(1, machines());
     slots.environment = Environment::V10.to_string();
     schema::resume_migration(&mut slots, &instar_storage::Overlay::new(replica.view()))
         .expect("a read");

@@ -223,7 +223,6 @@ impl Model {
 
 #[test]
 fn migration_survives_crashes_at_every_step() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let machines = registries(cache.path());
+    let machines = registries();
     run_seeds(RUNS, |seed| Run::new(seed, &machines).run());
 }

@@ -341,17 +341,14 @@ impl Run {
 
 #[test]
 fn modules_survive_crashes_at_every_step() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let machines = registries(cache.path());
+    let machines = registries();
     run_seeds(RUNS, |seed| Run::new(seed, &machines).run());
 }
 
 /// A member that joins late never sees the entries that uploaded the modules.
 #[test]
 fn new_member_gets_modules_from_a_snapshot() {
-    let caches = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
-    let replica = |id, at: usize| Replica::new(id, machines(caches[at].path()));
-    let (mut first, mut new_member) = (replica(1, 0), replica(2, 1));
+    let [mut first, mut new_member] = [1, 2].map(|id| Replica::new(id, machines()));
     let mut log = Log::new();
     log.settle(None, Environment::NEWEST);
     for (name, prefix, component) in MODULES {
@@ -401,8 +398,7 @@ fn ended(replica: &Replica, index: u64) -> u32 {
 /// Large expiries are now split, and a single lease that exceeds the limit comes in pages.
 #[test]
 fn large_expiry_is_split_to_fit_the_event_limit() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     let mut replica = Replica::new(1, shared.clone());
     let mut log = Log::new();
     log.settle(None, Environment::NEWEST);
@@ -427,8 +423,7 @@ fn large_expiry_is_split_to_fit_the_event_limit() {
 /// kept all leases of that expiry alive. So did a module whose writes the machine rejected.
 #[test]
 fn modules_cannot_block_lease_expiry() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut replica = Replica::new(1, machines());
     let mut log = Log::new();
     log.settle(None, Environment::NEWEST);
     for (name, prefix, component) in [
@@ -456,8 +451,7 @@ fn modules_cannot_block_lease_expiry() {
 /// block five times as long.
 #[test]
 fn modules_share_the_fuel_of_one_entry() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut replica = Replica::new(1, machines());
     let mut log = Log::new();
     for number in 0..5 {
         let (name, component) = ::modules::bystander(number);

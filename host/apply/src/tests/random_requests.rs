@@ -66,8 +66,7 @@ fn history(seed: u64) -> Vec<Vec<u8>> {
 
 #[test]
 fn same_log_gives_the_same_state() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let machines = registries(cache.path());
+    let machines = registries();
     run_seeds(RUNS, |seed| {
         let mut members = Members::new(seed, &machines);
         let mut until_fault = 0;

@@ -261,8 +261,7 @@ impl Run {
 
 #[test]
 fn upgrade_survives_crashes_at_every_step() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let machines = registries(cache.path());
+    let machines = registries();
     let stalls = Cell::new(0);
     run_seeds(RUNS, |seed| {
         let (kills, snapshots, stalled) = Run::new(seed, &machines).run();

@@ -16,8 +16,7 @@ use crate::ApplyThread;
 /// applied yet", after every restart.
 #[tokio::test]
 async fn snapshot_of_an_empty_state_succeeds() {
-    let cache = scratch();
-    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut replica = Replica::new(1, machines());
     let applier = replica.running.take().expect("the replica is running");
     let (views, status) = (applier.state().views(), applier.status().clone());
     let (apply, thread) = ApplyThread::start(applier).expect("a thread");
@@ -34,8 +33,7 @@ async fn snapshot_of_an_empty_state_succeeds() {
 /// every second and never served again.
 #[test]
 fn skipped_entries_are_replayed_after_an_older_snapshot() {
-    let cache = scratch();
-    let shared = machines(cache.path());
+    let shared = machines();
     let mut log = Log::new();
     let (mut leader, mut diverged) = (Replica::new(1, shared.clone()), Replica::new(2, shared));
     let common = log.put("a", "1");
@@ -45,7 +43,8 @@ fn skipped_entries_are_replayed_after_an_older_snapshot() {
 
     let sent = log.put("a", "2");
     leader.apply_to(&log, sent);
-    let path = cache.path().join("snapshot");
+    let directory = scratch();
+    let path = directory.path().join("snapshot");
     snapshot::write(&leader.view(), &path).expect("a snapshot");
     let last = log.put("a", "3");
     leader.apply_to(&log, last);
@@ -69,9 +68,9 @@ fn skipped_entries_are_replayed_after_an_older_snapshot() {
 /// A real log starts at index 0, with the initial membership.
 #[test]
 fn replay_into_an_empty_state_starts_at_index_zero() {
-    let cache = scratch();
-    let mut replica = Replica::new(1, machines(cache.path()));
-    let path = cache.path().join("snapshot");
+    let mut replica = Replica::new(1, machines());
+    let directory = scratch();
+    let path = directory.path().join("snapshot");
     snapshot::write(&replica.view(), &path).expect("a snapshot");
     let mut first = Log::new().entries(1, 1).remove(0);
     first.log_id.index = 0;

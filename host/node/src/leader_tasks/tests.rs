@@ -11,7 +11,6 @@ use instar_config::Environment;
 use instar_raft::handle::RaftChannels;
 use instar_raft::types::Proposal;
 use instar_runtime::Outcome;
-use instar_storage::testing::scratch;
 use prost::Message;
 use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest};
 use proto::instar::kv;
@@ -26,8 +25,7 @@ const OBSERVATION_TIME: Duration = Duration::from_millis(300);
 /// fast as their disks could write.
 #[tokio::test]
 async fn rejected_step_is_retried_only_after_a_backoff() {
-    let cache = scratch();
-    let mut replica = Replica::new(1, machines(cache.path()));
+    let mut replica = Replica::new(1, machines());
     let mut log = Log::new();
     log.put("a", "1");
     log.put("a", "2");

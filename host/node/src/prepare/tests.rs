@@ -57,8 +57,7 @@ fn log_with(component: &[u8]) -> Log {
 
 #[test]
 fn replay_digest_is_equal_or_absent() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     let machine = shared.compile(&twin()).expect("a machine");
     let log = log_with(&twin());
     let dry_runs = [(1, 1), (2, 5), (3, 1_000)].map(|(id, batch)| {
@@ -80,8 +79,7 @@ fn replay_digest_is_equal_or_absent() {
 
 #[test]
 fn differing_replay_blocks_activation() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     let digest = digest_of(&twin());
     let mut log = log_with(&twin());
     let mut replica = Replica::new(1, shared.clone());
@@ -112,8 +110,7 @@ fn differing_replay_blocks_activation() {
 /// used that machine's schema, and its dry run differed from the others'.
 #[test]
 fn dry_run_uses_the_machine_of_the_upload_view() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     let mut replica = Replica::new(1, shared.clone());
     let next = shared.compile(::machines::KV_1_1).expect("a machine");
     let mut log = Log::new();
@@ -171,8 +168,7 @@ fn large_log() -> Log {
 
 #[test]
 fn faulty_machine_fails_wherever_its_fault_is() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let (shared, log) = (machines(cache.path()), large_log());
+    let (shared, log) = (machines(), large_log());
     for (mode, part) in [
         ("hidden", "it keeps state in memory between entries"),
         ("trap", "can apply: it panicked; the request: txn"),
@@ -191,8 +187,7 @@ fn faulty_machine_fails_wherever_its_fault_is() {
 
 #[test]
 fn migration_has_the_same_result_in_memory_and_on_disk() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let (shared, log) = (machines(cache.path()), large_log());
+    let (shared, log) = (machines(), large_log());
     let [in_memory, on_disk] = [u64::MAX, 100].map(|bytes| {
         let report =
             report_of(&shared, &log, ::machines::KV_1_1, |it| it.room.memory_bytes = bytes);
@@ -221,13 +216,11 @@ fn migration_has_the_same_result_in_memory_and_on_disk() {
 /// The cluster is idle, and rejects every put.
 #[test]
 fn stored_keys_reach_the_migrated_machine_under_an_alarm() {
-    let cache = tempfile::tempdir().expect("a directory");
     let mut log = Log::new();
     log.put("provoke", "value");
     log.alarm(AlarmAction::Activate, AlarmType::Nospace);
     let faulty = ::hostile::kv("after-request");
-    let Report { dry_run, .. } =
-        report_of(&machines(cache.path()), &log, &faulty, |it| it.commands.clear());
+    let Report { dry_run, .. } = report_of(&machines(), &log, &faulty, |it| it.commands.clear());
     assert!(
         dry_run.detail.starts_with("after the migration, it fails on a request"),
         "{dry_run:?}"
@@ -238,8 +231,7 @@ fn stored_keys_reach_the_migrated_machine_under_an_alarm() {
 /// The comparison held before the transaction, and no longer holds after it.
 #[test]
 fn compare_and_swap_reaches_the_new_code() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     let put = PutRequest { key: "provoke".into(), ..Default::default() };
     let is_new = Compare {
         key: put.key.clone(),
@@ -262,8 +254,7 @@ fn compare_and_swap_reaches_the_new_code() {
 /// Otherwise no machine could replace the one that has spoilt the state.
 #[test]
 fn fault_of_the_state_makes_a_dry_run_incomplete() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     let (mut log, faulty) = (Log::new(), ::hostile::kv("index"));
     log.put_component(BUILT_IN);
     log.put_component(&faulty);
@@ -280,8 +271,7 @@ fn fault_of_the_state_makes_a_dry_run_incomplete() {
 /// so `finalise` started an untested migration.
 #[test]
 fn stale_dry_run_blocks_activation() {
-    let cache = tempfile::tempdir().expect("a directory");
-    let shared = machines(cache.path());
+    let shared = machines();
     let next = shared.compile(::machines::KV_1_1).expect("a machine");
     let third = Description { schema_version: 3, ..next.description().clone() };
     let mut log = Log::new();
@@ -309,7 +299,6 @@ fn stale_dry_run_blocks_activation() {
 /// Only some large commands are replayed, and the others are not read.
 #[test]
 fn replayed_commands_depend_on_the_environment() {
-    let cache = tempfile::tempdir().expect("a directory");
     let value = "x".repeat(limits::REPLAYED_BYTES / 4);
     for (environment, expected) in [(Environment::V10, "0123"), (Environment::V11, "4567")] {
         let mut log = Log::new();
@@ -317,7 +306,7 @@ fn replayed_commands_depend_on_the_environment() {
         for number in 0..8 {
             log.put(&number.to_string(), &value);
         }
-        let mut replica = Replica::new(1, machines(cache.path()));
+        let mut replica = Replica::new(1, machines());
         replica.apply_to(&log, log.last_index());
         let read = |at: u64| {
             assert_eq!(at + 4 > log.last_index(), environment == Environment::V11, "entry {at}");
@@ -351,7 +340,6 @@ fn permitted_writes_reach_the_machine_around_a_change_of_roles() {
         let role = etcd::AuthRoleAddRequest { name: auth_revision.to_string() };
         log.command(encoded(role, &host).into());
     }
-    let cache = tempfile::tempdir().expect("a directory");
-    let Report { dry_run, .. } = report_of(&machines(cache.path()), &log, &twin(), |_| ());
+    let Report { dry_run, .. } = report_of(&machines(), &log, &twin(), |_| ());
     assert_eq!((dry_run.status(), dry_run.puts), (Status::Complete, 2));
 }

@@ -189,7 +189,7 @@ fn shared_cache_is_not_swept() {
     let folder = tempfile::tempdir().expect("a folder");
     let of_another_member = folder.path().join(format!("{}-engine-1.cwasm", "ab".repeat(32)));
     fs::write(&of_another_member, "of use to it").expect("a file");
-    let runtime = Runtime::with_shared_cache(folder.path().to_owned()).expect("an engine");
+    let runtime = Runtime::new(Some(folder.path().to_owned())).expect("an engine").sharing_cache();
     runtime.sweep(|_| false);
     assert!(of_another_member.exists());
 }

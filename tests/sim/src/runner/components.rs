@@ -18,7 +18,7 @@ fn compile_machine(runtime: &Runtime, machine: &[u8]) -> Result<(), RuntimeError
 }
 
 pub fn compile(cache: &Path) -> Result<()> {
-    let runtime = Runtime::with_shared_cache(cache.to_owned())?;
+    let runtime = Runtime::new(Some(cache.to_owned()))?.sharing_cache();
     std::thread::scope(|scope| {
         let runtime = &runtime;
         let machines = [BUILT_IN, machines::KV_1_1, &FAULTY];

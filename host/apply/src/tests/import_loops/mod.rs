@@ -17,10 +17,9 @@ use proto::instar::v1::{FailurePolicy, ModuleSettings};
 
 use self::cases::{DERIVED, DURABLE, LARGE, LARGE_BYTES, LEASE, SMALL, long_key};
 use self::guest::{Case, Interface, KEYS, NAME, World, argument, key};
-use super::Replica;
 use super::fake_log::Log;
 use super::modules_v2::fixture::user;
-use super::modules_v2::probes::registry;
+use super::{Replica, machines};
 use crate::limits::MODULE_FUEL;
 
 const INTERFACES: [Interface; 3] = [Interface::Module2, Interface::Module1, Interface::Machine];
@@ -70,7 +69,7 @@ impl OfModule {
         log.put(&long_key(), "v");
         let digest = log.put_module(guest, NAME);
         log.activate_with(NAME, digest, "/p/", FailurePolicy::Reject);
-        let replica = Replica::new(1, registry());
+        let replica = Replica::new(1, machines());
         let mut this = OfModule { replica, log, fuel: fuel.unwrap_or(MODULE_FUEL) };
         for first in (0..keys).step_by(512) {
             assert_eq!(this.call(argument(0, first..first + 512)), None);
@@ -114,7 +113,7 @@ struct OfMachine {
 impl OfMachine {
     /// It has all keys, because `append-rows` traps on a missing one.
     fn new(guest: &[u8]) -> Self {
-        let machine = registry().compile(guest).expect("a machine");
+        let machine = machines().compile(guest).expect("a machine");
         let (machine, directory) = (machine.in_environment(Environment::NEWEST), scratch());
         let tables = &machine.description().tables;
         let mut state = State::open(directory.path(), &files(), tables).expect("a state");

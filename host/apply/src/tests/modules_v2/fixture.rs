@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use super::probes;
 use crate::host_table::MachineDigest;
 use crate::module::commands::module_slots;
-use crate::tests::Replica;
 use crate::tests::fake_log::Log;
+use crate::tests::{Replica, machines};
 
 pub const PROBE: &str = "probe";
 /// The probe's grant.
@@ -49,7 +49,7 @@ impl Fixture {
         log.time_ms = Some(0);
         log.settle(None, environment);
         let digest = log.put_module(component, PROBE);
-        let mut fixture = Self { replica: Replica::new(1, probes::registry()), log, digest };
+        let mut fixture = Self { replica: Replica::new(1, machines()), log, digest };
         fixture.activate();
         fixture
     }

@@ -10,7 +10,7 @@ mod leases;
 mod mounts;
 mod pages;
 mod pinned;
-pub(super) mod probes;
+mod probes;
 mod random;
 mod request_ids;
 mod scenarios;

@@ -14,7 +14,7 @@ use super::fixture::{Fixture, PREFIX, PROBE, user};
 use super::probes;
 use crate::limits::{MODULE_EVENT_BYTES, MODULE_EVENTS, MODULE_V1_PAGE_EVENTS};
 use crate::tests::fake_log::Log;
-use crate::tests::{Replica, expect_equal};
+use crate::tests::{Replica, expect_equal, machines};
 
 const LEASE: i64 = 7;
 const KEYS: usize = 2 * MODULE_EVENTS + 1;
@@ -58,7 +58,7 @@ fn every_delete_reaches_react_once() {
         assert_eq!((fixture.keys().len(), fixture.value("/p/deleted")), (1, json!(KEYS)), "{how}");
         assert_eq!(fixture.runs(Export::React), runs + 3);
         assert_eq!(fixture.revision(), before + if how == "range" { 1 } else { 2 });
-        let mut other = Replica::new(2, probes::registry());
+        let mut other = Replica::new(2, machines());
         other.apply_to(&fixture.log, fixture.log.last_index());
         expect_equal(&[fixture.replica, other]);
     }

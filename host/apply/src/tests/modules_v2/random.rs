@@ -14,9 +14,9 @@ use super::fixture::{Fixture, PREFIX, PROBE, with_config};
 use super::probes;
 use super::traffic::{SECOND, Traffic};
 use crate::limits::MODULE_MAX_FUEL;
-use crate::tests::expect_equal;
 use crate::tests::fake_cluster::{Members, run_seeds};
 use crate::tests::fake_log::digest_of;
+use crate::tests::{expect_equal, machines};
 
 /// Enough for any script, and soon used up by one that spins.
 const FUEL: u64 = 300_000_000;
@@ -149,7 +149,7 @@ fn generate(
 }
 
 fn check_determinism(component: &[u8], runs: u64) {
-    let registries = [(); 3].map(|()| probes::registry());
+    let registries = [(); 3].map(|()| machines());
     run_seeds(runs, |seed| {
         let (mut members, mut traffic) =
             (Members::new(seed, &registries), Traffic::new(seed, false));
