@@ -98,7 +98,8 @@ async fn write(
 ) -> Result<Vec<(String, u64)>> {
     let mut acknowledged = Vec::new();
     let mut at = writer as usize;
-    let wait = Wait::new("a write is refused").at_most(Duration::from_secs(120));
+    let next_response = || Wait::new("a write succeeds or is refused");
+    let mut wait = next_response();
     for first in (writer << 32..).step_by(count as usize) {
         let keys =
             Vec::from_iter((first..first + count).map(|seed| (format!("data/{seed:x}"), seed)));
@@ -112,8 +113,12 @@ async fn write(
             );
         }
         match within(REQUEST_TIMEOUT, clients[at % clients.len()].txn_of(puts)).await {
-            Ok(_) if is_overwrite => {}
-            Ok(_) => acknowledged.extend(keys),
+            Ok(_) => {
+                wait = next_response();
+                if !is_overwrite {
+                    acknowledged.extend(keys);
+                }
+            }
             Err(status) if is_refusal(&status) => break,
             Err(status) => {
                 at += 1;
@@ -162,6 +167,10 @@ async fn begin(
             cluster.members[at].kill();
             tokio::time::sleep(Duration::from_millis(random.random_range(0..1_500))).await;
             cluster.members[at].spawn()?;
+            if cluster.members.len() == 1 {
+                // Otherwise, on a slow host, each restart could be killed while it replays the log.
+                cluster.members[at].wait_ready().await?;
+            }
             // Long enough for a write to be refused.
             tokio::time::sleep(Duration::from_secs(2)).await;
         }
