@@ -173,8 +173,8 @@ pub async fn damaged_files_are_refused(ctx: TestContext) -> Result<Verdict> {
     populate(&cluster.client(0)).await?;
     let member = &mut cluster.members[0];
     let before = Facts::of(member).await?;
-    // etcd stores its version in the background.
-    member.wait_logged("set initial cluster version").await?;
+    // etcd stores that version in the background. Without it, the one in the WAL would count.
+    member.wait_logged("updated storage version").await?;
     member.terminate().await?;
 
     let wal = member.data_directory.join("member/wal/0000000000000000-0000000000000000.wal");
