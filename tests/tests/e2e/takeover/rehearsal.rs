@@ -58,7 +58,9 @@ impl Stored {
             member.client().maintenance.hash(pb::HashRequest {}).await?.into_inner().hash;
         let mut other_files = BTreeMap::new();
         for path in Files::of(member)?.1.into_keys() {
-            if path.is_file() && !path.ends_with("snap/db") {
+            // etcd preallocates its next WAL file in the background.
+            let is_unused = path.ends_with("wal/0.tmp");
+            if path.is_file() && !path.ends_with("snap/db") && !is_unused {
                 other_files.insert(path.clone(), fs::read(path)?);
             }
         }
