@@ -39,6 +39,8 @@ const IDLE_FACTOR: u32 = 5;
 /// What a full disk still holds for a follower that makes progress, in the budget's margins. Writes wait
 /// meanwhile, whereas a snapshot might not fit on that follower's disk.
 const FOLLOWER_MARGINS: u64 = 4;
+/// What a follower has left of its reserve when it stops for lack of space, in the budget's margins.
+const STOPPED_FOLLOWER_MARGINS: u64 = 2;
 
 /// The progress of one follower.
 #[derive(Debug)]
@@ -171,16 +173,21 @@ impl Retention {
         budget.room_for(DataFile::Log).max(margins * budget.margin_bytes())
     }
 
-    /// The next entry of a follower that has stopped for lack of disk space, if the state is smaller than
-    /// what it lacks, or tiny. Only purging that entry makes openraft send a snapshot, which may fit.
+    /// The next entry of a follower that has stopped for lack of disk space, if a snapshot is smaller than
+    /// what it lacks plus the rest of its reserve. Only purging that entry makes openraft send a snapshot.
     fn must_skip(&self) -> Option<u64> {
-        let margin = self.peers.status().budget.margin_bytes();
+        let spare_bytes = STOPPED_FOLLOWER_MARGINS * self.peers.status().budget.margin_bytes();
+        // `needed_bytes` counts the key index, for which the follower's reserve has further space.
+        // `in_use_bytes` ignores compression.
+        let snapshot_bytes = || {
+            let view = self.views.latest();
+            view.size().needed_bytes().min(view.size().in_use_bytes())
+        };
         let has_stopped = |(id, follower): &(&u64, &Follower)| {
             follower.advanced.elapsed() > limits::DISK_ROOM_WAIT
                 && self.peers.room_bytes(**id) == 0
                 && self.peers.state(**id).is_reachable()
-                && self.log.bytes_after(follower.index) + margin
-                    > self.views.latest().size().needed_bytes()
+                && self.log.bytes_after(follower.index) + spare_bytes > snapshot_bytes()
         };
         self.followers.iter().filter(has_stopped).map(|(_, follower)| follower.index + 1).max()
     }

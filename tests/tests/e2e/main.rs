@@ -206,6 +206,7 @@ const CASES: &[Case] = &tests::cases![
     full_disks::full_leader_does_not_stop_the_majority,
     full_disks::slow_backup_ends_before_the_disk_is_full,
     full_disks::module_frees_space_on_a_full_disk,
+    full_disks::stopped_follower_returns_after_a_delete: slow,
     full_disks::random_one_member: slow,
     full_disks::random_three_members: slow,
     fault_tolerance::txn_that_crashes_etcd_is_handled,

@@ -178,6 +178,29 @@ pub async fn full_leader_does_not_stop_the_majority(ctx: TestContext) -> Result<
     Ok(Verdict::Passed)
 }
 
+/// The follower lacks few entries, and the compaction keeps the tombstones of its own revision.
+pub async fn stopped_follower_returns_after_a_delete(ctx: TestContext) -> Result<Verdict> {
+    needs_instar!(ctx);
+    let Some((cluster, _volumes)) = start(&ctx, &[35, 54, 54]).await? else {
+        return cannot_mount();
+    };
+    let (small, large) = (&cluster.members[0], &cluster.members[1]);
+    let (own, client) = (small.client(), large.client());
+    for number in 0_u64.. {
+        let put = |key: u64| put_op(&format!("data/{number}/{key}"), &value(number + key, 400));
+        // A write in flight may be lost with the leadership.
+        large.retry_until_ok(async || client.txn_of((0..128).map(put).collect()).await).await?;
+        // The read keeps the writes from running ahead of the follower.
+        if own.get("any").await.is_err() && small.log().contains(STOPPED_FOLLOWING) {
+            break;
+        }
+    }
+    delete_and_compact(&client, "data/").await?;
+    let found = small.retry_until_ok(async || own.range(prefix("data/")).await).await?;
+    ensure!(found.count == 0, "{} keys are left", found.count);
+    Ok(Verdict::Passed)
+}
+
 pub async fn slow_backup_ends_before_the_disk_is_full(ctx: TestContext) -> Result<Verdict> {
     needs_instar!(ctx);
     let Some((cluster, _volumes)) = start(&ctx, &[64]).await? else { return cannot_mount() };
