@@ -95,5 +95,8 @@ fn check(
     if log.last_log_id().is_none_or(|last| last.index < previous_index(message)) {
         unapplied += queued_bytes;
     }
-    status.budget.check_entries(bytes + unapplied, is_full && !is_committed)
+    // Entries usually arrive before they commit. The quorum needs this member only if they are still
+    // uncommitted when the leader sends them again after a refusal.
+    let is_awaited = is_full && !is_committed && status.lack_of_space().is_some();
+    status.budget.check_entries(bytes + unapplied, is_awaited)
 }
