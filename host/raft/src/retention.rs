@@ -173,8 +173,9 @@ impl Retention {
         budget.room_for(DataFile::Log).max(margins * budget.margin_bytes())
     }
 
-    /// The next entry of a follower that has stopped for lack of disk space, if a snapshot is smaller than
-    /// what it lacks plus the rest of its reserve. Only purging that entry makes openraft send a snapshot.
+    /// The index to purge for a follower that has stopped for lack of disk space, if a snapshot is smaller
+    /// than what it lacks plus the rest of its reserve. openraft sends one only if every entry that may be
+    /// the follower's next is purged, and a new leader cannot learn which that is.
     fn must_skip(&self) -> Option<u64> {
         let spare_bytes = STOPPED_FOLLOWER_MARGINS * self.peers.status().budget.margin_bytes();
         // `needed_bytes` counts the key index, for which the follower's reserve has further space.
@@ -183,13 +184,17 @@ impl Retention {
             let view = self.views.latest();
             view.size().needed_bytes().min(view.size().in_use_bytes())
         };
-        let has_stopped = |(id, follower): &(&u64, &Follower)| {
+        let has_stopped = |(id, follower): (&u64, &Follower)| {
             follower.advanced.elapsed() > limits::DISK_ROOM_WAIT
-                && self.peers.room_bytes(**id) == 0
-                && self.peers.state(**id).is_reachable()
+                && self.peers.room_bytes(*id) == 0
+                && self.peers.state(*id).is_reachable()
                 && self.log.bytes_after(follower.index) + spare_bytes > snapshot_bytes()
         };
-        self.followers.iter().filter(has_stopped).map(|(_, follower)| follower.index + 1).max()
+        if self.followers.iter().any(has_stopped) {
+            Some(self.log.durable_applied_index())
+        } else {
+            None
+        }
     }
 
     /// The last index to purge if no follower needs more. The state on disk has `covered`.

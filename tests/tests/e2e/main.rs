@@ -207,6 +207,8 @@ const CASES: &[Case] = &tests::cases![
     full_disks::slow_backup_ends_before_the_disk_is_full,
     full_disks::module_frees_space_on_a_full_disk,
     full_disks::stopped_follower_returns_after_a_delete: slow,
+    full_disks::stopped_follower_returns_to_a_new_leader: slow,
+    full_disks::small_follower_keeps_its_reserve: slow,
     full_disks::random_one_member: slow,
     full_disks::random_three_members: slow,
     fault_tolerance::txn_that_crashes_etcd_is_handled,

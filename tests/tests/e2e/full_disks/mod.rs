@@ -18,7 +18,7 @@ use tests::volume::Volume;
 use tests::wait::until;
 use tonic::{Code, Status};
 
-pub use self::random::{random_one_member, random_three_members};
+pub use self::random::{random_one_member, random_three_members, small_follower_keeps_its_reserve};
 use crate::metrics::metric;
 use crate::raw;
 
@@ -180,6 +180,15 @@ pub async fn full_leader_does_not_stop_the_majority(ctx: TestContext) -> Result<
 
 /// The follower lacks few entries, and the compaction keeps the tombstones of its own revision.
 pub async fn stopped_follower_returns_after_a_delete(ctx: TestContext) -> Result<Verdict> {
+    stop_follower_and_delete(ctx, false).await
+}
+
+/// The new leader cannot learn the follower's position.
+pub async fn stopped_follower_returns_to_a_new_leader(ctx: TestContext) -> Result<Verdict> {
+    stop_follower_and_delete(ctx, true).await
+}
+
+async fn stop_follower_and_delete(ctx: TestContext, moves_leader: bool) -> Result<Verdict> {
     needs_instar!(ctx);
     let Some((cluster, _volumes)) = start(&ctx, &[35, 54, 54]).await? else {
         return cannot_mount();
@@ -194,6 +203,12 @@ pub async fn stopped_follower_returns_after_a_delete(ctx: TestContext) -> Result
         if own.get("any").await.is_err() && small.log().contains(STOPPED_FOLLOWING) {
             break;
         }
+    }
+    if moves_leader {
+        // The stopped follower reports no leader.
+        let is_first = client.status().await?.leader == cluster.id(1, 1).await?;
+        let (leader, next) = if is_first { (1, 2) } else { (2, 1) };
+        cluster.client(leader).move_leader(cluster.id(1, next).await?).await?;
     }
     delete_and_compact(&client, "data/").await?;
     let found = small.retry_until_ok(async || own.range(prefix("data/")).await).await?;

@@ -45,6 +45,12 @@ pub async fn random_three_members(ctx: TestContext) -> Result<Verdict> {
     run(ctx, 3).await
 }
 
+/// With this seed, large writes fill the leader's disk just as a smaller follower reaches its limit.
+pub async fn small_follower_keeps_its_reserve(mut ctx: TestContext) -> Result<Verdict> {
+    ctx.seed = 12_885_252_626_756_236_188;
+    run(ctx, 3).await
+}
+
 async fn run(ctx: TestContext, members: usize) -> Result<Verdict> {
     needs_instar!(ctx);
     let mut random = StdRng::seed_from_u64(ctx.seed);
