@@ -1,4 +1,4 @@
-//! Estimates the size of a suffix of the Raft log, from one sample per `SAMPLE_BYTES`.
+//! Estimates the size of a suffix of the Raft log, from about one sample per `SAMPLE_BYTES`.
 
 use std::collections::VecDeque;
 
@@ -17,7 +17,9 @@ impl LogSizes {
             self.samples.back().is_none_or(|(last, _)| *last <= index),
             "indices increase"
         );
-        if self.samples.back().is_none_or(|(_, at)| self.appended_bytes - at >= SAMPLE_BYTES) {
+        // A large entry gets its own sample. Otherwise it would not count after a small one.
+        if self.samples.back().is_none_or(|(_, at)| self.appended_bytes + bytes - at > SAMPLE_BYTES)
+        {
             self.samples.push_back((index, self.appended_bytes));
         }
         self.appended_bytes += bytes;
@@ -33,7 +35,7 @@ impl LogSizes {
         self.samples.drain(..self.first_after(through));
     }
 
-    /// The bytes appended after `index`. Underestimates by at most about one sample.
+    /// The bytes appended after `index`. Underestimates by at most `SAMPLE_BYTES`.
     pub fn bytes_after(&self, index: u64) -> u64 {
         self.samples.get(self.first_after(index)).map_or(0, |(_, at)| self.appended_bytes - at)
     }
@@ -67,5 +69,17 @@ mod tests {
         sizes.purge(8);
         assert_eq!([8, 20].map(|index| samples(&sizes, index)), [6, 3]);
         assert_eq!(sizes.samples.len(), 6);
+    }
+
+    #[test]
+    fn error_is_bounded_for_any_mix_of_sizes() {
+        let large = 6 * SAMPLE_BYTES;
+        let entries = [large, 10, large, large, 10, 10, SAMPLE_BYTES - 1, 10, large, 10];
+        let mut sizes = LogSizes::default();
+        (1..).zip(entries).for_each(|(index, bytes)| sizes.append(index, bytes));
+        for index in 0..=entries.len() {
+            let missed = entries[index..].iter().sum::<u64>() - sizes.bytes_after(index as u64);
+            assert!(missed <= SAMPLE_BYTES, "{missed} bytes after entry {index} are not counted");
+        }
     }
 }

@@ -20,6 +20,15 @@ use crate::status::MemberStatus;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// A message that is not admitted yet.
+struct Arrival {
+    message: pb::AppendRequest,
+    /// The size of the earlier messages that the log does not have yet.
+    queued_bytes: u64,
+    /// Whether the leader sent it after this member had stopped following.
+    is_resent: bool,
+}
+
 /// What the leader may count on. A member that has stopped following takes no write, whatever it has free.
 pub(super) fn room_bytes(status: &MemberStatus) -> u64 {
     if status.lack_of_space().is_some() { 0 } else { status.budget.room_bytes() }
@@ -33,13 +42,16 @@ pub(super) fn admitted(
 ) -> impl Stream<Item = Result<pb::AppendRequest, Status>> {
     // Raft queues many messages before the log has them.
     let mut passed = LogSizes::default();
+    // A refusal ends the stream. Only the messages of a later one show what has committed since.
+    let refused_at = status.lack_of_space().map(|_| status.indices.applied());
     messages.and_then(move |message| {
         let previous = previous_index(&message);
         passed.truncate_after(previous);
         passed.purge(log.last_log_id().map_or(0, |it| it.index));
         let queued_bytes = passed.bytes_after(0);
         passed.append(last_index(&message), message.encoded_len() as u64);
-        admit(message, queued_bytes, log.clone(), status.clone())
+        let is_resent = refused_at == Some(status.indices.applied());
+        admit(Arrival { message, queued_bytes, is_resent }, log.clone(), status.clone())
     })
 }
 
@@ -53,13 +65,12 @@ fn last_index(message: &pb::AppendRequest) -> u64 {
 
 /// Applying and purging earlier entries may make the room.
 async fn admit(
-    message: pb::AppendRequest,
-    queued_bytes: u64,
+    arrival: Arrival,
     log: LogStore,
     status: Arc<MemberStatus>,
 ) -> Result<pb::AppendRequest, Status> {
     let mut deadline = None;
-    while let Err(error) = check(&message, queued_bytes, &log, &status) {
+    while let Err(error) = check(&arrival, &log, &status) {
         RarePath::EntriesWaitedForSpace.reached();
         let now = Instant::now();
         if now >= *deadline.get_or_insert(now + limits::DISK_ROOM_WAIT) {
@@ -69,15 +80,11 @@ async fn admit(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Ok(message)
+    Ok(arrival.message)
 }
 
-fn check(
-    message: &pb::AppendRequest,
-    queued_bytes: u64,
-    log: &LogStore,
-    status: &MemberStatus,
-) -> Result<(), NoSpace> {
+fn check(arrival: &Arrival, log: &LogStore, status: &MemberStatus) -> Result<(), NoSpace> {
+    let message = &arrival.message;
     // A snapshot may have overtaken them. No later entry would then end the refusal in an idle cluster.
     if message.entries.is_empty() || last_index(message) <= status.indices.applied() {
         return Ok(());
@@ -93,10 +100,10 @@ fn check(
     let replaced = log.bytes_after(previous_index(message));
     let mut unapplied = log.bytes_after(status.indices.applied()).saturating_sub(replaced);
     if log.last_log_id().is_none_or(|last| last.index < previous_index(message)) {
-        unapplied += queued_bytes;
+        unapplied += arrival.queued_bytes;
     }
     // Entries usually arrive before they commit. The quorum needs this member only if they are still
     // uncommitted when the leader sends them again after a refusal.
-    let is_awaited = is_full && !is_committed && status.lack_of_space().is_some();
+    let is_awaited = is_full && !is_committed && arrival.is_resent;
     status.budget.check_entries(bytes + unapplied, is_awaited)
 }

@@ -203,11 +203,11 @@ impl DiskBudget {
     }
 
     /// Checks that log entries of this size can be stored and applied. They leave what deleting all keys
-    /// needs, unless a full cluster awaits them.
+    /// needs. If a full cluster awaits them, they leave only the pages that a compaction copies.
     pub fn check_entries(&self, bytes: u64, is_awaited: bool) -> Result<(), NoSpace> {
         let (needed, margin) = (COPIES_PER_WRITE * bytes, self.margin_bytes());
         let usable = |it: &Account| {
-            if is_awaited { it.reserve_bytes().saturating_sub(margin / 4) } else { 2 * margin }
+            if is_awaited { it.reserve_bytes().saturating_sub(margin) } else { 2 * margin }
         };
         let fits = |it: &Account| self.balance(it) + signed(usable(it)) >= signed(needed);
         // The operator should restore the reserve too.
