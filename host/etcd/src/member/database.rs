@@ -113,7 +113,15 @@ impl Database {
 
 /// Parses a version such as `3.5.0`, and fails unless it can be taken over.
 pub fn minor_version(version: &str) -> Result<u32, MemberError> {
-    let minor = version.strip_prefix("3.").and_then(|rest| rest.split('.').next()?.parse().ok());
-    let supported = minor.filter(|minor| MINOR_VERSIONS.contains(minor));
+    let supported = parse_minor(version).filter(|minor| MINOR_VERSIONS.contains(minor));
     supported.ok_or_else(|| MemberError::Version(version.escape_debug().to_string()))
+}
+
+/// Whether a version comes before those that can be taken over.
+pub fn is_too_old(version: &str) -> bool {
+    parse_minor(version).is_some_and(|minor| minor < *MINOR_VERSIONS.start())
+}
+
+fn parse_minor(version: &str) -> Option<u32> {
+    version.strip_prefix("3.")?.split('.').next()?.parse().ok()
 }

@@ -16,7 +16,7 @@ use std::path::Path;
 
 use proto::instar::log as pb;
 
-use super::database::{Database, minor_version};
+use super::database::{Database, is_too_old, minor_version};
 use super::error::MemberError;
 use super::log::{CONF_CHANGE, Log};
 use super::members::{ADD_LEARNER, ADD_VOTER, ConfChange, Members};
@@ -41,9 +41,16 @@ pub fn recover(
     max_learners: u32,
 ) -> Result<Recovered, MemberError> {
     let stored = database.version.as_deref().map(minor_version);
-    if let Some(Ok(minor @ STARTS_FROM_DATABASE..)) = stored {
-        let members = database.members.clone();
-        return Ok(Recovered { members, minor_version: Some(minor), has_v2_keys: false });
+    match stored {
+        Some(Ok(minor @ STARTS_FROM_DATABASE..)) => {
+            let members = database.members.clone();
+            return Ok(Recovered { members, minor_version: Some(minor), has_v2_keys: false });
+        }
+        // The WAL may correct an old version, but the database of a newer one has unknown contents.
+        Some(Err(error)) if !database.version.as_deref().is_some_and(is_too_old) => {
+            return Err(error);
+        }
+        _ => {}
     }
     let applied = database.applied.index;
     let mut snap = Snap::first(directory, &log.snapshots_until(applied))?.unwrap_or_default();

@@ -376,6 +376,18 @@ fn v2_entries_publish_members_and_write_no_keys() {
 }
 
 #[test]
+fn wal_corrects_only_an_older_version_in_the_database() {
+    let mut directory = Directory::new(2, 1);
+    directory.entry(2, 1, v2("/0/version", "3.5.0"));
+    directory.database("db", 2, 1, "3.4.0");
+    assert_eq!(directory.read().unwrap().minor_version, Some(5));
+    for version in ["3.9.0", "4.0.0"] {
+        directory.database("db", 2, 1, version);
+        assert!(directory.refusal().contains(&format!("etcd {version}")), "{version}");
+    }
+}
+
+#[test]
 fn unknown_version_request_and_running_etcd_are_refused() {
     let mut directory = Directory::new(2, 0);
     let held = directory.read().unwrap();
