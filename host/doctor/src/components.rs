@@ -23,9 +23,11 @@ pub fn components<E: Display>(
     let mut found = versions(&members);
     found.extend(start_flags(&members));
     found.extend(members.iter().filter_map(foreign_call));
+    let is_upgrading = status.iter().flatten().any(|it| !it.finalised);
     found.extend(findings("the upgrade", status, upgrade));
-    let active =
-        |it: &pb::Machines| machine(it, &members).into_iter().chain(life_cycle(it)).collect();
+    let active = |it: &pb::Machines| {
+        machine(it, &members, is_upgrading).into_iter().chain(life_cycle(it)).collect()
+    };
     found.extend(findings("the state machine", machines, active));
     let each = |listed: &pb::Modules| listed.modules.iter().flat_map(module).collect();
     found.extend(findings("modules", modules, each));
@@ -134,7 +136,11 @@ fn upgrade(status: &pb::UpgradeStatus) -> Vec<Finding> {
 }
 
 /// Compares the active state machine with the one that is built into the members' binaries.
-fn machine(machines: &pb::Machines, members: &[pb::UpgradeMember]) -> Option<Finding> {
+fn machine(
+    machines: &pb::Machines,
+    members: &[pb::UpgradeMember],
+    is_upgrading: bool,
+) -> Option<Finding> {
     let active = machines.components.iter().find(|it| it.digest == machines.active)?;
     let pb::Component { name, version, .. } = active;
     // `machine put --built-in` takes it from whichever member responds, so all must have the same.
@@ -152,7 +158,11 @@ fn machine(machines: &pb::Machines, members: &[pb::UpgradeMember]) -> Option<Fin
             format!(
                 "state machine kv {version} is active, and all members have kv {built_in} built in"
             ),
-            "run `instarctl machine deploy --built-in`",
+            if is_upgrading {
+                "run `instarctl machine deploy --built-in` after `instarctl upgrade finalise`"
+            } else {
+                "run `instarctl machine deploy --built-in`"
+            },
         )
     } else {
         Finding::Ok(format!("state machine {name} {version} is active"))
@@ -348,7 +358,7 @@ mod tests {
 
     #[test]
     fn newer_built_in_machine_is_suggested_only_in_place_of_an_older_release() {
-        let is_suggested = |name: &str, version: &str, built_in: &[&str]| {
+        let advice = |name: &str, version: &str, built_in: &[&str], is_upgrading| {
             let (name, version) = (name.to_owned(), version.to_owned());
             let components = vec![pb::Component { name, version, ..Default::default() }];
             let member = |version: &&str| pb::UpgradeMember {
@@ -356,9 +366,18 @@ mod tests {
                 ..Default::default()
             };
             let members: Vec<_> = built_in.iter().map(member).collect();
-            let found = machine(&pb::Machines { components, ..Default::default() }, &members);
-            matches!(found.expect("a finding"), Finding::Problem(..))
+            let machines = pb::Machines { components, ..Default::default() };
+            match machine(&machines, &members, is_upgrading).expect("a finding") {
+                Finding::Problem(_, advice) => Some(advice),
+                _ => None,
+            }
         };
+        for is_upgrading in [false, true] {
+            let advice = advice("kv", "1.0.0", &["1.0.1"], is_upgrading).expect("a problem");
+            assert_eq!(advice.contains("upgrade finalise"), is_upgrading, "{advice}");
+        }
+        let is_suggested =
+            |name, version, built_in: &[&str]| advice(name, version, built_in, false).is_some();
         assert!(is_suggested("kv", "1.0.0", &["1.0.1", "1.0.1"]));
         assert!(is_suggested("kv", "1.0.9", &["1.0.10"]));
         for version in ["1.0.1", "1.1.0", "1.0.0+mine", "1.0.0-rc1", "0.1.0", "1.0", "mine"] {
