@@ -41,7 +41,10 @@ pub enum JwtError {
         "auth: public and private keys don't match; see pub-key= and priv-key= in --auth-token"
     )]
     KeyMismatch,
-    #[error("auth: invalid auth options in --auth-token: {path} contains no PEM key for {method}")]
+    #[error(
+        "auth: invalid auth options in --auth-token: {path} contains no PEM key for {method}; its \
+         type and curve must fit sign-method, and an RSA key needs at least 2,048 bits"
+    )]
     Key { path: PathBuf, method: String },
 }
 

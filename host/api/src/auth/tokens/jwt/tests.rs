@@ -196,9 +196,9 @@ fn keys_must_match_the_method_and_each_other() {
     assert!(rejection(two).starts_with("auth: public and private keys don't match"));
     for (method, key) in [("RS256", private("ES256")), ("ES256", private("ES384"))] {
         let wrong = rejection(Files::new(method).private(&key));
-        assert!(wrong.ends_with(&format!("no PEM key for {method}")), "{wrong}");
+        assert!(wrong.contains(&format!("no PEM key for {method};")), "{wrong}");
         let wrong = rejection(Files::new(method).public(&public(&key)));
-        assert!(wrong.ends_with(&format!("no PEM key for {method}")), "{wrong}");
+        assert!(wrong.contains(&format!("no PEM key for {method};")), "{wrong}");
     }
     for method in ["", "none", "ES512", "rs256"] {
         let rejected = rejection(Files::new(method).private(RSA));
