@@ -13,7 +13,7 @@ name: instar
 x-member: &member
   image: ${INSTAR_IMAGE:-instar}
   restart: unless-stopped
-  stop_grace_period: 10s
+  stop_grace_period: 30s
   networks: [cluster]
   # Each connection needs a file descriptor. If podman cannot raise limits, use the value of `ulimit
   # -Hn`.
