@@ -11,6 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use instar_config::ClientTls;
 use instar_net::discovery::Tls;
 use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 use tonic::transport::Endpoint;
 
@@ -278,10 +279,13 @@ impl Member {
         }
     }
 
-    /// Pauses the process (SIGSTOP).
+    /// Pauses the process (SIGSTOP), and waits until all its threads have stopped.
     pub fn pause(&mut self) -> Result<()> {
         self.signal(Signal::SIGSTOP)?;
         self.paused = true;
+        // On a busy host, the other threads keep running until the one that gets the signal has a CPU.
+        let pid = Pid::from_raw(i32::try_from(self.pid().context("the member is not running")?)?);
+        waitid(Id::Pid(pid), WaitPidFlag::WSTOPPED | WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT)?;
         Ok(())
     }
 

@@ -10,7 +10,6 @@ use tests::condition::{Condition, DOMAIN};
 use tests::ctl::Ctl;
 use tests::needs_instar;
 
-use crate::faults::freeze;
 use crate::networks;
 use crate::upgrades::version::copy_directory;
 
@@ -118,7 +117,7 @@ pub async fn leader_leaves_the_old_copy_of_a_moved_member(ctx: TestContext) -> R
     let mut copy = cluster.new_member("copy")?;
     cluster.client(0).member_update(cluster.id(0, old).await?, vec![copy.peer_url()]).await?;
     cluster.wait_equal().await?;
-    freeze(&mut cluster.members[old]).await?;
+    cluster.members[old].pause()?;
     copy_directory(&cluster.members[old].data_directory, &copy.data_directory).await?;
     cluster.members[old].resume()?;
     // It exits if the old one has acknowledged an entry meanwhile.

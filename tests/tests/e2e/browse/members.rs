@@ -9,7 +9,6 @@ use tonic::{Code, Status};
 
 use super::model::check_new_keys;
 use super::{connect, enable_auth, must_fail, spec};
-use crate::faults::freeze;
 use crate::upgrades::version::{Version, make_leader, plan, release};
 
 /// The status of all members by name, once `reachable` of them respond. On a busy host a peer can
@@ -76,7 +75,7 @@ pub async fn any_member_reports_status_and_transfers_leadership(
     cluster.members[leader].kill();
     let all = cluster_status(&cluster.members[follower], 2).await?;
     ensure!(all[leader].status.is_none() && !all[leader].error.is_empty(), "{all:?}");
-    freeze(&mut cluster.members[other]).await?;
+    cluster.members[other].pause()?;
     let all = cluster_status(&cluster.members[follower], 1).await?;
     ensure!(all[follower].status.is_some() && all[other].error.contains("no response"), "{all:?}");
     let local = LevelRequest { serializable: true, ..Default::default() };

@@ -7,7 +7,6 @@ use tests::cluster::{ClusterSpec, Program};
 use tests::ctl::Ctl;
 
 use crate::ctl::scenarios::{next_lines, printed};
-use crate::faults::freeze;
 use crate::raw::{http, http_with};
 
 pub async fn console_is_served_through_mutual_tls(ctx: TestContext) -> Result<Verdict> {
@@ -58,7 +57,7 @@ pub async fn console_leaves_a_frozen_member(ctx: TestContext) -> Result<Verdict>
     let (address, path) = url.trim_start_matches("http://").split_once('/').context("a path")?;
     let path = format!("/{path}");
     for member in &mut cluster.members {
-        freeze(member).await?;
+        member.pause()?;
         // The request that reached the frozen member must end too.
         let first = http(address, "GET", &path).await?.status;
         ensure!(first == "502" || first == "200", "{first}");

@@ -11,8 +11,6 @@ use tests::ctl::{Ctl, text};
 use tests::needs_etcd;
 use tests::wait::{Wait, eventually};
 
-use crate::faults::freeze;
-
 /// How the problems of the test's own host start, which a busy disk may cause at any time.
 const HOST_PROBLEMS: [&str; 4] = ["disk: ", "open files: ", "peer port ", "/"];
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -200,7 +198,7 @@ pub async fn doctor_finds_a_frozen_member_of_etcd(ctx: TestContext) -> Result<Ve
     finds_nothing(&ctl).await?;
     let peer_port = Ctl::instarctl()?.at(&cluster.members[0].peer_url());
     peer_port.fails("get a --command-timeout=1s", "is a peer port").await?;
-    freeze(&mut cluster.members[1]).await?;
+    cluster.members[1].pause()?;
     let (found, output) = problems(&ctl).await?;
     ensure!(found.first().is_some_and(|first| first.starts_with("m1 is frozen")), "{output}");
     Ok(Verdict::Passed)

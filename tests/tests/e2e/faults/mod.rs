@@ -1,7 +1,6 @@
 //! Randomised runs with several faults at once; docs/contributing/testing.md describes them.
 
 mod fault_log;
-mod freeze;
 mod harness;
 mod injector;
 mod leases;
@@ -11,7 +10,6 @@ mod schedule;
 
 use tests::case::Case;
 
-pub use self::freeze::freeze;
 pub use self::leases::Holders;
 // The prefix of the test names.
 use self::run as faults;

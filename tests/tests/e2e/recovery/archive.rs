@@ -13,7 +13,6 @@ use tests::{needs_etcd, needs_instar};
 use super::support::{Archive, files, revision};
 use crate::backups::components;
 use crate::backups::fixture::{self, Contents};
-use crate::faults::freeze;
 use crate::metrics::metric;
 
 /// The only base is that of the empty store, so everything else comes from the log.
@@ -141,7 +140,7 @@ pub async fn outage_blocks_nothing_and_a_gap_is_reported(ctx: TestContext) -> Re
 
     // The member is paused, so that it cannot create the directory in between.
     let (cluster_directory, away) = (only_cluster(&archive)?, ctx.directory.join("away"));
-    freeze(&mut cluster.members[0]).await?;
+    cluster.members[0].pause()?;
     fs::rename(&cluster_directory, &away)?;
     fs::write(&cluster_directory, "")?;
     cluster.members[0].resume()?;
@@ -149,7 +148,7 @@ pub async fn outage_blocks_nothing_and_a_gap_is_reported(ctx: TestContext) -> Re
     let lag = async || metric(&address, "instar_archive_lag_seconds").await;
     until("the lag shows", async || Ok(lag().await? >= 1.0)).await?;
     ctl.doctor_says(" s: cannot access the archive").await?;
-    freeze(&mut cluster.members[0]).await?;
+    cluster.members[0].pause()?;
     fs::remove_file(&cluster_directory)?;
     fs::rename(&away, &cluster_directory)?;
     cluster.members[0].resume()?;

@@ -9,7 +9,6 @@ use tests::ctl::{Ctl, text};
 use tests::needs_instar;
 
 use super::support::{Archive, revision, values};
-use crate::faults::freeze;
 
 /// Replaces the cluster by an export, with the flags that `export` prints.
 async fn replace(archive: &Archive, cluster: &mut Cluster, flags: &[&str]) -> Result<()> {
@@ -76,7 +75,7 @@ pub async fn copy_of_a_member_does_not_spoil_the_archive(ctx: TestContext) -> Re
         let mut copy = spec.flag("force-new-cluster", is_forced).prepare()?;
         let paths = [&cluster, &copy].map(|it| text(&it.members[0].data_directory));
         fs::create_dir_all(copy.members[0].data_directory.parent().context("no parent")?)?;
-        freeze(&mut cluster.members[0]).await?;
+        cluster.members[0].pause()?;
         Ctl::new("cp").succeeds(&["-aT", &paths[0], &paths[1]]).await?;
         cluster.members[0].resume()?;
         copy.start_all().await?;

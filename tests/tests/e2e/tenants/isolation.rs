@@ -11,7 +11,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::{PASSWORD, create, enable_auth, list, refusal, spec};
-use crate::faults::freeze;
 use crate::metrics::metric;
 use crate::recovery::support::revision;
 
@@ -37,7 +36,7 @@ pub async fn successor_and_deleted_tenant_see_nothing_of_each_other(
     let past = revision(old.put("/red/key", "old secret").await?.header);
     let old_watch = WatchStream::open(&old, from(past)).await?;
     old_watch.wait("its own event", |log| log.events(0) == 1).await?;
-    freeze(frozen).await?;
+    frozen.pause()?;
     ctl.succeeds("tenant delete red --yes").await?;
     ctl.succeeds("user delete red").await?;
     let new = create(&ctl, member, "red", "--max-watchers 1").await?;
