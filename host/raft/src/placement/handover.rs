@@ -105,13 +105,14 @@ impl Handover {
     }
 
     async fn leave_full_disk(&self) {
-        let (mut followers, quorum) = self.peers.voters_by_room();
-        followers.retain(|(_, id)| self.has_room(*id));
+        let (mut followers, quorum) = self.peers.follower_rooms();
+        followers.retain(|it| self.has_room(it.id));
         if followers.len() < quorum {
             return;
         }
-        for (_, id) in followers {
-            match self.changer.hand_over(id, self.peers.election_timeout() * 2).await {
+        followers.sort_unstable();
+        for follower in followers.iter().rev() {
+            match self.changer.hand_over(follower.id, self.peers.election_timeout() * 2).await {
                 Some(true) => {
                     return tracing::warn!(
                         "transferred leadership, because this member's disk is full"

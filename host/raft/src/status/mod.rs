@@ -23,7 +23,7 @@ pub use self::exit::{EvictionReason, ExitStatus};
 pub use self::indices::LogIndices;
 pub use self::leader::{LeaderStatus, Leadership};
 pub use self::members::MembershipStatus;
-pub use self::room::{Claim, NoRoom, ReportedRoom, ShortageTimer, WriteRoom};
+pub use self::room::{Claim, FollowerRoom, NoRoom, ReportedRoom, ShortageTimer, WriteRoom};
 pub use self::service::{OutOfService, ServiceStatus};
 use super::awaited::Awaited;
 use super::background::BackgroundCommands;

@@ -52,6 +52,24 @@ impl ReportedRoom {
     }
 }
 
+/// What the leader knows of a follower that responds. A quorum is made of the greatest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FollowerRoom {
+    /// False while it needs a snapshot. That may not fit, and the writes would then need another follower.
+    pub takes_entries: bool,
+    pub bytes: u64,
+    pub id: u64,
+}
+
+impl FollowerRoom {
+    /// The room of the followers that complete the leader's quorum. `None` if it needs none, or has too few.
+    pub fn of_quorum(mut followers: Vec<Self>, quorum: usize) -> Option<u64> {
+        followers.sort_unstable();
+        let first = followers.len().checked_sub(quorum - 1)?;
+        followers[first..].iter().map(|it| it.bytes).min()
+    }
+}
+
 /// Why a write was not admitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NoRoom {
@@ -220,6 +238,26 @@ mod tests {
             WriteRoom::new(DiskBudget::default(), Arc::new(LeaderStatus::new()), Arc::default());
         room.set_reported(Some(room_bytes));
         room
+    }
+
+    #[test]
+    fn follower_that_needs_a_snapshot_counts_only_if_no_other_completes_the_quorum() {
+        let current = |bytes| FollowerRoom { takes_entries: true, bytes, id: 0 };
+        let behind = |bytes| FollowerRoom { takes_entries: false, bytes, id: 0 };
+        for (followers, quorum, expected) in [
+            (vec![current(0), current(9)], 2, Some(9)),
+            (vec![current(0), behind(9)], 2, Some(0)),
+            (vec![behind(9)], 2, Some(9)),
+            (vec![behind(9), current(5), behind(0)], 3, Some(5)),
+            (vec![current(9)], 3, None),
+            (vec![], 1, None),
+        ] {
+            assert_eq!(
+                FollowerRoom::of_quorum(followers.clone(), quorum),
+                expected,
+                "{followers:?}"
+            );
+        }
     }
 
     #[test]

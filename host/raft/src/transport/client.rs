@@ -42,7 +42,7 @@ use crate::limits;
 use crate::membership::MembershipChange;
 use crate::reconfigure::changer::Attempt;
 use crate::reconfigure::wire as change_messages;
-use crate::status::MemberStatus;
+use crate::status::{FollowerRoom, MemberStatus};
 use crate::types::{self, DecodeError, Member, Proposal, StoredMembership, Vote};
 
 /// The identity that this member presents to its peers.
@@ -168,15 +168,17 @@ impl Peers {
         self.state(member_id).room.get(&self.status.budget).unwrap_or(UNLIMITED_BYTES)
     }
 
-    /// The room of each other voter that responds, and its ID, from the most to the least. Also returns
-    /// how many voters are a quorum.
-    pub fn voters_by_room(&self) -> (Vec<(u64, u64)>, usize) {
+    /// The room of each other voter that responds. Also returns how many voters are a quorum.
+    pub fn follower_rooms(&self) -> (Vec<FollowerRoom>, usize) {
         let membership = self.status.members.latest();
         let is_follower = |id: &u64| *id != self.own_id() && self.state(*id).is_reachable();
         let followers = membership.voter_ids().filter(is_follower);
-        let mut rooms = Vec::from_iter(followers.map(|id| (self.room_bytes(id), id)));
-        rooms.sort_unstable_by(|one, other| other.cmp(one));
-        (rooms, membership.voter_ids().count() / 2 + 1)
+        let rooms = followers.map(|id| FollowerRoom {
+            takes_entries: !self.state(id).needs_snapshot(),
+            bytes: self.room_bytes(id),
+            id,
+        });
+        (rooms.collect(), membership.voter_ids().count() / 2 + 1)
     }
 
     pub fn snapshot_directory(&self) -> &Path {

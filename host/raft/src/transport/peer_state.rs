@@ -37,6 +37,8 @@ pub struct PeerState {
     /// The first and the last failure since the last message from the peer.
     failures: Mutex<Option<(Instant, Instant)>>,
     is_log_busy: watch::Sender<bool>,
+    /// Whether the leader had purged the peer's next entry at the last heartbeat.
+    needs_snapshot: AtomicBool,
     snapshot: Mutex<Option<SentSnapshot>>,
     /// Whether the leader must send the next snapshot itself.
     has_failed_delegation: AtomicBool,
@@ -54,6 +56,7 @@ impl PeerState {
             is_reachable: watch::Sender::new(true),
             failures: Mutex::default(),
             is_log_busy: watch::Sender::new(false),
+            needs_snapshot: AtomicBool::new(false),
             snapshot: Mutex::default(),
             has_failed_delegation: AtomicBool::new(false),
             append_reset: Notify::new(),
@@ -152,6 +155,14 @@ impl PeerState {
     pub async fn wait_ready_for_snapshot(&self) {
         self.wait_reachable().await;
         wait_for(&self.is_log_busy, false).await;
+    }
+
+    pub fn needs_snapshot(&self) -> bool {
+        self.needs_snapshot.load(Ordering::Relaxed)
+    }
+
+    pub fn set_needs_snapshot(&self, needs_snapshot: bool) {
+        self.needs_snapshot.store(needs_snapshot, Ordering::Relaxed);
     }
 
     pub fn snapshot(&self) -> Option<SentSnapshot> {

@@ -27,7 +27,7 @@ use super::{PeerError, Peers, Purpose};
 use crate::limits;
 use crate::log::flush_callbacks::FlushCallbacks;
 use crate::state_machine::{Snapshot, SnapshotData};
-use crate::status::EvictionReason;
+use crate::status::{EvictionReason, FollowerRoom};
 use crate::transport::channel::Channel;
 use crate::transport::error::with_timeout;
 use crate::transport::peer_state::{PeerState, SentSnapshot};
@@ -157,7 +157,7 @@ impl Connection {
         let response =
             response.inspect_err(|_| metrics().peers.sent_failures.with_label_values(&to).inc())?;
         self.state.note_log_busy(response.log_busy);
-        self.note_room(response.room_bytes);
+        self.note_room(response.room_bytes, request.prev_log_id.map_or(0, |it| it.index));
         if response.needs_tunnel {
             self.peers.offer_tunnel(self.target, &self.tunnel_ends);
         }
@@ -166,13 +166,12 @@ impl Connection {
         Ok(append_result(response)?)
     }
 
-    fn note_room(&self, room_bytes: Option<u64>) {
+    fn note_room(&self, room_bytes: Option<u64>, acknowledged: u64) {
         let status = self.peers.status();
         self.state.room.set(room_bytes, &status.budget);
-        let (followers, quorum) = self.peers.voters_by_room();
-        // The leader is one of the quorum.
-        let last_needed = quorum.checked_sub(2).and_then(|at| followers.get(at));
-        status.room.set_reported(last_needed.map(|(bytes, _)| *bytes));
+        self.state.set_needs_snapshot(acknowledged + 1 < status.indices.first());
+        let (followers, quorum) = self.peers.follower_rooms();
+        status.room.set_reported(FollowerRoom::of_quorum(followers, quorum));
     }
 
     async fn send_heartbeat(
