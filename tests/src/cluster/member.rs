@@ -205,8 +205,13 @@ impl Member {
 
     /// Starts the process and waits until it is ready.
     pub async fn start(&mut self) -> Result<()> {
+        self.start_within(READY_TIMEOUT).await
+    }
+
+    /// Like `start`, for a member that has much to do first.
+    pub async fn start_within(&mut self, timeout: Duration) -> Result<()> {
         self.spawn()?;
-        self.wait_ready().await
+        self.wait_logged_within(READY, timeout).await
     }
 
     /// Stops the process with SIGTERM if it is running, starts `binary` on the same data, and waits
@@ -229,7 +234,11 @@ impl Member {
 
     /// Waits until the process logs `text`. Fails if it exits first.
     pub async fn wait_logged(&mut self, text: &str) -> Result<()> {
-        let wait = Wait::new(&format!("{} logs {text:?}", self.name)).at_most(READY_TIMEOUT);
+        self.wait_logged_within(text, READY_TIMEOUT).await
+    }
+
+    async fn wait_logged_within(&mut self, text: &str, timeout: Duration) -> Result<()> {
+        let wait = Wait::new(&format!("{} logs {text:?}", self.name)).at_most(timeout);
         loop {
             // Read the status first: a process may log the text just before it exits.
             let (ended, log) = (self.ended()?, self.log());

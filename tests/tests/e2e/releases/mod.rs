@@ -9,6 +9,7 @@ mod tenancy;
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use instar_config::ARCHITECTURE;
@@ -26,6 +27,9 @@ use self::list::{ARCHIVE, BACKUP, DATA, EXPECTED, Release};
 use crate::backups::fixture::{self, Populated};
 use crate::upgrades::version::{applied_state_on_disk, is_finalised, plan};
 use crate::{releases, state_file};
+
+/// Some logs have module calls that use all their fuel, which takes over a minute on a busy host.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub const CASES: &[Case] = &tests::cases![
     releases::log_replays_to_the_recorded_digest: early,
@@ -108,7 +112,7 @@ async fn digest(member: &Member) -> Result<String> {
 async fn must_replay(member: &mut Member, expected: &Value) -> Result<()> {
     ensure!(expected["digest"] != digest(member).await?, "there is nothing to replay");
     let first = applied_state_on_disk(member).await?.applied_index();
-    member.start().await?;
+    member.start_within(REPLAY_TIMEOUT).await?;
     // The member goes on with readiness reports of its own, so the last digest may be a later one.
     let digests = digests_from(member, first).await?;
     let is_reached = digests.iter().any(|digest| expected["digest"] == *digest);
