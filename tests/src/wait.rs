@@ -49,11 +49,16 @@ impl Wait {
     /// Pauses before the next attempt. After the timeout it fails instead, and reports `seen`: the
     /// value or error of the last attempt.
     pub async fn pause(&self, seen: &str) -> Result<()> {
+        tokio::time::sleep(self.next_pause(seen)?).await;
+        Ok(())
+    }
+
+    /// The length of that pause, for a caller that blocks.
+    pub fn next_pause(&self, seen: &str) -> Result<Duration> {
         let (what, waited) = (&self.what, self.started.elapsed());
         ensure!(waited < self.timeout, "timed out after {waited:.1?} waiting until {what}: {seen}");
         let growing = (waited / PAUSE_DIVISOR).clamp(PAUSE_MIN, PAUSE_MAX);
-        tokio::time::sleep(self.interval.unwrap_or(growing)).await;
-        Ok(())
+        Ok(self.interval.unwrap_or(growing))
     }
 
     /// Repeats `condition` until it returns true. An error ends the wait.

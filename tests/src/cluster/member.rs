@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use instar_config::ClientTls;
 use instar_net::discovery::Tls;
 use nix::sys::signal::{Signal, kill};
-use nix::sys::wait::{Id, WaitPidFlag, waitid};
+use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
 use tonic::transport::Endpoint;
 
@@ -294,7 +294,12 @@ impl Member {
         self.paused = true;
         // On a busy host, the other threads keep running until the one that gets the signal has a CPU.
         let pid = Pid::from_raw(i32::try_from(self.pid().context("the member is not running")?)?);
-        waitid(Id::Pid(pid), WaitPidFlag::WSTOPPED | WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT)?;
+        let stopped = WaitPidFlag::WSTOPPED | WaitPidFlag::WEXITED;
+        let flags = stopped | WaitPidFlag::WNOWAIT | WaitPidFlag::WNOHANG;
+        let wait = Wait::new(&format!("{} has stopped", self.name));
+        while waitid(Id::Pid(pid), flags)? == WaitStatus::StillAlive {
+            std::thread::sleep(wait.next_pause("it is still running")?);
+        }
         Ok(())
     }
 
