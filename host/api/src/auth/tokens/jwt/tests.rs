@@ -14,8 +14,9 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// A key generated for these tests.
+/// Keys generated for these tests.
 const RSA: &[u8] = include_bytes!("testdata/rsa.pem");
+const SHORT_RSA: &[u8] = include_bytes!("testdata/rsa-1024.pem");
 
 const NOW: Duration = Duration::from_secs(1_800_000_000);
 const TTL: Duration = Duration::from_secs(60);
@@ -200,6 +201,8 @@ fn keys_must_match_the_method_and_each_other() {
         let wrong = rejection(Files::new(method).public(&public(&key)));
         assert!(wrong.contains(&format!("no PEM key for {method};")), "{wrong}");
     }
+    let short = rejection(Files::new("RS256").private(SHORT_RSA));
+    assert!(short.ends_with("an RSA key needs at least 2,048 bits"), "{short}");
     for method in ["", "none", "ES512", "rs256"] {
         let rejected = rejection(Files::new(method).private(RSA));
         assert!(rejected.contains(&format!("unsupported sign-method={method};")), "{rejected}");
