@@ -45,7 +45,7 @@ fn cannot_mount() -> Result<Verdict> {
     Ok(Verdict::Skipped("mounting a small disk needs root".to_owned()))
 }
 
-fn is_refusal(status: &Status) -> bool {
+pub fn is_refusal(status: &Status) -> bool {
     (status.code(), status.message())
         == (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded")
 }
@@ -59,7 +59,7 @@ fn value(seed: u64, bytes: usize) -> String {
 }
 
 /// Puts 200 kB in keys under `0/` and `1/`, which share every block.
-async fn put_batch(client: &Client, number: u64) -> Result<(), Status> {
+pub async fn put_batch(client: &Client, number: u64) -> Result<(), Status> {
     let put = |key: u64| put_op(&format!("{}/{number}/{key}", key % 2), &value(key, 2_000));
     client.txn_of((0..100).map(put).collect()).await.map(drop)
 }
@@ -75,7 +75,7 @@ async fn put_until_refused(client: &Client) -> Result<u64> {
     bail!("no write was refused")
 }
 
-async fn delete_and_compact(client: &Client, under: &str) -> Result<()> {
+pub async fn delete_and_compact(client: &Client, under: &str) -> Result<()> {
     let deleted = client.delete_range(prefix(under)).await?;
     Ok(client.compact(deleted.header.context("no header")?.revision).await?)
 }

@@ -25,6 +25,9 @@ pub const PROBATION_EXPECTED: &str = "probation.json";
 /// And for a member with tenants, an own table and hidden rows: see `tenancy`.
 pub const TENANTS_ARCHIVE: &str = "tenants.tar.xz";
 pub const TENANTS_EXPECTED: &str = "tenants.json";
+/// And for a member whose disk was full: see `full_disk`.
+pub const FULL_DISK_ARCHIVE: &str = "full-disk.tar.xz";
+pub const FULL_DISK_EXPECTED: &str = "full-disk.json";
 /// A release's folder is named after this many digits of its commit.
 const FOLDER_DIGITS: usize = 8;
 
@@ -81,6 +84,11 @@ impl Release {
         self.environment >= Environment::V10
     }
 
+    /// Whether it runs on a full disk, and limits a tenant's rows in modules.
+    pub fn has_disk_budget(&self) -> bool {
+        self.environment >= Environment::V11
+    }
+
     /// What the release itself reported about its data.
     pub fn expected(&self, file: &str) -> Result<Value> {
         let path = self.folder().join(file);
@@ -90,16 +98,23 @@ impl Release {
     }
 
     pub async fn unpack(&self, file: &str, into: &Path) -> Result<()> {
-        let archive = text(&self.folder().join(file));
-        Ctl::new("tar").in_directory(into).succeeds(&["-xJf", &archive]).await.map(drop)
+        unpack(&self.folder().join(file), into).await
     }
 
     /// Stores entries of a directory in the release's folder.
     pub async fn pack(&self, file: &str, directory: &Path, entries: &[&str]) -> Result<()> {
-        fs::create_dir_all(self.folder())?;
-        // Logs, states and backups hold the same components. xz's largest window finds that.
-        let tar = Ctl::new("tar").in_directory(directory).env("XZ_OPT", "-9e");
-        let tar = tar.flags("--sort=name --owner=0 --group=0 --numeric-owner --mtime=@0 -cJf");
-        tar.flags(&[text(&self.folder().join(file))]).succeeds(entries).await.map(drop)
+        pack(&self.folder().join(file), directory, entries).await
     }
+}
+
+pub async fn unpack(archive: &Path, into: &Path) -> Result<()> {
+    Ctl::new("tar").in_directory(into).succeeds(&["-xJf", &text(archive)]).await.map(drop)
+}
+
+pub async fn pack(archive: &Path, directory: &Path, entries: &[&str]) -> Result<()> {
+    fs::create_dir_all(archive.parent().context("the archive has no directory")?)?;
+    // Logs, states and backups hold the same components. xz's largest window finds that.
+    let tar = Ctl::new("tar").in_directory(directory).env("XZ_OPT", "-9e");
+    let tar = tar.flags("--sparse --sort=name --owner=0 --group=0 --numeric-owner --mtime=@0 -cJf");
+    tar.flags(&[text(archive)]).succeeds(entries).await.map(drop)
 }

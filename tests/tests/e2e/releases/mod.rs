@@ -1,6 +1,7 @@
 //! The current version opens the data that each release wrote, which is in `tests/releases`.
 
 mod contents;
+mod full_disk;
 pub mod list;
 mod probation;
 mod record;
@@ -37,6 +38,7 @@ pub const CASES: &[Case] = &tests::cases![
     services::replica_mounts_and_archives_of_a_release_work,
     probation::probation_history_and_times_of_a_release_are_kept,
     tenancy::tenants_own_tables_and_hidden_rows_of_a_release_are_kept: main,
+    full_disk::holes_and_module_limits_of_a_release_are_kept,
     releases::values_are_packed_after_finalising: slow,
 ];
 /// Selects `RECORD_CASES`.
@@ -46,6 +48,7 @@ pub const RECORD_CASES: &[Case] = &tests::cases![
     services::release_writes_its_services,
     probation::release_writes_its_probation,
     tenancy::release_writes_its_tenants: compiling,
+    full_disk::release_writes_on_a_full_disk,
 ];
 
 /// The prefix and number of the values that each release stores outside redb's leaf pages.

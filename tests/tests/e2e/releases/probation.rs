@@ -99,7 +99,9 @@ pub async fn probation_history_and_times_of_a_release_are_kept(
         let member = &mut cluster.members[0];
         release.unpack(PROBATION_ARCHIVE, files(member)).await?;
         fs::rename(files(member).join(DATA), &member.data_directory)?;
-        must_roll_back(member, &expected).await.with_context(|| release.name().to_owned())?;
+        must_roll_back(member, &release, &expected)
+            .await
+            .with_context(|| release.name().to_owned())?;
         if !release.has_tenants() {
             member.start().await?;
             must_gain_tenants(member).await.with_context(|| release.name().to_owned())?;
@@ -109,7 +111,7 @@ pub async fn probation_history_and_times_of_a_release_are_kept(
 }
 
 /// The probation outlasts the upgrade of the binary, and the rollback loses nothing.
-async fn must_roll_back(member: &mut Member, expected: &Value) -> Result<()> {
+async fn must_roll_back(member: &mut Member, release: &Release, expected: &Value) -> Result<()> {
     must_replay(member, expected).await?;
     member.start().await?;
     let client = member.client();
@@ -124,10 +126,10 @@ async fn must_roll_back(member: &mut Member, expected: &Value) -> Result<()> {
     Ctl::instarctl()?.of(member).succeeds("machine rollback").await?;
     let machine = contents::components(&client).await?["machine"].clone();
     ensure!(machine == expected["first_components"]["machine"], "{machine} is active");
-    Ctl::instarctl()?
-        .of(member)
-        .fails("machine put --built-in", "need a finalised upgrade")
-        .await?;
+    if !release.environment.rules().accepts_interface_3 {
+        let ctl = Ctl::instarctl()?.of(member);
+        ctl.fails("machine put --built-in", "need a finalised upgrade").await?;
+    }
     finalise(member).await?;
     ensure!(contents::keys(&client).await? == expected["keys"]);
     state_file::must_hold(&client, LARGE, VALUES, state_file::repeated).await?;

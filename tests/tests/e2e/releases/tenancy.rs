@@ -61,6 +61,13 @@ pub async fn release_writes_its_tenants(ctx: TestContext) -> Result<Verdict> {
     let member = &mut cluster.members[0];
     compact(&member.client()).await?;
     tenants::create(&ctl, member, "green", "").await?.fill("/green/", 1, 10).await?;
+    if release.has_disk_budget() {
+        // Such a release also removes the upload of a module that is rejected.
+        fs::write(ctx.directory.join("malformed.yaml"), "buckets: x")?;
+        let ctl = ctl.clone().in_directory(&ctx.directory);
+        let install = "module install rate-limit --config=malformed.yaml";
+        ctl.fails(install, "rejects its configuration").await?;
+    }
     must_enforce_limits(member).await?;
     let contents = report(member, Released).await?;
     ctl.save(&ctx.directory.join(BACKUP)).await?;

@@ -27,7 +27,7 @@ struct Released {
     has_fixed_depth: bool,
 }
 
-const RELEASED: [Released; 5] = [
+const RELEASED: [Released; 6] = [
     Released {
         environment: Environment::V3,
         runs_version_2_modules: false,
@@ -37,6 +37,7 @@ const RELEASED: [Released; 5] = [
     Released { environment: Environment::V8, runs_version_2_modules: true, has_fixed_depth: true },
     Released { environment: Environment::V9, runs_version_2_modules: true, has_fixed_depth: true },
     Released { environment: Environment::V10, runs_version_2_modules: true, has_fixed_depth: true },
+    Released { environment: Environment::V11, runs_version_2_modules: true, has_fixed_depth: true },
 ];
 
 /// For state machines. They are small, so that an endless loop ends soon.
