@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +10,7 @@ use futures_util::future::{self, BoxFuture};
 use futures_util::{FutureExt, StreamExt, stream};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
+use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb as etcd;
 use proto::instar::v1 as pb;
@@ -45,7 +45,7 @@ impl Member for Mock {
         token: Option<HeaderValue>,
         _: Bytes,
     ) -> BoxFuture<'_, Result<Messages, CallError>> {
-        self.tokens.lock().unwrap().push(token);
+        self.tokens.lock().push(token);
         match self.responses.get(method) {
             Some(responses) => future::ready(Ok(stream::iter(responses.clone()).boxed())).boxed(),
             None => future::pending().boxed(),
@@ -333,7 +333,7 @@ async fn backup_is_complete_only_if_the_call_succeeds() {
     assert_eq!(bytes(rejected).await, "denied\n");
     assert_eq!(download(Vec::new(), "token=%0A").await.status(), 400);
     let token = HeaderValue::from_static("a+b c");
-    assert_eq!(*fixture.member.tokens.lock().unwrap(), [Some(token), None, None]);
+    assert_eq!(*fixture.member.tokens.lock(), [Some(token), None, None]);
 }
 
 /// Member 1 serves the console. Member 2 is older, 3 is down, and 4 was never started.
@@ -395,6 +395,6 @@ async fn findings_survive_failed_calls() {
     expected = vec![no_quorum, expected[2], expected[3], expected[4], expected[7]];
     assert_eq!(lines(check(encoded(cluster(0))).await), expected);
     assert_eq!(check(Err(denied())).await, (403, json!({ "code": 7, "message": "denied" })));
-    let tokens = fixture.member.tokens.lock().unwrap();
+    let tokens = fixture.member.tokens.lock();
     assert!(tokens.iter().all(|token| token.as_ref().is_some_and(|token| token == "t")));
 }

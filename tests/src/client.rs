@@ -3,9 +3,10 @@
 mod concurrency;
 mod instar;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::auth_client::AuthClient;
 use proto::etcdserverpb::cluster_client::ClusterClient;
@@ -39,13 +40,13 @@ impl Token {
     /// Changes the token of all clients that share it. Panics like `new`.
     pub fn replace(&self, token: &str) {
         let token = token.parse().expect("token is not a valid header value");
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(token);
+        *self.0.lock() = Some(token);
     }
 }
 
 impl Interceptor for Token {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(token) = &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(token) = &*self.0.lock() {
             request.metadata_mut().insert("token", token.clone());
         }
         Ok(request)

@@ -9,10 +9,11 @@ use std::ffi::OsString;
 use std::fs;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use parking_lot::Mutex;
 
 use crate::volume::Volume;
 
@@ -120,8 +121,7 @@ impl Host {
 
     /// False if no member has run under the condition, or a mount has failed.
     pub fn took_effect(&self) -> bool {
-        self.directory.join("loaded").exists()
-            && self.volumes.lock().expect("no panic").iter().all(Result::is_ok)
+        self.directory.join("loaded").exists() && self.volumes.lock().iter().all(Result::is_ok)
     }
 
     /// The directory that has a member's data directory. That is not the mount point, so a case can move it.
@@ -130,7 +130,7 @@ impl Host {
         let path = directory.join(format!("{name}.volume"));
         if !path.exists() {
             let extra = if binary.ends_with("etcd") { ETCD_EXTRA_MIB } else { 0 };
-            self.volumes.lock().expect("no panic").push(Volume::mount(&path, mib + extra));
+            self.volumes.lock().push(Volume::mount(&path, mib + extra));
         }
         path
     }

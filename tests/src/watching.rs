@@ -1,10 +1,11 @@
 //! A watch stream that records everything it receives.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use parking_lot::Mutex;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::mvccpb::Event;
@@ -129,7 +130,7 @@ impl WatchStream {
         let reader = tokio::spawn(async move {
             loop {
                 let response = responses.message().await;
-                let mut log = shared.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut log = shared.lock();
                 let is_open = matches!(response, Ok(Some(_)));
                 match response {
                     Ok(Some(response)) => {
@@ -179,7 +180,7 @@ impl WatchStream {
 
     /// Runs `access` on the log, under its lock.
     pub fn log<T>(&self, access: impl FnOnce(&mut Log) -> T) -> T {
-        access(&mut self.log.lock().unwrap_or_else(PoisonError::into_inner))
+        access(&mut self.log.lock())
     }
 
     /// Waits until the log satisfies `is_done`. `what` names the condition in errors.

@@ -1,12 +1,13 @@
 //! The per-thread context that every service and HTTP handler receives.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use instar_console::Console;
 use instar_metrics::Calls;
 use instar_net::tls::Acceptor;
 use instar_node::load::{Leases, LineLimit, RequestLog, Samples, Tally};
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use proto::instar::peer::LoadResponse;
 use proto::instar::v1::TopRequest;
@@ -36,7 +37,7 @@ pub(crate) struct Load {
 
 impl Load {
     pub(crate) fn slow_lines(&self) -> MutexGuard<'_, LineLimit> {
-        self.slow_lines.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slow_lines.lock()
     }
 }
 
@@ -75,7 +76,7 @@ pub(crate) struct Service<C> {
 
 impl<C> Service<C> {
     pub(crate) fn tally(&self) -> MutexGuard<'_, Tally> {
-        self.tally.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tally.lock()
     }
 }
 

@@ -7,8 +7,8 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use instar_console::Console;
@@ -18,6 +18,7 @@ use instar_env::{memory, panics};
 use instar_metrics::Calls;
 use instar_net::socket::Accepting;
 use instar_node::load::{RequestLogError, RequestLogWriter, Tally};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;

@@ -4,8 +4,8 @@
 //! later index, so a few recent digests are enough.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use proto::instar::peer as pb;
 
 use crate::limits;
@@ -35,7 +35,7 @@ pub struct RecentDigests(Mutex<VecDeque<Digest>>);
 
 impl RecentDigests {
     pub fn record(&self, batch: impl IntoIterator<Item = Digest>) {
-        let mut ring = self.lock();
+        let mut ring = self.0.lock();
         for digest in batch {
             // A state that has applied nothing reports index 0, which is also the first entry's.
             assert!(
@@ -51,14 +51,14 @@ impl RecentDigests {
 
     /// Replaces them with one digest, after the state was replaced.
     pub fn restart_from(&self, digest: Digest) {
-        let mut ring = self.lock();
+        let mut ring = self.0.lock();
         ring.clear();
         ring.push_back(digest);
     }
 
     /// The retained digests of these indices.
     pub fn find(&self, indices: &[u64]) -> Vec<Digest> {
-        let ring = self.lock();
+        let ring = self.0.lock();
         let found = |index: &u64| {
             let at = ring.binary_search_by_key(index, |digest| digest.index).ok()?;
             ring.get(at).copied()
@@ -69,13 +69,9 @@ impl RecentDigests {
     /// Digests spread over the whole ring, newest first, so that a lagging member has some of them
     /// too.
     pub fn sample(&self) -> Vec<Digest> {
-        let ring = self.lock();
+        let ring = self.0.lock();
         let step = ring.len().div_ceil(limits::DIGESTS_COMPARED).max(1);
         ring.iter().rev().step_by(step).copied().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Digest>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,10 +6,9 @@
 //!   its neighbours: it came in a snapshot, or its run was dropped.
 //! - There are at most `limits::REVISION_TIMES`. The older the runs, the fewer are kept.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use instar_raft::types::Entry;
 use instar_runtime::Outcome;
+use parking_lot::Mutex;
 
 use super::entries::command_of;
 use crate::limits;
@@ -29,13 +28,9 @@ pub struct Run {
 pub struct RevisionTimes(Mutex<Vec<Run>>);
 
 impl RevisionTimes {
-    fn lock(&self) -> MutexGuard<'_, Vec<Run>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Notes an applied batch, before which the state was at `revision`.
     pub(super) fn record(&self, revision: u64, entries: &[Entry], outcomes: &[Outcome]) {
-        let mut runs = self.lock();
+        let mut runs = self.0.lock();
         // An empty store is at revision 1.
         let mut before = revision.max(1);
         for (command, outcome) in entries.iter().filter_map(command_of).zip(outcomes) {
@@ -51,20 +46,20 @@ impl RevisionTimes {
     pub fn restore(&self, earlier: impl Iterator<Item = Run>) {
         let mut merged = Vec::new();
         earlier.for_each(|run| push(&mut merged, run));
-        let mut runs = self.lock();
+        let mut runs = self.0.lock();
         runs.iter().for_each(|run| push(&mut merged, *run));
         *runs = merged;
     }
 
     /// The runs that end after a revision.
     pub fn after(&self, revision: u64) -> Vec<Run> {
-        let runs = self.lock();
+        let runs = self.0.lock();
         runs[runs.partition_point(|run| run.last <= revision)..].to_vec()
     }
 
     /// The time of a revision, or else of the next that is known.
     pub fn at_or_after(&self, revision: u64) -> Option<u64> {
-        let runs = self.lock();
+        let runs = self.0.lock();
         runs.get(runs.partition_point(|run| run.last < revision)).map(|run| run.time_ms)
     }
 }

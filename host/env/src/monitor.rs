@@ -1,12 +1,13 @@
 //! A mutex with a condition variable, whose waits a simulator can schedule.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::simulator::{self, Simulator};
 
-/// A value that threads wait on. A panic does not poison it.
+/// A value that threads wait on.
 #[derive(Default)]
 pub struct Monitor<T> {
     value: Mutex<T>,
@@ -21,12 +22,15 @@ impl<T> Monitor<T> {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, T> {
-        self.value.lock().unwrap_or_else(PoisonError::into_inner)
+        self.value.lock()
     }
 
     /// Wakes all waiting threads.
     pub fn notify(&self) {
-        let Some(simulator) = simulator::current() else { return self.changed.notify_all() };
+        let Some(simulator) = simulator::current() else {
+            self.changed.notify_all();
+            return;
+        };
         self.notifications.fetch_add(1, Ordering::Relaxed);
         simulator.notify();
     }
@@ -34,13 +38,14 @@ impl<T> Monitor<T> {
     /// Releases the lock and blocks for as long as `condition` holds.
     pub fn wait_while<'a>(
         &'a self,
-        guard: MutexGuard<'a, T>,
+        mut guard: MutexGuard<'a, T>,
         condition: impl FnMut(&mut T) -> bool,
     ) -> MutexGuard<'a, T> {
         match simulator::current() {
             Some(simulator) => self.wait_simulated(simulator, guard, Duration::MAX, condition),
             None => {
-                self.changed.wait_while(guard, condition).unwrap_or_else(PoisonError::into_inner)
+                self.changed.wait_while(&mut guard, condition);
+                guard
             }
         }
     }
@@ -48,15 +53,15 @@ impl<T> Monitor<T> {
     /// Like `wait_while`, for at most `timeout`.
     pub fn wait_timeout_while<'a>(
         &'a self,
-        guard: MutexGuard<'a, T>,
+        mut guard: MutexGuard<'a, T>,
         timeout: Duration,
         condition: impl FnMut(&mut T) -> bool,
     ) -> MutexGuard<'a, T> {
         match simulator::current() {
             Some(simulator) => self.wait_simulated(simulator, guard, timeout, condition),
             None => {
-                let waited = self.changed.wait_timeout_while(guard, timeout, condition);
-                waited.unwrap_or_else(PoisonError::into_inner).0
+                self.changed.wait_while_for(&mut guard, condition, timeout);
+                guard
             }
         }
     }

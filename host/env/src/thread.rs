@@ -32,7 +32,7 @@ pub struct JoinHandle<T>(Joining<T>);
 #[derive(Debug)]
 enum Joining<T> {
     Real(thread::JoinHandle<T>),
-    Simulated(std::sync::Mutex<mpsc::Receiver<thread::Result<T>>>),
+    Simulated(parking_lot::Mutex<mpsc::Receiver<thread::Result<T>>>),
 }
 
 impl<T> JoinHandle<T> {
@@ -44,7 +44,7 @@ impl<T> JoinHandle<T> {
         match self.0 {
             Joining::Real(thread) => thread.join(),
             Joining::Simulated(result) => {
-                let result = result.into_inner().ok().and_then(|result| result.recv().ok());
+                let result = result.into_inner().recv().ok();
                 result.unwrap_or_else(|| Err(Box::new("the thread was never started")))
             }
         }

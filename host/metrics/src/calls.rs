@@ -6,9 +6,10 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use prometheus::local::LocalHistogram;
 use prometheus::{HistogramVec, IntCounter, IntCounterVec};
 
@@ -139,7 +140,7 @@ struct VersionCalls {
 
 impl ThreadCalls {
     fn request_seconds(&self) -> MutexGuard<'_, [LocalHistogram; REQUEST_KINDS.len()]> {
-        self.request_seconds.lock().unwrap_or_else(PoisonError::into_inner)
+        self.request_seconds.lock()
     }
 
     fn sent(&self, method: Option<usize>, bytes: usize) {

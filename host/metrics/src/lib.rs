@@ -25,7 +25,9 @@ mod tests;
 mod timeline;
 mod totals;
 
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
+
+use parking_lot::Mutex;
 
 pub use calls::{Call, Calls, METHOD_CODES, Method, MethodKind, MethodTable, SentMessages, Shape};
 use gauges::SampledGauges;
@@ -261,7 +263,7 @@ impl Metrics {
     /// # Errors
     /// A metric cannot be encoded, which is a bug in this module.
     pub fn render(&self, sample: &Gauges, calls: &Calls) -> Result<Vec<u8>, prometheus::Error> {
-        let gauges = self.sampled.lock().unwrap_or_else(PoisonError::into_inner);
+        let gauges = self.sampled.lock();
         gauges.set(sample);
         self.modules.usage.set(&sample.modules);
         self.calls.set(calls);

@@ -1,9 +1,9 @@
 //! Metrics of modules.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use prometheus::{Counter, CounterVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 
 use super::module_usage::SampledUsage;
@@ -103,7 +103,7 @@ impl Modules {
     }
 
     pub fn set_state(&self, module: &str, is_enabled: bool, consecutive_failures: u32) {
-        let mut named = self.named.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut named = self.named.lock();
         named.insert(module.to_owned());
         self.enabled.with_label_values(&[module]).set(is_enabled.into());
         self.consecutive_failures.with_label_values(&[module]).set(consecutive_failures.into());
@@ -111,7 +111,7 @@ impl Modules {
 
     /// Removes the series of modules that no longer exist.
     pub fn retain_states(&self, exists: impl Fn(&str) -> bool) {
-        let mut named = self.named.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut named = self.named.lock();
         for module in named.extract_if(.., |module| !exists(module)) {
             // `set_state` created both series.
             drop(self.enabled.remove_label_values(&[&module]));

@@ -1,8 +1,9 @@
 //! When a thread was busy recently, so that a slow request can say what it has waited for.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::limits::{TIMELINE_PERIODS, TIMELINE_STEP};
 
@@ -25,18 +26,14 @@ struct Period {
 }
 
 impl Timeline {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records work from `began` until the guard is dropped.
     pub fn begin(&self, began: Instant) -> Busy<'_> {
-        self.lock().busy_since = Some(began);
+        self.0.lock().busy_since = Some(began);
         Busy { timeline: self, began }
     }
 
     pub fn add(&self, began: Instant, busy: Duration) {
-        let (State { periods, busy_since }, ended) = (&mut *self.lock(), began + busy);
+        let (State { periods, busy_since }, ended) = (&mut *self.0.lock(), began + busy);
         *busy_since = None;
         match periods.back_mut() {
             Some(last) if ended - last.began <= TIMELINE_STEP => {
@@ -54,7 +51,7 @@ impl Timeline {
 
     /// How long the thread was busy between two moments, to within `TIMELINE_STEP` at either end.
     pub fn busy_between(&self, from: Instant, to: Instant) -> Duration {
-        let state = self.lock();
+        let state = self.0.lock();
         let overlap = |began: Instant, ended: Instant| ended.min(to) - began.max(from);
         let periods = state.periods.iter().rev().take_while(|period| period.ended > from);
         let past = periods.map(|period| period.busy.min(overlap(period.began, period.ended)));

@@ -35,7 +35,7 @@ pub mod upgrade;
 pub mod watch;
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -61,6 +61,7 @@ use instar_runtime::{ComponentRegistry, Outcome};
 use instar_storage::{Log, LogState};
 pub use lease_queries::{PeerTtlBatch, Ttl, TtlBatch, TtlRequest, TtlResponse, Ttls};
 pub use local_queries::LocalQueries;
+use parking_lot::Mutex;
 pub use peer_handler::{LoadRequests, StatusRequests};
 use tokio::sync::mpsc;
 
@@ -209,17 +210,17 @@ impl Node {
     /// The channel of TTL requests that peers send to this member while it leads. Only the first
     /// call returns it.
     pub fn peer_ttl_batches(&self) -> Option<mpsc::Receiver<PeerTtlBatch>> {
-        self.peer_ttl_batches.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.peer_ttl_batches.lock().take()
     }
 
     /// The channel of status requests that peers send. Only the first call returns it.
     pub fn status_requests(&self) -> Option<StatusRequests> {
-        self.status_requests.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.status_requests.lock().take()
     }
 
     /// The channel of load requests that peers send. Only the first call returns it.
     pub fn load_requests(&self) -> Option<LoadRequests> {
-        self.load_requests.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.load_requests.lock().take()
     }
 
     /// Waits until this member can serve: a read index has succeeded, and the membership has this
@@ -289,7 +290,7 @@ impl Node {
 
     /// A handle to the apply thread, unless the member is stopping.
     fn apply(&self) -> io::Result<ApplyThread> {
-        let apply = self.apply.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let apply = self.apply.lock().clone();
         apply.ok_or_else(|| io::Error::new(io::ErrorKind::BrokenPipe, "this member is stopping"))
     }
 
@@ -300,9 +301,8 @@ impl Node {
     /// Joins the log and apply threads. Call it after the Raft runtime, which holds their handles,
     /// is dropped.
     pub fn join_threads(&self) {
-        drop(self.apply.lock().unwrap_or_else(PoisonError::into_inner).take());
-        let threads =
-            std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
+        drop(self.apply.lock().take());
+        let threads = std::mem::take(&mut *self.threads.lock());
         for thread in threads {
             if thread.join().is_err() {
                 tracing::error!("the log or apply thread panicked");

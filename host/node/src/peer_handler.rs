@@ -1,7 +1,7 @@
 //! Handles the peer requests that consensus cannot serve: digests, queries, lease TTLs, status and
 //! load.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -13,6 +13,7 @@ use instar_raft::{HandlerError, PeerHandler};
 use instar_runtime::ActiveQuerier;
 use instar_storage::host_table::{HOST_TABLE, TAKEN_OVER_ROW};
 use instar_storage::{Tables, Views};
+use parking_lot::Mutex;
 use proto::etcdserverpb::StatusResponse;
 use proto::instar::peer as pb;
 use tokio::sync::{mpsc, oneshot};
@@ -47,7 +48,7 @@ impl PeerHandler for NodePeerHandler {
 
     fn query(&self, query: &[u8]) -> Result<Bytes, HandlerError> {
         let view = self.views.latest();
-        let mut reader = self.reader.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reader = self.reader.lock();
         Ok(reader.query(&view, query)?.body)
     }
 

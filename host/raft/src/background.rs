@@ -4,9 +4,9 @@
 //! that it can leave time for clients. It does not count as in flight when their proposals are
 //! batched. Neither affects the result of an entry.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use super::types::{Proposal, ProposalId};
@@ -42,6 +42,6 @@ impl BackgroundCommands {
     }
 
     fn commands(&self) -> MutexGuard<'_, Vec<(ProposalId, ApplyTimeSender)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -4,10 +4,11 @@
 //! there is one cross-thread wake-up per batch, not per request. A handle's tasks run on its own
 //! runtime, where waking a request is cheap.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use proto::instar::log::host_command::Kind;
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -147,7 +148,7 @@ impl<R: Send + 'static> RaftHandle<R> {
         timeout: Duration,
         identified: impl FnOnce(ProposalId) -> T,
     ) -> (oneshot::Receiver<Completion<R>>, T) {
-        let mut outbox = lock(&self.outbox);
+        let mut outbox = self.outbox.lock();
         let now = Instant::now();
         let deadline = now + timeout;
         let expires = now + self.channels.request_timeout;
@@ -183,7 +184,7 @@ impl<R: Send + 'static> RaftHandle<R> {
     pub async fn read_index(&self) -> Result<(), ProposeError> {
         self.check_disk()?;
         let (done, confirmed) = oneshot::channel();
-        lock(&self.readers).push(done);
+        self.readers.lock().push(done);
         self.readers_waiting.notify_one();
         match tokio::time::timeout(self.channels.request_timeout, confirmed).await {
             Ok(result) => result.map_err(|_| ProposeError::Stopped)?,
@@ -201,7 +202,7 @@ impl<R: Send + 'static> RaftHandle<R> {
     /// Runs the handle's tasks until the member stops. Call it on the handle's runtime. Later calls
     /// do nothing.
     pub async fn run(&self) {
-        let Some(inbox) = lock(&self.inbox).take() else { return };
+        let Some(inbox) = self.inbox.lock().take() else { return };
         tokio::join!(
             self.send_proposals(),
             self.send_read_batches(),
@@ -214,7 +215,7 @@ impl<R: Send + 'static> RaftHandle<R> {
         loop {
             self.outbox_filled.notified().await;
             instar_env::preemption_point().await;
-            let batch = std::mem::take(&mut *lock(&self.outbox));
+            let batch = std::mem::take(&mut *self.outbox.lock());
             if !batch.is_empty() && self.channels.proposals.send(batch).await.is_err() {
                 return;
             }
@@ -226,7 +227,7 @@ impl<R: Send + 'static> RaftHandle<R> {
         loop {
             self.readers_waiting.notified().await;
             self.wait_for_more_readers().await;
-            let readers = std::mem::take(&mut *lock(&self.readers));
+            let readers = std::mem::take(&mut *self.readers.lock());
             if readers.is_empty() {
                 continue;
             }
@@ -249,7 +250,7 @@ impl<R: Send + 'static> RaftHandle<R> {
         let since = Instant::now();
         let mut seen = 0;
         while since.elapsed() < limits::BATCH_DELAY {
-            let waiting = lock(&self.readers).len();
+            let waiting = self.readers.lock().len();
             if waiting == seen {
                 return;
             }
@@ -273,7 +274,7 @@ impl<R: Send + 'static> RaftHandle<R> {
             let now = Instant::now();
             let next = self.waiters.expire(now);
             // Expired proposals would never be proposed, and no longer count towards the limits.
-            lock(&self.outbox).retain(|proposal| proposal.deadline > now);
+            self.outbox.lock().retain(|proposal| proposal.deadline > now);
             // A waiter that is registered during the sleep has a later deadline than this.
             tokio::time::sleep_until(next.unwrap_or(now + self.channels.request_timeout).into())
                 .await;
@@ -357,10 +358,6 @@ impl<R: Send + 'static> RaftHandles<R> {
     pub fn fail(&self, origins: impl IntoIterator<Item = ProposalId>, error: ProposeError) {
         self.complete(origins.into_iter().map(|origin| (origin, Err(error.clone()))));
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

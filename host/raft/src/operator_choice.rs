@@ -1,8 +1,9 @@
 //! The leader that an operator has last asked for. The old leader passes it on with the transfer, so
 //! that the new one does not hand over for a priority at once.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
+
+use parking_lot::Mutex;
 
 use crate::limits;
 
@@ -20,7 +21,7 @@ struct Choice {
 impl OperatorChoice {
     pub fn record(&self, member_id: u64, term: u64) {
         let choice = Choice { member_id, term, at: Instant::now() };
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(choice);
+        *self.0.lock() = Some(choice);
     }
 
     /// Whether the leader of `term` was asked to transfer to this member.
@@ -37,7 +38,7 @@ impl OperatorChoice {
     }
 
     fn get(&self) -> Option<Choice> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 }
 

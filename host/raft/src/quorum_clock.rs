@@ -5,8 +5,9 @@
 //! An outage is detected only when it ends, and the clock is then set back by its full length.
 //! Before acting on a reading, take it right after a quorum has responded.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 #[derive(Debug)]
 pub struct QuorumClock(Mutex<Contacts>);
@@ -55,7 +56,7 @@ impl QuorumClock {
     }
 
     fn contacts(&self) -> MutexGuard<'_, Contacts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

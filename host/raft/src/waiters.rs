@@ -5,10 +5,10 @@
 //! which is also deadline order, so neither completion nor expiry needs a search.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use instar_env::tunable;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::error::ProposeError;
@@ -43,10 +43,6 @@ impl<R> Default for Waiters<R> {
 }
 
 impl<R> Waiters<R> {
-    fn ring(&self) -> MutexGuard<'_, Ring<R>> {
-        self.ring.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a waiter and returns its number. Deadlines must not decrease from call to call.
     pub fn register(
         &self,
@@ -54,7 +50,7 @@ impl<R> Waiters<R> {
         request_bytes: usize,
     ) -> (u64, oneshot::Receiver<Completion<R>>) {
         let (completion, receiver) = oneshot::channel();
-        let mut ring = self.ring();
+        let mut ring = self.ring.lock();
         ring.request_bytes += request_bytes;
         ring.slots.push_back(Some(Waiter { deadline, request_bytes, completion }));
         (ring.first + ring.slots.len() as u64 - 1, receiver)
@@ -63,19 +59,19 @@ impl<R> Waiters<R> {
     /// An upper bound on the requests in flight: one that completes out of order counts until all
     /// earlier ones have completed.
     pub fn len(&self) -> usize {
-        self.ring().slots.len()
+        self.ring.lock().slots.len()
     }
 
     /// Whether the limit on the number of waiters or on their request bytes is reached.
     pub fn is_full(&self) -> bool {
-        let ring = self.ring();
+        let ring = self.ring.lock();
         ring.slots.len() >= tunable!(limits::PROPOSALS_PER_WORKER)
             || ring.request_bytes >= limits::PROPOSALS_PER_WORKER_BYTES
     }
 
     /// Completes the given waiters. Skips those that have already expired or completed.
     pub fn complete(&self, completions: Vec<(u64, Completion<R>)>) {
-        let mut ring = self.ring();
+        let mut ring = self.ring.lock();
         for (number, completion) in completions {
             ring.complete(number, completion);
         }
@@ -84,7 +80,7 @@ impl<R> Waiters<R> {
 
     /// Removes a waiter whose caller is gone. Returns false if the caller still waits.
     pub fn forget_if_abandoned(&self, number: u64) -> bool {
-        let mut ring = self.ring();
+        let mut ring = self.ring.lock();
         let slot = number.checked_sub(ring.first).and_then(|at| ring.slots.get(at as usize));
         if slot.and_then(Option::as_ref).is_some_and(|waiter| !waiter.completion.is_closed()) {
             return false;
@@ -97,7 +93,7 @@ impl<R> Waiters<R> {
     /// Times out the waiters whose deadline has passed; the outcome of their commands is unknown.
     /// Returns the next deadline, if any.
     pub fn expire(&self, now: Instant) -> Option<Instant> {
-        let mut ring = self.ring();
+        let mut ring = self.ring.lock();
         loop {
             ring.pop_completed();
             let waiter = ring.slots.front()?.as_ref()?;

@@ -6,13 +6,14 @@
 //! environment of the active one.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use instar_config::Environment;
 use instar_metrics::{GuestClock, MachineGauge};
 use instar_storage::{View, component_digest};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::engine::compiler::Compiler;
@@ -114,7 +115,7 @@ impl ComponentRegistry {
 
     pub fn compiled(&self, digest: &[u8; 32]) -> Option<Machine> {
         #[cfg(any(test, feature = "testing"))]
-        if *self.forbidden.lock().expect("not poisoned") == Some(*digest) {
+        if *self.forbidden.lock() == Some(*digest) {
             return None;
         }
         let machine = self.lock().get(digest).cloned()?;
@@ -144,7 +145,7 @@ impl ComponentRegistry {
             let module = runtime.load_new_module(&component, &telemetry)?;
             module.compile(environment).map(|()| module)
         })?;
-        self.lock_modules().insert(module.digest(), module.clone());
+        self.modules.lock().insert(module.digest(), module.clone());
         Ok(module)
     }
 
@@ -153,7 +154,7 @@ impl ComponentRegistry {
     pub fn compile(&self, component: &[u8]) -> Result<Machine, RuntimeError> {
         let machine = self.runtime.load(component)?;
         #[cfg(any(test, feature = "testing"))]
-        if *self.forbidden.lock().expect("not poisoned") == Some(machine.digest()) {
+        if *self.forbidden.lock() == Some(machine.digest()) {
             return Err(RuntimeError::Engine("a test forbids it".to_owned()));
         }
         self.lock().insert(machine.digest(), machine.clone());
@@ -172,27 +173,23 @@ impl ComponentRegistry {
     pub fn retain(&self, keep: impl Fn(&[u8; 32]) -> bool) {
         let active = self.active().digest();
         self.lock().retain(|digest, _| *digest == active || keep(digest));
-        self.lock_modules().retain(|digest, _| keep(digest));
+        self.modules.lock().retain(|digest, _| keep(digest));
     }
 
     pub fn compiled_module(&self, digest: &[u8; 32]) -> Option<Module> {
-        self.lock_modules().get(digest).cloned()
+        self.modules.lock().get(digest).cloned()
     }
 
     /// Like [`Self::compile`], for a module.
     pub fn compile_module(&self, component: &[u8]) -> Result<Module, RuntimeError> {
         let module = self.runtime.load_module(component, &self.telemetry)?;
-        self.lock_modules().insert(module.digest(), module.clone());
+        self.modules.lock().insert(module.digest(), module.clone());
         Ok(module)
     }
 
     /// Resource usage and log lines of modules on this member.
     pub fn telemetry(&self) -> Arc<Telemetry> {
         self.telemetry.clone()
-    }
-
-    fn lock_modules(&self) -> MutexGuard<'_, BTreeMap<[u8; 32], Module>> {
-        self.modules.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn reader(self: &Arc<Self>) -> ActiveQuerier {
@@ -203,7 +200,7 @@ impl ComponentRegistry {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<[u8; 32], Machine>> {
-        self.compiled.lock().unwrap_or_else(PoisonError::into_inner)
+        self.compiled.lock()
     }
 }
 

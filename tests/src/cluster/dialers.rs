@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
+
+use parking_lot::Mutex;
 
 /// The process ids of running members, by peer URL.
 static MEMBERS: Mutex<BTreeMap<String, u32>> = Mutex::new(BTreeMap::new());
@@ -16,33 +17,29 @@ static MEMBERS: Mutex<BTreeMap<String, u32>> = Mutex::new(BTreeMap::new());
 /// connections that arrive together share one.
 static SOCKETS: Mutex<Option<(Instant, String)>> = Mutex::new(None);
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 pub(super) fn register(peer_url: String, pid: u32) {
-    lock(&MEMBERS).insert(peer_url, pid);
+    MEMBERS.lock().insert(peer_url, pid);
 }
 
 pub(super) fn unregister(pid: u32) {
-    lock(&MEMBERS).retain(|_, other| *other != pid);
+    MEMBERS.lock().retain(|_, other| *other != pid);
 }
 
 pub(super) fn is_running(peer_url: &str) -> bool {
-    lock(&MEMBERS).contains_key(peer_url)
+    MEMBERS.lock().contains_key(peer_url)
 }
 
 /// The peer URL of the member that owns the connection between these local ports. The connection
 /// must have existed at `accepted`. Blocks.
 pub(super) fn find(ports: (u16, u16), accepted: Instant) -> Option<String> {
     let socket = socket(ports, accepted)?;
-    let members = lock(&MEMBERS).clone();
+    let members = MEMBERS.lock().clone();
     members.into_iter().find_map(|(url, pid)| has_open(pid, &socket).then_some(url))
 }
 
 /// The /proc/PID/fd link target of the socket that connects these local ports.
 fn socket(ports: (u16, u16), accepted: Instant) -> Option<PathBuf> {
-    let mut sockets = lock(&SOCKETS);
+    let mut sockets = SOCKETS.lock();
     if sockets.as_ref().is_none_or(|(read, _)| *read <= accepted) {
         *sockets = Some((Instant::now(), fs::read_to_string("/proc/net/tcp").ok()?));
     }

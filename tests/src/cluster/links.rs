@@ -9,10 +9,11 @@
 //! connections hang while either direction is cut.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -82,10 +83,6 @@ impl Wires {
     }
 }
 
-fn lock(wires: &Mutex<Wires>) -> MutexGuard<'_, Wires> {
-    wires.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Links {
     /// Starts a relay to the peer port `port`, and returns the relay's port.
     fn relay(&mut self, port: u16) -> Result<u16> {
@@ -106,7 +103,7 @@ impl Cluster {
 
     fn wires(&self) -> Result<MutexGuard<'_, Wires>> {
         let links = self.links.as_ref();
-        Ok(lock(&links.context("network faults require a cluster created `with_links`")?.wires))
+        Ok(links.context("network faults require a cluster created `with_links`")?.wires.lock())
     }
 
     fn wire(&self, from: usize, to: usize) -> Result<Arc<Wire>> {
@@ -189,7 +186,7 @@ async fn connect(dialer: TcpStream, url: String, port: u16, wires: Arc<Mutex<Wir
     // If the dialer cannot be identified, it has already disconnected.
     let Some((from, to)) = link_of(&dialer, url, &wires).await else { return };
     let [forward, back] =
-        [(from.clone(), to.clone()), (to, from)].map(|link| lock(&wires).get(link));
+        [(from.clone(), to.clone()), (to, from)].map(|link| wires.lock().get(link));
     // The TCP handshake needs both directions. A dialer that gives up before then must never reach
     // the server.
     while forward.is_cut() || back.is_cut() {
@@ -209,7 +206,7 @@ async fn link_of(connection: &TcpStream, to: String, wires: &Mutex<Wires>) -> Op
     // member's links is cut.
     let is_cut =
         |(link, wire): (&Link, &Arc<Wire>)| (link.0 == to || link.1 == to) && wire.is_cut();
-    if !dialers::is_running(&to) && !lock(wires).known.iter().any(is_cut) {
+    if !dialers::is_running(&to) && !wires.lock().known.iter().any(is_cut) {
         return None;
     }
     let find = move || dialers::find((dialer.port(), relay.port()), accepted);

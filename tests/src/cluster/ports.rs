@@ -5,8 +5,8 @@
 
 use std::net::TcpListener;
 use std::ops::Range;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use rand::Rng;
 
 /// Below the kernel's ephemeral port range, so that a stopped member's port is still free when it
@@ -25,7 +25,7 @@ static BLOCKS: Mutex<Blocks> = Mutex::new(Blocks { claims: Vec::new(), left: 0..
 /// Returns a free port that will not be handed out again. An unrelated process may still bind it,
 /// so code that starts a member must handle a conflict.
 pub fn free_port() -> u16 {
-    let mut blocks = BLOCKS.lock().expect("no panic while the lock is held");
+    let mut blocks = BLOCKS.lock();
     loop {
         match blocks.left.next() {
             Some(port) if listen(port).is_some() => return port,

@@ -2,9 +2,9 @@
 //!
 //! Bytes are never lost or reordered, as with TCP. All connections on a path share its bandwidth.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -66,12 +66,12 @@ impl Wire {
     }
 
     pub(super) fn shape(&self) -> Shape {
-        *self.shape.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.shape.lock()
     }
 
     /// Applies to bytes that are sent from now on.
     pub(super) fn set_shape(&self, shape: Shape) {
-        *self.shape.lock().unwrap_or_else(PoisonError::into_inner) = shape;
+        *self.shape.lock() = shape;
     }
 
     pub(super) fn is_cut(&self) -> bool {
@@ -92,7 +92,7 @@ impl Wire {
     fn schedule(&self, bytes: usize) -> (Instant, Instant) {
         let (shape, mut sent) = (self.shape(), Instant::now());
         if let Some(rate) = shape.bytes_per_second {
-            let mut busy_until = self.busy_until.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut busy_until = self.busy_until.lock();
             let takes = Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
             sent = busy_until.map_or(sent, |until| until.max(sent)) + takes;
             *busy_until = Some(sent);

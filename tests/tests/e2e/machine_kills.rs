@@ -2,13 +2,14 @@
 //! clients write. In the end all members run the same state machine on the same state, and no
 //! acknowledged write is lost.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use instar_config::limits::REPLAYED_ENTRIES;
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -79,7 +80,7 @@ impl Load {
             }
             let key = format!("kills/{at}/{number}");
             match within(REQUEST_TIMEOUT, client.put(&key, &key)).await {
-                Ok(_) => acknowledged.lock().expect("no writer panics").push(key),
+                Ok(_) => acknowledged.lock().push(key),
                 // The member is down, so back off.
                 Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             }
@@ -91,7 +92,7 @@ impl Load {
         for task in self.tasks {
             task.await?;
         }
-        Ok(std::mem::take(&mut *self.acknowledged.lock().expect("no writer panics")))
+        Ok(std::mem::take(&mut *self.acknowledged.lock()))
     }
 }
 

@@ -6,12 +6,13 @@ mod deploys;
 mod schemas;
 mod versions;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use proto::etcdserverpb as pb;
 use proto::instar::v1 as machine_pb;
 use tests::case::{TestContext, Verdict};
@@ -79,7 +80,7 @@ pub(super) async fn write(
         } else {
             client.put(&key, &writes.to_string()).await.context("a put failed")?;
         }
-        timings.lock().expect("no writer panics").push((started, Instant::now()));
+        timings.lock().push((started, Instant::now()));
         writes += 1;
     }
     Ok(writes)
@@ -119,7 +120,7 @@ async fn watch(mut client: Client, wanted: tokio::sync::oneshot::Receiver<u64>) 
 
 /// Returns the highest latency, in milliseconds, of the requests in flight between `from` and `to`.
 fn pause_ms(timings: &Timings, from: Instant, to: Instant) -> f64 {
-    let timings = timings.lock().expect("no writer panics");
+    let timings = timings.lock();
     let in_flight = timings.iter().filter(|(start, end)| *start <= to && *end >= from);
     in_flight.map(|(start, end)| (*end - *start).as_secs_f64() * 1e3).fold(0.0, f64::max)
 }

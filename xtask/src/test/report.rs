@@ -1,6 +1,7 @@
 //! Runs single steps, and prints the final table of their results.
 //!
 //! Invariant: a step is shown as passed only if it has run, and has skipped nothing.
+#![allow(clippy::disallowed_types, reason = "xtask has no dependencies")]
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

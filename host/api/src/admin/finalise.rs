@@ -5,7 +5,6 @@
 //! another cluster.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use instar_apply::{Handle, MachineDigest};
@@ -104,7 +103,7 @@ async fn begin_dry_run(
     handle: &Handle,
     digest: MachineDigest,
 ) -> Result<u64, RequestError> {
-    let last = || shared.dry_run_request.lock().unwrap_or_else(PoisonError::into_inner);
+    let last = || shared.dry_run_request.lock();
     if let Some(request) = last().filter(|it| it.digest == digest && it.at.elapsed() < RETRY_WINDOW)
     {
         return Ok(request.index);
@@ -118,7 +117,7 @@ async fn begin_dry_run(
 
 fn no_proof(shared: &Shared, incomplete: Option<&pb::DryRun>) -> RequestError {
     // The next request starts another.
-    *shared.dry_run_request.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    *shared.dry_run_request.lock() = None;
     let why = incomplete.map_or("no member has completed one", |it| &it.detail);
     let message = format!(
         "the migration cannot be undone, and it has no complete dry run: {why}. Remove the cause; or \

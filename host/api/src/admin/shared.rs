@@ -31,7 +31,7 @@ pub struct Shared {
     pub module_meter: Arc<ModuleMeter>,
     /// The directory with the member's data files.
     pub files: PathBuf,
-    pub dry_run_request: Arc<std::sync::Mutex<Option<DryRunRequest>>>,
+    pub dry_run_request: Arc<parking_lot::Mutex<Option<DryRunRequest>>>,
     pub max_txn_ops: u32,
     pub request_timeout: Duration,
 }

@@ -7,9 +7,10 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use instar_node::scheduler::{Permit, Tenant, UserKind};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -63,7 +64,7 @@ impl ClientConnection {
 
     /// Counts a call until [`Self::end_call`]. Returns false if its tenant has too many.
     pub(crate) fn begin_call(&self) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(charged) = &mut state.charged
             && !charged.calls.increment()
         {
@@ -75,7 +76,7 @@ impl ClientConnection {
     }
 
     pub(crate) fn end_call(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.calls -= 1;
         if let Some(charged) = &mut state.charged {
             charged.calls.decrement();
@@ -83,12 +84,12 @@ impl ClientConnection {
     }
 
     pub(super) fn calls(&self) -> usize {
-        self.state().calls
+        self.state.lock().calls
     }
 
     /// Whether it may take one of the member's wide receive windows.
     pub(crate) fn may_widen(&self, has_tenants: bool) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let is_known = state.users.values().any(|(_, kind)| !matches!(kind, UserKind::Unknown));
         let Some(charged) = &mut state.charged else { return is_known || !has_tenants };
         if charged.wide.is_none() {
@@ -98,14 +99,14 @@ impl ClientConnection {
     }
 
     pub(crate) fn note_uncounted_watcher(&self, user: &UserKind) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.has_uncounted_watcher = true;
         state.has_anonymous_watcher |= matches!(user, UserKind::Unknown);
     }
 
     /// A watcher from before authentication would see the keys of every tenant.
     pub(super) fn end_anonymous_watchers(&self) {
-        if self.state().has_anonymous_watcher {
+        if self.state.lock().has_anonymous_watcher {
             self.advance(Phase::Closing);
         }
     }
@@ -132,24 +133,24 @@ impl ClientConnection {
     }
 
     pub(crate) fn has_users(&self) -> bool {
-        !self.state().users.is_empty()
+        !self.state.lock().users.is_empty()
     }
 
     /// Whether a user has lost the rights with which it may have opened streams.
     pub(super) fn is_revoked(&self) -> bool {
-        self.state().is_revoked
+        self.state.lock().is_revoked
     }
 
     /// `None` if the user was not looked up since that auth revision.
     pub(super) fn kind_of(&self, user: &str, auth_revision: u64) -> Option<UserKind> {
-        match self.state().users.get(user) {
+        match self.state.lock().users.get(user) {
             Some((at, kind)) if *at >= auth_revision => Some(kind.clone()),
             _ => None,
         }
     }
 
     pub(super) fn users_before(&self, auth_revision: u64) -> Vec<Arc<str>> {
-        let state = self.state();
+        let state = self.state.lock();
         let outdated = state.users.iter().filter(|(_, (at, _))| *at < auth_revision);
         outdated.map(|(user, _)| user.clone()).collect()
     }
@@ -165,7 +166,7 @@ impl ClientConnection {
         kind: &UserKind,
         has_tenants: bool,
     ) -> Result<(), RequestError> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.is_revoked |= match (state.users.get(user), kind) {
             (Some((at, _)), _) if *at >= auth_revision => return Ok(()),
             (Some((_, UserKind::OfTenant(old))), UserKind::OfTenant(new)) => !Arc::ptr_eq(old, new),
@@ -189,10 +190,6 @@ impl ClientConnection {
             state.users.insert(user.clone(), (auth_revision, kind.clone()));
         }
         result
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -13,11 +13,12 @@ mod connection;
 mod unidentified;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use instar_config::logging;
 use instar_node::scheduler::{Tenants, UserKind};
+use parking_lot::{Mutex, MutexGuard};
 
 pub(crate) use self::connection::{Address, ClientConnection};
 use self::unidentified::Unidentified;
@@ -202,7 +203,7 @@ impl Clients {
     }
 
     fn open(&self) -> MutexGuard<'_, Open> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 }
 

@@ -6,12 +6,13 @@
 //!
 //! Without it, the benchmark `watch-fanout` uses about 60 % more CPU per event.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use h2::SendStream;
 use instar_metrics::SentMessages;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::wire::{FRAME_PREFIX_BYTES, Frame};
 use crate::limits;
@@ -22,7 +23,7 @@ pub(crate) struct SharedSendStream(Arc<(Mutex<Option<SendStream<Bytes>>>, Atomic
 
 impl SharedSendStream {
     pub(crate) fn stream(&self) -> MutexGuard<'_, Option<SendStream<Bytes>>> {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.0.lock()
     }
 
     /// The size of the messages that were sent directly.

@@ -4,9 +4,10 @@
 //! reserve. A client whose messages are slow to arrive, or wait for a lock, thus blocks nobody else.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use instar_node::scheduler::ClientId;
+use parking_lot::Mutex;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
@@ -74,7 +75,7 @@ impl MessageBudget {
     }
 
     fn turn_of(&self, client: ClientId) -> Arc<Semaphore> {
-        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut turns = self.turns.lock();
         turns.retain(|_, turn| Arc::strong_count(turn) > 1);
         turns.entry(client).or_insert_with(|| Arc::new(Semaphore::new(1))).clone()
     }

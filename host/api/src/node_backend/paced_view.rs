@@ -2,11 +2,12 @@
 //! before each access. It works for any state machine, and does not change what a query returns.
 
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use instar_node::scheduler::{Interrupted, Read, Unsent};
 use instar_runtime::QueryError;
 use instar_storage::{PastCount, StorageError, TableId, TableKind, Tables, View, VisitValue};
+use parking_lot::Mutex;
 
 use crate::limits;
 
@@ -23,7 +24,7 @@ pub(super) fn run<T>(
     read.begin()?;
     let paced = Arc::new(PacedView { view: view.clone(), read: Mutex::new(Ok(read)) });
     let reply = queries(&paced);
-    let mut read = paced.read.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut read = paced.read.lock();
     // If the read was interrupted, `reply` is only the error that stopped the state machine.
     let read = std::mem::replace(&mut *read, Err(Interrupted::Abandoned))?;
     let unsent = read.finish(reply.as_ref().map_or(0, size));
@@ -57,7 +58,7 @@ impl PacedView {
         is_response: bool,
         access: impl FnOnce(usize, &mut Amount) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
-        let mut state = self.read.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.read.lock();
         if let Ok(Err(interrupted)) = state.as_mut().map(Read::proceed) {
             *state = Err(interrupted);
         }

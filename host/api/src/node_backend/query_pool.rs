@@ -6,13 +6,14 @@
 use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use instar_env::{memory, panics};
 use instar_env::{mpsc, thread};
 use instar_node::scheduler::Slot;
 use instar_runtime::{ActiveQuerier, ComponentRegistry};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::backend::{Priority, RequestError};
@@ -57,7 +58,7 @@ impl QueryPool {
 
     /// The jobs that wait for a thread.
     pub fn waiting(&self) -> usize {
-        lock(&self.state).jobs.len()
+        self.state.lock().jobs.len()
     }
 
     /// Like [`Self::run`]. Keeps `slot` until `work` has ended, and charges it the time.
@@ -93,7 +94,7 @@ impl QueryPool {
     }
 
     fn submit(&self, job: Job) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let Some(thread) = state.idle.pop() else { return state.jobs.push_back(job) };
         drop(state);
         // An idle thread does nothing but wait for this.
@@ -104,7 +105,7 @@ impl QueryPool {
 impl Drop for QueryPool {
     fn drop(&mut self) {
         let closed = State { is_closed: true, ..State::default() };
-        let last = std::mem::replace(&mut *lock(&self.state), closed);
+        let last = std::mem::replace(&mut *self.state.lock(), closed);
         drop(last);
     }
 }
@@ -124,7 +125,7 @@ fn work(mut reader: ActiveQuerier, state: &Mutex<State>, priority: Priority) {
 
 /// Waits for a job. `None` once the pool is dropped.
 fn next_job(state: &Mutex<State>) -> Option<Job> {
-    let mut state = lock(state);
+    let mut state = state.lock();
     if state.is_closed || !state.jobs.is_empty() {
         return state.jobs.pop_front();
     }
@@ -136,8 +137,4 @@ fn next_job(state: &Mutex<State>) -> Option<Job> {
     }
     memory::release_freed();
     job.recv().ok()
-}
-
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }

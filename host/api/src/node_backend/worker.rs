@@ -1,12 +1,13 @@
 //! The state with which one worker thread serves its clients.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use instar_apply::Handle;
 use instar_config::Caches;
 use instar_node::lease::LeaseClient;
 use instar_node::watch::{Hub, PageCache, PreviousCache};
 use instar_runtime::ActiveQuerier;
+use parking_lot::Mutex;
 
 use super::query_pool::QueryPool;
 use crate::admin::shared::Shared;
@@ -68,7 +69,7 @@ impl NodeBackend {
     }
 
     pub(super) fn with_reader<T>(&self, work: impl FnOnce(&mut ActiveQuerier) -> T) -> T {
-        work(&mut self.reader.lock().unwrap_or_else(PoisonError::into_inner))
+        work(&mut self.reader.lock())
     }
 
     /// Fails while this member is out of service.

@@ -2,10 +2,10 @@
 //! host's permission checks.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use parking_lot::{Mutex, MutexGuard};
 use proto::instar::kv::auth_check::Right;
 use proto::instar::kv::request::Kind;
 use proto::instar::v1::{CallModuleRequest, ListRequest};
@@ -33,7 +33,7 @@ struct State {
 
 impl FakeUsers {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap()
+        self.0.lock()
     }
 
     /// Enables authentication. Each user's password is its name.

@@ -39,7 +39,7 @@ pub(super) struct Fake {
     pub(super) leaderless_checks: AtomicU64,
     pub(super) is_learner: AtomicBool,
     pub(super) is_out_of_service: watch::Sender<bool>,
-    pub(super) alarm: std::sync::Mutex<Option<Alarm>>,
+    pub(super) alarm: parking_lot::Mutex<Option<Alarm>>,
     pub(super) revision: AtomicU64,
     pub(super) db_size_bytes: AtomicU64,
     /// The part of that size which is about to be removed.
@@ -179,7 +179,7 @@ impl MemberBackend for Fake {
     }
 
     fn alarms(&self) -> Vec<Alarm> {
-        self.alarm.lock().unwrap().iter().copied().collect()
+        self.alarm.lock().iter().copied().collect()
     }
 
     fn write_room(&self) -> &instar_raft::status::WriteRoom {

@@ -80,8 +80,7 @@ async fn hashes_status_and_members_are_reported() {
     assert_eq!((status.errors.len(), status.downgrade_info.is_some()), (0, true));
 
     running.fake.has_no_leader.store(true, Ordering::SeqCst);
-    *running.fake.alarm.lock().unwrap() =
-        Some(Alarm { member_id: 5, kind: proto::AlarmKind::NoSpace });
+    *running.fake.alarm.lock() = Some(Alarm { member_id: 5, kind: proto::AlarmKind::NoSpace });
     let status: pb::StatusResponse =
         call(running.address, path, &pb::StatusRequest {}).await.message();
     assert_eq!(status.errors, ["etcdserver: no leader", "memberID:5 alarm:NOSPACE "]);
@@ -153,7 +152,7 @@ async fn requests_over_the_quota_are_rejected() {
     // Only its own alarm keeps a member from raising one.
     for (member_id, expected) in [(5, 1), (0xa1, 0)] {
         let alarm = Alarm { member_id, kind: proto::AlarmKind::NoSpace };
-        *running.fake.alarm.lock().unwrap() = Some(alarm);
+        *running.fake.alarm.lock() = Some(alarm);
         let reply = call(running.address, PUT, &put("k", 1)).await;
         assert_eq!((reply.grpc(), raised()), (full, expected));
     }

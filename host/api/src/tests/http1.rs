@@ -111,7 +111,7 @@ async fn unhealthy_member_reports_the_reason() {
     );
     assert_eq!(get(running.address, "GET", "/readyz?exclude=linearizable_read").await.0, OK);
 
-    *running.fake.alarm.lock().unwrap() = Some(Alarm { member_id: 1, kind: AlarmKind::Corrupt });
+    *running.fake.alarm.lock() = Some(Alarm { member_id: 1, kind: AlarmKind::Corrupt });
     let (_, _, body) = get(running.address, "GET", "/health").await;
     assert_eq!(body, "{\"health\":\"false\",\"reason\":\"ALARM CORRUPT\"}\n");
     assert_eq!(

@@ -5,9 +5,10 @@
 //! no other buffer alive, so `bytes` approximates its memory use.
 
 use std::ops::Range;
-use std::sync::{Mutex, Weak};
+use std::sync::Weak;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message;
 use prost::encoding::{
     DecodeContext, WireType, decode_key, decode_varint, encode_varint, encoded_len_varint,
@@ -88,7 +89,7 @@ impl WatchEvent {
     }
 
     pub fn has_cached_previous(&self) -> bool {
-        self.previous.try_lock().is_ok_and(|previous| previous.strong_count() > 0)
+        self.previous.try_lock().is_some_and(|previous| previous.strong_count() > 0)
     }
 
     pub fn bytes(&self) -> usize {

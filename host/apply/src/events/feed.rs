@@ -16,12 +16,13 @@
 //! - The events of a batch are in revision order, and only a snapshot install lowers the revision.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use instar_env::tunable;
 use instar_runtime::Outcome;
 use instar_storage::{Overlay, TableId, Tables};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::event::WatchEvent;
@@ -99,7 +100,7 @@ impl Queue {
 
 impl Subscriber {
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     fn deliver(&self, batch: &Arc<EventBatch>) {

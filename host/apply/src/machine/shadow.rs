@@ -23,8 +23,8 @@
 
 use std::ops::{ControlFlow, DerefMut};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use arc_swap::ArcSwapOption;
@@ -35,6 +35,7 @@ use instar_env::thread;
 use instar_raft::types::Entry;
 use instar_runtime::{Cost, Machine, Outcome, QueryError, QueryResponse, ReusableInstance};
 use instar_storage::{TableKind, TableSpec, Tables, View, Writes};
+use parking_lot::{Mutex, MutexGuard};
 use proto::instar::v1 as pb;
 
 use super::shadow_diff::compare;
@@ -89,7 +90,7 @@ pub(super) struct Shared {
 
 impl Shared {
     pub fn lock(&self) -> MutexGuard<'_, pb::ShadowReport> {
-        self.report.lock().unwrap_or_else(PoisonError::into_inner)
+        self.report.lock()
     }
 
     fn skip(&self, entries: usize) {

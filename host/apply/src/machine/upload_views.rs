@@ -5,10 +5,11 @@
 //! dry-run the machine.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use instar_raft::types::{Command, Entry};
 use instar_storage::View;
+use parking_lot::Mutex;
 use proto::instar::log::host_command::Kind;
 use tokio::sync::Notify;
 
@@ -37,7 +38,7 @@ impl UploadViews {
     pub fn record(&self, entry: &Entry, state: impl FnOnce() -> Arc<View>) {
         let Some(command) = host_command_of(entry) else { return };
         if let Some(digest) = completed_by(command) {
-            self.lock().views.insert(digest, state());
+            self.inner.lock().views.insert(digest, state());
         }
         self.notify();
     }
@@ -54,7 +55,7 @@ impl UploadViews {
 
     /// Takes the view at which a machine's upload completed, if it was recorded.
     pub fn take(&self, digest: &MachineDigest) -> Option<Arc<View>> {
-        self.lock().views.remove(digest)
+        self.inner.lock().views.remove(digest)
     }
 
     /// Drops the views that are not newer than `seen` and are no longer needed.
@@ -62,22 +63,18 @@ impl UploadViews {
         let is_new = |state: &View| {
             state.applied_state().applied_index() > seen.applied_state().applied_index()
         };
-        self.lock().views.retain(|digest, state| is_new(state) || is_awaited(digest));
+        self.inner.lock().views.retain(|digest, state| is_new(state) || is_awaited(digest));
     }
 
     /// Records a snapshot install, which invalidates the dry runs on the old state.
     pub fn reset(&self) {
-        *self.lock() = Inner { is_replaced: true, ..Inner::default() };
+        *self.inner.lock() = Inner { is_replaced: true, ..Inner::default() };
         self.notify();
     }
 
     /// Whether a snapshot was installed since the last call.
     pub fn take_replaced(&self) -> bool {
-        std::mem::take(&mut self.lock().is_replaced)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        std::mem::take(&mut self.inner.lock().is_replaced)
     }
 }
 

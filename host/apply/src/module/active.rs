@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use instar_runtime::{
 };
 use instar_storage::host_table::HOST_TABLE;
 use instar_storage::{Overlay, StorageError, Tables, View};
+use parking_lot::Mutex;
 use proto::instar::log as pb;
 use proto::instar::log::host_command::Kind;
 use proto::instar::v1::FailurePolicy;
@@ -136,7 +137,7 @@ impl ActiveModules {
 
     /// A warm querier of `machine`.
     pub(super) fn querier(&self, machine: &Machine) -> SharedQuerier {
-        let mut kept = self.querier.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.querier.lock();
         kept.take_if(|(digest, _)| *digest != machine.digest());
         kept.get_or_insert_with(|| (machine.digest(), SharedQuerier::new(machine))).1.clone()
     }
@@ -342,7 +343,7 @@ fn compile_missing(
     let threads = thread::cores().min(crate::limits::MODULE_LOAD_THREADS).min(missing.len());
     let left = AtomicUsize::new(missing.len());
     let missing = Mutex::new(missing);
-    let next = || missing.lock().unwrap_or_else(PoisonError::into_inner).pop();
+    let next = || missing.lock().pop();
     let work = |_| {
         while let Some((name, component)) = next() {
             let started = Instant::now();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use instar_runtime::{
@@ -10,6 +10,7 @@ use instar_runtime::{
     StateReader, TouchedKey,
 };
 use instar_storage::Tables;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use proto::after_prefix;
 use proto::etcdserverpb::{self as pb, InternalRaftRequest};
@@ -104,7 +105,7 @@ pub struct MachineReader<T> {
 
 impl<T: Tables + Send + Sync + 'static> MachineReader<T> {
     fn querier(&self) -> MutexGuard<'_, Querier> {
-        self.querier.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.querier.0.lock()
     }
 
     /// Sends a query. Returns the response and the machine's fuel.

@@ -6,13 +6,14 @@
 //! - Everything here belongs to an open call, so the API's `OPEN_CALLS` bounds it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use instar_env::Bug;
 use instar_runtime::Outcome;
 use instar_storage::host_table::HOST_TABLE;
 use instar_storage::{StorageError, Tables, View, Writes};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Mutex as Queue, Notify, OwnedMutexGuard};
 
 use super::commands::row_prefix;
@@ -77,7 +78,7 @@ impl Prefixes {
 
 impl Waiters {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Counts a call that begins to wait, until the result is dropped.

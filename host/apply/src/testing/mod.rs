@@ -5,7 +5,7 @@ pub mod fake_log;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use instar_raft::types::Entry;
 use instar_runtime::{BUILT_IN, Budgets, ComponentRegistry, Outcome, Rejection, Runtime};
 use instar_storage::testing::scratch;
 use instar_storage::{State, View, files, snapshot};
+use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb::{InternalRaftRequest, RangeRequest, RangeResponse};
 use proto::instar::kv;
@@ -76,10 +77,10 @@ pub struct Responses(pub Mutex<BTreeMap<u64, Applied>>, pub Mutex<Vec<usize>>);
 
 impl Observer for Responses {
     fn applied(&self, view: &Arc<View>, outcomes: &[Outcome]) {
-        self.1.lock().expect("not poisoned").push(outcomes.len());
+        self.1.lock().push(outcomes.len());
         let last = view.applied_state().applied_index();
         let first = last + 1 - outcomes.len() as u64;
-        let mut responses = self.0.lock().expect("not poisoned");
+        let mut responses = self.0.lock();
         for (index, outcome) in (first..).zip(outcomes) {
             let applied = Applied { digest: outcome.digest, response: outcome.response.clone() };
             let before = responses.insert(index, applied.clone());
@@ -146,7 +147,7 @@ impl Replica {
             durable_applied_index: Arc::default(),
             sync_scheduler: Arc::default(),
             read_log: Box::new(move |first, last| {
-                let kept = kept.lock().expect("not poisoned");
+                let kept = kept.lock();
                 Ok(kept.range(first..=last).map(|(_, entry)| entry.clone()).collect())
             }),
         };
@@ -186,7 +187,7 @@ impl Replica {
 
     /// The rejection message of an entry, or `None` if it succeeded.
     pub fn rejection(&self, index: u64) -> Option<String> {
-        let responses = self.responses.0.lock().expect("not poisoned");
+        let responses = self.responses.0.lock();
         responses[&index].response.as_ref().err().map(|rejection| rejection.message.clone())
     }
 
@@ -200,7 +201,7 @@ impl Replica {
     ) {
         assert_eq!(self.active(), active, "another machine runs than should");
         assert_eq!(&self.keys(), keys, "a write is lost, or there are others");
-        for (index, applied) in self.responses.0.lock().expect("not poisoned").iter() {
+        for (index, applied) in self.responses.0.lock().iter() {
             if let Some(accepted) = accepted.get(index) {
                 assert_eq!(applied.response.is_ok(), *accepted, "{index}: {applied:?}");
             }
@@ -212,7 +213,7 @@ impl Replica {
         let entries = log.entries(self.applied_index() + 1, index);
         if !entries.is_empty() {
             let kept = entries.iter().map(|entry| (entry.log_id.index, entry.clone()));
-            self.kept.lock().expect("not poisoned").extend(kept);
+            self.kept.lock().extend(kept);
             self.applier().apply(entries).expect("it is applied");
         }
     }
@@ -233,12 +234,12 @@ impl Replica {
 
     /// Makes a machine impossible to load from now on, even if it is active.
     pub fn forbid(&self, machine: MachineDigest) {
-        *self.machines.forbidden.lock().expect("not poisoned") = Some(machine);
+        *self.machines.forbidden.lock() = Some(machine);
     }
 
     /// Undoes `forbid` and replays the skipped entries. Returns whether the replica was stalled.
     pub fn recover(&mut self) -> bool {
-        *self.machines.forbidden.lock().expect("not poisoned") = None;
+        *self.machines.forbidden.lock() = None;
         let was_stalled = self.applier().is_stalled();
         for _ in 0..100 {
             self.applier().resume();
@@ -291,8 +292,8 @@ pub fn expect_equal(replicas: &[Replica]) {
         assert_eq!(slots(first), slots(other), "slots differ");
         assert_eq!(first.active(), other.active(), "another machine runs");
         assert_eq!(first.keys(), other.keys(), "keys differ");
-        let responses = other.responses.0.lock().expect("not poisoned");
-        for (index, applied) in first.responses.0.lock().expect("not poisoned").iter() {
+        let responses = other.responses.0.lock();
+        for (index, applied) in first.responses.0.lock().iter() {
             let same = responses.get(index).is_none_or(|other| other == applied);
             assert!(same, "entry {index}: {applied:?} and {:?}", responses.get(index));
         }

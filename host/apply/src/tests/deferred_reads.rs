@@ -1,12 +1,13 @@
 //! A response with deferred reads, once completed, equals the one that the state machine builds in
 //! an environment without them.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use instar_config::Environment::{self, V6, V7};
 use instar_runtime::{Budgets, ComponentRegistry, Machine, Outcome};
 use instar_storage::View;
+use parking_lot::Mutex;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest,
@@ -39,7 +40,7 @@ impl Observer for Proposer {
                     body
                 }
             });
-            self.1.lock().expect("not poisoned").push((body, is_deferred));
+            self.1.lock().push((body, is_deferred));
         }
     }
 }
@@ -112,7 +113,7 @@ fn responses(
     let compaction = Some(CompactionRequest { revision: 41, physical: false });
     log.etcd(InternalRaftRequest { compaction, ..InternalRaftRequest::default() });
     replica.apply_to(&log, log.last_index());
-    std::mem::take(&mut *proposer.1.lock().expect("not poisoned"))
+    std::mem::take(&mut *proposer.1.lock())
 }
 
 #[test]

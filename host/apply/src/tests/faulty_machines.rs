@@ -86,7 +86,7 @@ fn provoked(mode: &str, shared: &Arc<ComponentRegistry>) -> [Replica; 3] {
         replica
     });
     for replica in &replicas {
-        let responses = replica.responses.0.lock().expect("not poisoned");
+        let responses = replica.responses.0.lock();
         for index in &puts {
             assert!(responses[index].response.is_ok(), "{mode}: {index}: {:?}", responses[index]);
         }

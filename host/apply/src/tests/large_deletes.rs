@@ -90,7 +90,7 @@ fn prefix_event_stands_for_the_events_that_it_replaces() {
         let expiry = log.expire(&granted);
         replica.apply_to(&log, expiry);
         assert_eq!(replica.keys().len(), 0);
-        replica.responses.0.lock().expect("not poisoned")[&expiry].digest
+        replica.responses.0.lock()[&expiry].digest
     });
     assert_eq!(digests[0], digests[1]);
 }

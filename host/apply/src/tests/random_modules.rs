@@ -367,7 +367,7 @@ fn new_member_gets_modules_from_a_snapshot() {
     let mut both = [first, new_member];
     for replica in &mut both {
         replica.apply_to(&log, log.last_index());
-        let responses = replica.responses.0.lock().expect("not poisoned");
+        let responses = replica.responses.0.lock();
         let body = responses[&taken].response.as_ref().expect("a response");
         assert_eq!(**body, *br#"{"allowed":true,"left":0,"retry_after_ms":0}"#);
         for index in [rejected, failed] {
@@ -389,7 +389,7 @@ fn lease_users(log: &mut Log, id: i64, count: usize) -> (i64, u64) {
 
 /// The number of leases that an expiry entry revoked.
 fn ended(replica: &Replica, index: u64) -> u32 {
-    let responses = replica.responses.0.lock().expect("not poisoned");
+    let responses = replica.responses.0.lock();
     let body = responses[&index].response.clone().expect("an expiry cannot be rejected");
     LeaseExpiryProgress::decode(body).expect("a response").handled
 }

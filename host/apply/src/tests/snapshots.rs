@@ -74,7 +74,7 @@ fn replay_into_an_empty_state_starts_at_index_zero() {
     snapshot::write(&replica.view(), &path).expect("a snapshot");
     let mut first = Log::new().entries(1, 1).remove(0);
     first.log_id.index = 0;
-    replica.kept.lock().expect("not poisoned").insert(0, first.clone());
+    replica.kept.lock().insert(0, first.clone());
     replica.applier().status().set_corrupt(true);
     replica.applier().apply(vec![first]).expect("the entry is skipped");
 

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::CertificateError;
 
@@ -36,7 +37,7 @@ impl<T: Clone> Watched<T> {
     pub(super) fn current(&self) -> Result<T, CertificateError> {
         // Take the stamps before reading, so that a concurrent change is seen next time.
         let stamps = self.stamps();
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.cached.lock();
         match &mut *cached {
             None => {
                 let value = (self.build)()?;

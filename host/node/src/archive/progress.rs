@@ -3,12 +3,12 @@
 
 use std::collections::VecDeque;
 use std::fmt::Display;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use instar_archive::{Chain, Object, Point};
 use instar_config::ArchiveConfig;
 use instar_metrics::metrics;
+use parking_lot::Mutex;
 use proto::instar::v1::ArchiveStatus;
 use tokio::sync::oneshot;
 
@@ -71,12 +71,8 @@ impl Progress {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn status(&self) -> ArchiveStatus {
-        let known = self.lock();
+        let known = self.known.lock();
         let gap = known.gap.as_ref().filter(|(_, at)| at.elapsed() < limits::ARCHIVE_GAP_REPORT);
         ArchiveStatus {
             url: self.url.clone(),
@@ -93,7 +89,7 @@ impl Progress {
 
     /// `None` if too many requests wait already.
     pub fn request_base(&self) -> Option<oneshot::Receiver<Result<Object, String>>> {
-        let requests = &mut self.lock().base_requests;
+        let requests = &mut self.known.lock().base_requests;
         requests.retain(|request| !request.is_closed());
         if requests.len() == limits::ARCHIVE_BASE_REQUESTS {
             return None;
@@ -104,12 +100,12 @@ impl Progress {
     }
 
     pub(super) fn take_base_requests(&self) -> Vec<BaseRequest> {
-        std::mem::take(&mut self.lock().base_requests)
+        std::mem::take(&mut self.known.lock().base_requests)
     }
 
     /// Records the applied index, and updates the metrics.
     pub(super) fn sample(&self, applied: u64) {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         let is_archived = known.end.as_ref().is_some_and(|end| end.end.index >= applied);
         let is_full = known.unarchived.len() == limits::ARCHIVE_LAG_SAMPLES;
         match known.unarchived.back_mut() {
@@ -126,17 +122,17 @@ impl Progress {
 
     /// The age of the oldest entry that is not in a segment.
     pub(super) fn log_lag(&self) -> Duration {
-        self.lock().log_lag()
+        self.known.lock().log_lag()
     }
 
     pub(super) fn end(&self) -> Option<Object> {
-        self.lock().end.clone()
+        self.known.lock().end.clone()
     }
 
     /// Records that the archive has this segment, and that this member's log continues it.
     pub(super) fn set_end(&self, end: &Object) {
         self.set_archived(end.end.index);
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         let before = known.end.replace(end.clone());
         if before.as_ref().is_none_or(|before| before.end.index != end.end.index) {
             known.advanced = Some(Instant::now());
@@ -151,21 +147,21 @@ impl Progress {
 
     /// For how long this member has seen no new segment.
     pub(super) fn idle(&self) -> Duration {
-        self.lock().advanced.map_or(Duration::ZERO, |since| since.elapsed())
+        self.known.lock().advanced.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Records that the archive has the entries up to `index`.
     pub(super) fn set_archived(&self, index: u64) {
-        self.lock().unarchived.retain(|(applied, _)| *applied > index);
+        self.known.lock().unarchived.retain(|(applied, _)| *applied > index);
     }
 
     pub(super) fn is_sound(&self) -> bool {
-        self.lock().unsound_since.is_none()
+        self.known.lock().unsound_since.is_none()
     }
 
     /// Records that a chain restores its end.
     pub(super) fn set_sound(&self, chain: &Chain) {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         if let Some(end) = known.end.as_ref().filter(|end| end.chain == *chain) {
             known.restorable = Some(end.end);
             known.unsound_since = None;
@@ -174,7 +170,7 @@ impl Progress {
 
     /// Records that a chain does not, and what the archive restores instead.
     pub(super) fn set_unsound(&self, chain: &Chain, restorable: Option<Point>) {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         if known.end.as_ref().is_some_and(|end| end.chain == *chain) {
             known.restorable = restorable;
             known.unsound_since.get_or_insert_with(Instant::now);
@@ -184,13 +180,13 @@ impl Progress {
     pub(super) fn report_gap(&self, gap: String) {
         tracing::warn!("the archive has a gap, and starts from a new base: {gap}");
         metrics().archive.gaps.inc();
-        self.lock().gap = Some((gap, Instant::now()));
+        self.known.lock().gap = Some((gap, Instant::now()));
     }
 
     /// Records the result of a task's step. Only the first of a series of failures is logged.
     pub(super) fn report(&self, task: Task, result: Result<(), impl Display>) {
         let error = result.err().map(|error| error.to_string());
-        let before = std::mem::replace(&mut self.lock().errors[task as usize], error.clone());
+        let before = std::mem::replace(&mut self.known.lock().errors[task as usize], error.clone());
         metrics().archive.failures.inc_by(error.is_some().into());
         match (before, error) {
             (None, Some(error)) => tracing::warn!(?task, error, "cannot archive; retrying"),
@@ -200,16 +196,16 @@ impl Progress {
     }
 
     pub(super) fn is_failing(&self, task: Task) -> bool {
-        self.lock().errors[task as usize].is_some()
+        self.known.lock().errors[task as usize].is_some()
     }
 
     pub(super) fn stop(&self) {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         known.is_stopping = true;
         known.base_requests.clear();
     }
 
     pub(super) fn is_stopping(&self) -> bool {
-        self.lock().is_stopping
+        self.known.lock().is_stopping
     }
 }

@@ -1,10 +1,11 @@
 //! Sends one worker thread's lease renewals and TTL queries to the leader, in batches, with one
 //! batch in flight.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use instar_raft::error::ProposeError;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::lessor::{Lessor, LessorLinks};
@@ -80,7 +81,7 @@ impl LeaseClient {
 
     async fn request_once(&self, request: TtlRequest) -> Result<(Ttl, u64), ProposeError> {
         let response = {
-            let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut waiting = self.waiting.lock();
             if waiting.len() >= limits::TTL_REQUESTS_PER_WORKER {
                 return Err(ProposeError::TooManyRequests);
             }
@@ -96,7 +97,7 @@ impl LeaseClient {
     pub async fn run(&self) {
         loop {
             let mut batch = {
-                let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut waiting = self.waiting.lock();
                 let count = waiting.len().min(limits::TTL_BATCH_REQUESTS);
                 waiting.drain(..count).collect::<Vec<_>>()
             };

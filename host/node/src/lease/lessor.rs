@@ -1,7 +1,7 @@
 //! The lessor: keeps the lease timers while this member leads, proposes expiries and checkpoints,
 //! and serves renewals and TTL queries.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -14,6 +14,7 @@ use instar_raft::types::Command;
 use instar_raft::{Leadership, LogIndices, MemberStatus};
 use instar_runtime::Outcome;
 use instar_storage::{StorageError, TableSpec, View, Views};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc, watch};
 
 use super::command;
@@ -100,7 +101,7 @@ impl Lessor {
     }
 
     fn timers(&self) -> MutexGuard<'_, Option<Timers>> {
-        self.timers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.timers.lock()
     }
 
     /// The current time on a clock that stops while there is no quorum.

@@ -4,8 +4,8 @@
 //! client stay unbiased.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use proto::instar::peer::LoadResponse as Part;
 use proto::instar::v1::{TopRequest, TopRow, Usage};
 
@@ -24,12 +24,8 @@ struct Granted {
 }
 
 impl Leases {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<i64, Granted>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn granted(&self, id: i64, client: TopRow) {
-        let mut leases = self.lock();
+        let mut leases = self.0.lock();
         leases.insert(id, Granted { client, weight: 1, is_confirmed: false });
         if leases.len() <= LOAD_LEASES {
             return;
@@ -46,12 +42,12 @@ impl Leases {
     }
 
     pub fn ids(&self) -> Vec<i64> {
-        self.lock().keys().copied().collect()
+        self.0.lock().keys().copied().collect()
     }
 
     /// Records which leases still exist.
     pub fn checked(&self, exist: impl IntoIterator<Item = (i64, bool)>) {
-        let mut leases = self.lock();
+        let mut leases = self.0.lock();
         for (id, exists) in exist {
             match leases.get_mut(&id) {
                 Some(lease) if exists => lease.is_confirmed = true,
@@ -61,7 +57,7 @@ impl Leases {
     }
 
     pub fn select(&self, request: &TopRequest) -> Part {
-        let leases = self.lock();
+        let leases = self.0.lock();
         // A lease has no key of its own.
         let counted = leases.values().filter(|it| it.is_confirmed && request.prefix.is_empty());
         let inexact_level = counted.clone().any(|lease| lease.weight > 1).then_some(0);

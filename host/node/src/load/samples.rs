@@ -1,11 +1,11 @@
 //! The last hour of this member's rates and latencies, for charts and for `doctor`.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use instar_apply::MachineDigest;
 use instar_metrics::Totals;
+use parking_lot::Mutex;
 use proto::instar::v1::Sample;
 use proto::instar::v1::sample::Event;
 
@@ -27,10 +27,6 @@ pub struct Reading {
 pub struct Samples(Mutex<VecDeque<(Instant, Sample)>>);
 
 impl Samples {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(Instant, Sample)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds the sample between two readings.
     pub fn add(&self, before: &Reading, after: &Reading) {
         let seconds = (after.time - before.time).as_secs_f32().max(1e-3);
@@ -57,7 +53,7 @@ impl Samples {
             revision: after.revision,
             events: events.into_iter().flatten().map(i32::from).collect(),
         };
-        let mut samples = self.lock();
+        let mut samples = self.0.lock();
         if samples.len() == limits::LOAD_SAMPLES {
             samples.pop_front();
         }
@@ -66,7 +62,7 @@ impl Samples {
 
     /// The samples up to an age, oldest first.
     pub fn recent(&self, now: Instant, max_age: Duration) -> Vec<Sample> {
-        let samples = self.lock();
+        let samples = self.0.lock();
         let aged = samples.iter().map(|(time, sample)| (now - *time, sample));
         let sample = |(age, sample): (Duration, &Sample)| Sample {
             age_ms: u32::try_from(age.as_millis()).unwrap_or(u32::MAX),

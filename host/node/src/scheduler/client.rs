@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use instar_config::{ClientLimit, ClientSetting, DEFAULT_WEIGHT, Subject};
+use parking_lot::Mutex;
 
 use super::connection::{Connection, Reservation};
 use super::rate_limit::RateLimit;
@@ -127,7 +128,7 @@ impl Users {
         if self.limits.is_empty() {
             return Ok(Client::new(ClientId::User(name)));
         }
-        let known = || self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = || self.known.lock();
         if let Some(client) = known().at(auth_revision).get(&name) {
             return Ok(client.clone());
         }

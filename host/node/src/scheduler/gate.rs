@@ -5,12 +5,13 @@
 //!
 //! Invariant: whenever the lock is released, no waiting request could start.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use instar_env::Bug;
 use instar_metrics::{QueueMetrics, metrics};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -144,7 +145,7 @@ impl Gate {
 
     /// Changes the queue, and then starts and refuses what has become due.
     fn change<R>(self: &Arc<Self>, change: impl FnOnce(&mut State) -> R) -> R {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         state.follow_window();
         let result = change(&mut state);
         let started = std::iter::from_fn(|| Some((state.queue.start_next()?, state.started())));

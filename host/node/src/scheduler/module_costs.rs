@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::client::{Client, ClientId};
 use super::work::WriteCost;
@@ -31,7 +32,7 @@ impl ModuleCosts {
         if !is_call && !self.has_costly_hooks.load(Ordering::Relaxed) {
             return 0;
         }
-        match self.averages().get(&(is_call, client.id.clone())) {
+        match self.averages.lock().get(&(is_call, client.id.clone())) {
             Some(&bytes) if bytes >= LEAST_BYTES => bytes,
             None if is_call && client.tenant.is_some() => limits::TENANT_FIRST_CALL_BYTES,
             _ => 0,
@@ -51,7 +52,7 @@ impl ModuleCosts {
             _ if bytes < LEAST_BYTES && !self.has_costly_hooks.load(Ordering::Relaxed) => return,
             WriteCost::Rows(_) => false,
         };
-        let mut averages = self.averages();
+        let mut averages = self.averages.lock();
         if averages.len() >= limits::KNOWN_USERS {
             averages.clear();
         }
@@ -65,9 +66,5 @@ impl ModuleCosts {
         }
         let has_hooks = averages.first_key_value().is_some_and(|((is_call, _), _)| !is_call);
         self.has_costly_hooks.store(has_hooks, Ordering::Relaxed);
-    }
-
-    fn averages(&self) -> MutexGuard<'_, BTreeMap<(bool, ClientId), usize>> {
-        self.averages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

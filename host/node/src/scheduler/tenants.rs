@@ -6,9 +6,10 @@
 //! - A tenant that is in use is one `Arc`. A later tenant of its name is another.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use instar_metrics::metrics;
+use parking_lot::{Mutex, MutexGuard};
 use proto::instar::v1 as pb;
 use tokio::time::Instant;
 
@@ -117,7 +118,7 @@ impl Tenant {
 
     /// The recent ones.
     fn refusals(&self) -> MutexGuard<'_, Refusals> {
-        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refusals = self.refusals.lock();
         refusals.by_limit.retain(|_, (_, last)| last.elapsed() < limits::TENANT_REFUSAL_REPORT);
         refusals
     }
@@ -218,7 +219,7 @@ impl Tenants {
     }
 
     fn known_at(&self, auth_revision: u64) -> MutexGuard<'_, Known> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         if auth_revision > known.auth_revision || known.users.len() >= limits::KNOWN_USERS {
             known.auth_revision = known.auth_revision.max(auth_revision);
             known.users.clear();

@@ -34,7 +34,7 @@ pub(super) enum Hangs {
 
 impl Stall {
     pub(super) fn set(&self, state: StallState) {
-        *self.state.lock().unwrap() = state;
+        *self.state.lock() = state;
         self.changed.notify_all();
     }
 
@@ -55,32 +55,31 @@ impl Stall {
 
 impl instar_storage::testing::StorageBackend for StallingFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.image.lock().unwrap().len() as u64)
+        Ok(self.image.lock().len() as u64)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let start = offset as usize;
-        out.copy_from_slice(&self.image.lock().unwrap()[start..start + out.len()]);
+        out.copy_from_slice(&self.image.lock()[start..start + out.len()]);
         Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.image.lock().unwrap().resize(len as usize, 0);
+        self.image.lock().resize(len as usize, 0);
         Ok(())
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let state = self.stall.state.lock().unwrap();
-        let state =
-            self.stall.changed.wait_while(state, |state| *state == StallState::Hanging).unwrap();
+        let mut state = self.stall.state.lock();
+        self.stall.changed.wait_while(&mut state, |state| *state == StallState::Hanging);
         match *state {
             StallState::Dead => Err(io::Error::other("simulated power loss")),
-            _ => std::fs::write(&self.path, &*self.image.lock().unwrap()),
+            _ => std::fs::write(&self.path, &*self.image.lock()),
         }
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let (start, mut image) = (offset as usize, self.image.lock().unwrap());
+        let (start, mut image) = (offset as usize, self.image.lock());
         let length = image.len().max(start + data.len());
         image.resize(length, 0);
         image[start..start + data.len()].copy_from_slice(data);

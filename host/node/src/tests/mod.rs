@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::TcpListener;
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use instar_raft::openraft::async_runtime::watch::WatchReceiver;
 use instar_raft::openraft::entry::EntryPayload;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use prost::Message;
 use proto::etcdserverpb::{InternalRaftRequest, PutRequest, RangeRequest};
 use proto::instar::kv;
@@ -111,7 +112,7 @@ impl TestCluster {
 
     /// Starts one member for each file opener.
     fn with_backends(backends: &[FileOpener]) -> Self {
-        let cluster_lock = CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let cluster_lock = CLUSTER_LOCK.lock();
         let count = backends.len() as u64;
         let reserved: Vec<TcpListener> =
             (0..count).map(|_| TcpListener::bind("127.0.0.1:0").expect("a port is free")).collect();
@@ -186,7 +187,7 @@ impl TestCluster {
         let data = DataDir::open(path, identity).expect("the data directory opens");
         let runtime = Runtime::new(None).expect("the engine starts");
         let machines = ComponentRegistry::new(runtime, self.machine.clone(), None);
-        *machines.forbidden.lock().expect("the lock is not poisoned") = member.forbidden;
+        *machines.forbidden.lock() = member.forbidden;
         member.running = Some(run(machines, data, options, &member.peer_address, backends));
     }
 

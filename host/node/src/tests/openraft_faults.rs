@@ -136,7 +136,7 @@ fn apply_does_not_overtake_a_second_snapshot() {
     let vote = follower.vote;
     let first_end = last(&first);
     let second_end = last(&second);
-    let held = gate.lock().expect("the lock is not poisoned");
+    let held = gate.lock();
     let first = follower.install(vote, first);
     // The snapshot is in the directory of the member that has fetched it.
     let directories = || follower.cluster.members.iter().map(|member| member.directory.path());

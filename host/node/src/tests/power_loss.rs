@@ -58,7 +58,7 @@ impl Disks {
             };
             let image = content.image(&mut random);
             let (log, state) = if of_log { (image, rest) } else { (rest, image) };
-            disks.cuts.lock().unwrap().push(Cut { log, state, acknowledged });
+            disks.cuts.lock().push(Cut { log, state, acknowledged });
         };
         file.on_sync(Some(Box::new(cut)));
     }
@@ -109,7 +109,7 @@ fn acknowledged_writes_survive_power_loss() {
     let mut cuts = Vec::new();
     wait_until("a cut is made after a purge", || {
         write(&cluster, &disks);
-        cuts.append(&mut disks.cuts.lock().unwrap());
+        cuts.append(&mut disks.cuts.lock());
         cuts.iter().rev().take(PURGED_CUTS).filter(|cut| is_purged(cut)).count() == PURGED_CUTS
     });
     cluster.crash(0);

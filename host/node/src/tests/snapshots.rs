@@ -80,7 +80,7 @@ fn snapshot_arrives_during_another_install_18055() {
     cluster.write_until_purged();
 
     let gate = Arc::new(Mutex::new(()));
-    let held = gate.lock().expect("the lock is not poisoned");
+    let held = gate.lock();
     cluster.start(lagging, &gated_files(&gate));
     let directory = cluster.members[lagging].directory.path().join("member");
     wait_until("the first install begins", || directory.join("installing").exists());

@@ -60,7 +60,7 @@ fn stalled_member_keeps_replicating_and_recovers() {
     let first = cluster.put_machine(leader, BUILT_IN.to_vec());
     let next = cluster.put_machine(leader, twin());
     let running = cluster.running(stalled);
-    *running.machines.forbidden.lock().expect("the lock is not poisoned") = Some(next);
+    *running.machines.forbidden.lock() = Some(next);
     cluster.propose_for_host(
         leader,
         Kind::Activate(log_pb::Activate {
@@ -91,7 +91,7 @@ fn stalled_member_keeps_replicating_and_recovers() {
     cluster.propose(cluster.leader(), put("c", "1"));
 
     let running = cluster.running(stalled);
-    *running.machines.forbidden.lock().expect("the lock is not poisoned") = None;
+    *running.machines.forbidden.lock() = None;
     wait_until("the member serves again", || cluster.out_of_service(stalled).is_none());
     assert_eq!(running.machines.active().digest(), next);
     assert_eq!(cluster.get(stalled, "b").unwrap(), "299");

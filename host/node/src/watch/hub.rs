@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use instar_apply::{EventBatch, EventFeed, PrefixFilter, WatchEvent};
 use instar_config::Caches;
 use instar_env::{Bug, RarePath, tunable};
 use instar_metrics::metrics;
+use parking_lot::{Mutex, MutexGuard};
 use proto::instar::v1::TopRow;
 use tokio::sync::Notify;
 
@@ -130,7 +131,7 @@ impl Hub {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn wake_if_lagging(&self) {

@@ -4,9 +4,10 @@
 //! A cached page may be stale, so it does not prove that its revisions are still uncompacted.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use instar_apply::WatchEvent;
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use crate::limits;
@@ -66,7 +67,7 @@ impl PageCache {
     }
 
     fn slot(&self, from: i64) -> Arc<Slot> {
-        let mut slots = self.lock();
+        let mut slots = self.slots.lock();
         if let Some(slot) = slots.iter().find(|slot| slot.from == from) {
             return slot.clone();
         }
@@ -80,11 +81,7 @@ impl PageCache {
 
     /// Empties the cache. Called when no watcher lags, or when the state was replaced.
     pub fn clear(&self) {
-        self.lock().clear();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<Slot>>> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slots.lock().clear();
     }
 }
 

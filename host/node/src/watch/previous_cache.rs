@@ -5,10 +5,11 @@
 //! Their memory is therefore bounded however long the events are retained.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use instar_apply::WatchEvent;
+use parking_lot::Mutex;
 
 /// The memory of a cached value apart from its bytes.
 const OVERHEAD_BYTES: usize = 64;
@@ -37,14 +38,14 @@ impl PreviousCache {
         look_up: impl FnOnce() -> Option<Bytes>,
     ) -> Option<Bytes> {
         // Held during the lookup. All threads get an event at once, and would repeat the lookup.
-        let mut previous = event.previous.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut previous = event.previous.lock();
         if let Some(cached) = previous.upgrade() {
             return (*cached).clone();
         }
         let value = look_up();
         let cached = Arc::new(value.clone());
         *previous = Arc::downgrade(&cached);
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.kept.lock();
         kept.bytes += size(&cached);
         kept.values.push_back(cached);
         while kept.bytes > self.max_bytes

@@ -1,11 +1,12 @@
 //! Tests the hub against a model that keeps every event and filters on demand.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use instar_apply::{EventFeed, WatchEvent};
+use parking_lot::Mutex;
 use prost::Message;
 use proto::instar::kv;
 use proto::mvccpb::KeyValue;
@@ -27,13 +28,13 @@ struct Rows {
 
 impl Rows {
     fn revision(&self) -> i64 {
-        let rows = self.rows.lock().unwrap();
+        let rows = self.rows.lock();
         rows.last_key_value().map_or(1, |(key, _)| revision_of(key))
     }
 
     /// Writes one revision and returns its events.
     fn write(&self, revision: i64, changes: &[(String, bool, usize)]) -> Vec<Arc<WatchEvent>> {
-        let mut rows = self.rows.lock().unwrap();
+        let mut rows = self.rows.lock();
         let mut events = Vec::new();
         for (sub, (key, is_delete, bytes)) in changes.iter().enumerate() {
             let mut row_key = revision.to_be_bytes().to_vec();
@@ -67,12 +68,12 @@ impl PastEvents for Rows {
         };
         let mut page = kv::WatchPage {
             next_revision: self.revision() + 1,
-            compacted_revision: *self.compacted.lock().unwrap(),
+            compacted_revision: *self.compacted.lock(),
             ..Default::default()
         };
         let from = step.revision.max(page.compacted_revision);
         let (mut bytes, mut last) = (0, from);
-        for (key, row) in self.rows.lock().unwrap().range(from.to_be_bytes().to_vec()..) {
+        for (key, row) in self.rows.lock().range(from.to_be_bytes().to_vec()..) {
             if revision_of(key) != last && bytes >= step.target_bytes {
                 page.next_revision = revision_of(key);
                 break;
@@ -99,7 +100,7 @@ struct Client {
 
 impl Client {
     fn expects(&self, rows: &Rows, up_to: i64) -> Vec<(i64, Bytes, bool)> {
-        let rows = rows.rows.lock().unwrap();
+        let rows = rows.rows.lock();
         let events = rows.iter().map(|(row_key, row)| {
             let key = KeyValue::decode(row.clone()).unwrap().key;
             (revision_of(row_key), key, row_key.ends_with(b"t"))
@@ -137,7 +138,7 @@ static BY_SHORTCUT: AtomicU64 = AtomicU64::new(0);
 impl Shortcut for Wire {
     fn send(&mut self, message: &WatchMessage) -> bool {
         let takes = matches!(message, WatchMessage::Events { revision, .. } if revision % 5 != 0);
-        self.0.lock().unwrap().extend(takes.then(|| message.clone()));
+        self.0.lock().extend(takes.then(|| message.clone()));
         BY_SHORTCUT.fetch_add(takes.into(), Ordering::Relaxed);
         takes
     }
@@ -159,7 +160,7 @@ impl Reader<'_> {
     fn read(&mut self, rows: &Rows, limit: usize) {
         for _ in 0..limit {
             self.stream.set_shortcut(Box::new(self.wire.clone()));
-            let sent = self.wire.0.lock().unwrap().pop_front();
+            let sent = self.wire.0.lock().pop_front();
             match sent.or_else(|| self.stream.pop()) {
                 None => return,
                 Some(WatchMessage::Created { id, revision }) => {
@@ -354,7 +355,7 @@ async fn compacted_watcher_is_cancelled_and_keeps_its_id() {
         rows.write(revision, &[("k".into(), false, 1)]);
         feed.publish(revision as u64, None);
     }
-    *rows.compacted.lock().unwrap() = 5;
+    *rows.compacted.lock() = 5;
     let stream = hub.open();
     for start_revision in [4, 5] {
         stream.create(&WatchRequest { key: "k".into(), start_revision, ..Default::default() });
@@ -399,7 +400,7 @@ async fn recent_batches_do_not_hide_a_compaction() {
             stream.ready().await;
             messages.extend(std::iter::from_fn(|| stream.pop()));
         }
-        *rows.compacted.lock().unwrap() = 5;
+        *rows.compacted.lock() = 5;
         for start_revision in [4, 5] {
             stream.create(&WatchRequest { key: "k".into(), start_revision, ..Default::default() });
         }

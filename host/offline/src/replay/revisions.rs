@@ -4,13 +4,14 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use instar_apply::{KEY_TABLE, Observer, WatchEvent};
 use instar_archive::job::{Listed, Revision, RevisionFilter};
 use instar_archive::{Catalog, Object, Point, Summary};
 use instar_runtime::Outcome;
 use instar_storage::{Tables, View};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::replayer::{ReplayError, Replayer};
 
@@ -106,7 +107,7 @@ struct Collected {
 
 impl Collector {
     fn lock(&self) -> MutexGuard<'_, Collected> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn summarise(&self, view: &View, outcomes: &[Outcome]) -> io::Result<Vec<Revision>> {

@@ -10,7 +10,7 @@
 //! leadership when its disk stalls or too many log writes are queued.
 
 use std::cmp::Reverse;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use instar_env::{RarePath, tick};
@@ -18,6 +18,7 @@ use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::timer::{ElectionTimer, Timing};
@@ -114,18 +115,18 @@ impl Elections {
         if let Some(higher) = known.into_iter().flatten().find(|known| *known > vote) {
             return Err(higher);
         }
-        if lock(&self.leader_vote).replace(vote) != Some(vote) {
+        if self.leader_vote.lock().replace(vote) != Some(vote) {
             // openraft reports a new leader only after an fsync, which may be slow or hang.
             self.status.set_leader(vote.leader_id.term, Some(vote.leader_id.node_id), false);
         }
-        self.timer().heard_leader(Instant::now());
+        self.timer.lock().heard_leader(Instant::now());
         self.status.leader.record_contact(Duration::ZERO);
         self.status.leader.note_reached();
         Ok(())
     }
 
     pub fn leader_vote(&self) -> Option<Vote> {
-        *lock(&self.leader_vote)
+        *self.leader_vote.lock()
     }
 
     /// Reports that a replication stream to this member has ended, so the leader may have crashed.
@@ -148,13 +149,13 @@ impl Elections {
             self.raft.trigger().heartbeat().await?;
             self.raft.trigger().reset_backoff([request.vote.leader_id.node_id]).await?;
         }
-        if self.timer().rejects_pre_vote(self.voted_at(), Instant::now()) || !self.can_vote() {
+        if self.timer.lock().rejects_pre_vote(self.voted_at(), Instant::now()) || !self.can_vote() {
             return Ok(self.rejection(&request));
         }
         self.end_leader_lease().await?;
         let response = self.raft.pre_vote(request).await?;
         if response.vote_granted {
-            self.timer().postpone(Instant::now());
+            self.timer.lock().postpone(Instant::now());
         }
         Ok(response)
     }
@@ -173,7 +174,7 @@ impl Elections {
             // The message does not name that leader. It would matter only for lease reads.
             request.leadership_transfer_from = self.log.vote();
         } else {
-            if self.timer().has_leader(Instant::now()) {
+            if self.timer.lock().has_leader(Instant::now()) {
                 return Ok(self.rejection(&request));
             }
             self.end_leader_lease().await?;
@@ -186,7 +187,7 @@ impl Elections {
                 recorded >= Some(response.vote.leader_id),
                 "a vote is recorded before it is granted"
             );
-            *lock(&self.granted_vote) = Some(response.vote);
+            *self.granted_vote.lock() = Some(response.vote);
         }
         Ok(response)
     }
@@ -195,7 +196,7 @@ impl Elections {
     /// of from a rejection.
     fn voted_at(&self) -> Option<Instant> {
         let own_id = self.peers.own_id();
-        let granted = *lock(&self.granted_vote);
+        let granted = *self.granted_vote.lock();
         self.log.voted_at(|vote| vote.leader_id.node_id == own_id || Some(vote) == granted)
     }
 
@@ -238,7 +239,7 @@ impl Elections {
         // There may be no leader to wait for. If there is one, the pre-vote fails, and makes the
         // leader contact this member.
         let delay = self.timing.heartbeat_interval / 10 * self.rank(NO_MEMBER);
-        self.timer().expedite(Instant::now(), delay);
+        self.timer.lock().expedite(Instant::now(), delay);
         loop {
             let vote = self.follow().await?;
             self.lead(vote, membership).await?;
@@ -256,14 +257,14 @@ impl Elections {
                 return Ok(vote);
             }
             let now = Instant::now();
-            if now >= self.timer().deadline(self.voted_at()) {
-                self.timer().campaigned(now);
+            if now >= self.timer.lock().deadline(self.voted_at()) {
+                self.timer.lock().campaigned(now);
                 if self.can_vote() {
                     self.end_leader_lease().await?;
                     self.raft.trigger().elect(true).await?;
                 }
             }
-            let deadline = self.timer().deadline(self.voted_at());
+            let deadline = self.timer.lock().deadline(self.voted_at());
             let wake_at = deadline.min(tick::next(self.timing.election_timeout / 2));
             tokio::select! {
                 () = tokio::time::sleep_until(wake_at.into()) => {}
@@ -271,7 +272,7 @@ impl Elections {
                 changed = changes.changed() => changed.map_err(|_| Fatal::Stopped)?,
             }
             if self.was_suspended(wake_at) {
-                self.timer().postpone(Instant::now());
+                self.timer.lock().postpone(Instant::now());
             }
         }
     }
@@ -379,7 +380,7 @@ impl Elections {
             {
                 RarePath::LeaderCrashDetected.reached();
                 let rank = self.rank(leader_id);
-                self.timer().leader_crashed(rank, Instant::now());
+                self.timer.lock().leader_crashed(rank, Instant::now());
                 self.deadline_moved.notify_one();
             }
         }
@@ -408,14 +409,6 @@ impl Elections {
         }
         false
     }
-
-    fn timer(&self) -> MutexGuard<'_, ElectionTimer> {
-        lock(&self.timer)
-    }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -13,9 +13,9 @@
 //! Without it, the benchmark `put-1` on three members uses 5 to 8 % more CPU per put.
 
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use openraft::storage::IOFlushed;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::types::{LogId, TypeConfig};
 
@@ -66,7 +66,7 @@ impl FlushCallbacks {
     }
 
     fn held(&self) -> MutexGuard<'_, Held> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -23,8 +23,8 @@ use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use futures_util::{Stream, StreamExt, stream};
@@ -35,6 +35,7 @@ use openraft::entry::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use openraft::{LogState, OptionalSend, RaftLogReader};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::error::LogError;
 use super::sizes::LogSizes;
@@ -132,7 +133,7 @@ impl LogStore {
     }
 
     fn tail(&self) -> MutexGuard<'_, Tail> {
-        self.shared.tail.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.tail.lock()
     }
 
     /// The highest vote that this member has granted or is about to grant.

@@ -9,10 +9,10 @@
 //!
 //! Its effect is measured together with `transport::lazy_replication`, which gives the result.
 
-use std::sync::MutexGuard;
 use std::time::Duration;
 
 use instar_env::{Monitor, RarePath, tunable};
+use parking_lot::MutexGuard;
 
 use crate::limits;
 

@@ -20,8 +20,8 @@
 
 use std::io;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -31,6 +31,7 @@ use instar_env::{Bug, RarePath, tunable};
 use instar_metrics::metrics;
 use instar_storage::{Log, LogBatch};
 use openraft::storage::IOFlushed;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::error::LogError;
 use super::flush_callbacks::FlushCallbacks;
@@ -80,13 +81,13 @@ struct Committed(Mutex<Option<(u64, Bytes)>>);
 
 impl Committed {
     fn note(&self, index: u64, row: Bytes) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((index, row));
+        *self.0.lock() = Some((index, row));
     }
 
     /// Takes the record if the log reaches the commit index. A log must not mark entries that it
     /// lacks as committed.
     fn take(&self, last_index: u64) -> Option<Bytes> {
-        let mut noted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut noted = self.0.lock();
         noted.take_if(|(index, _)| *index <= last_index).map(|(_, row)| row)
     }
 }
@@ -139,7 +140,7 @@ impl LogWriter {
         if !self.scheduler.is_idle() {
             return Err(task);
         }
-        let Ok(mut writer) = self.writer.try_lock() else { return Err(task) };
+        let Some(mut writer) = self.writer.try_lock() else { return Err(task) };
         debug_assert_eq!(self.scheduler.queued(), 0, "only the Raft thread sends tasks");
         if writer.last_write_duration > limits::LOG_INLINE_WRITE_TIME {
             return Err(task);
@@ -203,7 +204,7 @@ struct WriterLoop {
 
 impl WriterLoop {
     fn writer(&self) -> MutexGuard<'_, Writer> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writer.lock()
     }
 }
 
@@ -395,7 +396,7 @@ mod tests {
         while !thread.scheduler.is_idle() {
             std::thread::yield_now();
         }
-        thread.writer.lock().expect("no panic").last_write_duration = Duration::ZERO;
+        thread.writer.lock().last_write_duration = Duration::ZERO;
         assert!(thread.write_inline(append(1)).is_ok());
         assert_eq!(thread.flushed_index(), 1);
         thread.scheduler.send(None, || ());

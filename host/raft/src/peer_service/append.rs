@@ -1,11 +1,12 @@
 //! The follower's side of replication: serves streams of entries and streams of heartbeats.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use futures_util::{Stream, StreamExt, stream};
 use instar_metrics::metrics;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
+use parking_lot::Mutex;
 use prost::Message;
 use proto::instar::peer as pb;
 use tokio::sync::mpsc;
@@ -138,7 +139,7 @@ impl AppendService {
             let from = identity_check.admit(message.identity.as_ref())?;
             let traffic = traffic.get_or_init(|| metrics().peers.traffic(from));
             traffic.received_bytes.inc_by(message.encoded_len() as u64);
-            unanswered.lock().unwrap_or_else(PoisonError::into_inner).push_back(message.unanswered);
+            unanswered.lock().push_back(message.unanswered);
             let is_deferrable = message.unhurried;
             let request = append_request(message).map_err(invalid)?;
             // A stale leader receives the higher vote from openraft, in response order.
@@ -164,7 +165,7 @@ impl AppendService {
             std::future::ready(request)
         });
         let results = self.raft.stream_append(admitted).filter_map(move |result| {
-            let mut skip_queue = skip_queue.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut skip_queue = skip_queue.lock();
             let is_wanted = skip_queue.pop_front() != Some(true) || !matches!(result, Ok(Ok(_)));
             let response = is_wanted.then(|| result.map(append_response).map_err(stopped));
             if let (Some(Ok(response)), Some(traffic)) = (&response, sent.get()) {

@@ -3,11 +3,12 @@
 //! The sender names both members' data directories, so the check covers both directions: a member
 //! that has lost its data can neither ask for a vote nor grant one.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use instar_env::Bug;
+use parking_lot::Mutex;
 use proto::instar::log::History;
 use proto::instar::peer as pb;
 use tonic::Status;
@@ -109,7 +110,7 @@ impl IdentityCheck {
             Rejection::OtherHistory
         };
         self.peers.status().foreign_call.store(Some(Arc::new((Instant::now(), reason.clone()))));
-        let mut logged = self.foreign_history.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.foreign_history.lock();
         if logged.replace(theirs) != Some(theirs) {
             tracing::warn!(
                 reason,

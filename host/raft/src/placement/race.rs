@@ -156,7 +156,8 @@ fn review<T>(transfers: &mut Vec<Transfer<'_, T>>, interval: Duration) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -171,7 +172,7 @@ mod tests {
         let send = |id: u64, progress: FetchProgress| {
             let (tried, (rate, freezes_at)) = (&tried, sources[id as usize]);
             async move {
-                tried.lock().unwrap().push(id);
+                tried.lock().push(id);
                 if rate == 0 {
                     return Err(PeerError::Stalled);
                 }
@@ -188,7 +189,7 @@ mod tests {
         };
         let ids = Vec::from_iter(0..sources.len() as u64);
         let winner = fetch(&ids, send).await.ok();
-        (winner, began.elapsed().as_secs(), tried.into_inner().unwrap())
+        (winner, began.elapsed().as_secs(), tried.into_inner())
     }
 
     #[tokio::test(start_paused = true)]

@@ -7,13 +7,14 @@
 //! A follower's request carries its highest vote, which proves what its response to a heartbeat
 //! would. If that follower and the leader are a quorum, as with three voters, no heartbeat is sent.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use instar_config::logging;
 use instar_env::Bug;
 use openraft::ReadPolicy;
 use openraft::raft::linearizable_read::LinearizerOption;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::state_machine::Raft;
@@ -51,7 +52,7 @@ impl LeadershipCheck {
     pub async fn confirm(self: &Arc<Self>) -> Option<ReadState> {
         let (reply, response) = oneshot::channel();
         let is_running = {
-            let mut callers = self.callers();
+            let mut callers = self.callers.lock();
             callers.waiting.push(reply);
             std::mem::replace(&mut callers.is_running, true)
         };
@@ -95,7 +96,7 @@ impl LeadershipCheck {
     async fn run(self: Arc<Self>) {
         loop {
             let waiting = {
-                let mut callers = self.callers();
+                let mut callers = self.callers.lock();
                 callers.is_running = !callers.waiting.is_empty();
                 std::mem::take(&mut callers.waiting)
             };
@@ -133,10 +134,6 @@ impl LeadershipCheck {
                 None
             }
         }
-    }
-
-    fn callers(&self) -> MutexGuard<'_, Callers> {
-        self.callers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

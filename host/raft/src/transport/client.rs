@@ -11,14 +11,15 @@ pub(crate) mod tunnel;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use instar_config::Url;
 use instar_storage::budget::UNLIMITED_BYTES;
+use parking_lot::Mutex;
 use proto::etcdserverpb::StatusResponse;
 use proto::instar::log::History;
 use proto::instar::peer as pb;
@@ -128,7 +129,7 @@ impl Peers {
     }
 
     pub fn state(&self, member_id: u64) -> Arc<PeerState> {
-        let mut states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut states = self.states.lock();
         let new = || Arc::new(PeerState::new(self.own.member_id, member_id));
         states.entry(member_id).or_insert_with(new).clone()
     }
@@ -478,11 +479,11 @@ impl Peers {
     /// Drops the connections to removed members.
     pub fn retain(&self, membership: &StoredMembership) {
         let is_member = |id: u64| membership.get_node(&id).is_some();
-        self.links.lock().unwrap_or_else(PoisonError::into_inner).retain(|id, _| is_member(*id));
+        self.links.lock().retain(|id, _| is_member(*id));
         self.heartbeats.retain(is_member);
         self.proposals.retain(is_member);
         self.read_indexes.retain(is_member);
-        self.states.lock().unwrap_or_else(PoisonError::into_inner).retain(|id, _| is_member(*id));
+        self.states.lock().retain(|id, _| is_member(*id));
     }
 
     pub fn identity(&self, to_member_id: u64) -> pb::Identity {
@@ -519,7 +520,7 @@ impl Peers {
     }
 
     fn link(&self, member_id: u64) -> Arc<Link> {
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.links.lock();
         let new = || Arc::new(Link::new(self.connector.clone()));
         links.entry(member_id).or_insert_with(new).clone()
     }

@@ -25,11 +25,12 @@
 //! Without it, the benchmark `put-1` on three members uses about 30 % more CPU per put.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt, stream};
 use instar_env::RarePath;
 use openraft::raft::AppendEntriesRequest;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout_at};
 
 use crate::limits;
@@ -104,7 +105,7 @@ impl LazyReplication {
     }
 
     fn follower(&self) -> MutexGuard<'_, Follower> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

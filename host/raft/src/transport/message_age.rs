@@ -7,8 +7,9 @@
 //! own clock.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// This member's clock, and the last clock value received from each peer.
 #[derive(Debug)]
@@ -28,13 +29,13 @@ impl PeerTimestamps {
 
     /// Records a peer's clock value.
     pub fn hear(&self, peer_id: u64, clock_ms: u64) {
-        let mut heard_ms = self.heard_ms.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut heard_ms = self.heard_ms.lock();
         heard_ms.insert(peer_id, clock_ms);
     }
 
     /// The clock value to echo to a peer, or 0 if none was received.
     pub fn heard_ms(&self, peer_id: u64) -> u64 {
-        let heard_ms = self.heard_ms.lock().unwrap_or_else(PoisonError::into_inner);
+        let heard_ms = self.heard_ms.lock();
         heard_ms.get(&peer_id).copied().unwrap_or(0)
     }
 

@@ -8,9 +8,9 @@
 //! the data directory if it sees the one about a cluster ID mismatch. Both keep etcd's wording.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::error::PeerError;
@@ -82,7 +82,7 @@ impl PeerState {
 
     /// Records a message from this peer, whose identity was accepted. Logs the first one.
     pub fn note_contact(&self) {
-        *self.failures() = None;
+        *self.failures.lock() = None;
         if !self.has_connected.swap(true, Ordering::Relaxed) {
             tracing::info!(
                 "local-member-id" = format!("{:x}", self.own_id),
@@ -96,7 +96,7 @@ impl PeerState {
     pub fn note_failure(&self, error: &PeerError) {
         let now = Instant::now();
         let first = self.first_failure().unwrap_or(now);
-        *self.failures() = Some((first, now));
+        *self.failures.lock() = Some((first, now));
         if error.rejection() == Some(Rejection::OtherCluster)
             && !self.is_in_other_cluster.swap(true, Ordering::Relaxed)
         {
@@ -116,12 +116,8 @@ impl PeerState {
     }
 
     fn first_failure(&self) -> Option<Instant> {
-        let (first, last) = (*self.failures())?;
+        let (first, last) = (*self.failures.lock())?;
         (last.elapsed() < FAILURE_GAP).then_some(first)
-    }
-
-    fn failures(&self) -> MutexGuard<'_, Option<(Instant, Instant)>> {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn note_log_busy(&self, is_busy: bool) {
@@ -166,11 +162,11 @@ impl PeerState {
     }
 
     pub fn snapshot(&self) -> Option<SentSnapshot> {
-        *self.snapshot.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.snapshot.lock()
     }
 
     pub fn set_snapshot(&self, snapshot: Option<SentSnapshot>) {
-        *self.snapshot.lock().unwrap_or_else(PoisonError::into_inner) = snapshot;
+        *self.snapshot.lock() = snapshot;
     }
 
     /// Whether this peer responds, and is not receiving a snapshot itself.

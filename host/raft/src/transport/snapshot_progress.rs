@@ -1,10 +1,10 @@
 //! Logging and metrics for one snapshot transfer: its start, progress and result.
 
 use std::fmt::Display;
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use instar_metrics::{Transfers, member_label, metrics};
+use parking_lot::Mutex;
 
 use crate::limits;
 
@@ -47,7 +47,7 @@ impl TransferReport {
     pub fn advance(&self, bytes: usize) {
         let Self { peer, size_bytes, .. } = self;
         self.metrics.bytes.with_label_values(&[peer]).inc_by(bytes as u64);
-        let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut progress = self.progress.lock();
         progress.bytes += bytes as u64;
         if progress.logged.elapsed() >= limits::SNAPSHOT_LOG_INTERVAL {
             progress.logged = Instant::now();
@@ -58,13 +58,13 @@ impl TransferReport {
 
     /// Finishes a transfer that gets no response. It succeeded if the whole snapshot was sent.
     pub fn finish_sent(&self) {
-        let bytes = self.progress.lock().unwrap_or_else(PoisonError::into_inner).bytes;
+        let bytes = self.progress.lock().bytes;
         self.finish((bytes != self.size_bytes).then_some(&"the stream ended early"));
     }
 
     /// Only the first call has an effect.
     pub fn finish(&self, failure: Option<&dyn Display>) {
-        let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut progress = self.progress.lock();
         if std::mem::replace(&mut progress.has_ended, true) {
             return;
         }

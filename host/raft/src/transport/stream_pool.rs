@@ -9,10 +9,10 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, Stream, StreamExt};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -64,7 +64,7 @@ impl<Request: Send + 'static, Response> StreamPool<Request, Response> {
         let response = stream.responses.next().await;
         let response =
             response.ok_or_else(|| Status::unavailable("the peer ended the stream"))??;
-        self.idle().entry(peer_id).or_default().push(stream);
+        self.idle.lock().entry(peer_id).or_default().push(stream);
         Ok(response)
     }
 
@@ -75,7 +75,7 @@ impl<Request: Send + 'static, Response> StreamPool<Request, Response> {
         mut request: Request,
     ) -> Result<PooledStream<Request, Response>, Request> {
         loop {
-            let idle = self.idle().get_mut(&peer_id).and_then(Vec::pop);
+            let idle = self.idle.lock().get_mut(&peer_id).and_then(Vec::pop);
             let Some(mut stream) = idle else { return Err(request) };
             // No request is outstanding, so anything readable is the end of the stream.
             if stream.responses.next().now_or_never().is_some() {
@@ -90,11 +90,7 @@ impl<Request: Send + 'static, Response> StreamPool<Request, Response> {
 
     /// Closes the streams to non-members.
     pub fn retain(&self, is_member: impl Fn(u64) -> bool) {
-        self.idle().retain(|peer_id, _| is_member(*peer_id));
-    }
-
-    fn idle(&self) -> MutexGuard<'_, BTreeMap<u64, Vec<PooledStream<Request, Response>>>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.idle.lock().retain(|peer_id, _| is_member(*peer_id));
     }
 }
 

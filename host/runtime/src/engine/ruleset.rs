@@ -1,7 +1,9 @@
 //! A component's native code. Fuel prices and instrumentation are part of it, so there is separate
 //! code for each [`Ruleset`], and the environment selects one.
 
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
+
+use parking_lot::Mutex;
 
 pub(crate) use instar_config::Ruleset;
 
@@ -48,7 +50,7 @@ impl<T> Variants<T> {
         if let Some(code) = self.compiled(ruleset) {
             return Ok(code);
         }
-        let compile = self.compile.lock().unwrap_or_else(PoisonError::into_inner);
+        let compile = self.compile.lock();
         if let Some(code) = self.compiled(ruleset) {
             return Ok(code);
         }

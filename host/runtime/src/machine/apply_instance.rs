@@ -12,9 +12,10 @@ use std::convert::Infallible;
 use std::future::poll_fn;
 use std::mem;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use parking_lot::Mutex;
 use wasmtime::component::{ComponentExportIndex, InstancePre, TypedFunc};
 
 use super::abi;
@@ -161,11 +162,11 @@ enum SlotContent {
 
 impl BatchSlot {
     fn put(&self, content: SlotContent) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = content;
+        *self.0.lock() = content;
     }
 
     fn take(&self) -> SlotContent {
-        mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        mem::take(&mut *self.0.lock())
     }
 
     /// Polled by the instance. No waker is needed: the host polls again after it has put a batch

@@ -15,7 +15,7 @@ pub(crate) mod steps;
 pub(crate) mod wit_version;
 pub(crate) mod written;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use apply_instance::ApplyInstance;
@@ -25,6 +25,7 @@ use imports::Applies;
 use instar_config::Environment;
 use instar_metrics::metrics;
 use instar_storage::TableId;
+use parking_lot::{Mutex, MutexGuard};
 use query::Querier;
 use wasmtime::Engine;
 use wasmtime::component::{Component, InstancePre, Linker};
@@ -155,14 +156,12 @@ impl Machine {
             return;
         }
         metrics().guest.failures.inc();
-        *self.inner.last_fault.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some((Instant::now(), text));
+        *self.inner.last_fault.lock() = Some((Instant::now(), text));
     }
 
     /// The last of those faults in this process, unless it is older than `FAULT_REPORT`.
     pub fn recent_fault(&self) -> Option<String> {
-        let (at, fault) =
-            self.inner.last_fault.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        let (at, fault) = self.inner.last_fault.lock().clone()?;
         if at.elapsed() < FAULT_REPORT { Some(fault) } else { None }
     }
 
@@ -211,7 +210,7 @@ impl Machine {
     pub(crate) fn idle_instance(
         &self,
     ) -> Result<MutexGuard<'_, Option<ApplyInstance>>, LocalFailure> {
-        Ok(self.code()?.idle_instance.lock().unwrap_or_else(PoisonError::into_inner))
+        Ok(self.code()?.idle_instance.lock())
     }
 
     /// Creates the host state for a new instance.

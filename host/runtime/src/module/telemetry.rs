@@ -5,10 +5,10 @@
 //!   receives their count.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use instar_metrics::{ModuleCounters, Timeline, metrics};
+use parking_lot::Mutex;
 use proto::instar::v1::ProcedureCalls;
 use tokio::sync::watch;
 
@@ -151,7 +151,7 @@ impl Telemetry {
     }
 
     fn with_record(&self, module: &str, change: impl FnOnce(&mut Record)) {
-        let mut records = self.lock();
+        let mut records = self.records.lock();
         match records.get_mut(module) {
             Some(record) => change(record),
             None => change(records.entry(module.to_owned()).or_default()),
@@ -160,7 +160,7 @@ impl Telemetry {
 
     /// The usage of each export of each module.
     pub fn usage(&self) -> Vec<(String, Export, Usage)> {
-        let records = self.lock();
+        let records = self.records.lock();
         let mut all = Vec::new();
         for (name, record) in records.iter() {
             let usage = record.usage.iter();
@@ -171,14 +171,15 @@ impl Telemetry {
 
     /// A module's calls and queries, in the order of their names.
     pub fn procedures(&self, module: &str) -> Vec<ProcedureCalls> {
-        let mut all = self.lock().get(module).map_or_else(Vec::new, |it| it.procedures.clone());
+        let mut all =
+            self.records.lock().get(module).map_or_else(Vec::new, |it| it.procedures.clone());
         all.sort_by(|a, b| a.procedure.cmp(&b.procedure));
         all
     }
 
     /// The modules that ran on the apply thread between two moments, and for how long.
     pub fn busy_between(&self, from: Instant, to: Instant) -> Vec<(String, Duration)> {
-        let records = self.lock();
+        let records = self.records.lock();
         let times =
             records.iter().map(|(name, it)| (name.clone(), it.timeline.busy_between(from, to)));
         times.filter(|(_, time)| !time.is_zero()).collect()
@@ -186,7 +187,7 @@ impl Telemetry {
 
     /// The line number from which to read a module's last `lines` lines.
     pub fn tail(&self, module: &str, lines: u64) -> u64 {
-        let records = self.lock();
+        let records = self.records.lock();
         records
             .get(module)
             .map_or(0, |record| record.first + (record.lines.len() as u64).saturating_sub(lines))
@@ -194,12 +195,12 @@ impl Telemetry {
 
     /// The modules that have run.
     pub fn modules(&self) -> Vec<String> {
-        self.lock().keys().cloned().collect()
+        self.records.lock().keys().cloned().collect()
     }
 
     /// Forgets a removed module, whose name may be reused.
     pub fn forget(&self, module: &str) {
-        self.lock().remove(module);
+        self.records.lock().remove(module);
         metrics().modules.forget(module, &Export::ALL.map(Export::name));
         // Wake followers of the log, so that they restart from line 0.
         self.grown.send_replace(());
@@ -207,7 +208,7 @@ impl Telemetry {
 
     /// Returns up to `limit` lines, starting at number `from`. Empty if the module has not run.
     pub fn lines(&self, module: &str, from: u64, limit: usize) -> Page {
-        let records = self.lock();
+        let records = self.records.lock();
         let Some(record) = records.get(module) else {
             // If the name is reused, line numbers restart at 0.
             return Page { lines: Vec::new(), next: 0, dropped: 0 };
@@ -221,10 +222,6 @@ impl Telemetry {
     /// Signals whenever any module logs new lines.
     pub fn subscribe(&self) -> watch::Receiver<()> {
         self.grown.subscribe()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Record>> {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -20,6 +20,7 @@ use instar_raft::transport::channel::Channel;
 use instar_raft::transport::connector::PeerConnector;
 use instar_storage::Identity;
 use instar_storage::takeover::Staged;
+use parking_lot::Mutex;
 use proto::instar::peer as pb;
 use proto::instar::peer::takeover_client::TakeoverClient;
 use proto::instar::peer::takeover_server::{Takeover, TakeoverServer};
@@ -83,8 +84,7 @@ impl Exchange {
     /// Reports a status whose record is on disk. `accepted` is the directory that the record names.
     pub fn publish(&self, mut status: pb::TakeoverStatus, accepted: Staged) {
         let state = status.record.as_ref().and_then(|record| record.accepted.as_ref());
-        *self.offered.lock().unwrap_or_else(PoisonError::into_inner) =
-            state.map(|state| (state.term, accepted));
+        *self.offered.lock() = state.map(|state| (state.term, accepted));
         self.own.send_if_modified(|own| {
             status.platform.clone_from(&own.platform);
             std::mem::replace(own, status) != *own
@@ -326,7 +326,7 @@ impl Takeover for Service {
     ) -> Result<Response<Self::FetchStateStream>, Status> {
         let pb::FetchStateRequest { cluster_id, term } = request.into_inner();
         self.0.check_cluster(cluster_id)?;
-        let offered = self.0.offered.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let offered = self.0.offered.lock().clone();
         match offered {
             Some((offered, staged)) if offered == term => {
                 transfer::send(&staged).map(Response::new)

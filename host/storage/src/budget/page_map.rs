@@ -6,9 +6,9 @@
 
 use std::io;
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use instar_env::file::Allocation;
+use parking_lot::Mutex;
 
 const PAGE_BYTES: u64 = 4096;
 const GROUP_PAGES: u64 = u64::BITS as u64;
@@ -50,7 +50,7 @@ impl PageMap {
     }
 
     pub(super) fn set_in_use(&self, bytes: Range<u64>) {
-        let Pages { groups, in_use } = &mut *self.lock();
+        let Pages { groups, in_use } = &mut *self.pages.lock();
         for (at, mask) in masks(bytes.start / PAGE_BYTES..bytes.end.div_ceil(PAGE_BYTES)) {
             if at >= groups.len() {
                 groups.resize(at + 1, Group::default());
@@ -63,7 +63,7 @@ impl PageMap {
 
     /// Declares that nothing needs the content of a range, not even the recovery from a power loss.
     pub(crate) fn set_unused(&self, bytes: Range<u64>) {
-        let Pages { groups, in_use } = &mut *self.lock();
+        let Pages { groups, in_use } = &mut *self.pages.lock();
         let end = (bytes.end / PAGE_BYTES).min(groups.len() as u64 * GROUP_PAGES);
         for (at, mask) in masks(bytes.start.div_ceil(PAGE_BYTES)..end) {
             let freed = mask & groups[at].in_use;
@@ -74,7 +74,7 @@ impl PageMap {
     }
 
     pub(super) fn in_use_bytes(&self) -> u64 {
-        self.lock().in_use * PAGE_BYTES
+        self.pages.lock().in_use * PAGE_BYTES
     }
 
     /// The file system decides, because the file may have had holes when it was opened.
@@ -85,7 +85,7 @@ impl PageMap {
     /// Punches holes until that has released `wanted_bytes`. Returns what it has released. It begins at the
     /// end, because both files reuse their first pages first.
     pub(super) fn release(&self, wanted_bytes: u64) -> io::Result<u64> {
-        let mut pages = self.lock();
+        let mut pages = self.pages.lock();
         let before = self.file.bytes()?;
         let mut released = 0;
         for (at, group) in pages.groups.iter_mut().enumerate().rev() {
@@ -101,9 +101,5 @@ impl PageMap {
             }
         }
         Ok(released)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Pages> {
-        self.pages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -6,10 +6,11 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use instar_env::file::{Allocation, Space};
 use instar_env::{RarePath, tunable};
+use parking_lot::Mutex;
 
 use super::file_system::{self, is_full};
 use super::page_map::PageMap;
@@ -84,16 +85,16 @@ impl Volume {
     }
 
     pub fn set_map(&self, file: DataFile, map: &Arc<PageMap>) {
-        lock(&self.maps)[file as usize] = Arc::downgrade(map);
+        self.maps.lock()[file as usize] = Arc::downgrade(map);
     }
 
     pub fn map(&self, file: DataFile) -> Option<Arc<PageMap>> {
-        lock(&self.maps)[file as usize].upgrade()
+        self.maps.lock()[file as usize].upgrade()
     }
 
     /// `None` if the file system reports no size.
     pub fn measure(&self) -> io::Result<Option<Measured>> {
-        let mut reserve = lock(&self.reserve);
+        let mut reserve = self.reserve.lock();
         let mut available_bytes = reserve.bytes()?;
         // New data stays in the state, so the log's pages are room only if they can move there.
         let (state, mut log) = (self.map(DataFile::State), self.map(DataFile::Log));
@@ -119,7 +120,7 @@ impl Volume {
     /// Brings the reserve file to its size, as far as the free space allows. One margin of the reserve stays
     /// outside it, for small files and the file system's own needs.
     pub fn refill(&self, space: Space, tombstone_bytes: u64) -> io::Result<()> {
-        let mut reserve = lock(&self.reserve);
+        let mut reserve = self.reserve.lock();
         let held = reserve.bytes()?;
         if let (Some(file), None) = (&reserve.file, reserve.lacks_holes) {
             reserve.lacks_holes = Some(
@@ -156,7 +157,7 @@ impl Volume {
     pub fn note_refusal(&self, before: Option<Space>) -> io::Result<Option<Space>> {
         let now = file_system::space(self.directory())?;
         if let (Some(before), Some(now)) = (before, now) {
-            lock(&self.reserve).is_filled_by_root |= now.root_bytes > before.root_bytes;
+            self.reserve.lock().is_filled_by_root |= now.root_bytes > before.root_bytes;
         }
         Ok(now)
     }
@@ -164,7 +165,7 @@ impl Volume {
     /// Gives about `wanted_bytes` to the file system: reusable pages first, and then what the reserve file has
     /// above `kept_bytes`. Returns whether there was anything to give.
     pub fn release(&self, wanted_bytes: u64, kept_bytes: u64) -> io::Result<bool> {
-        let reserve = lock(&self.reserve);
+        let reserve = self.reserve.lock();
         let mut missing = wanted_bytes;
         let files: &[_] =
             if reserve.is_filled_by_root { &[] } else { &[DataFile::State, DataFile::Log] };
@@ -186,8 +187,4 @@ impl Volume {
         file.resize(held.saturating_sub(missing).max(kept_bytes))?;
         Ok(file.bytes()? < held)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

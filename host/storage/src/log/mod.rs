@@ -27,11 +27,12 @@ mod segments;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use instar_env::{Bug, RarePath, tunable};
+use parking_lot::{Mutex, MutexGuard};
 use redb::StorageBackend;
 
 pub use self::batch::LogBatch;
@@ -379,7 +380,7 @@ fn encode(batch: &LogBatch, frame: &mut Vec<u8>, position: u64) -> Vec<(u64, Row
 
 impl Shared {
     fn index(&self) -> MutexGuard<'_, Index> {
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+        self.index.lock()
     }
 
     fn read(&self, row: Row) -> Result<Bytes, StorageError> {

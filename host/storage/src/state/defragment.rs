@@ -9,9 +9,10 @@
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use redb::{Durability, WriteTransaction};
 
 use super::catalog;
@@ -47,7 +48,7 @@ impl DirtyKeys {
     /// Records the keys of a batch. Call it after publishing the batch's view, so that a thread
     /// that takes a key and then the latest view sees the write.
     pub(super) fn note(&self, writes: &Writes, is_durable: impl Fn(TableId) -> bool) {
-        let mut dirty = self.lock();
+        let mut dirty = self.0.lock();
         for (table, rows) in writes.tables.iter().filter(|(table, _)| is_durable(*table)) {
             for (key, _) in rows {
                 dirty.bytes += key.len() + KEY_OVERHEAD_BYTES;
@@ -62,17 +63,13 @@ impl DirtyKeys {
     }
 
     fn take(&self) -> Result<Vec<(TableId, Bytes)>, StorageError> {
-        let mut dirty = self.lock();
+        let mut dirty = self.0.lock();
         if dirty.too_many {
             let reason = "too many concurrent writes; defragment again when there is less load";
             return Err(StorageError::io(FILE, reason));
         }
         dirty.bytes = 0;
         Ok(std::mem::take(&mut dirty.keys))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Keys> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,8 +3,9 @@
 //! Invariant: once `revoke_writes` has returned, that instance neither changes the file nor closes it.
 
 use std::io;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 
+use parking_lot::{RwLock, RwLockReadGuard};
 use redb::StorageBackend;
 
 use super::pages::VerifiedFile;
@@ -29,20 +30,20 @@ impl RevocableFile {
     }
 
     pub(super) fn revoke_writes(&self) {
-        *self.access.write().unwrap_or_else(PoisonError::into_inner) = Access::Read;
+        *self.access.write() = Access::Read;
     }
 
     /// redb reads its own tables when it closes. The other instance may have reused their pages, which
     /// would look like damage.
     pub(super) fn prepare_to_close(&self) {
-        let mut access = self.access.write().unwrap_or_else(PoisonError::into_inner);
+        let mut access = self.access.write();
         if *access == Access::Read {
             *access = Access::None;
         }
     }
 
     fn require(&self, needed: Access) -> io::Result<RwLockReadGuard<'_, Access>> {
-        let access = self.access.read().unwrap_or_else(PoisonError::into_inner);
+        let access = self.access.read();
         if *access < needed { Err(io::ErrorKind::PermissionDenied.into()) } else { Ok(access) }
     }
 }

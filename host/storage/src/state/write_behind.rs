@@ -16,13 +16,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use std::{fmt, io};
 
 use instar_env::thread::{self, Steps};
 use instar_env::{Bug, Monitor, RarePath, mpsc};
+use parking_lot::MutexGuard;
 use redb::StorageBackend;
 
 use crate::limits;

@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::{fmt, io};
 
+use parking_lot::Mutex;
 use rand::Rng;
 pub use redb::StorageBackend;
 
@@ -121,7 +122,7 @@ impl fmt::Debug for Disk {
 impl Disk {
     pub fn holding(bytes: Vec<u8>) -> Self {
         let disk = Self::default();
-        disk.0.lock().unwrap().content = Content::holding(bytes);
+        disk.0.lock().content = Content::holding(bytes);
         disk
     }
 
@@ -132,33 +133,33 @@ impl Disk {
     }
 
     pub fn on_sync(&self, hook: Option<Hook>) {
-        self.0.lock().unwrap().hook = hook;
+        self.0.lock().hook = hook;
     }
 
     /// Clears the content, as if the file had been removed.
     pub fn clear(&self) {
-        self.0.lock().unwrap().content = Content::default();
+        self.0.lock().content = Content::default();
     }
 
     /// Flips bits of a byte in place, as a failing disk does.
     pub fn flip(&self, offset: usize, bits: u8) {
-        let Content { durable, current, .. } = &mut self.0.lock().unwrap().content;
+        let Content { durable, current, .. } = &mut self.0.lock().content;
         for byte in [durable.get_mut(offset), current.get_mut(offset)].into_iter().flatten() {
             *byte ^= bits;
         }
     }
 
     pub fn set_faults(&self, faults: Faults) {
-        self.0.lock().unwrap().faults = faults;
+        self.0.lock().faults = faults;
     }
 
     pub fn with_content<T>(&self, look: impl FnOnce(&Content) -> T) -> T {
-        look(&self.0.lock().unwrap().content)
+        look(&self.0.lock().content)
     }
 
     /// Returns `None` if the disk is locked.
     pub fn try_with_content<T>(&self, look: impl FnOnce(&Content) -> T) -> Option<T> {
-        self.0.try_lock().ok().map(|inner| look(&inner.content))
+        self.0.try_lock().map(|inner| look(&inner.content))
     }
 
     /// The content that survives a process crash, including unsynced writes.
@@ -167,7 +168,7 @@ impl Disk {
     }
 
     fn change(&self, is_sync: bool, change: impl FnOnce(&mut Inner)) -> io::Result<()> {
-        let mut inner = self.0.lock().unwrap();
+        let mut inner = self.0.lock();
         let faults = &mut inner.faults;
         if let Some(left) = &mut faults.operations_left
             && (is_sync || !faults.only_syncs)
@@ -184,11 +185,11 @@ impl Disk {
 
 impl StorageBackend for Disk {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.lock().unwrap().content.current.len() as u64)
+        Ok(self.0.lock().content.current.len() as u64)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let inner = self.0.lock().unwrap();
+        let inner = self.0.lock();
         let start = usize::try_from(offset).map_err(io::Error::other)?;
         let end = start.checked_add(out.len()).ok_or(io::ErrorKind::InvalidInput)?;
         let bytes = inner.content.current.get(start..end).ok_or(io::ErrorKind::UnexpectedEof)?;

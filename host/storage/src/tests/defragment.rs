@@ -1,9 +1,10 @@
 //! Defragmentation preserves all rows under concurrent writes and interruptions.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -102,7 +103,7 @@ fn new_state_is_as_small_as_in_etcd() {
 fn concurrent_writes_are_copied() {
     let directory = tempfile::tempdir().unwrap();
     let state = Mutex::new(fragmented(directory.path()));
-    let mut work = state.lock().unwrap().begin_defragment().unwrap();
+    let mut work = state.lock().begin_defragment().unwrap();
     let done = AtomicBool::new(false);
     let mut random = StdRng::seed_from_u64(seed());
     let (work, last) = std::thread::scope(|threads| {
@@ -115,11 +116,11 @@ fn concurrent_writes_are_copied() {
         while !done.load(Ordering::SeqCst) || index < 60 {
             index += 1;
             let begin = random.random_range(0..20_000);
-            commit(&mut state.lock().unwrap(), index, begin..begin + 50);
+            commit(&mut state.lock(), index, begin..begin + 50);
         }
         (copying.join().unwrap(), index)
     });
-    let mut state = state.into_inner().unwrap();
+    let mut state = state.into_inner();
     // Also write between `copy` and `finish_defragment`.
     commit(&mut state, last + 1, 3..4_000);
     let rows = durable_rows(&*state.view());
@@ -211,7 +212,7 @@ fn survives_power_loss_at_every_sync() {
                 } else {
                     content.image(&mut random)
                 };
-                images.lock().unwrap().push(image);
+                images.lock().push(image);
             })));
         }
         let mut work = state.begin_defragment().unwrap();
@@ -227,7 +228,7 @@ fn survives_power_loss_at_every_sync() {
         for disk in [&old, &fresh] {
             disk.on_sync(None);
         }
-        let images = std::mem::take(&mut *images.lock().unwrap());
+        let images = std::mem::take(&mut *images.lock());
         assert!(images.len() >= 3, "{}", images.len());
         for image in images {
             let found = State::open(path, &Disk::holding(image).opener(), &specs()).unwrap();

@@ -2,9 +2,10 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::limits::{LOG_FREE_SEGMENTS, LOG_SEARCHED_FRAME_BYTES};
 use crate::testing::disk::{Disk, Faults, StorageBackend};
@@ -61,7 +62,7 @@ impl StorageBackend for Interrupted {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        if let Some(interrupt) = self.1.lock().unwrap().take() {
+        if let Some(interrupt) = self.1.lock().take() {
             interrupt(offset);
         }
         self.0.read(offset, out)
@@ -101,7 +102,7 @@ fn entry_that_is_cut_off_the_file_during_its_read_counts_as_purged() {
     log.write(&append(LAST + 1)).unwrap();
 
     let (reader, disk) = (log.reader(), file.0.clone());
-    *file.1.lock().unwrap() = Some(Box::new(move |offset| {
+    *file.1.lock() = Some(Box::new(move |offset| {
         log.write(&purge(LAST)).unwrap();
         assert!(disk.len().unwrap() <= offset, "the entry is still in the file");
     }));

@@ -9,9 +9,10 @@
 //! multiplies the default.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -54,7 +55,7 @@ struct TestRun {
 
 impl TestRun {
     fn is_finished(&self) -> bool {
-        self.failures.lock().unwrap().iter().any(|failure| failure.contains(self.stop_at))
+        self.failures.lock().iter().any(|failure| failure.contains(self.stop_at))
     }
 
     fn check(&self, image: Vec<u8>, expected: &impl Expectation, random: &mut StdRng) {
@@ -63,16 +64,16 @@ impl TestRun {
         if random.random_bool(0.25) {
             let (again, mut random) = (again.clone(), StdRng::seed_from_u64(random.random()));
             disk.on_sync(Some(Box::new(move |content| {
-                let mut images = again.lock().unwrap();
+                let mut images = again.lock();
                 if images.len() < 3 {
                     images.push(content.image(&mut random));
                 }
             })));
         }
-        let write_on = random.random_bool(0.1) && again.lock().unwrap().is_empty();
+        let write_on = random.random_bool(0.1) && again.lock().is_empty();
         let first = self.check_image(expected, &disk, write_on, "");
         if first && !write_on {
-            for image in std::mem::take(&mut *again.lock().unwrap()) {
+            for image in std::mem::take(&mut *again.lock()) {
                 self.second_cuts.fetch_add(1, Ordering::Relaxed);
                 self.check_image(
                     expected,
@@ -94,7 +95,7 @@ impl TestRun {
         let result = catch_unwind(AssertUnwindSafe(|| expected.check(disk, write_on)));
         let result = result.unwrap_or_else(|_| Err("a panic".to_owned()));
         if let Err(reason) = &result {
-            self.failures.lock().unwrap().push(format!("{reason}{when}"));
+            self.failures.lock().push(format!("{reason}{when}"));
         }
         result.is_ok()
     }
@@ -132,7 +133,7 @@ impl TestRun {
         random: &mut StdRng,
         images: usize,
     ) {
-        let expected = expected.lock().unwrap().clone();
+        let expected = expected.lock().clone();
         let Some(expected) = expected else { return };
         // Without unsynced writes there is only one possible image, which is not counted.
         let is_cut = content.has_unsynced();
@@ -161,7 +162,7 @@ impl TestRun {
                         test_run.run::<StateWork>(seed, faults);
                     }
                     if test_run.is_finished() {
-                        failed.lock().unwrap().get_or_insert(seed);
+                        failed.lock().get_or_insert(seed);
                         return;
                     }
                 }
@@ -171,7 +172,7 @@ impl TestRun {
         for thread in threads {
             thread.join().expect("the workload does not panic");
         }
-        *failed.lock().unwrap()
+        *failed.lock()
     }
 }
 
@@ -187,7 +188,7 @@ fn power_loss_never_loses_acknowledged_writes() {
         test_run.images.load(Ordering::Relaxed),
         test_run.second_cuts.load(Ordering::Relaxed)
     );
-    let failures = test_run.failures.lock().unwrap();
+    let failures = test_run.failures.lock();
     assert!(failures.is_empty(), "INSTAR_SEED={failed:?}: {failures:#?}");
 }
 
@@ -210,7 +211,7 @@ fn disk_that_ignores_syncs_is_detected() {
                 break;
             }
         }
-        let failures = test_run.failures.lock().unwrap().len();
+        let failures = test_run.failures.lock().len();
         println!("{name}: {failures} failures up to the first loss");
         assert!(test_run.is_finished(), "no loss of the {name} was noticed");
     }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
 
@@ -108,8 +109,7 @@ impl Work for LogWork {
 
     fn start(disk: &Disk, expected: Arc<Mutex<Option<LogExpected>>>) -> Self {
         let (log, model) = LogModel::read(disk).expect("a new log");
-        *expected.lock().unwrap() =
-            Some(LogExpected { acknowledged: model.clone(), in_flight: None });
+        *expected.lock() = Some(LogExpected { acknowledged: model.clone(), in_flight: None });
         Self { log, model, expected }
     }
 
@@ -127,7 +127,7 @@ impl Work for LogWork {
 impl LogWork {
     fn expect(&self, in_flight: Option<LogModel>) {
         let acknowledged = self.model.clone();
-        *self.expected.lock().unwrap() = Some(LogExpected { acknowledged, in_flight });
+        *self.expected.lock() = Some(LogExpected { acknowledged, in_flight });
     }
 }
 

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
 use xxhash_rust::xxh3::Xxh3;
@@ -55,7 +56,7 @@ impl Expectation for StateExpected {
         let mut state = open(disk)?;
         let view = state.view();
         let found = view.applied_state().applied.map_or(0, |applied| applied.index as usize);
-        let commits = self.commits.lock().unwrap().clone();
+        let commits = self.commits.lock().clone();
         if found < self.persisted {
             return Err(format!("commit {} is lost, this is {found}", self.persisted));
         }
@@ -116,7 +117,7 @@ impl Work for StateWork {
         state.write_in_background().expect("a thread");
         let model = Model::new();
         let commits = Arc::new(Mutex::new(vec![sum_of_model(&model)]));
-        *expected.lock().unwrap() = Some(StateExpected { commits: commits.clone(), persisted: 0 });
+        *expected.lock() = Some(StateExpected { commits: commits.clone(), persisted: 0 });
         Self { state, model, expected, commits }
     }
 
@@ -138,15 +139,15 @@ impl Work for StateWork {
             let on_disk = move |applied: Result<Option<AppliedId>, StorageError>| {
                 let applied = applied.expect("the disk works");
                 let persisted = applied.map_or(0, |applied| applied.index as usize);
-                *expected.lock().unwrap() = Some(StateExpected { commits, persisted });
+                *expected.lock() = Some(StateExpected { commits, persisted });
             };
             self.state.persist_in_background(on_disk).expect("the disk works");
         } else if random.random_bool(0.5) {
-            let last = self.commits.lock().unwrap().len() - 1;
+            let last = self.commits.lock().len() - 1;
             let applied = self.state.persist().expect("the disk works");
             assert_eq!(applied.map_or(0, |applied| applied.index), last as u64);
             let commits = self.commits.clone();
-            *self.expected.lock().unwrap() = Some(StateExpected { commits, persisted: last });
+            *self.expected.lock() = Some(StateExpected { commits, persisted: last });
         }
     }
 }
@@ -189,7 +190,7 @@ impl StateWork {
             overlay.finish_entry();
         }
         let index = {
-            let mut commits = self.commits.lock().unwrap();
+            let mut commits = self.commits.lock();
             commits.push(sum_of_model(&self.model));
             commits.len() as u64 - 1
         };

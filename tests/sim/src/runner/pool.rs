@@ -1,9 +1,10 @@
 //! Runs jobs on all cores.
 
-use std::sync::{Mutex, PoisonError, mpsc};
+use std::sync::mpsc;
 use std::thread;
 
 use anyhow::Result;
+use parking_lot::Mutex;
 
 use super::child::{Job, Report};
 
@@ -13,7 +14,7 @@ pub fn run(
     mut done: impl FnMut(&Job, Report),
 ) -> Result<()> {
     let jobs = Mutex::new(jobs.fuse());
-    let next = || jobs.lock().unwrap_or_else(PoisonError::into_inner).next();
+    let next = || jobs.lock().next();
     thread::scope(|scope| {
         let (sender, reports) = mpsc::sync_channel(0);
         for _ in 0..instar_env::thread::cores() {

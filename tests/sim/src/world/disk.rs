@@ -13,12 +13,13 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use instar_env::file::{Allocation, SimulatedFile, Space};
 use instar_storage::testing::disk::{Disk, SECTOR, StorageBackend};
 use instar_storage::{Log, LogState};
+use parking_lot::{Mutex, MutexGuard};
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
@@ -77,7 +78,7 @@ struct Stored {
 
 impl Stored {
     fn pages(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.pages.lock().expect("no panic")
+        self.pages.lock()
     }
 }
 

@@ -2,11 +2,12 @@
 //! the end, the received events are checked against the writes.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
+use parking_lot::Mutex;
 use proto::etcdserverpb as pb;
 use proto::mvccpb::Event;
 use rand::rngs::StdRng;
@@ -38,7 +39,7 @@ struct Shared {
 impl Shared {
     /// Returns the shared copy of an event.
     fn intern(&self, event: Event) -> Arc<Event> {
-        let mut interned = self.interned.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut interned = self.interned.lock();
         if let Some(known) = interned.get(&event) {
             return known.clone();
         }

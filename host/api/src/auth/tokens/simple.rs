@@ -9,12 +9,12 @@
 //! disabled. A token therefore becomes invalid when the password changes, the user is deleted or
 //! authentication is disabled. The key belongs to the cluster.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use parking_lot::Mutex;
 use proto::instar::kv::AuthUser;
 
 use super::Cluster;
@@ -94,7 +94,7 @@ impl Simple {
             return false;
         }
         let age = Duration::from_millis(cluster.time_ms.saturating_sub(claim.issued_ms));
-        let mut last_used = self.last_used.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_used = self.last_used.lock();
         last_used.renew(claim.id(), age, now)
     }
 }

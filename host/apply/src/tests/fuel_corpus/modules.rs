@@ -135,7 +135,7 @@ impl Session {
         if slot.failures > failures_before {
             fuel = self.released.stored_fault(&slot.last_failure, fuel);
         }
-        let applied = &self.replica.responses.0.lock().expect("not poisoned")[&index];
+        let applied = &self.replica.responses.0.lock()[&index];
         format!("{} {fuel} {}", status(&applied.response), short(applied.digest))
     }
 

@@ -16,9 +16,9 @@ use crate::tests::module_removal::rows_of;
 /// Applies the rest of the log at once, and returns the number of entries in each commit.
 fn commits(fixture: &mut Fixture) -> Vec<usize> {
     let Fixture { replica, log, .. } = fixture;
-    replica.responses.1.lock().expect("not poisoned").clear();
+    replica.responses.1.lock().clear();
     replica.apply_to(log, log.last_index());
-    replica.responses.1.lock().expect("not poisoned").clone()
+    replica.responses.1.lock().clone()
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn older_environments_treat_the_new_commands_as_unknown() {
         let log = &mut fixture.log;
         let new = [log.configure_module(PROBE, settings), log.fire_timer(PROBE)];
         fixture.reject(|log| log.host_command(None));
-        let responses = fixture.replica.responses.0.lock().expect("not poisoned").clone();
+        let responses = fixture.replica.responses.0.lock().clone();
         for index in new {
             assert_eq!(responses[&index], responses[&fixture.log.last_index()], "{environment}");
         }

@@ -67,7 +67,7 @@ impl Fixture {
     }
 
     pub fn response(&self, index: u64) -> Result<Bytes, Rejection> {
-        self.replica.responses.0.lock().expect("not poisoned")[&index].response.clone()
+        self.replica.responses.0.lock()[&index].response.clone()
     }
 
     #[track_caller]

@@ -35,7 +35,7 @@ fn version_5_keeps_its_digests() {
 
     // These are the inputs of the state digest, without the entry that names the CPU architecture.
     let mut digest = Xxh3::new();
-    for (_, applied) in fixture.replica.responses.0.lock().expect("not poisoned").range(first..) {
+    for (_, applied) in fixture.replica.responses.0.lock().range(first..) {
         digest.update(&applied.digest.to_le_bytes());
     }
     assert_eq!(format!("{:032x}", digest.digest128()), "0dc5b8b36e621ac58384403462d12751");

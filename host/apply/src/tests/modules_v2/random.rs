@@ -168,7 +168,7 @@ fn check_determinism(component: &[u8], runs: u64) {
             members.kill_at(members.log.last_index());
         }
         members.catch_up();
-        let responses = fixture.replica.responses.0.lock().expect("not poisoned").clone();
+        let responses = fixture.replica.responses.0.lock().clone();
         let accepted = responses.values().filter(|it| it.response.is_ok()).count();
         println!("{accepted} of {} entries were accepted", responses.len());
         let replicas: Vec<_> = [fixture.replica].into_iter().chain(members.replicas).collect();

@@ -5,7 +5,7 @@
 
 use std::future::ready;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 
 use futures_util::{Stream, StreamExt, stream};
@@ -14,6 +14,7 @@ use openraft::OptionalSend;
 use openraft::base::BoxStream;
 use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
+use parking_lot::Mutex;
 use prost::Message;
 use proto::instar::peer as pb;
 
@@ -33,7 +34,7 @@ impl<S: Stream + Unpin> Owner<S> {
         let shared = Arc::new(Mutex::new(Some(inner)));
         let owner = Self(shared.clone());
         let reader = stream::poll_fn(move |cx| {
-            let mut inner = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut inner = shared.lock();
             inner.as_mut().map_or(Poll::Ready(None), |inner| inner.poll_next_unpin(cx))
         });
         (owner, reader)
@@ -42,7 +43,7 @@ impl<S: Stream + Unpin> Owner<S> {
 
 impl<S> Drop for Owner<S> {
     fn drop(&mut self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.0.lock() = None;
     }
 }
 

@@ -22,10 +22,11 @@ mod validate;
 mod wasi;
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use instance::{Instance, Linked, Snapshot};
+use parking_lot::Mutex;
 use state::{Call, Random};
 pub(crate) use validate::core_module;
 use wasmtime::{Engine, Linker, Module};
@@ -122,7 +123,7 @@ impl Program {
         lines: &mut Lines,
     ) -> Result<Arc<Image>, QueryError> {
         let is_wanted = |it: &Arc<Image>| it.memory_bytes == memory_bytes && it.config == *config;
-        let cached = lock(&self.images).iter().find(|it| is_wanted(it)).cloned();
+        let cached = self.images.lock().iter().find(|it| is_wanted(it)).cloned();
         let image = match cached {
             Some(image) => image,
             None => {
@@ -132,7 +133,7 @@ impl Program {
                 Arc::new(built.map_err(|error| explain_init(name, error, lines))?)
             }
         };
-        let mut images = lock(&self.images);
+        let mut images = self.images.lock();
         images.retain(|it| !is_wanted(it));
         images.push_front(image.clone());
         images.truncate(CACHED_IMAGES);
@@ -194,7 +195,7 @@ impl Image {
         let result =
             instance.run(&mut call, fuel, |exports, guest| exports.run(guest, hook, moment));
         let reset = instance.reset(&self.snapshot, MODULE_RESET_BYTES, fuel)?;
-        let mut idle = lock(&self.idle);
+        let mut idle = self.idle.lock();
         if idle.len() < MODULE_IDLE_INSTANCES {
             idle.extend(reset);
         }
@@ -212,7 +213,7 @@ impl Image {
     }
 
     fn instance(&self) -> Result<Box<Instance>, CallError> {
-        if let Some(idle) = lock(&self.idle).pop() {
+        if let Some(idle) = self.idle.lock().pop() {
             return Ok(idle);
         }
         let mut instance = new_instance(&self.pre, self.memory_bytes)?;
@@ -254,8 +255,4 @@ fn explain_start(fault: &Fault, lines: &Lines) -> String {
         Some(line) => format!("{fault}; it logged: {}", line.escape_debug()),
         None => fault.to_string(),
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -12,12 +12,13 @@
 
 use std::collections::HashMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use redb::StorageBackend;
 
+use super::VerifiedFile;
 use super::format::{self, PageRef};
-use super::{VerifiedFile, lock};
 use crate::limits;
 
 /// The children of a branch, each with the highest block number that it may hold.
@@ -77,7 +78,7 @@ impl<'a> DirectReader<'a> {
     fn load(&mut self, number: u64) -> Option<Range<usize>> {
         let locations = &self.file.0.block_index.locations;
         let slot = slot(number);
-        let known = lock(locations).get(slot).copied().flatten();
+        let known = locations.lock().get(slot).copied().flatten();
         if let Some((_, at)) = known.filter(|(known, _)| *known == number)
             && let Some(content) = self.read_block(number, at)
         {
@@ -85,7 +86,7 @@ impl<'a> DirectReader<'a> {
         }
         let at = self.find(number)?;
         let content = self.read_block(number, at)?;
-        let mut locations = lock(locations);
+        let mut locations = locations.lock();
         if locations.len() <= slot {
             locations.resize(slot + 1, None);
         }
@@ -114,7 +115,7 @@ impl<'a> DirectReader<'a> {
 
     fn branch(&mut self, at: PageRef) -> Option<Branch> {
         let cache = &self.file.0.block_index.branches;
-        if let Some(branch) = lock(cache).get(&at.checksum) {
+        if let Some(branch) = cache.lock().get(&at.checksum) {
             return Some(branch.clone());
         }
         let children = format::verify(self.read(at)?, at.checksum, at.tree)?;
@@ -123,7 +124,7 @@ impl<'a> DirectReader<'a> {
             None => Some((u64::MAX, child.page)),
         });
         let branch: Branch = bounded.collect::<Option<_>>()?;
-        let mut cache = lock(cache);
+        let mut cache = cache.lock();
         if cache.len() >= limits::DIRECT_READ_BRANCHES {
             cache.clear();
         }

@@ -15,9 +15,10 @@ mod direct;
 pub(super) mod format;
 pub(super) mod free_list;
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
+use parking_lot::Mutex;
 use redb::StorageBackend;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -112,19 +113,19 @@ impl VerifiedFile {
     }
 
     pub fn set_listener(&self, listener: Option<DamageListener>) {
-        *lock(&self.0.listener) = listener;
+        *self.0.listener.lock() = listener;
     }
 
     /// The last durable commit.
     pub(super) fn commit(&self) -> Commit {
-        *lock(&self.0.commit)
+        *self.0.commit.lock()
     }
 
     /// Records damage, and notifies the listener of the first.
     pub(super) fn report(&self, offset: u64, problem: impl fmt::Display) -> StorageError {
         // Under the lock, so that no reader returns with the damage before the listener has been
         // called.
-        let mut listener = lock(&self.0.listener);
+        let mut listener = self.0.listener.lock();
         let damage = self.0.damage.get_or_init(|| StorageError::Damaged {
             file: self.0.name.clone(),
             reason: format!("the page at byte {offset} {problem}"),
@@ -139,7 +140,7 @@ impl VerifiedFile {
 impl Inner {
     /// Records the checksums that a verified parent holds for its children.
     fn expect(&self, pages: impl Iterator<Item = PageRef>) {
-        let mut expected = lock(&self.expected);
+        let mut expected = self.expected.lock();
         for page in pages.filter(|page| page.offset < self.length_at_open) {
             let entry = entry(&mut expected, page.offset);
             if !matches!(entry, Expected::Written(_)) {
@@ -149,7 +150,7 @@ impl Inner {
     }
 
     fn is_intact(&self, offset: u64, page: &[u8]) -> bool {
-        let expected = lock(&self.expected).get((offset / PAGE_BYTES) as usize).copied();
+        let expected = self.expected.lock().get((offset / PAGE_BYTES) as usize).copied();
         match expected.unwrap_or(Expected::Nothing) {
             Expected::Nothing => false,
             Expected::Written(hash) => xxh3_64(page) == hash,
@@ -170,10 +171,6 @@ fn entry(expected: &mut Vec<Expected>, offset: u64) -> &mut Expected {
         expected.resize(at + 1, Expected::Nothing);
     }
     &mut expected[at]
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(super) const WRONG_CHECKSUM: &str = "has the wrong checksum";
@@ -214,10 +211,10 @@ impl StorageBackend for VerifiedFile {
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         if offset == 0 {
             // The first header of a new file has no magic number yet, and no commit.
-            *lock(&self.0.commit) = Commit::of_header(data).unwrap_or_default();
+            *self.0.commit.lock() = Commit::of_header(data).unwrap_or_default();
         } else {
             let hash = xxh3_64(data);
-            *entry(&mut lock(&self.0.expected), offset) = Expected::Written(hash);
+            *entry(&mut self.0.expected.lock(), offset) = Expected::Written(hash);
         }
         self.0.file.write(offset, data)
     }

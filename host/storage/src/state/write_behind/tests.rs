@@ -1,7 +1,8 @@
 //! The queue over a disk whose syncs the test releases.
 
-use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
+
+use parking_lot::Mutex;
 
 use super::*;
 
@@ -17,28 +18,28 @@ struct SlowDisk {
 
 impl StorageBackend for SlowDisk {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.bytes.lock().unwrap().len() as u64)
+        Ok(self.bytes.lock().len() as u64)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let from = offset as usize;
-        out.copy_from_slice(&self.bytes.lock().unwrap()[from..from + out.len()]);
+        out.copy_from_slice(&self.bytes.lock()[from..from + out.len()]);
         Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.bytes.lock().unwrap().resize(len as usize, 0);
+        self.bytes.lock().resize(len as usize, 0);
         Ok(())
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let release = self.release.lock().unwrap().recv();
+        let release = self.release.lock().recv();
         release.map_err(|_| io::Error::other("power lost"))
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let from = offset as usize;
-        self.bytes.lock().unwrap()[from..from + data.len()].copy_from_slice(data);
+        self.bytes.lock()[from..from + data.len()].copy_from_slice(data);
         Ok(())
     }
 }
@@ -70,7 +71,7 @@ fn writes_after_a_sync_are_readable_at_once_and_executed_in_order() {
     };
     file.when_done(notify(0));
     assert_eq!(receiver.recv(), Ok(0), "no sync blocks the write");
-    assert_eq!(*bytes.lock().unwrap(), b"new old");
+    assert_eq!(*bytes.lock(), b"new old");
     file.sync_data().unwrap();
     file.when_done(notify(1));
     file.write(4, b"new").unwrap();
@@ -79,14 +80,14 @@ fn writes_after_a_sync_are_readable_at_once_and_executed_in_order() {
     file.sync_data().unwrap();
     file.when_done(notify(2));
     assert_eq!(content(&file), b"new n\0\0\0\0");
-    assert_eq!(*bytes.lock().unwrap(), b"new old");
+    assert_eq!(*bytes.lock(), b"new old");
     assert!(file.is_busy() && receiver.try_recv().is_err());
     releaser.send(()).unwrap();
     assert_eq!(receiver.recv(), Ok(1));
     releaser.send(()).unwrap();
     assert_eq!(receiver.recv(), Ok(2));
     assert_eq!(content(&file), b"new n\0\0\0\0");
-    assert_eq!(*bytes.lock().unwrap(), b"new n\0\0\0\0");
+    assert_eq!(*bytes.lock(), b"new n\0\0\0\0");
     file.when_done(notify(3));
     assert_eq!(receiver.recv(), Ok(3));
     file.close().unwrap();
@@ -118,7 +119,7 @@ fn adjacent_and_overlapping_writes_keep_their_order() {
     }
     assert_eq!(content(&file), b"AxzDEFG");
     file.wait_until_done().unwrap();
-    assert_eq!(*bytes.lock().unwrap(), b"AxzDEFG");
+    assert_eq!(*bytes.lock(), b"AxzDEFG");
     file.close().unwrap();
 }
 
@@ -132,7 +133,7 @@ fn page_that_is_written_again_takes_no_more_room() {
     assert!(!file.is_busy() && !file.is_half_full());
     assert_eq!(content(&file), b"the end");
     file.close().unwrap();
-    assert_eq!(*bytes.lock().unwrap(), b"the end");
+    assert_eq!(*bytes.lock(), b"the end");
 }
 
 #[test]
@@ -154,7 +155,7 @@ fn failure_stops_all_later_operations() {
     for failed in [first, later, file.wait_for_room()].into_iter().chain(writes) {
         assert_eq!(failed.unwrap_err().to_string(), "power lost");
     }
-    assert_eq!(*bytes.lock().unwrap(), b"old old");
+    assert_eq!(*bytes.lock(), b"old old");
     file.close().unwrap();
 }
 

@@ -76,7 +76,7 @@ fn call_with(image: &Image, call: &mut Call, argument: &[u8]) -> (Option<String>
     let (mut instance, mut fuel) = (image.instance().unwrap(), MODULE_DEFAULT_FUEL);
     let hook = Hook::Call { procedure: "written by the host", argument };
     let result = instance.run(call, &mut fuel, |exports, guest| exports.run(guest, hook, MOMENT));
-    lock(&image.idle).extend(instance.reset(&image.snapshot, MEMORY_BYTES, &mut fuel).unwrap());
+    image.idle.lock().extend(instance.reset(&image.snapshot, MEMORY_BYTES, &mut fuel).unwrap());
     (result.err().map(|error| error.to_string()), MODULE_DEFAULT_FUEL - fuel)
 }
 
