@@ -10,8 +10,8 @@ const SHARED: [&str; 2] = ["common", "expression"];
 /// What else the modules are built from, relative to the workspace root. Cargo scans a directory,
 /// so `modules` as a whole would include a `modules/target`.
 const SOURCES: [&str; 7] = [
-    "kubernetes/Cargo.toml",
-    "kubernetes/src",
+    "kubernetes-decoder/Cargo.toml",
+    "kubernetes-decoder/src",
     "modules/Cargo.toml",
     "modules/Cargo.lock",
     "rust-toolchain.toml",

@@ -191,7 +191,7 @@ spec: text
 
 macro_rules! stored {
     ($name:literal) => {
-        include_bytes!(concat!("../../../kubernetes/testdata/", $name, ".pb"))
+        include_bytes!(concat!("../../../kubernetes-decoder/testdata/", $name, ".pb"))
     };
 }
 

@@ -286,7 +286,7 @@ export async function diffOfAPodShowsItsNewImage(tab, cluster) {
   for (const name of ["pod", "pod-new-image"]) {
     await cluster.put(
       "/registry/pods/default/web",
-      fs.readFileSync(`../kubernetes/testdata/${name}.pb`),
+      fs.readFileSync(`../kubernetes-decoder/testdata/${name}.pb`),
     );
   }
   await tab.visit("keys/history", { key: "/registry/pods/default/web" });
