@@ -25,14 +25,27 @@ use super::grpc::wire::{self, Frame, InternalRequest};
 use super::identity::{self, Caller, Principal};
 use crate::{limits, users};
 
-/// Authenticates a request, and waits until it may run.
+/// Whether a request has counted towards the rate limits of its client and tenant.
+#[derive(Clone, Copy)]
+pub(crate) enum Rate {
+    Uncounted,
+    Counted,
+}
+
+/// Waits until a request may run, and returns its caller as identified by then.
 pub(crate) async fn admit<C: IdentityBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
+    mut principal: Principal,
     work: Work,
+    rate: Rate,
 ) -> Result<(Principal, Slot), Status> {
-    let mut principal = identity::principal(service, caller).await?;
-    let slot = admit_as(service, caller, &principal, work).await?;
+    let is_unknown = matches!(principal.kind, UserKind::Unknown);
+    if matches!(work, Work::Write { .. }) && service.clients.has_tenants() && is_unknown {
+        // Boxed, to keep the future small for known callers.
+        principal.kind = Box::pin(require_known(service, caller)).await?;
+    }
+    let slot = wait_for_turn(service, caller, &principal, work, rate).await?;
     if slot.queue_time().is_some() {
         // Users may have changed meanwhile, and the state machine rejects an outdated identity.
         principal = identity::principal(service, caller).await?;
@@ -40,42 +53,36 @@ pub(crate) async fn admit<C: IdentityBackend>(
     Ok((principal, slot))
 }
 
-/// Like [`admit`], for a request that is already authenticated.
-pub(crate) async fn admit_as<C: IdentityBackend>(
+/// The part of [`admit`] that waits in the scheduler.
+pub(crate) async fn wait_for_turn<C: IdentityBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     principal: &Principal,
     work: Work,
+    rate: Rate,
 ) -> Result<Slot, Status> {
-    if matches!(work, Work::Write { .. }) && service.clients.has_tenants() && is_unknown(caller) {
-        // Boxed, to keep the future small for known callers.
-        Box::pin(require_known(service, caller)).await?;
-    }
     let scheduler = service.backend.scheduler();
     let client = client(service, caller, principal)?;
-    let has_waited = std::mem::take(&mut caller.account.notes().has_waited_for_rate);
     let admitted = async {
-        if has_waited {
-            scheduler.resume(client, work).await
-        } else {
-            scheduler.admit(client, work).await
+        match rate {
+            Rate::Uncounted => scheduler.admit(client, work).await,
+            Rate::Counted => scheduler.resume(client, work).await,
         }
     };
     Ok(caller.account.time(Stage::Queue, pin!(admitted)).await.map_err(RequestError::from)?)
 }
 
-/// Lets the caller's next write wait for its rate limits now, before it holds anything.
+/// Lets a write wait for its rate limits now, before it holds anything. Pass the result to [`admit`].
 pub(crate) async fn wait_for_rate<C: IdentityBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     bytes: usize,
-) -> Result<(), Status> {
+) -> Result<Rate, Status> {
     let client = client(service, caller, &identity::principal(service, caller).await?)?;
     let work = Work::Write { bytes, cost: WriteCost::NONE };
     let wait = pin!(service.backend.scheduler().wait_for_rate(&client, work));
     caller.account.time(Stage::Queue, wait).await.map_err(RequestError::from)?;
-    caller.account.notes().has_waited_for_rate = true;
-    Ok(())
+    Ok(Rate::Counted)
 }
 
 /// Checks that the caller is authenticated, and waits until it may ask the other members.
@@ -83,8 +90,8 @@ pub(crate) async fn admit_peer_query<C: IdentityBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
 ) -> Result<Slot, Status> {
-    identity::require_authenticated(service, caller).await?;
-    let client = Client::new(caller.known_source().client);
+    let user = identity::require_authenticated(service, caller).await?.name();
+    let client = Client::new(caller.client_id(user));
     let turn = pin!(service.backend.scheduler().resume(client, Work::PeerQuery));
     Ok(caller.account.time(Stage::Queue, turn).await.map_err(RequestError::from)?)
 }
@@ -92,12 +99,11 @@ pub(crate) async fn admit_peer_query<C: IdentityBackend>(
 /// Applies the limits of the caller's tenant to a watcher that the caller has the permission for.
 pub(crate) fn admit_watcher(
     caller: Caller<'_>,
+    principal: &Principal,
     request: &mut WatchRequest,
 ) -> Result<(), RequestError> {
-    // Taken, because the next watcher has no tenant if authentication is off by then.
-    let kind = std::mem::take(&mut caller.account.notes().user_kind);
-    let Some(tenant) = kind.tenant() else {
-        caller.connection.note_uncounted_watcher(&kind);
+    let Some(tenant) = principal.kind.tenant() else {
+        caller.connection.note_uncounted_watcher(&principal.kind);
         return Ok(());
     };
     let permit = tenant.watch(request.key.len() + request.range_end.len());
@@ -118,7 +124,7 @@ fn client<C: IdentityBackend>(
         None => scheduler.unauthenticated(caller.client_id(None)),
     };
     Ok(client
-        .of(caller.account.notes().user_kind.tenant().cloned())
+        .of(principal.kind.tenant().cloned())
         .on(caller.backlog.map(|backlog| backlog.scheduled.clone())))
 }
 
@@ -144,8 +150,8 @@ pub(crate) async fn cost<C: IdentityBackend>(
     }
     // An estimate takes time too, and a caller without a role will be denied.
     if service.backend.is_authentication_on()? {
-        Box::pin(identity::principal(service, caller)).await?;
-        if is_unknown(caller) {
+        let principal = Box::pin(identity::principal(service, caller)).await?;
+        if matches!(principal.kind, UserKind::Unknown) {
             return Ok(WriteCost::NONE);
         }
     }
@@ -166,16 +172,23 @@ pub(crate) async fn write<C: KvBackend>(
     caller: Caller<'_>,
     request: Bytes,
     cost: WriteCost,
+    mut rate: Rate,
 ) -> Result<WriteResponse, Status> {
-    let attempt = || async {
-        let work = Work::Write { bytes: request.len(), cost };
-        let (principal, slot) = admit(service, caller, work).await?;
-        let proposal = pin!(service.backend.propose(principal.attach(request.clone()), Some(slot)));
-        let result = caller.account.time(Stage::Raft, proposal).await;
-        if let Err(error) = &result {
-            note_refusal(service, caller, error, Some(&request));
+    let work = Work::Write { bytes: request.len(), cost };
+    let request = &request;
+    let attempt = move |principal| {
+        // A repeated write is another entry in the log, so it counts again.
+        let rate = std::mem::replace(&mut rate, Rate::Uncounted);
+        async move {
+            let (principal, slot) = admit(service, caller, principal, work, rate).await?;
+            let proposal =
+                pin!(service.backend.propose(principal.attach(request.clone()), Some(slot)));
+            let result = caller.account.time(Stage::Raft, proposal).await;
+            if let Err(error) = &result {
+                note_refusal(service, &principal, error, Some(request));
+            }
+            Ok(result?)
         }
-        Ok(result?)
     };
     identity::until_current(service, caller, attempt).await
 }
@@ -183,11 +196,11 @@ pub(crate) async fn write<C: KvBackend>(
 /// Records a write that was rejected at a limit of its caller's tenant. A module's call has no `request`.
 pub(crate) fn note_refusal<C: IdentityBackend>(
     service: &Service<C>,
-    caller: Caller<'_>,
+    principal: &Principal,
     error: &RequestError,
     request: Option<&Bytes>,
 ) {
-    let kind = caller.account.notes().user_kind.clone();
+    let kind = &principal.kind;
     let (Some(tenant), RequestError::Rejected(rejection)) = (kind.tenant(), error) else { return };
     if rejection.message.starts_with(TENANT_ROWS_FULL) {
         return tenant.note_refusal("module-bytes");
@@ -207,18 +220,14 @@ pub(crate) fn note_refusal<C: IdentityBackend>(
 async fn require_known<C: IdentityBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
-) -> Result<(), Status> {
+) -> Result<UserKind, Status> {
     // The user may just have been added through another member.
     service.backend.read_index().await?;
-    identity::require_authenticated(service, caller).await?;
-    if is_unknown(caller) && service.backend.is_authentication_on()? {
+    let kind = identity::require_authenticated(service, caller).await?.kind;
+    if matches!(kind, UserKind::Unknown) && service.backend.is_authentication_on()? {
         return Err(Status::new(Code::PermissionDenied, "etcdserver: permission denied"));
     }
-    Ok(())
-}
-
-fn is_unknown(caller: Caller<'_>) -> bool {
-    matches!(caller.account.notes().user_kind, UserKind::Unknown)
+    Ok(kind)
 }
 
 /// Runs a client's query when it is its turn, and its connection has room for the response. A query
@@ -229,37 +238,33 @@ pub(crate) async fn read<C: KvBackend>(
     request: Bytes,
     is_heavy: bool,
 ) -> Result<ReadResponse, Status> {
-    identity::until_current(service, caller, || {
-        read_once(service, caller, request.clone(), is_heavy)
-    })
-    .await
-}
-
-async fn read_once<C: KvBackend>(
-    service: &Service<C>,
-    caller: Caller<'_>,
-    request: Bytes,
-    is_heavy: bool,
-) -> Result<ReadResponse, Status> {
+    let request = &request;
     if is_heavy {
+        let attempt = |principal| read_range(service, caller, principal, request);
         // Boxed, to keep the future small for gets.
-        return Box::pin(read_range(service, caller, request)).await;
+        return Box::pin(identity::until_current(service, caller, attempt)).await;
     }
     if let Some(backlog) = caller.backlog {
         caller.account.time(Stage::Queue, pin!(backlog.wait_for_room())).await;
     }
-    let (principal, _slot) = admit(service, caller, Work::PointRead).await?;
-    Ok(service.backend.query(principal.attach(request)).await?)
+    let attempt = |principal| async move {
+        let (principal, _slot) =
+            admit(service, caller, principal, Work::PointRead, Rate::Uncounted).await?;
+        Ok(service.backend.query(principal.attach(request.clone())).await?)
+    };
+    identity::until_current(service, caller, attempt).await
 }
 
 /// Tries a read as a small one, and repeats it if it must wait as a larger one.
 async fn read_range<C: KvBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
-    request: Bytes,
+    principal: Principal,
+    request: &Bytes,
 ) -> Result<ReadResponse, Status> {
     let account = caller.account;
-    let (mut principal, mut slot) = admit(service, caller, Work::RangeRead).await?;
+    let (mut principal, mut slot) =
+        admit(service, caller, principal, Work::RangeRead, Rate::Uncounted).await?;
     let client = slot.client().clone();
     loop {
         let read = pin!(service.backend.query_range(principal.attach(request.clone()), slot));

@@ -9,6 +9,7 @@
 //! - A call without credentials costs one header lookup, and nothing is appended to its requests.
 //! - The host's internal requests are flagged (`Principal::host`). A client's request never is.
 
+use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,7 +18,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, request};
 use instar_apply::{Standby, internal_identity};
 use instar_config::logging;
 use instar_node::load::{Account, Source};
-use instar_node::scheduler::ClientId;
+use instar_node::scheduler::{ClientId, UserKind};
 use instar_runtime::QueryError;
 use prost::Message;
 use proto::instar::kv;
@@ -102,7 +103,7 @@ impl<'a> Caller<'a> {
         Source { client: self.client_id(user), user_agent }
     }
 
-    /// The source, with the user as whom the call was last authenticated.
+    /// For accounting: the source, with the user as whom the call was last authenticated.
     pub(crate) fn known_source(&self) -> Source<'a> {
         self.source(self.account.notes().user.clone())
     }
@@ -116,8 +117,8 @@ pub fn token(headers: &HeaderMap) -> Option<&HeaderValue> {
     headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION))
 }
 
-/// The identity that is appended to each request for the state machine.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+/// An identified caller. Only `encoded` is appended to its requests for the state machine.
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Principal {
     /// An encoded `instar.kv.Asker`. Empty for an unauthenticated client.
     encoded: Bytes,
@@ -125,6 +126,8 @@ pub(crate) struct Principal {
     user: Option<(Arc<str>, u64)>,
     /// The auth revision of the state that identified the user. A JWT names its own.
     state_revision: u64,
+    /// The user's tenant, or which other limits apply.
+    pub(crate) kind: UserKind,
 }
 
 impl Principal {
@@ -140,7 +143,12 @@ impl Principal {
             encoded: principal.encode_to_vec().into(),
             user,
             state_revision: record.auth_revision,
+            kind: UserKind::Unknown,
         }
+    }
+
+    pub(crate) fn name(&self) -> Option<Arc<str>> {
+        self.user().map(|(name, _)| name.clone())
     }
 
     /// The user's name and auth revision, if the client is authenticated.
@@ -190,7 +198,7 @@ impl Authority<'_> {
     }
 }
 
-/// Identifies the caller.
+/// Identifies the caller and its tenant.
 ///
 /// # Errors
 /// The token is invalid or expired, or the caller's tenant has too many connections.
@@ -198,12 +206,10 @@ pub(crate) async fn principal<C: IdentityBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
 ) -> Result<Principal, Status> {
-    let principal = principal_by(service, Authority::Active, caller).await?;
-    if let Some((name, auth_revision)) = principal.user() {
+    let mut principal = principal_by(service, Authority::Active, caller).await?;
+    if let Some((name, _)) = principal.user() {
         let (backend, at) = (&*service.backend, principal.state_revision);
-        let kind = service.clients.identify(backend, caller.connection, name, at)?;
-        let mut notes = caller.account.notes();
-        (notes.auth_revision, notes.user_kind) = (auth_revision, kind);
+        principal.kind = service.clients.identify(backend, caller.connection, name, at)?;
     }
     Ok(principal)
 }
@@ -222,38 +228,31 @@ pub(crate) fn admits_certificate<C: IdentityBackend>(
     !matches!(entered, Err(RequestError::TooManyRequests))
 }
 
-/// Whether a request that has failed must be repeated, because users or roles changed after its caller was
-/// identified. It has had no effect. A JWT stays outdated, since that is how such a token is revoked.
-async fn is_outdated<C: IdentityBackend>(
-    service: &Service<C>,
-    caller: Caller<'_>,
-    error: &Status,
-) -> bool {
-    if error.code != Code::InvalidArgument as u32 || error.message != OLD_AUTH_REVISION {
-        return false;
-    }
-    let used = caller.account.notes().auth_revision;
-    // Boxed, because it is rare and would enlarge every put's future.
-    let again = Box::pin(principal(service, caller)).await;
-    again.is_ok_and(|it| it.user().is_some_and(|(_, auth_revision)| auth_revision > used))
-}
-
-/// Makes an attempt, which identifies the caller, until it does not fail as [`is_outdated`].
+/// Identifies the caller and makes an attempt. Repeats both if the attempt is rejected, without any effect,
+/// because users or roles have changed in between. A JWT stays outdated, since that is how it is revoked.
 pub(crate) async fn until_current<C: IdentityBackend, T, F: Future<Output = Result<T, Status>>>(
     service: &Service<C>,
     caller: Caller<'_>,
-    attempt: impl Fn() -> F,
+    mut attempt: impl FnMut(Principal) -> F,
 ) -> Result<T, Status> {
+    let auth_revision = |principal: &Principal| principal.user().map(|(_, revision)| revision);
+    let mut current = principal(service, caller).await?;
     for _ in 1..limits::AUTH_ATTEMPTS {
-        let error = match attempt().await {
+        let used = auth_revision(&current);
+        let error = match attempt(current).await {
             Ok(result) => return Ok(result),
             Err(error) => error,
         };
-        if !is_outdated(service, caller, &error).await {
+        if error.code != Code::InvalidArgument as u32 || error.message != OLD_AUTH_REVISION {
             return Err(error);
         }
+        // Boxed, because it is rare and would enlarge every put's future.
+        current = match Box::pin(principal(service, caller)).await {
+            Ok(again) if auth_revision(&again) > used => again,
+            Ok(_) | Err(_) => return Err(error),
+        };
     }
-    attempt().await
+    attempt(current).await
 }
 
 async fn principal_by<C: IdentityBackend>(
@@ -267,15 +266,19 @@ async fn principal_by<C: IdentityBackend>(
         (None, Some(CertificateName(name))) => by_certificate(service, by, name)?,
         (None, None) => return Ok(Principal::default()),
     };
-    caller.account.notes().user = principal.user().map(|(name, _)| name.clone());
+    caller.account.notes().user = principal.name();
     Ok(principal)
 }
 
 /// Notes the user of a call that failed before it was authenticated, if that needs no waiting.
 pub(crate) fn note_user<C: IdentityBackend>(service: &Service<C>, caller: Caller<'_>) {
-    if caller.account.notes().user.is_some() {
-        return;
+    if caller.account.notes().user.is_none() {
+        caller.account.notes().user = local_user(service, caller);
     }
+}
+
+/// The caller's user, as far as this member knows it without waiting.
+fn local_user<C: IdentityBackend>(service: &Service<C>, caller: Caller<'_>) -> Option<Arc<str>> {
     let principal = match (caller.token(), caller.certificate_name) {
         (Some(token), _) => verify_token(service, Authority::Active, token).ok().flatten(),
         (None, Some(CertificateName(name))) => {
@@ -283,13 +286,12 @@ pub(crate) fn note_user<C: IdentityBackend>(service: &Service<C>, caller: Caller
         }
         (None, None) => None,
     };
-    caller.account.notes().user = principal.and_then(|it| it.user).map(|(name, _)| name);
+    principal?.name()
 }
 
 /// The client of a call that may not be authenticated yet, as far as it is known without waiting.
 pub(crate) fn client_id<C: IdentityBackend>(service: &Service<C>, caller: Caller<'_>) -> ClientId {
-    note_user(service, caller);
-    caller.known_source().client
+    caller.client_id(local_user(service, caller))
 }
 
 async fn by_token<C: IdentityBackend>(
@@ -380,29 +382,21 @@ pub(crate) fn cluster<C: IdentityBackend>(service: &Service<C>) -> Result<Cluste
     Ok(Cluster { key, time_ms: service.backend.time_ms() })
 }
 
-/// Checks that the caller has a permission. For calls that the host serves itself.
+/// Returns the caller if it has a permission. For calls that the host serves itself.
 pub(crate) async fn require<C: IdentityBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     right: Right,
-) -> Result<(), Status> {
-    if service.backend.is_authentication_on()? {
-        // Boxed, to keep the futures of thousands of streams small.
-        Box::pin(check_with_machine(service, caller, right)).await
-    } else {
-        Ok(())
+) -> Result<Principal, Status> {
+    if !service.backend.is_authentication_on()? {
+        return Ok(Principal::default());
     }
-}
-
-async fn check_with_machine<C: IdentityBackend>(
-    service: &Service<C>,
-    caller: Caller<'_>,
-    right: Right,
-) -> Result<(), Status> {
-    let attempt = || async {
-        Ok(check(service, Authority::Active, &principal(service, caller).await?, right.clone())?)
+    let attempt = |principal| {
+        let checked = check(service, Authority::Active, &principal, right.clone());
+        ready(checked.map(|()| principal).map_err(Status::from))
     };
-    until_current(service, caller, attempt).await
+    // Boxed, to keep the futures of thousands of streams small.
+    Box::pin(until_current(service, caller, attempt)).await
 }
 
 fn check<C: IdentityBackend>(
@@ -431,33 +425,32 @@ pub(crate) async fn require_root<C: IdentityBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
 ) -> Result<(), Status> {
-    require(service, caller, Right::Administer(true)).await
+    require(service, caller, Right::Administer(true)).await.map(drop)
 }
 
 /// [`require`] for any authenticated user.
 pub(crate) async fn require_authenticated<C: IdentityBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
-) -> Result<(), Status> {
+) -> Result<Principal, Status> {
     require(service, caller, Right::BeKnown(true)).await
 }
 
-/// Identifies the caller of a module's procedure, which the module's permissions then admit or not.
+/// Checks the caller of a module's procedure, which the module's permissions then admit or not.
 /// Rejects an unauthenticated client while authentication is on, so that it cannot fill the log.
-pub(crate) async fn of_module_caller<C: ProcedureBackend>(
+pub(crate) fn check_module_caller<C: ProcedureBackend>(
     service: &Service<C>,
-    caller: Caller<'_>,
-) -> Result<Principal, Status> {
-    let principal = principal(service, caller).await?;
+    principal: &Principal,
+) -> Result<(), Status> {
     if !service.backend.is_authentication_on()? {
-        return Ok(principal);
+        return Ok(());
     }
     if !service.backend.has_module_permissions()? {
-        check(service, Authority::Active, &principal, Right::Administer(true))?;
+        check(service, Authority::Active, principal, Right::Administer(true))?;
     } else if principal.user().is_none() {
-        check(service, Authority::Active, &principal, Right::BeKnown(true))?;
+        check(service, Authority::Active, principal, Right::BeKnown(true))?;
     }
-    Ok(principal)
+    Ok(())
 }
 
 #[cfg(test)]

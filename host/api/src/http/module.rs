@@ -53,7 +53,7 @@ pub(crate) async fn call<C: ProcedureBackend>(
         }
         reject_learner(service.backend.raft_status())?;
         // The body of a client without a user is not read.
-        identity::of_module_caller(service, caller).await?;
+        identity::check_module_caller(service, &identity::principal(service, caller).await?)?;
         let (argument, _reserved) = argument(service, caller, body).await?;
         let request = pb::CallModuleRequest { name, procedure, argument };
         let response = procedure::call(service, caller, request).await?;

@@ -13,6 +13,7 @@ use proto::etcdserverpb as pb;
 
 use super::checks::check_metadata;
 use super::kv;
+use crate::admission::Rate;
 use crate::auth::passwords;
 use crate::backend::{AuthBackend, RequestError};
 use crate::context::Service;
@@ -68,7 +69,7 @@ pub(crate) async fn unary<C: AuthBackend>(
     };
     let request = wire::etcd_request(kind, &message);
     let admission = service.backend.admit(&request)?;
-    kv::serve(service, caller, kind, request, message.len(), admission).await
+    kv::serve(service, caller, kind, request, message.len(), admission, Rate::Uncounted).await
 }
 
 /// Rejects a non-root caller before spending CPU time on a hash. Catches up first, because the

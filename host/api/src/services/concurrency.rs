@@ -76,7 +76,7 @@ impl<C: KvBackend + WatchBackend> LocalClient<'_, C> {
         let settings = &self.service.settings;
         let backend = &self.service.backend;
         let message = Bytes::from(message.encode_to_vec());
-        let _claim = quota::check(self.service, self.caller, kind, &message).await?;
+        let (_claim, rate) = quota::check(self.service, self.caller, kind, &message).await?;
         let bytes = wire::raft_request_bytes(kind, message.len(), settings.member_id);
         if bytes > settings.max_request_bytes as usize {
             return Err(Status::new(Code::InvalidArgument, "etcdserver: request is too large"));
@@ -87,7 +87,7 @@ impl<C: KvBackend + WatchBackend> LocalClient<'_, C> {
         let caller = self.caller.without_backlog();
         if admission.route == Route::Write {
             let cost = admission::cost(self.service, caller, &request, admission).await?;
-            let proposed = admission::write(self.service, caller, request, cost).await?;
+            let proposed = admission::write(self.service, caller, request, cost, rate).await?;
             return Ok((proposed.revision, proposed.body));
         }
         if admission.route == Route::Read {
@@ -175,8 +175,8 @@ impl<C: KvBackend + WatchBackend> LocalClient<'_, C> {
         mut request: WatchRequest,
     ) -> Result<LocalWatch<'_, C>, Status> {
         let keys = KeyRange { key: request.key.clone(), range_end: request.range_end.clone() };
-        identity::require(self.service, self.caller, Right::Read(keys)).await.map_err(unknown)?;
-        admission::admit_watcher(self.caller, &mut request)?;
+        let permitted = identity::require(self.service, self.caller, Right::Read(keys)).await;
+        admission::admit_watcher(self.caller, &permitted.map_err(unknown)?, &mut request)?;
         let stream = self.service.backend.watches().open();
         stream.set_owner(self.caller.known_source().row(accounting::method_name(WATCH)));
         stream.create(&request);

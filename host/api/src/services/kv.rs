@@ -15,7 +15,7 @@ use proto::etcdserverpb::CompactionRequest;
 
 use super::checks::{check_metadata, check_stream_metadata};
 use super::{mount, quota};
-use crate::admission;
+use crate::admission::{self, Rate};
 use crate::backend::{KvBackend, ProcedureBackend, ReadResponse, RequestError};
 use crate::context::Service;
 use crate::grpc::call::{Disconnected, Responder, unless_disconnected};
@@ -53,7 +53,7 @@ pub(crate) async fn unary<C: ProcedureBackend>(
     if kind == EtcdRequest::Put {
         return put(service, caller, message, request, admitted).await;
     }
-    let _claim = quota::check(service, caller, kind, message).await?;
+    let (_claim, rate) = quota::check(service, caller, kind, message).await?;
     let mut admission = admitted?;
     if kind == EtcdRequest::Range {
         // The mounts must be as recent as the keys.
@@ -65,7 +65,7 @@ pub(crate) async fn unary<C: ProcedureBackend>(
             return Box::pin(mount::get(service, caller, mount, message)).await;
         }
     }
-    serve(service, caller, kind, request, message.len(), admission).await
+    serve(service, caller, kind, request, message.len(), admission, rate).await
 }
 
 async fn put<C: ProcedureBackend>(
@@ -79,9 +79,9 @@ async fn put<C: ProcedureBackend>(
     let mount = match mount::of_put(service, message) {
         Some(mount) => admitted.map(|_| mount)?,
         None => {
-            let _claim = quota::check(service, caller, kind, message).await?;
+            let (_claim, rate) = quota::check(service, caller, kind, message).await?;
             let cost = admission::cost(service, caller, &request, admitted?).await?;
-            match propose(service, caller, kind, request, message.len(), cost).await {
+            match propose(service, caller, kind, request, message.len(), cost, rate).await {
                 // This member has learnt of the mount while it applied the put.
                 Err(status) if Wait::parse(status.code, &status.message).is_some() => {
                     mount::of_put(service, message).ok_or(status)?
@@ -91,14 +91,8 @@ async fn put<C: ProcedureBackend>(
         }
     };
     let again = || {
-        propose(
-            service,
-            caller,
-            kind,
-            wire::etcd_request(kind, message),
-            message.len(),
-            WriteCost::Call,
-        )
+        let request = wire::etcd_request(kind, message);
+        propose(service, caller, kind, request, message.len(), WriteCost::Call, Rate::Uncounted)
     };
     Box::pin(mount::put(service, caller, mount, message, again)).await
 }
@@ -111,11 +105,12 @@ pub(crate) async fn serve<C: KvBackend>(
     request: Bytes,
     message_bytes: usize,
     admission: Admission,
+    rate: Rate,
 ) -> Result<Frame, Status> {
     match admission.route {
         Route::Write => {
             let cost = admission::cost(service, caller, &request, admission).await?;
-            propose(service, caller, kind, request, message_bytes, cost).await
+            propose(service, caller, kind, request, message_bytes, cost, rate).await
         }
         Route::Read | Route::LocalRead => query(service, caller, request, admission).await,
     }
@@ -143,6 +138,7 @@ async fn propose<C: KvBackend>(
     request: Bytes,
     message_bytes: usize,
     cost: WriteCost,
+    rate: Rate,
 ) -> Result<Frame, Status> {
     let bytes = wire::raft_request_bytes(kind, message_bytes, service.settings.member_id);
     if bytes > service.settings.max_request_bytes as usize {
@@ -150,7 +146,7 @@ async fn propose<C: KvBackend>(
         identity::principal(service, caller).await?;
         return Err(Status::new(Code::InvalidArgument, "etcdserver: request is too large"));
     }
-    let proposed = admission::write(service, caller, request, cost).await?;
+    let proposed = admission::write(service, caller, request, cost, rate).await?;
     Ok(respond(service, caller, proposed.revision, proposed.body))
 }
 
@@ -201,10 +197,11 @@ async fn compact<C: KvBackend>(
 ) -> Result<Frame, Status> {
     let compaction = decode::<CompactionRequest>(message)?;
     check_metadata(service, caller, false)?;
-    let request = wire::etcd_request(EtcdRequest::Compaction, message);
+    let kind = EtcdRequest::Compaction;
+    let request = wire::etcd_request(kind, message);
     service.backend.admit(&request)?;
     let frame =
-        propose(service, caller, EtcdRequest::Compaction, request, message.len(), WriteCost::NONE)
+        propose(service, caller, kind, request, message.len(), WriteCost::NONE, Rate::Uncounted)
             .await?;
     if compaction.physical {
         service.backend.compacted(compaction.revision).await?;

@@ -15,7 +15,7 @@ use super::checks::check_metadata;
 use super::kv;
 use super::quota;
 use crate::accounting::{self, Ended};
-use crate::admission;
+use crate::admission::{self, Rate};
 use crate::backend::LeaseBackend;
 use crate::context::Service;
 use crate::grpc::call::Disconnected;
@@ -45,7 +45,8 @@ pub(crate) async fn unary<C: LeaseBackend>(
             let request = wire::etcd_request(EtcdRequest::LeaseRevoke, message);
             let admission = service.backend.admit(&request)?;
             accounting::note_revoked_lease(service, caller, revoke.id).await?;
-            kv::serve(service, caller, EtcdRequest::LeaseRevoke, request, message.len(), admission)
+            let kind = EtcdRequest::LeaseRevoke;
+            kv::serve(service, caller, kind, request, message.len(), admission, Rate::Uncounted)
                 .await
         }
         Method::LeaseTimeToLive => time_to_live(service, caller, message).await,
@@ -67,20 +68,20 @@ async fn grant<C: LeaseBackend>(
 ) -> Result<Frame, Status> {
     let mut grant = decode::<pb::LeaseGrantRequest>(message)?;
     check_metadata(service, caller, false)?;
-    let _claim = quota::check(service, caller, EtcdRequest::LeaseGrant, message).await?;
+    let kind = EtcdRequest::LeaseGrant;
+    let (_claim, rate) = quota::check(service, caller, kind, message).await?;
     while grant.id == 0 {
         grant.id = rand::random::<i64>() & i64::MAX;
     }
     grant.ttl = grant.ttl.max(service.settings.minimum_lease_ttl_s);
-    let request = wire::etcd_request(EtcdRequest::LeaseGrant, &grant.encode_to_vec());
+    let request = wire::etcd_request(kind, &grant.encode_to_vec());
     let admission = service.backend.admit(&request);
     if admission.is_err() {
         // etcd reports an invalid grant only to authenticated clients.
         identity::require_authenticated(service, caller).await?;
     }
     let bytes = grant.encoded_len();
-    let granted =
-        kv::serve(service, caller, EtcdRequest::LeaseGrant, request, bytes, admission?).await?;
+    let granted = kv::serve(service, caller, kind, request, bytes, admission?, rate).await?;
     service.load.leases.granted(grant.id, caller.known_source().row("Lease/LeaseGrant"));
     Ok(granted)
 }
@@ -239,7 +240,7 @@ async fn renew<C: LeaseBackend>(
     let header = service.header(service.backend.revision());
     // As in etcd, this uses the local state, even on a follower.
     let seconds = match identity::require(service, caller, Right::RenewLease(id)).await {
-        Ok(()) => service.backend.renew_lease(id).await?,
+        Ok(_) => service.backend.renew_lease(id).await?,
         // It belongs to another tenant.
         Err(status) if status.code == Code::NotFound as u32 => None,
         Err(status) => return Err(status),

@@ -10,7 +10,7 @@ use proto::{Alarm, etcdserverpb as pb};
 
 use super::checks::{check_metadata, check_stream_metadata};
 use super::quota::quota_bytes;
-use crate::admission;
+use crate::admission::{self, Rate};
 use crate::backend::{BackupStream, MaintenanceBackend, StatusBackend};
 use crate::context::Service;
 use crate::grpc::call::{Disconnected, Responder, unless_disconnected};
@@ -111,7 +111,9 @@ pub(crate) async fn snapshot<C: MaintenanceBackend>(
         return Ok(Err(status));
     }
     let written = async {
-        let mut admitted = pin!(admission::admit(service, caller, Work::Backup));
+        let principal = identity::principal(service, caller).await?;
+        let mut admitted =
+            pin!(admission::admit(service, caller, principal, Work::Backup, Rate::Uncounted));
         let (_, slot) = match tokio::time::timeout(BACKUP_WAIT_LOGGED, &mut admitted).await {
             Ok(admitted) => admitted?,
             Err(_) => {

@@ -12,7 +12,7 @@ use proto::instar::v1 as pb;
 use super::checks::check_metadata;
 use super::quota;
 use super::waiting::{Call, Ended, Needs};
-use crate::admission;
+use crate::admission::{self, Rate};
 use crate::backend::{ProcedureBackend, RequestError};
 use crate::context::Service;
 use crate::grpc::decode::decode;
@@ -47,8 +47,8 @@ pub(crate) async fn call<C: ProcedureBackend>(
     caller: Caller<'_>,
     request: pb::CallModuleRequest,
 ) -> Result<pb::CallModuleResponse, Status> {
-    let propose =
-        || identity::until_current(service, caller, || propose(service, caller, request.clone()));
+    let attempt = |principal| propose(service, caller, principal, request.clone());
+    let propose = || identity::until_current(service, caller, attempt);
     let call = Call { service, caller, request: &request, needs: Needs::Role, propose };
     Ok(match call.run().await? {
         Ended::Applied(response) => response,
@@ -61,41 +61,32 @@ pub(crate) async fn call<C: ProcedureBackend>(
 async fn propose<C: ProcedureBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
+    principal: Principal,
     request: pb::CallModuleRequest,
 ) -> Result<pb::CallModuleResponse, Status> {
-    let principal = identity::of_module_caller(service, caller).await?;
+    identity::check_module_caller(service, &principal)?;
     check_name(&request.procedure)?;
     let work = Work::Write { bytes: request.argument.len(), cost: WriteCost::Call };
     // In the order of a put: otherwise each could hold what the other waits for.
+    let mut rate = Rate::Uncounted;
     if service.backend.scheduler().has_throttled_writes() {
-        admission::wait_for_rate(service, caller, request.argument.len()).await?;
+        rate = admission::wait_for_rate(service, caller, request.argument.len()).await?;
     }
     let _claim = quota::check_procedure(service, &request.argument).await?;
-    let (principal, slot) = admit(service, caller, principal, work).await?;
+    let (principal, slot) = admit(service, caller, principal, work, rate).await?;
     let call = pin!(service.backend.call_module(request, principal.identity(), slot));
     let response = caller.account.time(Stage::Raft, call).await;
     if let Err(error) = &response {
-        admission::note_refusal(service, caller, error, None);
+        admission::note_refusal(service, &principal, error, None);
     }
     let response = response?;
     caller.account.notes().revision = response.revision.cast_unsigned();
     Ok(response)
 }
 
-/// Computes one page of a query.
+/// Computes one page of a query. The caller is identified only once the state is recent enough, because
+/// users and permissions may just have changed.
 pub(crate) async fn query<C: ProcedureBackend>(
-    service: &Service<C>,
-    caller: Caller<'_>,
-    request: pb::QueryModuleRequest,
-    via: Via,
-) -> Result<pb::QueryModuleResponse, Status> {
-    identity::until_current(service, caller, || query_once(service, caller, request.clone(), via))
-        .await
-}
-
-/// The caller is identified only once the state is recent enough, because users and permissions may just
-/// have changed.
-async fn query_once<C: ProcedureBackend>(
     service: &Service<C>,
     caller: Caller<'_>,
     request: pb::QueryModuleRequest,
@@ -105,10 +96,16 @@ async fn query_once<C: ProcedureBackend>(
     if !request.serializable {
         service.backend.read_index().await?;
     }
-    let principal = identity::of_module_caller(service, caller).await?;
-    let (principal, slot) = admit(service, caller, principal, Work::ModuleQuery).await?;
-    let query = pin!(service.backend.query_module(request, principal.identity(), via, slot));
-    Ok(caller.account.time(Stage::Read, query).await?)
+    let request = &request;
+    let attempt = |principal| async move {
+        identity::check_module_caller(service, &principal)?;
+        let (principal, slot) =
+            admit(service, caller, principal, Work::ModuleQuery, Rate::Uncounted).await?;
+        let identity = principal.identity();
+        let query = pin!(service.backend.query_module(request.clone(), identity, via, slot));
+        Ok(caller.account.time(Stage::Read, query).await?)
+    };
+    identity::until_current(service, caller, attempt).await
 }
 
 /// Waits for a request's turn. If that takes any time, checks its caller again.
@@ -117,12 +114,13 @@ async fn admit<C: ProcedureBackend>(
     caller: Caller<'_>,
     principal: Principal,
     work: Work,
+    rate: Rate,
 ) -> Result<(Principal, Slot), Status> {
-    let slot = admission::admit_as(service, caller, &principal, work).await?;
-    match slot.queue_time() {
-        Some(_) => Ok((identity::of_module_caller(service, caller).await?, slot)),
-        None => Ok((principal, slot)),
+    let (principal, slot) = admission::admit(service, caller, principal, work, rate).await?;
+    if slot.queue_time().is_some() {
+        identity::check_module_caller(service, &principal)?;
     }
+    Ok((principal, slot))
 }
 
 fn check_name(procedure: &str) -> Result<(), RequestError> {

@@ -21,7 +21,7 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::{Alarm, AlarmKind};
 
-use crate::admission;
+use crate::admission::{self, Rate};
 use crate::backend::{KvBackend, MemberBackend, RequestError};
 use crate::context::Service;
 use crate::grpc::status::{Code, Status};
@@ -44,29 +44,30 @@ pub(crate) fn quota_bytes(settings: &Settings) -> i64 {
     instar_config::effective_quota(settings.quota_backend_bytes)
 }
 
-/// Rejects a request that would exceed the quota or the disks. Hold the result until it is applied.
+/// Rejects a request that would exceed the quota or the disks. Hold the claim until it is applied.
 pub(crate) async fn check<'s, C: KvBackend>(
     service: &'s Service<C>,
     caller: Caller<'_>,
     kind: EtcdRequest,
     message: &Bytes,
-) -> Result<Option<Claim<'s>>, Status> {
+) -> Result<(Option<Claim<'s>>, Rate), Status> {
     let max_cost = max_cost(kind, message.len() as u64);
+    let mut rate = Rate::Uncounted;
     if max_cost == 0 {
-        return Ok(None);
+        return Ok((None, rate));
     }
     // A throttled write must not claim room on the disks while it waits.
     if service.backend.scheduler().has_throttled_writes() && cost(kind, message, 0) > 0 {
-        Box::pin(admission::wait_for_rate(service, caller, message.len())).await?;
+        rate = Box::pin(admission::wait_for_rate(service, caller, message.len())).await?;
     }
     if has_room(service, max_cost)
         && !service.backend.write_room().is_tight()
         && let Ok(claim) = service.backend.write_room().try_claim(disk_bytes(message))
     {
-        return Ok(Some(claim));
+        return Ok((Some(claim), rate));
     }
     // Boxed, because it is rare and would enlarge every put's future.
-    Box::pin(check_near_limit(service, kind, message)).await
+    Ok((Box::pin(check_near_limit(service, kind, message)).await?, rate))
 }
 
 async fn check_near_limit<'s, C: KvBackend>(

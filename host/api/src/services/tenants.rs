@@ -8,13 +8,14 @@ use proto::instar::v1::change_tenant_request::Action;
 
 use super::checks::check_metadata;
 use super::{kv, tenant_status};
+use crate::admission::{self, Rate};
 use crate::backend::{IdentityBackend, KvBackend, LoadBackend};
 use crate::context::Service;
 use crate::grpc::decode::decode;
 use crate::grpc::status::{Code, Status};
 use crate::grpc::wire::{self, Frame, InternalRequest};
 use crate::identity::Caller;
-use crate::{admission, identity, users};
+use crate::{identity, users};
 
 pub(crate) async fn change<C: KvBackend>(
     service: &Service<C>,
@@ -28,7 +29,8 @@ pub(crate) async fn change<C: KvBackend>(
     if action == Action::Create {
         check_survives_rollback(service, caller).await?;
     }
-    let changed = admission::write(service, caller, request, WriteCost::NONE).await?;
+    let changed =
+        admission::write(service, caller, request, WriteCost::NONE, Rate::Uncounted).await?;
     Ok(Frame::response(&service.header(changed.revision), &changed.body))
 }
 

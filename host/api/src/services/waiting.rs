@@ -25,7 +25,7 @@ use proto::instar::v1::CallModuleRequest;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::interruption::interrupted;
-use crate::admission;
+use crate::admission::{self, Rate};
 use crate::backend::{ProcedureBackend, RequestError};
 use crate::context::Service;
 use crate::grpc::status::Status;
@@ -166,7 +166,9 @@ where
         if !service.backend.waiters().knows(&self.fingerprint(&principal, auth_revision)?) {
             return Ok(None);
         }
-        let slot = match admission::admit_as(service, caller, &principal, Work::ModuleQuery).await {
+        let work = Work::ModuleQuery;
+        let turn = admission::wait_for_turn(service, caller, &principal, work, Rate::Uncounted);
+        let slot = match turn.await {
             // Writes have a queue of their own.
             Err(status) if status == RequestError::TooManyRequests.into() => return Ok(None),
             slot => slot?,

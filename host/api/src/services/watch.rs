@@ -274,10 +274,12 @@ async fn check<C: WatchBackend>(
     let started = std::time::Instant::now();
     let key = if request.key.is_empty() { FIRST_KEY } else { request.key.clone() };
     let keys = KeyRange { key, range_end: request.range_end.clone() };
-    let mut checked = identity::require(service, caller, Right::Read(keys)).await;
-    if checked.is_ok() {
-        checked = admission::admit_watcher(caller, &mut request).map_err(Status::from);
-    }
+    let checked = match identity::require(service, caller, Right::Read(keys)).await {
+        Ok(principal) => {
+            admission::admit_watcher(caller, &principal, &mut request).map_err(Status::from)
+        }
+        Err(status) => Err(status),
+    };
     caller.account.received(message);
     let error = checked.as_ref().err();
     let took = started.elapsed();

@@ -8,7 +8,7 @@ use base64::prelude::BASE64_STANDARD;
 use parking_lot::{Mutex, MutexGuard};
 use proto::instar::kv::auth_check::Right;
 use proto::instar::kv::request::Kind;
-use proto::instar::v1::{CallModuleRequest, ListRequest};
+use proto::instar::v1::{CallModuleRequest, ListRequest, Tenant, TenantLimits};
 use proto::v3lockpb::UnlockRequest;
 
 use super::*;
@@ -25,6 +25,8 @@ struct State {
     is_on: bool,
     hashes: BTreeMap<String, Bytes>,
     token_key: Option<TokenKey>,
+    /// The tenant of every user.
+    tenant: Option<Tenant>,
     /// The number of user and permission queries.
     queries: usize,
     /// The last request served, including its identity.
@@ -81,6 +83,7 @@ impl FakeUsers {
                     exists: hash.is_some(),
                     password_hash: hash.cloned().unwrap_or_default(),
                     no_password: hash.is_some_and(Bytes::is_empty),
+                    tenant: state.tenant.clone(),
                     ..kv::AuthUser::default()
                 };
                 Ok(user.encode_to_vec().into())
@@ -322,30 +325,71 @@ async fn host_served_calls_check_permissions() {
     running.server.stop(Duration::ZERO);
 }
 
-/// Creates a watcher for each key and returns the responses in order.
-async fn watch(address: SocketAddr, token: &str, keys: &[&str]) -> Vec<pb::WatchResponse> {
-    use pb::watch_request::RequestUnion;
-    let mut request = grpc_request("/etcdserverpb.Watch/Watch");
-    if !token.is_empty() {
-        request.headers_mut().insert("token", token.parse().unwrap());
+/// A watch stream on its own connection.
+struct Watches {
+    requests: h2::SendStream<Bytes>,
+    responses: h2::RecvStream,
+}
+
+impl Watches {
+    /// Creates a watcher for each key and returns the responses in order.
+    async fn open(
+        address: SocketAddr,
+        token: &str,
+        keys: &[&str],
+    ) -> (Self, Vec<pb::WatchResponse>) {
+        let mut request = grpc_request("/etcdserverpb.Watch/Watch");
+        if !token.is_empty() {
+            request.headers_mut().insert("token", token.parse().unwrap());
+        }
+        let mut sender = connect(address).await.ready().await.unwrap();
+        let (response, mut requests) = sender.send_request(request, false).unwrap();
+        requests.send_data(create_requests(keys), false).unwrap();
+        let mut watches = Self { requests, responses: response.await.unwrap().into_body() };
+        let responses = watches.receive(keys.len()).await;
+        (watches, responses)
     }
+
+    async fn receive(&mut self, count: usize) -> Vec<pb::WatchResponse> {
+        let mut received = Vec::new();
+        loop {
+            received.extend_from_slice(&self.responses.data().await.unwrap().unwrap());
+            let responses = unframe::<pb::WatchResponse>(&received);
+            if responses.len() == count {
+                return responses;
+            }
+        }
+    }
+}
+
+fn create_requests(keys: &[&str]) -> Bytes {
+    use pb::watch_request::RequestUnion;
     let create = |key: &&str| {
         let key = Bytes::copy_from_slice(key.as_bytes());
         let create = pb::WatchCreateRequest { key, ..Default::default() };
         frame(&pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })
     };
-    let mut sender = connect(address).await.ready().await.unwrap();
-    let (response, mut stream) = sender.send_request(request, false).unwrap();
-    stream.send_data(keys.iter().map(create).collect::<Vec<_>>().concat().into(), false).unwrap();
-    let mut body = response.await.unwrap().into_body();
-    let mut received = Vec::new();
-    loop {
-        received.extend_from_slice(&body.data().await.unwrap().unwrap());
-        let responses = unframe::<pb::WatchResponse>(&received);
-        if responses.len() == keys.len() {
-            return responses;
-        }
-    }
+    keys.iter().map(create).collect::<Vec<_>>().concat().into()
+}
+
+#[tokio::test]
+async fn watcher_does_not_inherit_the_tenant_of_a_rejected_one() {
+    let running = start();
+    let (address, users) = (running.address, &running.fake.users);
+    let limits = Some(TenantLimits { connections: 10, watchers: 1, ..Default::default() });
+    users.lock().tenant = Some(Tenant { name: "team".to_owned(), limits, ..Default::default() });
+    users.turn_on(&["alice"]);
+    let alice = token(address, "alice").await;
+    // The second watcher exceeds the tenant's limit, and the third has no permission.
+    let keys = ["alice/a", "alice/b", "bob/a"];
+    let (mut watches, responses) = Watches::open(address, &alice, &keys).await;
+    assert_eq!(Vec::from_iter(responses.iter().map(|it| it.canceled)), [false, true, true]);
+
+    users.lock().is_on = false;
+    watches.requests.send_data(create_requests(&["bob/a"]), false).unwrap();
+    let response = watches.receive(1).await.remove(0);
+    assert!(!response.canceled, "without authentication there is no tenant: {response:?}");
+    running.server.stop(Duration::ZERO);
 }
 
 #[tokio::test]
@@ -355,7 +399,7 @@ async fn forbidden_watcher_is_rejected_in_order() {
     running.fake.users.turn_on(&["alice"]);
     let alice = token(address, "alice").await;
     let reasons = async |token: &str, keys: &[&str]| -> Vec<String> {
-        let responses = watch(address, token, keys).await;
+        let (_, responses) = Watches::open(address, token, keys).await;
         assert!(responses.iter().all(|it| it.created && it.canceled == (it.watch_id == -1)));
         responses.into_iter().map(|it| it.cancel_reason).collect()
     };

@@ -1,4 +1,5 @@
-//! What the parts of the API note about a call while they serve it.
+//! What the parts of the API note about a call while they serve it. The notes are for logs and
+//! metrics: no limit or permission may depend on them.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -7,8 +8,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-
-use crate::scheduler::UserKind;
 
 /// What a call can wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,11 +29,6 @@ pub enum Stage {
 #[derive(Debug, Default)]
 pub struct Notes {
     pub user: Option<Arc<str>>,
-    /// The auth revision at which that user was identified, and its limits.
-    pub auth_revision: u64,
-    pub user_kind: UserKind,
-    /// Whether its next write has already counted towards the rate limits.
-    pub has_waited_for_rate: bool,
     /// It may be left empty if it names no keys.
     pub request: Bytes,
     pub request_bytes: usize,

@@ -30,7 +30,7 @@ use self::reader::{Target, has_code};
 use self::scan::{Measure, Scan, Search, Task};
 use self::space::Survey;
 use super::checks::check_metadata;
-use crate::admission;
+use crate::admission::{self, Rate};
 use crate::backend::{BrowseBackend, LoadBackend, Priority};
 use crate::context::Service;
 use crate::grpc::call::Disconnected;
@@ -38,7 +38,7 @@ use crate::grpc::decode::decode;
 use crate::grpc::status::{Code, Status};
 use crate::grpc::streaming::{Requests, Responses};
 use crate::grpc::wire::Frame;
-use crate::identity::Caller;
+use crate::identity::{self, Caller};
 use crate::limits;
 
 pub(crate) async fn level<C: BrowseBackend>(
@@ -165,7 +165,9 @@ async fn target<C: BrowseBackend>(
     if !serializable {
         service.backend.read_index().await?;
     }
-    let (principal, slot) = admission::admit(service, caller, work).await?;
+    let principal = identity::principal(service, caller).await?;
+    let (principal, slot) =
+        admission::admit(service, caller, principal, work, Rate::Uncounted).await?;
     // A query cannot limit its bytes, so assume that every row is as large as a request.
     let row_bytes = service.settings.max_request_bytes.max(1) as usize;
     let page_keys = limits::BROWSE_QUERY_BYTES / row_bytes;
