@@ -61,18 +61,74 @@ pub(super) struct Link {
     pub offered_tunnel: Arc<tokio::sync::Mutex<()>>,
 }
 
+/// A failed dial.
+struct Failure {
+    began: Instant,
+    error: DialError,
+}
+
+/// How this member reaches the other with the connections in `Purpose::TO_LEADER`. Heartbeats from the
+/// other member check those connections. A heartbeat that finds them all open leads back to `Direct`.
+#[derive(Default)]
+enum Reach {
+    /// Ends when a heartbeat finds a connection closed.
+    #[default]
+    Direct,
+    /// Ends when a dial fails that began at `since` or later. An earlier dial may have failed because the
+    /// member was not running yet.
+    Dialling { since: Instant },
+    /// Heartbeat responses ask for a tunnel. Ends when a heartbeat finds one.
+    Unreachable(Failure),
+    /// Ends when a heartbeat finds the tunnel closed.
+    Tunnelled(Failure),
+}
+
+enum Event {
+    /// A heartbeat has found the connections open.
+    FoundOpen,
+    /// A heartbeat has found a connection closed.
+    FoundClosed {
+        at: Instant,
+        has_tunnel: bool,
+    },
+    DialFailed(Failure),
+}
+
+impl Reach {
+    fn advance(&mut self, event: Event) {
+        use Event::{DialFailed, FoundClosed, FoundOpen};
+        use Reach::{Dialling, Direct, Tunnelled, Unreachable};
+        *self = match (std::mem::take(self), event) {
+            (_, FoundOpen) => Direct,
+            (Direct, FoundClosed { at, .. }) => Dialling { since: at },
+            (Dialling { since }, DialFailed(new)) if new.began >= since => Unreachable(new),
+            (Unreachable(last), DialFailed(new)) if new.began >= last.began => Unreachable(new),
+            (Unreachable(last), FoundClosed { has_tunnel: true, .. }) => Tunnelled(last),
+            (Tunnelled(last), DialFailed(new)) if new.began >= last.began => Tunnelled(new),
+            (Tunnelled(last), FoundClosed { has_tunnel: false, .. }) => Unreachable(last),
+            (unchanged, FoundClosed { .. } | DialFailed(_)) => unchanged,
+        };
+    }
+
+    fn failure(&self) -> Option<&Failure> {
+        match self {
+            Self::Direct | Self::Dialling { .. } => None,
+            Self::Unreachable(failure) | Self::Tunnelled(failure) => Some(failure),
+        }
+    }
+}
+
 #[derive(Default)]
 struct State {
+    reach: Reach,
     open: BTreeMap<Purpose, Channel>,
     dials: BTreeMap<Purpose, (Instant, Dial)>,
-    /// When the member was last dialled to see whether it has moved.
-    move_checked: Option<Instant>,
+    /// Outlives `Reach::Tunnelled`, so that requests can use it as soon as a connection closes again.
     tunnel: Option<Channel>,
+    /// The next dial tries this route first.
     last_route: Option<Route>,
-    /// When the last failed dial began, and its error.
-    failure: Option<(Instant, DialError)>,
-    /// Since when the member has led without this one having a connection to it.
-    unreached_since: Option<Instant>,
+    /// Limits the dials that check for a move. A member can move in any state of `reach`.
+    move_checked: Option<Instant>,
     round_trip: Duration,
 }
 
@@ -172,7 +228,8 @@ impl Link {
             }
             Err(error) => {
                 state.last_route = None;
-                state.failure = Some((target.since, error.clone()));
+                let failure = Failure { began: target.since, error: error.clone() };
+                state.reach.advance(Event::DialFailed(failure));
             }
         }
         dialled
@@ -191,13 +248,13 @@ impl Link {
         let is_closed = |purpose: &Purpose| state.usable(*purpose).is_none();
         let closed = Vec::from_iter(Purpose::TO_LEADER.into_iter().filter(is_closed));
         if closed.is_empty() {
-            state.unreached_since = None;
+            state.reach.advance(Event::FoundOpen);
             return false;
         }
-        let since = *state.unreached_since.get_or_insert_with(Instant::now);
-        // An earlier dial may have failed because the member was not running yet.
-        let failed_at = state.failure.as_ref().map(|it| it.0).filter(|began| *began >= since);
-        let needs_tunnel = failed_at.is_some() && state.usable_tunnel().is_none();
+        let has_tunnel = state.usable_tunnel().is_some();
+        state.reach.advance(Event::FoundClosed { at: Instant::now(), has_tunnel });
+        let needs_tunnel = matches!(state.reach, Reach::Unreachable(_));
+        let failed_at = state.reach.failure().map(|failure| failure.began);
         drop(state);
         if failed_at.is_none_or(|at| at.elapsed() >= self.connector.round_trip_timeout()) {
             for purpose in closed {
@@ -211,7 +268,7 @@ impl Link {
     pub fn set_tunnel(&self, tunnel: Channel) -> Option<DialError> {
         let mut state = self.state();
         state.tunnel = Some(tunnel);
-        state.failure.as_ref().map(|(_, error)| error.clone())
+        state.reach.failure().map(|failure| failure.error.clone())
     }
 
     /// The time that the last small request took.
@@ -232,4 +289,92 @@ pub(super) fn is_among(url: Option<&Url>, urls: &[String]) -> bool {
     let Some(url) = url else { return false };
     // Parsing is needed only for another spelling.
     urls.iter().any(|it| it == url.as_str()) || Url::parse_valid(urls).contains(url)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn closed(at: Instant, has_tunnel: bool) -> Event {
+        Event::FoundClosed { at, has_tunnel }
+    }
+
+    fn failed(began: Instant) -> Event {
+        Event::DialFailed(Failure { began, error: DialError::NoUrl })
+    }
+
+    /// The state's name, and the time that it holds.
+    fn after(mut reach: Reach, event: Event) -> (&'static str, Option<Instant>) {
+        reach.advance(event);
+        match reach {
+            Reach::Direct => ("direct", None),
+            Reach::Dialling { since } => ("dialling", Some(since)),
+            Reach::Unreachable(failure) => ("unreachable", Some(failure.began)),
+            Reach::Tunnelled(failure) => ("tunnelled", Some(failure.began)),
+        }
+    }
+
+    #[test]
+    fn every_event_in_every_state() {
+        let early = Instant::now();
+        let (then, late) = (early + SECOND, early + SECOND * 2);
+        let failure = || Failure { began: then, error: DialError::NoUrl };
+        let from_each = |event: &dyn Fn() -> Event| {
+            let states = [
+                Reach::Direct,
+                Reach::Dialling { since: then },
+                Reach::Unreachable(failure()),
+                Reach::Tunnelled(failure()),
+            ];
+            states.map(|reach| after(reach, event()))
+        };
+        let direct = ("direct", None);
+        let dialling = |since| ("dialling", Some(since));
+        let unreachable = |began| ("unreachable", Some(began));
+        let tunnelled = |began| ("tunnelled", Some(began));
+
+        assert_eq!(from_each(&|| Event::FoundOpen), [direct; 4]);
+        assert_eq!(
+            from_each(&|| closed(late, false)),
+            [dialling(late), dialling(then), unreachable(then), unreachable(then)]
+        );
+        assert_eq!(
+            from_each(&|| closed(late, true)),
+            [dialling(late), dialling(then), tunnelled(then), tunnelled(then)]
+        );
+        assert_eq!(
+            from_each(&|| failed(early)),
+            [direct, dialling(then), unreachable(then), tunnelled(then)],
+            "a dial from before the state changes nothing"
+        );
+        for began in [then, late] {
+            assert_eq!(
+                from_each(&|| failed(began)),
+                [direct, unreachable(began), unreachable(began), tunnelled(began)]
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn follower_asks_for_a_tunnel_only_after_a_new_dial_has_failed() {
+        let connector = PeerConnector::new(&Default::default(), None, SECOND);
+        let link = Arc::new(Link::new(Arc::new(connector.expect("no files are needed"))));
+        // Without a URL, a dial fails at once.
+        let callee = || (Vec::new(), pb::Identity::default());
+        assert!(link.dial(Purpose::Request, callee()).await.is_err());
+        assert!(!link.follow(callee), "the leader may have started since that dial");
+        assert!(link.dial(Purpose::Request, callee()).await.is_err());
+        assert!(link.follow(callee));
+
+        let (end, _leader_end) = tokio::io::duplex(limits::TUNNEL_BUFFER_BYTES);
+        let (_, is_starting) = tokio::sync::watch::channel(());
+        let tunnel = Channel::new(end, None, limits::PEER_PING_TIMEOUT, is_starting).await;
+        let error = link.set_tunnel(tunnel.expect("it does not wait for the peer"));
+        assert!(matches!(error, Some(DialError::NoUrl)), "{error:?}");
+        assert!(!link.follow(callee));
+        assert!(link.channel(Purpose::Forward).is_some());
+        assert!(link.channel(Purpose::Append).is_none(), "a tunnel carries no entries");
+    }
 }
