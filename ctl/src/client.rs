@@ -37,7 +37,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
-use crate::failure::{self, Failure, innermost};
+use crate::failure::{self, Cause, Failure, innermost};
 use crate::settings::{Credentials, Settings};
 use crate::{logging, probe};
 
@@ -50,15 +50,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_REPORT_DELAY: Duration = Duration::from_secs(3);
 /// How long an endpoint has to respond before the next one is tried as well.
 const NEXT_ENDPOINT_DELAY: Duration = Duration::from_millis(100);
-/// etcd's errors for a token that is expired, older than the last auth change, or missing. The
-/// request was not executed.
-const TOKEN_ERRORS: [&str; 3] =
-    ["etcdserver: invalid auth token", AUTH_REVISION_OLD, "etcdserver: user name is empty"];
-/// The auth store changed while the request was in flight. A client that authenticates by
-/// certificate has no token to renew, and just retries.
-const AUTH_REVISION_OLD: &str = "etcdserver: revision of auth store is old";
-/// A learner's error for requests that only voters serve. Another endpoint may be a voter.
-const NOT_SUPPORTED_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
 /// How many times a request is retried after reaching a learner.
 const LEARNER_RETRIES_MAX: usize = 30;
 /// The minimum keepalive interval of gRPC clients. etcd disconnects clients that ping more often.
@@ -99,12 +90,6 @@ pub fn is_lost(status: &Status) -> bool {
     status.code() == Code::Unavailable || std::error::Error::source(status).is_some()
 }
 
-/// Whether the server failed to propose the request, so that it will never be applied. etcd's
-/// client retries these until the command's deadline.
-fn was_not_proposed(status: &Status) -> bool {
-    status.code() == Code::DeadlineExceeded && status.message() == "context deadline exceeded"
-}
-
 #[derive(Debug)]
 pub struct Client {
     settings: Settings,
@@ -140,8 +125,7 @@ impl Client {
     pub async fn connect_without_deadline(settings: &Settings) -> Result<Self, Failure> {
         let dial_deadline = Instant::now() + settings.dial_timeout;
         let channel = match first_dial(settings, Some(dial_deadline)).await {
-            // Only a timeout carries a hint.
-            Err(failure) if !failure.hint.is_empty() => {
+            Err(failure) if failure.cause == Cause::NoConnection => {
                 eprintln!("Hint: {}", failure.hint);
                 dial(settings, None, None).await?
             }
@@ -208,9 +192,7 @@ impl Client {
                 match response {
                     Ok(response) => response.token,
                     // With authentication off, no token is needed.
-                    Err(failure) if failure.message.ends_with("authentication is not enabled") => {
-                        return Ok(());
-                    }
+                    Err(failure) if failure.cause == Cause::AuthNotEnabled => return Ok(()),
                     Err(failure) => return Err(failure),
                 }
             }
@@ -272,8 +254,9 @@ impl Client {
     {
         let response = self.send(retry, &attempt).await;
         let has_password = matches!(self.settings.credentials, Some(Credentials::Password { .. }));
-        let is_token_error = |failure: &Failure| TOKEN_ERRORS.contains(&failure.message.as_str());
-        if !has_password || !response.as_ref().is_err_and(is_token_error) {
+        // After these errors, the request has not been executed.
+        let token_errors = [Cause::InvalidToken, Cause::OldAuthRevision, Cause::UserEmpty];
+        if !has_password || !response.as_ref().is_err_and(|it| token_errors.contains(&it.cause)) {
             return response;
         }
         self.authenticate().await?;
@@ -292,9 +275,7 @@ impl Client {
         };
         let is_first = self.is_new.replace(false);
         match response {
-            Err(failure) if is_first && is_unexplained(&failure) => {
-                Err(explained(failure, &self.settings).await)
-            }
+            Err(failure) if is_first => Err(probe::explain(failure, &self.settings).await),
             response => response,
         }
     }
@@ -331,25 +312,26 @@ impl Client {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) => status,
             };
-            last_error.replace(failure::text(&status));
+            let failure = Failure::from(status.clone());
+            last_error.replace(failure.message.clone());
+            // A client that authenticates by certificate has no token to renew, and just retries.
             let has_certificate_only = self.settings.credentials.is_none();
-            if was_not_proposed(&status)
-                || (has_certificate_only && status.message() == AUTH_REVISION_OLD)
+            if failure.cause == Cause::NotProposed
+                || (has_certificate_only && failure.cause == Cause::OldAuthRevision)
             {
                 debug(&self.settings, "request not proposed, retrying", "", status.message());
                 with_deadline(self.deadline.get(), tokio::time::sleep(RETRY_INTERVAL)).await?;
                 continue;
             }
-            let why = Some(failure::text(&status));
-            if learners > 0 && status.message() == NOT_SUPPORTED_FOR_LEARNER {
+            if learners > 0 && failure.cause == Cause::NotForLearner {
                 learners -= 1;
             } else if retry == Retry::Never || !is_lost(&status) {
-                return Err(status.into());
+                return Err(failure);
             } else {
-                debug(&self.settings, "connection lost", "", why.as_deref().unwrap_or_default());
+                debug(&self.settings, "connection lost", "", &failure.message);
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            let channel = dial(&self.settings, self.deadline.get(), why).await?;
+            let channel = dial(&self.settings, self.deadline.get(), Some(failure)).await?;
             self.channel.replace(channel);
         }
     }
@@ -385,26 +367,9 @@ impl Client {
     }
 }
 
-/// Whether an error may come from something other than a member's API.
-fn is_unexplained(failure: &Failure) -> bool {
-    let signs = ["deadline exceeded", "error reading from server", "protocol error", "HTTP status"];
-    let codes = [Code::Unavailable, Code::Cancelled];
-    signs.iter().any(|sign| failure.message.contains(sign))
-        || codes.into_iter().any(|code| failure.has_code(code))
-}
-
-/// Replaces the hint, if an endpoint has a fault that is known.
-async fn explained(failure: Failure, settings: &Settings) -> Failure {
-    // Boxed, to keep the futures of all requests small.
-    match Box::pin(probe::hint(settings)).await {
-        Some(hint) => failure.with_hint(hint),
-        None => failure,
-    }
-}
-
 async fn first_dial(settings: &Settings, deadline: Option<Instant>) -> Result<Channel, Failure> {
     match dial(settings, deadline, None).await {
-        Err(failure) if is_unexplained(&failure) => Err(explained(failure, settings).await),
+        Err(failure) => Err(probe::explain(failure, settings).await),
         dialled => dialled,
     }
 }
@@ -429,7 +394,7 @@ async fn with_deadline<T>(
 async fn dial(
     settings: &Settings,
     deadline: Option<Instant>,
-    why: Option<String>,
+    why: Option<Failure>,
 ) -> Result<Channel, Failure> {
     // A trailing comma adds an empty endpoint, which must not block the others.
     let mut endpoints: Vec<&String> = settings.endpoints.iter().collect();
@@ -441,27 +406,30 @@ async fn dial(
     }
     let first = rand::random_range(0..endpoints.len());
     endpoints.rotate_left(first);
-    let last_error = &RefCell::new(why.unwrap_or_default());
+    let hint = &RefCell::new(match why {
+        None => format!("no response from {}", settings.endpoints.join(", ")),
+        Some(failure) => format!("the last error was: {failure}"),
+    });
     let attempts = endpoints.into_iter().zip(0..).map(|(address, turn)| {
         Box::pin(async move {
             if turn > 0 {
                 tokio::time::sleep(NEXT_ENDPOINT_DELAY * turn).await;
             }
-            connect_with_retries(address, settings, last_error).await
+            connect_with_retries(address, settings, hint).await
         })
     });
     // An invalid endpoint fails the command only if all are invalid.
     match with_deadline(deadline, select_ok(attempts)).await {
         Ok(connected) => connected.map(|(channel, _)| channel),
-        Err(failure) => Err(failure.with_hint(unreachable_hint(&last_error.borrow(), settings))),
+        Err(failure) => Err(Failure { cause: Cause::NoConnection, hint: hint.take(), ..failure }),
     }
 }
 
-/// Fails only if the address is invalid.
+/// Fails only if the address is invalid. Sets `hint` to why the latest attempt has failed.
 async fn connect_with_retries(
     address: &str,
     settings: &Settings,
-    last_error: &RefCell<String>,
+    hint: &RefCell<String>,
 ) -> Result<Channel, Failure> {
     let endpoint = endpoint(address, settings)?;
     loop {
@@ -473,7 +441,8 @@ async fn connect_with_retries(
             Err(error) => {
                 let why = innermost(&error);
                 debug(settings, "cannot connect", address, &why);
-                last_error.replace(format!("{address}: {why}"));
+                let advice = "check --endpoints and that the server is running";
+                hint.replace(format!("cannot connect to {address}: {why}; {advice}"));
             }
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -528,16 +497,6 @@ fn debug(settings: &Settings, message: &str, endpoint: &str, error: &str) {
         let fields = [("endpoint", endpoint), ("error", error)];
         let fields = fields.iter().copied().filter(|(_, value)| !value.is_empty());
         logging::log("debug", message, &fields.collect::<Vec<_>>());
-    }
-}
-
-fn unreachable_hint(last: &str, settings: &Settings) -> String {
-    match last {
-        "" => format!("no response from {}", settings.endpoints.join(", ")),
-        last if last.starts_with("rpc error") => format!("the last error was: {last}"),
-        last => {
-            format!("cannot connect to {last}; check --endpoints and that the server is running")
-        }
     }
 }
 

@@ -6,7 +6,8 @@ use instar_config::logging::one_line;
 use instar_net::discovery::TlsError;
 use tonic::{Code, Status};
 
-use crate::go;
+pub use crate::cause::Cause;
+use crate::{cause, go};
 
 /// etcd's exit codes.
 pub const ERROR: i32 = 1;
@@ -17,7 +18,7 @@ pub const INTERRUPTED: i32 = 5;
 pub const BAD_ARGUMENTS: i32 = 128;
 
 /// A failed command.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {
     pub code: i32,
@@ -25,11 +26,16 @@ pub struct Failure {
     pub message: String,
     /// Printed after `Hint: `, for etcd messages that do not say what to do.
     pub hint: String,
+    pub cause: Cause,
+    /// The code of a gRPC status, other than one of etcd's own errors.
+    pub grpc_code: Option<Code>,
+    /// Whether `probe` has found that the endpoint has no leader.
+    pub lacks_leader: bool,
 }
 
 impl Failure {
     pub fn new(code: i32, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), hint: String::new() }
+        Self { code, message: message.into(), ..Self::default() }
     }
 
     pub fn error(message: impl Into<String>) -> Self {
@@ -42,7 +48,12 @@ impl Failure {
 
     /// Exits with `code` and prints nothing.
     pub fn silent(code: i32) -> Self {
-        Self::new(code, "")
+        Self { cause: Cause::Silent, ..Self::new(code, "") }
+    }
+
+    /// An error that a server has reported as text, such as a watch's cancel reason.
+    pub fn relayed(text: String) -> Self {
+        Self { cause: Cause::of_text(&text), ..Self::error(text) }
     }
 
     #[must_use]
@@ -64,9 +75,8 @@ impl Failure {
         self
     }
 
-    /// Whether this is a gRPC status with that code, other than one of etcd's own errors.
-    pub fn has_code(&self, code: Code) -> bool {
-        self.message.starts_with(&format!("rpc error: code = {} ", code_name(code)))
+    pub fn is_unimplemented(&self) -> bool {
+        self.grpc_code == Some(Code::Unimplemented)
     }
 
     /// Prints the message and the hint on stderr.
@@ -80,7 +90,7 @@ impl Failure {
     }
 
     pub fn deadline() -> Self {
-        Self::error("context deadline exceeded")
+        Self { cause: Cause::Deadline, ..Self::error("context deadline exceeded") }
     }
 }
 
@@ -99,10 +109,23 @@ impl From<TlsError> for Failure {
     }
 }
 
+/// Formats a status as etcd's client does: known errors as their message, others in gRPC's format.
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
-        let hint = hint(&status);
-        Self::error(text(&status)).with_hint(hint)
+        let cause = Cause::of(&status);
+        // The message may come from a state machine or module, and may quote client input.
+        let text = one_line(status.message());
+        let failure = if cause::is_own(&text) {
+            Self::error(text)
+        } else if let Some(text) = cause::too_large(&text) {
+            rpc_error(Code::ResourceExhausted, &text)
+        } else if let (Cause::ConnectionLost, Some(error)) = (cause, status.source()) {
+            let why = innermost(error);
+            rpc_error(Code::Unavailable, &format!("error reading from server: {why}"))
+        } else {
+            rpc_error(status.code(), &text)
+        };
+        Self { cause, ..failure.with_hint(cause.hint(status.code())) }
     }
 }
 
@@ -118,34 +141,6 @@ pub fn without_private_keys(message: &str) -> String {
     text
 }
 
-/// The prefixes of etcd's errors, and of those with which a standard module rejects a write.
-const OWN_PREFIXES: [&str; 5] = ["etcdserver: ", "policy: ", "quota: ", "rate-limit: ", "ttl: "];
-
-/// Formats a status as etcd's client does: known errors as their message, others in gRPC's format.
-pub fn text(status: &Status) -> String {
-    // The message may come from a state machine or module, and may quote client input.
-    let message = &one_line(status.message());
-    if OWN_PREFIXES.iter().any(|prefix| message.starts_with(prefix)) {
-        return message.to_owned();
-    }
-    if let Some(rejection) = too_large(message) {
-        return rejection;
-    }
-    if let Some(cause) = transport_error(status) {
-        return format!("rpc error: code = Unavailable desc = error reading from server: {cause}");
-    }
-    format!("rpc error: code = {} desc = {message}", code_name(status.code()))
-}
-
-/// Returns the cause if the connection was lost before the response. tonic reports only `transport
-/// error`.
-fn transport_error(status: &Status) -> Option<String> {
-    if status.code() != Code::Unknown {
-        return None;
-    }
-    Some(innermost(status.source()?))
-}
-
 /// Returns the message of the root cause of an error.
 pub fn innermost(error: &dyn Error) -> String {
     let mut cause = error;
@@ -156,92 +151,11 @@ pub fn innermost(error: &dyn Error) -> String {
     text.split(" (os error").next().unwrap_or_default().to_owned()
 }
 
-/// Translates tonic's message size errors into those of grpc-go.
-fn too_large(message: &str) -> Option<String> {
-    let (kind, rest) = message.split_once(" message length too large: found ")?;
-    let (found, rest) = rest.split_once(" bytes, the limit is: ")?;
-    let (limit, _) = rest.split_once(" bytes")?;
-    let what =
-        if kind.ends_with("encoded") { "trying to send message" } else { "grpc: received message" };
-    let sizes = format!("{found} vs. {limit}");
-    Some(format!("rpc error: code = ResourceExhausted desc = {what} larger than max ({sizes})"))
-}
-
-fn hint(status: &Status) -> String {
-    let message = status.message();
-    let known = [
-        ("user name is empty", "authentication is enabled: pass --user NAME[:PASSWORD]"),
-        (
-            "not leader",
-            "pass the leader in --endpoints; `endpoint status --cluster` shows which member leads",
-        ),
-        (
-            "database space exceeded",
-            "delete what you do not need (see `top --by size`), compact, and run `alarm disarm`; \
-             on etcd, defragment before that. If `alarm list` is empty, a disk is full (see `endpoint status`), \
-             or a tenant has reached a limit: root sees which in `tenant list`",
-        ),
-    ];
-    let found = known.iter().find(|(part, _)| message.ends_with(part));
-    match found {
-        Some((_, hint)) => (*hint).to_owned(),
-        None if transport_error(status).is_some() => {
-            "the connection was lost, and the request may have been applied: check before you \
-             retry"
-                .into()
-        }
-        None if message.starts_with("h2 protocol error") => {
-            "the endpoint does not accept gRPC without TLS: try https://".into()
-        }
-        None if status.code() == Code::Unimplemented && !is_unknown_procedure(message) => {
-            "the server does not support this request: check its version with `endpoint status`"
-                .into()
-        }
-        None if message.starts_with("instar: the module ") => module_hint(message).to_owned(),
-        None => String::new(),
-    }
-}
-
-/// Returns advice for the developer of a module that failed.
-fn module_hint(message: &str) -> &'static str {
-    let known = [
-        (": it panicked", "`module logs` shows the location and message of the panic"),
-        (
-            ": wasm trap: out of bounds memory access",
-            "deep recursion or large arrays may have overflowed the module's 128 KiB stack",
-        ),
-    ];
-    known.iter().find(|(part, _)| message.ends_with(part)).map_or("", |(_, hint)| hint)
-}
-
-/// Whether this is a module's error for an unknown procedure. The server does support the request.
-fn is_unknown_procedure(message: &str) -> bool {
-    message.starts_with("there is no procedure ")
-        || message.starts_with("there is no such procedure ")
-        || message.starts_with("there is no query ")
-        || message.contains("version 1 of the module interface")
-}
-
-fn code_name(code: Code) -> &'static str {
-    match code {
-        Code::Ok => "OK",
-        Code::Cancelled => "Canceled",
-        Code::Unknown => "Unknown",
-        Code::InvalidArgument => "InvalidArgument",
-        Code::DeadlineExceeded => "DeadlineExceeded",
-        Code::NotFound => "NotFound",
-        Code::AlreadyExists => "AlreadyExists",
-        Code::PermissionDenied => "PermissionDenied",
-        Code::ResourceExhausted => "ResourceExhausted",
-        Code::FailedPrecondition => "FailedPrecondition",
-        Code::Aborted => "Aborted",
-        Code::OutOfRange => "OutOfRange",
-        Code::Unimplemented => "Unimplemented",
-        Code::Internal => "Internal",
-        Code::Unavailable => "Unavailable",
-        Code::DataLoss => "DataLoss",
-        Code::Unauthenticated => "Unauthenticated",
-    }
+fn rpc_error(code: Code, text: &str) -> Failure {
+    // grpc-go spells only these two differently.
+    let name = format!("{code:?}").replace("Ok", "OK").replace("Cancelled", "Canceled");
+    let message = format!("rpc error: code = {name} desc = {text}");
+    Failure { grpc_code: Some(code), ..Failure::error(message) }
 }
 
 #[cfg(test)]
@@ -265,6 +179,32 @@ mod tests {
         let from_server = Failure::from(Status::unknown("no idea"));
         assert_eq!(from_server.message, "rpc error: code = Unknown desc = no idea");
         assert!(from_server.hint.is_empty(), "{}", from_server.hint);
+    }
+
+    #[test]
+    fn wrapping_keeps_the_cause_and_the_code() {
+        let text = "Error, decoded message length too large: found 9 bytes, the limit is: 8 bytes";
+        let failure = Failure::from(Status::out_of_range(text));
+        let wrapped = failure.map(|why| format!("no ({why})")).with_hint("a").with_code(2);
+        assert_eq!(wrapped.cause, Cause::TooLarge);
+        assert_eq!(wrapped.grpc_code, Some(Code::ResourceExhausted));
+    }
+
+    #[test]
+    fn local_message_decides_nothing() {
+        let failure = Failure::error("rpc error: code = Unimplemented desc = request is too large");
+        assert_eq!((failure.cause, failure.grpc_code), (Cause::Other, None));
+    }
+
+    #[test]
+    fn codes_have_the_names_of_grpc_go() {
+        let names = "OK Canceled Unknown InvalidArgument DeadlineExceeded NotFound AlreadyExists \
+                     PermissionDenied ResourceExhausted FailedPrecondition Aborted OutOfRange \
+                     Unimplemented Internal Unavailable DataLoss Unauthenticated";
+        for (name, number) in names.split(' ').zip(0..) {
+            let failure = Failure::from(Status::new(Code::from_i32(number), "a"));
+            assert_eq!(failure.message, format!("rpc error: code = {name} desc = a"));
+        }
     }
 
     #[test]

@@ -8,11 +8,12 @@
 //! - `commands`: the implementation of each command.
 //! - `client`, `settings`, `password`: the connection, global flags and password prompts.
 //! - `http_client`, `probe`: HTTP/1 requests, and what they show about an endpoint that fails.
-//! - `output`, `logging`, `failure`: output formats, log lines, errors and exit codes.
+//! - `output`, `logging`, `failure`, `cause`: output formats, log lines, errors and exit codes.
 //! - `go`: Go's formatting, for output that matches etcd's.
 //!
 //! DNS discovery and TLS are shared with the server, in `instar-net`.
 
+mod cause;
 mod client;
 mod command_line;
 mod commands;

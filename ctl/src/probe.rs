@@ -8,7 +8,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hyper::StatusCode;
 use tokio::time::{Instant, timeout_at};
+use tonic::Code;
 
+use crate::failure::{Cause, Failure};
 use crate::http_client;
 use crate::settings::{Settings, authority, is_socket};
 
@@ -66,14 +68,23 @@ impl Fault {
     }
 }
 
-/// A hint about the first of the endpoints that has a fault other than being unreachable.
-pub async fn hint(settings: &Settings) -> Option<String> {
+/// If an error may come from something other than a member's API, replaces its hint with one about
+/// the first of the endpoints that has a fault other than being unreachable.
+pub async fn explain(failure: Failure, settings: &Settings) -> Failure {
+    let causes = [Cause::Deadline, Cause::NoConnection, Cause::Http2Error, Cause::NotGrpc];
+    let is_lost = matches!(failure.grpc_code, Some(Code::Unavailable | Code::Cancelled));
+    if !is_lost && !causes.contains(&failure.cause) {
+        return failure;
+    }
     let endpoints = &settings.endpoints;
     let faults = join_all(endpoints.iter().map(|it| examine(settings, it, HINT_TIMEOUT))).await;
-    endpoints.iter().zip(faults).find_map(|(endpoint, fault)| match fault? {
-        Fault::Unreachable(_) => None,
-        fault => Some(format!("{endpoint} {fault}: {}", fault.advice())),
-    })
+    for (endpoint, fault) in endpoints.iter().zip(faults) {
+        if let Some(fault) = fault.filter(|it| !matches!(it, Fault::Unreachable(_))) {
+            let hint = format!("{endpoint} {fault}: {}", fault.advice());
+            return Failure { hint, lacks_leader: fault == Fault::NoLeader, ..failure };
+        }
+    }
+    failure
 }
 
 /// `None` if no fault is found in time.
@@ -90,7 +101,7 @@ pub async fn examine(settings: &Settings, endpoint: &str, timeout: Duration) -> 
         timeout_at(deadline, response).await.ok()?.ok()
     };
     let health = get("/health").await?;
-    if health.body().contains("RAFT NO LEADER") {
+    if Cause::of_text(health.body()) == Cause::NoLeader {
         Some(Fault::NoLeader)
     } else if health.status() == StatusCode::NOT_FOUND
         && get("/version").await?.body().contains("etcdserver")
@@ -113,7 +124,7 @@ pub async fn contact(settings: &Settings, url: &str, timeout: Duration) -> Resul
     let response = http_client::get(settings, url, "/");
     let error = match timeout_at(deadline, response).await.map_err(|_| Fault::Silent)? {
         // Go's server answers in plaintext that it wants TLS.
-        Ok(response) if response.body().contains("to an HTTPS server") => {
+        Ok(response) if Cause::of_text(response.body()) == Cause::TlsRequired => {
             io::Error::other("it wants TLS")
         }
         Ok(_) => return Ok(()),
@@ -140,18 +151,13 @@ fn unreachable(error: &io::Error) -> Fault {
 /// Classifies an error of rustls. `None` for any other.
 fn tls_fault(error: &io::Error, has_certificate: bool) -> Option<Fault> {
     let text = error.to_string();
-    if let Some(why) = text.strip_prefix("invalid peer certificate: ") {
-        let is_unknown = why == "UnknownIssuer" || why == "BadSignature";
-        return Some(if is_unknown {
-            Fault::UnknownAuthority
-        } else {
-            Fault::InvalidCertificate(why.to_owned())
-        });
-    }
-    match text.strip_prefix("received fatal alert: ") {
-        Some(alert) if has_certificate => Some(Fault::RejectsCertificate(alert.to_owned())),
-        Some(_) => Some(Fault::RequiresCertificate),
-        None if text.starts_with("received corrupt message") => Some(Fault::LacksTls),
-        None => None,
+    let detail = text.split_once(": ").map_or("", |(_, detail)| detail).to_owned();
+    match Cause::of_text(&text) {
+        Cause::UnknownAuthority => Some(Fault::UnknownAuthority),
+        Cause::InvalidCertificate => Some(Fault::InvalidCertificate(detail)),
+        Cause::TlsAlert if has_certificate => Some(Fault::RejectsCertificate(detail)),
+        Cause::TlsAlert => Some(Fault::RequiresCertificate),
+        Cause::NotTls => Some(Fault::LacksTls),
+        _ => None,
     }
 }

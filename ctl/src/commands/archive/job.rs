@@ -179,7 +179,7 @@ async fn exchange(program: &Path, server: &mut Child, job: &Job) -> Result<Messa
                 bar.set_length(total);
                 bar.set_position(done);
             }
-            Message::Failed(reason) => return Err(Failure::error(reason)),
+            Message::Failed(reason) => return Err(Failure::relayed(reason)),
             result => return Ok(result),
         }
     }

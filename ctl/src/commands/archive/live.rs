@@ -3,12 +3,11 @@
 use std::fs::File;
 use std::time::{Duration, Instant};
 
-use instar_archive::{PlanError, Target};
+use instar_archive::Target;
 use instar_config::limits;
 use proto::etcdserverpb as pb;
 use proto::instar::v1::{ArchiveBaseRequest, ArchiveStatus, HistoryRequest};
 use serde_json::json;
-use tonic::Code;
 
 use super::arguments::is_json;
 use super::job::Replayer;
@@ -17,7 +16,7 @@ use crate::command_line::Invocation;
 use crate::commands::snapshot::file;
 use crate::commands::support::progress::connect_for_long_request;
 use crate::commands::{connect, no_arguments, rpc};
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 use crate::output::line;
 
 const SAME_ARCHIVE: &str = "check that this is the archive that the members write to";
@@ -69,9 +68,9 @@ pub async fn check(mut invocation: Invocation) -> Result<(), Failure> {
 }
 
 fn explain(failure: Failure, url: &str) -> Failure {
-    if failure.message.ends_with(&PlanError::Empty.to_string()) {
+    if failure.cause == Cause::ArchiveEmpty {
         Failure::error(format!("{url} does not have this cluster")).with_hint(SAME_ARCHIVE)
-    } else if failure.message.contains("cannot restore") {
+    } else if failure.cause == Cause::ArchiveGap {
         failure.with_hint("`archive base` replaces them, if objects are missing or damaged")
     } else {
         failure
@@ -81,7 +80,7 @@ fn explain(failure: Failure, url: &str) -> Failure {
 /// The chain to which the running cluster archives. `None` if it has none, or does not say.
 pub async fn chain(client: &Client) -> Result<Option<String>, Failure> {
     let members = match rpc!(client, Read, load.history(HistoryRequest { seconds: 1 })) {
-        Err(failure) if failure.has_code(Code::Unimplemented) => return Ok(None),
+        Err(failure) if failure.is_unimplemented() => return Ok(None),
         history => history?.members,
     };
     let statuses = members.into_iter().filter_map(|member| member.archive);
@@ -94,7 +93,7 @@ async fn write(client: &Client) -> Result<u64, Failure> {
     match rpc!(client, Never, lease.lease_grant(pb::LeaseGrantRequest { id, ttl: LEASE_SECONDS })) {
         Ok(_) => drop(rpc!(client, Never, lease.lease_revoke(pb::LeaseRevokeRequest { id }))?),
         // A full store takes no write, so its last entry is all that must be restored.
-        Err(failure) if failure.message.ends_with("database space exceeded") => {}
+        Err(failure) if failure.cause == Cause::NoSpace => {}
         Err(failure) => return Err(failure),
     }
     Ok(rpc!(client, Read, maintenance.status(pb::StatusRequest {}))?.raft_applied_index)

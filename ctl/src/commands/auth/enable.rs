@@ -4,7 +4,7 @@ use proto::etcdserverpb as pb;
 
 use crate::command_line::Invocation;
 use crate::commands::{connect, rpc};
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 use crate::output::{Reply, line};
 
 const ROOT: &str = "root";
@@ -15,7 +15,7 @@ pub async fn enable(mut invocation: Invocation) -> Result<(), Failure> {
     let (client, _) = connect(&mut invocation).await?;
     let enabled = rpc!(client, Never, auth.auth_enable(pb::AuthEnableRequest {}));
     match enabled {
-        Err(failure) if failure.message.ends_with("root user does not have root role") => {
+        Err(failure) if failure.cause == Cause::RootRoleMissing => {
             let request = pb::AuthRoleAddRequest { name: ROOT.into() };
             rpc!(client, Never, auth.role_add(request))?;
             let request = pb::AuthUserGrantRoleRequest { user: ROOT.into(), role: ROOT.into() };

@@ -9,7 +9,7 @@ use super::alarm;
 use crate::client::Client;
 use crate::command_line::Invocation;
 use crate::commands::rpc;
-use crate::failure::{self, Failure};
+use crate::failure::{self, Cause, Failure};
 use crate::output::{Health, Reply};
 use crate::settings::Settings;
 
@@ -33,7 +33,7 @@ async fn check_health(invocation: &Invocation, settings: &Settings, endpoint: &s
         let request = pb::RangeRequest { key: "health".into(), ..Default::default() };
         match rpc!(client, Read, kv.range(request)) {
             // As in etcdctl, a permission error shows that the member is serving.
-            Err(failure) if failure.message == "etcdserver: permission denied" => Ok(client),
+            Err(failure) if failure.cause == Cause::PermissionDenied => Ok(client),
             result => result.map(|_| client),
         }
     };

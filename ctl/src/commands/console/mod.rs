@@ -19,7 +19,7 @@ use self::proxy::{Proxy, Upstream};
 use super::no_arguments;
 use super::support::interrupts::Interrupts;
 use crate::command_line::Invocation;
-use crate::failure::{self, Failure};
+use crate::failure::{self, Cause, Failure};
 use crate::output::line;
 use crate::settings::Settings;
 use crate::{go, probe};
@@ -83,10 +83,11 @@ async fn endpoints_with_console(settings: &Settings) -> Result<Vec<String>, Fail
     if !serving.is_empty() {
         return Ok([serving, down].concat());
     }
-    let hint = match probe::hint(settings).await {
-        Some(hint) => hint,
-        None if down.is_empty() => "start the member with --console=on".to_owned(),
-        None => "check --endpoints and that the server is running".to_owned(),
+    let hint = if down.is_empty() {
+        "start the member with --console=on"
+    } else {
+        "check --endpoints and that the server is running"
     };
-    Err(Failure::new(failure::BAD_CONNECTION, errors.join("; ")).with_hint(hint))
+    let failure = Failure::new(failure::BAD_CONNECTION, errors.join("; ")).with_hint(hint);
+    Err(probe::explain(Failure { cause: Cause::NoConnection, ..failure }, settings).await)
 }

@@ -53,7 +53,7 @@ pub async fn ask<'a>(servers: Servers<'_>, address: &'a str) -> Endpoint<'a> {
     }
     let answer = request.await;
     // It may have noticed the loss of its quorum while it should have checked the password.
-    if answer.as_ref().is_err_and(|failure| failure.hint.contains(Fault::NoLeader.advice())) {
+    if answer.as_ref().is_err_and(|failure| failure.lacks_leader) {
         waiting = waiting::ask(servers.settings, address, PROBE_TIMEOUT).await;
     }
     Endpoint { address, waiting, answer }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use instar_doctor::{Finding, not_checked};
 
 use super::clock::Difference;
+use crate::failure::{Cause, Failure};
 use crate::go;
 
 /// Each client connection uses a file descriptor.
@@ -91,6 +92,15 @@ pub fn clock(address: &str, clock: &Difference) -> Finding {
         format!("{address}: its clock is {apart} {place} this host's"),
         "synchronise both with the same time servers: certificates and logs depend on the clock",
     )
+}
+
+/// Reports a check whose request failed. Even a healthy cluster rejects a caller without the role.
+pub fn failed(subject: &str, why: &Failure) -> Finding {
+    let denials = [Cause::PermissionDenied, Cause::UserEmpty, Cause::UserNotFound];
+    if denials.contains(&why.cause) || why.is_unimplemented() {
+        return not_checked(subject, why);
+    }
+    Finding::Failed(format!("{subject}: not checked ({why})"))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use instar_etcd::majority::{EtcdReport, NO_UPSTREAM, VOTERS_HEADER, parse_ids};
+use instar_etcd::majority::{EtcdReport, VOTERS_HEADER, parse_ids};
 use proto::etcdserverpb as pb;
 use tonic::{Code, Response, Status};
 
@@ -13,13 +13,11 @@ use crate::client::{Client, Retry, is_lost};
 use crate::command_line::Invocation;
 use crate::commands::cluster::endpoint;
 use crate::commands::rpc;
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 use crate::settings::Settings;
 
 /// The header that a member adds to its responses while it forwards.
 const FORWARDING_HEADER: &str = "instar-forwarding";
-/// etcd rejects a read with these only after a quorum has confirmed it.
-const DENIED: [&str; 2] = ["etcdserver: user name is empty", "etcdserver: permission denied"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Server {
@@ -65,7 +63,8 @@ impl Servers<'_> {
         let range =
             pb::RangeRequest { key: "health".into(), count_only: true, ..Default::default() };
         let read = rpc!(client, Read, kv.range(range));
-        read.err().is_none_or(|failure| DENIED.contains(&failure.message.as_str()))
+        // etcd rejects a read with these only after a quorum has confirmed it.
+        read.err().is_none_or(|it| matches!(it.cause, Cause::UserEmpty | Cause::PermissionDenied))
     }
 
     /// Asks a member that runs etcd what a member asks it before the fence.
@@ -95,7 +94,8 @@ fn server_that_failed(status: Status) -> Result<Server, Status> {
     let headers = status.metadata();
     if headers.contains_key(FORWARDING_HEADER) {
         let voters = headers.get(VOTERS_HEADER).and_then(|ids| parse_ids(ids.to_str().ok()?));
-        return Ok(Server::Forwarding { has_upstream: status.message() != NO_UPSTREAM, voters });
+        let has_upstream = Cause::of(&status) != Cause::NoUpstream;
+        return Ok(Server::Forwarding { has_upstream, voters });
     }
     match status.code() {
         Code::Unimplemented => Ok(Server::Etcd),

@@ -19,7 +19,7 @@ use proto::etcdserverpb as pb;
 use super::servers::{Server, Servers, voter_ids};
 use crate::client::Client;
 use crate::commands::rpc;
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 use crate::go;
 
 /// The major and minor versions of etcd whose files the server reads.
@@ -234,7 +234,7 @@ fn count_of_files(
 async fn has_authentication(client: &Client) -> Result<bool, Failure> {
     match rpc!(client, Read, auth.auth_status(pb::AuthStatusRequest {})) {
         // With authentication on, etcd may require the root role for this request.
-        Err(failure) if failure.message == "etcdserver: permission denied" => Ok(true),
+        Err(failure) if failure.cause == Cause::PermissionDenied => Ok(true),
         response => response.map(|status| status.enabled),
     }
 }

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use instar_doctor::{Absence, Finding, failed};
+use instar_doctor::{Absence, Finding};
 use proto::etcdserverpb::{Member, StatusResponse};
 use proto::instar::v1 as pb;
-use tonic::Code;
 
 use super::endpoints::{Answer, PROBE_TIMEOUT};
-use super::waiting;
+use super::{finding, waiting};
 use crate::client::Client;
 use crate::commands::rpc;
 use crate::failure::Failure;
@@ -128,10 +127,10 @@ impl View {
 }
 
 fn unchecked(subject: &str, why: &Failure) -> Finding {
-    if why.has_code(Code::Unimplemented) {
+    if why.is_unimplemented() {
         instar_doctor::not_checked(subject, "the server runs etcd or an older release of Instar")
     } else {
-        failed(subject, why)
+        finding::failed(subject, why)
     }
 }
 

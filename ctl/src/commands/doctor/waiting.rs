@@ -5,14 +5,12 @@ use std::time::Duration;
 use hyper::Response;
 
 use super::report::Problem;
+use crate::failure::Cause;
 use crate::http_client;
 use crate::settings::Settings;
 
 const PATH: &str = "/readyz/linearizable_read";
 const FAILED: &str = "[-]linearizable_read failed: ";
-/// How the reasons of a member that waits for others begin.
-const WAITS: [&str; 2] = [NO_QUORUM, "waiting "];
-const NO_QUORUM: &str = "no quorum: ";
 
 /// Whom a member waits for, and its advice.
 #[derive(Debug, PartialEq, Eq)]
@@ -23,12 +21,12 @@ pub struct Waiting {
 
 impl Waiting {
     pub fn lacks_quorum(&self) -> bool {
-        self.reason.starts_with(NO_QUORUM)
+        Cause::of_text(&self.reason) == Cause::NoQuorum
     }
 
     /// Whether it takes the others for dead, rather than for members of another cluster.
     pub fn awaits_missing_members(&self) -> bool {
-        self.lacks_quorum() && self.advice.starts_with("Start the missing members")
+        self.lacks_quorum() && Cause::of_text(&self.advice) == Cause::MembersMissing
     }
 
     /// A member that `is_cut_off` cannot know that the others still have a quorum, and its own advice
@@ -38,7 +36,7 @@ impl Waiting {
         if !is_cut_off {
             return Problem { summary: format!("{address}: {reason}"), advice: advice.clone() };
         }
-        let reason = reason.strip_prefix(NO_QUORUM).unwrap_or(reason);
+        let reason = reason.split_once(": ").map_or(reason.as_str(), |(_, detail)| detail);
         Problem {
             summary: format!("{address} is cut off from the others, which have a quorum: {reason}"),
             advice: "check the network and the peer certificates between the members, and use \
@@ -70,7 +68,7 @@ async fn readiness(
 
 fn parse(body: &str) -> Option<Waiting> {
     let text = body.lines().find_map(|line| line.strip_prefix(FAILED))?;
-    if !WAITS.iter().any(|start| text.starts_with(start)) {
+    if !matches!(Cause::of_text(text), Cause::NoQuorum | Cause::WaitsForMembers) {
         return None;
     }
     let (reason, advice) = text.split_once(". ").unwrap_or((text, "it keeps asking the leader"));

@@ -9,9 +9,9 @@ use super::replay::{OWN_WRITES, START_OVER};
 use super::retry::{self, retried};
 use crate::client::Client;
 use crate::commands::rpc;
-use crate::commands::support::revisions::{self, COMPACTED};
+use crate::commands::support::revisions;
 use crate::commands::support::watch_stream::{WatchStream, key_request};
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 
 /// The number of keys per range request.
 const BATCH_KEYS: i64 = 1000;
@@ -22,7 +22,7 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The revision to which a cluster is compacted, if that is after `known`.
 pub async fn compaction_after(client: &Client, known: i64) -> Result<Option<i64>, Failure> {
     match revisions::read_at(client, known).await {
-        Err(failure) if failure.message.ends_with(COMPACTED) => {}
+        Err(failure) if failure.cause == Cause::Compacted => {}
         result => return result.map(|_| None),
     }
     // Only a watch and HashKV report the number.
@@ -36,7 +36,7 @@ pub async fn compaction_after(client: &Client, known: i64) -> Result<Option<i64>
 /// Does nothing if the cluster is compacted that far.
 pub async fn compact(client: &Client, revision: i64) -> Result<(), Failure> {
     match rpc!(client, Idempotent, kv.compact(pb::CompactionRequest { revision, physical: true })) {
-        Err(failure) if !failure.message.ends_with(COMPACTED) => Err(failure),
+        Err(failure) if failure.cause != Cause::Compacted => Err(failure),
         _ => Ok(()),
     }
 }
@@ -54,7 +54,7 @@ pub async fn check_is_copy(old: &Client, new: &Client, revision: i64) -> Result<
     };
     let expected = match rpc!(old, Read, kv.range(request.clone())) {
         // The replay reports it, unless the next revision is still there.
-        Err(failure) if failure.message.ends_with(COMPACTED) => return Ok(()),
+        Err(failure) if failure.cause == Cause::Compacted => return Ok(()),
         result => result?,
     };
     let found = rpc!(new, Read, kv.range(request))?;

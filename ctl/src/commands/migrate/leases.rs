@@ -16,7 +16,7 @@ use crate::client::Client;
 use crate::commands::lease::renewal::{duration, renew_all};
 use crate::commands::rpc;
 use crate::commands::support::revisions;
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 use crate::settings::Settings;
 
 /// etcd's minimum TTL is two seconds.
@@ -188,7 +188,7 @@ impl<'a> LeaseMirror<'a> {
         let ttl = if known.granted_ttl > 0 { known.granted_ttl } else { FALLBACK_TTL_S };
         let request = pb::LeaseGrantRequest { id, ttl };
         match rpc!(self.new, Idempotent, lease.lease_grant(request)) {
-            Err(failure) if !failure.message.ends_with("lease already exists") => Err(failure),
+            Err(failure) if failure.cause != Cause::LeaseExists => Err(failure),
             _ => {
                 self.leases.borrow_mut().entry(id).or_default().gone_after =
                     (known.granted_ttl <= 0).then_some(revision);
@@ -212,7 +212,7 @@ impl<'a> LeaseMirror<'a> {
             return Ok(());
         }
         match rpc!(self.new, Idempotent, lease.lease_revoke(pb::LeaseRevokeRequest { id })) {
-            Err(failure) if !failure.message.ends_with("lease not found") => Err(failure),
+            Err(failure) if failure.cause != Cause::LeaseNotFound => Err(failure),
             _ => Ok(()),
         }
     }

@@ -33,7 +33,6 @@ use instar_etcd::backup::ExtraSelection;
 use instar_storage::NewMember;
 use proto::instar::v1::ListModulesRequest;
 use tempfile::TempPath;
-use tonic::Code;
 
 use self::leases::LeaseMirror;
 use self::replay::Replayer;
@@ -231,7 +230,7 @@ async fn modules(client: &Client) -> Result<Option<Vec<String>>, Failure> {
         Ok(listed) => {
             Ok(Some(listed.modules.into_iter().filter(|it| it.enabled).map(|it| it.name).collect()))
         }
-        Err(failure) if failure.has_code(Code::Unimplemented) => Ok(None),
+        Err(failure) if failure.is_unimplemented() => Ok(None),
         Err(failure) => Err(failure),
     }
 }

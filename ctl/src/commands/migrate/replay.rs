@@ -21,8 +21,8 @@ use super::retry::{self, retried, warn};
 use super::revision::Revision;
 use crate::client::{self, Client};
 use crate::commands::rpc;
-use crate::commands::support::revisions::{self, COMPACTED};
-use crate::failure::Failure;
+use crate::commands::support::revisions;
+use crate::failure::{Cause, Failure};
 
 /// The hint for a copy that can no longer equal the original.
 pub const START_OVER: &str = "start over with new data directories";
@@ -91,7 +91,7 @@ impl<'a> Replayer<'a> {
         };
         let Err(failure) =
             retried(async || revisions::follow(old, self.last_received(), &add).await).await;
-        if failure.message.ends_with(COMPACTED) {
+        if failure.cause == Cause::Compacted {
             let message = "the old cluster was compacted past the new cluster's revision";
             return Failure::error(message).with_hint(START_OVER);
         }
@@ -266,13 +266,12 @@ async fn spacing(last_sent: Instant, is_etcd: bool) {
 }
 
 fn remedy(failure: &Failure) -> Option<&'static str> {
-    let known = [
-        (
-            "space exceeded",
+    match failure.cause {
+        Cause::NoSpace => Some(
             "give the new cluster more --quota-backend-bytes or disk space, and run `alarm disarm` there",
         ),
-        ("too many operations", "raise the new cluster's --max-txn-ops"),
-        ("large", "raise the new cluster's --max-request-bytes"),
-    ];
-    known.into_iter().find(|(part, _)| failure.message.contains(part)).map(|(_, remedy)| remedy)
+        Cause::TooManyOperations => Some("raise the new cluster's --max-txn-ops"),
+        Cause::TooLarge => Some("raise the new cluster's --max-request-bytes"),
+        _ => None,
+    }
 }

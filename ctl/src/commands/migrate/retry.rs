@@ -5,29 +5,24 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 use crate::logging;
 
 pub const INTERVAL: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// Parts of the errors of a busy member, of one that lags or stops, and of a token that a change has outdated.
-const TRANSIENT: [&str; 8] = [
-    "too many requests",
-    "try again later",
-    "future revision",
-    "deadline exceeded",
-    "context canceled",
-    "proposal dropped",
-    "invalid auth token",
-    "revision of auth store is old",
-];
+
+/// The errors of a busy member, of one that lags or stops, and of a token that a change has outdated.
+fn is_transient(cause: Cause) -> bool {
+    matches!(cause, Cause::Deadline | Cause::NoConnection | Cause::NotProposed | Cause::Busy)
+        || matches!(cause, Cause::FutureRevision | Cause::InvalidToken | Cause::OldAuthRevision)
+}
 
 /// Repeats an idempotent step while its error is transient.
 pub async fn retried<T>(step: impl AsyncFn() -> Result<T, Failure>) -> Result<T, Failure> {
     let mut warned = None;
     loop {
         match step().await {
-            Err(failure) if TRANSIENT.iter().any(|part| failure.message.contains(part)) => {
+            Err(failure) if is_transient(failure.cause) => {
                 warn("a request failed", &failure, &mut warned);
                 sleep(INTERVAL).await;
             }

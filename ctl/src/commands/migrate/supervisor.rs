@@ -13,8 +13,8 @@ use super::users::{Users, have_changed};
 use crate::client::Client;
 use crate::commands::cluster::alarm;
 use crate::commands::support::interrupts::Interrupts;
-use crate::commands::support::revisions::{self, COMPACTED};
-use crate::failure::{self, Failure};
+use crate::commands::support::revisions;
+use crate::failure::{self, Cause, Failure};
 use crate::go;
 use crate::output::line;
 
@@ -184,7 +184,7 @@ impl Migration<'_> {
             let _compacted = self.compacted.lock().await;
             match retried(async || comparison::compare(self.old, self.new, synced).await).await {
                 // A client compacted past this revision. Retry at a later one.
-                Err(failure) if failure.message.ends_with(COMPACTED) => {}
+                Err(failure) if failure.cause == Cause::Compacted => {}
                 Err(failure) => return Err(failure),
                 Ok(()) => {
                     return comparison::revision_of_copy(self.old, self.new).await.map(|_| synced);

@@ -19,7 +19,7 @@ use crate::command_line::Invocation;
 use crate::commands::machine::component::read_module;
 use crate::commands::support::interrupts::Interrupts;
 use crate::commands::{no_arguments, rpc};
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 use crate::output::{Format, Object, Output, digest_name, line};
 use crate::settings::Settings;
 
@@ -105,7 +105,7 @@ impl Reloader<'_> {
             match self.reload(loaded.as_ref()).await {
                 Ok(new) => loaded = Some(new),
                 // Standard output is closed.
-                Err(failure) if failure.message.is_empty() => return Err(failure),
+                Err(failure) if failure.cause == Cause::Silent => return Err(failure),
                 Err(failure) => {
                     failure.report();
                     match loaded {

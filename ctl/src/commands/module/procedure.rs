@@ -10,12 +10,11 @@ use bytes::Bytes;
 use instar_config::logging::one_line;
 use proto::instar::v1 as pb;
 use serde_json::Value;
-use tonic::Code;
 
 use crate::command_line::Invocation;
 use crate::commands::kv::get::is_serializable;
 use crate::commands::{connect, rpc};
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 use crate::output::{Format, line, result_json, write_out};
 
 /// The time for one page, unless `--command-timeout` is given. The default budget of a page allows
@@ -35,7 +34,7 @@ pub async fn describe(mut invocation: Invocation) -> Result<(), Failure> {
     let procedure = DESCRIBE.to_owned();
     let request = pb::QueryModuleRequest { name, procedure, ..Default::default() };
     let page = match rpc!(client, Read, module.query(request.clone())) {
-        Err(failure) if failure.has_code(Code::Unimplemented) => return Err(undescribed()),
+        Err(failure) if failure.is_unimplemented() => return Err(undescribed()),
         page => page?,
     };
     let response: Value = serde_json::from_slice(&page.result).map_err(|_| undescribed())?;
@@ -133,8 +132,7 @@ fn arguments(invocation: &Invocation) -> Result<(String, String, Bytes), Failure
 /// A module rejects an unknown procedure with the same code as a server does an unknown method.
 /// Only the latter is a reason to check the server's version.
 fn without_version_hint(failure: Failure) -> Failure {
-    let is_from_server = failure.message.contains("service instar.v1.Module");
-    if failure.has_code(Code::Unimplemented) && !is_from_server {
+    if failure.is_unimplemented() && failure.cause != Cause::NoModuleService {
         failure.with_hint("")
     } else {
         failure

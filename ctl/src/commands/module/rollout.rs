@@ -14,14 +14,10 @@ use crate::command_line::Invocation;
 use crate::commands::machine::component::{unavailable_members, upload_chunks};
 use crate::commands::rpc;
 use crate::commands::support::progress::{component_progress, with_progress};
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 use crate::output::Output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Part of the server's error when it stops waiting for the voters. It has then proposed nothing.
-const STILL_COMPILING: &str = "compiled the module in time";
-/// Part of an older server's error for a module of interface version 2. Its advice does not help.
-const VERSION_1_ONLY: &str = "it is a core module, and `wasm-tools component new` makes";
 
 /// What the operator chose for an activation. Whatever is empty keeps its value.
 #[derive(Clone, Debug)]
@@ -99,7 +95,7 @@ impl Activation {
         let activated = async {
             loop {
                 match rpc!(client, Never, module.activate(request.clone())) {
-                    Err(failure) if is_still_compiling(&failure) => eprintln!(
+                    Err(failure) if failure.cause == Cause::StillCompiling => eprintln!(
                         "still waiting for every voter to compile {name}; check that all members \
                          are running, or press Ctrl-C and repeat this command later"
                     ),
@@ -117,9 +113,8 @@ impl Activation {
 
 /// After other errors, such as a timeout, the activation may still be applied.
 fn is_rejection(failure: &Failure) -> bool {
-    [Code::InvalidArgument, Code::FailedPrecondition, Code::ResourceExhausted]
-        .into_iter()
-        .any(|code| failure.has_code(code))
+    let codes = [Code::InvalidArgument, Code::FailedPrecondition, Code::ResourceExhausted];
+    failure.grpc_code.is_some_and(|code| codes.contains(&code))
 }
 
 /// Removes an upload that was not activated, unless it was listed `before`. The server keeps it if
@@ -130,7 +125,7 @@ async fn discard(client: &Client, before: &pb::Modules, upload: &pb::ModuleCompo
     }
     let request = pb::DiscardUploadRequest { digest: upload.digest.clone() };
     let Err(failure) = rpc!(client, Never, module.discard(request)) else { return };
-    if failure.has_code(Code::Unimplemented) || failure.has_code(Code::FailedPrecondition) {
+    if matches!(failure.grpc_code, Some(Code::Unimplemented | Code::FailedPrecondition)) {
         eprintln!(
             "note: the upload stays in `instarctl module list`: a cluster can remove it only once \
              its upgrade to 0.6.0 is finalised"
@@ -142,15 +137,11 @@ async fn discard(client: &Client, before: &pb::Modules, upload: &pb::ModuleCompo
 
 /// After a timeout the component may be uploaded, but only an activation stores the settings.
 fn advise_repeating(failure: Failure) -> Failure {
-    if failure == Failure::deadline() || failure.has_code(Code::DeadlineExceeded) {
+    if failure.cause == Cause::Deadline || failure.grpc_code == Some(Code::DeadlineExceeded) {
         failure.with_hint("repeat this command: `module activate` would not use its flags")
     } else {
         failure
     }
-}
-
-fn is_still_compiling(failure: &Failure) -> bool {
-    failure.has_code(Code::DeadlineExceeded) && failure.message.contains(STILL_COMPILING)
 }
 
 /// Describes which voters an activation is waiting for.
@@ -196,7 +187,7 @@ pub(super) async fn upload(
     })
     .await
     .map_err(|failure| {
-        if failure.message.contains(VERSION_1_ONLY) {
+        if failure.cause == Cause::Version1Only {
             Failure::error("this server is too old for version 2 of the module interface")
                 .with_hint(settings::UPGRADE)
         } else {
@@ -243,6 +234,7 @@ mod tests {
     /// After any other timeout the activation may have been applied.
     #[test]
     fn only_a_wait_for_the_voters_is_repeated() {
+        let is_still_compiling = |failure: &Failure| failure.cause == Cause::StillCompiling;
         let late = "instar: member a has not compiled the module in time: check that it is running";
         assert!(is_still_compiling(&Status::deadline_exceeded(late).into()));
         assert!(!is_still_compiling(&Status::invalid_argument(late).into()));

@@ -111,7 +111,7 @@ fn parse_permission(text: &str) -> Result<pb::ModulePermission, Failure> {
 pub(super) async fn check_supported(client: &Client) -> Result<(), Failure> {
     let unsupported = || Failure::error("this cluster does not support module settings");
     let status = match rpc!(client, Read, upgrade.status(pb::UpgradeStatusRequest {})) {
-        Err(failure) if failure.has_code(tonic::Code::Unimplemented) => {
+        Err(failure) if failure.is_unimplemented() => {
             return Err(unsupported().with_hint(UPGRADE));
         }
         status => status?,

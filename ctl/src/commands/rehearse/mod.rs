@@ -34,7 +34,7 @@ use super::support::interrupts::Interrupts;
 use super::support::revisions;
 use crate::client::Client;
 use crate::command_line::Invocation;
-use crate::failure::{self, Failure};
+use crate::failure::{self, Cause, Failure};
 use crate::go;
 use crate::output::Format;
 use crate::settings::Settings;
@@ -51,8 +51,8 @@ const WOULD_BE_REFUSED: &str = "Instar would not start here: correct that, and r
 struct Stopped(Finding);
 
 impl From<Failure> for Stopped {
-    fn from(Failure { message, hint, .. }: Failure) -> Self {
-        let hint = if message.ends_with("permission denied") {
+    fn from(Failure { message, hint, cause, .. }: Failure) -> Self {
+        let hint = if cause == Cause::PermissionDenied {
             "pass a user with the root role in --user"
         } else {
             &hint

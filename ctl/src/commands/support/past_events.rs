@@ -72,7 +72,7 @@ pub async fn read(
             return Ok(End::Compacted(response.compact_revision));
         }
         if response.canceled {
-            return Err(Failure::error(response.cancel_reason));
+            return Err(Failure::relayed(response.cancel_reason));
         }
         let mut reached = response.header.map_or(0, |header| header.revision);
         for event in response.events {

@@ -2,7 +2,6 @@
 
 use instar_archive::{clock, format_time};
 use proto::instar::v1::{RevisionTime, RevisionTimesRequest};
-use tonic::Code;
 
 use crate::client::Client;
 use crate::commands::rpc;
@@ -22,7 +21,7 @@ impl RevisionTimes {
     pub async fn fetch(client: &Client) -> Result<Option<Self>, Failure> {
         match rpc!(client, Read, instar_cluster.revision_times(RevisionTimesRequest {})) {
             Ok(response) => Ok(Some(Self::new(response.times, clock::now_ms()))),
-            Err(failure) if failure.has_code(Code::Unimplemented) => Ok(None),
+            Err(failure) if failure.is_unimplemented() => Ok(None),
             Err(failure) => Err(failure),
         }
     }

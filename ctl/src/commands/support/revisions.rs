@@ -7,10 +7,7 @@ use proto::mvccpb::Event;
 use super::watch_stream::WatchStream;
 use crate::client::Client;
 use crate::commands::rpc;
-use crate::failure::Failure;
-
-/// The end of etcd's error for a revision that it no longer has.
-pub const COMPACTED: &str = "revision has been compacted";
+use crate::failure::{Cause, Failure};
 
 /// Reads a cluster's revision with a linearizable request.
 pub async fn current(client: &Client) -> Result<i64, Failure> {
@@ -32,7 +29,10 @@ pub async fn follow(
     mut visit: impl AsyncFnMut(i64, Vec<Event>) -> Result<(), Failure>,
 ) -> Result<std::convert::Infallible, Failure> {
     let revision = |event: &Event| event.kv.as_ref().map_or(0, |pair| pair.mod_revision);
-    let missing = |next: i64| Failure::error(format!("cannot watch from {next}: that {COMPACTED}"));
+    let missing = |next: i64| Failure {
+        cause: Cause::Compacted,
+        ..Failure::error(format!("cannot watch from {next}: that revision has been compacted"))
+    };
     loop {
         let (key, range_end) = (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
         let request = pb::WatchCreateRequest {
@@ -47,10 +47,8 @@ pub async fn follow(
                 return Err(missing(last + 1));
             }
             if response.canceled {
-                return Err(Failure::error(format!(
-                    "the watch was cancelled: {}",
-                    response.cancel_reason
-                )));
+                let failure = Failure::relayed(response.cancel_reason);
+                return Err(failure.map(|why| format!("the watch was cancelled: {why}")));
             }
             for events in response.events.chunk_by(|a, b| revision(a) == revision(b)) {
                 last += 1;

@@ -124,7 +124,7 @@ async fn revoke_leases(client: &Client, name: &str, timeout: Duration) -> Result
         client.restart_timeout(timeout);
         match rpc!(client, Idempotent, lease.lease_revoke(LeaseRevokeRequest { id })) {
             Ok(_) => Ok(1),
-            Err(failure) if failure.has_code(Code::NotFound) => Ok(0),
+            Err(failure) if failure.grpc_code == Some(Code::NotFound) => Ok(0),
             Err(failure) => Err(failure),
         }
     };

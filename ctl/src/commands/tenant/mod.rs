@@ -52,7 +52,7 @@ async fn name_overlap(
 ) -> Failure {
     let default = format!("/{}/", create.name);
     let prefix = if create.prefix.is_empty() { default.as_bytes() } else { &create.prefix };
-    if !failure.has_code(Code::FailedPrecondition) {
+    if failure.grpc_code != Some(Code::FailedPrecondition) {
         return failure;
     }
     let Ok(listed) = find(client, "").await else { return failure };
@@ -139,7 +139,7 @@ async fn change(
 /// Says how a cluster gets tenants, if it has none. The built-in state machine would drop an author's rules.
 async fn explained<T>(client: &Client, result: Result<T, Failure>) -> Result<T, Failure> {
     let failure = match result {
-        Err(failure) if failure.has_code(Code::Unimplemented) => failure,
+        Err(failure) if failure.is_unimplemented() => failure,
         other => return other,
     };
     let step = match rpc!(client, Read, machine.list(pb::ListRequest {})) {

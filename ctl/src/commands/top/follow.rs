@@ -26,7 +26,9 @@ pub async fn run(
     settings: &Settings,
     request: pb::FollowRequest,
 ) -> Result<(), Failure> {
-    let endpoints = endpoint::endpoints(invocation, settings).await?;
+    // `explain` must not take an unimplemented member list for a missing load service.
+    let endpoints = endpoint::endpoints(invocation, settings).await;
+    let endpoints = endpoints.map_err(|failure| Failure { grpc_code: None, ..failure })?;
     let open = async |address: &String| {
         let client = endpoint::connect(invocation, settings, address).await?;
         let mut responses = rpc!(client, Read, load.follow(request.clone()))?;

@@ -37,7 +37,7 @@ use super::support::progress::connect_for_long_request;
 use super::support::revision_times::RevisionTimes;
 use crate::command_line::Invocation;
 use crate::command_line::bytes::to_bytes;
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 use crate::go;
 use crate::output::Format;
 
@@ -185,15 +185,11 @@ fn disjoint(prefixes: Vec<Bytes>) -> Vec<Bytes> {
 }
 
 fn explain(failure: Failure) -> Failure {
-    let hint = match &failure.message {
-        it if it.ends_with("revision has been compacted") => {
-            "add --from-archive URL, or use --prefix with --from-backup"
-        }
-        it if it.ends_with("a future revision") => "`history PREFIX` lists the recent revisions",
-        it if it.ends_with("permission denied") => {
-            "limit it with --prefix to keys that you may use"
-        }
-        it if it.contains("too many operations") => "set --max-txn-ops to the server's limit",
+    let hint = match failure.cause {
+        Cause::Compacted => "add --from-archive URL, or use --prefix with --from-backup",
+        Cause::FutureRevision => "`history PREFIX` lists the recent revisions",
+        Cause::PermissionDenied => "limit it with --prefix to keys that you may use",
+        Cause::TooManyOperations => "set --max-txn-ops to the server's limit",
         _ => return failure,
     };
     failure.with_hint(hint)

@@ -115,7 +115,7 @@ impl<'a> Cursor<'a> {
                 async move { service.range(request).await }
             });
             match response.await {
-                Err(failure) if failure.has_code(Code::ResourceExhausted) && self.page_keys > 1 => {
+                Err(it) if it.grpc_code == Some(Code::ResourceExhausted) && self.page_keys > 1 => {
                     self.page_keys = self.page_keys.div_ceil(PAGE_GROWTH);
                 }
                 Err(failure) => return Err(failure),

@@ -11,7 +11,7 @@ use super::plan::Plan;
 use crate::client::Client;
 use crate::commands::rpc;
 use crate::commands::support::past_events::{self, End, Span, check_revision};
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 
 /// The size of the keys that are compared with the later history at once.
 const GROUP_BYTES: usize = 32 << 20;
@@ -50,10 +50,9 @@ pub async fn plan(plan: &mut Plan<'_>, spans: &[Span], revision: i64) -> Result<
 }
 
 fn complete(end: End) -> Result<(), Failure> {
-    match end {
-        End::Complete => Ok(()),
-        End::Compacted(_) => Err(Failure::error("required revision has been compacted")),
-    }
+    let End::Compacted(_) = end else { return Ok(()) };
+    let message = "required revision has been compacted";
+    Err(Failure { cause: Cause::Compacted, ..Failure::error(message) })
 }
 
 /// An absent key has no `mod_revision`, so only the history shows that it has changed since.

@@ -9,7 +9,7 @@ use super::change::{Change, Changes, get, pairs};
 use super::report::{Report, Skip};
 use crate::client::Client;
 use crate::commands::rpc;
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 
 pub async fn all(
     client: &Client,
@@ -36,12 +36,11 @@ pub async fn all(
 
 /// The errors that skip a key. Any other, such as a module's rejection, ends the undo.
 fn cause_in_one_key(failure: &Failure) -> Option<Skip> {
-    let causes = [
-        ("requested lease not found", Skip::LeaseGone),
-        ("request is too large", Skip::TooLarge),
-        ("larger than max", Skip::TooLarge),
-    ];
-    causes.into_iter().find(|(text, _)| failure.message.contains(text)).map(|(_, skip)| skip)
+    match failure.cause {
+        Cause::LeaseNotFound => Some(Skip::LeaseGone),
+        Cause::TooLarge => Some(Skip::TooLarge),
+        _ => None,
+    }
 }
 
 /// Reports the keys that failed their guards, and returns the others if there are any.
