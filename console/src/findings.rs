@@ -80,6 +80,12 @@ async fn load(
     }
 }
 
+impl doctor::CheckError for Error {
+    fn is_expected(&self) -> bool {
+        self.to_string().as_str().is_expected()
+    }
+}
+
 fn quota_bytes(cluster: &pb::ClusterStatus) -> i64 {
     let mut statuses = cluster.members.iter().filter_map(|it| it.status.as_ref());
     statuses.next().map_or(0, |status| status.db_size_quota)

@@ -1,8 +1,6 @@
 //! The checks that apply only to Instar: the members' versions, upgrade status, upload settings,
 //! the state machine and modules.
 
-use std::fmt::Display;
-
 use instar_config::limits::{MODULE_FAILURES, MODULE_REQUEST_TABLE_BYTES};
 use instar_config::logging::one_line;
 use instar_config::{Environment, Ruleset, machine_library};
@@ -10,11 +8,11 @@ use proto::instar::v1 as pb;
 use proto::{member_label, upload_disagreement};
 
 use crate::load::size;
-use crate::{Finding, failed, not_checked};
+use crate::{CheckError, Finding, failed, not_checked};
 
 /// Checks the responses to Upgrade.Status, Machine.List and Module.List. `None` means that the
 /// server lacks the service.
-pub fn components<E: Display>(
+pub fn components<E: CheckError>(
     status: Result<Option<pb::UpgradeStatus>, E>,
     machines: Result<Option<pb::Machines>, E>,
     modules: Result<Option<pb::Modules>, E>,
@@ -36,7 +34,7 @@ pub fn components<E: Display>(
 
 fn findings<T>(
     subject: &str,
-    response: Result<Option<T>, impl Display>,
+    response: Result<Option<T>, impl CheckError>,
     evaluate: impl Fn(&T) -> Vec<Finding>,
 ) -> Vec<Finding> {
     match response {

@@ -5,8 +5,19 @@
 
 use std::fmt::Display;
 
-/// How the errors end, or what they contain, that a healthy cluster returns: the caller lacks a
-/// role, or the server a feature.
+/// The error of a check's request.
+pub trait CheckError: Display {
+    /// Whether a healthy cluster returns it: the caller lacks a role, or the server a feature.
+    fn is_expected(&self) -> bool;
+}
+
+/// A member reports the error of another member only as text.
+impl CheckError for &str {
+    fn is_expected(&self) -> bool {
+        EXPECTED_ERRORS.iter().any(|expected| self.contains(expected))
+    }
+}
+
 const EXPECTED_ERRORS: [&str; 6] = [
     "permission denied",
     "user name is empty",
@@ -49,9 +60,8 @@ pub fn not_checked(subject: &str, why: impl Display) -> Finding {
 }
 
 /// Reports a check whose request returned an error.
-pub fn failed(subject: &str, error: impl Display) -> Finding {
-    let error = error.to_string();
-    if EXPECTED_ERRORS.iter().any(|expected| error.contains(expected)) {
+pub fn failed(subject: &str, error: impl CheckError) -> Finding {
+    if error.is_expected() {
         not_checked(subject, error)
     } else {
         Finding::Failed(format!("{subject}: not checked ({error})"))

@@ -14,7 +14,7 @@ mod zones;
 pub use archive::archive;
 pub use components::{components, has_versions};
 pub use disks::disks;
-pub use finding::{Finding, failed, not_checked, ranked};
+pub use finding::{CheckError, Finding, failed, not_checked, ranked};
 pub use load::{LOAD_REQUESTS, NO_LOAD_SERVICE, load, member_name, module_bytes, space};
 pub use members::{
     disagreements, even_voters, lacks_space, members, serves_linearizable_reads, serving,

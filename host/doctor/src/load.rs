@@ -1,12 +1,10 @@
 //! The checks that name a cause: of overload, lagging watchers, fast growth and a lack of space.
 
-use std::fmt::Display;
-
 use instar_config::logging::printable;
 use proto::instar::v1 as pb;
 use proto::instar::v1::top_request::{By, Sort};
 
-use crate::{Finding, failed};
+use crate::{CheckError, Finding, failed};
 
 pub const NO_LOAD_SERVICE: &str =
     "the server does not report its load: it runs etcd or an older release of Instar";
@@ -28,7 +26,7 @@ pub fn member_name(member: &pb::LoadMember) -> String {
 }
 
 /// Checks for overload, lagging watchers and fast growth. `top` calls Load.Top.
-pub async fn load<E: Display, F: Future<Output = Result<pb::TopResponse, E>>>(
+pub async fn load<E: CheckError, F: Future<Output = Result<pb::TopResponse, E>>>(
     top: impl Fn(pb::TopRequest) -> F,
     history: &pb::HistoryResponse,
     quota_bytes: i64,
@@ -37,8 +35,9 @@ pub async fn load<E: Display, F: Future<Output = Result<pb::TopResponse, E>>>(
         let clients = top(first(By::Client, Sort::Work)).await?;
         let total = clients.total.unwrap_or_default();
         let missing = clients.members.iter().filter(|member| !member.error.is_empty());
-        let unreported =
-            |it: &pb::LoadMember| failed(&format!("the load of {}", member_name(it)), &it.error);
+        let unreported = |it: &pb::LoadMember| {
+            failed(&format!("the load of {}", member_name(it)), it.error.as_str())
+        };
         let mut found = Vec::from_iter(missing.map(unreported));
         let heaviest = culprit(&top, Sort::Work, clients).await?;
         let mut finding = overload(&total, &heaviest);
@@ -258,7 +257,7 @@ mod tests {
         history: pb::MemberHistory,
     ) -> Vec<String> {
         let history = pb::HistoryResponse { header: None, members: vec![history] };
-        let top = |request: pb::TopRequest| std::future::ready(Ok::<_, u8>(top(request.sort())));
+        let top = |request: pb::TopRequest| std::future::ready(Ok::<_, &str>(top(request.sort())));
         let check = pin!(load(top, &history, QUOTA));
         let Poll::Ready(found) = check.poll(&mut Context::from_waker(Waker::noop())) else {
             panic!("nothing is to be waited for")

@@ -27,7 +27,7 @@ pub fn members(
         let errors = member.status.iter().flat_map(own_errors);
         found.extend(errors.map(|error| member_error(&name(member), error)));
         if member.reachable && !member.error.is_empty() {
-            found.push(failed(&format!("the status of {}", name(member)), &member.error));
+            found.push(failed(&format!("the status of {}", name(member)), member.error.as_str()));
         }
     }
     let alarms = alarms(cluster);

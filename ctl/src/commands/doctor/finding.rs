@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
 
-use instar_doctor::{Finding, not_checked};
+use instar_doctor::{CheckError, Finding, not_checked};
 
 use super::clock::Difference;
 use crate::failure::{Cause, Failure};
@@ -94,13 +94,11 @@ pub fn clock(address: &str, clock: &Difference) -> Finding {
     )
 }
 
-/// Reports a check whose request failed. Even a healthy cluster rejects a caller without the role.
-pub fn failed(subject: &str, why: &Failure) -> Finding {
-    let denials = [Cause::PermissionDenied, Cause::UserEmpty, Cause::UserNotFound];
-    if denials.contains(&why.cause) || why.is_unimplemented() {
-        return not_checked(subject, why);
+impl CheckError for Failure {
+    fn is_expected(&self) -> bool {
+        let denials = [Cause::PermissionDenied, Cause::UserEmpty, Cause::UserNotFound];
+        denials.contains(&self.cause) || self.is_unimplemented()
     }
-    Finding::Failed(format!("{subject}: not checked ({why})"))
 }
 
 #[cfg(test)]

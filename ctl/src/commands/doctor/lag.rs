@@ -5,10 +5,9 @@
 
 use std::time::{Duration, Instant};
 
-use instar_doctor::Finding;
+use instar_doctor::{Finding, failed};
 use proto::instar::v1 as pb;
 
-use super::finding::failed;
 use crate::client::Client;
 use crate::commands::rpc;
 
@@ -26,7 +25,7 @@ pub async fn check(client: &Client, first: &pb::ClusterStatus, timeout: Duration
         client.restart_timeout(timeout);
         found = match rpc!(client, Read, instar_cluster.status(pb::ClusterStatusRequest {})) {
             Ok(cluster) => behind(&cluster, committed),
-            Err(why) => return vec![failed("the members' lag", &why)],
+            Err(why) => return vec![failed("the members' lag", why)],
         };
     }
     found

@@ -3,11 +3,10 @@
 
 use std::time::Duration;
 
-use instar_doctor::{Finding, NO_LOAD_SERVICE, not_checked};
+use instar_doctor::{Finding, NO_LOAD_SERVICE, failed, not_checked};
 use proto::etcdserverpb::StatusResponse;
 use proto::instar::v1 as pb;
 
-use super::finding::failed;
 use crate::client::Client;
 use crate::commands::{rpc, top};
 use crate::failure::Failure;
@@ -29,7 +28,7 @@ pub async fn check(
             Err(why) if why.is_unimplemented() => {
                 found = vec![not_checked("the load", NO_LOAD_SERVICE)];
             }
-            Err(why) => found = vec![failed("the load", &why)],
+            Err(why) => found = vec![failed("the load", why)],
         }
     }
     found
@@ -59,14 +58,14 @@ async fn causes(
         Ok(findings) => found.extend(findings),
         // Such a member or state machine has none.
         Err(why) if why.is_unimplemented() => {}
-        Err(why) => found.push(failed("the tenants", &why)),
+        Err(why) => found.push(failed("the tenants", why)),
     }
     if statuses.iter().any(|status| instar_doctor::lacks_space(status)) {
         let request = pb::SizesRequest { limit: 1, ..Default::default() };
         let sizes = tokio::time::timeout(SCAN_TIMEOUT, top::measure(client, request, drop));
         found.push(match sizes.await {
             Ok(Ok((sizes, modules))) => instar_doctor::space(&sizes, &modules),
-            Ok(Err(why)) => failed("what takes the space", &why),
+            Ok(Err(why)) => failed("what takes the space", why),
             Err(_) => not_checked("what takes the space", "it takes long: run `top --by size`"),
         });
     }

@@ -9,7 +9,7 @@ use proto::etcdserverpb::{Member, StatusResponse};
 use proto::instar::v1 as pb;
 
 use super::endpoints::{Answer, PROBE_TIMEOUT};
-use super::{finding, waiting};
+use super::waiting;
 use crate::client::Client;
 use crate::commands::rpc;
 use crate::failure::Failure;
@@ -130,7 +130,7 @@ fn unchecked(subject: &str, why: &Failure) -> Finding {
     if why.is_unimplemented() {
         instar_doctor::not_checked(subject, "the server runs etcd or an older release of Instar")
     } else {
-        finding::failed(subject, why)
+        instar_doctor::failed(subject, why.clone())
     }
 }
 
