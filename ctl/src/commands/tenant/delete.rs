@@ -13,7 +13,6 @@ use proto::etcdserverpb::{
 use proto::instar::v1::Tenant;
 use proto::instar::v1::change_tenant_request::Action;
 use proto::prefix_end;
-use tonic::Code;
 
 use super::{change, connect_for_tenants, find, modules_of, name, request};
 use crate::client::Client;
@@ -22,7 +21,7 @@ use crate::commands::rpc;
 use crate::commands::support::confirm::confirm;
 use crate::commands::support::paged_delete::delete_in_pages;
 use crate::commands::support::size::size_text;
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 use crate::go;
 use crate::output::{Format, Object, line};
 
@@ -124,7 +123,7 @@ async fn revoke_leases(client: &Client, name: &str, timeout: Duration) -> Result
         client.restart_timeout(timeout);
         match rpc!(client, Idempotent, lease.lease_revoke(LeaseRevokeRequest { id })) {
             Ok(_) => Ok(1),
-            Err(failure) if failure.grpc_code == Some(Code::NotFound) => Ok(0),
+            Err(failure) if failure.cause == Cause::LeaseNotFound => Ok(0),
             Err(failure) => Err(failure),
         }
     };
