@@ -35,11 +35,12 @@ pub enum Environment {
     V9,
     V10,
     V11,
+    V12,
 }
 
 impl Environment {
     /// Ordered from oldest to newest.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::V3,
         Self::V4,
         Self::V5,
@@ -49,6 +50,7 @@ impl Environment {
         Self::V9,
         Self::V10,
         Self::V11,
+        Self::V12,
     ];
     /// Also the environment of a state that names none.
     pub const OLDEST: Self = Self::ALL[0];
@@ -65,6 +67,7 @@ impl Environment {
             Self::V9 => &V9,
             Self::V10 => &V10,
             Self::V11 => &V11,
+            Self::V12 => &V12,
         }
     }
 
@@ -387,7 +390,7 @@ const V10: Rules = Rules {
     ..V9
 };
 
-/// Not released yet.
+/// Released in 0.6.0.
 const V11: Rules = Rules {
     name: "instar/11",
     accepts_interface_3: true,
@@ -402,6 +405,9 @@ const V11: Rules = Rules {
     },
     ..V10
 };
+
+/// Not released yet.
+const V12: Rules = Rules { name: "instar/12", ..V11 };
 
 // Only builds between two releases created clusters in these. Each value is that of the release
 // before or after, so they need no code of their own.
@@ -450,7 +456,7 @@ mod tests {
     fn environments_keep_their_names_and_order() {
         let earlier = (3..=8).map(|number| format!("wasmtime-48/{number}"));
         let names: Vec<_> =
-            earlier.chain((9..=11).map(|number| format!("instar/{number}"))).collect();
+            earlier.chain((9..=12).map(|number| format!("instar/{number}"))).collect();
         assert_eq!(Environment::supported_names(), names);
         let parsed: Vec<_> = names.iter().filter_map(|name| Environment::parse(name)).collect();
         assert_eq!(parsed, Environment::ALL);

@@ -300,7 +300,7 @@ mod tests {
         let stale = record(vec![Environment::V3.to_string()]);
         assert_eq!(surveyed(1, &upgraded, described("vax")).obstacle, "");
         for (record, reply, obstacle) in [
-            (&upgraded, Reply::OlderBinary, "runs a binary without instar/11"),
+            (&upgraded, Reply::OlderBinary, "runs a binary without instar/12"),
             (&upgraded, Reply::None, "does not respond"),
             (&stale, described(ARCHITECTURE), "has not published"),
         ] {

@@ -22,7 +22,7 @@ pub async fn new_cluster_starts_finalised(ctx: TestContext) -> Result<Verdict> {
     cluster.wait_ready().await?;
     let ctl = Ctl::instarctl()?.of(&cluster.members[0]);
     let status = ctl.json("upgrade status -w json").await?;
-    ensure!(status["environment"] == "instar/11" && status["finalised"] == true, "{status}");
+    ensure!(status["environment"] == "instar/12" && status["finalised"] == true, "{status}");
     ensure!(status["architecture"] == "", "{status}");
     let mut members = status["members"].as_array().into_iter().flatten();
     ensure!(members.any(|it| it["name"] == "m2" && it["reachable"] == false), "{status}");
@@ -30,8 +30,8 @@ pub async fn new_cluster_starts_finalised(ctx: TestContext) -> Result<Verdict> {
     cluster.members[2].start().await?;
     let late = Ctl::instarctl()?.of(&cluster.members[2]);
     let again = late.succeeds(&["upgrade", "finalise"]).await?;
-    ensure!(again.starts_with("environment: instar/11, finalised"), "{again}");
-    late.doctor_says("ok    the upgrade to instar/11 is finalised").await?;
+    ensure!(again.starts_with("environment: instar/12, finalised"), "{again}");
+    late.doctor_says("ok    the upgrade to instar/12 is finalised").await?;
     cluster.wait_equal().await?;
     Ok(Verdict::Passed)
 }
