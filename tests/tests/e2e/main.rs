@@ -233,6 +233,7 @@ const CASES: &[Case] = &tests::cases![
     leases::mass_expiry_does_not_stall_puts: alone slow,
     machines::switch_under_load_fails_no_request: main,
     machines::upgrade_with_instarctl,
+    machines::each_file_holds_the_version_in_its_name: slow,
     machines::schema_migrates_under_load: slow,
     machines::new_binary_keeps_the_active_machine,
     machines::missing_machine_stalls_the_member,
