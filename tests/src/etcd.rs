@@ -58,6 +58,8 @@ pub enum Release {
 impl Release {
     /// The newest release of each minor version.
     pub const ALL: [Self; 3] = [Self::V3_5, Self::V3_6, Self::V3_7];
+    /// The same without the release of `programs`.
+    pub const OLDER: [Self; 2] = [Self::V3_5, Self::V3_6];
 
     /// The release that a cluster is upgraded to.
     pub fn next(self) -> Option<Self> {

@@ -373,6 +373,7 @@ fn main() -> ExitCode {
         () if is_set(kubernetes::PROGRAMS) => KUBERNETES_CASES,
         () if is_set(recovery::S3_SERVER) => recovery::S3_CASES,
         () if is_set(takeover::PAUSE) => takeover::PAUSE_CASES,
+        () if is_set(takeover::RECORD) => takeover::RECORD_CASES,
         // These need the released binaries, which `cargo xtask compat` builds.
         () if is_set(releases::RECORD) => releases::RECORD_CASES,
         () if is_set(upgrades::version::RELEASED) => upgrades::CASES,

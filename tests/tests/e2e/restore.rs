@@ -60,6 +60,22 @@ pub(super) struct Content {
 }
 
 impl Content {
+    /// The hash covers the keys at every revision.
+    pub(super) fn summary(&self) -> serde_json::Value {
+        let lease = |(id, ttl, keys): &(i64, i64, Vec<Vec<u8>>)| {
+            let keys = Vec::from_iter(keys.iter().map(|key| String::from_utf8_lossy(key)));
+            serde_json::json!({ "id": id, "ttl": ttl, "keys": keys })
+        };
+        serde_json::json!({
+            "revision": self.revision,
+            "compact_revision": self.compact_revision,
+            "hash": self.hash,
+            "count": self.keys.len(),
+            "past_count": self.past.len(),
+            "leases": Vec::from_iter(self.leases.iter().map(lease)),
+        })
+    }
+
     pub(super) fn must_equal(&self, expected: &Self) -> Result<()> {
         ensure!(self.keys == expected.keys, "the keys differ");
         ensure!(self.past == expected.past, "the keys at an earlier revision differ");

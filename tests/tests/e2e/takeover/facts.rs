@@ -5,6 +5,7 @@ use proto::authpb::{Permission, permission};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::mvccpb::Event;
+use serde_json::{Value, json};
 use tests::client::{Client, everything, prefix};
 use tests::cluster::{Cluster, Member};
 use tests::ctl::ROOT;
@@ -116,6 +117,29 @@ impl Facts {
             roles,
             auth: (status.enabled, status.auth_revision),
             alarms: client.alarms().await?,
+        })
+    }
+
+    /// The form in which a recording keeps them.
+    pub fn summary(&self) -> Value {
+        let member = |it: &pb::Member| {
+            json!([it.id, it.name, it.peer_ur_ls, it.client_ur_ls, it.is_learner]).to_string()
+        };
+        let permission = |it: &Permission| {
+            format!("{} {} {}", it.perm_type, it.key.escape_ascii(), it.range_end.escape_ascii())
+        };
+        let role = |(name, permissions): &(String, Vec<Permission>)| {
+            json!([name, Vec::from_iter(permissions.iter().map(permission))])
+        };
+        json!({
+            "cluster_id": self.cluster_id,
+            "members": Vec::from_iter(self.members.iter().map(member)),
+            "content": self.content.summary(),
+            "events": self.events.len(),
+            "users": self.users,
+            "roles": Vec::from_iter(self.roles.iter().map(role)),
+            "auth": self.auth,
+            "alarms": Vec::from_iter(self.alarms.iter().map(|it| (it.member_id, it.alarm))),
         })
     }
 

@@ -16,7 +16,7 @@ use super::facts::{
 };
 use super::{
     Files, REFUSAL_TIMEOUT, TOOK_OVER, doctor_prints, etcd, is_forwarded, put, replace,
-    replace_and_forward, replace_the_rest, server, without_etcd,
+    replace_and_forward, replace_the_rest, server, without, without_etcd,
 };
 use crate::raw::{http, http_with};
 use crate::restore::AS_ROOT;
@@ -25,20 +25,29 @@ use tests::certificates::{Authority, Identity};
 /// The key `dir/00`, for the JSON gateway.
 const RANGE: &str = r#"{"key":"ZGlyLzAw"}"#;
 
+pub async fn member_forwards_until_the_majority(ctx: TestContext) -> Result<Verdict> {
+    forward_until_the_majority(ctx, Release::V3_7).await
+}
+
+pub async fn member_forwards_to_etcd_3_6(ctx: TestContext) -> Result<Verdict> {
+    forward_until_the_majority(ctx, Release::V3_6).await
+}
+
 /// The member changes no file, serves clients and probes, and etcd can be put back on it. Its
 /// streams end with the take-over, and resume without a gap.
-pub async fn member_forwards_until_the_majority(ctx: TestContext) -> Result<Verdict> {
-    if let Some(skipped) = without_etcd() {
+async fn forward_until_the_majority(ctx: TestContext, release: Release) -> Result<Verdict> {
+    if let Some(skipped) = without(release) {
         return Ok(skipped);
     }
-    let mut cluster = etcd(Release::V3_6, 3, &ctx.directory)?.prepare()?;
+    let mut cluster = etcd(release, 3, &ctx.directory)?.prepare()?;
     // kubeadm sends its probes to this port.
     let metrics = format!("127.0.0.1:{}", free_port());
     cluster.members[0].flags.push(format!("--listen-metrics-urls=http://{metrics}"));
     cluster.start_all().await?;
     populate(&cluster.client(0)).await?;
     let first = &mut cluster.members[0];
-    let before = ["m0 runs etcd 3.6.", "2 of 3 voters run Instar (0 do)", "writes pause for about"];
+    let version = format!("m0 runs etcd 3.{}.", release.minor());
+    let before = [&version, "2 of 3 voters run Instar (0 do)", "writes pause for about"];
     let printed = doctor_prints(first, &[], &before).await?;
     ensure!(!printed.contains("MEND  take-over"), "{printed}");
 
@@ -54,7 +63,7 @@ pub async fn member_forwards_until_the_majority(ctx: TestContext) -> Result<Verd
     ensure!(first.terminate().await?.status.success(), "a forwarding member fails on SIGTERM");
     files.must_be_unchanged()?;
 
-    first.restart_with(&server(Release::V3_6)?).await?;
+    first.restart_with(&server(release)?).await?;
     Facts::of(&mut cluster.members[1]).await?.must_be_in(&mut cluster).await?;
 
     let [first, second, third] = &mut cluster.members[..] else { unreachable!("three members") };

@@ -21,7 +21,7 @@ use super::access::Sessions;
 use super::facts::{Facts, populate, wait_published};
 use super::{
     doctor_prints, etcd, is_forwarded, put, replace_and_forward, replace_together, server,
-    without_etcd,
+    without_older_etcd,
 };
 use crate::raw::http;
 use crate::restore::AS_ROOT;
@@ -51,7 +51,7 @@ enum Operation {
 /// The database of the first member has the others as learners, without client URLs, and one of them
 /// with its former peer URL.
 pub async fn promoted_learners_are_voters(ctx: TestContext) -> Result<Verdict> {
-    if let Some(skipped) = without_etcd() {
+    if let Some(skipped) = without_older_etcd() {
         return Ok(skipped);
     }
     for snapshot_count in SNAPSHOT_COUNTS {
@@ -68,7 +68,7 @@ pub async fn promoted_learners_are_voters(ctx: TestContext) -> Result<Verdict> {
 
 /// Builds the servers that only the cases below need.
 pub async fn oldest_etcd_release_builds(_: TestContext) -> Result<Verdict> {
-    if let Some(skipped) = without_etcd() {
+    if let Some(skipped) = without_older_etcd() {
         return Ok(skipped);
     }
     let printed = Ctl::new(server(Release::V3_5_0)?).succeeds("--version").await?;
@@ -96,7 +96,7 @@ pub async fn random_history_since_3_6(ctx: TestContext) -> Result<Verdict> {
 
 /// Every kind of operation, and every release in turn.
 pub async fn history_through_all_releases(ctx: TestContext) -> Result<Verdict> {
-    if let Some(skipped) = without_etcd() {
+    if let Some(skipped) = without_older_etcd() {
         return Ok(skipped);
     }
     let mut random = StdRng::seed_from_u64(ctx.seed);
@@ -110,7 +110,7 @@ pub async fn history_through_all_releases(ctx: TestContext) -> Result<Verdict> {
 }
 
 async fn random_histories(ctx: &TestContext, first: Release) -> Result<Verdict> {
-    if let Some(skipped) = without_etcd() {
+    if let Some(skipped) = without_older_etcd() {
         return Ok(skipped);
     }
     let kinds =
@@ -347,7 +347,7 @@ impl AgedCluster {
 }
 
 /// Also makes the leader keep few entries if it can, so that new members start from its snapshot.
-fn use_release(member: &mut Member, release: Release) -> Result<()> {
+pub fn use_release(member: &mut Member, release: Release) -> Result<()> {
     member.binary = server(release)?;
     member.flags.retain(|flag| !flag.contains("snapshot-catchup-entries"));
     member.flags.extend(match release {

@@ -15,7 +15,7 @@ use tests::wait::until;
 use tokio::time::sleep;
 
 use super::access::{Certificates, Sessions};
-use super::{BACKUP, etcd, is_forwarded, replace, replace_and_forward, without_etcd};
+use super::{BACKUP, etcd, is_forwarded, replace, replace_and_forward, without};
 use crate::faults::{Holders, check_recording};
 use crate::watch::{Intensity, WatchLoad};
 
@@ -44,27 +44,41 @@ enum Order {
 }
 
 pub async fn one_member_under_load(ctx: TestContext) -> Result<Verdict> {
-    run(&ctx, 1, Order::AtOnce).await
+    run(&ctx, 1, Order::AtOnce, &[Release::V3_7]).await
 }
 
 pub async fn three_members_under_load(ctx: TestContext) -> Result<Verdict> {
-    run(&ctx, 3, Order::Rolling).await
+    run(&ctx, 3, Order::Rolling, &[Release::V3_7]).await
 }
 
 pub async fn three_members_at_once_under_load(ctx: TestContext) -> Result<Verdict> {
-    run(&ctx, 3, Order::AtOnce).await
+    run(&ctx, 3, Order::AtOnce, &[Release::V3_7]).await
 }
 
 pub async fn five_members_under_load(ctx: TestContext) -> Result<Verdict> {
-    run(&ctx, 5, Order::Rolling).await
+    run(&ctx, 5, Order::Rolling, &Release::ALL).await
 }
 
-async fn run(ctx: &TestContext, size: usize, order: Order) -> Result<Verdict> {
-    if let Some(skipped) = without_etcd() {
+pub async fn older_etcd_under_load(ctx: TestContext) -> Result<Verdict> {
+    run(&ctx, 3, Order::Rolling, &Release::OLDER).await
+}
+
+pub async fn older_etcd_at_once_under_load(ctx: TestContext) -> Result<Verdict> {
+    run(&ctx, 3, Order::AtOnce, &Release::OLDER).await
+}
+
+/// The seed chooses one of `releases`.
+async fn run(
+    ctx: &TestContext,
+    size: usize,
+    order: Order,
+    releases: &[Release],
+) -> Result<Verdict> {
+    if let Some(skipped) = releases.iter().copied().find_map(without) {
         return Ok(skipped);
     }
     let mut random = StdRng::seed_from_u64(ctx.seed);
-    let release = *Release::ALL.choose(&mut random).context("no release")?;
+    let release = *releases.choose(&mut random).context("no release")?;
     ctx.note(format!("seed {}, {release:?}", ctx.seed));
     let spec = etcd(release, size, &ctx.directory)?.flag("snapshot-count", 100);
     let mut cluster = Certificates::new(&ctx.directory)?.start(spec).await?;

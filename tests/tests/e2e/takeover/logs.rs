@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::Read;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
@@ -15,7 +15,8 @@ use tests::etcd::Release;
 use tokio::task::JoinSet;
 
 use super::access::Sessions;
-use super::facts::{ALICE, Facts, alice_must_be_confined, populate, set_alarm};
+use super::facts::{ALICE, Facts, alice_must_be_confined, populate, set_alarm, wait_published};
+use super::histories::use_release;
 use super::{
     REFUSAL_TIMEOUT, TOOK_OVER, etcd, must_be_refused, put, replace, replace_all, replace_the_rest,
     without_etcd,
@@ -26,43 +27,52 @@ const VALUE: &str = "a value that is written once";
 /// Covers the records of these tests. The rest of a WAL file is preallocated.
 const WAL_BYTES: u64 = 1 << 20;
 const PAGE_BYTES: usize = 4096;
+/// The member that is far behind, and the one that has caught up from a snapshot.
+pub const LAGGING: [usize; 2] = [1, 2];
 
 fn database(member: &Member) -> PathBuf {
     member.data_directory.join("member/snap/db")
 }
 
-/// etcd commits its database in the background, so after a crash the WAL is ahead of it. Here the
-/// database is from before the first write, and everything has to be replayed.
 pub async fn every_kind_of_entry_is_replayed(ctx: TestContext) -> Result<Verdict> {
     if let Some(skipped) = without_etcd() {
         return Ok(skipped);
     }
-    let replay = async |release: Release| {
-        let name = format!("{release:?}");
-        replay(release, &ctx.directory.join(&name)).await.context(name)
-    };
-    let [first, second, third] = Release::ALL.map(&replay);
-    tokio::try_join!(first, second, third)?;
+    let mut cluster = etcd(Release::V3_7, 1, &ctx.directory)?.prepare()?;
+    let before = leave_every_kind_of_entry(&mut cluster).await?;
+    let _sessions = Sessions::start(&mut cluster);
+    replace_all(&mut cluster).await?;
+    before.must_be_in(&mut cluster).await?;
+    must_have_the_changed_password(&cluster).await?;
     Ok(Verdict::Passed)
 }
 
-async fn replay(release: Release, directory: &Path) -> Result<()> {
-    let spec = etcd(release, 1, directory)?.flag("strict-reconfig-check", false);
+pub async fn must_have_the_changed_password(cluster: &Cluster) -> Result<()> {
+    let client = cluster.client(0).without_token();
+    client.authenticate(ALICE.0, "changed").await.context("the changed password").map(drop)
+}
+
+/// Runs a single etcd, and kills it. etcd commits its database in the background, so after a crash the
+/// WAL is ahead of it. Here the database is from before the first write, and everything has to be replayed.
+pub async fn leave_every_kind_of_entry(cluster: &mut Cluster) -> Result<Facts> {
+    cluster.members[0].set_flag("strict-reconfig-check", "false");
     // With several changes of users in one batch, etcd 3.5 sometimes denies a request of root.
-    let mut cluster = spec.flag("backend-batch-limit", 1).start().await?;
+    cluster.members[0].set_flag("backend-batch-limit", "1");
+    cluster.start_all().await?;
     let member = &mut cluster.members[0];
     member.terminate().await?;
     let early = fs::read(database(member))?;
     member.start().await?;
 
     populate(&cluster.client(0)).await?;
-    let _sessions = Sessions::enable(&mut cluster).await?;
+    let _sessions = Sessions::enable(cluster).await?;
     // Includes a put that is in the log, and that etcd rejected for its caller.
     alice_must_be_confined(&cluster.members[0]).await?;
     let client = cluster.client(0);
     change_users(&client).await?;
     ensure!(client.put_leased("rejected", 999).await.is_err(), "the lease exists");
-    let url = || format!("http://127.0.0.1:{}", free_port());
+    let (host, _) = cluster.members[0].address.split_once(':').context("no port")?;
+    let url = || format!("http://{host}:{}", free_port());
     let added = client.member_add(&url(), true).await?.member.context("no member")?;
     client.member_remove(added.id).await?;
     let added = client.member_add(&url(), true).await?.member.context("no member")?;
@@ -73,11 +83,7 @@ async fn replay(release: Release, directory: &Path) -> Result<()> {
 
     cluster.members[0].kill();
     fs::write(database(&cluster.members[0]), early)?;
-    replace_all(&mut cluster).await?;
-    before.must_be_in(&mut cluster).await?;
-    let client = cluster.client(0).without_token();
-    client.authenticate(ALICE.0, "changed").await.context("the changed password")?;
-    Ok(())
+    Ok(before)
 }
 
 async fn change_users(client: &Client) -> Result<()> {
@@ -107,26 +113,39 @@ pub async fn lagging_member_loses_no_write(ctx: TestContext) -> Result<Verdict> 
     if let Some(skipped) = without_etcd() {
         return Ok(skipped);
     }
-    let spec = etcd(Release::V3_6, 3, &ctx.directory)?.flag("snapshot-count", 20);
-    let mut cluster = spec.flag("snapshot-catchup-entries", 5).start().await?;
-    populate(&cluster.client(0)).await?;
-    cluster.members[2].kill();
-    write_many(&cluster.members[0], "first").await?;
-    cluster.members[2].start().await?;
-    cluster.members[2].wait_logged("applied snapshot").await?;
-    cluster.members[1].kill();
-    write_many(&cluster.members[0], "second").await?;
-    let before = Facts::of(&mut cluster.members[0]).await?;
-
-    cluster.kill_all();
-    take_over_with(&mut cluster, [1, 2]).await?;
-    before.must_be_on(&mut cluster.members[1]).await?;
+    let mut cluster = etcd(Release::V3_7, 3, &ctx.directory)?.prepare()?;
+    let before = leave_lagging_members(&mut cluster, Release::V3_7).await?;
+    let _sessions = Sessions::start(&mut cluster);
+    take_over_with(&mut cluster, LAGGING).await?;
+    before.must_be_on(&mut cluster.members[LAGGING[0]]).await?;
     replace_the_rest(&mut cluster).await?;
     before.must_be_in(&mut cluster).await?;
     Ok(Verdict::Passed)
 }
 
-async fn take_over_with(cluster: &mut Cluster, majority: [usize; 2]) -> Result<()> {
+/// Runs three members of etcd with authentication, and kills them. See `LAGGING`.
+pub async fn leave_lagging_members(cluster: &mut Cluster, release: Release) -> Result<Facts> {
+    let [behind, with_gap] = LAGGING;
+    for member in &mut cluster.members {
+        member.set_flag("snapshot-count", "20");
+        use_release(member, release)?;
+    }
+    cluster.start_all().await?;
+    wait_published(cluster).await?;
+    populate(&cluster.client(0)).await?;
+    let _sessions = Sessions::enable(cluster).await?;
+    cluster.members[with_gap].kill();
+    write_many(&cluster.members[0], "first").await?;
+    cluster.members[with_gap].start().await?;
+    cluster.members[with_gap].wait_logged("applied snapshot").await?;
+    cluster.members[behind].kill();
+    write_many(&cluster.members[0], "second").await?;
+    let before = Facts::of(&mut cluster.members[0]).await?;
+    cluster.kill_all();
+    Ok(before)
+}
+
+pub async fn take_over_with(cluster: &mut Cluster, majority: [usize; 2]) -> Result<()> {
     majority.iter().try_for_each(|&at| replace(&mut cluster.members[at]))?;
     for at in majority {
         cluster.members[at].wait_logged(TOOK_OVER).await?;

@@ -11,6 +11,7 @@ mod load;
 mod logs;
 mod pause;
 mod quorum;
+mod recorded;
 mod refusals;
 mod rehearsal;
 mod state;
@@ -38,8 +39,8 @@ pub use self::control_plane::{
     control_plane_keeps_running, control_plane_moves_to_instar_and_back,
 };
 use self::forwarding::{
-    certificate_callers_are_not_forwarded, member_forwards_until_the_majority,
-    member_forwards_with_its_client_certificate,
+    certificate_callers_are_not_forwarded, member_forwards_to_etcd_3_6,
+    member_forwards_until_the_majority, member_forwards_with_its_client_certificate,
 };
 use self::histories::{
     history_through_all_releases, oldest_etcd_release_builds, promoted_learners_are_voters,
@@ -47,8 +48,8 @@ use self::histories::{
     random_history_since_the_newest_3_5,
 };
 use self::load::{
-    five_members_under_load, one_member_under_load, three_members_at_once_under_load,
-    three_members_under_load,
+    five_members_under_load, older_etcd_at_once_under_load, older_etcd_under_load,
+    one_member_under_load, three_members_at_once_under_load, three_members_under_load,
 };
 use self::logs::{
     damaged_files_are_refused, every_kind_of_entry_is_replayed, lagging_member_loses_no_write,
@@ -59,14 +60,17 @@ use self::quorum::{
     even_cluster_waits_for_a_majority, membership_changes_and_learners_are_kept,
     peer_of_the_first_release_lowers_the_environment,
 };
+use self::recorded::{
+    older_etcds_write_their_directories, recorded_directories_of_older_etcds_are_taken_over,
+};
 use self::refusals::{
     cluster_that_split_from_etcd_is_not_joined, flags_are_refused_before_the_fence,
     majority_that_etcd_contradicts_is_refused, relative_directories_are_taken_over,
 };
 use self::rehearsal::{
     copy_never_forwards, copy_with_the_original_flags_waits_and_is_refused,
-    rehearsal_agrees_with_each_release, rehearsal_names_the_request_that_differs,
-    rehearsal_passes_only_what_it_has_checked,
+    rehearsal_agrees_with_etcd, rehearsal_agrees_with_older_etcds,
+    rehearsal_names_the_request_that_differs, rehearsal_passes_only_what_it_has_checked,
 };
 use self::state::{
     etcd_3_5_is_taken_over_and_put_back, etcd_3_6_is_taken_over_and_put_back,
@@ -76,12 +80,14 @@ use crate::takeover;
 use crate::watch::REQUEST_TIMEOUT;
 
 pub const CASES: &[Case] = &tests::cases![
-    takeover::older_etcd_releases_build: compiling,
-    takeover::etcd_3_5_is_taken_over_and_put_back,
-    takeover::etcd_3_6_is_taken_over_and_put_back,
+    takeover::older_etcd_releases_build: compiling slow,
+    takeover::recorded_directories_of_older_etcds_are_taken_over,
+    takeover::etcd_3_5_is_taken_over_and_put_back: slow,
+    takeover::etcd_3_6_is_taken_over_and_put_back: slow,
     takeover::etcd_3_7_is_taken_over_and_put_back: main,
     takeover::restored_directories_are_taken_over,
     takeover::member_forwards_until_the_majority,
+    takeover::member_forwards_to_etcd_3_6: slow,
     takeover::member_forwards_with_its_client_certificate,
     takeover::certificate_callers_are_not_forwarded,
     takeover::membership_changes_and_learners_are_kept: slow,
@@ -107,14 +113,22 @@ pub const CASES: &[Case] = &tests::cases![
     takeover::peer_of_the_first_release_lowers_the_environment,
     takeover::copy_never_forwards,
     takeover::copy_with_the_original_flags_waits_and_is_refused: slow,
-    takeover::rehearsal_agrees_with_each_release,
+    takeover::rehearsal_agrees_with_etcd,
+    takeover::rehearsal_agrees_with_older_etcds: slow,
     takeover::rehearsal_passes_only_what_it_has_checked,
     takeover::rehearsal_names_the_request_that_differs: slow,
     takeover::one_member_under_load,
     takeover::three_members_under_load,
     takeover::three_members_at_once_under_load,
     takeover::five_members_under_load: slow,
+    takeover::older_etcd_under_load: slow,
+    takeover::older_etcd_at_once_under_load: slow,
 ];
+
+/// Selects `RECORD_CASES`.
+pub const RECORD: &str = "INSTAR_RECORD_ETCD";
+pub const RECORD_CASES: &[Case] =
+    &tests::cases![takeover::older_etcds_write_their_directories: compiling];
 
 /// Names a directory on a disk, and selects `PAUSE_CASES`, which keep their data there.
 pub const PAUSE: &str = "INSTAR_TAKEOVER_PAUSE";
@@ -134,7 +148,7 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Builds the servers before the other cases run, so that the builds do not count towards their
 /// time limits.
 async fn older_etcd_releases_build(_: TestContext) -> Result<Verdict> {
-    if let Some(skipped) = without_etcd() {
+    if let Some(skipped) = without_older_etcd() {
         return Ok(skipped);
     }
     for (release, version) in
@@ -146,9 +160,18 @@ async fn older_etcd_releases_build(_: TestContext) -> Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// The verdict of a case if an etcd server cannot be built.
+/// The verdict of a case if this server cannot be built.
+fn without(release: Release) -> Option<Verdict> {
+    release.server().err().map(Verdict::Skipped)
+}
+
 fn without_etcd() -> Option<Verdict> {
-    Release::ALL.iter().find_map(|release| release.server().err()).map(Verdict::Skipped)
+    without(Release::V3_7)
+}
+
+/// Only slow cases may build the older releases. CI uses `recorded` instead.
+fn without_older_etcd() -> Option<Verdict> {
+    Release::ALL.into_iter().find_map(without)
 }
 
 fn server(release: Release) -> Result<PathBuf> {

@@ -14,13 +14,14 @@ use super::facts::{Facts, populate};
 use super::{
     DOES_NOT_VOTE, Files, REFUSAL_TIMEOUT, TOOK_OVER, doctor_prints, etcd, is_forwarded, put,
     replace, replace_and_forward, replace_the_rest, replace_together, without_etcd,
+    without_older_etcd,
 };
 use crate::raw::http_with;
 
 /// The flags of the first members no longer match the membership: one was added, one removed, and
 /// one is a learner.
 pub async fn membership_changes_and_learners_are_kept(ctx: TestContext) -> Result<Verdict> {
-    if let Some(skipped) = without_etcd() {
+    if let Some(skipped) = without_older_etcd() {
         return Ok(skipped);
     }
     // With the check, etcd rejects changes during its first seconds.

@@ -17,7 +17,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Child;
 
 use super::access::{Certificates, Sessions};
-use super::{Files, TOOK_OVER, etcd, must_be_refused, replace, without_etcd};
+use super::{Files, TOOK_OVER, etcd, must_be_refused, replace, without, without_etcd};
 use crate::migration::writes;
 
 pub fn rehearse(ctx: &TestContext, member: &Member, options: &str) -> Result<Ctl> {
@@ -84,12 +84,20 @@ impl Stored {
     }
 }
 
-pub async fn rehearsal_agrees_with_each_release(ctx: TestContext) -> Result<Verdict> {
-    if let Some(skipped) = without_etcd() {
+pub async fn rehearsal_agrees_with_etcd(ctx: TestContext) -> Result<Verdict> {
+    rehearse_each(ctx, &[Release::V3_7]).await
+}
+
+pub async fn rehearsal_agrees_with_older_etcds(ctx: TestContext) -> Result<Verdict> {
+    rehearse_each(ctx, &Release::OLDER).await
+}
+
+async fn rehearse_each(ctx: TestContext, releases: &[Release]) -> Result<Verdict> {
+    if let Some(skipped) = releases.iter().copied().find_map(without) {
         return Ok(skipped);
     }
     let certificates = Certificates::new(&ctx.directory)?;
-    for release in Release::ALL {
+    for &release in releases {
         let spec = etcd(release, 1, &ctx.directory.join(format!("{release:?}")))?;
         let mut cluster = certificates.start(spec.flag("max-snapshots", 7)).await?;
         let _sessions = Sessions::enable(&mut cluster).await?;

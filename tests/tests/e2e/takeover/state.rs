@@ -14,7 +14,8 @@ use tonic::{Code, Status};
 use super::access::Sessions;
 use super::facts::{Facts, LEASE, alice_must_be_confined, populate, set_alarm, wait_published};
 use super::{
-    BACKUP, etcd, put, replace_all, replace_and_forward, replace_the_rest, server, without_etcd,
+    BACKUP, etcd, put, replace_all, replace_and_forward, replace_the_rest, server, without,
+    without_etcd,
 };
 use crate::restore::AS_ROOT;
 
@@ -32,7 +33,7 @@ pub async fn etcd_3_7_is_taken_over_and_put_back(ctx: TestContext) -> Result<Ver
 
 /// Three members with authentication and an alarm. The second has a `--wal-dir`.
 async fn take_over_and_put_back(ctx: &TestContext, release: Release) -> Result<Verdict> {
-    if let Some(skipped) = without_etcd() {
+    if let Some(skipped) = without(release) {
         return Ok(skipped);
     }
     // etcd takes snapshots, so the WAL does not have to be read from its start.
@@ -67,7 +68,7 @@ async fn take_over_and_put_back(ctx: &TestContext, release: Release) -> Result<V
 
     cluster.kill_all();
     for member in &mut cluster.members[..2] {
-        etcd_must_exit(member).await?;
+        etcd_must_exit(member, release).await?;
     }
     cluster.start_all().await?;
     after.must_be_in(&mut cluster).await.context("after etcd was started on fenced files")?;
@@ -83,9 +84,9 @@ async fn take_over_and_put_back(ctx: &TestContext, release: Release) -> Result<V
     Ok(Verdict::Passed)
 }
 
-/// Starts each release of etcd on the files of a stopped member.
-async fn etcd_must_exit(member: &mut Member) -> Result<()> {
-    for release in Release::ALL {
+/// Starts the release of etcd that wrote the files of a stopped member on them, and each later one.
+async fn etcd_must_exit(member: &mut Member, writer: Release) -> Result<()> {
+    for release in Release::ALL.into_iter().filter(|release| *release >= writer) {
         member.binary = server(release)?;
         member.spawn()?;
         let status = member.wait_exit(READY_TIMEOUT).await?.status;
