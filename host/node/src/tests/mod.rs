@@ -49,7 +49,8 @@ use instar_storage::{DataDir, FileOpener, Identity, Log, State, Tables, Views, f
 
 use super::{Node, NodeOptions};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+/// On a busy host, compiling a state machine on three members takes over 20 s.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn machine() -> Machine {
     Runtime::new(None)
